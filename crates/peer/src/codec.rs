@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use ferrite_proto::raftpb::{Entry, Message, MessageType};
 use prost::Message as _;
+use prost::encoding::{WireType, encode_key, encode_varint};
 
 /// Longest message on a stream, in bytes.
 pub const MESSAGE_LIMIT: u64 = 512 * 1024 * 1024;
@@ -15,9 +16,16 @@ pub const MESSAGE_LIMIT: u64 = 512 * 1024 * 1024;
 /// The buffer for a message grows to its announced length when this fraction of it has arrived.
 const ARRIVED_FRACTION: usize = 8;
 
+/// The buffer is larger than its message by this fraction. The start of the next message may arrive together with the end of this one,
+/// and must not cause a copy of the buffer.
+const SPARE_FRACTION: usize = 32;
+
 /// Memory of one decoded entry besides its data. It counts towards the limit, so that many empty entries cannot
 /// exceed it.
 const ENTRY_COST: u64 = std::mem::size_of::<Entry>() as u64;
+
+/// Number of the field `entries` in a raft message.
+const ENTRIES_FIELD: u32 = 7;
 
 const TYPE_HEARTBEAT: u8 = 0;
 const TYPE_ENTRIES: u8 = 1;
@@ -64,6 +72,34 @@ pub fn encode_message(msg: &Message, out: &mut BytesMut) {
     out.reserve(8 + len);
     out.put_u64(len as u64);
     msg.encode_raw(out);
+}
+
+/// Like [`encode_message`], but does not copy large data of entries. Complete parts of the stream go to `parts`, and `out` has what
+/// comes after them.
+pub fn encode_message_in_parts(msg: &Message, parts: &mut VecDeque<Bytes>, out: &mut BytesMut) {
+    if !msg.entries.iter().any(Entry::has_large_data) {
+        return encode_message(msg, out);
+    }
+    out.put_u64(msg.encoded_len() as u64);
+    // Protobuf allows fields in any order, so the entries can come last.
+    let mut head = msg.clone();
+    let entries = std::mem::take(&mut head.entries);
+    head.encode_raw(out);
+    for entry in &entries {
+        encode_key(ENTRIES_FIELD, WireType::LengthDelimited, out);
+        encode_varint(entry.encoded_len() as u64, out);
+        encode_entry_in_parts(entry, parts, out);
+    }
+}
+
+fn encode_entry_in_parts(entry: &Entry, parts: &mut VecDeque<Bytes>, out: &mut BytesMut) {
+    if entry.has_large_data() {
+        entry.encode_before_data(out);
+        parts.push_back(out.split().freeze());
+        parts.push_back(entry.data.clone());
+    } else {
+        entry.encode_raw(out);
+    }
 }
 
 /// Decodes one message. Removes the empty snapshot that members up to etcd 3.6 put into every message.
@@ -135,12 +171,8 @@ impl MsgAppEncoder {
             for entry in &msg.entries {
                 out.put_u64(entry.encoded_len() as u64);
                 match &mut parts {
-                    Some(parts) if entry.has_large_data() => {
-                        entry.encode_before_data(out);
-                        parts.push_back(out.split().freeze());
-                        parts.push_back(entry.data.clone());
-                    }
-                    _ => entry.encode_raw(out),
+                    Some(parts) => encode_entry_in_parts(entry, parts, out),
+                    None => entry.encode_raw(out),
                 }
             }
             self.at.index += msg.entries.len() as u64;
@@ -169,7 +201,8 @@ impl Input {
         if self.buf.len() < len {
             // Otherwise a large message would be copied each time the buffer doubles.
             if self.buf.len() >= len / ARRIVED_FRACTION {
-                self.buf.reserve(len - self.buf.len());
+                self.buf
+                    .reserve(len - self.buf.len() + len / SPARE_FRACTION);
             }
             return None;
         }

@@ -13,7 +13,7 @@ use http_body::Frame;
 use tokio::time::{Instant, Sleep};
 
 use crate::body::BoxError;
-use crate::codec::{MsgAppEncoder, encode_message, link_heartbeat};
+use crate::codec::{MsgAppEncoder, encode_message, encode_message_in_parts, link_heartbeat};
 use crate::conn::{ConnState, ReadMode};
 use crate::format::hex;
 use crate::peer::Peer;
@@ -128,10 +128,12 @@ impl http_body::Body for StreamBody {
         for item in this.drained.drain(..) {
             match &mut this.encoder {
                 Encoder::App(app) => app.encode_in_parts(&item.msg, &mut this.parts, &mut out),
-                Encoder::Message => encode_message(&item.msg, &mut out),
+                Encoder::Message => encode_message_in_parts(&item.msg, &mut this.parts, &mut out),
             }
         }
-        this.parts.push_back(out.freeze());
+        if !out.is_empty() {
+            this.parts.push_back(out.freeze());
+        }
         let size: usize = this.parts.iter().map(Bytes::len).sum();
         this.peer.sent(size as u64);
         Poll::Ready(this.parts.pop_front().map(|part| Ok(Frame::data(part))))

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 use ferrite_peer::codec::{
     DecodeError, MESSAGE_LIMIT, MessageDecoder, MsgAppDecoder, MsgAppEncoder, decode_body,
-    encode_message, is_link_heartbeat, link_heartbeat,
+    encode_message, encode_message_in_parts, is_link_heartbeat, link_heartbeat,
 };
 use ferrite_proto::raftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
 
@@ -333,4 +333,27 @@ fn a_snapshot_head_leaves_the_database_behind() {
     decoder.feed(&out);
     assert_eq!(decoder.next_message().expect("sound"), Some(msg));
     assert_eq!(decoder.into_rest(), &b"database"[..]);
+}
+
+#[test]
+fn a_message_in_parts_arrives_whole_and_shares_its_large_data() {
+    let large = vec![7; 1 << 20];
+    let sent = [
+        append(3, 2, 9, &[b"small", &large, b"", &large], 8),
+        append(3, 3, 13, &[b"small"], 9),
+    ];
+    let (mut parts, mut out) = (VecDeque::new(), BytesMut::new());
+    for message in &sent {
+        encode_message_in_parts(message, &mut parts, &mut out);
+    }
+    parts.push_back(out.freeze());
+    assert_eq!(parts[1].as_ptr(), sent[0].entries[1].data.as_ptr());
+
+    let mut decoder = MessageDecoder::new(MESSAGE_LIMIT);
+    let mut received = Vec::new();
+    for chunk in parts.iter().flat_map(|part| part.chunks(50_000)) {
+        decoder.feed(chunk);
+        received.extend(decoder.next_message().expect("a valid stream"));
+    }
+    assert!(received == sent);
 }
