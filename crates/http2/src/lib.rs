@@ -1,7 +1,9 @@
-//! HTTP/2 connections whose small writes leave together. The HTTP/2 library itself comes from crates.io.
+//! Decides when HTTP/2 connections run their calls and write. The HTTP/2 library itself comes from crates.io.
 
 mod client_executor;
+mod connection_calls;
 mod gathered_writes;
 
 pub use client_executor::ClientExecutor;
+pub use connection_calls::{CallExecutor, ConnectionCalls};
 pub use gathered_writes::GatheredWrites;

@@ -43,12 +43,12 @@ fn parse(text: &str) -> Option<Duration> {
 }
 
 /// Ends a call at its deadline, including its response stream.
-pub async fn enforce<E>(
+pub async fn enforce(
     deadline: Instant,
-    call: impl Future<Output = Result<Response<Body>, E>>,
-) -> Result<Response<Body>, E> {
+    call: impl Future<Output = Response<Body>>,
+) -> Response<Body> {
     match tokio::time::timeout_at(deadline, call).await {
-        Ok(answer) => Ok(answer?.map(|body| {
+        Ok(answer) => answer.map(|body| {
             if body.is_end_stream() {
                 return body;
             }
@@ -56,8 +56,8 @@ pub async fn enforce<E>(
                 body: Some(body),
                 end: Box::pin(tokio::time::sleep_until(deadline)),
             })
-        })),
-        Err(_) => Ok(status::deadline_exceeded().into_http()),
+        }),
+        Err(_) => status::deadline_exceeded().into_http(),
     }
 }
 

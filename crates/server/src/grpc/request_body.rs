@@ -24,6 +24,13 @@ pub enum RequestBody {
 /// Encoded messages without their gRPC prefix.
 pub type Messages = Pin<Box<dyn Stream<Item = Bytes> + Send>>;
 
+impl Default for RequestBody {
+    /// An empty body.
+    fn default() -> Self {
+        RequestBody::Message(None)
+    }
+}
+
 impl From<Incoming> for RequestBody {
     fn from(body: Incoming) -> Self {
         RequestBody::Http(body)

@@ -3,9 +3,11 @@
 
 use crate::grpc::request_body::RequestBody;
 use std::convert::Infallible;
+use std::pin::pin;
 use std::time::Instant;
 
 use ::http::header::CONTENT_TYPE;
+use ::http::uri::PathAndQuery;
 use ::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use bytes::Bytes;
 use ferrite_proto::etcdserverpb::auth_server::AuthServer;
@@ -20,6 +22,7 @@ use ferrite_proto::v3lockpb::lock_server::LockServer;
 use hyper::body::Incoming;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding::Gzip;
+use tonic::codegen::BoxFuture;
 use tower_service::Service;
 
 use crate::grpc::credentials::Deadline;
@@ -74,6 +77,9 @@ type TracedServices = (
     KvServer<Traced<KvService>>,
     LeaseServer<Traced<LeaseService>>,
 );
+
+/// The request of a call, as the services get it.
+type CallRequest = Request<Resumed<CountedRequestBody<RequestBody>>>;
 
 /// The gRPC services of one serving thread.
 pub struct Services {
@@ -136,34 +142,28 @@ impl Services {
         &self.context
     }
 
-    /// Handles a call from a client connection or the gateway.
-    ///
-    /// # Errors
-    /// Never fails.
-    pub async fn answer<B: Into<RequestBody>>(
-        &self,
-        request: Request<B>,
-        remote: &RemoteAddr,
-    ) -> Result<Response<CountedResponseBody<Body>>, Infallible> {
-        let (request, call) = calls::begin(self.context.node.metrics(), request.map(Into::into));
-        let response = self.handle_call(request, &remote.0).await?;
-        Ok(call.wrap_response(response))
-    }
-
     /// Returns the maximum size of a request message in bytes.
     pub fn receive_max(&self) -> usize {
         self.receive_max
     }
 
+    /// Handles a call from a client connection or the gateway.
+    pub fn answer<'a>(
+        &'a self,
+        request: Request<RequestBody>,
+        remote: &'a RemoteAddr,
+    ) -> impl Future<Output = Response<CountedResponseBody<Body>>> + 'a {
+        let (request, call) = calls::begin(self.context.node.metrics(), request);
+        // The other futures of the call borrow the request. An `async fn` that took it by value would hold two copies.
+        let mut request = request.map(Resumed::unread);
+        async move { call.wrap_response(self.handle_call(&mut request, &remote.0).await) }
+    }
+
     /// Handles a call, including logging, tracing and limits.
-    async fn handle_call(
-        &self,
-        mut request: Request<CountedRequestBody<RequestBody>>,
-        remote: &str,
-    ) -> Result<Response<Body>, Infallible> {
-        let uri = request.uri().clone();
-        let path = uri.path();
-        let kind = response_content_type(&request);
+    async fn handle_call(&self, request: &mut CallRequest, remote: &str) -> Response<Body> {
+        let path = request.uri().path_and_query().cloned();
+        let path = path.as_ref().map_or("", PathAndQuery::path);
+        let kind = response_content_type(request);
         let started = (!STREAMING_METHODS.contains(&path)
             && !slow_requests::SELF_LOGGED_METHODS.contains(&path))
         .then(Instant::now);
@@ -173,13 +173,16 @@ impl Services {
             request.extensions_mut().insert(span.context());
         }
         let traced = span.is_some();
-        let mut response = match deadline::from_headers(request.headers()) {
-            None => self.call(path, request, traced).await?,
-            Some(deadline) => {
-                let extensions = request.extensions_mut();
-                extensions.insert(Deadline(deadline.into_std()));
-                deadline::enforce(deadline, self.call(path, request, traced)).await?
-            }
+        let deadline = deadline::from_headers(request.headers());
+        if let Some(deadline) = deadline {
+            let extensions = request.extensions_mut();
+            extensions.insert(Deadline(deadline.into_std()));
+        }
+        // The call is pinned here, because `enforce` would hold two copies of a future that it takes by value.
+        let call = pin!(self.call(path, request, traced));
+        let mut response = match deadline {
+            None => call.await,
+            Some(deadline) => deadline::enforce(deadline, call).await,
         };
         if let Some(span) = span {
             response = SpanBody::wrap(response, span);
@@ -191,70 +194,70 @@ impl Services {
         if let Some(kind) = kind {
             response.headers_mut().insert(CONTENT_TYPE, kind);
         }
-        Ok(response)
+        response
     }
 
-    /// Handles the frequent calls for keys without the gRPC library.
-    ///
-    /// # Errors
-    /// Returns the request if the library has to handle it.
-    async fn call_kv<B>(
-        &self,
-        method: &str,
-        request: Request<B>,
-    ) -> Result<Response<Body>, Request<Resumed<B>>>
-    where
-        B: http_body::Body<Data = Bytes, Error = hyper::Error> + Unpin,
-    {
-        if request.headers().contains_key(&GRPC_ENCODING) {
-            return Err(request.map(Resumed::unread));
+    /// Handles the frequent calls for keys without the gRPC library. Returns `None` if the library has to handle the request.
+    async fn call_kv(&self, method: &str, request: &mut CallRequest) -> Option<Response<Body>> {
+        if request.headers().contains_key(&GRPC_ENCODING)
+            || !matches!(method, "Range" | "Put" | "DeleteRange" | "Txn")
+        {
+            return None;
         }
-        let (service, max) = (&self.kv_service, self.receive_max);
-        Ok(match method {
-            "Range" => unary::encode(service.range(unary::decode(request, max).await?).await),
-            "Put" => unary::encode(service.put(unary::decode(request, max).await?).await),
-            "DeleteRange" => unary::encode(
-                service
-                    .delete_range(unary::decode(request, max).await?)
-                    .await,
-            ),
-            "Txn" => unary::encode(service.txn(unary::decode(request, max).await?).await),
-            _ => return Err(request.map(Resumed::unread)),
+        let message = request.body_mut().peek_message(self.receive_max).await?;
+        let kv = &self.kv_service;
+        Some(match method {
+            "Range" => unary::encode(kv.range(unary::decode(request, message)?).await),
+            "Put" => unary::encode(kv.put(unary::decode(request, message)?).await),
+            "Txn" => unary::encode(kv.txn(unary::decode(request, message)?).await),
+            _ => unary::encode(kv.delete_range(unary::decode(request, message)?).await),
         })
     }
 
-    async fn call(
+    /// Passes the request to a service of the gRPC library. Returns `None` if there is no such service.
+    fn call_library(
         &self,
-        path: &str,
-        mut request: Request<CountedRequestBody<RequestBody>>,
+        service: &str,
+        request: &mut CallRequest,
         traced: bool,
-    ) -> Result<Response<Body>, Infallible> {
+    ) -> Option<BoxFuture<Response<Body>, Infallible>> {
+        let request = std::mem::take(request);
+        Some(match (service, self.traced.as_ref().filter(|_| traced)) {
+            ("etcdserverpb.KV", Some((kv, _))) => kv.clone().call(request),
+            ("etcdserverpb.Lease", Some((_, lease))) => lease.clone().call(request),
+            ("etcdserverpb.KV", None) => self.kv.clone().call(request),
+            ("etcdserverpb.Lease", None) => self.lease.clone().call(request),
+            ("etcdserverpb.Watch", _) => self.watch.clone().call(request),
+            ("etcdserverpb.Cluster", _) => self.cluster.clone().call(request),
+            ("etcdserverpb.Maintenance", _) => self.maintenance.clone().call(request),
+            ("etcdserverpb.Auth", _) => self.auth.clone().call(request),
+            ("grpc.health.v1.Health", _) => self.health.clone().call(request),
+            ("v3lockpb.Lock", _) => self.lock.clone().call(request),
+            ("v3electionpb.Election", _) => self.election.clone().call(request),
+            _ => return None,
+        })
+    }
+
+    async fn call(&self, path: &str, request: &mut CallRequest, traced: bool) -> Response<Body> {
         let Some((service, method)) = path.strip_prefix('/').unwrap_or(path).rsplit_once('/')
         else {
-            return Ok(unimplemented(&format!("malformed method name: {path:?}")));
+            return unimplemented(&format!("malformed method name: {path:?}"));
         };
         if SERVICES.contains(&service)
             && let Some(refused) = negotiate_compression(request.headers_mut())
         {
-            return Ok(refused);
+            return refused;
         }
-        let traced = self.traced.as_ref().filter(|_| traced);
-        let mut response = match (service, traced) {
-            ("etcdserverpb.KV", Some((kv, _))) => kv.clone().call(request).await?,
-            ("etcdserverpb.Lease", Some((_, lease))) => lease.clone().call(request).await?,
-            ("etcdserverpb.KV", None) => match self.call_kv(method, request).await {
-                Ok(response) => response,
-                Err(request) => self.kv.clone().call(request).await?,
-            },
-            ("etcdserverpb.Lease", None) => self.lease.clone().call(request).await?,
-            ("etcdserverpb.Watch", _) => self.watch.clone().call(request).await?,
-            ("etcdserverpb.Cluster", _) => self.cluster.clone().call(request).await?,
-            ("etcdserverpb.Maintenance", _) => self.maintenance.clone().call(request).await?,
-            ("etcdserverpb.Auth", _) => self.auth.clone().call(request).await?,
-            ("grpc.health.v1.Health", _) => self.health.clone().call(request).await?,
-            ("v3lockpb.Lock", _) => self.lock.clone().call(request).await?,
-            ("v3electionpb.Election", _) => self.election.clone().call(request).await?,
-            (service, _) => return Ok(unimplemented(&format!("unknown service {service}"))),
+        let mut response = if service == "etcdserverpb.KV"
+            && !traced
+            && let Some(response) = self.call_kv(method, request).await
+        {
+            response
+        } else if let Some(call) = self.call_library(service, request, traced) {
+            let Ok(response) = call.await;
+            response
+        } else {
+            return unimplemented(&format!("unknown service {service}"));
         };
         if let Some(large) = response.extensions_mut().remove::<LargeRange>()
             && let Some(body) = large.take_body()
@@ -267,9 +270,9 @@ impl Services {
             && !headers.contains_key(&GRPC_MESSAGE)
         {
             let text = format!("unknown method {method} for service {service}");
-            return Ok(unimplemented(&text));
+            return unimplemented(&text);
         }
-        Ok(use_grpc_go_errors(response, self.receive_max))
+        use_grpc_go_errors(response, self.receive_max)
     }
 }
 

@@ -32,18 +32,33 @@ pub fn success_trailers() -> HeaderMap {
 }
 
 /// A request body whose first frames were read already.
+#[derive(Default)]
 pub struct Resumed<B> {
     read: VecDeque<Result<Frame<Bytes>, hyper::Error>>,
     rest: B,
 }
 
-impl<B> Resumed<B> {
+impl<B: HttpBody<Data = Bytes, Error = hyper::Error> + Unpin> Resumed<B> {
     /// Wraps a body that was not read.
     pub fn unread(body: B) -> Self {
         Resumed {
             read: VecDeque::new(),
             rest: body,
         }
+    }
+
+    /// Returns the message if the body is one uncompressed message of at most `receive_max` bytes in one frame. The whole body
+    /// can still be read afterwards.
+    pub async fn peek_message(&mut self, receive_max: usize) -> Option<Bytes> {
+        self.read = VecDeque::from([self.rest.frame().await?]);
+        let data = self.read.front()?.as_ref().ok()?.data_ref()?;
+        let message = only_message(data, receive_max)?;
+        // Some clients end the request with an empty frame.
+        if !self.rest.is_end_stream() {
+            self.read.extend(self.rest.frame().await);
+        }
+        let ended = self.rest.is_end_stream() && self.read.iter().skip(1).all(is_empty_data);
+        ended.then_some(message)
     }
 }
 
@@ -71,47 +86,16 @@ impl<B: HttpBody<Data = Bytes, Error = hyper::Error> + Unpin> HttpBody for Resum
     }
 }
 
-/// Reads the beginning of a request, and decodes it if it is the whole request.
-///
-/// # Errors
-/// Returns the request for the gRPC library if it is anything else than one valid message of at most `receive_max`
-/// bytes.
-pub async fn decode<M, B>(
-    request: Request<B>,
-    receive_max: usize,
-) -> Result<tonic::Request<M>, Request<Resumed<B>>>
-where
-    M: Message + Default,
-    B: HttpBody<Data = Bytes, Error = hyper::Error> + Unpin,
-{
-    let (parts, mut body) = request.into_parts();
-    let mut read = VecDeque::new();
-    read.extend(body.frame().await);
-    let message = match read.front() {
-        Some(Ok(frame)) => frame
-            .data_ref()
-            .and_then(|data| only_message(data, receive_max)),
-        _ => None,
-    };
-    // Some clients end the request with an empty frame.
-    if message.is_some() && !body.is_end_stream() {
-        read.extend(body.frame().await);
-    }
-    let ended = body.is_end_stream() && read.iter().skip(1).all(is_empty_data);
-    let message = message
-        .filter(|_| ended)
-        .and_then(|message| M::decode(message).ok());
-    match message {
-        Some(message) => {
-            let metadata = MetadataMap::from_headers(parts.headers);
-            Ok(tonic::Request::from_parts(
-                metadata,
-                parts.extensions,
-                message,
-            ))
-        }
-        None => Err(Request::from_parts(parts, Resumed { read, rest: body })),
-    }
+/// Decodes the message of a request, and takes the request's headers and extensions. If the message is invalid, returns `None` and
+/// leaves the request unchanged for the gRPC library.
+pub fn decode<M: Message + Default, B>(
+    request: &mut Request<B>,
+    message: Bytes,
+) -> Option<tonic::Request<M>> {
+    let message = M::decode(message).ok()?;
+    let metadata = MetadataMap::from_headers(std::mem::take(request.headers_mut()));
+    let extensions = std::mem::take(request.extensions_mut());
+    Some(tonic::Request::from_parts(metadata, extensions, message))
 }
 
 fn is_empty_data(frame: &Result<Frame<Bytes>, hyper::Error>) -> bool {
@@ -206,12 +190,21 @@ mod tests {
         collected.to_bytes().to_vec()
     }
 
+    /// Returns the decoded request, or the body for the library.
+    async fn decode_put(body: RequestBody) -> Result<PutRequest, Resumed<RequestBody>> {
+        let mut request = Request::new(Resumed::unread(body));
+        let message = request.body_mut().peek_message(MAX).await;
+        match message.and_then(|message| decode(&mut request, message)) {
+            Some(decoded) => Ok(decoded.into_inner()),
+            None => Err(request.into_body()),
+        }
+    }
+
     #[tokio::test]
     async fn one_message_is_decoded_and_everything_else_is_left_unread() {
         let message = put(10).encode_to_vec();
-        let request = Request::new(RequestBody::message(&message));
-        let decoded = decode::<PutRequest, _>(request, MAX).await;
-        assert_eq!(decoded.ok().map(tonic::Request::into_inner), Some(put(10)));
+        let decoded = decode_put(RequestBody::message(&message)).await;
+        assert_eq!(decoded.ok(), Some(put(10)));
 
         // Too large, not a message of this type, and a stream of messages.
         let stream = tokio_stream::iter([Bytes::from(message.clone()), Bytes::from(message)]);
@@ -223,13 +216,13 @@ mod tests {
             || RequestBody::Message(Some(Bytes::from_static(b"\0\0"))),
             || RequestBody::Message(None),
         ] {
-            let refused = decode::<PutRequest, _>(Request::new(body()), MAX).await;
-            let resumed = refused.expect_err("the library's part").into_body();
+            let refused = decode_put(body()).await;
+            let resumed = refused.expect_err("the library's part");
             assert_eq!(read(resumed).await, read(body()).await);
         }
         let body = RequestBody::Messages(Some(Box::pin(stream)));
-        let refused = decode::<PutRequest, _>(Request::new(body), MAX).await;
-        let resumed = refused.expect_err("the library's part").into_body();
+        let refused = decode_put(body).await;
+        let resumed = refused.expect_err("the library's part");
         assert_eq!(read(resumed).await.len(), 2 * (PREFIX_BYTES + 12));
     }
 

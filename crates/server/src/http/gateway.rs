@@ -166,10 +166,7 @@ async fn call_method(
     *request.uri_mut() = ::http::Uri::from_static(route.method.path);
     *request.headers_mut() = inner;
     request.extensions_mut().insert(remote.clone());
-    let response = match handler.services.answer(request, remote).await {
-        Ok(response) => response,
-        Err(never) => match never {},
-    };
+    let response = handler.services.answer(request, remote).await;
     let mut answers = ResponseMessages::new(response, gone, slot);
     if route.method.server_streaming {
         return Ok(stream(answers, route, headers).await);

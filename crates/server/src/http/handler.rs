@@ -1,6 +1,7 @@
 //! Handles every request on the client listeners: gRPC calls go to the services, all others to the HTTP endpoints.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::Arc;
 
 use ::http::{Method, Request, Response, Version};
@@ -20,34 +21,44 @@ use crate::telemetry::slow_requests::RemoteAddr;
 impl RequestHandler for Handler {
     async fn handle(
         self: &Arc<Self>,
-        mut request: Request<Incoming>,
+        request: Request<Incoming>,
         traffic: Traffic,
         remote: &RemoteAddr,
     ) -> Response<CountedResponseBody<Body>> {
         if is_plain_http(&request, traffic, self.http.gateway.is_some()) {
-            let response = match router::route(&self.http, &request, traffic).await {
-                Routed::Answered(response) => {
-                    endpoints::drain_body(request.body_mut()).await;
-                    response.map(|bytes| Body::new(Full::new(bytes)))
-                }
-                Routed::Gateway(path, sharing) => {
-                    sharing.apply(gateway::serve(self, &path, request, remote).await)
-                }
-            };
+            let response = handle_http(self, request, traffic, remote).await;
             return response.map(CountedResponseBody::uncounted);
         }
         if let Some(refused) = reject_non_grpc(&request) {
             return refused.map(CountedResponseBody::uncounted);
         }
-        match self.services.answer(request, remote).await {
-            Ok(response) => response,
-            Err(never) => match never {},
-        }
+        self.services.answer(request.map(Into::into), remote).await
     }
 
     fn background(&self) -> impl Future<Output = ()> + Send + 'static {
         self.http.node.clone().serve_mailbox()
     }
+}
+
+/// Handles a request for the HTTP endpoints. Its future takes several kilobytes. It is boxed, so that gRPC calls do not allocate
+/// this memory too.
+fn handle_http<'a>(
+    handler: &'a Arc<Handler>,
+    mut request: Request<Incoming>,
+    traffic: Traffic,
+    remote: &'a RemoteAddr,
+) -> Pin<Box<dyn Future<Output = Response<Body>> + Send + 'a>> {
+    Box::pin(async move {
+        match router::route(&handler.http, &request, traffic).await {
+            Routed::Answered(response) => {
+                endpoints::drain_body(request.body_mut()).await;
+                response.map(|bytes| Body::new(Full::new(bytes)))
+            }
+            Routed::Gateway(path, sharing) => {
+                sharing.apply(gateway::serve(handler, &path, request, remote).await)
+            }
+        }
+    })
 }
 
 /// Whether a request is for the HTTP endpoints and not for gRPC. With TLS, browsers use HTTP/2 too; without it, only

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use ::http::header::UPGRADE;
 use ::http::{Request, Response};
 use bytes::Bytes;
-use ferrite_http2::GatheredWrites;
+use ferrite_http2::{ConnectionCalls, GatheredWrites};
 use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -455,7 +455,7 @@ async fn serve_connection<H: RequestHandler>(
                 connection,
                 slot,
                 stopped.clone(),
-                |_| {},
+                Future::poll,
                 |connection| {
                     connection.graceful_shutdown();
                 },
@@ -478,7 +478,8 @@ async fn serve_connection<H: RequestHandler>(
             let writes = GatheredWrites::new(stream);
             let stream = KeepaliveStream::new(writes.clone(), min, &slot.activity);
             let stream = AuthorityRewrite::new(stream);
-            let mut builder = http2::builder(limits);
+            let mut calls = ConnectionCalls::default();
+            let mut builder = http2::builder(limits, calls.executor());
             // HTTP responses need a date, gRPC responses do not. The library adds it to all of a connection or to none.
             builder.auto_date_header(serves_http);
             let connection = builder.serve_connection(TokioIo::new(stream), service);
@@ -486,7 +487,13 @@ async fn serve_connection<H: RequestHandler>(
                 connection,
                 slot,
                 stopped,
-                |cx| writes.send(cx),
+                |mut connection, cx| {
+                    calls.poll_with(cx, |cx| {
+                        let polled = connection.as_mut().poll(cx);
+                        writes.send(cx);
+                        polled
+                    })
+                },
                 |connection| {
                     connection.graceful_shutdown();
                 },
@@ -506,23 +513,18 @@ fn insert_tls_info(request: &mut Request<Incoming>, caller: Option<&TlsConnectIn
     }
 }
 
-/// Serves until the client disconnects, the server stops or the slot is needed for another connection. Calls
-/// `after_poll` each time the connection has done all that it can do.
+/// Serves until the client disconnects, the server stops or the slot is needed for another connection. `poll`
+/// polls the connection together with what runs in its task.
 async fn run_to_end<C, E>(
     connection: C,
     slot: &ConnectionSlot,
     mut stopped: watch::Receiver<bool>,
-    after_poll: impl Fn(&mut TaskContext<'_>),
+    mut poll: impl FnMut(Pin<&mut C>, &mut TaskContext<'_>) -> Poll<C::Output>,
     send_goaway: impl FnOnce(Pin<&mut C>),
 ) where
     C: Future<Output = Result<(), E>>,
 {
     let mut connection = pin!(connection);
-    let poll = |connection: Pin<&mut C>, cx: &mut TaskContext<'_>| {
-        let polled = connection.poll(cx);
-        after_poll(cx);
-        polled
-    };
     tokio::select! {
         _ended = poll_fn(|cx| poll(connection.as_mut(), cx)) => return,
         // `is_ok` drops the `Ref` at once: it holds the channel's read lock.

@@ -1,7 +1,7 @@
 //! Limits for one HTTP/2 connection. `docs/limits.md` compares each of them with etcd's.
 
 use hyper::server::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::rt::TokioTimer;
 
 use crate::config::listeners::GrpcLimits;
 
@@ -17,9 +17,9 @@ const HEADER_LIST_BYTES_MAX: u32 = 256 << 10;
 /// once reaches it within a megabyte.
 const CANCELLED_UNSTARTED_MAX: usize = 2_048;
 
-/// Returns a builder for server connections with these limits.
-pub fn builder(calls: GrpcLimits) -> http2::Builder<TokioExecutor> {
-    let mut builder = http2::Builder::new(TokioExecutor::new());
+/// Returns a builder for server connections with these limits. `executor` runs their calls.
+pub fn builder<E>(calls: GrpcLimits, executor: E) -> http2::Builder<E> {
+    let mut builder = http2::Builder::new(executor);
     builder
         .timer(TokioTimer::new())
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -47,7 +47,7 @@ mod tests {
     use http_body_util::Empty;
     use hyper::body::Incoming;
     use hyper::service::service_fn;
-    use hyper_util::rt::TokioIo;
+    use hyper_util::rt::{TokioExecutor, TokioIo};
     use std::convert::Infallible;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
@@ -101,7 +101,8 @@ mod tests {
                 max_concurrent_streams: u32::MAX,
                 ..GrpcLimits::default()
             };
-            let connection = builder(limits).serve_connection(TokioIo::new(server), service);
+            let connection = builder(limits, TokioExecutor::new())
+                .serve_connection(TokioIo::new(server), service);
             let serving = tokio::spawn(connection);
             assert_eq!(verdict(&mut client).await.as_deref(), end, "{calls} calls");
             drop(client);

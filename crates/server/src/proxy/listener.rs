@@ -15,7 +15,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
@@ -162,7 +162,7 @@ async fn connection(
             let activity = Arc::new(Activity::new(Instant::now()));
             let min = Some(server.calls.keepalive_min_time);
             let stream = AuthorityRewrite::new(KeepaliveStream::new(stream, min, &activity));
-            let builder = http2::builder(server.calls);
+            let builder = http2::builder(server.calls, TokioExecutor::new());
             let service = service_fn(move |request: Request<Incoming>| {
                 let (server, remote) = (Arc::clone(&server), remote.clone());
                 let call = activity.begin(Instant::now());
@@ -253,15 +253,12 @@ impl Server {
         let deadline = deadline::from_headers(request.headers());
         let request = request.map(Body::new);
         let call = async {
-            let answer = self.services.call(service, method, request).await?;
-            Ok::<_, Infallible>(match answer {
-                Some(answer) => answer,
-                None => unimplemented(&format!("unknown service {service}")),
-            })
+            let Ok(answer) = self.services.call(service, method, request).await;
+            answer.unwrap_or_else(|| unimplemented(&format!("unknown service {service}")))
         };
         let mut answer = match deadline {
-            None => call.await?,
-            Some(deadline) => deadline::enforce(deadline, call).await?,
+            None => call.await,
+            Some(deadline) => deadline::enforce(deadline, call).await,
         };
         let headers = answer.headers();
         let code = headers.get("grpc-status").map(HeaderValue::as_bytes);

@@ -187,6 +187,7 @@ fn code(headers: &HeaderMap) -> Option<usize> {
 }
 
 /// A request body that counts its messages.
+#[derive(Default)]
 pub struct CountedRequestBody<B> {
     body: B,
     /// The metrics, and the index of the method.
