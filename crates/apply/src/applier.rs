@@ -313,16 +313,19 @@ impl Applier {
         if entry.data.is_empty() {
             return Ok(applied_without_request(vec![Effect::FirstCommitInTerm]));
         }
-        let request = match InternalRaftRequest::decode(entry.data.clone()) {
-            Ok(request) if has_content(&request) => request,
-            other => return self.apply_v2(entry, other.err()),
-        };
+        // The struct takes more than a kilobyte, so it is decoded in place and passed by reference.
+        let mut request = InternalRaftRequest::default();
+        let decoded = request.merge(entry.data.clone());
+        if decoded.is_err() || !has_content(&request) {
+            return self.apply_v2(entry, decoded.err());
+        }
         let request_id = match (&request.header, request.id) {
             (Some(header), 0) => header.id,
             (_, id) => id,
         };
         let operation = operation(&request);
-        let (outcome, effects) = self.dispatch(request, entry.index, !answered_here(request_id))?;
+        let (outcome, effects) =
+            self.dispatch(&request, entry.index, !answered_here(request_id))?;
         Ok(Applied {
             request_id,
             outcome,
@@ -370,22 +373,26 @@ impl Applier {
     #[allow(clippy::type_complexity)] // a response and its effects, which the caller stores in `Applied`
     fn dispatch(
         &mut self,
-        request: InternalRaftRequest,
+        request: &InternalRaftRequest,
         index: u64,
         skip_ranges: bool,
     ) -> Result<(Result<Response, ApplyError>, Vec<Effect>), StateError> {
-        if let Some(set) = request.cluster_version_set {
-            return self.set_cluster_version(&set, index);
+        if let Some(set) = &request.cluster_version_set {
+            return self.set_cluster_version(set, index);
         }
-        if let Some(set) = request.cluster_member_attr_set {
-            let attributes = set.member_attributes.unwrap_or_default();
+        if let Some(set) = &request.cluster_member_attr_set {
+            let attributes = set.member_attributes.clone().unwrap_or_default();
             let effects =
                 self.set_attributes(set.member_id, attributes.name, attributes.client_urls);
             return Ok((Ok(Response::Empty), effects));
         }
-        if let Some(set) = request.downgrade_info_set {
+        if let Some(set) = &request.downgrade_info_set {
             self.cluster.set_downgrade(DowngradeInfo {
-                target_version: if set.enabled { set.ver } else { String::new() },
+                target_version: if set.enabled {
+                    set.ver.clone()
+                } else {
+                    String::new()
+                },
                 enabled: set.enabled,
             });
             self.persist_cluster();
@@ -394,8 +401,8 @@ impl Applier {
         if request.downgrade_version_test.is_some() {
             return Ok((Ok(Response::Empty), Vec::new()));
         }
-        if let Some(alarm) = request.alarm {
-            let alarms = self.alarms.apply(&alarm, &self.backend);
+        if let Some(alarm) = &request.alarm {
+            let alarms = self.alarms.apply(alarm, &self.backend);
             return Ok((
                 Ok(Response::Alarm(pb::AlarmResponse {
                     header: None,
@@ -404,13 +411,13 @@ impl Applier {
                 Vec::new(),
             ));
         }
-        if let Some(checkpoint) = request.lease_checkpoint {
+        if let Some(checkpoint) = &request.lease_checkpoint {
             let persist = self.config.lease_checkpoint_persist
                 || self
                     .cluster
                     .version
                     .is_some_and(|v| v >= Version::new(3, 6, 0));
-            for point in checkpoint.checkpoints {
+            for point in &checkpoint.checkpoints {
                 self.lessor
                     .checkpoint(point.id, point.remaining_ttl, persist, &self.backend);
             }
@@ -433,7 +440,7 @@ impl Applier {
                 Err(ApplyError::NoSpace)
             } else {
                 let fits = self.fits(kv::put_cost(put));
-                self.permit_with_leases(&request, |may| may.put(put))
+                self.permit_with_leases(request, |may| may.put(put))
                     .and_then(|()| self.put(put))
                     .and_then(|response| within_quota(fits, response, &mut effects))
             }
@@ -445,7 +452,7 @@ impl Applier {
                 Err(ApplyError::NoSpace)
             } else {
                 let fits = self.fits(cost);
-                self.permit_with_leases(&request, |may| may.txn(txn))
+                self.permit_with_leases(request, |may| may.txn(txn))
                     .and_then(|()| self.txn(txn, skip_ranges))
                     .and_then(|response| within_quota(fits, response, &mut effects))
             }
@@ -461,7 +468,7 @@ impl Applier {
             }
         } else if let Some(delete) = &request.delete_range {
             self.unless_corrupt(corrupt, |state| {
-                state.permit_with_leases(&request, |may| may.delete_range(delete))?;
+                state.permit_with_leases(request, |may| may.delete_range(delete))?;
                 let (response, changes) =
                     kv::apply_delete_range(&state.store, delete, &mut state.lessor)?;
                 state.changes = changes;
@@ -469,7 +476,7 @@ impl Applier {
             })
         } else if let Some(range) = &request.range {
             self.unless_corrupt(corrupt, |state| {
-                state.permit(&request, |auth, auth_info| {
+                state.permit(request, |auth, auth_info| {
                     auth.is_range_permitted(auth_info, &range.key, &range.range_end)
                 })?;
                 Ok(Response::Range(kv::range(&state.store, range)?))
@@ -483,10 +490,10 @@ impl Applier {
             })
         } else if let Some(revoke) = &request.lease_revoke {
             self.unless_corrupt(corrupt, |state| {
-                state.permit_with_leases(&request, |may| may.lease(revoke.id))?;
+                state.permit_with_leases(request, |may| may.lease(revoke.id))?;
                 state.revoke(revoke.id, &mut effects)
             })
-        } else if let Some(outcome) = self.auth_request(&request, index, &mut effects) {
+        } else if let Some(outcome) = self.auth_request(request, index, &mut effects) {
             outcome
         } else {
             return Err(StateError::BadEntry {

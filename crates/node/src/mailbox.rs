@@ -87,7 +87,8 @@ pub async fn serve<T: 'static>(
                 .as_mut()?
                 .outbox
                 .downcast_mut::<Outbox<T>>()?;
-            Some(std::mem::take(&mut outbox.items))
+            // The outbox keeps its capacity for the next batch.
+            Some(outbox.items.split_off(0))
         });
         let items = items.unwrap_or_default();
         if !items.is_empty() {

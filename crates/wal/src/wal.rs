@@ -366,11 +366,7 @@ impl Wal {
             last = entry.index;
         }
         for entry in entries {
-            if entry.has_large_data() {
-                self.append_large(entry)?;
-            } else {
-                self.append(record::ENTRY, entry)?;
-            }
+            self.append_entry(entry)?;
             self.last_index = entry.index;
         }
         if let Some(state) = hard_state
@@ -502,21 +498,33 @@ impl Wal {
             unreachable!("a vector grows as needed");
         }
         self.crc = record::append(&mut self.buffer, kind, &self.scratch, self.crc);
+        self.flush_if_full()
+    }
+
+    fn flush_if_full(&mut self) -> Result<(), Error> {
         if self.buffer.len() > BUFFER_BYTES_MAX {
             self.flush()?;
         }
         Ok(())
     }
 
-    /// Writes the buffered records and an entry with large data, which is not copied into the buffer.
-    fn append_large(&mut self, entry: &raftpb::Entry) -> Result<(), Error> {
+    /// Appends an entry. Small data is copied into the buffer. Large data is written at once, after the buffered records.
+    fn append_entry(&mut self, entry: &raftpb::Entry) -> Result<(), Error> {
+        if entry.data.is_empty() {
+            return self.append(record::ENTRY, entry);
+        }
         self.scratch.clear();
         entry.encode_before_data(&mut self.scratch);
         let (start, data) = (&self.scratch, &entry.data);
         let (crc, padding) =
             record::append_start(&mut self.buffer, record::ENTRY, start, data, self.crc);
         self.crc = crc;
-        self.write(data, padding)
+        if entry.has_large_data() {
+            return self.write(data, padding);
+        }
+        self.buffer.extend_from_slice(data);
+        self.buffer.resize(self.buffer.len() + padding, 0);
+        self.flush_if_full()
     }
 
     fn flush(&mut self) -> Result<(), Error> {

@@ -407,6 +407,8 @@ impl ApplyStage {
         seen: &mut impl FnMut(Option<Operation>, bool, Duration),
         effects: &mut Effects<R>,
     ) -> Result<(), String> {
+        effects.answers.reserve(job.entries.len());
+        effects.watch.reserve(job.entries.len());
         let mut done = 0;
         let mut now = clock();
         for entry in &job.entries {
