@@ -10,7 +10,10 @@ use std::time::{Duration, Instant};
 
 /// Number of written bytes after which a commit syncs the file. A sync of another file on the disk, such as the log of a
 /// member, also waits for the unsynced bytes of this one. Adjacent pages are written together up to this size.
-const SYNC_AFTER_BYTES: u64 = 512 << 10;
+const SYNC_AFTER_BYTES: usize = 256 << 10;
+/// Size from which a commit needs throughput more than short syncs. It syncs half as often, and never within a page with overflow.
+/// On a disk with slow syncs, the commits of a busy member grow to this size.
+const BULK_COMMIT_BYTES: u64 = 4 << 20;
 
 /// Statistics of a commit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -44,10 +47,17 @@ pub(crate) fn write_out(
     freelist: Option<(u64, &[u8])>,
     meta: &Meta,
     slot: u64,
+    pause: &dyn Fn(),
     stats: &mut CommitStats,
 ) -> Result<(), Error> {
     let page_size = inner.page_size as u64;
+    let (sync_after_bytes, part_bytes) = match stats.pages_written * page_size < BULK_COMMIT_BYTES {
+        true => (SYNC_AFTER_BYTES as u64, SYNC_AFTER_BYTES),
+        false => (2 * SYNC_AFTER_BYTES as u64, usize::MAX),
+    };
     let mut out = CommitWriter {
+        pause,
+        sync_after_bytes,
         inner,
         stats,
         unsynced_bytes: 0,
@@ -56,14 +66,17 @@ pub(crate) fn write_out(
     let mut run_at = 0;
     let mut run_end = 0;
     for (id, page) in pages {
-        let at = id * page_size;
-        if run_end != at || run_end - run_at >= SYNC_AFTER_BYTES {
-            out.write(run_at, &run)?;
-            run.clear();
-            run_at = at;
+        let mut at = id * page_size;
+        for part in page.raw().chunks(part_bytes) {
+            if run_end != at || run_end - run_at >= sync_after_bytes {
+                out.write(run_at, &run)?;
+                run.clear();
+                run_at = at;
+            }
+            run.push(part);
+            at += part.len() as u64;
+            run_end = at;
         }
-        run.push(page.raw());
-        run_end = at + page.raw().len() as u64;
     }
     out.write(run_at, &run)?;
     if let Some((id, bytes)) = freelist {
@@ -76,6 +89,8 @@ pub(crate) fn write_out(
 
 /// Writes to the file, syncs it, and counts both.
 struct CommitWriter<'a> {
+    pause: &'a dyn Fn(),
+    sync_after_bytes: u64,
     inner: &'a Inner,
     stats: &'a mut CommitStats,
     unsynced_bytes: u64,
@@ -87,9 +102,10 @@ impl CommitWriter<'_> {
         if pages.is_empty() {
             return Ok(());
         }
-        if self.unsynced_bytes >= SYNC_AFTER_BYTES {
+        if self.unsynced_bytes >= self.sync_after_bytes {
             self.sync()?;
         }
+        (self.pause)();
         let started = Instant::now();
         let len: u64 = pages.iter().map(|page| page.len() as u64).sum();
         self.inner

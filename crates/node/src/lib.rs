@@ -35,7 +35,7 @@ use ferrite_apply::{AuthView, Response, operation};
 use ferrite_metrics::{Metrics, Operation};
 use ferrite_mvcc::Store;
 use ferrite_peer::Transport;
-use ferrite_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
+use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::raftpb::ConfChange;
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -117,6 +117,14 @@ struct Threads {
 /// A running member. Cheap to clone.
 #[derive(Clone)]
 pub struct Node(Arc<Inner>);
+
+// Without these two implementations, the compiler checks every type inside a node again for each future that holds one. That
+// doubles the time for checking the server's crate.
+// SAFETY: the only field is `Send`, as the assertion below proves.
+unsafe impl Send for Node {}
+// SAFETY: the only field is `Sync`, as the assertion below proves.
+unsafe impl Sync for Node {}
+const _: fn(&Node) -> &(dyn Send + Sync) = |Node(field)| field;
 
 struct Inner {
     config: Config,
@@ -272,6 +280,7 @@ impl Node {
         };
         let log_thread = LogThread {
             stage: stages.log,
+            priority: stages.commit.disk.priority().clone(),
             queue: wal.clone(),
             raft: raft.clone(),
             apply: apply.clone(),
@@ -466,7 +475,7 @@ impl Node {
     /// [`Error`]. After a timeout the request may still be applied.
     pub fn propose_until(
         &self,
-        request: InternalRaftRequest,
+        mut request: InternalRaftRequest,
         deadline: Option<Instant>,
     ) -> impl Future<Output = ProposalResult> + Send {
         // Encode the request before the first await: it is a large struct that the future should not hold.
@@ -474,7 +483,7 @@ impl Node {
             Err(Error::TooManyRequests)
         } else {
             let asked = RequestMetricGuard::new(self, operation(&request));
-            Ok((asked, self.proposal(request)))
+            Ok((asked, self.proposal(&mut request)))
         };
         async move {
             let (asked, proposal) = taken?;
@@ -494,16 +503,16 @@ impl Node {
         }
     }
 
-    fn proposal(&self, mut request: InternalRaftRequest) -> Result<Proposal, Error> {
+    fn proposal(&self, request: &mut InternalRaftRequest) -> Result<Proposal, Error> {
         let id = self.next_id();
-        request.header = Some(RequestHeader {
-            id,
-            ..request.header.unwrap_or_default()
-        });
-        if request.encoded_len() > self.0.config.max_request_bytes {
+        request.header.get_or_insert_default().id = id;
+        let length = request.encoded_len();
+        if length > self.0.config.max_request_bytes {
             return Err(Error::TooLarge);
         }
-        let data = Bytes::from(request.encode_to_vec());
+        let mut data = Vec::with_capacity(length);
+        request.encode_raw(&mut data);
+        let data = Bytes::from(data);
         Ok(Proposal { id, data })
     }
 
@@ -522,27 +531,31 @@ impl Node {
         .await
     }
 
-    async fn wait_for(
+    /// Submits the input at once, so that the future does not hold it. The future waits for the result.
+    fn wait_for(
         &self,
         id: u64,
         input: Input<ReadWaiter>,
         timeout: Option<Duration>,
-    ) -> ProposalResult {
+    ) -> impl Future<Output = ProposalResult> + Send {
         let started = Instant::now();
         let answer = self.0.waiters.register(id);
         let waiter = WaiterGuard { node: self, id };
-        if mailbox::submit(&self.0.raft, input).is_err() {
-            return Err(Error::TooManyRequests);
+        let is_refused = mailbox::submit(&self.0.raft, input).is_err();
+        async move {
+            if is_refused {
+                return Err(Error::TooManyRequests);
+            }
+            let outcome = match timeout {
+                None => answer.await.unwrap_or(Err(Error::Stopped)),
+                Some(timeout) => match tokio::time::timeout(timeout, answer).await {
+                    Ok(answered) => answered.unwrap_or(Err(Error::Stopped)),
+                    Err(_) => Err(self.timeout_cause(started)),
+                },
+            };
+            drop(waiter);
+            outcome
         }
-        let outcome = match timeout {
-            None => answer.await.unwrap_or(Err(Error::Stopped)),
-            Some(timeout) => match tokio::time::timeout(timeout, answer).await {
-                Ok(answered) => answered.unwrap_or(Err(Error::Stopped)),
-                Err(_) => Err(self.timeout_cause(started)),
-            },
-        };
-        drop(waiter);
-        outcome
     }
 
     /// Chooses the error for a proposal that got no response, by its likely cause.

@@ -18,6 +18,7 @@ pub mod memfs;
 pub mod names;
 mod options;
 mod preallocator;
+mod priority;
 pub mod reader;
 pub mod record;
 mod repair;
@@ -26,6 +27,7 @@ mod wal;
 
 pub use error::Error;
 pub use options::{Options, Preallocation};
+pub use priority::AppendPriority;
 pub use reader::Recovered;
 pub use wal::{Wal, must_sync};
 

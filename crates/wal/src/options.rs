@@ -5,6 +5,7 @@ use std::sync::Arc;
 use ferrite_metrics::Metrics;
 
 use crate::fs::{Fs, RealFs};
+use crate::priority::AppendPriority;
 
 /// How zeros are written ahead of the log's tail and the next segment is prepared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -27,6 +28,8 @@ pub struct Options {
     pub no_fsync: bool,
     /// How space is prepared.
     pub preallocation: Preallocation,
+    /// Tells the helper thread when to pause.
+    pub priority: AppendPriority,
     /// Receives the durations of disk operations.
     pub metrics: Arc<Metrics>,
 }
@@ -38,6 +41,7 @@ impl Default for Options {
             segment_bytes: crate::SEGMENT_BYTES,
             no_fsync: false,
             preallocation: Preallocation::Thread,
+            priority: AppendPriority::default(),
             metrics: Arc::default(),
         }
     }

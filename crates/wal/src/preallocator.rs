@@ -14,8 +14,10 @@ use std::time::Duration;
 use crate::error::{Error, io};
 use crate::fs::{Fs, LogFile, OpenMode};
 use crate::options::{Options, Preallocation};
+use crate::priority::AppendPriority;
 
-/// The helper keeps this many bytes of zeros ahead of the tail. At 40 MB/s this is a tenth of a second.
+/// The helper keeps this many bytes of zeros ahead of the tail, and at the start of the next segment.
+/// At 40 MB/s this is a tenth of a second.
 const AHEAD_BYTES: u64 = 4 << 20;
 /// Bytes written between two pauses. The step is small, so that an append's own fsync hardly waits for it.
 const STEP_BYTES: u64 = 256 << 10;
@@ -115,6 +117,7 @@ struct Shared {
     wake: Condvar,
     failed: AtomicBool,
     fsync: bool,
+    priority: AppendPriority,
 }
 
 /// Owns the helper thread.
@@ -148,6 +151,7 @@ impl Preallocator {
             wake: Condvar::new(),
             failed: AtomicBool::new(false),
             fsync: !options.no_fsync,
+            priority: options.priority.clone(),
         });
         let mut preallocator = Preallocator {
             fs: options.fs.clone(),
@@ -260,8 +264,8 @@ fn run(fs: &dyn Fs, dir: &Path, segment_bytes: u64, shared: &Shared) {
             }
             let spare = state.spare.as_ref().map(|spare| spare.region.clone());
             spare
-                .filter(|region| region.zeroed_to() < region.limit)
-                .map(|region| (region, segment_bytes))
+                .filter(|region| region.zeroed_to() < region.limit.min(AHEAD_BYTES))
+                .map(|region| (region, AHEAD_BYTES))
         } else {
             None
         };
@@ -273,6 +277,7 @@ fn run(fs: &dyn Fs, dir: &Path, segment_bytes: u64, shared: &Shared) {
             continue;
         };
         drop(state);
+        shared.priority.wait();
         let step = (region.zeroed_to() + STEP_BYTES).min(target);
         let written = region.zero_to(step).is_ok();
         // Sync without the write lock, so that the appender does not wait for it.

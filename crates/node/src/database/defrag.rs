@@ -154,7 +154,7 @@ impl Defrag {
     pub fn apply_batch(&self, batch: &Batch) -> Result<(), DefragError> {
         let current = self.buckets.get(self.at).map(Vec::as_slice);
         self.new
-            .commit_where(batch, |bucket: Bucket, key| match current {
+            .commit_where(batch, &|| {}, |bucket: Bucket, key| match current {
                 None => true,
                 Some(current) => match bucket.name().as_bytes().cmp(current) {
                     std::cmp::Ordering::Less => true,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use ferrite_bolt::{Db, Error as BoltError, Options, PageFile};
 use ferrite_wal::fs::{Fs, LogFile, OpenMode, RealFs};
 use ferrite_wal::snap::SnapDir;
-use ferrite_wal::{Options as WalOptions, Preallocation};
+use ferrite_wal::{AppendPriority, Options as WalOptions, Preallocation};
 
 use super::engine::{DatabaseOptions, Engine};
 
@@ -22,6 +22,7 @@ pub struct Disk {
     preparation: Preallocation,
     /// Overrides the configured size of the database's page cache, in bytes.
     cache_bytes: Option<usize>,
+    priority: AppendPriority,
     real: bool,
 }
 
@@ -34,6 +35,7 @@ impl Disk {
             segment_bytes: options.segment_bytes,
             preparation: options.preallocation,
             cache_bytes: None,
+            priority: options.priority,
             real: true,
         }
     }
@@ -45,6 +47,7 @@ impl Disk {
             segment_bytes,
             preparation: Preallocation::Inline,
             cache_bytes: None,
+            priority: AppendPriority::default(),
             real: false,
         }
     }
@@ -70,6 +73,11 @@ impl Disk {
         &self.fs
     }
 
+    /// Lets other writes to this disk wait for large appends to the log.
+    pub fn priority(&self) -> &AppendPriority {
+        &self.priority
+    }
+
     /// Options for opening the log on this disk.
     pub fn wal_options(&self, config: &crate::Config) -> WalOptions {
         WalOptions {
@@ -77,6 +85,7 @@ impl Disk {
             segment_bytes: self.segment_bytes,
             no_fsync: config.no_fsync,
             preallocation: self.preparation,
+            priority: self.priority.clone(),
             metrics: Arc::clone(&config.metrics),
         }
     }

@@ -189,13 +189,14 @@ impl Engine {
     /// # Errors
     /// The I/O error. Every later call fails too.
     pub fn commit(&self, batch: &Batch) -> Result<CommitStats, BoltError> {
-        self.commit_where(batch, |_, _| true)
+        self.commit_where(batch, &|| {}, |_, _| true)
     }
 
-    /// Like [`Engine::commit`], but writes only the changes that `wanted` accepts.
+    /// Like [`Engine::commit`], but writes only the changes that `wanted` accepts, and calls `pause` before each write.
     pub(crate) fn commit_where(
         &self,
         batch: &Batch,
+        pause: &dyn Fn(),
         wanted: impl Fn(Bucket, &[u8]) -> bool,
     ) -> Result<CommitStats, BoltError> {
         failpoint("beforeStartDBTxn");
@@ -218,7 +219,7 @@ impl Engine {
         }
         failpoint("afterWritebackBuf");
         failpoint("beforeCommit");
-        let stats = tx.commit()?;
+        let stats = tx.commit_with_pauses(pause)?;
         failpoint("afterCommit");
         Ok(stats)
     }

@@ -257,7 +257,7 @@ impl CommitStage {
     fn commit(&mut self, sealed: &CommitJob) -> Result<Effects, String> {
         let engine = self.engine.lock().clone();
         let stats = engine
-            .commit(&sealed.batch)
+            .commit_where(&sealed.batch, &|| self.disk.priority().wait(), |_, _| true)
             .map_err(|error| error.to_string())?;
         let view = engine.view().map_err(|error| error.to_string())?;
         let still_current = self.backend.commit_done(view);

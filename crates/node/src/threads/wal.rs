@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use ferrite_failpoints::failpoint;
 use ferrite_peer::Transport;
-use ferrite_wal::Error as WalError;
+use ferrite_wal::{AppendPriority, Error as WalError};
 
 use super::OnFatal;
 use crate::queue::{Queue, QueueState};
@@ -23,6 +23,9 @@ const SLOW_SYNC: Duration = Duration::from_secs(1);
 /// The log thread of the only voter applies puts of up to this size itself if it has nothing else to write. All other
 /// entries may take long, whatever their size: it leaves them to the apply thread, and goes on writing.
 const APPLIED_HERE_BYTES: usize = 64 << 10;
+
+/// A batch with an entry of this size has priority over other writes to the disk.
+const PRIORITY_ENTRY_BYTES: usize = 256 << 10;
 
 /// First byte of an encoded `InternalRaftRequest` with a put: the number and the type of that field.
 const PUT_FIELD: u8 = 4 << 3 | 2;
@@ -67,6 +70,8 @@ impl SyncTimer {
 pub struct LogThread<R> {
     /// The stage.
     pub stage: LogStage,
+    /// Lets other writes to the disk wait for large entries.
+    pub priority: AppendPriority,
     /// Its inputs.
     pub queue: Queue<LogInput>,
     /// Receives completed jobs.
@@ -102,7 +107,10 @@ impl<R: Send + 'static> LogThread<R> {
     fn execute(&mut self, batch: &mut VecDeque<LogInput>) -> Result<Option<String>, WalError> {
         let started = Instant::now();
         self.watch.begin();
-        let effects = self.stage.step(batch)?;
+        let effects = match batch.iter().any(has_priority) {
+            true => self.priority.run(|| self.stage.step(batch))?,
+            false => self.stage.step(batch)?,
+        };
         self.watch.end();
         let took = started.elapsed();
         if took > SLOW_SYNC {
@@ -128,4 +136,13 @@ impl<R: Send + 'static> LogThread<R> {
         (self.run_next)(is_short && self.queue.is_empty());
         Ok(None)
     }
+}
+
+fn has_priority(input: &LogInput) -> bool {
+    let LogInput::Persist(job) = input else {
+        return false;
+    };
+    job.entries
+        .iter()
+        .any(|entry| entry.data.len() >= PRIORITY_ENTRY_BYTES)
 }

@@ -40,6 +40,7 @@ fn options(fs: &MemFs) -> Options {
         segment_bytes: SEGMENT_BYTES,
         no_fsync: false,
         preallocation: Preallocation::Inline,
+        priority: Default::default(),
         metrics: Default::default(),
     }
 }

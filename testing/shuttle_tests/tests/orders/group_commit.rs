@@ -77,6 +77,7 @@ fn options(fs: &MemFs) -> Options {
         segment_bytes: 64 << 10,
         no_fsync: false,
         preallocation: Preallocation::Inline,
+        priority: Default::default(),
         metrics: Default::default(),
     }
 }
@@ -154,6 +155,7 @@ fn run(cut: bool) {
     let (ending, raft_ending) = (Arc::clone(&waiters), raft_queue.clone());
     let log = LogThread {
         stage: LogStage::new(wal, snaps, 1, 0, 0),
+        priority: Default::default(),
         queue: log_queue.clone(),
         raft: raft_queue.clone(),
         apply: Queue::new(100),
