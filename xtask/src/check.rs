@@ -114,12 +114,10 @@ fn go() -> Result<()> {
             String::from_utf8_lossy(&output.stderr)
         )));
     }
-    // Not in `kubernetes`: `go vet` would compile all of Kubernetes. What it compiles here is used again by the builds with the
-    // same flag and variable.
+    // Not in `kubernetes`: `go vet` would compile all of Kubernetes.
     run_visible(
-        Command::new(go)
-            .args(["vet", "-trimpath", "./..."])
-            .env("CGO_ENABLED", "0")
+        setup::go_command(&go, "vet")
+            .arg("./...")
             .current_dir(programs.join("go")),
     )
 }

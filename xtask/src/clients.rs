@@ -82,11 +82,10 @@ fn python(library: &str, dir: &Path) -> Result<()> {
 /// Builds the Go program for `clientv3` and grpc-go.
 fn go(dir: &Path) -> Result<()> {
     run_visible(
-        Command::new(setup::go()?)
-            .args(["build", "-trimpath", "-o"])
+        setup::go_command(&setup::go()?, "build")
+            .arg("-o")
             .arg(dir.join("go-client"))
             .arg("./client")
-            .env("CGO_ENABLED", "0")
             .current_dir(sources().join("go")),
     )
 }

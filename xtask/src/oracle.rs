@@ -47,11 +47,10 @@ pub fn current() -> Result<PathBuf> {
     std::fs::create_dir_all(&dir).map_err(Error::io(dir.display()))?;
     say("building etcd's programs, to compare ours with; this takes some minutes");
     run_visible(
-        Command::new(go)
-            .args(["build", "-trimpath", "-o"])
+        setup::go_command(&go, "build")
+            .arg("-o")
             .arg(&dir)
             .arg("tool")
-            .env("CGO_ENABLED", "0")
             .current_dir(&source),
     )?;
     // Go names a program after its module's directory.

@@ -136,6 +136,23 @@ pub fn go() -> Result<PathBuf> {
     }
 }
 
+/// Returns the command `go build` or `go vet`. All such commands have the same options, so that Go compiles each package once.
+#[must_use]
+pub fn go_command(go: &Path, verb: &str) -> Command {
+    let mut command = Command::new(go);
+    // Debug information and the compiler's garbage collection take time, and change nothing in the generated code.
+    command
+        .args([
+            verb,
+            "-trimpath",
+            "-gcflags=all=-dwarf=false",
+            "-ldflags=-w",
+        ])
+        .env("GOGC", "400")
+        .env("CGO_ENABLED", "0");
+    command
+}
+
 /// Installs a component of the toolchain, such as `fmt` or `clippy`, if it is missing.
 ///
 /// # Errors
