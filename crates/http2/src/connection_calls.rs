@@ -15,17 +15,18 @@ use futures_util::task::AtomicWaker;
 use hyper::rt::Executor;
 use parking_lot::Mutex;
 use tokio::task::coop::unconstrained;
+use tokio::task::yield_now;
 
 /// How often a connection is polled before other tasks run: once to read requests, and once to send the responses that are ready
 /// at once.
 const POLLS_PER_TURN: usize = 2;
 
-type Call = Pin<Box<dyn Future<Output = ()> + Send>>;
+type BoxedFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Passes the new calls of one connection to its [`ConnectionCalls`]. The HTTP/2 library starts calls only while the connection is
 /// polled, so this wakes no task.
 #[derive(Clone)]
-pub struct CallExecutor(Arc<Mutex<Vec<Call>>>);
+pub struct CallExecutor(Arc<Mutex<Vec<BoxedFuture>>>);
 
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for CallExecutor {
     fn execute(&self, call: F) {
@@ -74,11 +75,13 @@ impl Wake for WakeFlag {
 /// The open calls of one connection. Dropping this cancels them.
 pub struct ConnectionCalls {
     executor: CallExecutor,
-    open: FuturesUnordered<Call>,
+    open: FuturesUnordered<BoxedFuture>,
     /// Empty while the task runs, so that the connection and its calls can wake each other without scheduling the task again.
     task: Arc<AtomicWaker>,
     connection_woken: Arc<WakeFlag>,
     calls_woken: Arc<WakeFlag>,
+    /// Wakes the task for its next turn if the last one left work.
+    yielding: Option<BoxedFuture>,
 }
 
 impl Default for ConnectionCalls {
@@ -90,6 +93,7 @@ impl Default for ConnectionCalls {
             connection_woken: WakeFlag::new(&task),
             calls_woken: WakeFlag::new(&task),
             task,
+            yielding: None,
         }
     }
 }
@@ -111,11 +115,11 @@ impl ConnectionCalls {
         for _ in 0..POLLS_PER_TURN {
             let waker = self.connection_woken.reset();
             let connection = poll_connection(&mut Context::from_waker(&waker));
-            self.poll_calls();
+            let has_new_calls = self.poll_calls();
             if connection.is_ready() {
                 return connection;
             }
-            if !self.connection_woken.is_set() {
+            if !has_new_calls || !self.connection_woken.is_set() {
                 break;
             }
         }
@@ -123,17 +127,27 @@ impl ConnectionCalls {
         self.poll_calls();
         self.task.register(cx.waker());
         if self.connection_woken.is_set() || self.calls_woken.is_set() {
-            cx.waker().wake_by_ref();
+            self.yield_turn(cx);
         }
         Poll::Pending
     }
 
-    /// Polls the calls that are new or were woken.
-    fn poll_calls(&mut self) {
+    /// Asks for another turn after the runtime has looked at the sockets of other connections. A task that wakes itself would run
+    /// before that, so that a large response would delay small requests.
+    fn yield_turn(&mut self, cx: &mut Context<'_>) {
+        let yielding = self.yielding.insert(Box::pin(yield_now()));
+        if yielding.as_mut().poll(cx).is_ready() {
+            cx.waker().wake_by_ref();
+        }
+    }
+
+    /// Polls the calls that are new or were woken. Returns whether there were new ones.
+    fn poll_calls(&mut self) -> bool {
         let before = self.open.len();
         self.open.extend(self.executor.0.lock().drain(..));
-        if self.open.len() == before && !self.calls_woken.is_set() {
-            return;
+        let has_new_calls = self.open.len() > before;
+        if !has_new_calls && !self.calls_woken.is_set() {
+            return false;
         }
         let calls = poll_fn(|cx| {
             while ready!(self.open.poll_next_unpin(cx)).is_some() {}
@@ -143,6 +157,7 @@ impl ConnectionCalls {
         // connection could not write. A call that computes for long must yield by itself.
         let waker = self.calls_woken.reset();
         let _all_ended = pin!(unconstrained(calls)).poll(&mut Context::from_waker(&waker));
+        has_new_calls
     }
 }
 
@@ -152,7 +167,6 @@ mod tests {
     use std::time::Duration;
 
     use tokio::sync::oneshot;
-    use tokio::task::yield_now;
 
     use super::*;
 
