@@ -132,12 +132,12 @@ fn rust(dir: &Path) -> Result<()> {
 /// Returns the `protoc` that the build script of `etcd-client` requires: the installed one, in CI that of Debian, or else
 /// `ferrite-codegen`'s, which takes a minute to build.
 fn protoc() -> Result<PathBuf> {
-    if let Some(installed) = on_path("protoc") {
+    if let Some(installed) = installed_protoc() {
         return Ok(installed);
     }
     if in_ci()
-        && setup::packages(&["protobuf-compiler"]).is_ok()
-        && let Some(installed) = on_path("protoc")
+        && setup::packages(&["protobuf-compiler", "libprotobuf-dev"]).is_ok()
+        && let Some(installed) = installed_protoc()
     {
         return Ok(installed);
     }
@@ -150,6 +150,12 @@ fn protoc() -> Result<PathBuf> {
         "protoc",
     ]))?;
     Ok(target_dir().join("debug/protoc"))
+}
+
+/// Returns the `protoc` in `PATH` if it finds Google's standard schemas. Debian has them in a separate package.
+fn installed_protoc() -> Option<PathBuf> {
+    let compile = ["-o/dev/null", "google/protobuf/descriptor.proto"];
+    on_path("protoc").filter(|_| succeeds("protoc", &compile))
 }
 
 /// Finds the `etcdctl` of the distribution or installs it.
