@@ -159,7 +159,7 @@ impl StagingDir {
         tar.args(["--create", "--format=gnu", "--sort=name", "--numeric-owner"])
             .args(["--owner=0", "--group=0"])
             .arg(format!("--mtime=@{date}"))
-            .args(["--use-compress-program", "gzip --best --no-name"])
+            .args(["--use-compress-program", "gzip --no-name"])
             .arg("--file")
             .arg(to)
             .arg("--directory")
