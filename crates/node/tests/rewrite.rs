@@ -1,5 +1,6 @@
 //! Defragmentation while the database is changed: no change is lost or undone, whatever part is already copied.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -81,7 +82,7 @@ fn what_is_written_meanwhile_is_in_both_files() {
         old.commit(&between).expect("a commit");
         rewrite.apply_batch(&between).expect("a copy");
         slices += 1;
-        if rewrite.copy(&old).expect("a copy") {
+        if rewrite.copy(&old, &|| {}).expect("a copy") {
             break;
         }
     }
@@ -115,6 +116,19 @@ fn what_is_written_meanwhile_is_in_both_files() {
         std::fs::read_dir(folder.path()).expect("a folder").count(),
         1
     );
+}
+
+#[test]
+fn a_copy_can_pause_within_its_batches() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = folder.path().join("db");
+    let old = filled(&path);
+    let mut rewrite = Defrag::begin(&Disk::real(), &path, &old, OPTIONS).expect("a copy");
+    let pauses = Cell::new(0);
+    let pause = || pauses.set(pauses.get() + 1);
+    while !rewrite.copy(&old, &pause).expect("a copy") {}
+    // Each key is read once and inserted once.
+    assert_eq!(pauses.get(), 2 * KEYS / 500);
 }
 
 #[test]

@@ -21,6 +21,8 @@ const KEYS_MAX: usize = 10_000;
 /// Most bytes of keys and values in one batch. Commits wait for a batch, so it is limited to a few milliseconds of
 /// work.
 const BYTES_MAX: usize = 4 << 20;
+/// Number of keys that are read or inserted between two pauses.
+const KEYS_BETWEEN_PAUSES: usize = 500;
 /// Keys are copied in order, so pages need little free space for later inserts.
 const FILL_PERCENT: f64 = 0.9;
 /// Name of the unfinished copy. At start, a member removes files whose names begin with `db.tmp`.
@@ -105,20 +107,20 @@ impl Defrag {
         Ok(self)
     }
 
-    /// Copies the next batch. Returns true once everything is copied.
+    /// Copies the next batch, and calls `pause` between short parts of that work. Returns true once everything is copied.
     ///
     /// # Errors
     /// [`DefragError::Aborted`].
-    pub fn copy(&mut self, old: &Engine) -> Result<bool, DefragError> {
+    pub fn copy(&mut self, old: &Engine, pause: &dyn Fn()) -> Result<bool, DefragError> {
         failpoint("defragBeforeCopy");
-        self.copy_slice(old).map_err(kept)?;
+        self.copy_slice(old, pause).map_err(kept)?;
         if let Some(error) = failpoint("defragdbFail") {
             return Err(DefragError::Aborted(error));
         }
         Ok(self.at == self.buckets.len())
     }
 
-    fn copy_slice(&mut self, old: &Engine) -> Result<(), BoltError> {
+    fn copy_slice(&mut self, old: &Engine, pause: &dyn Fn()) -> Result<(), BoltError> {
         let Some(name) = self.buckets.get(self.at) else {
             return Ok(());
         };
@@ -126,15 +128,18 @@ impl Defrag {
             self.at += 1;
             return Ok(());
         };
-        let (pairs, next) = take(&bucket, &self.from)?;
+        let (pairs, next) = take(&bucket, &self.from, pause)?;
         let mut tx = self.new.db().begin_write()?;
         let mut into = tx.create_bucket_if_missing(name)?;
         into.set_fill_percent(FILL_PERCENT);
         if bucket.sequence() != 0 {
             into.set_sequence(bucket.sequence());
         }
-        for (key, value) in &pairs {
-            into.put(key, value)?;
+        for (count, (key, value)) in (1usize..).zip(pairs) {
+            into.put(&key, &value)?;
+            if count.is_multiple_of(KEYS_BETWEEN_PAUSES) {
+                pause();
+            }
         }
         tx.commit()?;
         match next {
@@ -238,7 +243,11 @@ fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-fn take(bucket: &ferrite_bolt::Bucket, from: &[u8]) -> Result<KeyPage, BoltError> {
+fn take(
+    bucket: &ferrite_bolt::Bucket,
+    from: &[u8],
+    pause: &dyn Fn(),
+) -> Result<KeyPage, BoltError> {
     let (mut pairs, mut bytes, mut next) = (Vec::new(), 0, None);
     bucket.scan(from, None, &mut |key, value| {
         if pairs.len() >= KEYS_MAX || bytes >= BYTES_MAX {
@@ -247,6 +256,9 @@ fn take(bucket: &ferrite_bolt::Bucket, from: &[u8]) -> Result<KeyPage, BoltError
         }
         bytes += key.len() + value.len();
         pairs.push((key.to_vec(), value.to_vec()));
+        if pairs.len().is_multiple_of(KEYS_BETWEEN_PAUSES) {
+            pause();
+        }
         ControlFlow::Continue(())
     })?;
     Ok((pairs, next))
@@ -264,7 +276,7 @@ pub fn run_to_end(
 ) -> Result<Engine, DefragError> {
     let mut rewrite = Defrag::begin(disk, database, old, options)?;
     loop {
-        match rewrite.copy(old) {
+        match rewrite.copy(old, &|| {}) {
             Ok(false) => {}
             Ok(true) => return rewrite.finish(disk, database, old, options),
             Err(error) => {

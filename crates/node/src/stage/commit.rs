@@ -160,6 +160,14 @@ impl CommitStage {
     /// # Errors
     /// The database cannot be written. The member must stop.
     pub fn step(&mut self, input: Input) -> Result<Effects, String> {
+        self.step_with_pauses(input, &|| {})
+    }
+
+    /// Like [`CommitStage::step`]. A defragmentation calls `pause` between short parts of its work.
+    ///
+    /// # Errors
+    /// As for [`CommitStage::step`].
+    pub fn step_with_pauses(&mut self, input: Input, pause: &dyn Fn()) -> Result<Effects, String> {
         match input {
             Input::Commit(sealed) => self.commit(&sealed),
             Input::Install { received } => self.install(received),
@@ -178,7 +186,7 @@ impl CommitStage {
                 state.waiting.push(ticket);
                 self.begin_rewrite()
             }
-            Input::ContinueDefrag => self.rewrite(),
+            Input::ContinueDefrag => self.rewrite(pause),
         }
     }
 
@@ -208,12 +216,12 @@ impl CommitStage {
     }
 
     /// Copies the next batch. After the last one, the new file replaces the old one.
-    fn rewrite(&mut self) -> Result<Effects, String> {
+    fn rewrite(&mut self, pause: &dyn Fn()) -> Result<Effects, String> {
         let Some(mut rewrite) = self.defragmentation.rewrite.take() else {
             return Ok(Effects::default());
         };
         let old = self.engine.lock().clone();
-        match rewrite.copy(&old) {
+        match rewrite.copy(&old, pause) {
             Ok(false) => {
                 self.defragmentation.rewrite = Some(rewrite);
                 Ok(Effects {

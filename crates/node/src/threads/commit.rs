@@ -20,6 +20,11 @@ use crate::wait::Waiters;
 const SLOW_COMMIT: Duration = Duration::from_secs(1);
 /// A slow defragmentation pauses this many times as long as its last batch took, so that it uses a tenth of the disk's time.
 const DEFRAG_PAUSE_FACTOR: u32 = 9;
+/// While clients write, a defragmentation that a client ordered pauses this long between short parts of its work. Otherwise a thread
+/// that serves clients could wait milliseconds for the processor.
+const DEFRAG_SHORT_PAUSE: Duration = Duration::from_micros(300);
+/// The short pauses end this long after the last commit.
+const IDLE_AFTER: Duration = Duration::from_millis(300);
 
 /// The state and the channels of the thread.
 pub struct CommitThread<R> {
@@ -51,6 +56,7 @@ impl<R: Send + 'static> CommitThread<R> {
         let mut batch = VecDeque::new();
         // When a slow defragmentation continues.
         let mut resume_at: Option<Instant> = None;
+        let mut idle_from = Instant::now();
         while self.queue.recv_batch(&mut batch, resume_at) == QueueState::Open {
             if resume_at.is_some_and(|at| at <= Instant::now()) {
                 resume_at = None;
@@ -58,8 +64,17 @@ impl<R: Send + 'static> CommitThread<R> {
             }
             for command in batch.drain(..) {
                 let started = Instant::now();
-                match self.stage.step(command) {
+                let has_short_pauses = started < idle_from && !self.stage.defragmentation.is_slow();
+                let short_pause = || {
+                    if has_short_pauses {
+                        std::thread::sleep(DEFRAG_SHORT_PAUSE);
+                    }
+                };
+                match self.stage.step_with_pauses(command, &short_pause) {
                     Ok(effects) => {
+                        if effects.committed.is_some() {
+                            idle_from = Instant::now() + IDLE_AFTER;
+                        }
                         self.record_metrics(&effects, started);
                         if effects.continue_defrag {
                             let pause = started.elapsed() * DEFRAG_PAUSE_FACTOR;
