@@ -12,6 +12,7 @@ mod error;
 mod failpoint_in_call;
 pub mod idgen;
 pub mod mailbox;
+mod physical_compaction;
 pub mod queue;
 pub mod reconfigure;
 pub mod recovery;
@@ -478,6 +479,8 @@ impl Node {
         mut request: InternalRaftRequest,
         deadline: Option<Instant>,
     ) -> impl Future<Output = ProposalResult> + Send {
+        let physical_revision = (request.compaction.as_ref())
+            .and_then(|compaction| compaction.physical.then_some(compaction.revision));
         // Encode the request before the first await: it is a large struct that the future should not hold.
         let taken = if self.exceeds_backlog(&request) {
             Err(Error::TooManyRequests)
@@ -491,12 +494,16 @@ impl Node {
             if let Some(deadline) = deadline {
                 timeout = timeout.min(deadline.saturating_duration_since(Instant::now()));
             }
-            let outcome = match proposal {
-                Ok(proposal) => {
+            let outcome = match (proposal, physical_revision) {
+                (Ok(proposal), Some(revision)) => {
+                    // Boxed, so that the futures of all other requests stay small.
+                    Box::pin(self.compact_physically(proposal, revision, deadline)).await
+                }
+                (Ok(proposal), None) => {
                     self.wait_for(proposal.id, Input::Propose(proposal), Some(timeout))
                         .await
                 }
-                Err(error) => Err(error),
+                (Err(error), _) => Err(error),
             };
             asked.answered(&outcome);
             outcome

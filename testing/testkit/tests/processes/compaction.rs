@@ -177,3 +177,33 @@ async fn a_slow_compaction_goes_on_after_a_kill() {
     );
     cluster.hash_kv_all(0).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_physical_compaction_may_take_longer_than_the_request_timeout() {
+    let _turn = beside_others().await;
+    // The request timeout is 5.4 seconds. The compaction pauses for more than twice as long.
+    let cluster = Cluster::builder()
+        .heartbeat_ms(20)
+        .election_ms(200)
+        .extra_args(&[
+            "--compaction-batch-limit=10",
+            "--compaction-sleep-interval=1s",
+        ])
+        .start()
+        .await;
+    let mut config = ferrite_client::Config::new([cluster.member(0).endpoint()]);
+    config.call_timeout = Some(Duration::from_secs(120));
+    let client = ferrite_client::Client::new(config).expect("a loopback endpoint");
+    let mut newest = 0;
+    for n in 0..200 {
+        newest = put(&client, &format!("k{}", n % 50), "v").await;
+    }
+    let request = pb::CompactionRequest {
+        revision: newest,
+        physical: true,
+    };
+    let begin = std::time::Instant::now();
+    client.kv().compact(request).await.expect("a compaction");
+    let took = begin.elapsed();
+    assert!(took > Duration::from_secs(11), "{took:?}");
+}
