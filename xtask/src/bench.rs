@@ -6,12 +6,13 @@ use crate::run::{cargo, run_visible};
 use crate::{oracle, root, target_dir};
 
 /// The commands of `ferrite-bench`, in the order in which they run.
-const TABLES: [&[&str]; 7] = [
-    &["compare"],
+const TABLES: [&[&str]; 8] = [
+    &["compare", "--restart-keys", "1000000"],
+    &["interference"],
     &["separate-cores"],
     &["budget"],
     &["auto-defrag"],
-    &["failover", "--kills", "7"],
+    &["failover"],
     &["idle"],
     &["proxies"],
 ];
@@ -33,7 +34,7 @@ pub fn run(quick: bool) -> Result<()> {
         command
             .arg(if compares { "--out" } else { "--write" })
             .arg(&document);
-        if !["budget", "auto-defrag"].contains(&words[0]) {
+        if !["interference", "budget", "auto-defrag"].contains(&words[0]) {
             command.arg("--oracle").arg(&etcd);
         }
         if quick && ["compare", "separate-cores", "budget", "proxies"].contains(&words[0]) {

@@ -111,6 +111,13 @@ fn cells(members: usize, quick: bool) -> Vec<Cell> {
         cell("range of 1000, bounded", scan(true), 8, 4, 3_000),
         cell("range, limit 1000, unbounded", scan(false), 8, 4, 3_000),
         cell("mixed, 90 % linearizable gets", mixed, 64, 8, 60_000),
+        cell(
+            "keep-alive",
+            Workload::KeepAlive { ttl: 3600 },
+            64,
+            8,
+            90_000,
+        ),
         beside(
             "put beside 10 000 leases that end",
             BackgroundLoad::Leases,
@@ -279,14 +286,39 @@ async fn restart(options: &Options, programs: &[Program; 2]) -> Result<Restart> 
     for (cluster, rss) in clusters.iter().zip(&mut rss_restarted) {
         *rss = resident_mib(cluster)?;
     }
+    let mut first_page_ms = [0.0; 2];
+    for (cluster, ms) in clusters.iter().zip(&mut first_page_ms) {
+        *ms = read_first_page(cluster, options.restart_keys.min(1000)).await?;
+    }
     let restart = Restart {
         keys: options.restart_keys,
         seconds: seconds.map(|all| table::median(&all)),
         rss_full,
         rss_restarted,
+        first_page_ms,
     };
     say(&table::brief_restart(&restart));
     Ok(restart)
+}
+
+/// Reads the first `limit` of all keys several times. Returns the median latency in milliseconds.
+async fn read_first_page(cluster: &Cluster, limit: u64) -> Result<f64> {
+    let cell = Cell {
+        name: "first page",
+        // A scan starts at the first key if its key space is not larger than its limit.
+        workload: Workload::Scan {
+            keys: Keys::random(limit),
+            serializable: false,
+            limit,
+            bounded: false,
+        },
+        clients: 1,
+        connections: 1,
+        total: 20,
+    };
+    let report = measure(&cell, cluster, 1).await?;
+    let failed = || Error::msg(format!("{} does not return its first keys", cluster.name()));
+    Ok(report.latency.ok_or_else(failed)?.p50_us / 1e3)
 }
 
 fn resident_mib(cluster: &Cluster) -> Result<f64> {

@@ -16,6 +16,7 @@ mod error;
 mod exercise;
 mod failover;
 mod idle;
+mod interference;
 mod procstat;
 mod proxies;
 mod report;
@@ -62,7 +63,9 @@ enum Commands {
     /// The CPU time that each thread of a member takes for a put and for a get.
     Budget(BudgetArgs),
     /// The latency of puts while a member defragments its database by itself.
-    AutoDefrag(AutoDefragArgs),
+    AutoDefrag(OwnTableArgs),
+    /// The p99 of puts without and with other work, in turn.
+    Interference(OwnTableArgs),
     /// Each kind of request for a short time, without figures: the load for a build with a profile.
     Exercise(Ours),
 }
@@ -134,7 +137,7 @@ struct BudgetArgs {
 }
 
 #[derive(Args)]
-struct AutoDefragArgs {
+struct OwnTableArgs {
     #[command(flatten)]
     ours: Ours,
     #[command(flatten)]
@@ -277,6 +280,7 @@ fn main() -> ExitCode {
         Commands::Backup(args) => until_interrupted(backup::run(&args)),
         Commands::Budget(args) => budget(&args),
         Commands::AutoDefrag(args) => auto_defrag(&args),
+        Commands::Interference(args) => interference(&args),
         Commands::Exercise(ours) => ours
             .program()
             .and_then(|program| until_interrupted(exercise::run(&program))),
@@ -337,7 +341,12 @@ fn budget(args: &BudgetArgs) -> Result<()> {
     args.output.publish("budget", &tables)
 }
 
-fn auto_defrag(args: &AutoDefragArgs) -> Result<()> {
+fn interference(args: &OwnTableArgs) -> Result<()> {
+    let table = until_interrupted(interference::run(&args.ours.program()?))?;
+    args.output.publish("interference", &table)
+}
+
+fn auto_defrag(args: &OwnTableArgs) -> Result<()> {
     let table = until_interrupted(auto_defrag::run(&args.ours.program()?))?;
     args.output.publish("auto-defrag", &table)
 }

@@ -80,6 +80,8 @@ pub struct Restart {
     pub rss_full: [f64; 2],
     /// Resident memory after the last restart.
     pub rss_restarted: [f64; 2],
+    /// Milliseconds for reading the first 1000 of all keys.
+    pub first_page_ms: [f64; 2],
 }
 
 /// All rows of one cluster size.
@@ -175,6 +177,7 @@ pub fn render(sections: &[Section]) -> String {
                 ("restart until a linearizable read, s", r.seconds),
                 ("RSS MiB after the fill", r.rss_full),
                 ("RSS MiB after the restart", r.rss_restarted),
+                ("read of the first 1000 keys, ms", r.first_page_ms),
             ] {
                 let _ = writeln!(out, "| {what} | {a:.2} | {b:.2} | **{}** |", ratio(b, a));
             }
