@@ -22,11 +22,13 @@ impl Node {
         let timeout = self.config().request_timeout();
         let server_limit = async {
             sleep(timeout).await;
-            if compacted_before < revision && revision <= store.compact_revision() {
+            let is_applied = compacted_before < revision && revision <= store.compact_revision();
+            if is_applied {
                 while store.compaction_pending() {
                     sleep(timeout).await;
                 }
-                // The answer follows the next commit. None comes if this proposal was lost and another client has compacted.
+                // The response follows the next commit of the database. This wait has a limit, because this proposal may be lost
+                // and the applied compaction may be that of another client.
                 sleep(timeout).await;
             }
         };

@@ -18,8 +18,7 @@ use super::engine::{DatabaseOptions, Engine};
 
 /// Most keys in one batch.
 const KEYS_MAX: usize = 10_000;
-/// Most bytes of keys and values in one batch. Commits wait for a batch, so it is limited to a few milliseconds of
-/// work.
+/// Most bytes of keys and values in one batch. Commits wait for a batch, so it must be short.
 const BYTES_MAX: usize = 4 << 20;
 /// Number of keys that are read or inserted between two pauses.
 const KEYS_BETWEEN_PAUSES: usize = 500;

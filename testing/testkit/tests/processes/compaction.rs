@@ -13,6 +13,15 @@ async fn compacted(client: &Client) -> i64 {
     hash.expect("a hash").into_inner().compact_revision
 }
 
+/// Writes each of 50 keys four times, and returns the newest revision.
+async fn write_history(client: &Client) -> i64 {
+    let mut newest = 0;
+    for n in 0..200 {
+        newest = put(client, &format!("k{}", n % 50), "v").await;
+    }
+    newest
+}
+
 /// The log lines of a member with this message, as JSON.
 fn lines(cluster: &Cluster, index: usize, message: &str) -> Vec<serde_json::Value> {
     let log = cluster.member(index).log();
@@ -126,10 +135,7 @@ async fn a_slow_compaction_goes_on_after_a_kill() {
         .start()
         .await;
     let client = cluster.client(0);
-    let mut newest = 0;
-    for n in 0..200 {
-        newest = put(&client, &format!("k{}", n % 50), "v").await;
-    }
+    let newest = write_history(&client).await;
     let request = pb::CompactionRequest {
         revision: newest,
         physical: false,
@@ -161,9 +167,7 @@ async fn a_slow_compaction_goes_on_after_a_kill() {
     member.start_once_with(&fast.map(str::to_owned));
     member.ready(WAIT_TIMEOUT).await;
     let client = cluster.client(0);
-    for n in 0..200 {
-        newest = put(&client, &format!("k{}", n % 50), "v").await;
-    }
+    let newest = write_history(&client).await;
     let request = pb::CompactionRequest {
         revision: newest,
         physical: true,
@@ -193,11 +197,8 @@ async fn a_physical_compaction_may_take_longer_than_the_request_timeout() {
         .await;
     let mut config = ferrite_client::Config::new([cluster.member(0).endpoint()]);
     config.call_timeout = Some(Duration::from_secs(120));
-    let client = ferrite_client::Client::new(config).expect("a loopback endpoint");
-    let mut newest = 0;
-    for n in 0..200 {
-        newest = put(&client, &format!("k{}", n % 50), "v").await;
-    }
+    let client = Client::new(config).expect("a loopback endpoint");
+    let newest = write_history(&client).await;
     let request = pb::CompactionRequest {
         revision: newest,
         physical: true,
