@@ -21,6 +21,10 @@ use tokio::task::yield_now;
 /// at once.
 const POLLS_PER_TURN: usize = 2;
 
+/// How often the woken calls are polled before the connection sends their responses. A stream wakes itself when it sends a message, and
+/// `FuturesUnordered` stops after two such calls. Without more rounds, a system call would send only two messages.
+const CALL_ROUNDS_MAX: usize = 32;
+
 type BoxedFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Passes the new calls of one connection to its [`ConnectionCalls`]. The HTTP/2 library starts calls only while the connection is
@@ -115,16 +119,14 @@ impl ConnectionCalls {
         for _ in 0..POLLS_PER_TURN {
             let waker = self.connection_woken.reset();
             let connection = poll_connection(&mut Context::from_waker(&waker));
-            let has_new_calls = self.poll_calls();
+            let calls_ran = self.poll_calls();
             if connection.is_ready() {
                 return connection;
             }
-            if !has_new_calls || !self.connection_woken.is_set() {
+            if !calls_ran || !self.connection_woken.is_set() {
                 break;
             }
         }
-        // `FuturesUnordered` wakes itself after it has polled all calls. Clearing that wake-up here saves a turn.
-        self.poll_calls();
         self.task.register(cx.waker());
         if self.connection_woken.is_set() || self.calls_woken.is_set() {
             self.yield_turn(cx);
@@ -141,7 +143,7 @@ impl ConnectionCalls {
         }
     }
 
-    /// Polls the calls that are new or were woken. Returns whether there were new ones.
+    /// Polls the calls that are new or were woken. Returns whether there were any.
     fn poll_calls(&mut self) -> bool {
         let before = self.open.len();
         self.open.extend(self.executor.0.lock().drain(..));
@@ -149,15 +151,24 @@ impl ConnectionCalls {
         if !has_new_calls && !self.calls_woken.is_set() {
             return false;
         }
+        for _ in 0..CALL_ROUNDS_MAX {
+            self.poll_round();
+            if !self.calls_woken.is_set() {
+                break;
+            }
+        }
+        true
+    }
+
+    fn poll_round(&mut self) {
         let calls = poll_fn(|cx| {
             while ready!(self.open.poll_next_unpin(cx)).is_some() {}
             Poll::Ready(())
         });
         // Tokio limits the operations of a task in one turn. Past that limit every further call would be polled in vain, and the
-        // connection could not write. A call that computes for long must yield by itself.
+        // connection could not write. A call that computes for long must call `yield_now`.
         let waker = self.calls_woken.reset();
         let _all_ended = pin!(unconstrained(calls)).poll(&mut Context::from_waker(&waker));
-        has_new_calls
     }
 }
 
@@ -198,6 +209,25 @@ mod tests {
         };
         tokio::join!(connection(), connection());
         assert_eq!(*events.lock(), ["call", "send", "call", "send"]);
+    }
+
+    #[tokio::test]
+    async fn streams_that_wake_themselves_all_run_before_the_connection_sends() {
+        const STREAMS: usize = 16;
+        static MESSAGES: AtomicUsize = AtomicUsize::new(0);
+        let calls = ConnectionCalls::default();
+        for _ in 0..STREAMS {
+            let mut has_message = true;
+            calls.executor().execute(poll_fn(move |cx| {
+                if std::mem::take(&mut has_message) {
+                    MESSAGES.fetch_add(1, Ordering::Relaxed);
+                    cx.waker().wake_by_ref();
+                }
+                Poll::Pending
+            }));
+        }
+        let connection = async { assert_eq!(MESSAGES.load(Ordering::Relaxed), STREAMS) };
+        serve(calls, connection).await;
     }
 
     #[tokio::test]

@@ -5,7 +5,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context as TaskContext, Poll};
+use std::task::{Context as TaskContext, Poll, ready};
 use std::time::Instant;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -44,7 +44,7 @@ pub struct RangeChunks {
     target: usize,
     done: bool,
     /// Set after each message, so that other calls on this thread run before the next one.
-    yield_next: bool,
+    yielding: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     leader_lost: Option<LeaderLostFuture>,
 }
 
@@ -73,7 +73,7 @@ impl RangeChunks {
             revision: None,
             target,
             done: false,
-            yield_next: false,
+            yielding: None,
             leader_lost,
         }
     }
@@ -169,11 +169,10 @@ impl Stream for RangeChunks {
             self.permission = None;
             return Poll::Ready(Some(Err(status::no_leader())));
         }
-        if std::mem::take(&mut self.yield_next) {
-            cx.waker().wake_by_ref();
-            return Poll::Pending;
+        if let Some(yielding) = &mut self.yielding {
+            ready!(yielding.as_mut().poll(cx));
         }
-        self.yield_next = true;
+        self.yielding = Some(Box::pin(tokio::task::yield_now()));
         let started = Instant::now();
         let piece = if self.request.count_only {
             self.count()
