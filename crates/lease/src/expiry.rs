@@ -49,18 +49,23 @@ struct Primary {
 
 impl Primary {
     fn set(&mut self, id: i64, timer: Timer) {
-        self.remove(id);
-        self.timers.insert(id, timer);
+        if let Some(old) = self.timers.insert(id, timer) {
+            self.dequeue(id, old);
+        }
         self.queue.insert((timer.due, id));
         self.checkpoints.extend(timer.checkpoint.map(|at| (at, id)));
     }
 
     fn remove(&mut self, id: i64) {
         if let Some(timer) = self.timers.remove(&id) {
-            self.queue.remove(&(timer.due, id));
-            if let Some(at) = timer.checkpoint {
-                self.checkpoints.remove(&(at, id));
-            }
+            self.dequeue(id, timer);
+        }
+    }
+
+    fn dequeue(&mut self, id: i64, timer: Timer) {
+        self.queue.remove(&(timer.due, id));
+        if let Some(at) = timer.checkpoint {
+            self.checkpoints.remove(&(at, id));
         }
     }
 }

@@ -1,5 +1,8 @@
 //! `etcdserverpb.Lease`.
 
+use std::future::poll_fn;
+use std::pin::Pin;
+
 use ferrite_apply::{ApplyError, Response as Applied};
 use ferrite_mvcc::kv::LEASE_GRANT_COST;
 use ferrite_node::Error;
@@ -9,15 +12,18 @@ use ferrite_proto::etcdserverpb::{
     LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
     LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::access::LeaseChecker;
+use super::response_stream::{ResponseSender, ResponseStream};
 use super::{Context, is_failure, requires_leader, unexpected_response};
 use crate::grpc::credentials::Caller;
 use crate::grpc::status;
 use crate::telemetry::spans::{SpanContext, number};
+
+/// Number of renewals on a stream after which other calls on the thread get a turn. A client may send thousands at once.
+const RENEWALS_PER_TURN: usize = 256;
 
 /// Implements `etcdserverpb.Lease`.
 #[derive(Clone)]
@@ -54,6 +60,44 @@ impl LeaseService {
             Err(error) => return Err(status::status(&error)),
         };
         Ok(LeaseKeepAliveResponse { header, id, ttl })
+    }
+
+    /// Answers renewals until the client closes its side of the stream.
+    async fn serve_keep_alives(
+        &self,
+        mut requests: Streaming<LeaseKeepAliveRequest>,
+        mut responses: ResponseSender<LeaseKeepAliveResponse>,
+        caller: &Caller,
+        span: Option<&SpanContext>,
+    ) -> Result<(), Status> {
+        let count_failure = |status: &Status| {
+            if is_failure(status) {
+                let metrics = self.0.node.metrics();
+                metrics.stream_failed("receive", "lease-keepalive");
+            }
+        };
+        let mut renewals_in_turn = 0;
+        loop {
+            let request = poll_fn(|cx| {
+                let polled = Pin::new(&mut requests).poll_next(cx);
+                if polled.is_pending() {
+                    renewals_in_turn = 0;
+                }
+                polled
+            });
+            let Some(request) = request.await else {
+                return Ok(());
+            };
+            let id = request.inspect_err(count_failure)?.id;
+            let span = span.and_then(|span| span.child("lease_renew", vec![number("id", id)]));
+            let response = self.keep_alive(caller, id).await?;
+            drop(span);
+            responses.send(response).await;
+            renewals_in_turn += 1;
+            if renewals_in_turn % RENEWALS_PER_TURN == 0 {
+                tokio::task::yield_now().await;
+            }
+        }
     }
 }
 
@@ -114,7 +158,7 @@ impl Lease for LeaseService {
         Ok(Response::new(response))
     }
 
-    type LeaseKeepAliveStream = ReceiverStream<Result<LeaseKeepAliveResponse, Status>>;
+    type LeaseKeepAliveStream = ResponseStream<LeaseKeepAliveResponse>;
 
     /// Sends one response per request, in order. The stream ends with an error or when the client ends it.
     async fn lease_keep_alive(
@@ -126,46 +170,15 @@ impl Lease for LeaseService {
         let needs_leader = requires_leader(request.metadata());
         let caller = Caller::of(&request);
         let span = request.extensions().get::<SpanContext>().cloned();
-        let mut asked = request.into_inner();
+        let requests = request.into_inner();
         let service = self.clone();
         let mut leader_lost = self.0.leader_lost.subscribe();
-        let (answers, stream) = mpsc::channel(1);
-        tokio::spawn(async move {
-            let client_gone = answers.clone();
-            let serving = async {
-                loop {
-                    let answer = match asked.message().await {
-                        Ok(Some(request)) => {
-                            let _span = span.as_ref().and_then(|span| {
-                                span.child("lease_renew", vec![number("id", request.id)])
-                            });
-                            service.keep_alive(&caller, request.id).await
-                        }
-                        // The client closed its side of the stream or disconnected.
-                        Ok(None) => return,
-                        Err(status) => {
-                            if is_failure(&status) {
-                                let metrics = service.0.node.metrics();
-                                metrics.stream_failed("receive", "lease-keepalive");
-                            }
-                            Err(status)
-                        }
-                    };
-                    let failed = answer.is_err();
-                    if answers.send(answer).await.is_err() || failed {
-                        return;
-                    }
-                }
-            };
+        Ok(Response::new(ResponseStream::new(|responses| async move {
             tokio::select! {
-                () = serving => {}
-                () = client_gone.closed() => {}
-                () = leader_lost.wait(), if needs_leader => {
-                    let _gone = client_gone.send(Err(status::no_leader())).await;
-                }
+                ended = service.serve_keep_alives(requests, responses, &caller, span.as_ref()) => ended,
+                () = leader_lost.wait(), if needs_leader => Err(status::no_leader()),
             }
-        });
-        Ok(Response::new(ReceiverStream::new(stream)))
+        })))
     }
 
     async fn lease_time_to_live(

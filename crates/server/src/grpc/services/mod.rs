@@ -15,6 +15,7 @@ pub mod lock_queue;
 pub mod maintenance;
 pub mod paged_range;
 pub mod range_stream;
+pub mod response_stream;
 pub mod traced;
 pub mod watch;
 

@@ -4,11 +4,7 @@
 //! takes no more than a bounded queue in the hub, and catches up from history when it reads again.
 
 use crate::config::PROGRESS_INTERVAL_MIN;
-use std::future::{Future, poll_fn};
 use std::hash::{BuildHasher, RandomState};
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use ferrite_node::failpoint_in_call;
@@ -17,11 +13,10 @@ use ferrite_proto::etcdserverpb::watch_request::RequestUnion;
 use ferrite_proto::etcdserverpb::watch_server::Watch;
 use ferrite_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use ferrite_watch::{Delivery, Filters, WatcherRequest, fragments};
-use parking_lot::Mutex;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
-use tokio_stream::Stream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use super::response_stream::{ResponseSender, ResponseStream};
 use super::traced::WatchSpans;
 use super::{Context, is_failure, requires_leader};
 use crate::grpc::credentials::Caller;
@@ -38,81 +33,32 @@ const DELIVERIES_PER_TURN: usize = 32;
 #[derive(Clone)]
 pub struct WatchService(pub Context);
 
-/// Passes one response at a time from the call's future to the stream.
-type Slot = Arc<Mutex<Option<Result<WatchResponse, Status>>>>;
-
-/// Sends responses from within the call's future.
-struct ResponseSender(Slot);
-
-impl ResponseSender {
-    /// Sends a response and waits until it is taken.
-    async fn send(&self, response: Result<WatchResponse, Status>) {
-        failpoint_in_call("beforeSendWatchResponse").await;
-        *self.0.lock() = Some(response);
-        // No waker is needed: the stream polls this future again after taking the response.
-        poll_fn(|_| match self.0.lock().is_some() {
-            true => Poll::Pending,
-            false => Poll::Ready(()),
-        })
-        .await;
-    }
-}
-
-/// The responses of one call. The call's future only runs when the next response is requested.
-pub struct Responses {
-    slot: Slot,
-    call: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
-}
-
-impl Stream for Responses {
-    type Item = Result<WatchResponse, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<Option<Self::Item>> {
-        let ended = match &mut self.call {
-            Some(call) => call.as_mut().poll(cx).is_ready(),
-            None => true,
-        };
-        if ended {
-            self.call = None;
-        }
-        let item = self.slot.lock().take();
-        match item {
-            Some(response) => Poll::Ready(Some(response)),
-            None if ended => Poll::Ready(None),
-            None => Poll::Pending,
-        }
-    }
+async fn send(responses: &mut ResponseSender<WatchResponse>, response: WatchResponse) {
+    failpoint_in_call("beforeSendWatchResponse").await;
+    responses.send(response).await;
 }
 
 #[tonic::async_trait]
 impl Watch for WatchService {
-    type WatchStream = Responses;
+    type WatchStream = ResponseStream<WatchResponse>;
 
     async fn watch(
         &self,
         request: Request<Streaming<WatchRequest>>,
-    ) -> Result<Response<Responses>, Status> {
+    ) -> Result<Response<Self::WatchStream>, Status> {
         self.0.require_capability()?;
         self.0.admit_stream(request.metadata(), false)?;
         let needs_leader = requires_leader(request.metadata());
         let caller = Caller::of(&request);
-        let slot = Slot::default();
-        let outlet = ResponseSender(Arc::clone(&slot));
         let service = self.clone();
         let spans = WatchSpans::new(request.extensions().get().cloned());
         let incoming = request.into_inner();
-        let call = Box::pin(async move {
-            if let Err(status) = service
-                .serve(incoming, &caller, &outlet, needs_leader, spans)
+        let stream = ResponseStream::new(|mut responses| async move {
+            service
+                .serve(incoming, &caller, &mut responses, needs_leader, spans)
                 .await
-            {
-                outlet.send(Err(status)).await;
-            }
         });
-        Ok(Response::new(Responses {
-            slot,
-            call: Some(call),
-        }))
+        Ok(Response::new(stream))
     }
 }
 
@@ -142,7 +88,7 @@ impl WatchService {
         &self,
         mut incoming: Streaming<WatchRequest>,
         caller: &Caller,
-        outlet: &ResponseSender,
+        responses: &mut ResponseSender<WatchResponse>,
         needs_leader: bool,
         mut spans: WatchSpans,
     ) -> Result<(), Status> {
@@ -162,7 +108,7 @@ impl WatchService {
                         if let Some(response) = self.request(&stream, caller, request).await {
                             spans.record_response(span, &response);
                             let started = Instant::now();
-                            outlet.send(Ok(response)).await;
+                            send(responses, response).await;
                             metrics.watch_control.observe(started.elapsed());
                         }
                     }
@@ -182,7 +128,7 @@ impl WatchService {
                             tokio::task::yield_now().await;
                         }
                         let started = Instant::now();
-                        let delivered = self.deliver(&stream, delivery, outlet).await;
+                        let delivered = self.deliver(&stream, delivery, responses).await;
                         let events = delivered.map_err(|error| watch_error_status(&error))?;
                         let took = started.elapsed();
                         metrics.watch_send.observe(took);
@@ -299,7 +245,7 @@ impl WatchService {
         &self,
         stream: &WatchStream,
         delivery: Delivery,
-        outlet: &ResponseSender,
+        responses: &mut ResponseSender<WatchResponse>,
     ) -> Result<u32, WatchError> {
         let response = match delivery {
             Delivery::Events {
@@ -325,7 +271,7 @@ impl WatchService {
                     let limit = self.0.node.config().max_request_bytes + FRAGMENT_OVERHEAD;
                     let events = self.count(&response);
                     for piece in fragments(response, limit) {
-                        outlet.send(Ok(piece)).await;
+                        send(responses, piece).await;
                     }
                     return Ok(events);
                 }
@@ -349,7 +295,7 @@ impl WatchService {
             },
         };
         let events = self.count(&response);
-        outlet.send(Ok(response)).await;
+        send(responses, response).await;
         Ok(events)
     }
 
