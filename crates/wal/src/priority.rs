@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 /// Longest pause, however long the append takes.
 const PAUSE_MAX: Duration = Duration::from_millis(40);
-/// A pause ends this long after the append, so that the requests that waited for it are written first.
-const AFTER_APPEND: Duration = Duration::from_millis(5);
+/// A pause ends this long after the append. Meanwhile a quorum stores the entry, and the requests that waited for it are written.
+const AFTER_APPEND: Duration = Duration::from_millis(15);
 /// After a pause, the other writers have this many times its duration without one. A series of large appends cannot starve them.
 const UNPAUSED_FACTOR: u32 = 2;
 
@@ -91,7 +91,7 @@ mod tests {
         let priority = AppendPriority::default();
         let mut now = Instant::now();
         let mut paused = Vec::new();
-        for append in 0..12 {
+        for append in 0..24 {
             priority.begin_append(now);
             if priority.pause().is_some_and(|pause| now < pause.end) {
                 paused.push(append);
@@ -99,6 +99,6 @@ mod tests {
             now += APPEND;
             priority.end_append(now);
         }
-        assert_eq!(paused, [0, 1, 6, 7]);
+        assert_eq!(paused, [0, 1, 2, 3, 12, 13, 14, 15]);
     }
 }
