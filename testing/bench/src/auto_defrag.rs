@@ -1,13 +1,9 @@
 //! The latency of puts while a member defragments its database by itself.
 
-use std::cell::Cell;
 use std::fmt::Write as _;
-use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use ferrite_proto::etcdserverpb as pb;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
 use crate::client::Client;
 use crate::closed_loop::{prefix_end, put_request, value};
@@ -23,11 +19,11 @@ const DELETED_KEYS: u64 = 350_000;
 /// Size of their values, in bytes.
 const VALUE_BYTES: usize = 1024;
 const DELETED_PREFIX: &str = "deleted/";
-/// Interval between two looks at the member's metrics.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// The file that exists during a defragmentation. Asking the member's metrics instead would delay some puts.
+const COPY: &str = "member/snap/db.tmp.rewrite";
 /// Puts before the defragmentation.
 const QUIET_PUTS: usize = 10_000;
-/// The member must have defragmented its database after this time.
+/// The member must have begun its defragmentation after this time.
 const LIMIT: Duration = Duration::from_secs(120);
 
 /// Fills a member, deletes most of the data, and returns a Markdown table with the latencies of a client's puts before
@@ -48,18 +44,12 @@ pub async fn run(program: &Program) -> Result<String> {
     let quiet = puts(&mut client, |done| done < QUIET_PUTS).await?;
     delete(&mut client).await?;
 
-    let state = Rc::new(Cell::new(State::Waiting));
-    let tasks = tokio::task::LocalSet::new();
-    tasks.spawn_local(follow(endpoint, Rc::clone(&state)));
-    let during = tasks.run_until(async {
-        let begun = Instant::now();
-        puts(&mut client, |_| {
-            state.get() == State::Waiting && begun.elapsed() < LIMIT
-        })
-        .await?;
-        puts(&mut client, |_| state.get() == State::Running).await
-    });
-    let during = during.await?;
+    let copy = cluster.data_dir(0).join(COPY);
+    let deadline = Instant::now() + LIMIT;
+    puts(&mut client, |_| !copy.exists() && Instant::now() < deadline).await?;
+    let begun = Instant::now();
+    let during = puts(&mut client, |_| copy.exists()).await?;
+    let seconds = begun.elapsed().as_secs_f64();
     let mut table = String::from("| puts of one client | p50, ms | p99, ms |\n|---|---|---|\n");
     for (name, nanos) in [("before", quiet), ("during the defragmentation", during)] {
         let latency = Latency::of(nanos)
@@ -68,7 +58,9 @@ pub async fn run(program: &Program) -> Result<String> {
         // Writing to a String cannot fail.
         let _ = writeln!(table, "| {name} | {p50:.2} | {p99:.2} |");
     }
-    Ok(table)
+    Ok(format!(
+        "{table}\nThe defragmentation takes {seconds:.0} s.\n"
+    ))
 }
 
 /// Puts one key after another while `more` returns true for the number of puts; returns the latencies in nanoseconds.
@@ -100,32 +92,4 @@ async fn delete(client: &mut Client) -> Result<()> {
     };
     let compacted = client.compact(request).await;
     compacted.map(drop).map_err(Error::call("compacting"))
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
-    Waiting,
-    Running,
-    Ended,
-}
-
-/// Follows the defragmentation in the member's metrics.
-async fn follow(endpoint: String, state: Rc<Cell<State>>) {
-    while state.get() != State::Ended {
-        tokio::time::sleep(LOOK_EVERY).await;
-        match (state.get(), is_defragmenting(&endpoint).await) {
-            (State::Waiting, Ok(true)) => state.set(State::Running),
-            (State::Running, Ok(false)) | (_, Err(_)) => state.set(State::Ended),
-            _ => {}
-        }
-    }
-}
-
-async fn is_defragmenting(endpoint: &str) -> std::io::Result<bool> {
-    let mut stream = TcpStream::connect(endpoint).await?;
-    let request = format!("GET /metrics HTTP/1.1\r\nHost: {endpoint}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text).await?;
-    Ok(text.contains("\netcd_disk_defrag_inflight 1"))
 }

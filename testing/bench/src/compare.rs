@@ -116,7 +116,7 @@ fn cells(members: usize, quick: bool) -> Vec<Cell> {
             Workload::KeepAlive { ttl: 3600 },
             64,
             8,
-            90_000,
+            600_000,
         ),
         beside(
             "put beside 10 000 leases that end",

@@ -65,10 +65,11 @@ fn loads() -> Vec<Load> {
         load(scan(true), 8, 300),
         load(scan(false), 8, 300),
         load(watch, 16, 1_000),
-        load(Workload::KeepAlive { ttl: 3600 }, 64, 20_000),
+        load(Workload::KeepAlive { ttl: 3600 }, 64, 100_000),
         load(beside(BackgroundLoad::Leases), 64, 20_000),
         load(beside(BackgroundLoad::Compaction), 64, 20_000),
         load(beside(BackgroundLoad::Value), 64, 10_000),
+        load(beside(BackgroundLoad::Txn), 64, 10_000),
         load(Workload::Snapshot, 1, 1),
     ]
 }

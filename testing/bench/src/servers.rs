@@ -112,6 +112,11 @@ impl Cluster {
         self.program.name
     }
 
+    /// The data directory of a member.
+    pub fn data_dir(&self, member: usize) -> PathBuf {
+        self.dir.path().join(&self.members[member].name)
+    }
+
     /// Client addresses.
     pub fn endpoints(&self) -> Vec<String> {
         self.members
