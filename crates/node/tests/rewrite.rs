@@ -8,9 +8,11 @@ use std::sync::Arc;
 
 use ferrite_mvcc::schema::Bucket;
 use ferrite_mvcc::{Backend, Batch, FileView as _};
-use ferrite_node::database::defrag::{self, Defrag};
+use ferrite_node::database::defrag::{self, BatchKind, Defrag};
 use ferrite_node::database::disk::Disk;
 use ferrite_node::database::engine::{DatabaseOptions, Engine};
+use ferrite_wal::fs::Fs as _;
+use ferrite_wal::memfs::MemFs;
 
 const OPTIONS: DatabaseOptions = DatabaseOptions {
     no_sync: false,
@@ -45,7 +47,11 @@ fn contents(engine: &Engine) -> Contents {
 }
 
 fn filled(path: &Path) -> Engine {
-    let engine = Engine::open(path, OPTIONS).expect("a database");
+    filled_on(&Disk::real(), path)
+}
+
+fn filled_on(disk: &Disk, path: &Path) -> Engine {
+    let engine = disk.open_database(path, OPTIONS).expect("a database");
     let first = batch(&engine, |backend| {
         for n in 0..KEYS {
             backend.put(Bucket::Key, &key(n), &[b'v'; 100]);
@@ -82,7 +88,8 @@ fn what_is_written_meanwhile_is_in_both_files() {
         old.commit(&between).expect("a commit");
         rewrite.apply_batch(&between).expect("a copy");
         slices += 1;
-        if rewrite.copy(&old, &|| {}).expect("a copy") {
+        let kind = [BatchKind::Small, BatchKind::Large][slices as usize % 2];
+        if rewrite.copy(&old, kind, &|| {}).expect("a copy") {
             break;
         }
     }
@@ -126,9 +133,66 @@ fn a_copy_can_pause_within_its_batches() {
     let mut rewrite = Defrag::begin(&Disk::real(), &path, &old, OPTIONS).expect("a copy");
     let pauses = Cell::new(0);
     let pause = || pauses.set(pauses.get() + 1);
-    while !rewrite.copy(&old, &pause).expect("a copy") {}
+    while !rewrite
+        .copy(&old, BatchKind::Large, &pause)
+        .expect("a copy")
+    {}
     // Each key is read once and inserted once.
     assert_eq!(pauses.get(), 2 * KEYS / 500);
+}
+
+#[test]
+fn a_copy_that_speeds_up_when_it_is_behind_overtakes_fast_writers() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = folder.path().join("db");
+    let old = filled(&path);
+    let mut rewrite = Defrag::begin(&Disk::real(), &path, &old, OPTIONS).expect("a copy");
+    let mut large_batches = 0;
+    let last_round = (0..100).find(|round| {
+        // Four times as much as a small batch copies.
+        let appended = batch(&old, |backend| {
+            for n in 0..256 {
+                backend.put(Bucket::Key, &key(KEYS + round * 256 + n), &[b'v'; 1024]);
+            }
+        });
+        old.commit(&appended).expect("a commit");
+        rewrite.apply_batch(&appended).expect("a copy");
+        large_batches += u32::from(rewrite.is_behind());
+        let kind = match rewrite.is_behind() {
+            true => BatchKind::Large,
+            false => BatchKind::Small,
+        };
+        rewrite.copy(&old, kind, &|| {}).expect("a copy")
+    });
+    assert!(large_batches < last_round.expect("the copy ends") * 2 / 3);
+}
+
+#[test]
+fn a_copy_in_small_batches_and_later_commits_survive_a_power_loss() {
+    for seed in 0..4 {
+        let fs = Arc::new(MemFs::new(seed));
+        fs.create_dir_all(Path::new("/snap")).expect("a directory");
+        fs.sync_dir(Path::new("/")).expect("a sync");
+        let (disk, path) = (Disk::with_fs(fs.clone(), 0), Path::new("/snap/db"));
+        let old = filled_on(&disk, path);
+        let mut rewrite = Defrag::begin(&disk, path, &old, OPTIONS).expect("a copy");
+        rewrite
+            .copy(&old, BatchKind::Large, &|| {})
+            .expect("a copy");
+        while !rewrite
+            .copy(&old, BatchKind::Small, &|| {})
+            .expect("a copy")
+        {}
+        let new = rewrite
+            .finish(&disk, path, &old, OPTIONS)
+            .expect("a new file");
+        let more = batch(&new, |backend| backend.put(Bucket::Key, b"after", b"v"));
+        new.commit(&more).expect("a commit");
+        let before = contents(&new);
+        fs.crash();
+        let found = disk.open_database(path, OPTIONS).expect("a database");
+        assert!(contents(&found) == before, "seed {seed}");
+    }
 }
 
 #[test]

@@ -20,6 +20,10 @@ use super::engine::{DatabaseOptions, Engine};
 const KEYS_MAX: usize = 10_000;
 /// Most bytes of keys and values in one batch. Commits wait for a batch, so it must be short.
 const BYTES_MAX: usize = 4 << 20;
+/// Most bytes in a small batch. A disk writes them in about the time of one sync of the log.
+const SMALL_BYTES_MAX: usize = 32 << 10;
+/// The copy must grow this many times as fast as clients write. Otherwise it might never reach the end of the file.
+const SPEED_FACTOR: usize = 2;
 /// Number of keys that are read or inserted between two pauses.
 const KEYS_BETWEEN_PAUSES: usize = 500;
 /// Keys are copied in order, so pages need little free space for later inserts.
@@ -43,6 +47,18 @@ fn kept(error: impl std::fmt::Display) -> DefragError {
     DefragError::Aborted(error.to_string())
 }
 
+/// The size of a batch, and how it reaches the disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BatchKind {
+    /// Large and durable. Otherwise [`Defrag::finish`] would write everything at once, and the log, which is often on the same disk,
+    /// would wait for that.
+    Large,
+    /// Small, and passed to the disk without a sync. This delays the log least.
+    Small,
+    /// Large, and left in the operating system's cache. This is fastest while nothing else uses the disk.
+    Cached,
+}
+
 /// A defragmentation in progress.
 pub struct Defrag {
     temporary: PathBuf,
@@ -52,6 +68,12 @@ pub struct Defrag {
     /// The bucket to copy next, and the key to continue from. Everything before that key is copied.
     at: usize,
     from: Vec<u8>,
+    /// The member skips every sync.
+    no_sync: bool,
+    /// Whether commits to the new file are synced.
+    is_durable: bool,
+    /// Bytes that must be copied to keep up with the writes of clients.
+    backlog_bytes: usize,
 }
 
 /// The keys and values of one batch, and the key where the next batch begins.
@@ -93,33 +115,60 @@ impl Defrag {
             buckets,
             at: 0,
             from: Vec::new(),
+            no_sync: options.no_sync,
+            is_durable: false,
+            backlog_bytes: 0,
         })
     }
 
-    /// Makes each batch durable when it is copied. Otherwise [`Defrag::finish`] writes everything at once, and the log, which
-    /// is often on the same disk, waits for that.
-    ///
-    /// # Errors
-    /// [`DefragError::Aborted`].
-    pub fn sync_each_batch(self) -> Result<Self, DefragError> {
-        self.new.db().make_durable().map_err(kept)?;
-        Ok(self)
+    /// Whether clients write so much that the copy must continue at full speed.
+    pub fn is_behind(&self) -> bool {
+        self.backlog_bytes >= BYTES_MAX
     }
 
     /// Copies the next batch, and calls `pause` between short parts of that work. Returns true once everything is copied.
     ///
     /// # Errors
     /// [`DefragError::Aborted`].
-    pub fn copy(&mut self, old: &Engine, pause: &dyn Fn()) -> Result<bool, DefragError> {
+    pub fn copy(
+        &mut self,
+        old: &Engine,
+        kind: BatchKind,
+        pause: &dyn Fn(),
+    ) -> Result<bool, DefragError> {
         failpoint("defragBeforeCopy");
-        self.copy_slice(old, pause).map_err(kept)?;
+        self.set_durable(kind == BatchKind::Large && !self.no_sync)
+            .map_err(kept)?;
+        let bytes_max = match kind {
+            BatchKind::Small => SMALL_BYTES_MAX,
+            BatchKind::Large | BatchKind::Cached => BYTES_MAX,
+        };
+        self.copy_slice(old, bytes_max, pause).map_err(kept)?;
+        if kind == BatchKind::Small && !self.no_sync {
+            self.new.db().write_back().map_err(kept)?;
+        }
         if let Some(error) = failpoint("defragdbFail") {
             return Err(DefragError::Aborted(error));
         }
         Ok(self.at == self.buckets.len())
     }
 
-    fn copy_slice(&mut self, old: &Engine, pause: &dyn Fn()) -> Result<(), BoltError> {
+    fn set_durable(&mut self, is_durable: bool) -> Result<(), BoltError> {
+        if !is_durable {
+            self.new.db().suspend_syncs();
+        } else if !self.is_durable {
+            self.new.db().make_durable()?;
+        }
+        self.is_durable = is_durable;
+        Ok(())
+    }
+
+    fn copy_slice(
+        &mut self,
+        old: &Engine,
+        bytes_max: usize,
+        pause: &dyn Fn(),
+    ) -> Result<(), BoltError> {
         let Some(name) = self.buckets.get(self.at) else {
             return Ok(());
         };
@@ -127,7 +176,7 @@ impl Defrag {
             self.at += 1;
             return Ok(());
         };
-        let (pairs, next) = take(&bucket, &self.from, pause)?;
+        let (pairs, next) = take(&bucket, &self.from, bytes_max, pause)?;
         let mut tx = self.new.db().begin_write()?;
         let mut into = tx.create_bucket_if_missing(name)?;
         into.set_fill_percent(FILL_PERCENT);
@@ -136,6 +185,7 @@ impl Defrag {
         }
         for (count, (key, value)) in (1usize..).zip(pairs) {
             into.put(&key, &value)?;
+            self.backlog_bytes = self.backlog_bytes.saturating_sub(key.len() + value.len());
             if count.is_multiple_of(KEYS_BETWEEN_PAUSES) {
                 pause();
             }
@@ -155,7 +205,10 @@ impl Defrag {
     ///
     /// # Errors
     /// [`DefragError::Aborted`].
-    pub fn apply_batch(&self, batch: &Batch) -> Result<(), DefragError> {
+    pub fn apply_batch(&mut self, batch: &Batch) -> Result<(), DefragError> {
+        self.backlog_bytes = self
+            .backlog_bytes
+            .saturating_add(batch.bytes() * SPEED_FACTOR);
         let current = self.buckets.get(self.at).map(Vec::as_slice);
         self.new
             .commit_where(batch, &|| {}, |bucket: Bucket, key| match current {
@@ -245,11 +298,12 @@ fn signed(bytes: u64) -> i64 {
 fn take(
     bucket: &ferrite_bolt::Bucket,
     from: &[u8],
+    bytes_max: usize,
     pause: &dyn Fn(),
 ) -> Result<KeyPage, BoltError> {
     let (mut pairs, mut bytes, mut next) = (Vec::new(), 0, None);
     bucket.scan(from, None, &mut |key, value| {
-        if pairs.len() >= KEYS_MAX || bytes >= BYTES_MAX {
+        if pairs.len() >= KEYS_MAX || bytes >= bytes_max {
             next = Some(key.to_vec());
             return ControlFlow::Break(());
         }
@@ -275,7 +329,7 @@ pub fn run_to_end(
 ) -> Result<Engine, DefragError> {
     let mut rewrite = Defrag::begin(disk, database, old, options)?;
     loop {
-        match rewrite.copy(old, &|| {}) {
+        match rewrite.copy(old, BatchKind::Cached, &|| {}) {
             Ok(false) => {}
             Ok(true) => return rewrite.finish(disk, database, old, options),
             Err(error) => {

@@ -21,7 +21,7 @@ use ferrite_proto::walpb;
 use ferrite_wal::snap::SnapDir;
 use parking_lot::Mutex;
 
-use crate::database::defrag::{Defrag, DefragError};
+use crate::database::defrag::{BatchKind, Defrag, DefragError};
 use crate::database::disk::Disk;
 use crate::database::engine::{DatabaseOptions, DatabaseView, Engine};
 
@@ -62,6 +62,8 @@ pub enum Input {
     },
     /// Copy the next batch of the defragmentation.
     ContinueDefrag,
+    /// The same with a small batch, which hardly delays the writes of clients.
+    ContinueDefragBriefly,
 }
 
 /// The state that a `.snap` file describes.
@@ -135,9 +137,9 @@ impl DefragQueue {
         self.rewrite.is_some()
     }
 
-    /// Whether only callers of [`Input::DefragmentSlowly`] wait for it.
+    /// Whether only callers of [`Input::DefragmentSlowly`] wait for it, and it keeps up with the writes of clients.
     pub fn is_slow(&self) -> bool {
-        self.is_slow
+        self.is_slow && !self.rewrite.as_ref().is_some_and(Defrag::is_behind)
     }
 }
 
@@ -186,7 +188,8 @@ impl CommitStage {
                 state.waiting.push(ticket);
                 self.begin_rewrite()
             }
-            Input::ContinueDefrag => self.rewrite(pause),
+            Input::ContinueDefrag => self.rewrite(BatchKind::Large, pause),
+            Input::ContinueDefragBriefly => self.rewrite(BatchKind::Small, pause),
         }
     }
 
@@ -198,12 +201,7 @@ impl CommitStage {
         }
         state.current.append(&mut state.waiting);
         let old = self.engine.lock().clone();
-        let begun = Defrag::begin(&self.disk, &self.database, &old, self.database_options)
-            .and_then(|rewrite| match self.database_options.no_sync {
-                true => Ok(rewrite),
-                false => rewrite.sync_each_batch(),
-            });
-        match begun {
+        match Defrag::begin(&self.disk, &self.database, &old, self.database_options) {
             Ok(rewrite) => {
                 state.rewrite = Some(rewrite);
                 Ok(Effects {
@@ -216,12 +214,12 @@ impl CommitStage {
     }
 
     /// Copies the next batch. After the last one, the new file replaces the old one.
-    fn rewrite(&mut self, pause: &dyn Fn()) -> Result<Effects, String> {
+    fn rewrite(&mut self, kind: BatchKind, pause: &dyn Fn()) -> Result<Effects, String> {
         let Some(mut rewrite) = self.defragmentation.rewrite.take() else {
             return Ok(Effects::default());
         };
         let old = self.engine.lock().clone();
-        match rewrite.copy(&old, pause) {
+        match rewrite.copy(&old, kind, pause) {
             Ok(false) => {
                 self.defragmentation.rewrite = Some(rewrite);
                 Ok(Effects {
@@ -304,7 +302,7 @@ impl CommitStage {
 
     /// Applies a committed batch to the defragmentation in progress. If that fails, the defragmentation is aborted.
     fn mirror_to_defrag(&mut self, batch: &Batch) -> Result<(), DefragError> {
-        let Some(rewrite) = self.defragmentation.rewrite.take() else {
+        let Some(mut rewrite) = self.defragmentation.rewrite.take() else {
             return Ok(());
         };
         if injected_bug!("defragmentation-forgets") {

@@ -20,10 +20,10 @@ use crate::wait::Waiters;
 const SLOW_COMMIT: Duration = Duration::from_secs(1);
 /// A slow defragmentation pauses this many times as long as its last batch took, so that it uses a tenth of the disk's time.
 const DEFRAG_PAUSE_FACTOR: u32 = 9;
-/// While clients write, a defragmentation that a client ordered pauses this long between short parts of its work. Otherwise a thread
+/// While clients write, a defragmentation at full speed pauses this long between short parts of its work. Otherwise a thread
 /// that serves clients could wait milliseconds for the processor.
 const DEFRAG_SHORT_PAUSE: Duration = Duration::from_micros(300);
-/// The short pauses end this long after the last commit.
+/// Short pauses and small batches end this long after the last commit.
 const IDLE_AFTER: Duration = Duration::from_millis(300);
 
 /// The state and the channels of the thread.
@@ -60,7 +60,10 @@ impl<R: Send + 'static> CommitThread<R> {
         while self.queue.recv_batch(&mut batch, resume_at) == QueueState::Open {
             if resume_at.is_some_and(|at| at <= Instant::now()) {
                 resume_at = None;
-                batch.push_back(CommitInput::ContinueDefrag);
+                batch.push_back(match Instant::now() < idle_from {
+                    true => CommitInput::ContinueDefragBriefly,
+                    false => CommitInput::ContinueDefrag,
+                });
             }
             for command in batch.drain(..) {
                 let started = Instant::now();
@@ -90,8 +93,8 @@ impl<R: Send + 'static> CommitThread<R> {
                     }
                 }
             }
-            // A client that orders a defragmentation ends the pauses. The batch is queued behind waiting commits, which take
-            // precedence.
+            // The long pauses end when a client orders a defragmentation, or when the copy falls behind. The batch is queued behind
+            // waiting commits, which take precedence.
             if resume_at.is_some() && !self.stage.defragmentation.is_slow() {
                 resume_at = None;
                 self.queue.push(CommitInput::ContinueDefrag);
