@@ -7,8 +7,7 @@
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Wake, Waker, ready};
+use std::task::{Context, Poll, ready};
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use futures_util::task::AtomicWaker;
@@ -16,6 +15,8 @@ use hyper::rt::Executor;
 use parking_lot::Mutex;
 use tokio::task::coop::unconstrained;
 use tokio::task::yield_now;
+
+use crate::wake_flag::WakeFlag;
 
 /// How often a connection is polled before other tasks run: once to read requests, and once to send the responses that are ready
 /// at once.
@@ -35,44 +36,6 @@ pub struct CallExecutor(Arc<Mutex<Vec<BoxedFuture>>>);
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for CallExecutor {
     fn execute(&self, call: F) {
         self.0.lock().push(Box::pin(call));
-    }
-}
-
-/// Records that one part of a task was woken: the connection or its calls.
-struct WakeFlag {
-    is_set: AtomicBool,
-    task: Arc<AtomicWaker>,
-}
-
-impl WakeFlag {
-    fn new(task: &Arc<AtomicWaker>) -> Arc<Self> {
-        Arc::new(WakeFlag {
-            is_set: AtomicBool::new(false),
-            task: Arc::clone(task),
-        })
-    }
-
-    fn is_set(&self) -> bool {
-        self.is_set.load(Ordering::Acquire)
-    }
-
-    /// Clears the flag, and returns a waker that sets it.
-    fn reset(self: &Arc<Self>) -> Waker {
-        // Unlike a store, the swap makes visible what the waking thread wrote before it set the flag.
-        self.is_set.swap(false, Ordering::AcqRel);
-        Waker::from(Arc::clone(self))
-    }
-}
-
-impl Wake for WakeFlag {
-    fn wake(self: Arc<Self>) {
-        self.wake_by_ref();
-    }
-
-    fn wake_by_ref(self: &Arc<Self>) {
-        if !self.is_set.swap(true, Ordering::AcqRel) {
-            self.task.wake();
-        }
     }
 }
 
@@ -166,7 +129,7 @@ impl ConnectionCalls {
             Poll::Ready(())
         });
         // Tokio limits the operations of a task in one turn. Past that limit every further call would be polled in vain, and the
-        // connection could not write. A call that computes for long must call `yield_now`.
+        // connection could not write. A call that computes for long must yield by itself.
         let waker = self.calls_woken.reset();
         let _all_ended = pin!(unconstrained(calls)).poll(&mut Context::from_waker(&waker));
     }
@@ -174,7 +137,7 @@ impl ConnectionCalls {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::AtomicUsize;
+    use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Duration;
 
     use tokio::sync::oneshot;

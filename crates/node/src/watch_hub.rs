@@ -193,6 +193,16 @@ impl WatchStream {
         self.hub.0.state.lock().registry.cancel(self.id, watch_id)
     }
 
+    /// Whether events after `revision` wait to be sent.
+    pub fn has_backlog(&self, revision: i64) -> bool {
+        self.hub
+            .0
+            .state
+            .lock()
+            .registry
+            .has_backlog(self.id, revision)
+    }
+
     /// Requests a progress notification; see [`Registry::request_progress`].
     pub fn request_progress(&self) {
         let woken = {

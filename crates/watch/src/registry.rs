@@ -731,6 +731,15 @@ impl Registry {
         Work::Deliver(deliveries)
     }
 
+    /// Whether a stream that sends the events of `revision` already has later ones to send.
+    pub fn has_backlog(&self, id: StreamId, revision: i64) -> bool {
+        self.streams.get(id.0).is_some_and(|stream| {
+            let newest = stream.queue.back().map(|queued| &queued.delivery);
+            !stream.behind.is_empty()
+                || matches!(newest, Some(Delivery::Events { revision: newest, .. }) if *newest > revision)
+        })
+    }
+
     /// Selects the watchers that are furthest behind and whose queued events are all sent.
     fn plan(&self, id: StreamId) -> Option<CatchUp> {
         let stream = self.streams.get(id.0)?;

@@ -60,6 +60,21 @@ fn told(registry: &mut Registry, stream: StreamId) -> Vec<String> {
 }
 
 #[test]
+fn only_later_events_and_unread_history_are_a_backlog() {
+    let mut registry = Registry::new(Limits::default(), 1);
+    let stream = registry.open();
+    registry.create(stream, &create("k", 0), 1).unwrap();
+    publish(&mut registry, 2, &["k"]);
+    publish(&mut registry, 3, &["other"]);
+    assert!(!registry.has_backlog(stream, 2));
+    publish(&mut registry, 4, &["k"]);
+    assert!(registry.has_backlog(stream, 2));
+    assert!(!registry.has_backlog(stream, 4));
+    registry.create(stream, &create("k", 2), 4).unwrap();
+    assert!(registry.has_backlog(stream, 4));
+}
+
+#[test]
 fn ids_count_from_zero_and_skip_those_taken() {
     let mut registry = Registry::new(Limits::default(), 1);
     let stream = registry.open();

@@ -69,6 +69,26 @@ async fn gone(client: &Client, key: &str, within: Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn thousands_of_renewals_sent_at_once_are_answered_in_order() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().start().await;
+    let client = cluster.client(0);
+    grant(&client, 1_000, 600).await;
+    let requests = tokio_stream::iter((1..=3_000).map(|id| pb::LeaseKeepAliveRequest { id }));
+    let responses = client.lease().lease_keep_alive(requests).await;
+    let responses = responses.expect("a stream").into_inner();
+    let responses = tokio::time::timeout(WAIT_TIMEOUT, responses.collect::<Result<Vec<_>, _>>());
+    let responses = responses.await.expect("the stream ends").expect("no error");
+    let expected = (1..=3_000).map(|id| (id, if id == 1_000 { 600 } else { 0 }));
+    assert!(
+        responses
+            .iter()
+            .map(|response| (response.id, response.ttl))
+            .eq(expected)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_key_goes_within_a_second_of_its_leases_end_and_not_before() {
     let _turn = measuring().await;
     let cluster = Cluster::builder().start().await;

@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 
 use ferrite_apply::{ApplyError, Response as Applied};
+use ferrite_http2::next_turn;
 use ferrite_mvcc::kv::LEASE_GRANT_COST;
 use ferrite_node::Error;
 use ferrite_proto::etcdserverpb::lease_server::Lease;
@@ -95,7 +96,7 @@ impl LeaseService {
             responses.send(response).await;
             renewals_in_turn += 1;
             if renewals_in_turn % RENEWALS_PER_TURN == 0 {
-                tokio::task::yield_now().await;
+                next_turn().await;
             }
         }
     }

@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use ferrite_failpoints::failpoint;
+use ferrite_http2::next_turn;
 use ferrite_mvcc::{RequestError, kv};
 use ferrite_proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use prost::Message as _;
@@ -172,7 +173,7 @@ impl Stream for RangeChunks {
         if let Some(yielding) = &mut self.yielding {
             ready!(yielding.as_mut().poll(cx));
         }
-        self.yielding = Some(Box::pin(tokio::task::yield_now()));
+        self.yielding = Some(Box::pin(next_turn()));
         let started = Instant::now();
         let piece = if self.request.count_only {
             self.count()

@@ -7,6 +7,7 @@ use crate::config::PROGRESS_INTERVAL_MIN;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
+use ferrite_http2::next_turn;
 use ferrite_node::failpoint_in_call;
 use ferrite_node::watch_hub::{WatchError, WatchStream};
 use ferrite_proto::etcdserverpb::watch_request::RequestUnion;
@@ -27,7 +28,7 @@ const INVALID_WATCH_ID: i64 = -1;
 /// A response may exceed the limit for requests by this many bytes before it is fragmented.
 const FRAGMENT_OVERHEAD: usize = 512 << 10;
 /// Number of deliveries after which other calls on the thread get a turn. An event may concern thousands of watchers.
-const DELIVERIES_PER_TURN: usize = 32;
+const DELIVERIES_PER_TURN: usize = 16;
 
 /// Implements `etcdserverpb.Watch`.
 #[derive(Clone)]
@@ -124,8 +125,12 @@ impl WatchService {
                 deliveries = stream.next() => {
                     let deliveries = deliveries.map_err(|error| watch_error_status(&error))?;
                     for (index, delivery) in deliveries.into_iter().enumerate() {
-                        if index > 0 && index % DELIVERIES_PER_TURN == 0 {
-                            tokio::task::yield_now().await;
+                        // A stream that gave way to the writers of its keys would fall further and further behind them.
+                        if (index + 1) % DELIVERIES_PER_TURN == 0
+                            && let Delivery::Events { revision, .. } = delivery
+                            && !stream.has_backlog(revision)
+                        {
+                            next_turn().await;
                         }
                         let started = Instant::now();
                         let delivered = self.deliver(&stream, delivery, responses).await;
