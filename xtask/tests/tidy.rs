@@ -69,6 +69,7 @@ const UNSAFE: &[&str] = &[
     "testing/bench/src/servers.rs",
     "xtask/dev/src/sys.rs",
     "testing/fuzz/src/memory.rs",
+    "crates/bolt/src/storage.rs",
     "crates/node/src/lib.rs",
     "crates/server/src/disable_thp.rs",
     "crates/server/src/process/memory.rs",
