@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ferrite_testkit::{Client, Cluster, Random, ServerKind, WAIT_TIMEOUT, eventually, oracle, pb};
 use pb::request_op::Request::{RequestDeleteRange, RequestPut, RequestRange, RequestTxn};
+use tokio::sync::Mutex;
 
 use crate::grpc_proxy::{Proxy, range, read, serializable};
 use crate::{beside_others, get, put};
@@ -376,16 +377,25 @@ async fn nothing_older_than_what_was_acknowledged_is_read_through_any_proxy() {
             }
         });
     }
+    // etcd's proxy can keep an outdated value when two reads acquire a key at the same time, so its reads of a key take turns.
+    let etcd_proxy = kinds().iter().position(|kind| *kind == Etcd);
+    let etcd_reads: Arc<[Mutex<()>; KEYS]> = Arc::default();
     for reader in 0..6 {
         let (clients, acknowledged) = (clients.clone(), Arc::clone(&acknowledged));
         let (stop, reads) = (Arc::clone(&stop), Arc::clone(&reads));
+        let etcd_reads = Arc::clone(&etcd_reads);
         let mut random = Random::of(100 + reader);
         tasks.spawn(async move {
             while !stop.load(Ordering::Relaxed) {
                 let at = random.below(KEYS as u64) as usize;
                 let proxy = random.below(clients.len() as u64) as usize;
+                let turn = match etcd_proxy == Some(proxy) {
+                    true => Some(etcd_reads[at].lock().await),
+                    false => None,
+                };
                 let least = acknowledged[at].load(Ordering::SeqCst);
                 let value = get(&clients[proxy], &format!("k{at:02}")).await;
+                drop(turn);
                 let value = value.map_or(0, |value| value.parse().expect("a number"));
                 assert!(
                     value >= least,
@@ -402,6 +412,35 @@ async fn nothing_older_than_what_was_acknowledged_is_read_through_any_proxy() {
         ended.expect("nothing old was read");
     }
     assert!(reads.load(Ordering::Relaxed) > 100);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_that_acquire_a_key_together_do_not_hide_a_write() {
+    let _turn = beside_others().await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = Cluster::builder().start().await;
+    let endpoint = cluster.member(0).endpoint();
+    let owner = Proxy::start(Ferrite, &dir, &[endpoint], &[LEASING]).await;
+    let other = Proxy::start(Ferrite, &dir, &[endpoint], &[LEASING]).await;
+    let mut tasks = tokio::task::JoinSet::new();
+    for task in 0..8 {
+        let (reader, writers) = (owner.client(), [owner.client(), other.client()]);
+        tasks.spawn(async move {
+            for (number, writer) in writers.iter().cycle().take(40).enumerate() {
+                let key = format!("k{task}-{number}");
+                let read = async || get(&reader, &key).await;
+                let write = async {
+                    // The first read that ends has acquired the key, and the others may still be in progress.
+                    read().await;
+                    put(writer, &key, "new").await;
+                    assert_eq!(read().await.as_deref(), Some("new"), "{key}");
+                };
+                tokio::join!(write, read(), read(), read());
+                assert_eq!(read().await.as_deref(), Some("new"), "{key}");
+            }
+        });
+    }
+    tasks.join_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
