@@ -10,6 +10,9 @@ use shuttle::thread;
 use crate::orders;
 
 const REVISIONS: i64 = 7;
+/// Most progress requests of one stream. The hub answers them at once, so without a limit the stream would never wait, and a schedule
+/// that prefers its thread would never run the publisher.
+const PROGRESS_REQUESTS_MAX: usize = 20;
 
 fn store() -> Arc<Store> {
     let backend = Backend::new(Arc::new(MemFile::new()));
@@ -38,9 +41,10 @@ fn create(start: i64) -> WatcherRequest {
 
 /// Receives until the last event. Each event must arrive once and in order, and no progress notification before its
 /// events.
-fn follow(stream: &mut WatchStream, mut last: i64, asks: bool) {
+fn follow(stream: &mut WatchStream, mut last: i64, mut progress_requests: usize) {
     while last < REVISIONS {
-        if asks {
+        if progress_requests > 0 {
+            progress_requests -= 1;
             stream.request_progress();
         }
         let deliveries = shuttle::future::block_on(stream.next()).expect("the hub is open");
@@ -90,7 +94,12 @@ fn every_stream_sees_every_event_once_and_in_order() {
                     let (created, current) = stream.create(&create(start));
                     created.expect("it is created");
                     let last = if watcher == 0 { current } else { 1 };
-                    follow(&mut stream, last, watcher == 2);
+                    let progress_requests = if watcher == 2 {
+                        PROGRESS_REQUESTS_MAX
+                    } else {
+                        0
+                    };
+                    follow(&mut stream, last, progress_requests);
                 })
             })
             .collect();
