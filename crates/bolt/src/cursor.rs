@@ -93,7 +93,10 @@ impl<'a> Cursor<'a> {
                     format!("the tree is deeper than {DEPTH_MAX} levels: a loop of pages"),
                 ));
             }
-            let page = self.pin.page(id)?;
+            let page = match way {
+                SeekTarget::To(_) => self.pin.page(id)?,
+                SeekTarget::First | SeekTarget::Last => self.pin.page_for_scan(id)?,
+            };
             let (index, child) = match page.kind() {
                 Kind::Leaf => {
                     if page.count() == 0 && !self.stack.is_empty() {

@@ -4,7 +4,7 @@ use crate::cache::PageCache;
 use crate::error::Error;
 use crate::format::Meta;
 use crate::freelist::{FreeList, Run};
-use crate::page::Page;
+use crate::page::{Kind, Page};
 use crate::page_file::read_tree_page;
 use crate::storage::PageFile;
 use parking_lot::{Condvar, Mutex};
@@ -108,6 +108,19 @@ impl Pin {
 
     pub fn page(&self, id: u64) -> Result<Arc<Page>, Error> {
         self.inner.page(id, self.meta.high_water)
+    }
+
+    /// Like [`Pin::page`], but does not add a leaf to the cache. A long scan would otherwise evict the pages that other readers use.
+    pub fn page_for_scan(&self, id: u64) -> Result<Arc<Page>, Error> {
+        let cache = &self.inner.cache;
+        if let Some(page) = cache.get(id) {
+            return Ok(page);
+        }
+        let page = Arc::new(self.inner.load(id, self.meta.high_water)?);
+        if page.kind() == Kind::Branch {
+            cache.insert(id, page.clone());
+        }
+        Ok(page)
     }
 }
 

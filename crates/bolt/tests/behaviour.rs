@@ -418,6 +418,12 @@ fn a_file_far_larger_than_the_cache_works_and_hot_pages_cost_no_read() {
         assert!(bucket.get(&77u64.to_be_bytes()).unwrap().is_some());
     }
     assert_eq!(file.reads.load(Ordering::Relaxed), before);
+
+    // A scan of the whole file leaves those pages in the cache.
+    assert_eq!(content(&db).buckets[b"key".as_slice()].keys.len(), 40_040);
+    let before = file.reads.load(Ordering::Relaxed);
+    bucket.get(&77u64.to_be_bytes()).unwrap();
+    assert_eq!(file.reads.load(Ordering::Relaxed), before);
 }
 
 #[test]
