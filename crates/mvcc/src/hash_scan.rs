@@ -1,8 +1,8 @@
 //! The computation of a hash, in steps over an unchanging view.
 
-use std::ops::ControlFlow;
+use std::borrow::Cow;
+use std::ops::{ControlFlow, Range};
 
-use bytes::Bytes;
 use ferrite_proto::mvccpb::KeyValue;
 use parking_lot::RwLock;
 use prost::Message;
@@ -15,6 +15,10 @@ use crate::state::{SLICE_KEYS, State};
 
 /// Maximum number of stored compaction hashes.
 const KEPT_HASHES: usize = 10;
+/// Size in bytes at which a step ends, however few revisions it has read.
+const SLICE_BYTES: usize = 128 << 10;
+/// First byte of an encoded `KeyValue` that begins with its key: the number and the type of that field.
+const KEY_FIELD: u8 = 1 << 3 | 2;
 
 /// A hash of the key bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +62,22 @@ pub(crate) enum KeepRule {
     Read,
     /// Revisions that remain after a compaction at the hash's revision.
     Compaction,
+}
+
+/// The revisions that one step hashes.
+struct Slice {
+    /// The key and the value of each revision, without gaps. The checksum of one long run takes less time than those of its parts.
+    bytes: Vec<u8>,
+    revisions: Vec<StoredRevision>,
+    /// Whether no revision follows.
+    is_last: bool,
+}
+
+/// A revision, and where its key and value are in [`Slice::bytes`].
+struct StoredRevision {
+    at: BucketKey,
+    key: Range<usize>,
+    value: Range<usize>,
 }
 
 /// A hash computation in progress, over an unchanging view.
@@ -114,60 +134,72 @@ impl HashScan {
             self.search_kept(state, max)?;
             return Ok(None);
         };
-        let mut slice: Vec<(BucketKey, Bytes, Bytes)> = Vec::with_capacity(max);
-        let mut bad = None;
-        let to = Revision::new(self.revision.saturating_add(1), 0).encode();
-        self.view
-            .scan(Bucket::Key, &self.from, Some(&to), &mut |key, value| {
-                match BucketKey::decode(key) {
-                    Ok(at) => slice.push((
-                        at,
-                        Bytes::copy_from_slice(key),
-                        Bytes::copy_from_slice(value),
-                    )),
-                    Err(e) => bad = Some(e),
-                }
-                if bad.is_some() || slice.len() == max {
-                    ControlFlow::Break(())
-                } else {
-                    ControlFlow::Continue(())
-                }
-            })?;
-        if let Some(bad) = bad {
-            return Err(Error::Damaged(bad.to_string()));
-        }
-        let ended = slice.len() < max;
-        if let Some((_, last, _)) = slice.last() {
-            self.from.clear();
-            self.from.extend_from_slice(last);
-            self.from.push(0);
-        }
+        let slice = self.read_slice(max)?;
         // Up to the compacted revision, the view may contain revisions that a compaction has yet to remove.
-        let old = slice.partition_point(|(at, _, _)| at.revision.main <= self.compacted);
-        let mut counts = Vec::with_capacity(old);
-        if old > 0 {
-            let keys = slice[..old]
-                .iter()
-                .map(|(at, _, value)| key_of(*at, value))
-                .collect::<Result<Vec<_>, _>>()?;
+        let is_old = |stored: &&StoredRevision| stored.at.revision.main <= self.compacted;
+        let mut old = slice.revisions.iter().take_while(is_old).peekable();
+        let mut skipped = Vec::new();
+        if old.peek().is_some() {
             let state = state.read();
             self.check(&state)?;
-            for ((at, _, _), key) in slice[..old].iter().zip(&keys) {
-                counts.push(self.is_hashed(&state, keeps_any, *at, key));
+            for stored in old {
+                let key = key_of(stored.at, &slice.bytes[stored.value.clone()])?;
+                if !self.is_hashed(&state, keeps_any, stored.at, &key) {
+                    skipped.push(stored);
+                }
             }
         }
-        for (i, (_, key, value)) in slice.iter().enumerate() {
-            if counts.get(i).copied().unwrap_or(true) {
-                self.crc = crc32c::crc32c_append(self.crc, key);
-                self.crc = crc32c::crc32c_append(self.crc, value);
-            }
+        let mut start = 0;
+        for stored in skipped {
+            self.crc = crc32c::crc32c_append(self.crc, &slice.bytes[start..stored.key.start]);
+            start = stored.value.end;
         }
-        Ok(ended.then(|| HashKv {
+        self.crc = crc32c::crc32c_append(self.crc, &slice.bytes[start..]);
+        Ok(slice.is_last.then(|| HashKv {
             hash: self.crc,
             compact_revision: self.compacted,
             hash_revision: self.revision,
             current_revision: state.read().current,
         }))
+    }
+
+    /// Reads the next revisions, at most `max`.
+    fn read_slice(&mut self, max: usize) -> Result<Slice, Error> {
+        let mut slice = Slice {
+            bytes: Vec::with_capacity(2 * SLICE_BYTES),
+            revisions: Vec::with_capacity(max),
+            is_last: true,
+        };
+        let mut damage = None;
+        let to = Revision::new(self.revision.saturating_add(1), 0).encode();
+        self.view
+            .scan(Bucket::Key, &self.from, Some(&to), &mut |key, value| {
+                let at = match BucketKey::decode(key) {
+                    Ok(at) => at,
+                    Err(error) => {
+                        damage = Some(error);
+                        return ControlFlow::Break(());
+                    }
+                };
+                let [key, value] = [key, value].map(|part| {
+                    let start = slice.bytes.len();
+                    slice.bytes.extend_from_slice(part);
+                    start..slice.bytes.len()
+                });
+                slice.revisions.push(StoredRevision { at, key, value });
+                if slice.revisions.len() < max && slice.bytes.len() < SLICE_BYTES {
+                    return ControlFlow::Continue(());
+                }
+                slice.is_last = false;
+                ControlFlow::Break(())
+            })?;
+        if let Some(damage) = damage {
+            return Err(Error::Damaged(damage.to_string()));
+        }
+        if let Some(last) = slice.revisions.last() {
+            self.from = [&slice.bytes[last.key.clone()], &[0]].concat();
+        }
+        Ok(slice)
     }
 
     /// Whether a revision up to the compacted one is hashed.
@@ -248,9 +280,16 @@ impl HashScan {
     }
 }
 
-fn key_of(at: BucketKey, value: &Bytes) -> Result<Bytes, Error> {
-    match KeyValue::decode(value.clone()) {
-        Ok(kv) => Ok(kv.key),
+/// Returns the key of an encoded `KeyValue`. Both Ferrite and etcd write it first, so the other fields are usually not decoded.
+fn key_of(at: BucketKey, value: &[u8]) -> Result<Cow<'_, [u8]>, Error> {
+    if let Some(mut rest) = value.strip_prefix(&[KEY_FIELD])
+        && let Ok(length) = prost::decode_length_delimiter(&mut rest)
+        && let Some(key) = rest.get(..length)
+    {
+        return Ok(Cow::Borrowed(key));
+    }
+    match KeyValue::decode(value) {
+        Ok(kv) => Ok(Cow::Owned(kv.key.into())),
         Err(e) => Err(Error::Damaged(format!(
             "revision {}.{} holds no key-value: {e}",
             at.revision.main, at.revision.sub

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use common::Member;
 use ferrite_mvcc::schema::{self, Bucket, BucketKey, Revision};
 use ferrite_mvcc::{CompactionProgress, Error, EventKind, RangeOptions};
+use prost::Message as _;
 
 fn at(revision: i64) -> RangeOptions {
     RangeOptions {
@@ -260,6 +261,41 @@ fn compactions_keep_their_hashes() {
     let revision = m.store.compact_revision();
     let again = m.store.hash_kv(revision).unwrap();
     assert_eq!(again.compact_revision, revision, "kept in memory only");
+}
+
+/// A step of a hash holds few bytes of values, and the steps together give the checksum of what is kept.
+#[test]
+fn large_values_are_hashed_in_several_steps() {
+    let mut m = Member::new();
+    let value = |i: usize| i.to_string().repeat(50 << 10);
+    for i in 0..20 {
+        m.put(&format!("k{i}"), &value(i));
+    }
+    m.store.compact(21).unwrap();
+    m.finish_compactions();
+    for i in (0..20).step_by(3) {
+        m.put(&format!("k{i}"), "new");
+    }
+    let revision = m.store.current_revision();
+    let mut kept = m.store.range(b"k", b"l", at(revision)).unwrap().kvs;
+    kept.sort_by_key(|kv| kv.mod_revision);
+    let mut hashed = b"key".to_vec();
+    for kv in kept {
+        hashed.extend(Revision::new(kv.mod_revision, 0).encode().iter());
+        hashed.extend(kv.encode_to_vec());
+    }
+
+    m.store.compact(revision).unwrap();
+    let mut job = m.store.take_hash_job().expect("not begun");
+    let mut steps = 1;
+    let found = loop {
+        match job.step(&m.store).unwrap() {
+            Some(found) => break found,
+            None => steps += 1,
+        }
+    };
+    assert_eq!(found.hash, crc32c::crc32c(&hashed));
+    assert!(steps >= 8, "{steps} steps");
 }
 
 /// The first compaction may be at revision 0. HashKV(0) then returns the hash of an empty store.
