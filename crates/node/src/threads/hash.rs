@@ -9,6 +9,9 @@ use ferrite_mvcc::{Error, HashJob, HashKv, Store};
 /// wait for processor time.
 const PAUSE_FACTOR: u32 = 3;
 
+/// The factor while clients write. A write passes through several threads, and each of them can wait for a processor.
+const PAUSE_FACTOR_DURING_WRITES: u32 = 9;
+
 /// Longest pause. The next compaction waits for the hash, so a busy machine must not delay it for long.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
 
@@ -32,11 +35,17 @@ pub(super) fn spawn(job: HashJob, store: Arc<Store>) {
 }
 
 fn compute(mut job: HashJob, store: &Store) -> Result<HashKv, Error> {
+    let mut revision = store.current_revision();
     loop {
         let started = Instant::now();
         if let Some(hash) = job.step(store)? {
             return Ok(hash);
         }
-        std::thread::sleep((started.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX));
+        let previous = std::mem::replace(&mut revision, store.current_revision());
+        let factor = match revision == previous {
+            true => PAUSE_FACTOR,
+            false => PAUSE_FACTOR_DURING_WRITES,
+        };
+        std::thread::sleep((started.elapsed() * factor).min(PAUSE_MAX));
     }
 }
