@@ -111,6 +111,19 @@ fn only_message(data: &Bytes, receive_max: usize) -> Option<Bytes> {
     (compressed == 0 && whole && message.len() <= receive_max).then(|| data.slice(PREFIX_BYTES..))
 }
 
+/// Returns the length of a response's message for its prefix.
+///
+/// # Errors
+/// The message is too large for gRPC.
+pub fn response_length(length: usize) -> Result<u32, Status> {
+    match u32::try_from(length) {
+        Ok(prefix) if length <= RESPONSE_MAX => Ok(prefix),
+        _ => Err(Status::out_of_range(format!(
+            "Error, encoded message length too large: found {length} bytes, the limit is: {RESPONSE_MAX} bytes"
+        ))),
+    }
+}
+
 /// Encodes the response to a unary call.
 pub fn encode<M: Message>(answer: Result<tonic::Response<M>, Status>) -> Response<Body> {
     let (metadata, message, extensions) = match answer {
@@ -118,14 +131,9 @@ pub fn encode<M: Message>(answer: Result<tonic::Response<M>, Status>) -> Respons
         Err(status) => return status.into_http(),
     };
     let length = message.encoded_len();
-    let prefix = match u32::try_from(length) {
-        Ok(prefix) if length <= RESPONSE_MAX => prefix,
-        _ => {
-            let text = format!(
-                "Error, encoded message length too large: found {length} bytes, the limit is: {RESPONSE_MAX} bytes"
-            );
-            return Status::out_of_range(text).into_http();
-        }
+    let prefix = match response_length(length) {
+        Ok(prefix) => prefix,
+        Err(status) => return status.into_http(),
     };
     let mut encoded = BytesMut::with_capacity(PREFIX_BYTES + length);
     put_prefix(&mut encoded, prefix);

@@ -165,13 +165,21 @@ impl<M: LoggedRequest> LoggedCall<M> {
 
     /// Records the end of the call and logs it if necessary.
     pub fn end(self, answer: &Result<Response<M::Answer>, Status>) {
+        self.end_in_parts(answer.as_ref().ok().map(Response::get_ref), 0);
+    }
+
+    /// Like [`LoggedCall::end`], for a response of which `encoded_bytes` are not in the message `answer`.
+    pub fn end_in_parts(self, answer: Option<&M::Answer>, encoded_bytes: usize) {
         let Some((message, RemoteAddr(remote))) = self.asked else {
             return;
         };
-        let answer = answer.as_ref().ok().map(Response::get_ref);
         let took = self.started.elapsed();
         log_request_stats(M::METHOD, &remote, took, self.limit, || {
-            message.stats(answer)
+            let mut stats = message.stats(answer);
+            if answer.is_some() {
+                stats.response_size += i64::try_from(encoded_bytes).unwrap_or(0);
+            }
+            stats
         });
     }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use ferrite_client::pb;
 use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, eventually, oracle};
 use pb::request_op::Request as Op;
+use prost::Message as _;
 use serde_json::Value;
 
 use crate::auth::add_user;
@@ -100,6 +101,39 @@ async fn talk(client: &Client) {
         ..put_of("w")
     };
     kv.put(missing).await.unwrap_err();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_range_is_logged_with_all_its_keys_and_bytes() {
+    let _turn = beside_others().await;
+    let flags = [
+        "--warning-apply-duration=1ns",
+        "--warning-unary-request-duration=1ns",
+    ];
+    let cluster = Cluster::builder().extra_args(&flags).start().await;
+    let mut kv = cluster.client(0).kv();
+    for number in 0..10 {
+        let put = pb::PutRequest {
+            value: vec![number; 100 << 10].into(),
+            ..put_of(&format!("k{number}"))
+        };
+        kv.put(put).await.unwrap();
+    }
+    let all = pb::RangeRequest {
+        range_end: "l".into(),
+        limit: 0,
+        ..range_of("k")
+    };
+    let found = kv.range(all).await.unwrap().into_inner();
+    assert!(found.kvs.iter().map(|kv| kv.value[0]).eq(0..10));
+
+    let stats = line(&cluster, "request stats", "/etcdserverpb.KV/Range").await;
+    assert_eq!(stats["response size"], found.encoded_len());
+    let read = line(&cluster, "apply request took too long", "read-only range ").await;
+    let response = read["response"].as_str().expect("text");
+    let size = response.strip_prefix("range_response_count:10 size:");
+    let size: usize = size.expect(response).parse().expect("a number");
+    assert!((10 * (100 << 10)..=found.encoded_len()).contains(&size));
 }
 
 #[tokio::test(flavor = "multi_thread")]

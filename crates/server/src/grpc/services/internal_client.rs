@@ -62,9 +62,9 @@ impl InternalClient {
     /// Returns the service's error with code Unknown.
     pub async fn range(&self, range: RangeRequest) -> Result<RangeResponse, Status> {
         let answer = KvService(self.context.clone())
-            .answer_range(self.request(range))
+            .answer_range(self.request(range), None)
             .await;
-        Ok(answer.map_err(status::from_internal_client)?.into_inner())
+        answer.map_err(status::from_internal_client)
     }
 
     /// Reads a range, and retries while the member cannot confirm that it is up to date. For clients in a lock queue,
@@ -76,7 +76,7 @@ impl InternalClient {
         let stopped = status::status(&ferrite_node::Error::Stopped);
         loop {
             let answer = KvService(self.context.clone())
-                .answer_range(self.request(range.clone()))
+                .answer_range(self.request(range.clone()), None)
                 .await;
             match answer {
                 Err(status)
@@ -85,7 +85,7 @@ impl InternalClient {
                 {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
-                answer => return Ok(answer.map_err(status::from_internal_client)?.into_inner()),
+                answer => return answer.map_err(status::from_internal_client),
             }
         }
     }

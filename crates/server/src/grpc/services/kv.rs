@@ -19,6 +19,7 @@ use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use super::access::ReadPermission;
+use super::large_range::EncodedPairs;
 use super::range_stream::RangeChunks;
 use super::{
     Context, is_compressed, large_range, paged_range, requires_leader, sized_response,
@@ -58,38 +59,45 @@ impl KvService {
             .await
     }
 
-    /// Returns the response as one message, for callers within this member.
+    /// Reads a range. With `encoded`, the first pairs of a large range go there instead of into the response.
     pub(super) async fn answer_range(
         &self,
         request: Request<RangeRequest>,
-    ) -> Result<Response<RangeResponse>, Status> {
+        mut encoded: Option<&mut EncodedPairs>,
+    ) -> Result<RangeResponse, Status> {
         self.0.require_capability()?;
         self.0
             .admit(request.metadata(), request.get_ref().serializable)?;
         let caller = Caller::of(&request);
-        let compressed = is_compressed(request.metadata());
         let request = request.into_inner();
         kv::check_range(&request).map_err(|error| status::request(&error))?;
         let reading = ReadTimer::begin(&self.0.node, Operation::Range);
-        let found = self.find(&caller, &request).await;
+        let found = self.find(&caller, &request, encoded.as_deref_mut()).await;
         let took = reading.end(found.is_ok());
         self.warn_if_slow(took, &found, "read-only range ", || {
             let found = found.as_ref().ok().map(|found| {
-                let (count, size) = (found.kvs.len(), found.encoded_len());
+                let first = encoded.as_deref();
+                let count = first.map_or(0, EncodedPairs::count) + found.kvs.len();
+                let size = first.map_or(0, EncodedPairs::bytes) + found.encoded_len();
                 format!("range_response_count:{count} size:{size}")
             });
             (loggable::range(&request), found.unwrap_or_default())
         });
         let mut response = found?;
         response.header = self.0.complete_header(response.header);
-        Ok(sized_response(response, compressed))
+        Ok(response)
     }
 
-    async fn find(&self, caller: &Caller, request: &RangeRequest) -> Result<RangeResponse, Status> {
+    async fn find(
+        &self,
+        caller: &Caller,
+        request: &RangeRequest,
+        encoded: Option<&mut EncodedPairs>,
+    ) -> Result<RangeResponse, Status> {
         let node = &self.0.node;
         let permission = self.begin_range(caller, request).await?;
         let started = Instant::now();
-        let found = paged_range::range(node.store(), request, caller.deadline()).await;
+        let found = paged_range::range(node.store(), request, caller.deadline(), encoded).await;
         let metrics = node.metrics();
         metrics.observe_range(found.is_ok(), started.elapsed());
         permission.still_holds(&self.0)?;
@@ -237,9 +245,12 @@ impl Kv for KvService {
     ) -> Result<Response<RangeResponse>, Status> {
         let call = LoggedCall::begin(self.0.warn_unary, &request);
         let compressed = is_compressed(request.metadata());
-        let answer = self.answer_range(request).await;
-        call.end(&answer);
-        answer.map(|answer| large_range::detach(answer, compressed))
+        let mut first = EncodedPairs::default();
+        // The gRPC library compresses only a whole message.
+        let encoded = (!compressed).then_some(&mut first);
+        let answer = self.answer_range(request, encoded).await;
+        call.end_in_parts(answer.as_ref().ok(), first.bytes());
+        large_range::response(first, answer?, compressed)
     }
 
     type RangeStreamStream = RangeChunks;

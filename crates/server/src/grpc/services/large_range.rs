@@ -1,14 +1,16 @@
-//! Encodes the response to a large range in pieces, while the client reads it.
+//! Encodes the response to a large range in pieces: while the range is read, or while the client reads the response.
 //!
 //! The gRPC library encodes a whole message at once. For tens of megabytes, that would block every other connection
-//! of the thread, including watches, and keep the data in memory twice.
+//! of the thread, including watches, and keep the data in memory twice. Protobuf fields can be encoded separately: the
+//! concatenated pieces are the whole message.
 
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
-use ferrite_proto::etcdserverpb::{RangeResponse, ResponseHeader};
+use ferrite_proto::etcdserverpb::RangeResponse;
 use ferrite_proto::mvccpb::KeyValue;
 use http_body::Frame;
 use parking_lot::Mutex;
@@ -16,9 +18,9 @@ use prost::Message as _;
 use tonic::body::Body;
 use tonic::{Response, Status};
 
-use super::COMPRESSED_MAX;
+use super::{COMPRESSED_MAX, sized_response};
 use crate::grpc::request_body::{PREFIX_BYTES, put_prefix};
-use crate::grpc::unary::success_trailers;
+use crate::grpc::unary::{response_length, success_trailers};
 use crate::net::send_budget::ResponseSize;
 
 /// Minimum size in bytes of the responses that are encoded in pieces.
@@ -31,25 +33,76 @@ const PIECE_BYTES: usize = 64 << 10;
 #[derive(Clone)]
 pub struct LargeRange(Arc<Mutex<Option<Pieces>>>);
 
-/// Moves a large message into the extensions, from where [`LargeRange::take_body`] sends it.
-pub fn detach(mut response: Response<RangeResponse>, compressed: bool) -> Response<RangeResponse> {
-    let Some(ResponseSize::Whole(bytes)) = response.extensions().get::<ResponseSize>().copied()
-    else {
-        return response;
-    };
-    let Some(length) = (i32::try_from(bytes).ok()).and_then(|length| u32::try_from(length).ok())
-    else {
-        // Too large: the gRPC library returns the error.
-        return response;
-    };
-    if bytes < PIECEWISE_FROM_BYTES || (compressed && bytes <= COMPRESSED_MAX) {
-        return response;
+/// The first key-value pairs of a response, encoded. Its message has only the later ones.
+#[derive(Default)]
+pub struct EncodedPairs {
+    pieces: VecDeque<Bytes>,
+    count: usize,
+    bytes: usize,
+}
+
+impl EncodedPairs {
+    /// Encodes the pairs and removes them from the list. This releases the database pages that they refer to.
+    pub fn append(&mut self, pairs: &mut Vec<KeyValue>) {
+        self.count += pairs.len();
+        let mut pairs = pairs.drain(..);
+        while pairs.len() > 0 {
+            let piece = next_part(&mut pairs).encode_to_vec();
+            self.bytes += piece.len();
+            self.pieces.push_back(piece.into());
+        }
     }
-    let pieces = Pieces::new(std::mem::take(response.get_mut()), length);
+
+    /// Number of pairs.
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    /// Their share of the encoded response, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+/// Takes the pairs for one piece.
+fn next_part(pairs: &mut impl Iterator<Item = KeyValue>) -> RangeResponse {
+    let mut part = RangeResponse::default();
+    let mut bytes = 0;
+    while bytes < PIECE_BYTES
+        && let Some(kv) = pairs.next()
+    {
+        bytes += kv.key.len() + kv.value.len();
+        part.kvs.push(kv);
+    }
+    part
+}
+
+/// Creates the response whose pairs are those of `first`, and then those of `message`. A large message goes into the extensions, from
+/// where [`LargeRange::take_body`] sends it.
+///
+/// # Errors
+/// The response is too large for gRPC.
+pub fn response(
+    first: EncodedPairs,
+    message: RangeResponse,
+    compressed: bool,
+) -> Result<Response<RangeResponse>, Status> {
+    let mut response = sized_response(message, compressed);
+    let bytes = match response.extensions().get::<ResponseSize>() {
+        Some(ResponseSize::Whole(bytes)) => first.bytes + bytes,
+        _ if first.count > 0 => first.bytes + response.get_ref().encoded_len(),
+        _ => return Ok(response),
+    };
+    let is_small = bytes < PIECEWISE_FROM_BYTES || (compressed && bytes <= COMPRESSED_MAX);
+    if is_small && first.count == 0 {
+        return Ok(response);
+    }
+    let length = response_length(bytes)?;
+    let pieces = Pieces::new(first, std::mem::take(response.get_mut()), length);
     let extensions = response.extensions_mut();
     extensions.insert(ResponseSize::Piecewise(bytes));
     extensions.insert(LargeRange(Arc::new(Mutex::new(Some(pieces)))));
-    response
+    Ok(response)
 }
 
 impl LargeRange {
@@ -59,11 +112,10 @@ impl LargeRange {
     }
 }
 
-/// The part of a message that is not encoded yet.
+/// The part of a message that is not sent yet.
 struct Pieces {
-    /// Length of the whole message; `None` after the prefix was sent.
-    length: Option<u32>,
-    header: Option<ResponseHeader>,
+    encoded: VecDeque<Bytes>,
+    /// The pairs after those in `encoded`.
     kvs: std::vec::IntoIter<KeyValue>,
     more: bool,
     count: i64,
@@ -78,10 +130,18 @@ enum State {
 }
 
 impl Pieces {
-    fn new(message: RangeResponse, length: u32) -> Self {
-        Pieces {
-            length: Some(length),
+    fn new(first: EncodedPairs, message: RangeResponse, length: u32) -> Self {
+        let header = RangeResponse {
             header: message.header,
+            ..RangeResponse::default()
+        };
+        let mut start = BytesMut::with_capacity(PREFIX_BYTES + header.encoded_len());
+        put_prefix(&mut start, length);
+        header.encode_raw(&mut start);
+        let mut encoded = first.pieces;
+        encoded.push_front(start.freeze());
+        Pieces {
+            encoded,
             kvs: message.kvs.into_iter(),
             more: message.more,
             count: message.count,
@@ -89,31 +149,18 @@ impl Pieces {
         }
     }
 
-    /// Encodes the next piece. Protobuf fields can be encoded separately: the concatenated pieces are the whole
-    /// message.
+    /// Returns the next piece.
     fn next(&mut self) -> Bytes {
-        let mut part = RangeResponse {
-            header: self.header.take(),
-            ..RangeResponse::default()
-        };
-        let mut bytes = 0;
-        while bytes < PIECE_BYTES
-            && let Some(kv) = self.kvs.next()
-        {
-            bytes += kv.key.len() + kv.value.len();
-            part.kvs.push(kv);
+        if let Some(piece) = self.encoded.pop_front() {
+            return piece;
         }
+        let mut part = next_part(&mut self.kvs);
         if self.kvs.len() == 0 {
             part.more = self.more;
             part.count = self.count;
             self.state = State::Trailers;
         }
-        let mut encoded = BytesMut::with_capacity(PREFIX_BYTES + part.encoded_len());
-        if let Some(length) = self.length.take() {
-            put_prefix(&mut encoded, length);
-        }
-        part.encode_raw(&mut encoded);
-        encoded.freeze()
+        part.encode_to_vec().into()
     }
 }
 
@@ -144,8 +191,8 @@ impl http_body::Body for Pieces {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::grpc::services::sized_response;
     use bytes::BufMut as _;
+    use ferrite_proto::etcdserverpb::ResponseHeader;
     use http_body_util::BodyExt as _;
 
     fn range(keys: usize, value: usize) -> RangeResponse {
@@ -168,9 +215,18 @@ mod tests {
 
     #[tokio::test]
     async fn the_pieces_are_the_message() {
-        for (keys, value) in [(10_000, 100), (3, 1 << 20), (1, 256 << 10)] {
+        for (keys, value, encoded_keys) in [
+            (10_000, 100, 0),
+            (10_000, 100, 9_999),
+            (1_001, 0, 1_000),
+            (3, 1 << 20, 0),
+            (3, 1 << 20, 3),
+            (1, 256 << 10, 0),
+        ] {
             let message = range(keys, value);
-            let response = detach(sized_response(message.clone(), false), false);
+            let (mut first, mut rest) = (EncodedPairs::default(), message.clone());
+            first.append(&mut rest.kvs.drain(..encoded_keys).collect());
+            let response = response(first, rest, false).expect("it is not too large");
             assert_eq!(*response.get_ref(), RangeResponse::default());
             let large = response
                 .extensions()
@@ -201,7 +257,8 @@ mod tests {
     #[test]
     fn what_is_small_or_compressed_stays_a_message() {
         for (value, compressed) in [(100 << 10, false), (300 << 10, true)] {
-            let response = detach(sized_response(range(1, value), compressed), compressed);
+            let response = response(EncodedPairs::default(), range(1, value), compressed);
+            let response = response.expect("it is not too large");
             assert_eq!(response.get_ref().kvs.len(), 1);
             assert!(response.extensions().get::<LargeRange>().is_none());
         }

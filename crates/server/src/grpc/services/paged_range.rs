@@ -16,6 +16,7 @@ use ferrite_proto::etcdserverpb::{
 use tokio::sync::Semaphore;
 use tonic::Status;
 
+use super::large_range::EncodedPairs;
 use super::range_stream::next_key;
 use crate::grpc::status;
 
@@ -50,12 +51,16 @@ impl From<RequestError> for PagedRangeError {
 
 /// Reads a range. Fails if the caller's deadline passes first.
 ///
+/// With `encoded`, the first pairs of a large range go there instead of into the response. A list of all pairs would hold their
+/// database pages, and it would block the thread whenever it grows or is measured.
+///
 /// # Errors
 /// Returns the status for the client.
 pub async fn range(
     store: &Store,
     request: &RangeRequest,
     deadline: Option<Instant>,
+    mut encoded: Option<&mut EncodedPairs>,
 ) -> Result<RangeResponse, Status> {
     let small = request.range_end.is_empty()
         || request.count_only
@@ -64,13 +69,16 @@ pub async fn range(
         return kv::range(store, request).map_err(|error| status::request(&error));
     }
     let read = if in_key_order(request) {
-        read_pages(store, request, deadline).await
+        read_pages(store, request, deadline, encoded.as_deref_mut()).await
     } else {
         arranged(store, request, deadline).await
     };
     match read {
         // The newest revision was compacted during the read: read again at the current one.
         Err(PagedRangeError::Refused(RequestError::Compacted)) if request.revision <= 0 => {
+            if let Some(encoded) = encoded {
+                *encoded = EncodedPairs::default();
+            }
             kv::range(store, request).map_err(|error| status::request(&error))
         }
         Err(PagedRangeError::Refused(error)) => Err(status::request(&error)),
@@ -133,7 +141,7 @@ async fn arranged(
         keys_only: request.keys_only && request.sort_target != SortTarget::Value as i32,
         ..RangeRequest::default()
     };
-    let mut found = read_pages(store, &all, deadline).await?;
+    let mut found = read_pages(store, &all, deadline, None).await?;
     found.more |= kv::arrange(request, &mut found.kvs);
     Ok(found)
 }
@@ -142,6 +150,7 @@ async fn read_pages(
     store: &Store,
     request: &RangeRequest,
     deadline: Option<Instant>,
+    mut encoded: Option<&mut EncodedPairs>,
 ) -> Result<RangeResponse, PagedRangeError> {
     let wanted = match request.limit {
         limit if limit > 0 => limit,
@@ -174,15 +183,21 @@ async fn read_pages(
     let mut bytes = payload_bytes(&found);
     let mut permit = None;
     while found.more && count < wanted {
-        if permit.is_none() && (count >= LARGE_KEYS || bytes >= LARGE_BYTES) {
-            permit = LARGE_READS.acquire().await.ok();
+        let Some(last) = found.kvs.last() else { break };
+        slice.key = next_key(&last.key);
+        if length(&found) >= LARGE_KEYS || bytes >= LARGE_BYTES {
+            if permit.is_none() {
+                permit = LARGE_READS.acquire().await.ok();
+            }
+            if let Some(encoded) = &mut encoded {
+                encoded.append(&mut found.kvs);
+                bytes = 0;
+            }
         }
         tokio::task::yield_now().await;
         if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             return Err(PagedRangeError::DeadlineExceeded);
         }
-        let Some(last) = found.kvs.last() else { break };
-        slice.key = next_key(&last.key);
         slice.limit = PAGE_KEYS.min(wanted - count);
         let next = kv::range_next_chunk(store, &slice, PAGE_BYTES)?;
         count += length(&next);
@@ -210,7 +225,11 @@ fn length(found: &RangeResponse) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::grpc::request_body::PREFIX_BYTES;
+    use crate::grpc::services::large_range::{self, LargeRange};
     use ferrite_mvcc::{Backend, MemFile, NoLeases, RestoreOptions};
+    use http_body_util::BodyExt as _;
+    use prost::Message as _;
 
     const KEYS: usize = 1_200;
 
@@ -228,6 +247,38 @@ mod tests {
             txn.end();
         }
         store
+    }
+
+    /// Reads a range as for a client, and decodes what is sent.
+    async fn as_sent(store: &Store, request: &RangeRequest) -> RangeResponse {
+        let mut first = EncodedPairs::default();
+        let rest = range(store, request, None, Some(&mut first)).await;
+        let response = large_range::response(first, rest.expect("a range"), false);
+        let (_, message, extensions) = response.expect("a response").into_parts();
+        let Some(body) = extensions.get().and_then(LargeRange::take_body) else {
+            return message;
+        };
+        let sent = body.collect().await.expect("no error").to_bytes();
+        RangeResponse::decode(sent.slice(PREFIX_BYTES..)).expect("a message")
+    }
+
+    #[tokio::test]
+    async fn a_compaction_during_a_range_discards_the_encoded_pairs() {
+        let store = store();
+        let request = RangeRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            ..RangeRequest::default()
+        };
+        let compact = async {
+            // The first page has a large value, and is encoded before the range yields.
+            let mut txn = store.write();
+            txn.put(b"k", b"new", 0, &mut NoLeases);
+            txn.end();
+            store.compact(store.current_revision()).expect("compacted");
+        };
+        let (sent, ()) = tokio::join!(biased; as_sent(&store, &request), compact);
+        assert!(sent == kv::range(&store, &request).expect("one read"));
     }
 
     #[tokio::test]
@@ -256,8 +307,9 @@ mod tests {
                         ..everything.clone()
                     };
                     let whole = kv::range(&store, &request).expect("one read");
-                    let in_pages = range(&store, &request, None).await.expect("slices");
+                    let in_pages = range(&store, &request, None, None).await.expect("slices");
                     assert!(whole == in_pages, "{request:?}");
+                    assert!(whole == as_sent(&store, &request).await, "{request:?}");
                 }
             }
         }
@@ -285,7 +337,7 @@ mod tests {
             };
             tokio::select! {
                 biased;
-                found = range(&store, &request, None) => assert!(found.is_ok()),
+                found = range(&store, &request, None, None) => assert!(found.is_ok()),
                 () = others => {}
             }
             assert!(turns >= 9, "{turns} for {request:?}");
