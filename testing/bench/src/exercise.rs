@@ -68,6 +68,7 @@ fn loads() -> Vec<Load> {
         load(Workload::KeepAlive { ttl: 3600 }, 64, 100_000),
         load(beside(BackgroundLoad::Leases), 64, 20_000),
         load(beside(BackgroundLoad::Compaction), 64, 20_000),
+        load(beside(BackgroundLoad::Range), 64, 5_000),
         load(beside(BackgroundLoad::Value), 64, 10_000),
         load(beside(BackgroundLoad::Txn), 64, 10_000),
         load(Workload::Snapshot, 1, 1),
