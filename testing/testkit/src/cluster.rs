@@ -444,10 +444,16 @@ impl Cluster {
     /// # Panics
     /// Without [`Builder::partitionable`], or if a member does not answer.
     pub async fn partition(&self, some: &[usize]) {
-        let peer_links = self
-            .peer_links
-            .as_ref()
-            .expect("built with `partitionable`");
+        let others = (0..self.members.len()).filter(|index| !some.contains(index));
+        self.cut_links(some, &others.collect::<Vec<_>>()).await;
+    }
+
+    /// Like [`Cluster::partition`], but cuts only the links to the members in `others`.
+    ///
+    /// # Panics
+    /// As [`Cluster::partition`].
+    pub async fn cut_links(&self, some: &[usize], others: &[usize]) {
+        let peer_links = self.peer_links();
         let ids = eventually("every member says who it is", WAIT_TIMEOUT, async || {
             let statuses = self.statuses().await;
             (statuses.len() == self.members.len()).then_some(statuses)
@@ -457,18 +463,28 @@ impl Cluster {
         .map(|(_, status)| format!("{:x}", status.header.expect("a header").member_id))
         .collect();
         peer_links.name(ids);
-        peer_links.partition(some);
+        peer_links.partition(some, others);
     }
 
-    /// Restores the links that [`Cluster::partition`] has cut.
+    /// Makes the peer URL of a member refuse new connections. Its open connections stay.
+    ///
+    /// # Panics
+    /// Without [`Builder::partitionable`].
+    pub fn refuse_peer_connections(&self, member: usize) {
+        self.peer_links().refuse_connections(member);
+    }
+
+    /// Restores all links between members, and lets their peer URLs accept connections.
     ///
     /// # Panics
     /// Without [`Builder::partitionable`].
     pub fn heal(&self) {
-        self.peer_links
-            .as_ref()
-            .expect("built with `partitionable`")
-            .heal();
+        self.peer_links().heal();
+    }
+
+    fn peer_links(&self) -> &PeerLinks {
+        let peer_links = self.peer_links.as_ref();
+        peer_links.expect("built with `partitionable`")
     }
 
     /// Waits until each running member answers a linearizable read; returns the newest revision seen.

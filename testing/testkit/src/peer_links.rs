@@ -26,6 +26,8 @@ pub(crate) struct PeerLinks {
     cut: watch::Sender<BTreeSet<Pair>>,
     /// The member ID behind each relay; known once the cluster runs.
     owners: watch::Sender<Vec<String>>,
+    /// The member whose relay refuses new connections.
+    refusing: watch::Sender<Option<usize>>,
 }
 
 fn pair(a: &str, b: &str) -> Pair {
@@ -40,21 +42,40 @@ impl PeerLinks {
         Self {
             cut: watch::Sender::new(BTreeSet::new()),
             owners: watch::Sender::new(Vec::new()),
+            refusing: watch::Sender::new(None),
         }
     }
 
     /// Forwards connections from `port` to member `index`, which listens on `real`.
     pub(crate) fn relay(&self, index: usize, port: u16, real: u16) {
-        let listener = TcpListener::bind(("127.0.0.1", port)).expect("the port is held for us");
-        listener.set_nonblocking(true).expect("a socket's mode");
-        let listener = tokio::net::TcpListener::from_std(listener).expect("inside a runtime");
+        let mut listener = listen(port);
         let (cut, owners) = (self.cut.clone(), self.owners.clone());
+        let mut refusing = self.refusing.subscribe();
         tokio::spawn(async move {
             let real = SocketAddr::from(([127, 0, 0, 1], real));
-            while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(pass(stream, real, index, cut.clone(), owners.clone()));
+            loop {
+                let accepting = async {
+                    while let Ok((stream, _)) = listener.accept().await {
+                        tokio::spawn(pass(stream, real, index, cut.clone(), owners.clone()));
+                    }
+                };
+                tokio::select! {
+                    () = accepting => return,
+                    Ok(_) = refusing.wait_for(|member| *member == Some(index)) => {}
+                }
+                drop(listener);
+                let reopened = refusing.wait_for(|member| *member != Some(index));
+                if reopened.await.is_err() {
+                    return;
+                }
+                listener = listen(port);
             }
         });
+    }
+
+    /// Closes the listener of a member's relay. Open connections stay.
+    pub(crate) fn refuse_connections(&self, member: usize) {
+        self.refusing.send_replace(Some(member));
     }
 
     /// Sets the member IDs, in the order of the members.
@@ -62,24 +83,27 @@ impl PeerLinks {
         self.owners.send_replace(ids);
     }
 
-    /// Cuts the links between the members in `some` and all others.
-    pub(crate) fn partition(&self, some: &[usize]) {
+    /// Cuts the links between the members in `some` and those in `others`.
+    pub(crate) fn partition(&self, some: &[usize], others: &[usize]) {
         let owners = self.owners.borrow().clone();
         let mut pairs = BTreeSet::new();
-        for (a, first) in owners.iter().enumerate() {
-            for (b, second) in owners.iter().enumerate() {
-                if some.contains(&a) && !some.contains(&b) {
-                    pairs.insert(pair(first, second));
-                }
-            }
+        for &a in some {
+            pairs.extend(others.iter().map(|&b| pair(&owners[a], &owners[b])));
         }
         self.cut.send_replace(pairs);
     }
 
-    /// Restores all links.
+    /// Restores all links and listeners.
     pub(crate) fn heal(&self) {
+        self.refusing.send_replace(None);
         self.cut.send_replace(BTreeSet::new());
     }
+}
+
+fn listen(port: u16) -> tokio::net::TcpListener {
+    let listener = TcpListener::bind(("127.0.0.1", port)).expect("the port is held for us");
+    listener.set_nonblocking(true).expect("a socket's mode");
+    tokio::net::TcpListener::from_std(listener).expect("inside a runtime")
 }
 
 /// Reads the head of the first request on a connection; returns the sender's ID and the head.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use ferrite_testkit::{Cluster, WAIT_TIMEOUT, Workload, eventually, pb, put_until_accepted};
 use tokio::task::JoinSet;
 
-use crate::{measuring, put};
+use crate::{beside_others, measuring, put};
 
 /// Sends a put through the other members every few milliseconds, without waiting for earlier ones, until one is
 /// accepted.
@@ -162,6 +162,41 @@ async fn a_killed_leader_is_replaced_at_once_and_takes_no_request_with_it() {
         cluster.member(old).ready(WAIT_TIMEOUT).await;
         cluster.wait_healthy().await;
     }
+}
+
+/// To a follower that loses its connections while the leader's port refuses new ones, the leader seems to have ended. With this
+/// election timeout, the follower has no other reason for a pre-vote.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_closed_listener_and_one_follower_that_is_cut_off_cause_no_election() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().members(3).election_ms(10_000);
+    let cluster = builder.partitionable().start().await;
+    let (leader, term) = cluster.leader_and_term().await;
+    let (cut_off, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let pre_votes = |member: usize| {
+        let line = format!("became pre-candidate at term {term}");
+        cluster.member(member).log().matches(&line).count()
+    };
+
+    cluster.refuse_peer_connections(leader);
+    for member in 0..3 {
+        put(&cluster.client(member), "k", "listener closed").await;
+    }
+    // With equal logs, only the leader's heartbeats keep the other follower from granting the pre-vote.
+    cluster.wait_healthy().await;
+    assert_eq!((pre_votes(cut_off), pre_votes(other)), (0, 0));
+
+    cluster.cut_links(&[cut_off], &[leader]).await;
+    eventually("the follower asks for votes", WAIT_TIMEOUT, async || {
+        (pre_votes(cut_off) > 0).then_some(())
+    })
+    .await;
+    put(&cluster.client(other), "k", "follower cut off").await;
+
+    cluster.heal();
+    put(&cluster.client(cut_off), "k", "healed").await;
+    assert_eq!(cluster.leader_and_term().await, (leader, term));
+    assert_eq!(pre_votes(other), 0);
 }
 
 /// Stops and starts each member in turn under load, as an upgrade does.
