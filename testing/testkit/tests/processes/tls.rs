@@ -83,14 +83,21 @@ fn ctl(program: &Path, endpoint: &str, flags: &[String], command: &[&str]) -> Ou
     run(program, &arguments, WAIT_TIMEOUT)
 }
 
-/// Runs etcdctl with a short time limit, for a connection that must fail.
+/// Runs etcdctl with a short time limit, for a connection that must fail. On a busy machine the handshake may take longer, and
+/// etcdctl then runs again with a longer limit.
 fn refused(program: &Path, endpoint: &str, flags: &[String]) -> String {
-    let mut flags = flags.to_vec();
-    flags.push("--command-timeout=1s".to_owned());
-    flags.push("--dial-timeout=1s".to_owned());
-    let outcome = ctl(program, endpoint, &flags, &["get", "k"]);
-    assert_ne!(outcome.code(), Some(0), "{outcome:?}");
-    outcome.text()
+    let attempt = |seconds: u64| {
+        let mut flags = flags.to_vec();
+        flags.push(format!("--command-timeout={seconds}s"));
+        flags.push(format!("--dial-timeout={seconds}s"));
+        let outcome = ctl(program, endpoint, &flags, &["get", "k"]);
+        assert_ne!(outcome.code(), Some(0), "{outcome:?}");
+        outcome.text()
+    };
+    match attempt(1) {
+        text if text.contains("did not answer in time") => attempt(10),
+        text => text,
+    }
 }
 
 /// Debian's etcdctl, if it is installed.

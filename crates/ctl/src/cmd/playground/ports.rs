@@ -106,16 +106,20 @@ mod tests {
     #[test]
     fn a_directory_keeps_its_ports_and_a_used_port_is_named() {
         let dir = tempfile::tempdir().expect("a directory");
-        let ports = free().expect("free ports");
-        let text: Vec<String> = all(&ports).map(|port| port.to_string()).collect();
-        std::fs::write(dir.path().join(FILE), text.join(" ")).expect("a file");
-        assert_eq!(choose(None, dir.path()), Ok(ports));
+        // Another process may take a free port at any moment. The test then begins again with other ports.
+        let attempt = |_| {
+            let ports = free().expect("free ports");
+            let text: Vec<String> = all(&ports).map(|port| port.to_string()).collect();
+            std::fs::write(dir.path().join(FILE), text.join(" ")).expect("a file");
+            assert_eq!(choose(None, dir.path()).ok()?, ports);
+            Some((ports, TcpListener::bind(("127.0.0.1", ports[0].0)).ok()?))
+        };
+        let (ports, used) = (0..100).find_map(attempt).expect("the stored ports");
         let refused = choose(Some(1), dir.path()).expect_err("other ports");
         assert!(refused.contains("--fresh"), "{refused}");
-        let used = TcpListener::bind(("127.0.0.1", ports[1].0)).expect("it is free");
         let refused = choose(None, dir.path()).expect_err("a used port");
         assert!(
-            refused.starts_with(&format!("port {} ", ports[1].0)),
+            refused.starts_with(&format!("port {} ", ports[0].0)),
             "{refused}"
         );
         drop(used);
