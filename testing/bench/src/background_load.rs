@@ -34,8 +34,10 @@ const WATCHED_EVERY: Duration = Duration::from_millis(200);
 const RANGE_EVERY: Duration = Duration::from_millis(500);
 /// Time between the starts of two writes of 1.5 MiB.
 const LARGE_WRITE_EVERY: Duration = Duration::from_millis(100);
-/// Time between the starts of two compactions or defragmentations.
-const MAINTENANCE_EVERY: Duration = Duration::from_secs(1);
+/// Time between the starts of two compactions.
+const COMPACTION_EVERY: Duration = Duration::from_secs(1);
+/// Time from the end of a defragmentation to the start of the next. etcd answers puts only in this pause.
+const DEFRAGMENTATION_PAUSE: Duration = Duration::from_secs(1);
 /// Operations of the largest transaction.
 const TXN_OPS: usize = 128;
 /// Bytes of the largest request, with room for its frame and keys.
@@ -134,7 +136,7 @@ impl BackgroundLoad {
             BackgroundLoad::Compaction => {
                 let mut client = Client::connect(endpoint).await?;
                 tasks.spawn(async move {
-                    let mut pace = pace(MAINTENANCE_EVERY);
+                    let mut pace = pace(COMPACTION_EVERY);
                     while compact(&mut client).await.is_ok() {
                         pace.tick().await;
                     }
@@ -143,9 +145,8 @@ impl BackgroundLoad {
             BackgroundLoad::Defragmentation => {
                 let mut client = Client::connect(endpoint).await?;
                 tasks.spawn(async move {
-                    let mut pace = pace(MAINTENANCE_EVERY);
                     while client.defragment(pb::DefragmentRequest {}).await.is_ok() {
-                        pace.tick().await;
+                        tokio::time::sleep(DEFRAGMENTATION_PAUSE).await;
                     }
                 });
             }
