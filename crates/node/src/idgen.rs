@@ -21,6 +21,15 @@ const IN_FLIGHT_MAX: u64 = 1 << 16;
 /// Largest random offset of the first ID after a restart: 4.7 hours of clock time, at 256 IDs per millisecond.
 const RANDOM_OFFSET_MAX: u64 = (1 << 32) - 1;
 
+fn prefix_of(member_id: u64) -> u64 {
+    (member_id & 0xffff) << 48
+}
+
+/// Whether a request ID has the prefix of this member. Two members rarely have the same prefix.
+pub(crate) fn is_from(request_id: u64, member_id: u64) -> bool {
+    request_id & !LOW_48 == prefix_of(member_id)
+}
+
 /// Generates request IDs.
 #[derive(Debug)]
 pub struct IdGenerator {
@@ -41,7 +50,7 @@ impl IdGenerator {
     /// Starts from the member ID and the wall clock in milliseconds since 1970. `log` is the log of a restarted
     /// member. `nonce` is a random number, different at every start.
     pub fn new(member_id: u64, unix_ms: u64, log: Option<&[Entry]>, nonce: u64) -> Self {
-        let prefix = (member_id & 0xffff) << 48;
+        let prefix = prefix_of(member_id);
         let clock = (unix_ms & ((1 << 40) - 1)) << 8;
         let mut low = clock;
         if let Some(log) = log.filter(|_| !injected_bug!("ids-by-the-clock-alone")) {

@@ -517,7 +517,7 @@ impl ApplyStage {
             failpoint("compactBeforeCommitScheduledCompact");
             // The members soon compare the hash of this compaction, so it is computed before the turn of this member.
             effects.hashes.extend(self.applier.store().take_hash_job());
-            let turn = now + self.compaction_delay();
+            let turn = now + self.compaction_delay(physical.then_some(applied.request_id));
             self.compact_at.get_or_insert(turn);
             if *physical {
                 if let (true, Ok(response)) = (answered_here(applied.request_id), applied.outcome) {
@@ -607,8 +607,8 @@ impl ApplyStage {
         }));
     }
 
-    /// How long this member waits until it deletes what a compaction removes.
-    fn compaction_delay(&self) -> Duration {
+    /// How long this member waits until it deletes what a compaction removes. `physical` is the request ID of a physical one.
+    fn compaction_delay(&self, physical: Option<u64>) -> Duration {
         // A file that keeps deleted revisions for longer may grow past its quota, above all while a new member catches up.
         if self.applier.is_half_full() {
             return Duration::ZERO;
@@ -620,7 +620,13 @@ impl ApplyStage {
         };
         let revisions = self.applier.store().stats().garbage;
         let members = self.cluster.member_ids();
-        compaction_turn::delay(&members, self.applier.member_id(), revisions, pace)
+        compaction_turn::delay(
+            &members,
+            self.applier.member_id(),
+            physical,
+            revisions,
+            pace,
+        )
     }
 
     /// Lets a waiting compaction begin, because a client needs the space in the file.

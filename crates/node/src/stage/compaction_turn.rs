@@ -2,9 +2,12 @@
 //!
 //! All members apply a compaction at the same moment. If they also deleted at the same moment, the disks of a quorum would be
 //! busy with their databases, and every write of a client would wait for them. So the members take turns in the order of their
-//! IDs. What clients can read does not depend on it.
+//! IDs. If a client waits for the deletion at one member, that member is the first. What clients can read does not depend on the
+//! order.
 
 use std::time::Duration;
+
+use crate::idgen;
 
 /// Roughly how long a batch of a compaction takes, without the pause after it.
 const BATCH: Duration = Duration::from_millis(2);
@@ -23,9 +26,18 @@ pub(crate) struct Pace {
     pub commit_interval: Duration,
 }
 
-/// Returns how long the member with the ID `own` waits until the members before it are probably done.
-pub(crate) fn delay(members: &[u64], own: u64, revisions: usize, pace: Pace) -> Duration {
-    let before = members.iter().filter(|id| **id < own).count();
+/// Returns how long the member with the ID `own` waits until the members before it are probably done. `physical` is the request ID
+/// of a compaction whose client waits for the deletion.
+pub(crate) fn delay(
+    members: &[u64],
+    own: u64,
+    physical: Option<u64>,
+    revisions: usize,
+    pace: Pace,
+) -> Duration {
+    let has_client = |id| physical.is_some_and(|request| idgen::is_from(request, id));
+    let rank = |id| (!has_client(id), id);
+    let before = members.iter().filter(|id| rank(**id) < rank(own)).count();
     let before = u32::try_from(before).unwrap_or(u32::MAX);
     // The index releases the revisions in as many batches as the file deletes them.
     let batches = 2 * revisions.div_ceil(pace.batch_limit.max(1));
@@ -46,14 +58,28 @@ mod tests {
 
     #[test]
     fn members_take_turns_in_the_order_of_their_ids() {
-        let wait = |own| delay(&[30, 10, 20], own, 5_000, PACE).as_millis();
+        let wait = |own| delay(&[30, 10, 20], own, None, 5_000, PACE).as_millis();
         assert_eq!([wait(10), wait(20), wait(30)], [0, 220, 440]);
-        assert_eq!(delay(&[7], 7, 5_000, PACE), Duration::ZERO);
+        assert_eq!(delay(&[7], 7, None, 5_000, PACE), Duration::ZERO);
+    }
+
+    #[test]
+    fn the_member_at_which_a_client_waits_is_the_first() {
+        let members = [0xa_0010, 0xb_0020, 0xc_0030];
+        let waits = |asked: u64| {
+            let request = idgen::IdGenerator::new(asked, 1_700_000_000_000, None, 0).next();
+            members.map(|own| delay(&members, own, Some(request), 5_000, PACE).as_millis())
+        };
+        assert_eq!(waits(members[0]), [0, 220, 440]);
+        assert_eq!(waits(members[1]), [220, 0, 440]);
+        assert_eq!(waits(members[2]), [220, 440, 0]);
+        // The member that was asked has been removed.
+        assert_eq!(waits(0xd_0040), [0, 220, 440]);
     }
 
     #[test]
     fn no_member_waits_long_for_a_large_compaction() {
-        assert_eq!(delay(&[1, 2], 2, usize::MAX, PACE), DELAY_MAX);
-        assert_eq!(delay(&[1, 2], 1, usize::MAX, PACE), Duration::ZERO);
+        assert_eq!(delay(&[1, 2], 2, None, usize::MAX, PACE), DELAY_MAX);
+        assert_eq!(delay(&[1, 2], 1, None, usize::MAX, PACE), Duration::ZERO);
     }
 }
