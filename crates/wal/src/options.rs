@@ -10,7 +10,7 @@ use crate::priority::AppendPriority;
 /// How zeros are written ahead of the log's tail and the next segment is prepared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Preallocation {
-    /// By a helper thread, in small steps with pauses.
+    /// By a helper thread, in small steps with pauses. Another thread frees the space of removed segments.
     #[default]
     Thread,
     /// By the appender when it needs them. This is deterministic, for simulators and short-lived tools.

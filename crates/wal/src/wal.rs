@@ -15,7 +15,7 @@ use prost::Message;
 use crate::error::{Error, io};
 use crate::fs::{Fs, LogFile, OpenMode, RealFs};
 use crate::names::{parse_wal_name, wal_name};
-use crate::options::Options;
+use crate::options::{Options, Preallocation};
 use crate::preallocator::{PreallocatedSegment, Preallocator};
 use crate::reader::{self, LogReader, Recovered};
 use crate::record;
@@ -24,6 +24,9 @@ use crate::repair;
 /// Buffered records are written without waiting for the sync once they exceed this size. This limits memory, and a
 /// group commit is rarely larger.
 const BUFFER_BYTES_MAX: usize = 4 << 20;
+
+/// Most removed segments that a purge keeps open for a helper thread. Each of them takes a file descriptor.
+const CLOSED_LATER_MAX: usize = 16;
 
 /// Temporary name of the first segment, until it is completely on disk.
 const FIRST_SEGMENT: &str = "first.tmp";
@@ -420,7 +423,7 @@ impl Wal {
     }
 
     /// Removes the oldest unlocked segments until `max_wals` segments are left (0 keeps all). Returns the removed
-    /// names.
+    /// names. The space of the segments may become free a little later.
     pub fn purge(&mut self, max_wals: usize) -> Result<Vec<String>, Error> {
         self.check()?;
         let mut removed = Vec::new();
@@ -431,14 +434,21 @@ impl Wal {
         let mut names = fs.list(&self.dir).map_err(io("list", &self.dir))?;
         names.retain(|name| parse_wal_name(name).is_some());
         let excess = names.len().saturating_sub(max_wals);
+        let mut files = Vec::new();
         for name in names.into_iter().take(excess) {
             if self.held.iter().any(|held| held.name == name) {
                 break;
             }
             let path = self.dir.join(&name);
+            if self.options.preallocation == Preallocation::Thread && files.len() < CLOSED_LATER_MAX
+            {
+                // A segment that cannot be opened is freed by its removal.
+                files.extend(fs.open(&path, OpenMode::Read).ok());
+            }
             fs.remove_file(&path).map_err(io("remove", &path))?;
             removed.push(name);
         }
+        close_in_background(files);
         Ok(removed)
     }
 
@@ -639,6 +649,17 @@ impl Drop for Wal {
             // These records were never acknowledged, so losing them is safe.
             let _ = self.flush();
         }
+    }
+}
+
+/// Closes removed segments on another thread. The kernel frees the pages and blocks of a removed file when it is closed. That can take
+/// a tenth of a second for a segment, and appends must not wait for it.
+fn close_in_background(files: Vec<Box<dyn LogFile>>) {
+    if !files.is_empty() {
+        // If no thread can be started, this call closes the files.
+        let _ = std::thread::Builder::new()
+            .name("wal-purge".into())
+            .spawn(move || drop(files));
     }
 }
 
