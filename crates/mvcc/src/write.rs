@@ -121,13 +121,12 @@ impl WriteTxn<'_> {
         let main = self.begin + 1;
         let sub = self.next_sub();
         let at = Revision::new(main, i64::from(sub));
-        let mut state = self.store.state.write();
-        let (created, version) = state.index.put(key, main, sub);
+        let (created, version) = self.store.state.write().index.put(key, main, sub);
+        // Readers do not use this revision before the transaction ends, so the value is copied without the lock.
         let (stored, kv) = encode(key, value, created, main, version, lease);
         self.store
             .backend
             .put_owned(Bucket::Key, &at.encode(), stored);
-        drop(state);
         self.events.push(Event {
             kind: EventKind::Put,
             kv,
