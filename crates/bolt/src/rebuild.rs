@@ -222,7 +222,8 @@ impl<'a> Rebuild<'a> {
                 format!("the tree is deeper than {DEPTH_MAX} levels: a loop of pages"),
             ));
         }
-        let page = self.pin.page(id)?;
+        // The commit replaces the page, so a leaf would be of no use in the cache.
+        let page = self.pin.page_for_scan(id)?;
         if page.kind() == Kind::Leaf {
             let node = apply_leaf(Some(&page), ops)?;
             if node.is_some() {
