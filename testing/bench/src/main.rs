@@ -268,6 +268,10 @@ struct CompareArgs {
     print: bool,
 }
 
+/// The load generator shares the processors with the servers, and this allocator takes less of them than the system's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     let cli = Cli::parse();
     let done = match cli.command {
