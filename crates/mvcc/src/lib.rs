@@ -16,6 +16,7 @@ mod hash;
 mod hash_scan;
 mod history;
 mod index;
+mod indexed_fields;
 pub mod kv;
 mod memfile;
 mod range;
