@@ -15,7 +15,7 @@ const SEEDS_MAX: u64 = 60;
 const SEEDS_MAX_INSIDE: u64 = 1_500;
 /// Bugs that only one seed in thousands finds, with a seed near it: the search begins there.
 #[cfg(feature = "mutations")]
-const RARE: [(&str, u64); 1] = [("confirm-by-any-answer", 16_000)];
+const RARE: [(&str, u64); 1] = [("confirm-by-any-answer", 800)];
 
 /// Returns the first of these seeds that finds the bug, with the violation.
 fn found(mutation: InjectedBug, mut seeds: RangeInclusive<u64>) -> Option<(u64, String)> {
