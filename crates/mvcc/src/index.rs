@@ -298,10 +298,7 @@ impl Index {
     }
 
     fn find(&self, key: &[u8]) -> Result<(usize, usize), (usize, usize)> {
-        self.find_in(self.leaf_of(key), key)
-    }
-
-    fn find_in(&self, leaf: usize, key: &[u8]) -> Result<(usize, usize), (usize, usize)> {
+        let leaf = self.leaf_of(key);
         let Some(found) = self.leaves.get(leaf) else {
             return Err((0, 0));
         };
@@ -382,12 +379,7 @@ impl Index {
     /// version is not newer than the key's newest one.
     #[must_use]
     pub(crate) fn restore(&mut self, key: &[u8], version: Version) -> bool {
-        // Keys with a counter or a time in their name are created in ascending order, so the last leaf is tried first.
-        let leaf = match self.separators.last() {
-            Some(last) if last[..] <= *key => self.separators.len() - 1,
-            _ => self.leaf_of(key),
-        };
-        match self.find_in(leaf, key) {
+        match self.find(key) {
             Ok((leaf, at)) => {
                 let newest = &self.leaves[leaf].entries[at].newest;
                 if version.revision() <= newest.revision() {
@@ -762,27 +754,6 @@ mod tests {
                 assert!(before.is_some_and(|e| e.key < index.separators[i]));
             }
         }
-    }
-
-    #[test]
-    fn keys_that_are_restored_almost_in_order_are_sorted() {
-        let mut index = Index::default();
-        let mut model = Model::new();
-        for main in 1..5000 {
-            // Each key is up to 600 places before the highest one, so it may belong to an earlier leaf or exist already.
-            let key = format!("k{:05}", 600 + main - main * 7919 % 601).into_bytes();
-            let version = Version {
-                main,
-                created: main,
-                version: 1,
-                sub: 0,
-                tombstone: false,
-            };
-            assert!(index.restore(&key, version));
-            model.insert(key, main);
-        }
-        shape(&index);
-        check(&index, &model, 5000);
     }
 
     #[test]

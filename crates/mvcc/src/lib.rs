@@ -16,7 +16,6 @@ mod hash;
 mod hash_scan;
 mod history;
 mod index;
-mod indexed_fields;
 pub mod kv;
 mod memfile;
 mod range;

@@ -12,13 +12,13 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use bytes::Bytes;
 use ferrite_metrics::{Counter, ShardedCounter};
 use parking_lot::{Mutex, RwLock};
+use prost::Message;
 
 use crate::backend::{Backend, View};
 use crate::error::Error;
 use crate::file::FileView;
 use crate::hash_scan::{HashCache, HashScan};
 use crate::index::{Index, Version};
-use crate::indexed_fields::IndexedFields;
 use crate::released::Released;
 use crate::schema::{self, Bucket, BucketKey};
 use crate::state::State;
@@ -287,15 +287,31 @@ impl Store {
     }
 }
 
+/// The fields of a stored [`KeyValue`](ferrite_proto::mvccpb::KeyValue) that the index needs. Decoding skips the
+/// value instead of copying it.
+#[derive(Clone, PartialEq, Message)]
+struct IndexedFields {
+    #[prost(bytes = "vec", tag = "1")]
+    key: Vec<u8>,
+    #[prost(int64, tag = "2")]
+    create_revision: i64,
+    #[prost(int64, tag = "4")]
+    version: i64,
+    #[prost(int64, tag = "6")]
+    lease: i64,
+}
+
 fn scan(view: &View, epoch: u64) -> Result<Restored, Error> {
     let finished = read_mark(view, schema::FINISHED_COMPACT)?;
     let scheduled = read_mark(view, schema::SCHEDULED_COMPACT)?;
     let mut index = Index::default();
     let mut attachments: BTreeMap<Bytes, i64> = BTreeMap::new();
+    let mut fields = IndexedFields::default();
     let mut bad = None;
     view.scan(Bucket::Key, &[], None, &mut |key, value| match restore_one(
         &mut index,
         &mut attachments,
+        &mut fields,
         key,
         value,
     ) {
@@ -325,12 +341,15 @@ fn scan(view: &View, epoch: u64) -> Result<Restored, Error> {
 fn restore_one(
     index: &mut Index,
     attachments: &mut BTreeMap<Bytes, i64>,
+    kv: &mut IndexedFields,
     key: &[u8],
     value: &[u8],
 ) -> Result<(), String> {
     let at = BucketKey::decode(key).map_err(|e| e.to_string())?;
     let (main, sub) = (at.revision.main, at.revision.sub);
-    let kv = IndexedFields::decode(value)
+    // The buffer of the key is used for all revisions.
+    kv.clear();
+    kv.merge(value)
         .map_err(|e| format!("revision {main}.{sub} holds no key-value: {e}"))?;
     let sub =
         u32::try_from(sub).map_err(|_| format!("sub-revision of {main}.{sub} is too large"))?;
@@ -354,13 +373,13 @@ fn restore_one(
             tombstone: false,
         }
     };
-    if !index.restore(kv.key, version) {
+    if !index.restore(&kv.key, version) {
         return Err(format!("revision {main}.{sub} is there twice"));
     }
     if at.tombstone || kv.lease == 0 {
-        attachments.remove(kv.key);
+        attachments.remove(&kv.key[..]);
     } else {
-        attachments.insert(Bytes::copy_from_slice(kv.key), kv.lease);
+        attachments.insert(Bytes::copy_from_slice(&kv.key), kv.lease);
     }
     Ok(())
 }
