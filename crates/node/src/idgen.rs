@@ -55,7 +55,7 @@ impl IdGenerator {
         let mut low = clock;
         if let Some(log) = log.filter(|_| !injected_bug!("ids-by-the-clock-alone")) {
             let own = log.iter().filter_map(id_of);
-            let last = own.filter(|id| id & !LOW_48 == prefix).max();
+            let last = own.filter(|id| is_from(*id, member_id)).max();
             let last = last.map_or(0, |id| (id & LOW_48) + IN_FLIGHT_MAX);
             low = clock.max(last) + (nonce & RANDOM_OFFSET_MAX);
         }

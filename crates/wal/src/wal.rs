@@ -25,8 +25,8 @@ use crate::repair;
 /// group commit is rarely larger.
 const BUFFER_BYTES_MAX: usize = 4 << 20;
 
-/// Most removed segments that a purge keeps open for a helper thread. Each of them takes a file descriptor.
-const CLOSED_LATER_MAX: usize = 16;
+/// Maximum number of removed segments that one purge closes in the background. Each takes a file descriptor until then.
+const BACKGROUND_CLOSES_MAX: usize = 16;
 
 /// Temporary name of the first segment, until it is completely on disk.
 const FIRST_SEGMENT: &str = "first.tmp";
@@ -440,9 +440,10 @@ impl Wal {
                 break;
             }
             let path = self.dir.join(&name);
-            if self.options.preallocation == Preallocation::Thread && files.len() < CLOSED_LATER_MAX
+            if self.options.preallocation == Preallocation::Thread
+                && files.len() < BACKGROUND_CLOSES_MAX
             {
-                // A segment that cannot be opened is freed by its removal.
+                // While the file is open, its removal frees no space and is quick. If it cannot be opened, the removal only takes longer.
                 files.extend(fs.open(&path, OpenMode::Read).ok());
             }
             fs.remove_file(&path).map_err(io("remove", &path))?;

@@ -607,8 +607,8 @@ impl ApplyStage {
         }));
     }
 
-    /// How long this member waits until it deletes what a compaction removes. `physical` is the request ID of a physical one.
-    fn compaction_delay(&self, physical: Option<u64>) -> Duration {
+    /// How long this member waits until it deletes what a compaction removes.
+    fn compaction_delay(&self, physical_request_id: Option<u64>) -> Duration {
         // A file that keeps deleted revisions for longer may grow past its quota, above all while a new member catches up.
         if self.applier.is_half_full() {
             return Duration::ZERO;
@@ -623,7 +623,7 @@ impl ApplyStage {
         compaction_turn::delay(
             &members,
             self.applier.member_id(),
-            physical,
+            physical_request_id,
             revisions,
             pace,
         )

@@ -2,8 +2,8 @@
 //!
 //! All members apply a compaction at the same moment. If they also deleted at the same moment, the disks of a quorum would be
 //! busy with their databases, and every write of a client would wait for them. So the members take turns in the order of their
-//! IDs. If a client waits for the deletion at one member, that member is the first. What clients can read does not depend on the
-//! order.
+//! IDs. The member that receives a physical compaction deletes first, because its client waits for the deletion. What clients can
+//! read does not depend on the order.
 
 use std::time::Duration;
 
@@ -26,17 +26,17 @@ pub(crate) struct Pace {
     pub commit_interval: Duration,
 }
 
-/// Returns how long the member with the ID `own` waits until the members before it are probably done. `physical` is the request ID
-/// of a compaction whose client waits for the deletion.
+/// Returns how long the member with the ID `own` waits until the members before it are probably done. `physical_request_id` is `None`
+/// unless the compaction is physical.
 pub(crate) fn delay(
     members: &[u64],
     own: u64,
-    physical: Option<u64>,
+    physical_request_id: Option<u64>,
     revisions: usize,
     pace: Pace,
 ) -> Duration {
-    let has_client = |id| physical.is_some_and(|request| idgen::is_from(request, id));
-    let rank = |id| (!has_client(id), id);
+    let has_received = |id| physical_request_id.is_some_and(|request| idgen::is_from(request, id));
+    let rank = |id| (!has_received(id), id);
     let before = members.iter().filter(|id| rank(**id) < rank(own)).count();
     let before = u32::try_from(before).unwrap_or(u32::MAX);
     // The index releases the revisions in as many batches as the file deletes them.
@@ -64,16 +64,16 @@ mod tests {
     }
 
     #[test]
-    fn the_member_at_which_a_client_waits_is_the_first() {
+    fn the_member_that_receives_a_physical_compaction_deletes_first() {
         let members = [0xa_0010, 0xb_0020, 0xc_0030];
-        let waits = |asked: u64| {
-            let request = idgen::IdGenerator::new(asked, 1_700_000_000_000, None, 0).next();
+        let waits = |receiver: u64| {
+            let request = idgen::IdGenerator::new(receiver, 1_700_000_000_000, None, 0).next();
             members.map(|own| delay(&members, own, Some(request), 5_000, PACE).as_millis())
         };
         assert_eq!(waits(members[0]), [0, 220, 440]);
         assert_eq!(waits(members[1]), [220, 0, 440]);
         assert_eq!(waits(members[2]), [220, 440, 0]);
-        // The member that was asked has been removed.
+        // The member that received the request has left the cluster.
         assert_eq!(waits(0xd_0040), [0, 220, 440]);
     }
 
