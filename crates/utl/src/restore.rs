@@ -21,7 +21,7 @@ use ferrite_mvcc::schema::{self, Bucket, BucketKey, Revision};
 use ferrite_proto::etcdserverpb::Metadata;
 use ferrite_proto::raftpb::{ConfState, HardState, Snapshot, SnapshotMetadata};
 use ferrite_proto::walpb;
-use ferrite_wal::{Options as WalOptions, Preallocation, Wal, snap};
+use ferrite_wal::{FileUpkeep, Options as WalOptions, Wal, snap};
 use sha2::{Digest, Sha256};
 
 use crate::error::Error;
@@ -228,7 +228,7 @@ impl Restore {
             cluster_id: cluster.id,
         };
         let options = WalOptions {
-            preallocation: Preallocation::Inline,
+            upkeep: FileUpkeep::Inline,
             ..WalOptions::default()
         };
         let mut wal = Wal::create(&site.wal, &metadata, options)?;

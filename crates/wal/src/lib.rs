@@ -26,7 +26,7 @@ pub mod snap;
 mod wal;
 
 pub use error::Error;
-pub use options::{Options, Preallocation};
+pub use options::{FileUpkeep, Options};
 pub use priority::AppendPriority;
 pub use reader::Recovered;
 pub use wal::{Wal, must_sync};

@@ -7,13 +7,13 @@ use ferrite_metrics::Metrics;
 use crate::fs::{Fs, RealFs};
 use crate::priority::AppendPriority;
 
-/// How zeros are written ahead of the log's tail and the next segment is prepared.
+/// Who writes zeros ahead of the log's tail, prepares the next segment and frees the space of removed ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum Preallocation {
-    /// By a helper thread, in small steps with pauses. Another thread frees the space of removed segments.
+pub enum FileUpkeep {
+    /// Helper threads. They write the zeros in small steps with pauses.
     #[default]
-    Thread,
-    /// By the appender when it needs them. This is deterministic, for simulators and short-lived tools.
+    Threads,
+    /// The appender, when it needs to. This is deterministic, for simulators and short-lived tools.
     Inline,
 }
 
@@ -26,8 +26,8 @@ pub struct Options {
     pub segment_bytes: u64,
     /// Skip every fsync (`--unsafe-no-fsync`). A power loss may then lose acknowledged writes.
     pub no_fsync: bool,
-    /// How space is prepared.
-    pub preallocation: Preallocation,
+    /// Who prepares and frees space.
+    pub upkeep: FileUpkeep,
     /// Tells the helper thread when to pause.
     pub priority: AppendPriority,
     /// Receives the durations of disk operations.
@@ -40,7 +40,7 @@ impl Default for Options {
             fs: Arc::new(RealFs),
             segment_bytes: crate::SEGMENT_BYTES,
             no_fsync: false,
-            preallocation: Preallocation::Thread,
+            upkeep: FileUpkeep::Threads,
             priority: AppendPriority::default(),
             metrics: Arc::default(),
         }
@@ -52,7 +52,7 @@ impl std::fmt::Debug for Options {
         f.debug_struct("Options")
             .field("segment_bytes", &self.segment_bytes)
             .field("no_fsync", &self.no_fsync)
-            .field("preallocation", &self.preallocation)
+            .field("upkeep", &self.upkeep)
             .finish_non_exhaustive()
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crate::error::{Error, io};
 use crate::fs::{Fs, LogFile, OpenMode};
-use crate::options::{Options, Preallocation};
+use crate::options::{FileUpkeep, Options};
 use crate::priority::AppendPriority;
 
 /// The helper keeps this many bytes of zeros ahead of the tail, and at the start of the next segment.
@@ -160,7 +160,7 @@ impl Preallocator {
             shared,
             thread: None,
         };
-        if options.preallocation == Preallocation::Thread {
+        if options.upkeep == FileUpkeep::Threads {
             let (fs, dir, shared) = (
                 preallocator.fs.clone(),
                 preallocator.dir.clone(),

@@ -15,7 +15,7 @@ use prost::Message;
 use crate::error::{Error, io};
 use crate::fs::{Fs, LogFile, OpenMode, RealFs};
 use crate::names::{parse_wal_name, wal_name};
-use crate::options::{Options, Preallocation};
+use crate::options::{FileUpkeep, Options};
 use crate::preallocator::{PreallocatedSegment, Preallocator};
 use crate::reader::{self, LogReader, Recovered};
 use crate::record;
@@ -440,9 +440,7 @@ impl Wal {
                 break;
             }
             let path = self.dir.join(&name);
-            if self.options.preallocation == Preallocation::Thread
-                && files.len() < BACKGROUND_CLOSES_MAX
-            {
+            if self.options.upkeep == FileUpkeep::Threads && files.len() < BACKGROUND_CLOSES_MAX {
                 // While the file is open, its removal frees no space and is quick. If it cannot be opened, the removal only takes longer.
                 files.extend(fs.open(&path, OpenMode::Read).ok());
             }

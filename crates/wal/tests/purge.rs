@@ -10,7 +10,7 @@ use std::time::Duration;
 use common::{DIR, disk, entry, metadata, options, snapshot, state};
 use ferrite_wal::fs::{Fs, LogFile, OpenMode};
 use ferrite_wal::memfs::MemFs;
-use ferrite_wal::{Options, Preallocation, Wal};
+use ferrite_wal::{FileUpkeep, Options, Wal};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -106,7 +106,7 @@ fn appends_continue_while_removed_segments_are_freed() {
             allowed: Arc::new(Mutex::new(allowed)),
             closed,
         }),
-        preallocation: Preallocation::Thread,
+        upkeep: FileUpkeep::Threads,
         ..options(&disk, 1000)
     };
     let mut wal = Wal::create(Path::new(DIR), &metadata(), slow).expect("creates");

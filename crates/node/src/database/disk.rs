@@ -10,7 +10,7 @@ use std::sync::Arc;
 use ferrite_bolt::{Db, Error as BoltError, Options, PageFile};
 use ferrite_wal::fs::{Fs, LogFile, OpenMode, RealFs};
 use ferrite_wal::snap::SnapDir;
-use ferrite_wal::{AppendPriority, Options as WalOptions, Preallocation};
+use ferrite_wal::{AppendPriority, FileUpkeep, Options as WalOptions};
 
 use super::engine::{DatabaseOptions, Engine};
 
@@ -19,7 +19,7 @@ use super::engine::{DatabaseOptions, Engine};
 pub struct Disk {
     fs: Arc<dyn Fs>,
     segment_bytes: u64,
-    preparation: Preallocation,
+    upkeep: FileUpkeep,
     /// Overrides the configured size of the database's page cache, in bytes.
     cache_bytes: Option<usize>,
     priority: AppendPriority,
@@ -33,7 +33,7 @@ impl Disk {
         Disk {
             fs: Arc::new(RealFs),
             segment_bytes: options.segment_bytes,
-            preparation: options.preallocation,
+            upkeep: options.upkeep,
             cache_bytes: None,
             priority: options.priority,
             real: true,
@@ -45,7 +45,7 @@ impl Disk {
         Disk {
             fs,
             segment_bytes,
-            preparation: Preallocation::Inline,
+            upkeep: FileUpkeep::Inline,
             cache_bytes: None,
             priority: AppendPriority::default(),
             real: false,
@@ -84,7 +84,7 @@ impl Disk {
             fs: Arc::clone(&self.fs),
             segment_bytes: self.segment_bytes,
             no_fsync: config.no_fsync,
-            preallocation: self.preparation,
+            upkeep: self.upkeep,
             priority: self.priority.clone(),
             metrics: Arc::clone(&config.metrics),
         }

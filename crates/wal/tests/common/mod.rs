@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ferrite_proto::{etcdserverpb, raftpb, walpb};
 use ferrite_wal::memfs::MemFs;
-use ferrite_wal::{Options, Preallocation};
+use ferrite_wal::{FileUpkeep, Options};
 
 pub fn entry(index: u64, term: u64, data: &[u8]) -> raftpb::Entry {
     raftpb::Entry {
@@ -59,7 +59,7 @@ pub fn options(fs: &MemFs, segment_bytes: u64) -> Options {
         fs: Arc::new(fs.clone()),
         segment_bytes,
         no_fsync: false,
-        preallocation: Preallocation::Inline,
+        upkeep: FileUpkeep::Inline,
         priority: Default::default(),
         metrics: Default::default(),
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ferrite_proto::{etcdserverpb, raftpb, walpb};
 use ferrite_wal::memfs::MemFs;
 use ferrite_wal::names::wal_name;
-use ferrite_wal::{Options, Preallocation, Wal, record};
+use ferrite_wal::{FileUpkeep, Options, Wal, record};
 use prost::Message;
 
 use crate::input::{Input, put_piece};
@@ -39,7 +39,7 @@ fn options(fs: &MemFs) -> Options {
         fs: Arc::new(fs.clone()),
         segment_bytes: SEGMENT_BYTES,
         no_fsync: false,
-        preallocation: Preallocation::Inline,
+        upkeep: FileUpkeep::Inline,
         priority: Default::default(),
         metrics: Default::default(),
     }

@@ -19,7 +19,7 @@ use ferrite_shuttle_tests::threads::wal::{LogThread, SyncTimer};
 use ferrite_shuttle_tests::wait::Waiters;
 use ferrite_wal::memfs::MemFs;
 use ferrite_wal::snap::SnapDir;
-use ferrite_wal::{Options, Preallocation, Wal};
+use ferrite_wal::{FileUpkeep, Options, Wal};
 use shuttle::thread;
 
 use crate::orders;
@@ -76,7 +76,7 @@ fn options(fs: &MemFs) -> Options {
         fs: Arc::new(fs.clone()),
         segment_bytes: 64 << 10,
         no_fsync: false,
-        preallocation: Preallocation::Inline,
+        upkeep: FileUpkeep::Inline,
         priority: Default::default(),
         metrics: Default::default(),
     }
