@@ -147,9 +147,14 @@ impl Segment {
             }
             self.block.truncate(at);
         }
+        Ok(self.buffered(offset, len))
+    }
+
+    /// Returns what the last call of [`Segment::bytes`] with these arguments has returned.
+    fn buffered(&self, offset: u64, len: usize) -> &[u8] {
         let start = (offset - self.block_at) as usize;
         let end = (start + len).min(self.block.len());
-        Ok(&self.block[start..end])
+        &self.block[start..end]
     }
 
     fn cut_short(&self, offset: u64, length: u64, left: u64) -> Error {
@@ -276,7 +281,7 @@ impl LogReader {
             return Err(segment.cut_short(offset, whole as u64, got as u64));
         }
         let last = segment.last;
-        let body = segment.bytes(body_at, whole)?;
+        let body = segment.buffered(body_at, whole);
         let torn =
             |what: &str| (last && record::looks_torn(body, body_at)).then(|| what.to_owned());
         let checked = match record::decode(&body[..len as usize]) {
@@ -285,13 +290,13 @@ impl LogReader {
                 if self.crc != 0 && found.crc != self.crc {
                     Err((None, Some((found.crc, self.crc)), String::new()))
                 } else {
-                    Ok(found.crc)
+                    Ok((found, found.crc))
                 }
             }
             Ok(found) => {
                 let computed = crc32c::crc32c_append(self.crc, found.data);
                 if computed == found.crc || injected_bug!("accept-bad-checksum") {
-                    Ok(computed)
+                    Ok((found, computed))
                 } else {
                     Err((
                         torn("crc mismatch"),
@@ -301,8 +306,8 @@ impl LogReader {
                 }
             }
         };
-        match checked {
-            Ok(crc) => self.crc = crc,
+        let (record, crc) = match checked {
+            Ok(valid) => valid,
             Err((Some(what), _, _)) => return Err(segment.torn(offset, &what)),
             Err((None, Some((recorded, computed)), _)) => {
                 return Err(Error::CrcMismatch {
@@ -320,21 +325,11 @@ impl LogReader {
                     detail,
                 });
             }
-        }
-        self.good = body_at + whole as u64;
-        let path = segment.path.clone();
-        let Some(segment) = &mut self.current else {
-            return Ok(None);
         };
-        let body = segment.bytes(body_at, whole)?;
-        let record = record::decode(&body[..len as usize]).map_err(|error| Error::Malformed {
-            file: path.to_path_buf(),
-            offset,
-            what: "record",
-            detail: error.to_string(),
-        })?;
+        self.crc = crc;
+        self.good = body_at + whole as u64;
         Ok(Some(Item {
-            file: path,
+            file: segment.path.clone(),
             offset,
             record,
         }))
