@@ -9,6 +9,7 @@ use std::time::Duration;
 use ferrite_client::pb::watch_request::RequestUnion;
 use ferrite_client::{Client, pb};
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Status};
@@ -19,6 +20,9 @@ const KEY: &str = "__lostleader";
 const REVISION: i64 = i64::MAX - 2;
 /// Delay before the watch is opened again.
 const PAUSE: Duration = Duration::from_millis(100);
+/// How long the watch may fail to open before a known leader counts as lost. After a member dies, the proxy must find
+/// another one, and that one may be in an election. A member with the default timeouts is as patient with its own streams.
+const REOPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Metadata key by which a stream requires a leader.
 const REQUIRES: &str = "hasleader";
 
@@ -83,20 +87,33 @@ pub fn no_leader() -> Status {
     Status::unavailable("etcdserver: no leader")
 }
 
+/// How a watch has ended.
+enum WatchEnd {
+    /// No member was reachable, or the member had no leader.
+    NotOpened,
+    /// The member ended the open watch because it had lost its leader.
+    LeaderLost,
+    /// The watch has shown that there was a leader. Its end says nothing about the leader.
+    Other,
+}
+
 async fn follow(client: Client, sender: watch::Sender<Option<bool>>) {
+    let mut leader_seen: Option<Instant> = None;
     loop {
-        // A broken connection does not mean that the leader is lost. A watch that cannot be opened does.
-        if let Err(lost) = once(&client, &sender).await
-            && lost
-        {
+        leader_seen = match watch_once(&client, &sender).await {
+            WatchEnd::NotOpened => leader_seen.filter(|at| at.elapsed() < REOPEN_TIMEOUT),
+            WatchEnd::LeaderLost => None,
+            WatchEnd::Other => Some(Instant::now()),
+        };
+        if leader_seen.is_none() {
             sender.send_replace(Some(false));
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// Runs one watch until it ends. Returns `Err(true)` if the leader is lost.
-async fn once(client: &Client, sender: &watch::Sender<Option<bool>>) -> Result<(), bool> {
+/// Runs one watch until it ends. Tells `sender` as soon as the watch shows that there is a leader.
+async fn watch_once(client: &Client, sender: &watch::Sender<Option<bool>>) -> WatchEnd {
     let (requests, queued) = mpsc::channel(1);
     let create = pb::WatchCreateRequest {
         key: KEY.into(),
@@ -111,30 +128,33 @@ async fn once(client: &Client, sender: &watch::Sender<Option<bool>>) -> Result<(
     let mut request = Request::new(ReceiverStream::new(queued));
     let value = MetadataValue::from_static("true");
     request.metadata_mut().insert(REQUIRES, value);
-    let opened = client.watch().watch(request).await;
-    let mut answers = opened.map_err(|_| true)?.into_inner();
+    let Ok(opened) = client.watch().watch(request).await else {
+        return WatchEnd::NotOpened;
+    };
+    let mut answers = opened.into_inner();
     let mut created = false;
-    loop {
+    let leaderless = loop {
         match answers.message().await {
-            Ok(Some(answer)) if answer.created && !answer.canceled => {
+            Ok(Some(answer)) if answer.canceled => {
+                if answer.cancel_reason.contains("no leader") {
+                    break true;
+                }
+                // With authentication, the member rejects the watch. That still proves that there is a leader.
+                sender.send_replace(Some(true));
+                return WatchEnd::Other;
+            }
+            Ok(Some(answer)) if answer.created => {
                 created = true;
                 sender.send_replace(Some(true));
             }
-            // With authentication, the member rejects the watch. Any other reason than a missing leader still proves
-            // that there is one.
-            Ok(Some(answer)) if answer.canceled => {
-                let leaderless = answer.cancel_reason.contains("no leader");
-                if !leaderless {
-                    sender.send_replace(Some(true));
-                }
-                return Err(leaderless);
-            }
             Ok(Some(_)) => {}
-            Ok(None) => return Ok(()),
-            Err(status) => {
-                let leaderless = status.message() == "etcdserver: no leader";
-                return Err(leaderless || !created);
-            }
+            Ok(None) => break false,
+            Err(status) => break status.message() == no_leader().message(),
         }
+    };
+    match (created, leaderless) {
+        (false, _) => WatchEnd::NotOpened,
+        (true, true) => WatchEnd::LeaderLost,
+        (true, false) => WatchEnd::Other,
     }
 }

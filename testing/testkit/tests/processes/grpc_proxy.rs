@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ferrite_testkit::pb::watch_request::RequestUnion;
 use ferrite_testkit::{
@@ -782,6 +782,37 @@ async fn a_proxy_finds_members_that_it_was_not_told_of() {
         client.kv().put(request).await.ok()
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn proxied_streams_wait_three_seconds_for_another_member_with_a_leader() {
+    let _turn = beside_others().await;
+    let dir = tempfile::tempdir().expect("a folder");
+    let cluster = Cluster::builder().members(3).partitionable().start().await;
+    cluster.move_leader(0).await;
+    cluster.partition(&[1]).await;
+    eventually("the isolated member refuses", WAIT_TIMEOUT, async || {
+        let opened = Watch::of(&cluster.client(1), creation("k", 0), true).await;
+        opened
+            .err()
+            .filter(|status| status.message() == "etcdserver: no leader")
+    })
+    .await;
+    let endpoints = [0, 1].map(|at| cluster.member(at).endpoint());
+    let proxy = Proxy::start(Ferrite, &dir, &endpoints, &[]).await;
+    let client = proxy.client();
+    let mut watch = eventually("the proxy finds the leader", WAIT_TIMEOUT, async || {
+        Watch::of(&client, creation("k", 0), true).await.ok()
+    })
+    .await;
+    watch.next().await;
+    let killed = Instant::now();
+    cluster.member(0).kill9();
+    let ended = tokio::time::timeout(WAIT_TIMEOUT, watch.answers.message()).await;
+    let waited = killed.elapsed();
+    let status = ended.expect("in time").expect_err("it ends");
+    assert_eq!(status.message(), "etcdserver: no leader");
+    assert!(waited >= Duration::from_secs(3), "{waited:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
