@@ -57,7 +57,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-09",
         what: "the revision is that of the newest key that is left",
-        file: "crates/mvcc/src/store.rs",
+        file: "crates/mvcc/src/restore.rs",
         from: "index.newest_main().max(compacted).max(1)",
         to: "index.newest_main().max(1)",
         package: "ferrite-mvcc",

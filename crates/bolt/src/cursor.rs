@@ -5,6 +5,7 @@
 
 use crate::error::Error;
 use crate::format::DEPTH_MAX;
+use crate::leaf_run::LeafRun;
 use crate::page::{Kind, Page};
 use crate::shared::Pin;
 use crate::tree::Root;
@@ -33,6 +34,7 @@ pub(crate) struct Cursor<'a> {
     pin: &'a Pin,
     /// The pages from the root to the leaf; empty beyond either end.
     stack: Vec<Level>,
+    run: LeafRun,
 }
 
 impl<'a> Cursor<'a> {
@@ -72,6 +74,7 @@ impl<'a> Cursor<'a> {
         let mut cursor = Cursor {
             pin,
             stack: Vec::new(),
+            run: LeafRun::default(),
         };
         match root {
             Root::Empty => {}
@@ -95,7 +98,12 @@ impl<'a> Cursor<'a> {
             }
             let page = match way {
                 SeekTarget::To(_) => self.pin.page(id)?,
-                SeekTarget::First | SeekTarget::Last => self.pin.page_for_scan(id)?,
+                SeekTarget::First | SeekTarget::Last => {
+                    match self.run.page(id, self.pin.inner.page_size)? {
+                        Some(page) => Arc::new(page),
+                        None => self.pin.page_for_scan(id)?,
+                    }
+                }
             };
             let (index, child) = match page.kind() {
                 Kind::Leaf => {
@@ -131,11 +139,6 @@ impl<'a> Cursor<'a> {
         (leaf.index < leaf.page.count()).then_some((&*leaf.page, leaf.index))
     }
 
-    /// Returns the leaf; `None` at the end.
-    pub fn leaf(&self) -> Option<&Arc<Page>> {
-        self.stack.last().map(|level| &level.page)
-    }
-
     /// Returns the page numbers from the root to the leaf.
     pub fn path(&self) -> impl Iterator<Item = u64> + '_ {
         self.stack.iter().map(|l| l.id)
@@ -154,10 +157,11 @@ impl<'a> Cursor<'a> {
     }
 
     /// Moves to the next leaf in this direction, or past the end.
-    pub fn leave_leaf(&mut self, direction: Direction) -> Result<(), Error> {
+    fn leave_leaf(&mut self, direction: Direction) -> Result<(), Error> {
         let Some(left) = self.stack.pop() else {
             return Ok(());
         };
+        let mut is_parent = true;
         while let Some(level) = self.stack.last_mut() {
             let next = match direction {
                 Direction::Forward => Some(level.index + 1).filter(|&i| i < level.page.count()),
@@ -165,10 +169,14 @@ impl<'a> Cursor<'a> {
             };
             let Some(next) = next else {
                 self.stack.pop();
+                is_parent = false;
                 continue;
             };
             level.index = next;
             let child = level.page.child(next);
+            if is_parent && direction == Direction::Forward {
+                self.run.read(self.pin, &level.page, next)?;
+            }
             let way = match direction {
                 Direction::Forward => SeekTarget::First,
                 Direction::Backward => SeekTarget::Last,

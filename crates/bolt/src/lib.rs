@@ -16,6 +16,7 @@ mod error;
 mod format;
 mod freelist;
 mod inspect;
+mod leaf_run;
 mod mem;
 mod meta;
 mod page;

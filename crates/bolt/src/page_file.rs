@@ -14,9 +14,19 @@ pub(crate) fn read_bytes(
     id: u64,
 ) -> Result<Vec<u8>, Error> {
     let mut buf = vec![0; len];
-    file.read_at(&mut buf, offset)
-        .map_err(|e| Error::io(format!("read page {id}"), e))?;
+    read_into(file, &mut buf, offset, id)?;
     Ok(buf)
+}
+
+/// Like [`read_bytes`], into a buffer of the caller.
+pub(crate) fn read_into(
+    file: &dyn PageFile,
+    buf: &mut [u8],
+    offset: u64,
+    id: u64,
+) -> Result<(), Error> {
+    file.read_at(buf, offset)
+        .map_err(|e| Error::io(format!("read page {id}"), e))
 }
 
 /// Reads a leaf or branch page, with only those overflow pages that its elements use.

@@ -5,23 +5,16 @@
 use crate::cursor::{Cursor, Direction};
 use crate::error::Error;
 use crate::format::ELEMENT_BUCKET;
-use crate::page::{Kind, Page};
+use crate::page::Kind;
 use crate::shared::{Inner, Pin};
 use crate::tree::{Found, Root, find};
 use bytes::Bytes;
 use std::io::Write;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::mpsc::{self, SyncSender};
 
 /// Callback of a scan for each key and value. [`ControlFlow::Break`] ends the scan.
 pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
-
-/// Size at which [`Bucket::scan_all`] hands over the pages that it has read: large enough that waking the other thread
-/// costs little.
-const BATCH_BYTES: usize = 1 << 20;
-/// Number of batches that wait for `visit` in [`Bucket::scan_all`].
-const BATCHES_AHEAD: usize = 2;
 
 /// Buffer size of [`ReadTx::write_to`].
 const COPY_BYTES: usize = 256 << 10;
@@ -209,64 +202,6 @@ impl Bucket {
             }
             cursor.advance(Direction::Forward)?;
         }
-        Ok(())
-    }
-
-    /// Visits all keys like [`Bucket::scan`]. If the database is a file of the operating system, another thread reads
-    /// the pages ahead of `visit`.
-    ///
-    /// # Errors
-    /// The same as for [`Bucket::scan`].
-    pub fn scan_all(&self, visit: Visit<'_>) -> Result<(), Error> {
-        if self.pin.inner.path.is_none() {
-            return self.scan(b"", None, visit);
-        }
-        std::thread::scope(|scope| {
-            let (sender, batches) = mpsc::sync_channel(BATCHES_AHEAD);
-            let reader = std::thread::Builder::new().name("read-ahead".to_owned());
-            let started = reader.spawn_scoped(scope, move || {
-                if let Err(error) = self.send_leaves(&sender) {
-                    // Fails only if `visit` has ended the scan.
-                    let _ = sender.send(Err(error));
-                }
-            });
-            if started.is_err() {
-                // The system has no more threads.
-                return self.scan(b"", None, visit);
-            }
-            for leaves in batches {
-                for leaf in leaves? {
-                    for i in (0..leaf.count()).filter(|&i| leaf.flags(i) & ELEMENT_BUCKET == 0) {
-                        if visit(leaf.key(i), leaf.value(i)).is_break() {
-                            return Ok(());
-                        }
-                    }
-                }
-            }
-            Ok(())
-        })
-    }
-
-    /// Sends all leaves in batches, until the receiver is gone.
-    fn send_leaves(
-        &self,
-        batches: &SyncSender<Result<Vec<Arc<Page>>, Error>>,
-    ) -> Result<(), Error> {
-        let mut cursor = Cursor::at_or_after(&self.pin, &self.root, b"")?;
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        while let Some(leaf) = cursor.leaf() {
-            bytes += leaf.memory();
-            batch.push(leaf.clone());
-            if bytes >= BATCH_BYTES {
-                bytes = 0;
-                if batches.send(Ok(std::mem::take(&mut batch))).is_err() {
-                    return Ok(());
-                }
-            }
-            cursor.leave_leaf(Direction::Forward)?;
-        }
-        // Fails only if `visit` has ended the scan.
-        let _ = batches.send(Ok(batch));
         Ok(())
     }
 

@@ -11,11 +11,11 @@ use crate::format::{
 };
 use crate::freelist::{FreeList, Run};
 use crate::page::{Kind, kind_of};
-use crate::page_file::read_bytes;
+use crate::page_file::{read_bytes, read_into};
 use crate::storage::PageFile;
 
-/// Maximum size of a single read.
-const READ_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of a single read. The buffer stays in the processor's cache.
+const READ_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of unneeded pages that a read may include, instead of starting another read.
 const GAP_PAGES_MAX: u64 = 8;
 
@@ -125,6 +125,7 @@ impl Walk<'_> {
     /// Visits the pages of one level in ascending order with few reads.
     fn read_level(&mut self, ids: &[u64]) -> Result<(), Error> {
         let pages_max = (READ_BYTES_MAX / self.page_size) as u64;
+        let mut buffer = Vec::new();
         let mut rest = ids;
         while let Some(&first) = rest.first() {
             let mut n = 1;
@@ -134,13 +135,10 @@ impl Walk<'_> {
             {
                 n += 1;
             }
-            let pages = rest[n - 1] - first + 1;
-            let buf = read_bytes(
-                self.file,
-                first * self.page_size as u64,
-                pages as usize * self.page_size,
-                first,
-            )?;
+            let bytes = (rest[n - 1] - first + 1) as usize * self.page_size;
+            buffer.resize(buffer.len().max(bytes), 0);
+            let buf = &mut buffer[..bytes];
+            read_into(self.file, buf, first * self.page_size as u64, first)?;
             for &id in &rest[..n] {
                 let at = (id - first) as usize * self.page_size;
                 self.visit(id, &buf[at..at + self.page_size])?;

@@ -459,54 +459,49 @@ fn a_bulk_commit_of_appended_keys_takes_few_writes_and_fills_its_pages() {
 }
 
 #[test]
-fn reading_ahead_visits_the_same_keys() {
+fn a_forward_scan_reads_adjacent_leaves_together() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("db");
-    let db = Db::open(&path, Options::default()).unwrap();
+    let file = counting(&path);
+    let uncached = Options {
+        cache_bytes: 0,
+        ..Options::default()
+    };
+    let db = Db::open_on(file.clone(), uncached).unwrap();
     let last = 5_000;
-    for (name, keys, value) in [
-        ("empty", 0, 0),
-        ("inline", 2, 10),
-        ("small", last, 600),
-        ("large", 40, 200 << 10),
-    ] {
-        let mut tx = db.begin_write().unwrap();
-        let mut bucket = tx.create_bucket_if_missing(name.as_bytes()).unwrap();
-        for n in 0..keys {
-            bucket
-                .put(&u64::to_be_bytes(n), &vec![n as u8; value])
-                .unwrap();
-        }
-        tx.commit().unwrap();
-        let tx = db.begin_read().unwrap();
-        let bucket = tx.bucket(name.as_bytes()).unwrap().unwrap();
-        let (mut one, mut two) = (Vec::new(), Vec::new());
-        let collect = |into: &mut Vec<_>, k: &[u8], v: &[u8]| {
-            into.push((k.to_vec(), v.to_vec()));
-            ControlFlow::Continue(())
-        };
-        bucket
-            .scan(b"", None, &mut |k, v| collect(&mut one, k, v))
-            .unwrap();
-        bucket
-            .scan_all(&mut |k, v| collect(&mut two, k, v))
-            .unwrap();
-        assert_eq!(one.len() as u64, keys, "{name}");
-        assert!(one == two, "{name}");
+    // Some leaves have overflow pages.
+    let value_of = |n: u64| vec![n as u8; if n % 701 == 700 { 9_000 } else { 600 }];
+    let mut tx = db.begin_write().unwrap();
+    let mut bucket = tx.create_bucket_if_missing(b"small").unwrap();
+    for n in 0..last {
+        bucket.put(&u64::to_be_bytes(n), &value_of(n)).unwrap();
     }
+    tx.commit().unwrap();
     let tx = db.begin_read().unwrap();
     let bucket = tx.bucket(b"small").unwrap().unwrap();
-    let mut seen = 0;
-    let mut visit = |_: &[u8], _: &[u8]| {
-        seen += 1;
-        match seen {
-            100 => ControlFlow::Break(()),
-            _ => ControlFlow::Continue(()),
-        }
+    let leaves = bucket.stats().unwrap().leaf_pages;
+    // Returns the number of reads and the bytes read.
+    let scan = |keys: u64| {
+        file.reads.store(0, Ordering::Relaxed);
+        file.read_bytes.store(0, Ordering::Relaxed);
+        let mut next = 0;
+        let mut visit = |key: &[u8], value: &[u8]| {
+            assert_eq!(key, u64::to_be_bytes(next));
+            assert!(value == value_of(next), "{next}");
+            next += 1;
+            ControlFlow::Continue(())
+        };
+        let end = u64::to_be_bytes(keys);
+        bucket.scan(b"", Some(&end), &mut visit).unwrap();
+        assert_eq!(next, keys);
+        let counters = [&file.reads, &file.read_bytes];
+        counters.map(|counter| counter.load(Ordering::Relaxed))
     };
-    bucket.scan_all(&mut visit).unwrap();
-    assert_eq!(seen, 100);
-    drop((bucket, tx, db));
+    let [reads, _] = scan(last);
+    assert!(reads < leaves / 4, "{reads} reads for {leaves} leaves");
+    let [_, bytes] = scan(10);
+    assert!(bytes <= 8 * 4096, "{bytes} bytes for ten keys");
+    drop((bucket, tx, db, file));
 
     // A page near the end of the bucket is damaged: the keys before it are visited, then comes the error.
     let mut content = std::fs::read(&path).unwrap();
@@ -524,7 +519,7 @@ fn reading_ahead_visits_the_same_keys() {
     let tx = Db::open(&path, read_only).unwrap().begin_read().unwrap();
     let bucket = tx.bucket(b"small").unwrap().unwrap();
     let mut seen = 0;
-    let damaged = bucket.scan_all(&mut |_, _| {
+    let damaged = bucket.scan(b"", None, &mut |_, _| {
         seen += 1;
         ControlFlow::Continue(())
     });

@@ -330,6 +330,11 @@ impl View {
         Ok(())
     }
 
+    /// The file below the buffered changes.
+    pub(crate) fn file(&self) -> &dyn FileView {
+        &*self.file
+    }
+
     /// Size of the file in bytes.
     pub fn size(&self) -> u64 {
         self.file.size()

@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use thiserror::Error;
 
+use crate::revision_batch::RevisionBatch;
 use crate::schema::Bucket;
 
 /// The file is unreadable or contains invalid data. The text says what is wrong and where.
@@ -16,6 +17,12 @@ pub struct ReadError(pub String);
 
 /// Callback for each key and value. [`ControlFlow::Break`] ends the scan.
 pub type Visit<'v> = &'v mut (dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'v);
+
+/// Callback for each batch of revisions. [`ControlFlow::Break`] ends the reading.
+pub type VisitBatch<'v> = &'v mut (dyn FnMut(RevisionBatch) -> ControlFlow<()> + 'v);
+
+/// Reads revisions and passes them to its callback.
+pub type ReadBatches<'r> = &'r (dyn Fn(VisitBatch<'_>) -> Result<(), ReadError> + Sync + 'r);
 
 /// An immutable state of the database file. Later commits do not affect it.
 pub trait FileView: Send + Sync + 'static {
@@ -36,6 +43,14 @@ pub trait FileView: Send + Sync + 'static {
         to: Option<&[u8]>,
         visit: Visit<'_>,
     ) -> Result<(), ReadError>;
+
+    /// Runs `read` and passes its batches to `visit`, in order. An implementation may run `read` on another thread.
+    ///
+    /// # Errors
+    /// The error of `read`.
+    fn read_ahead(&self, read: ReadBatches<'_>, visit: VisitBatch<'_>) -> Result<(), ReadError> {
+        read(visit)
+    }
 
     /// Size of the file in bytes.
     fn size(&self) -> u64;

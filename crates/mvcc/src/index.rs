@@ -148,6 +148,14 @@ impl Leaf {
         leaf
     }
 
+    fn with_full_capacity() -> Self {
+        Leaf {
+            entries: Vec::with_capacity(LEAF_MAX),
+            heads: Vec::with_capacity(LEAF_MAX),
+            skip: 0,
+        }
+    }
+
     fn rebuild(&mut self) {
         self.skip = match (self.entries.first(), self.entries.last()) {
             (Some(first), Some(last)) => common(&first.key, &last.key),
@@ -259,7 +267,8 @@ struct Garbage {
 #[derive(Default)]
 pub(crate) struct Index {
     leaves: Vec<Leaf>,
-    /// For each leaf: a key that is not above its first key, but above the last key of the previous leaf.
+    /// For each leaf: a key that is not above its first key, but above the last key of the previous leaf. The first
+    /// leaf takes all keys below the second separator. So its separator may be out of order, and only shows the common prefix.
     separators: Vec<Arc<[u8]>>,
     /// For each separator: the eight bytes after the common prefix, as in a leaf.
     separator_heads: Vec<u64>,
@@ -291,10 +300,13 @@ impl Index {
             };
         }
         let wanted = head(key, skip);
-        let from = self.separator_heads.partition_point(|&h| h < wanted);
-        let same = self.separator_heads[from..].partition_point(|&h| h == wanted);
-        let at_or_below = self.separators[from..from + same].partition_point(|s| &s[..] <= key);
-        (from + at_or_below).saturating_sub(1)
+        let (separators, heads) = (&self.separators[1..], &self.separator_heads[1..]);
+        let from = heads.partition_point(|&h| h < wanted);
+        if heads.get(from) != Some(&wanted) {
+            return from;
+        }
+        let same = heads[from..].partition_point(|&h| h == wanted);
+        from + separators[from..from + same].partition_point(|s| &s[..] <= key)
     }
 
     fn find(&self, key: &[u8]) -> Result<(usize, usize), (usize, usize)> {
@@ -431,7 +443,7 @@ impl Index {
             let is_last = leaf + 1 == self.leaves.len();
             if is_last && at == LEAF_MAX {
                 // Start a new leaf, so that leaves are full if keys are inserted in order.
-                self.add_leaf(leaf + 1, Leaf::default(), key.clone());
+                self.add_leaf(leaf + 1, Leaf::with_full_capacity(), key.clone());
             } else {
                 let full = &mut self.leaves[leaf].entries;
                 let tail = full.split_off(LEAF_MAX / 2);
@@ -753,6 +765,21 @@ mod tests {
                 let before = index.leaves[i - 1].entries.last();
                 assert!(before.is_some_and(|e| e.key < index.separators[i]));
             }
+        }
+    }
+
+    #[test]
+    fn keys_below_the_first_separator_are_found() {
+        let mut index = Index::default();
+        let key = |main: i64| (3000 - main).to_string().into_bytes();
+        for main in 1..3000 {
+            index.put(&key(main), main, 0);
+        }
+        assert!(index.separators[0] > index.separators[1]);
+        shape(&index);
+        for main in 1..3000 {
+            let found = index.version_at(&key(main), 3000);
+            assert_eq!(found.map(|version| version.main), Some(main));
         }
     }
 

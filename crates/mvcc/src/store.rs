@@ -1,31 +1,23 @@
-//! The versioned store: its state, how it is restored from the file, and its locks.
+//! The versioned store: its state and its locks.
 //!
 //! Only the apply thread changes the store. Readers select a revision and read the index in slices. The writes of a
 //! transaction are invisible until the current revision is increased, in one step.
 
-use std::collections::BTreeMap;
 use std::collections::VecDeque;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-use bytes::Bytes;
 use ferrite_metrics::{Counter, ShardedCounter};
 use parking_lot::{Mutex, RwLock};
-use prost::Message;
 
-use crate::backend::{Backend, View};
+use crate::backend::Backend;
 use crate::error::Error;
 use crate::file::FileView;
 use crate::hash_scan::{HashCache, HashScan};
-use crate::index::{Index, Version};
+use crate::index::Index;
 use crate::released::Released;
-use crate::schema::{self, Bucket, BucketKey};
+use crate::restore::{Restored, scan};
 use crate::state::State;
-
-/// Upper limit for revisions. No real cluster reaches it. A file with a higher one is damaged, and further revisions
-/// could overflow.
-const REVISION_MAX: i64 = i64::MAX / 2;
 
 /// The store's interface to the leases.
 pub trait LeaseAttachments {
@@ -153,13 +145,6 @@ pub struct Store {
     compacted: AtomicI64,
 }
 
-/// The result of scanning the file.
-struct Restored {
-    state: State,
-    unfinished: bool,
-    attachments: BTreeMap<Bytes, i64>,
-}
-
 impl Store {
     /// Restores the store from `backend`: scans all revisions, rebuilds the index, attaches existing keys to their
     /// leases in `leases` if those exist, and schedules the rest of an unfinished compaction.
@@ -284,112 +269,5 @@ impl Store {
             put_bytes: self.counters.put_bytes.get(),
             compacted: self.counters.compacted.get(),
         }
-    }
-}
-
-/// The fields of a stored [`KeyValue`](ferrite_proto::mvccpb::KeyValue) that the index needs. Decoding skips the
-/// value instead of copying it.
-#[derive(Clone, PartialEq, Message)]
-struct IndexedFields {
-    #[prost(bytes = "vec", tag = "1")]
-    key: Vec<u8>,
-    #[prost(int64, tag = "2")]
-    create_revision: i64,
-    #[prost(int64, tag = "4")]
-    version: i64,
-    #[prost(int64, tag = "6")]
-    lease: i64,
-}
-
-fn scan(view: &View, epoch: u64) -> Result<Restored, Error> {
-    let finished = read_mark(view, schema::FINISHED_COMPACT)?;
-    let scheduled = read_mark(view, schema::SCHEDULED_COMPACT)?;
-    let mut index = Index::default();
-    let mut attachments: BTreeMap<Bytes, i64> = BTreeMap::new();
-    let mut fields = IndexedFields::default();
-    let mut bad = None;
-    view.scan(Bucket::Key, &[], None, &mut |key, value| match restore_one(
-        &mut index,
-        &mut attachments,
-        &mut fields,
-        key,
-        value,
-    ) {
-        Ok(()) => ControlFlow::Continue(()),
-        Err(e) => {
-            bad = Some(e);
-            ControlFlow::Break(())
-        }
-    })?;
-    if let Some(bad) = bad {
-        return Err(Error::Damaged(bad));
-    }
-    let compacted = finished.unwrap_or(-1).max(scheduled.unwrap_or(-1));
-    Ok(Restored {
-        state: State {
-            // A compaction may have removed the latest revisions, but the current revision must never decrease.
-            current: index.newest_main().max(compacted).max(1),
-            index,
-            compacted,
-            epoch,
-        },
-        unfinished: scheduled > finished,
-        attachments,
-    })
-}
-
-fn restore_one(
-    index: &mut Index,
-    attachments: &mut BTreeMap<Bytes, i64>,
-    kv: &mut IndexedFields,
-    key: &[u8],
-    value: &[u8],
-) -> Result<(), String> {
-    let at = BucketKey::decode(key).map_err(|e| e.to_string())?;
-    let (main, sub) = (at.revision.main, at.revision.sub);
-    // The buffer of the key is used for all revisions.
-    kv.clear();
-    kv.merge(value)
-        .map_err(|e| format!("revision {main}.{sub} holds no key-value: {e}"))?;
-    let sub =
-        u32::try_from(sub).map_err(|_| format!("sub-revision of {main}.{sub} is too large"))?;
-    if main > REVISION_MAX {
-        return Err(format!("revision {main}.{sub} is too large"));
-    }
-    let version = if at.tombstone {
-        Version {
-            main,
-            created: 0,
-            version: 0,
-            sub,
-            tombstone: true,
-        }
-    } else {
-        Version {
-            main,
-            created: kv.create_revision,
-            version: kv.version,
-            sub,
-            tombstone: false,
-        }
-    };
-    if !index.restore(&kv.key, version) {
-        return Err(format!("revision {main}.{sub} is there twice"));
-    }
-    if at.tombstone || kv.lease == 0 {
-        attachments.remove(&kv.key[..]);
-    } else {
-        attachments.insert(Bytes::copy_from_slice(&kv.key), kv.lease);
-    }
-    Ok(())
-}
-
-fn read_mark(view: &View, name: &str) -> Result<Option<i64>, Error> {
-    let Some(bytes) = view.get(Bucket::Meta, name.as_bytes())? else {
-        return Ok(None);
-    };
-    match BucketKey::decode(&bytes) {
-        Ok(key) if key.revision.main <= REVISION_MAX => Ok(Some(key.revision.main)),
-        _ => Err(Error::Damaged(format!("meta key {name} is no revision"))),
     }
 }

@@ -34,6 +34,10 @@ mod changes;
 #[path = "../../../crates/mvcc/src/file.rs"]
 pub mod file;
 
+#[path = "../../../crates/mvcc/src/revision_batch.rs"]
+#[expect(dead_code, reason = "the rest of the store uses all of it")]
+pub mod revision_batch;
+
 #[path = "../../../crates/mvcc/src/schema.rs"]
 #[allow(dead_code, reason = "the rest of the store uses all of it")]
 pub mod schema;

@@ -12,7 +12,9 @@ use ferrite_bolt::{
 };
 use ferrite_failpoints::failpoint;
 use ferrite_mvcc::schema::Bucket;
-use ferrite_mvcc::{Batch, FileView, ReadError};
+use ferrite_mvcc::{Batch, FileView, ReadBatches, ReadError, VisitBatch};
+
+use super::read_ahead;
 
 /// Options for opening the file.
 #[derive(Debug, Clone, Copy)]
@@ -41,6 +43,8 @@ const KEY_FILL_PERCENT: f64 = 0.9;
 pub struct DatabaseView {
     tx: ReadTx,
     buckets: BTreeMap<Bucket, BoltBucket>,
+    /// Whether the file is on a simulated disk, which only the simulator's thread may use.
+    is_simulated: bool,
 }
 
 impl DatabaseView {
@@ -52,7 +56,11 @@ impl DatabaseView {
                 buckets.insert(bucket, found);
             }
         }
-        Ok(DatabaseView { tx, buckets })
+        Ok(DatabaseView {
+            tx,
+            buckets,
+            is_simulated: db.path().is_none(),
+        })
     }
 
     fn bucket(&self, bucket: Bucket) -> Option<&BoltBucket> {
@@ -85,12 +93,15 @@ impl FileView for DatabaseView {
         visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<(), ReadError> {
         match self.bucket(bucket) {
-            // At start the whole bucket of keys is read to build the index.
-            Some(found) if bucket == Bucket::Key && from.is_empty() && to.is_none() => {
-                found.scan_all(visit).map_err(read_error)
-            }
             Some(found) => found.scan(from, to, visit).map_err(read_error),
             None => Ok(()),
+        }
+    }
+
+    fn read_ahead(&self, read: ReadBatches<'_>, visit: VisitBatch<'_>) -> Result<(), ReadError> {
+        match self.is_simulated {
+            true => read(visit),
+            false => read_ahead::on_thread(read, visit),
         }
     }
 

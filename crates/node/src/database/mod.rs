@@ -4,4 +4,5 @@ pub mod defrag;
 pub mod disk;
 pub mod engine;
 pub mod metadata;
+mod read_ahead;
 pub mod snapshot;
