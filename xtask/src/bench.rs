@@ -1,5 +1,7 @@
 //! All benchmarks against etcd, whose tables go into `BENCHMARKS.md`.
 
+use std::process::Command;
+
 use crate::error::Result;
 use crate::package::build;
 use crate::run::{cargo, run_visible};
@@ -7,7 +9,7 @@ use crate::{oracle, root, target_dir};
 
 /// The commands of `ferrite-bench`, in the order in which they run.
 const TABLES: [&[&str]; 8] = [
-    &["compare", "--restart-keys", "1000000"],
+    &["compare", "--runs", "5", "--restart-keys", "1000000"],
     &["interference"],
     &["separate-cores"],
     &["budget"],
@@ -28,7 +30,9 @@ pub fn run(quick: bool) -> Result<()> {
     let bench = target_dir().join("release/ferrite-bench");
     let document = root().join("BENCHMARKS.md");
     for words in TABLES {
-        let mut command = std::process::Command::new(&bench);
+        // The system would write the files of the builds to the disk during the measurement.
+        run_visible(&mut Command::new("sync"))?;
+        let mut command = Command::new(&bench);
         command.args(words).arg("--ours").arg(&programs);
         let compares = words[0] == "compare";
         command
