@@ -148,14 +148,6 @@ impl Leaf {
         leaf
     }
 
-    fn with_full_capacity() -> Self {
-        Leaf {
-            entries: Vec::with_capacity(LEAF_MAX),
-            heads: Vec::with_capacity(LEAF_MAX),
-            skip: 0,
-        }
-    }
-
     fn rebuild(&mut self) {
         self.skip = match (self.entries.first(), self.entries.last()) {
             (Some(first), Some(last)) => common(&first.key, &last.key),
@@ -310,7 +302,10 @@ impl Index {
     }
 
     fn find(&self, key: &[u8]) -> Result<(usize, usize), (usize, usize)> {
-        let leaf = self.leaf_of(key);
+        self.find_in(self.leaf_of(key), key)
+    }
+
+    fn find_in(&self, leaf: usize, key: &[u8]) -> Result<(usize, usize), (usize, usize)> {
         let Some(found) = self.leaves.get(leaf) else {
             return Err((0, 0));
         };
@@ -387,23 +382,43 @@ impl Index {
         }
     }
 
-    /// Adds a version from the file. A tombstone of an already deleted key is ignored. Returns `false` if the
-    /// version is not newer than the key's newest one.
-    #[must_use]
-    pub(crate) fn restore(&mut self, key: &[u8], version: Version) -> bool {
-        match self.find(key) {
-            Ok((leaf, at)) => {
-                let newest = &self.leaves[leaf].entries[at].newest;
-                if version.revision() <= newest.revision() {
-                    return false;
-                }
-                if !(version.tombstone && newest.tombstone) {
-                    self.update(leaf, at, version);
-                }
+    /// Adds versions from the file, which are sorted by key and then by revision. All of them are newer than those of earlier
+    /// calls. A tombstone of an already deleted key is ignored.
+    ///
+    /// # Errors
+    /// The first version that is not newer than its key's newest one.
+    pub(crate) fn restore<'k>(
+        &mut self,
+        versions: impl Iterator<Item = (&'k [u8], Version)>,
+    ) -> Result<(), Version> {
+        let (superseded, tombstones) = (self.superseded.len(), self.tombstones.len());
+        let mut leaf = 0;
+        for (key, version) in versions {
+            // The keys ascend, so a key belongs to the leaf of the previous one unless it has reached the next separator.
+            if self
+                .separators
+                .get(leaf + 1)
+                .is_some_and(|next| next[..] <= *key)
+            {
+                leaf = self.leaf_of(key);
             }
-            Err((leaf, at)) => self.insert(leaf, at, key, version),
+            match self.find_in(leaf, key) {
+                Ok((leaf, at)) => {
+                    let newest = &self.leaves[leaf].entries[at].newest;
+                    if version.revision() <= newest.revision() {
+                        return Err(version);
+                    }
+                    if !(version.tombstone && newest.tombstone) {
+                        self.update(leaf, at, version);
+                    }
+                }
+                Err((leaf, at)) => self.insert(leaf, at, key, version),
+            }
         }
-        true
+        // The garbage was added in the order of the keys. A compaction needs it in the order of the revisions.
+        self.superseded.make_contiguous()[superseded..].sort_by_key(|garbage| garbage.at);
+        self.tombstones.make_contiguous()[tombstones..].sort_by_key(|garbage| garbage.at);
+        Ok(())
     }
 
     fn update(&mut self, leaf: usize, at: usize, next: Version) {
@@ -443,7 +458,7 @@ impl Index {
             let is_last = leaf + 1 == self.leaves.len();
             if is_last && at == LEAF_MAX {
                 // Start a new leaf, so that leaves are full if keys are inserted in order.
-                self.add_leaf(leaf + 1, Leaf::with_full_capacity(), key.clone());
+                self.add_leaf(leaf + 1, Leaf::default(), key.clone());
             } else {
                 let full = &mut self.leaves[leaf].entries;
                 let tail = full.split_off(LEAF_MAX / 2);

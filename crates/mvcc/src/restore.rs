@@ -39,7 +39,7 @@ pub(crate) fn scan(view: &View, epoch: u64) -> Result<Restored, Error> {
     let mut added = Ok(());
     view.file()
         .read_ahead(&|visit| read_revisions(view, visit), &mut |batch| {
-            added = add_batch(&mut index, &mut attachments, &batch);
+            added = add_batch(&mut index, &mut attachments, batch);
             match added {
                 Ok(()) => ControlFlow::Continue(()),
                 Err(_) => ControlFlow::Break(()),
@@ -60,9 +60,9 @@ pub(crate) fn scan(view: &View, epoch: u64) -> Result<Restored, Error> {
     })
 }
 
-/// Passes all revisions to `visit` in ascending order, until it breaks.
+/// Passes all revisions to `visit` in batches, the oldest batch first, until it breaks.
 fn read_revisions(view: &View, visit: VisitBatch<'_>) -> Result<(), ReadError> {
-    let mut batch = RevisionBatch::new();
+    let mut batch = RevisionBatch::default();
     let mut ended = None;
     view.scan(Bucket::Key, &[], None, &mut |key, value| {
         match decode(key, value) {
@@ -72,8 +72,7 @@ fn read_revisions(view: &View, visit: VisitBatch<'_>) -> Result<(), ReadError> {
                 return ControlFlow::Break(());
             }
         }
-        if batch.is_full() && visit(std::mem::replace(&mut batch, RevisionBatch::new())).is_break()
-        {
+        if batch.is_full() && visit(batch.take()).is_break() {
             ended = Some(Ok(()));
             return ControlFlow::Break(());
         }
@@ -114,22 +113,25 @@ fn decode<'v>(key: &[u8], value: &'v [u8]) -> Result<(&'v [u8], StoredRevision),
 fn add_batch(
     index: &mut Index,
     attachments: &mut BTreeMap<Bytes, i64>,
-    batch: &RevisionBatch,
+    mut batch: RevisionBatch,
 ) -> Result<(), Error> {
-    for (key, stored) in batch.iter() {
-        let (main, sub) = (stored.main, stored.sub);
+    batch.sort();
+    let versions = batch.iter().map(|(key, stored)| {
         let version = Version {
-            main,
-            sub,
+            main: stored.main,
+            sub: stored.sub,
             tombstone: stored.tombstone,
             created: stored.created,
             version: stored.version,
         };
-        if !index.restore(key, version) {
-            return Err(Error::Damaged(format!(
-                "revision {main}.{sub} is there twice"
-            )));
-        }
+        (key, version)
+    });
+    index
+        .restore(versions)
+        .map_err(|Version { main, sub, .. }| {
+            Error::Damaged(format!("revision {main}.{sub} is there twice"))
+        })?;
+    for (key, stored) in batch.iter() {
         if stored.lease == 0 {
             attachments.remove(key);
         } else {

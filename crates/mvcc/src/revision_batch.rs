@@ -1,9 +1,14 @@
 //! Decoded revisions of the file, without their values, on their way into the index.
+//!
+//! The file has the revisions in the order in which they were written. In that order, nearly every one would go to a leaf
+//! of the index that is not in the processor's cache. So each batch is sorted by key.
 
-/// Number of revisions in a full batch: enough that waking another thread for it costs little.
-const REVISIONS_MAX: usize = 4096;
+use std::ops::Range;
+
+/// Number of revisions in a full batch: enough that several of them go to the same leaf of a large index.
+const REVISIONS_MAX: usize = 64 << 10;
 /// Size of the keys from which on a batch is full, in bytes.
-const KEY_BYTES_MAX: usize = 256 << 10;
+const KEY_BYTES_MAX: usize = 4 << 20;
 
 /// What the index and the leases need of one revision. A tombstone has zeros in `created`, `version` and `lease`.
 #[derive(Clone, Copy, Debug)]
@@ -17,37 +22,47 @@ pub(crate) struct StoredRevision {
 }
 
 /// Consecutive revisions with their keys.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct RevisionBatch {
     /// All keys, one after the other.
     keys: Vec<u8>,
-    /// Each revision, and the length of its key.
-    revisions: Vec<(StoredRevision, usize)>,
+    /// Each revision, and the place of its key.
+    revisions: Vec<(StoredRevision, Range<usize>)>,
+    is_sorted: bool,
 }
 
 impl RevisionBatch {
-    pub(crate) fn new() -> Self {
-        RevisionBatch {
-            keys: Vec::new(),
-            revisions: Vec::with_capacity(REVISIONS_MAX),
-        }
-    }
-
     pub(crate) fn push(&mut self, key: &[u8], revision: StoredRevision) {
+        let start = self.keys.len();
         self.keys.extend_from_slice(key);
-        self.revisions.push((revision, key.len()));
+        self.revisions.push((revision, start..self.keys.len()));
     }
 
     pub(crate) fn is_full(&self) -> bool {
         self.revisions.len() >= REVISIONS_MAX || self.keys.len() >= KEY_BYTES_MAX
     }
 
+    /// Takes all revisions, and leaves room for as many.
+    pub(crate) fn take(&mut self) -> RevisionBatch {
+        let next = RevisionBatch {
+            keys: Vec::with_capacity(self.keys.len()),
+            revisions: Vec::with_capacity(self.revisions.len()),
+            is_sorted: false,
+        };
+        std::mem::replace(self, next)
+    }
+
+    /// Sorts the revisions by key. Those of one key keep their order. A second call does nothing, so any thread that has
+    /// time can do this early.
+    pub fn sort(&mut self) {
+        if !std::mem::replace(&mut self.is_sorted, true) {
+            let key = |place: &Range<usize>| &self.keys[place.clone()];
+            self.revisions.sort_by(|(_, a), (_, b)| key(a).cmp(key(b)));
+        }
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], &StoredRevision)> {
-        let mut rest = &self.keys[..];
-        self.revisions.iter().map(move |(revision, len)| {
-            let (key, after) = rest.split_at(*len);
-            rest = after;
-            (key, revision)
-        })
+        let revisions = self.revisions.iter();
+        revisions.map(|(revision, place)| (&self.keys[place.clone()], revision))
     }
 }

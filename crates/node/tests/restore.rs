@@ -1,4 +1,4 @@
-//! Restores the store from a real file that is large enough for many batches of the thread that reads ahead.
+//! Restores the store from a real file that is large enough for several batches of the thread that reads ahead.
 
 use ferrite_mvcc::schema::{Bucket, BucketKey, Revision};
 use ferrite_mvcc::{Backend, Error, NoLeases, RangeOptions, RestoreOptions, Store};
@@ -6,9 +6,9 @@ use ferrite_node::database::engine::{DatabaseOptions, Engine};
 use ferrite_proto::mvccpb::KeyValue;
 use prost::Message as _;
 
-const REVISIONS: std::ops::Range<i64> = 2..50_000;
+const REVISIONS: std::ops::Range<i64> = 2..200_000;
 /// Number of keys. The revisions write them in turn, so some have two versions.
-const KEYS: i64 = 30_011;
+const KEYS: i64 = 120_011;
 
 /// The pair of revision `main`. The keys have different lengths and come in no order.
 fn pair(main: i64) -> KeyValue {
@@ -60,13 +60,20 @@ fn every_revision_is_restored() {
     assert!(all.expect("all keys").kvs == newest);
     let superseded = REVISIONS.count() - newest.len();
     assert_eq!(store.stats().garbage, superseded);
+
+    // Each later revision replaces a version that this compaction must keep.
+    store.compact(150_000).expect("a compaction");
+    while store.compaction_pending() {
+        store.compaction_step(10_000).expect("a step");
+    }
+    assert_eq!(store.stats().garbage, (150_001..REVISIONS.end).count());
 }
 
 #[test]
 fn damage_that_the_reader_finds_in_a_late_batch_is_reported() {
-    let revision = Revision::new(45_000, 0).encode();
+    let revision = Revision::new(190_000, 0).encode();
     let reason = damage_of(|backend| backend.put(Bucket::Key, &revision, &[0xff, 0xff]));
-    assert!(reason.contains("45000.0 holds no key-value"), "{reason}");
+    assert!(reason.contains("190000.0 holds no key-value"), "{reason}");
 }
 
 #[test]
