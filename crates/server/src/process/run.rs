@@ -390,6 +390,7 @@ async fn on_recovery_thread<T: Send + 'static>(
         .spawn(move || {
             // The receiver has been dropped if a signal arrived first.
             let _nobody = sender.send(work());
+            memory::return_free_memory();
         })
         .map_err(RunError::Runtime)?;
     match receiver.await {
