@@ -244,6 +244,10 @@ pub(crate) async fn fill(cluster: &Cluster, keys: u64) -> Result<()> {
 /// Puts each key once.
 pub(crate) async fn put_all(cluster: &Cluster, keys: Keys, val_size: usize) -> Result<()> {
     let total = keys.key_space;
+    put_many(cluster, keys, val_size, total).await
+}
+
+async fn put_many(cluster: &Cluster, keys: Keys, val_size: usize, total: u64) -> Result<()> {
     let run = Run {
         workload: Workload::Put { keys, val_size },
         endpoints: cluster.endpoints(),
@@ -275,13 +279,7 @@ async fn restart(options: &Options, programs: &[Program; 2]) -> Result<Restart> 
     for (cluster, rss) in clusters.iter().zip(&mut rss_full) {
         *rss = resident_mib(cluster)?;
     }
-    let mut seconds: [Vec<f64>; 2] = Default::default();
-    for _ in 0..options.runs {
-        for (cluster, seconds) in clusters.iter_mut().zip(&mut seconds) {
-            tokio::time::sleep(SETTLE).await;
-            seconds.push(cluster.restart().await?.as_secs_f64());
-        }
-    }
+    let seconds = restart_seconds(&mut clusters, options.runs).await?;
     let mut rss_restarted = [0.0; 2];
     for (cluster, rss) in clusters.iter().zip(&mut rss_restarted) {
         *rss = resident_mib(cluster)?;
@@ -290,15 +288,35 @@ async fn restart(options: &Options, programs: &[Program; 2]) -> Result<Restart> 
     for (cluster, ms) in clusters.iter().zip(&mut first_page_ms) {
         *ms = read_first_page(cluster, options.restart_keys.min(1000)).await?;
     }
+    clusters.clear();
+    for program in programs {
+        let cluster = Cluster::start(program, 1).await?;
+        // Among this many keys, nearly every put creates one.
+        put_many(&cluster, Keys::random(1 << 32), 256, options.restart_keys).await?;
+        clusters.push(cluster);
+    }
     let restart = Restart {
         keys: options.restart_keys,
-        seconds: seconds.map(|all| table::median(&all)),
+        seconds,
+        seconds_random: restart_seconds(&mut clusters, options.runs).await?,
         rss_full,
         rss_restarted,
         first_page_ms,
     };
     say(&table::brief_restart(&restart));
     Ok(restart)
+}
+
+/// Restarts the two clusters in turn. Returns the median time of each.
+async fn restart_seconds(clusters: &mut [Cluster], runs: usize) -> Result<[f64; 2]> {
+    let mut seconds: [Vec<f64>; 2] = Default::default();
+    for _ in 0..runs {
+        for (cluster, seconds) in clusters.iter_mut().zip(&mut seconds) {
+            tokio::time::sleep(SETTLE).await;
+            seconds.push(cluster.restart().await?.as_secs_f64());
+        }
+    }
+    Ok(seconds.map(|all| table::median(&all)))
 }
 
 /// Reads the first `limit` of all keys several times. Returns the median latency in milliseconds.

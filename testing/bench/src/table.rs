@@ -76,6 +76,8 @@ pub struct Restart {
     pub keys: u64,
     /// Until it answers a linearizable read.
     pub seconds: [f64; 2],
+    /// The same for keys that were written in random order.
+    pub seconds_random: [f64; 2],
     /// Resident memory after the fill.
     pub rss_full: [f64; 2],
     /// Resident memory after the last restart.
@@ -175,6 +177,10 @@ pub fn render(sections: &[Section]) -> String {
             );
             for (what, [a, b]) in [
                 ("restart until a linearizable read, s", r.seconds),
+                (
+                    "the same with keys written in random order, s",
+                    r.seconds_random,
+                ),
                 ("RSS MiB after the fill", r.rss_full),
                 ("RSS MiB after the restart", r.rss_restarted),
                 ("read of the first 1000 keys, ms", r.first_page_ms),
