@@ -161,6 +161,7 @@ impl<'a> Cursor<'a> {
         let Some(left) = self.stack.pop() else {
             return Ok(());
         };
+        // Whether the top of the stack is the parent of the leaf that the cursor leaves. Only then are its children leaves.
         let mut is_parent = true;
         while let Some(level) = self.stack.last_mut() {
             let next = match direction {

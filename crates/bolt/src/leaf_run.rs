@@ -18,7 +18,7 @@ const READ_BYTES_MAX: usize = 64 << 10;
 pub(crate) struct LeafRun {
     first: u64,
     bytes: Bytes,
-    /// Number of pages that the last read was allowed.
+    /// Page limit of the last read.
     pages_max: usize,
 }
 

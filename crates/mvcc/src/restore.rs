@@ -1,6 +1,6 @@
 //! Rebuilds the state of the store from the file.
 //!
-//! One half reads and decodes the revisions, the other adds them to the index. The halves share only batches, so
+//! One step reads and decodes the revisions, and another adds them to the index. The steps share only batches, so
 //! [`FileView::read_ahead`](crate::FileView::read_ahead) can run them on two threads.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Decoded revisions of the file, without their values, on their way into the index.
+//! A batch of decoded revisions, without their values, from which the index is built.
 //!
 //! The file has the revisions in the order in which they were written. In that order, nearly every one would go to a leaf
 //! of the index that is not in the processor's cache. So each batch is sorted by key.
@@ -7,7 +7,7 @@ use std::ops::Range;
 
 /// Number of revisions in a full batch: enough that several of them go to the same leaf of a large index.
 const REVISIONS_MAX: usize = 64 << 10;
-/// Size of the keys from which on a batch is full, in bytes.
+/// A batch is also full when its keys reach this size in bytes.
 const KEY_BYTES_MAX: usize = 4 << 20;
 
 /// What the index and the leases need of one revision. A tombstone has zeros in `created`, `version` and `lease`.
@@ -26,7 +26,7 @@ pub(crate) struct StoredRevision {
 pub struct RevisionBatch {
     /// All keys, one after the other.
     keys: Vec<u8>,
-    /// Each revision, and the place of its key.
+    /// Each revision, and the range of its key in `keys`.
     revisions: Vec<(StoredRevision, Range<usize>)>,
     is_sorted: bool,
 }

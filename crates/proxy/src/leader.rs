@@ -21,7 +21,7 @@ const REVISION: i64 = i64::MAX - 2;
 /// Delay before the watch is opened again.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long the watch may fail to open before a known leader counts as lost. After a member dies, the proxy must find
-/// another one, and that one may be in an election. A member with the default timeouts is as patient with its own streams.
+/// another one, and that one may be in an election. With the default timeouts, a member waits as long before it ends streams.
 const REOPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Metadata key by which a stream requires a leader.
 const REQUIRES: &str = "hasleader";

@@ -26,7 +26,7 @@ pub(super) fn on_thread(read: ReadBatches<'_>, visit: VisitBatch<'_>) -> Result<
     })
 }
 
-/// Passes a batch on. If it has to wait, this thread sorts it meanwhile, which spares the other thread that work.
+/// Sends a batch. If the channel is full, the thread that builds the index is the slower one, so this thread sorts the batch.
 fn send(sender: &SyncSender<RevisionBatch>, batch: RevisionBatch) -> ControlFlow<()> {
     let is_sent = match sender.try_send(batch) {
         Err(TrySendError::Full(mut batch)) => {
