@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 use ferrite_injected_bugs::injected_bug;
 
-use crate::schema::{BucketKey, Revision};
+use crate::schema::BucketKey;
+use crate::version::Version;
 
 /// Maximum number of keys in a leaf. An insertion moves half of them (7 KiB), a split moves the separators.
 const LEAF_MAX: usize = 256;
@@ -59,31 +60,6 @@ impl<'a> KeyRange<'a> {
 
 /// A walk continues strictly after this key.
 pub(crate) type Resume = Option<Arc<[u8]>>;
-
-/// A version of a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Version {
-    pub(crate) main: i64,
-    /// Main revision at which the key was created; 0 in a tombstone.
-    pub(crate) created: i64,
-    /// Number of puts since the key was created; 0 in a tombstone.
-    pub(crate) version: i64,
-    pub(crate) sub: u32,
-    pub(crate) tombstone: bool,
-}
-
-impl Version {
-    pub(crate) fn key(&self) -> BucketKey {
-        BucketKey {
-            revision: self.revision(),
-            tombstone: self.tombstone,
-        }
-    }
-
-    pub(crate) fn revision(&self) -> Revision {
-        Revision::new(self.main, i64::from(self.sub))
-    }
-}
 
 struct Entry {
     key: Arc<[u8]>,

@@ -27,6 +27,7 @@ pub mod schema;
 mod state;
 pub mod store;
 mod sync;
+mod version;
 mod write;
 
 pub use backend::{Backend, Batch, View};

@@ -12,10 +12,11 @@ use prost::Message;
 
 use crate::error::Error;
 use crate::file::FileView;
-use crate::index::{KeyRange, Resume, Version};
+use crate::index::{KeyRange, Resume};
 use crate::schema::{Bucket, Revision};
 use crate::state::{SLICE_KEYS, State};
 use crate::store::Store;
+use crate::version::Version;
 
 /// Options of a range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -11,11 +11,12 @@ use bytes::Bytes;
 use crate::backend::View;
 use crate::error::Error;
 use crate::file::{ReadError, VisitBatch};
-use crate::index::{Index, Version};
+use crate::index::Index;
 use crate::indexed_fields::IndexedFields;
 use crate::revision_batch::{RevisionBatch, StoredRevision};
 use crate::schema::{self, Bucket, BucketKey};
 use crate::state::State;
+use crate::version::Version;
 
 /// Upper limit for revisions. No real cluster reaches it. A file with a higher one is damaged, and further revisions
 /// could overflow.
@@ -99,15 +100,14 @@ fn decode<'v>(key: &[u8], value: &'v [u8]) -> Result<(&'v [u8], StoredRevision),
         true => (0, 0, 0),
         false => (fields.create_revision, fields.version, fields.lease),
     };
-    let revision = StoredRevision {
+    let version = Version {
         main,
         sub,
         tombstone: at.tombstone,
         created,
         version,
-        lease,
     };
-    Ok((fields.key, revision))
+    Ok((fields.key, StoredRevision { version, lease }))
 }
 
 fn add_batch(
@@ -116,16 +116,7 @@ fn add_batch(
     mut batch: RevisionBatch,
 ) -> Result<(), Error> {
     batch.sort();
-    let versions = batch.iter().map(|(key, stored)| {
-        let version = Version {
-            main: stored.main,
-            sub: stored.sub,
-            tombstone: stored.tombstone,
-            created: stored.created,
-            version: stored.version,
-        };
-        (key, version)
-    });
+    let versions = batch.iter().map(|(key, stored)| (key, stored.version));
     index
         .restore(versions)
         .map_err(|Version { main, sub, .. }| {

@@ -5,19 +5,18 @@
 
 use std::ops::Range;
 
+use crate::version::Version;
+
 /// Number of revisions in a full batch: enough that several of them go to the same leaf of a large index.
 const REVISIONS_MAX: usize = 64 << 10;
 /// A batch is also full when its keys reach this size in bytes.
 const KEY_BYTES_MAX: usize = 4 << 20;
 
-/// What the index and the leases need of one revision. A tombstone has zeros in `created`, `version` and `lease`.
+/// What the index and the leases need of one revision.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StoredRevision {
-    pub(crate) main: i64,
-    pub(crate) sub: u32,
-    pub(crate) tombstone: bool,
-    pub(crate) created: i64,
-    pub(crate) version: i64,
+    pub(crate) version: Version,
+    /// The lease of the key; 0 if it has none, and in a tombstone.
     pub(crate) lease: i64,
 }
 

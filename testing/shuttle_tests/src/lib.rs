@@ -44,4 +44,8 @@ pub mod schema;
 
 pub mod threads;
 
+#[path = "../../../crates/mvcc/src/version.rs"]
+#[expect(dead_code, reason = "the rest of the store uses all of it")]
+mod version;
+
 pub use ferrite_node::{database, stage};
