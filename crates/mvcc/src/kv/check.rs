@@ -77,9 +77,21 @@ pub fn check_delete(delete: &DeleteRangeRequest) -> Result<(), RequestError> {
 /// The first error found.
 pub fn check_txn(txn: &TxnRequest, max_txn_ops: usize) -> Result<(), RequestError> {
     check_level(txn, max_txn_ops)?;
-    writes(&txn.success)?;
-    writes(&txn.failure)?;
+    for branch in [&txn.success, &txn.failure] {
+        if can_write_twice(branch) {
+            writes(branch)?;
+        }
+    }
     Ok(())
+}
+
+/// Whether a branch has several operations, or a nested transaction that may have several.
+fn can_write_twice(branch: &[RequestOp]) -> bool {
+    match branch {
+        [] => false,
+        [op] => matches!(op.request, Some(Request::RequestTxn(_))),
+        _ => true,
+    }
 }
 
 fn check_level(txn: &TxnRequest, max_ops: usize) -> Result<(), RequestError> {
