@@ -72,6 +72,8 @@ const UNSAFE: &[&str] = &[
     "crates/bolt/src/storage.rs",
     "crates/node/src/lib.rs",
     "crates/server/src/disable_thp.rs",
+    "crates/server/src/main.rs",
+    "crates/server/src/process/allocator.rs",
     "crates/server/src/process/memory.rs",
     "crates/server/src/process/lock_memory.rs",
     "crates/server/src/telemetry/log/local_time.rs",

@@ -9,6 +9,7 @@ use ferrite_server::config;
 use ferrite_server::config::ConfigError;
 use ferrite_server::config::flag_docs;
 use ferrite_server::config::values::{self, FlagError, Values};
+use ferrite_server::process::allocator;
 use ferrite_server::process::lock_memory::lock_memory;
 use ferrite_server::process::memory;
 use ferrite_server::process::run::{Outcome, RunError, run};
@@ -90,6 +91,9 @@ fn main() -> ExitCode {
         log::flush();
         return ExitCode::FAILURE;
     }
+    let memory_limit = config::memory_limit(&values).or_else(memory::cgroup_limit);
+    // SAFETY: the process has one thread until its log is opened below.
+    unsafe { allocator::set_purge_delay(memory::usable(memory_limit)) };
     let opened = config::log::read_log_config(&values)
         .and_then(|logging| Ok((open_targets(&logging)?, logging)));
     let (outputs, logging) = match opened {
@@ -112,7 +116,7 @@ fn main() -> ExitCode {
             log::fatal("discovery failed", &[("error", &error.to_string())])
         }
     };
-    config.node.memory_limit = config.node.memory_limit.or_else(memory::cgroup_limit);
+    config.node.memory_limit = memory_limit;
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }

@@ -361,10 +361,7 @@ pub fn read(
         strict_reconfig_check: values.bool("strict-reconfig-check"),
         force_new_cluster: values.bool("force-new-cluster"),
         no_fsync: values.bool("unsafe-no-fsync"),
-        memory_limit: match values.unsigned("memory-limit-bytes") {
-            0 => None,
-            bytes => Some(bytes),
-        },
+        memory_limit: memory_limit(values),
         peer_read_timeout: values.duration("raft-read-timeout").max(PEER_TIMEOUT_MIN),
         peer_write_timeout: values.duration("raft-write-timeout").max(PEER_TIMEOUT_MIN),
         // The caller replaces this when it knows the number of file descriptors.
@@ -597,6 +594,14 @@ fn check_listen(url: &Url) -> Result<(), String> {
     match url.host() {
         Some(host) if host == "localhost" || host.parse::<std::net::IpAddr>().is_ok() => Ok(()),
         _ => Err(format!("expected IP in URL for binding ({url})")),
+    }
+}
+
+/// Returns the value of `--memory-limit-bytes`; `None` if it is 0.
+pub fn memory_limit(values: &Values) -> Option<u64> {
+    match values.unsigned("memory-limit-bytes") {
+        0 => None,
+        bytes => Some(bytes),
     }
 }
 

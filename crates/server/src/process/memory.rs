@@ -1,4 +1,4 @@
-//! Reads the memory limit of this process's control group, returns unused memory, and decides when it uses huge pages.
+//! Reads the memory limit of this process's control group, unloads unused code, and decides when it uses huge pages.
 
 use std::path::Path;
 use std::time::Duration;
@@ -33,13 +33,6 @@ pub async fn manage_huge_pages() {
             drop_clean_code_pages();
         }
     }
-}
-
-/// Returns the allocator's free memory to the system. The allocator does so by itself only while the process is busy, so
-/// an idle member would keep the buffers of its start.
-pub fn return_free_memory() {
-    // SAFETY: the call takes no pointers, may come from any thread, and only releases memory that has been freed.
-    unsafe { libmimalloc_sys::mi_collect(true) }
 }
 
 /// Removes the pages of the program file from this process. Pages that are still used are mapped again from the page

@@ -1,5 +1,6 @@
 //! Startup, signals, systemd notification and shutdown.
 
+pub mod allocator;
 #[cfg(feature = "failpoints")]
 pub mod failpoints;
 pub mod lock_memory;

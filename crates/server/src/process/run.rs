@@ -28,10 +28,10 @@ use crate::net::connection_limit::{
 };
 use crate::net::listeners::{BoundListener, bind_client_listeners, bind_metrics_listeners};
 use crate::net::{send_budget, tls};
-use crate::process::memory;
 use crate::process::sd_notify;
 use crate::process::signals::{self, SignalTargets, Signals};
 use crate::process::startup;
+use crate::process::{allocator, memory};
 use crate::telemetry::log;
 use crate::telemetry::metrics;
 use crate::telemetry::spans::Tracer;
@@ -103,6 +103,7 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
     let subjects = SignalTargets::of(config.values.config_file());
     signals::spawn_handler(subjects.clone()).map_err(RunError::Runtime)?;
     tokio::spawn(memory::manage_huge_pages());
+    tokio::spawn(allocator::purge_regularly());
     // Bind addresses first: if one is in use, nothing on disk has changed.
     tracing::info!("listen-peer-urls" = ?urls(&config.listen_peer), "configuring peer listeners");
     let own = |what: &'static str| move |error| RunError::SelfSigned { what, error };
@@ -390,7 +391,7 @@ async fn on_recovery_thread<T: Send + 'static>(
         .spawn(move || {
             // The receiver has been dropped if a signal arrived first.
             let _nobody = sender.send(work());
-            memory::return_free_memory();
+            allocator::purge();
         })
         .map_err(RunError::Runtime)?;
     match receiver.await {

@@ -1,6 +1,6 @@
-//! The memory use of an idle member, and of one whose database is several times larger than its memory limit.
+//! The memory use of an idle member, of one after a large response, and of one whose database is several times larger than its memory limit.
 
-use ferrite_testkit::{Cluster, Member, WAIT_TIMEOUT, pb};
+use ferrite_testkit::{Cluster, Member, WAIT_TIMEOUT, eventually, pb};
 
 use crate::{beside_others, get, measuring};
 
@@ -39,6 +39,43 @@ async fn an_idle_member_is_small_and_has_no_huge_pages() {
         assert!(own < SMALL_BYTES, "{own} bytes");
         assert_eq!(status(cluster.member(index), "THP_enabled"), 0);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_member_returns_the_memory_of_a_large_response() {
+    const VALUES: u64 = 96;
+    const LARGE_VALUE_BYTES: usize = 1 << 20;
+    // The cache of pages may keep up to 32 MiB.
+    const KEPT_BYTES_MAX: u64 = 48 << 20;
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().start().await;
+    for n in 0..VALUES {
+        let request = pb::PutRequest {
+            key: format!("key/{n}").into(),
+            value: vec![b'v'; LARGE_VALUE_BYTES].into(),
+            ..Default::default()
+        };
+        cluster.client(0).kv().put(request).await.expect("a put");
+    }
+    // After a restart, the process has no free memory that the response could use.
+    let member = cluster.member(0);
+    member.terminate().await;
+    member.start();
+    member.ready(WAIT_TIMEOUT).await;
+    let before = own_bytes(member);
+
+    let everything = pb::RangeRequest {
+        key: "key/".into(),
+        range_end: "key0".into(),
+        ..Default::default()
+    };
+    let found = cluster.client(0).kv().range(everything).await;
+    assert_eq!(found.expect("a range").get_ref().kvs.len() as u64, VALUES);
+    assert!(member.peak_bytes() > before + KEPT_BYTES_MAX);
+    eventually("the memory is returned", WAIT_TIMEOUT, || async {
+        (own_bytes(member) < before + KEPT_BYTES_MAX).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,63 @@
+//! Decides when the allocator returns free memory to the system.
+
+use std::ffi::c_long;
+use std::time::Duration;
+
+use libmimalloc_sys as sys;
+
+/// The number of mimalloc's option `purge_delay`, for which the bindings have no constant.
+const PURGE_DELAY_OPTION: sys::mi_option_t = 15;
+
+/// Interval in milliseconds at which the allocator returns all free memory to the system. The next use of that memory causes
+/// page faults. For a large request, they take milliseconds and delay the requests behind it. With mimalloc's default of one
+/// second, a member that receives large requests has these faults all the time.
+const PURGE_DELAY_MS: c_long = 10_000;
+
+/// A process with less memory than this keeps mimalloc's default, so that free memory does not bring it closer to its limit.
+const LONG_DELAY_MIN_BYTES: u64 = 1 << 30;
+
+/// Interval at which an idle process checks whether free memory is due to be returned.
+const PURGE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Sets how long free memory stays in a process that may use `usable_bytes`. The variable `MIMALLOC_PURGE_DELAY` takes precedence.
+///
+/// # Safety
+/// The process must have no other thread, because the allocator reads its options without a lock.
+pub unsafe fn set_purge_delay(usable_bytes: Option<u64>) {
+    if usable_bytes.is_none_or(|bytes| bytes < LONG_DELAY_MIN_BYTES) {
+        return;
+    }
+    // SAFETY: the call takes no pointers, and the caller guarantees that no other thread reads the option.
+    unsafe { sys::mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS) }
+}
+
+/// Returns free memory to the system whenever the purge delay has passed. The allocator does so by itself only while the process
+/// is busy, so an idle member would keep the buffers of its last requests.
+pub async fn purge_regularly() {
+    loop {
+        tokio::time::sleep(PURGE_CHECK_INTERVAL).await;
+        collect(false);
+    }
+}
+
+/// Returns all free memory to the system at once.
+pub fn purge() {
+    collect(true);
+}
+
+fn collect(ignores_delay: bool) {
+    // SAFETY: the call takes no pointers, may come from any thread, and only releases memory that has been freed.
+    unsafe { sys::mi_collect(ignores_delay) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_option_number_selects_the_purge_delay() {
+        // The purge delay has this default, and the options beside it do not.
+        // SAFETY: the call takes no pointers, and no test sets an option.
+        assert_eq!(unsafe { sys::mi_option_get(PURGE_DELAY_OPTION) }, 1_000);
+    }
+}
