@@ -192,6 +192,7 @@ fn kv19_duplicates() {
         vec![put_op("a"), delete_op("a", "")],
         vec![put_op("a"), txn_op(vec![put_op("a")], vec![])],
         vec![txn_op(vec![], vec![put_op("a")]), put_op("a")],
+        vec![txn_op(vec![put_op("a"), put_op("a")], vec![])],
         vec![
             txn_op(vec![put_op("a")], vec![]),
             txn_op(vec![put_op("a")], vec![]),
