@@ -237,6 +237,19 @@ fn a_lock_ends_when_its_only_member_is_gone() {
     let mut waiting = lock("l", &[]);
     let mut held = lock("m", &[]);
     until(&held, "m/");
+    // A client that has no lease yet would wait for a member instead.
+    let queue = [
+        "--endpoints",
+        &endpoint,
+        "get",
+        "l/",
+        "--prefix",
+        "--keys-only",
+    ];
+    eventually("the second client waits for the lock", || {
+        let keys = run(Path::new(program), &[], &queue, b"").stdout;
+        keys.lines().filter(|line| !line.is_empty()).count() == 2
+    });
     members[0].kill();
     let start = Instant::now();
     until(&held, "Error: session expired");
