@@ -22,7 +22,7 @@ const LOADS: [(BackgroundLoad, &str); 6] = [
 /// Cluster sizes, each with the number of puts in a run.
 const CLUSTERS: [(usize, u64); 2] = [(1, 40_000), (3, 20_000)];
 /// Number of runs with each load. Each has a new cluster.
-const RUNS: usize = 9;
+const RUNS: usize = 5;
 
 /// Returns a Markdown table with the p99 of puts, without and with each load.
 ///
