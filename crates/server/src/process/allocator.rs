@@ -31,8 +31,8 @@ pub unsafe fn set_purge_delay(usable_bytes: Option<u64>) {
     unsafe { sys::mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS) }
 }
 
-/// Returns free memory to the system whenever the purge delay has passed. The allocator does so by itself only while the process
-/// is busy, so an idle member would keep the buffers of its last requests.
+/// Returns free memory to the system whenever the purge delay has passed. The allocator checks that delay only when the process
+/// allocates or frees memory, so an idle member could keep the buffers of its last requests.
 pub async fn purge_regularly() {
     loop {
         tokio::time::sleep(PURGE_CHECK_INTERVAL).await;
