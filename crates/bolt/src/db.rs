@@ -10,7 +10,7 @@ use crate::meta::{choose_meta, create_if_new, length};
 use crate::read::ReadTx;
 use crate::shared::{Inner, PageAllocator, State};
 use crate::storage::{DiskFile, PageFile};
-use crate::walk;
+use crate::walk::{self, Readers};
 use crate::write::WriteTx;
 use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeMap;
@@ -132,7 +132,12 @@ impl Db {
         let free = if options.read_only {
             FreeList::default()
         } else {
-            walk::rebuild_freelist(&*file, &meta)?
+            // A file without a path may be on a simulated disk, which only the simulator's thread may use.
+            let readers = match path {
+                Some(_) => Readers::Two,
+                None => Readers::One,
+            };
+            walk::rebuild_freelist(&*file, &meta, readers)?
         };
         Ok(Db(Arc::new(Inner {
             file,

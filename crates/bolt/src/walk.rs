@@ -1,8 +1,8 @@
 //! Finds the used pages of a file by walking the trees level by level, in page order.
 //!
 //! This module rebuilds the free list when a database is opened. It reads only headers and element tables, never
-//! values, and reads adjacent pages together. It needs one bit of memory per page, and eight bytes for each page of
-//! the current level.
+//! values, and reads adjacent pages together. It needs one bit of memory per page and thread, and eight bytes for each
+//! page of the current level.
 
 use crate::error::Error;
 use crate::format::{
@@ -18,6 +18,17 @@ use crate::storage::PageFile;
 const READ_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of unneeded pages that a read may include, instead of starting another read.
 const GAP_PAGES_MAX: u64 = 8;
+/// Minimum number of pages in a level for which a second thread saves time.
+const SHARED_LEVEL_PAGES_MIN: usize = 1024;
+
+/// The threads that may read the file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Readers {
+    /// Only the calling thread.
+    One,
+    /// The calling thread, and another one for half of each large level.
+    Two,
+}
 
 /// A set of page numbers.
 pub(crate) struct PageSet {
@@ -43,6 +54,18 @@ impl PageSet {
         self.bits[(id / 64) as usize] |= 1 << (id % 64);
         fresh
     }
+
+    /// Adds the pages of a set of the same size. Stops at a page that both sets contain, and returns it.
+    fn merge(&mut self, other: &PageSet) -> Option<u64> {
+        for (index, (own, other)) in (0..).zip(self.bits.iter_mut().zip(&other.bits)) {
+            let common = *own & other;
+            if common != 0 {
+                return Some(index * 64 + u64::from(common.trailing_zeros()));
+            }
+            *own |= other;
+        }
+        None
+    }
 }
 
 struct Walk<'a> {
@@ -55,8 +78,12 @@ struct Walk<'a> {
 
 /// Rebuilds the free list for the commit of `meta`. A stored list is compared with the tree, because a page that is
 /// both free and in use would be overwritten.
-pub(crate) fn rebuild_freelist(file: &dyn PageFile, meta: &Meta) -> Result<FreeList, Error> {
-    let mut used = pages_in_use(file, meta)?;
+pub(crate) fn rebuild_freelist(
+    file: &dyn PageFile,
+    meta: &Meta,
+    readers: Readers,
+) -> Result<FreeList, Error> {
+    let mut used = pages_in_use(file, meta, readers)?;
     if let Some(((first, span), ids)) = read_stored_freelist(file, meta)? {
         for id in first..first + span {
             if !used.insert(id) {
@@ -84,7 +111,7 @@ pub(crate) fn rebuild_freelist(file: &dyn PageFile, meta: &Meta) -> Result<FreeL
 }
 
 /// Returns all pages that are reachable from the root bucket, including overflow pages, and both meta pages.
-pub(crate) fn pages_in_use(file: &dyn PageFile, meta: &Meta) -> Result<PageSet, Error> {
+fn pages_in_use(file: &dyn PageFile, meta: &Meta, readers: Readers) -> Result<PageSet, Error> {
     let mut walk = Walk {
         file,
         page_size: meta.page_size as usize,
@@ -98,7 +125,11 @@ pub(crate) fn pages_in_use(file: &dyn PageFile, meta: &Meta) -> Result<PageSet, 
     while !walk.next_level.is_empty() {
         let mut level = std::mem::take(&mut walk.next_level);
         level.sort_unstable();
-        walk.read_level(&level)?;
+        if readers == Readers::Two && level.len() >= SHARED_LEVEL_PAGES_MIN {
+            walk.read_level_on_two_threads(&level)?;
+        } else {
+            walk.read_level(&level)?;
+        }
     }
     Ok(walk.used)
 }
@@ -119,6 +150,32 @@ impl Walk<'_> {
             return Err(Error::damage(id, "referred to twice"));
         }
         self.next_level.push(id);
+        Ok(())
+    }
+
+    /// Visits the first half of a level on this thread, and the second half on another one.
+    fn read_level_on_two_threads(&mut self, ids: &[u64]) -> Result<(), Error> {
+        let (first, second) = ids.split_at(ids.len() / 2);
+        let mut other = Walk {
+            used: PageSet::new(self.high_water),
+            next_level: Vec::new(),
+            ..*self
+        };
+        std::thread::scope(|scope| {
+            let thread = std::thread::Builder::new().name("page-walk".to_owned());
+            let Ok(thread) = thread.spawn_scoped(scope, || other.read_level(second)) else {
+                // The system has no more threads.
+                return self.read_level(ids);
+            };
+            self.read_level(first)?;
+            thread
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })?;
+        if let Some(id) = self.used.merge(&other.used) {
+            return Err(Error::damage(id, "referred to twice"));
+        }
+        self.next_level.append(&mut other.next_level);
         Ok(())
     }
 

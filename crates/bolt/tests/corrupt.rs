@@ -223,6 +223,78 @@ fn the_message_names_the_page_and_the_reason() {
     assert!(refusal(b"these are not the bytes of a database".to_vec()).contains("not a usable"));
 }
 
+/// Returns a file with 1500 nested buckets. Their roots are one level of the tree, which two threads read if the file has
+/// a path. Each root is a branch page, and each leaf has overflow pages.
+fn wide_sample() -> Vec<u8> {
+    let file = Arc::new(MemFile::new());
+    let db = open(&file, Options::default());
+    let mut tx = db.begin_write().unwrap();
+    let mut bucket = tx.create_bucket_if_missing(b"key").unwrap();
+    for name in 0..1500u64 {
+        let mut nested = bucket
+            .create_bucket_if_missing(&name.to_be_bytes())
+            .unwrap();
+        for key in 0..5u8 {
+            nested.put(&[key], &[7; 2100]).unwrap();
+        }
+    }
+    tx.commit().unwrap();
+    file.content()
+}
+
+/// Returns the roots of the nested buckets of [`wide_sample`]: the branch pages whose first key has one byte.
+fn nested_roots(bytes: &[u8]) -> Vec<usize> {
+    let is_root = |page: &[u8]| page[8..10] == [1, 0] && page[20..24] == [1, 0, 0, 0];
+    let pages = bytes.chunks(PAGE).enumerate();
+    pages
+        .filter(|(_, page)| is_root(page))
+        .map(|(id, _)| id)
+        .collect()
+}
+
+fn open_with_path(bytes: &[u8]) -> Result<Db, Error> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), bytes).unwrap();
+    let options = Options {
+        no_sync: true,
+        ..Options::default()
+    };
+    Db::open(file.path(), options)
+}
+
+#[test]
+fn two_threads_find_the_same_free_pages_and_the_same_damage_as_one() {
+    let good = wide_sample();
+    let by_one = open(
+        &Arc::new(MemFile::with_content(good.clone())),
+        Options::default(),
+    );
+    assert!(by_one.free_pages() > 0);
+    let by_two = open_with_path(&good).unwrap();
+    assert_eq!(by_two.free_pages(), by_one.free_pages());
+
+    // The first and the last root of a nested bucket are in different halves of the level.
+    let roots = nested_roots(&good);
+    assert_eq!(roots.len(), 1500);
+    let (first, last) = (roots[0], roots[1499]);
+    let first_child = |page: usize| page * PAGE + 16 + 8;
+    let mut shared_child = good.clone();
+    shared_child.copy_within(
+        first_child(first)..first_child(first) + 8,
+        first_child(last),
+    );
+    let mut wrong_header = good.clone();
+    put_u64(&mut wrong_header, last * PAGE, 1);
+    for (bytes, reason) in [
+        (shared_child, "referred to twice"),
+        (wrong_header, "its header says page 1"),
+    ] {
+        let message = open_with_path(&bytes).unwrap_err().to_string();
+        assert!(message.ends_with(reason), "{message}");
+        assert_eq!(message, refusal(bytes));
+    }
+}
+
 #[test]
 fn one_damaged_meta_costs_one_commit_at_most() {
     let good = sample(false);
