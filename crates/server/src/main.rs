@@ -109,14 +109,13 @@ fn main() -> ExitCode {
     if let Err(text) = ferrite_server::process::failpoints::start() {
         return refused(&text);
     }
-    let mut config = match config::read(&values, startup::default_host) {
+    let config = match config::read(&values, memory_limit, startup::default_host) {
         Ok(config) => config,
         Err(ConfigError::Flags(text)) => return refused(&text),
         Err(error @ ConfigError::Start(_)) => {
             log::fatal("discovery failed", &[("error", &error.to_string())])
         }
     };
-    config.node.memory_limit = memory_limit;
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }

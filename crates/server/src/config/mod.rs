@@ -132,12 +132,13 @@ impl From<&str> for ConfigError {
     }
 }
 
-/// Reads the configuration.
+/// Reads the configuration of a member with this memory limit in bytes.
 ///
 /// # Errors
 /// Returns the reason, with etcd's message if it has one.
 pub fn read(
     values: &Values,
+    memory_limit: Option<u64>,
     default_host: impl Fn() -> std::io::Result<IpAddr>,
 ) -> Result<Config, ConfigError> {
     let mut warnings = Vec::new();
@@ -361,7 +362,7 @@ pub fn read(
         strict_reconfig_check: values.bool("strict-reconfig-check"),
         force_new_cluster: values.bool("force-new-cluster"),
         no_fsync: values.bool("unsafe-no-fsync"),
-        memory_limit: memory_limit(values),
+        memory_limit,
         peer_read_timeout: values.duration("raft-read-timeout").max(PEER_TIMEOUT_MIN),
         peer_write_timeout: values.duration("raft-write-timeout").max(PEER_TIMEOUT_MIN),
         // The caller replaces this when it knows the number of file descriptors.
@@ -616,7 +617,7 @@ mod tests {
     fn config(arguments: &[&str]) -> Result<Config, String> {
         let arguments: Vec<String> = arguments.iter().map(|a| (*a).to_owned()).collect();
         let values = Values::parse(&arguments, []).map_err(|error| error.to_string())?;
-        read(&values, no_route).map_err(|error| error.to_string())
+        read(&values, None, no_route).map_err(|error| error.to_string())
     }
 
     fn refused(arguments: &[&str]) -> String {
@@ -738,7 +739,7 @@ mod tests {
             ("--election-timeout=1", false),
         ] {
             let values = Values::parse(&[argument.to_owned()], []).expect("flags");
-            let error = read(&values, no_route).err().expect(argument);
+            let error = read(&values, None, no_route).err().expect(argument);
             assert_eq!(matches!(error, ConfigError::Start(_)), starts, "{argument}");
         }
     }

@@ -57,7 +57,9 @@ fn flags(bytes: &[u8]) {
             if let Err(error) = config::log::read_log_config(&values) {
                 feature(&error);
             }
-            match config::read(&values, || Err(std::io::Error::other("no route"))) {
+            match config::read(&values, config::memory_limit(&values), || {
+                Err(std::io::Error::other("no route"))
+            }) {
                 Ok(read) => {
                     feature("a configuration");
                     crate::count("warnings", read.warnings.len());
