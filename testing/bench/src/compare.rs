@@ -221,9 +221,12 @@ async fn rows(options: &Options, programs: &[Program; 2], members: usize) -> Res
 }
 
 async fn measure(cell: &Cell, cluster: &Cluster, members: usize) -> Result<Report> {
+    // The first connection goes to the leader in both clusters. Through a follower, a single client needs two more messages.
+    let mut endpoints = cluster.endpoints();
+    endpoints.swap(0, cluster.leader().await?);
     Run {
         workload: cell.workload.clone(),
-        endpoints: cluster.endpoints(),
+        endpoints,
         clients: cell.clients,
         connections: cell.connections.max(members.min(cell.clients)),
         measurement: Measurement {

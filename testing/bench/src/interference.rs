@@ -6,6 +6,7 @@ use crate::background_load::BackgroundLoad;
 use crate::closed_loop::Measurement;
 use crate::compare::{KEY_SPACE, SETTLE, fill};
 use crate::error::{Error, Result};
+use crate::report::say;
 use crate::servers::{Cluster, Program};
 use crate::table::median;
 use crate::workload::{Keys, Run, Workload};
@@ -34,7 +35,8 @@ pub async fn run(program: &Program) -> Result<String> {
     );
     for (members, total) in CLUSTERS {
         let mut rows = LOADS.map(|(load, name)| (load, name, Vec::new(), Vec::new()));
-        for _ in 0..RUNS {
+        for run in 1..=RUNS {
+            say(&format!("{members} member(s): run {run} of {RUNS}"));
             let cluster = Cluster::start(program, members).await?;
             fill(&cluster, KEY_SPACE).await?;
             for (load, _, alone, beside) in &mut rows {
