@@ -62,7 +62,7 @@ pub fn check() -> Result<()> {
             ],
         ),
     ];
-    // The test suite, which CI runs next, has these tests as well.
+    // The test suite, which CI runs too, contains these tests.
     let house_rules = (!in_ci()).then_some(("house rules", HOUSE_RULES));
     let mut failed = Vec::new();
     for (name, words) in steps.into_iter().chain(house_rules) {

@@ -4,7 +4,7 @@
 //! - [`manifests`]: validates the Kubernetes manifests against the schemas of Kubernetes.
 //! - [`deny`]: licences, bans and sources of the dependencies.
 //! - [`suite`]: the whole test suite. [`test_programs`] builds it, [`oracle`] provides etcd's programs and
-//!   [`clients`] those of other projects, and [`rerun`] repeats a failed test.
+//!   [`clients`] those of other projects, [`walkthroughs`] runs the walkthrough, and [`rerun`] repeats a failed test.
 //! - [`engine`]: the Docker engine, which CI installs and starts if it is missing.
 //! - [`known_bugs`]: bugs injected into a copy of the source. A test must find each.
 //! - [`package`]: the Debian package, the tar file and the container image.
@@ -28,6 +28,7 @@ pub mod setup;
 pub mod suite;
 pub mod tally;
 pub mod test_programs;
+pub mod walkthroughs;
 
 use std::path::{Path, PathBuf};
 

@@ -28,6 +28,9 @@ enum What {
         /// Number of failures in earlier steps, which the last line includes
         #[arg(long, value_name = "N", default_value_t = 0)]
         failed_before: u64,
+        /// Also run `check`, in the processor time that the tests leave
+        #[arg(long)]
+        with_check: bool,
     },
     /// Check formatting, lints, docs and house rules; never changes the source
     Check,
@@ -100,8 +103,11 @@ impl Packed {
 
 fn main() -> ExitCode {
     let answer = match Cli::parse().command {
-        What::Test { failed_before } => {
-            return match suite::test(failed_before) {
+        What::Test {
+            failed_before,
+            with_check,
+        } => {
+            return match suite::test(failed_before, with_check) {
                 true => ExitCode::SUCCESS,
                 false => ExitCode::FAILURE,
             };

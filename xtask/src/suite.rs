@@ -12,10 +12,10 @@ use crate::clients;
 use crate::engine;
 use crate::error::{Error, Result};
 use crate::rerun;
-use crate::run::{cargo, line_of, run_visible, say, say_time_since, succeeds};
+use crate::run::{cargo, line_of, say, say_time_since, succeeds};
 use crate::tally::{Failure, Reader, Tally};
 use crate::test_programs::{self, Program};
-use crate::{in_ci, oracle, root, setup, target_dir};
+use crate::{in_ci, oracle, root, setup, target_dir, walkthroughs};
 
 /// What building and running the tests may take in CI; on two cores they take some thirty minutes.
 const LIMIT: Duration = Duration::from_secs(3300);
@@ -43,17 +43,18 @@ const BACKGROUND_TESTS: [(&str, &str); 2] = [
 /// Seeds of the simulator in a run of the suite: some fifty seconds on two idle cores.
 const SIMULATIONS: &str = "2000";
 
-/// Runs everything. `failed_before`: failures of earlier steps, for the summary.
+/// Runs everything. `failed_before`: failures of earlier steps, for the summary. With `with_check`, `cargo xtask check` runs too,
+/// in the processor time that the tests leave.
 ///
 /// The last line printed is `N passed, N failed, N skipped`; true if nothing failed.
 #[must_use]
-pub fn test(failed_before: u64) -> bool {
+pub fn test(failed_before: u64, with_check: bool) -> bool {
     let start = Instant::now();
     let mut tally = Tally {
         failed: failed_before,
         ..Tally::default()
     };
-    if let Err(why) = all(&mut tally) {
+    if let Err(why) = all(with_check, &mut tally) {
         say(&format!("FAILED: {why}"));
         tally.failed += 1;
     }
@@ -84,7 +85,7 @@ pub fn test(failed_before: u64) -> bool {
     tally.failed == 0
 }
 
-fn all(tally: &mut Tally) -> Result<()> {
+fn all(with_check: bool, tally: &mut Tally) -> Result<()> {
     // Kept until the suite ends: the tests of packages need the engine as well as the walkthrough.
     let _engine = match in_ci() && !engine::is_running() {
         true => engine::start()
@@ -109,6 +110,10 @@ fn all(tally: &mut Tally) -> Result<()> {
         deadline: Instant::now() + LIMIT,
         show: print,
     };
+    // First, because the check holds cargo's lock on the same build directory.
+    suite.examples(tally)?;
+    let check = with_check.then(|| suite.check()).transpose()?;
+    let simulations = suite.simulations()?;
     let failures = match suite.programs(tests, tally) {
         Ok(failures) => failures,
         Err(why) => {
@@ -117,7 +122,11 @@ fn all(tally: &mut Tally) -> Result<()> {
             Vec::new()
         }
     };
-    walkthroughs(&ours, tally);
+    walkthroughs::run(&ours, tally);
+    // These do not depend on what else runs, so a second run would have the same result.
+    for running in [Some(simulations), check].into_iter().flatten() {
+        suite.ended(running, tally)?;
+    }
     // Last, so that nothing else runs.
     suite.again(failures, tally);
     Ok(())
@@ -164,10 +173,9 @@ struct Suite {
 }
 
 impl Suite {
-    /// Runs all test programs, and the examples in the docs; the tests that failed.
+    /// Runs all test programs; the tests that failed.
     fn programs(&self, tests: Vec<Program>, tally: &mut Tally) -> Result<Vec<(Program, Failure)>> {
         let mut failures = Vec::new();
-        let simulations = self.simulations()?;
         let mut beside = Vec::new();
         let mut others = Vec::new();
         for program in tests {
@@ -196,6 +204,15 @@ impl Suite {
             say_time_since(start);
             failures.extend(failed.into_iter().map(|test| (program.clone(), test)));
         }
+        for (running, program) in beside {
+            let failed = self.ended(running, tally)?;
+            failures.extend(failed.into_iter().map(|test| (program.clone(), test)));
+        }
+        Ok(failures)
+    }
+
+    /// Runs the examples in the docs.
+    fn examples(&self, tally: &mut Tally) -> Result<()> {
         let mut examples = cargo();
         examples
             .args(["test", "--locked", "--workspace", "--no-fail-fast", "--doc"])
@@ -204,17 +221,19 @@ impl Suite {
             .args(["--features", test_programs::FEATURES])
             .args(["--", "--show-output"]);
         say(&line_of(&examples));
-        // These do not depend on what else runs.
-        self.counted(examples, tally)?;
-        for (running, program) in beside {
-            say(&running.line);
-            let failed = self.ended(running, tally)?;
-            failures.extend(failed.into_iter().map(|test| (program.clone(), test)));
-        }
-        // One thread each, on simulated time: a second run would say the same.
-        say(&simulations.line);
-        self.ended(simulations, tally)?;
-        Ok(failures)
+        self.counted(examples, tally).map(drop)
+    }
+
+    /// Starts `cargo xtask check`. The messages of the compiler go to its log too, so that they are printed together at the end.
+    fn check(&self) -> Result<Running> {
+        let xtask = std::env::current_exe().map_err(Error::io("finding the program xtask"))?;
+        let mut check = Command::new("sh");
+        check.args(["-c", r#"exec "$0" check 2>&1"#]).arg(xtask);
+        let running = self.start_in_background(&check, LOWEST_PRIORITY, "check.log")?;
+        Ok(Running {
+            line: "cargo xtask check".to_owned(),
+            ..running
+        })
     }
 
     /// The simulator again, built for speed and with its deliberate mistakes: thousands of seeds. They need no clock, and
@@ -265,6 +284,7 @@ impl Suite {
 
     /// Waits for something that ran beside the others, and counts what it printed; the tests that failed.
     fn ended(&self, mut running: Running, tally: &mut Tally) -> Result<Vec<Failure>> {
+        say(&running.line);
         let before = tally.failed;
         let start = Instant::now();
         let status = (running.child.wait()).map_err(Error::io(&running.line))?;
@@ -379,56 +399,12 @@ fn print(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
-fn walkthroughs(programs: &Path, tally: &mut Tally) {
-    let dev = programs.join("ferrite-dev");
-    let mut loopback = Command::new(&dev);
-    loopback.args(["walkthrough", "--loopback", "--bin-dir"]);
-    tally.step(passes(loopback.arg(programs)));
-
-    if !engine::is_running() {
-        let reason = "the walkthrough in containers: no Docker engine answers on this machine";
-        return tally.skip(reason);
-    }
-    if let Err(why) = docker_needs() {
-        say(&why.to_string());
-        return tally.step(false);
-    }
-    let mut docker = Command::new(&dev);
-    docker.args(["walkthrough", "--docker", "--build", "--bin-dir"]);
-    tally.step(passes(docker.arg(programs)));
-}
-
-fn passes(command: &mut Command) -> bool {
-    match run_visible(command) {
-        Ok(()) => true,
-        Err(why) => {
-            say(&format!("FAILED: {why}"));
-            false
-        }
-    }
-}
-
 /// What an operator types besides our programs, where the guides are followed.
 fn guides_need() -> Result<()> {
     for program in ["openssl", "curl"] {
         if !succeeds(program, &["version"]) && !succeeds(program, &["--version"]) {
             setup::packages(&[program])?;
         }
-    }
-    Ok(())
-}
-
-/// A Compose, and the tool that makes a base image where no image registry is reached.
-fn docker_needs() -> Result<()> {
-    if !succeeds("docker", &["compose", "version"]) && !succeeds("docker-compose", &["version"]) {
-        setup::packages(&["docker-compose"])?;
-    }
-    let base = ["debian:bookworm-slim", "ferrite-base:bookworm"];
-    let here = base
-        .iter()
-        .any(|image| succeeds("docker", &["image", "inspect", image]));
-    if !here && !succeeds("debootstrap", &["--version"]) {
-        setup::packages(&["debootstrap"])?;
     }
     Ok(())
 }
