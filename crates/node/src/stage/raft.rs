@@ -573,26 +573,27 @@ impl<R> RaftStage<R> {
             self.succession = None;
             return;
         }
-        let ended = succession.leader();
-        self.count_as_refusal(ended);
+        if self.raw.basic_status().soft_state.state == StateRole::Candidate {
+            succession.restart();
+            let ended = succession.leader();
+            self.count_as_refusal(ended);
+        }
         self.campaign_in_turn();
     }
 
-    /// If this member is a candidate, counts the missing vote of the ended leader as a refusal. When two followers campaign at the
-    /// same moment, each refuses the other. Both would otherwise wait for the missing vote until their election timeout.
+    /// Counts the missing vote of the ended leader as a refusal of this candidate. When two followers campaign at the same moment,
+    /// each refuses the other. Both would otherwise wait for the missing vote until their election timeout.
     fn count_as_refusal(&mut self, ended: u64) {
-        if self.raw.basic_status().soft_state.state == StateRole::Candidate {
-            let refusal = Message {
-                msg_type: MessageType::MsgVoteResp as i32,
-                from: ended,
-                to: self.params.id,
-                term: self.raw.term(),
-                reject: true,
-                ..Message::default()
-            };
-            // A leader that was removed before it ended has no vote. Raft then returns an error.
-            let _no_vote = self.raw.step(refusal);
-        }
+        let refusal = Message {
+            msg_type: MessageType::MsgVoteResp as i32,
+            from: ended,
+            to: self.params.id,
+            term: self.raw.term(),
+            reject: true,
+            ..Message::default()
+        };
+        // A leader that was removed before it ended has no vote. Raft then returns an error.
+        let _no_vote = self.raw.step(refusal);
     }
 
     fn propose_change(&mut self, change: &ConfChange, effects: &mut Effects<R>) {
@@ -877,8 +878,8 @@ mod tests {
     use ferrite_proto::raftpb::SnapshotMetadata;
     use ferrite_raft::{Config, ReadOnlyOption};
 
-    /// A member of a cluster of three that receives no messages.
-    fn alone() -> RaftStage<u8> {
+    /// A member of the cluster of 1, 2 and 3 that has received no messages.
+    fn member(id: u64) -> RaftStage<u8> {
         let mut storage = MemStorage::new();
         let metadata = SnapshotMetadata {
             conf_state: Some(ConfState {
@@ -895,7 +896,7 @@ mod tests {
             })
             .expect("an empty log takes it");
         let config = Config {
-            id: 1,
+            id,
             election_tick: 10,
             heartbeat_tick: 1,
             applied: 1,
@@ -913,11 +914,11 @@ mod tests {
             skip_repeated_acks: true,
             disable_conf_change_validation: false,
             step_down_on_removal: false,
-            seed: 1,
+            seed: id,
         };
         let raw = RawNode::new(config, storage).expect("a good configuration");
         let params = Params {
-            id: 1,
+            id,
             election_ticks: 10,
             read_retry_ticks: 5,
             hold_ticks: 12,
@@ -931,7 +932,7 @@ mod tests {
 
     #[test]
     fn a_read_without_a_quorum_fails_and_is_not_retried() {
-        let mut stage = alone();
+        let mut stage = member(1);
         let tick = || Input::Tick {
             disk_stalled: false,
         };
@@ -966,7 +967,7 @@ mod tests {
 
     #[test]
     fn two_candidates_of_the_same_moment_do_not_wait_for_the_leader_that_has_ended() {
-        let mut stage = alone();
+        let mut stage = member(1);
         let from = |from: u64, kind: MessageType, term: u64, reject: bool| {
             Input::Peer(Message {
                 msg_type: kind as i32,
@@ -999,5 +1000,48 @@ mod tests {
                 .any(|message| message.msg_type() == MessageType::MsgPreVote && message.to == 2),
             "{sent:?}"
         );
+    }
+
+    /// Passes inputs to the members 1 and 2 at the same moment, then their messages to each other until there are none.
+    fn exchange(stages: &mut [RaftStage<u8>; 2], mut inputs: [Vec<Input<u8>>; 2]) {
+        while inputs.iter().any(|inputs| !inputs.is_empty()) {
+            let current = std::mem::take(&mut inputs);
+            for (own, (stage, current)) in stages.iter_mut().zip(current).enumerate() {
+                let mut effects = stage.step(current);
+                inputs[own].extend(persist(&mut effects));
+                let sent = effects.send.into_iter().filter(|message| message.to != 3);
+                inputs[1 - own].extend(sent.map(Input::Peer));
+            }
+        }
+    }
+
+    #[test]
+    fn followers_that_learn_of_the_leaders_end_a_tick_apart_split_the_votes_at_most_once() {
+        let heartbeat = |to| {
+            vec![Input::Peer(Message {
+                msg_type: MessageType::MsgHeartbeat as i32,
+                from: 3,
+                to,
+                term: 2,
+                ..Message::default()
+            })]
+        };
+        let tick = || {
+            vec![Input::Tick {
+                disk_stalled: false,
+            }]
+        };
+        let mut stages = [member(1), member(2)];
+        exchange(&mut stages, [heartbeat(1), heartbeat(2)]);
+        exchange(&mut stages, [vec![Input::Stopped(3)], vec![]]);
+        exchange(&mut stages, [tick(), tick()]);
+        exchange(&mut stages, [vec![], vec![Input::Stopped(3)]]);
+        let leaders =
+            |stages: &[RaftStage<u8>; 2]| stages.each_ref().map(|stage| stage.core().leader());
+        // Both have their turn at this tick.
+        exchange(&mut stages, [tick(), tick()]);
+        assert_eq!(leaders(&stages), [0, 0]);
+        exchange(&mut stages, [tick(), tick()]);
+        assert_eq!(leaders(&stages), [1, 1]);
     }
 }

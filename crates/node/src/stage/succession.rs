@@ -3,6 +3,9 @@
 //! The kernel closes the connections of a process that ends, so all followers learn of it at about the same time. They take
 //! turns, one each tick in the order of their IDs: candidates of the same moment would split the votes and then wait for an
 //! election timeout. A follower that has not learned of it yet ignores the first pre-vote and answers a later one.
+//!
+//! Each follower counts the ticks from the moment at which it learned of the end. If these moments are a tick apart, two followers
+//! can have the same turn. They then become candidates together, and both count again from there.
 
 /// The turns of one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -10,6 +13,8 @@ pub struct Succession {
     leader: u64,
     turn: usize,
     members: usize,
+    /// The turn of the current tick.
+    current: usize,
     ticks: usize,
 }
 
@@ -27,6 +32,7 @@ impl Succession {
             leader,
             turn,
             members: members.len(),
+            current: 0,
             ticks: 0,
         })
     }
@@ -38,11 +44,17 @@ impl Succession {
 
     /// Whether it is this member's turn.
     pub fn is_turn(&self) -> bool {
-        self.ticks % self.members == self.turn
+        self.current == self.turn
+    }
+
+    /// Gives the current tick to the member with the first turn.
+    pub fn restart(&mut self) {
+        self.current = 0;
     }
 
     /// Counts a tick. Returns false after `limit` ticks: from then on the usual election timeout decides.
     pub fn tick(&mut self, limit: usize) -> bool {
+        self.current = (self.current + 1) % self.members;
         self.ticks += 1;
         self.ticks < limit
     }
