@@ -358,12 +358,14 @@ fn status_and_hashes_are_printed_as_by_etcdctl() {
     ] {
         let mut args = vec!["--endpoints", endpoint];
         args.extend(words.split(' '));
-        let theirs = run(&dir.join("etcdctl"), &[], &args, b"");
-        assert_eq!(
-            run(&ours(), &[], &args, b"").stdout,
-            theirs.stdout,
-            "{words}"
-        );
+        // A new member still commits to its database, which changes the sizes. Compare while the status stays the same.
+        let theirs = || run(&dir.join("etcdctl"), &[], &args, b"").stdout;
+        let unchanged = (0..10).find_map(|_| {
+            let (before, printed) = (theirs(), run(&ours(), &[], &args, b"").stdout);
+            (theirs() == before).then_some((printed, before))
+        });
+        let (printed, expected) = unchanged.expect("the status stops changing");
+        assert_eq!(printed, expected, "{words}");
     }
 
     let health = our(&["endpoint", "health"]);
