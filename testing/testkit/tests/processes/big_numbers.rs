@@ -308,6 +308,19 @@ async fn a_range_of_a_hundred_thousand_keys() {
     }
     // Each answer has about ten megabytes, as pairs and in encoded form, for two readers at once.
     beside.stop("ranges of 100000 keys", 160 * MIB).await;
+
+    // The member filters and sorts all keys before it applies the limit.
+    let last = pb::RangeRequest {
+        sort_order: pb::range_request::SortOrder::Descend as i32,
+        min_mod_revision: 1,
+        limit: 2,
+        ..prefix("all/")
+    };
+    let sorted = patient(&cluster).kv().range(last).await;
+    let sorted = sorted.expect("a sorted range").into_inner();
+    let keys: Vec<_> = sorted.kvs.iter().map(|pair| &pair.key[..]).collect();
+    assert_eq!(keys, [b"all/099999", b"all/099998"]);
+    assert_eq!((sorted.more, sorted.count), (true, 100_000));
 }
 
 #[tokio::test(flavor = "multi_thread")]

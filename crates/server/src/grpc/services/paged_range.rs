@@ -41,6 +41,8 @@ enum PagedRangeError {
     Refused(RequestError),
     /// The caller's deadline has passed.
     DeadlineExceeded,
+    /// The member stopped before the keys were sorted.
+    Stopped,
 }
 
 impl From<RequestError> for PagedRangeError {
@@ -83,6 +85,7 @@ pub async fn range(
         }
         Err(PagedRangeError::Refused(error)) => Err(status::request(&error)),
         Err(PagedRangeError::DeadlineExceeded) => Err(status::range_deadline_exceeded()),
+        Err(PagedRangeError::Stopped) => Err(status::status(&Error::Stopped)),
         Ok(found) => Ok(found),
     }
 }
@@ -142,8 +145,18 @@ async fn arranged(
         ..RangeRequest::default()
     };
     let mut found = read_pages(store, &all, deadline, None).await?;
-    found.more |= kv::arrange(request, &mut found.kvs);
-    Ok(found)
+    if length(&found) < LARGE_KEYS {
+        found.more |= kv::arrange(request, &mut found.kvs);
+        return Ok(found);
+    }
+    // A sort cannot be divided into pages, so it runs on a thread of its own.
+    let _permit = LARGE_READS.acquire().await.ok();
+    let request = request.clone();
+    let arranging = tokio::task::spawn_blocking(move || {
+        found.more |= kv::arrange(&request, &mut found.kvs);
+        found
+    });
+    arranging.await.map_err(|_| PagedRangeError::Stopped)
 }
 
 async fn read_pages(
