@@ -869,7 +869,8 @@ async fn signals_tell_and_reload_without_an_end() {
     put(&cluster.client(0), "a", "v").await;
     member.signal(libc::SIGQUIT);
     member.wait_for_log("what is going on", WAIT_TIMEOUT).await;
-    for part in ["queue apply: 0 wait", "raft: StateLeader", " wal: waits"] {
+    // The log thread may still run after it has answered the put, so its state is not compared.
+    for part in ["queue apply: 0 wait", "raft: StateLeader", " wal: "] {
         member.wait_for_log(part, WAIT_TIMEOUT).await;
     }
     member.signal(libc::SIGHUP);

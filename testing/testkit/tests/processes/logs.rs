@@ -170,10 +170,14 @@ async fn the_banner_tells_every_setting() {
     assert_eq!(banner["max-cpu-set"], 6);
     // Half of the processors serve clients.
     let pid = cluster.member(0).pid().expect("it runs");
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("its threads");
-    let names =
-        threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("comm")).ok());
-    assert_eq!(names.filter(|name| name.starts_with("client-")).count(), 3);
+    // A thread sets its name when it first runs.
+    eventually("three threads serve clients", WAIT_TIMEOUT, async || {
+        let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("its threads");
+        let names = threads
+            .filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("comm")).ok());
+        (names.filter(|name| name.starts_with("client-")).count() == 3).then_some(())
+    })
+    .await;
     // Compares with the banner of etcd, where both have the same fields.
     if oracle().is_some() {
         let theirs = Cluster::builder()
