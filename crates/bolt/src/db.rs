@@ -10,7 +10,7 @@ use crate::meta::{choose_meta, create_if_new, length};
 use crate::read::ReadTx;
 use crate::shared::{Inner, PageAllocator, State};
 use crate::storage::{DiskFile, PageFile};
-use crate::walk::{self, Readers};
+use crate::walk::{self, Threads};
 use crate::write::WriteTx;
 use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeMap;
@@ -133,11 +133,11 @@ impl Db {
             FreeList::default()
         } else {
             // A file without a path may be on a simulated disk, which only the simulator's thread may use.
-            let readers = match path {
-                Some(_) => Readers::Two,
-                None => Readers::One,
+            let threads = match path {
+                Some(_) => Threads::Two,
+                None => Threads::One,
             };
-            walk::rebuild_freelist(&*file, &meta, readers)?
+            walk::rebuild_freelist(&*file, &meta, threads)?
         };
         Ok(Db(Arc::new(Inner {
             file,

@@ -18,12 +18,12 @@ use crate::storage::PageFile;
 const READ_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of unneeded pages that a read may include, instead of starting another read.
 const GAP_PAGES_MAX: u64 = 8;
-/// Minimum number of pages in a level for which a second thread saves time.
-const SHARED_LEVEL_PAGES_MIN: usize = 1024;
+/// A level with fewer pages is read by one thread, because it takes only about a millisecond.
+const TWO_THREADS_PAGES_MIN: usize = 1024;
 
 /// The threads that may read the file.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Readers {
+pub(crate) enum Threads {
     /// Only the calling thread.
     One,
     /// The calling thread, and another one for half of each large level.
@@ -81,9 +81,9 @@ struct Walk<'a> {
 pub(crate) fn rebuild_freelist(
     file: &dyn PageFile,
     meta: &Meta,
-    readers: Readers,
+    threads: Threads,
 ) -> Result<FreeList, Error> {
-    let mut used = pages_in_use(file, meta, readers)?;
+    let mut used = pages_in_use(file, meta, threads)?;
     if let Some(((first, span), ids)) = read_stored_freelist(file, meta)? {
         for id in first..first + span {
             if !used.insert(id) {
@@ -111,7 +111,7 @@ pub(crate) fn rebuild_freelist(
 }
 
 /// Returns all pages that are reachable from the root bucket, including overflow pages, and both meta pages.
-fn pages_in_use(file: &dyn PageFile, meta: &Meta, readers: Readers) -> Result<PageSet, Error> {
+fn pages_in_use(file: &dyn PageFile, meta: &Meta, threads: Threads) -> Result<PageSet, Error> {
     let mut walk = Walk {
         file,
         page_size: meta.page_size as usize,
@@ -125,7 +125,7 @@ fn pages_in_use(file: &dyn PageFile, meta: &Meta, readers: Readers) -> Result<Pa
     while !walk.next_level.is_empty() {
         let mut level = std::mem::take(&mut walk.next_level);
         level.sort_unstable();
-        if readers == Readers::Two && level.len() >= SHARED_LEVEL_PAGES_MIN {
+        if threads == Threads::Two && level.len() >= TWO_THREADS_PAGES_MIN {
             walk.read_level_on_two_threads(&level)?;
         } else {
             walk.read_level(&level)?;

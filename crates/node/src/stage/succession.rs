@@ -5,7 +5,7 @@
 //! election timeout. A follower that has not learned of it yet ignores the first pre-vote and answers a later one.
 //!
 //! Each follower counts the ticks from the moment at which it learned of the end. If these moments are a tick apart, two followers
-//! can have the same turn. They then become candidates together, and both count again from there.
+//! can have the same turn. They then become candidates together, and a candidate restarts its count, so that their turns differ.
 
 /// The turns of one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub struct Succession {
     turn: usize,
     members: usize,
     /// The turn of the current tick.
-    current: usize,
+    current_turn: usize,
     ticks: usize,
 }
 
@@ -32,7 +32,7 @@ impl Succession {
             leader,
             turn,
             members: members.len(),
-            current: 0,
+            current_turn: 0,
             ticks: 0,
         })
     }
@@ -44,17 +44,17 @@ impl Succession {
 
     /// Whether it is this member's turn.
     pub fn is_turn(&self) -> bool {
-        self.current == self.turn
+        self.current_turn == self.turn
     }
 
     /// Gives the current tick to the member with the first turn.
     pub fn restart(&mut self) {
-        self.current = 0;
+        self.current_turn = 0;
     }
 
     /// Counts a tick. Returns false after `limit` ticks: from then on the usual election timeout decides.
     pub fn tick(&mut self, limit: usize) -> bool {
-        self.current = (self.current + 1) % self.members;
+        self.current_turn = (self.current_turn + 1) % self.members;
         self.ticks += 1;
         self.ticks < limit
     }

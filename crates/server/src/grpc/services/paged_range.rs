@@ -13,7 +13,7 @@ use ferrite_proto::etcdserverpb::request_op::Request as Operation;
 use ferrite_proto::etcdserverpb::{
     RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::Status;
 
 use super::large_range::EncodedPairs;
@@ -71,7 +71,7 @@ pub async fn range(
         return kv::range(store, request).map_err(|error| status::request(&error));
     }
     let read = if in_key_order(request) {
-        read_pages(store, request, deadline, encoded.as_deref_mut()).await
+        read_pages(store, request, deadline, encoded.as_deref_mut(), &mut None).await
     } else {
         arranged(store, request, deadline).await
     };
@@ -144,26 +144,30 @@ async fn arranged(
         keys_only: request.keys_only && request.sort_target != SortTarget::Value as i32,
         ..RangeRequest::default()
     };
-    let mut found = read_pages(store, &all, deadline, None).await?;
+    let mut permit = None;
+    let mut found = read_pages(store, &all, deadline, None, &mut permit).await?;
     if length(&found) < LARGE_KEYS {
         found.more |= kv::arrange(request, &mut found.kvs);
         return Ok(found);
     }
     // A sort cannot be divided into pages, so it runs on a thread of its own.
-    let _permit = LARGE_READS.acquire().await.ok();
     let request = request.clone();
     let arranging = tokio::task::spawn_blocking(move || {
+        // The keys count against the limit until the sort ends, also if the client cancels the call.
+        let _permit = permit;
         found.more |= kv::arrange(&request, &mut found.kvs);
         found
     });
     arranging.await.map_err(|_| PagedRangeError::Stopped)
 }
 
+/// Reads a range in key order. If it is large, `permit` receives a permit of [`LARGE_READS`].
 async fn read_pages(
     store: &Store,
     request: &RangeRequest,
     deadline: Option<Instant>,
     mut encoded: Option<&mut EncodedPairs>,
+    permit: &mut Option<SemaphorePermit<'static>>,
 ) -> Result<RangeResponse, PagedRangeError> {
     let wanted = match request.limit {
         limit if limit > 0 => limit,
@@ -194,13 +198,12 @@ async fn read_pages(
         )?),
     };
     let mut bytes = payload_bytes(&found);
-    let mut permit = None;
     while found.more && count < wanted {
         let Some(last) = found.kvs.last() else { break };
         slice.key = next_key(&last.key);
         if length(&found) >= LARGE_KEYS || bytes >= LARGE_BYTES {
             if permit.is_none() {
-                permit = LARGE_READS.acquire().await.ok();
+                *permit = LARGE_READS.acquire().await.ok();
             }
             if let Some(encoded) = &mut encoded {
                 encoded.append(&mut found.kvs);
