@@ -43,7 +43,7 @@ enum What {
     },
     /// Check licences, bans and sources of the dependencies
     Deny,
-    /// Build etcd 3.7.4 and download 3.5.1 for the tests; print the variables with their directories
+    /// Build etcd 3.7.5 and download 3.5.1 for the tests; print the variables with their directories
     Oracle,
     /// Measure Ferrite and etcd side by side, and write the tables of BENCHMARKS.md
     Bench {

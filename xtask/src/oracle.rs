@@ -1,6 +1,6 @@
 //! Provides the etcd programs that tests compare Ferrite with, in three versions.
 //!
-//! - 3.7.4, whose behaviour Ferrite implements: built from etcd's published Go modules
+//! - 3.7.5, whose behaviour Ferrite implements: built from etcd's published Go modules
 //!   (`testing/testkit/foreign/go-etcd`).
 //! - 3.5.1, for old data directories and mixed clusters: a Python wheel that contains the three programs.
 //! - 3.4, for older data directories: the `etcd` of Debian's package.
@@ -15,7 +15,7 @@ use crate::error::{Error, Result};
 use crate::run::{run_visible, say, succeeds};
 use crate::{root, setup, target_dir};
 
-/// The environment variable with the directory of etcd 3.7.4's programs.
+/// The environment variable with the directory of etcd 3.7.5's programs.
 pub const CURRENT: &str = "ETCD_ORACLE_DIR";
 
 /// The environment variable with the directory of etcd 3.5.1's programs.
@@ -26,7 +26,7 @@ pub const V3_4: &str = "ETCD_34";
 
 const PROGRAMS: [&str; 3] = ["etcd", "etcdctl", "etcdutl"];
 
-/// Returns the directory with `etcd`, `etcdctl` and `etcdutl` 3.7.4: that of the variable or, without it, one in
+/// Returns the directory with `etcd`, `etcdctl` and `etcdutl` 3.7.5: that of the variable or, without it, one in
 /// cargo's output directory, where they are built if necessary.
 ///
 /// # Errors

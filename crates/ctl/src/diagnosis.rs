@@ -143,7 +143,7 @@ mod tests {
         EndpointResponse {
             endpoint: endpoint.to_owned(),
             response: pb::StatusResponse {
-                version: "3.7.4".to_owned(),
+                version: "3.7.5".to_owned(),
                 leader: 1,
                 raft_index: 10_000,
                 raft_applied_index: 9_999,
@@ -198,7 +198,7 @@ mod tests {
         );
         says(2, &with(|r| r.is_learner = true), "b is a learner");
         says(2, &with(|r| r.db_size = 900), "b holds 900 B of the 1.0 kB");
-        says(2, &with(|r| r.version = "3.6.0".into()), "(3.6.0, 3.7.4)");
+        says(2, &with(|r| r.version = "3.6.0".into()), "(3.6.0, 3.7.5)");
         says(
             2,
             &with(|r| r.errors.push("memberID:1 alarm:NOSPACE ".into())),

@@ -37,7 +37,7 @@ use ferrite_cli::flags::{ParseError, ParsedFlags};
 use session::Session;
 
 /// The etcd version whose behaviour this program implements.
-const ETCD_VERSION: &str = "3.7.4";
+const ETCD_VERSION: &str = "3.7.5";
 /// The version of etcd's API.
 const API_VERSION: &str = "3.7";
 

@@ -96,16 +96,16 @@ mod tests {
     #[test]
     fn versions_parse_and_print() {
         let parse = |text: &str| text.parse::<Version>();
-        assert_eq!(parse("3.7.4"), Ok(Version::new(3, 7, 4)));
+        assert_eq!(parse("3.7.5"), Ok(Version::new(3, 7, 5)));
         assert_eq!(parse("3.5.0-alpha.0+git"), Ok(Version::new(3, 5, 0)));
         assert_eq!(Version::new(3, 10, 0).to_string(), "3.10.0");
         assert!(Version::new(3, 10, 0) > Version::new(3, 9, 7));
         assert_eq!(
-            Version::new(3, 7, 4).downgrade_target(),
+            Version::new(3, 7, 5).downgrade_target(),
             Some(Version::new(3, 6, 0))
         );
         for bad in [
-            "", "3", "3.7", "3.7.x", "3.7.4.0", "v3.7.4", "3..1", "-1.0.0",
+            "", "3", "3.7", "3.7.x", "3.7.5.0", "v3.7.5", "3..1", "-1.0.0",
         ] {
             assert_eq!(parse(bad), Err(Error::BadVersion(bad.into())), "{bad}");
         }

@@ -228,7 +228,7 @@ impl Config {
 }
 
 /// The etcd version that this server reports and implements.
-pub const ETCD_VERSION: &str = "3.7.4";
+pub const ETCD_VERSION: &str = "3.7.5";
 /// The oldest cluster version that this server is compatible with.
 pub const MIN_CLUSTER_VERSION: &str = "3.0.0";
 

@@ -15,7 +15,7 @@ pub struct Config {
     pub cluster_id: u64,
     /// Peer URLs this member advertises (header `X-PeerURLs`).
     pub local_peer_urls: Vec<String>,
-    /// Version announced to peers, such as `3.7.4`.
+    /// Version announced to peers, such as `3.7.5`.
     pub server_version: String,
     /// Oldest peer version that is accepted, `3.0.0`.
     pub min_cluster_version: String,

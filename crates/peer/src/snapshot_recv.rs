@@ -172,7 +172,7 @@ fn save(
 mod tests {
     use super::*;
 
-    /// etcd 3.7.2 and 3.7.4 acknowledge the database only when its name is durable.
+    /// etcd 3.7.2 and 3.7.5 acknowledge the database only when its name is durable.
     #[test]
     fn the_directory_is_synced_after_the_rename_and_also_when_the_file_was_there() {
         let dir = tempfile::tempdir().expect("a folder");

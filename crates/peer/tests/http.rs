@@ -9,9 +9,9 @@ use ferrite_proto::raftpb::{Message, MessageType};
 use prost::Message as _;
 
 const OURS: &str =
-    "X-Server-Version: 3.7.4\r\nX-Min-Cluster-Version: 3.0.0\r\nX-Etcd-Cluster-ID: cafe\r\n";
+    "X-Server-Version: 3.7.5\r\nX-Min-Cluster-Version: 3.0.0\r\nX-Etcd-Cluster-ID: cafe\r\n";
 const OTHER_CLUSTER: &str =
-    "X-Server-Version: 3.7.4\r\nX-Min-Cluster-Version: 3.0.0\r\nX-Etcd-Cluster-ID: CAFE\r\n";
+    "X-Server-Version: 3.7.5\r\nX-Min-Cluster-Version: 3.0.0\r\nX-Etcd-Cluster-ID: CAFE\r\n";
 const TOO_OLD: &str =
     "X-Server-Version: 2.3.8\r\nX-Min-Cluster-Version: 2.1.0\r\nX-Etcd-Cluster-ID: cafe\r\n";
 const TOO_NEW: &str =
@@ -48,7 +48,7 @@ async fn check(
         assert!(head.contains(allow), "{what}");
     }
     if path.contains("stream") && status != 405 {
-        assert!(head.contains("x-server-version: 3.7.4"), "{what}");
+        assert!(head.contains("x-server-version: 3.7.5"), "{what}");
     }
 }
 

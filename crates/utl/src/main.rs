@@ -33,7 +33,7 @@ use ferrite_cli::{console, go_text, similar};
 use printer::OutputFormat;
 
 /// The etcd version whose behaviour this program implements.
-const ETCD_VERSION: &str = "3.7.4";
+const ETCD_VERSION: &str = "3.7.5";
 /// The version of etcd's API.
 const API_VERSION: &str = "3.7";
 

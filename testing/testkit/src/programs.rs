@@ -7,7 +7,7 @@ use std::path::PathBuf;
 pub enum ServerKind {
     /// Ferrite.
     Ferrite,
-    /// etcd 3.7.4, the reference for Ferrite's behaviour, from the directory in `ETCD_ORACLE_DIR`.
+    /// etcd 3.7.5, the reference for Ferrite's behaviour, from the directory in `ETCD_ORACLE_DIR`.
     Etcd,
     /// etcd 3.5.1, for old data directories and mixed clusters, from the directory in `ETCD_35_DIR`.
     Etcd35,
@@ -39,14 +39,14 @@ impl ServerKind {
 const ORACLE: &str = "ETCD_ORACLE_DIR";
 const ETCD_35: &str = "ETCD_35_DIR";
 
-/// The directory of etcd 3.7.4's programs (`etcd`, `etcdctl`, `etcdutl`). `None`, after printing that the test is
+/// The directory of etcd 3.7.5's programs (`etcd`, `etcdctl`, `etcdutl`). `None`, after printing that the test is
 /// skipped, if there is none.
 ///
 /// # Panics
 /// In CI, where no test may be skipped.
 #[must_use]
 pub fn oracle() -> Option<PathBuf> {
-    programs_of("3.7.4", ORACLE)
+    programs_of("3.7.5", ORACLE)
 }
 
 /// The directory of etcd 3.5.1's programs. `None`, after printing that the test is skipped, if there is none.

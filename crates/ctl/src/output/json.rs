@@ -464,7 +464,7 @@ mod tests {
         );
         let status_response = pb::StatusResponse {
             header: Some(h),
-            version: "3.7.4".into(),
+            version: "3.7.5".into(),
             db_size: 20480,
             leader: 1,
             raft_index: 4,
@@ -481,7 +481,7 @@ mod tests {
                 endpoint: "h:1".into(),
                 response: status_response
             }]),
-            r#"[{"Endpoint":"h:1","Status":{"header":{"cluster_id":1,"member_id":2,"revision":3,"raft_term":4},"version":"3.7.4","dbSize":20480,"leader":1,"raftIndex":4,"raftTerm":2,"raftAppliedIndex":4,"dbSizeInUse":16384,"storageVersion":"3.7.0","dbSizeQuota":2147483648,"downgradeInfo":{}}}]"#
+            r#"[{"Endpoint":"h:1","Status":{"header":{"cluster_id":1,"member_id":2,"revision":3,"raft_term":4},"version":"3.7.5","dbSize":20480,"leader":1,"raftIndex":4,"raftTerm":2,"raftAppliedIndex":4,"dbSizeInUse":16384,"storageVersion":"3.7.0","dbSizeQuota":2147483648,"downgradeInfo":{}}}]"#
         );
         assert_eq!(status(&[]), "null");
     }

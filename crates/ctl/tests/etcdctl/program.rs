@@ -11,7 +11,7 @@ use crate::common::{cluster_of, free_port, oracle, ours, run, servers, without_c
 #[test]
 fn version_says_whose_behaviour_and_which_program() {
     let expected = format!(
-        "etcdctl version: 3.7.4\nAPI version: 3.7\nFerrite version: {}\n",
+        "etcdctl version: 3.7.5\nAPI version: 3.7\nFerrite version: {}\n",
         env!("CARGO_PKG_VERSION")
     );
     let three = run(&ours(), &[], &["version"], b"");

@@ -29,7 +29,7 @@ fn a_cluster_is_seen_at_a_glance() {
     assert!(lines[3].starts_with("NAME  ID "), "{text:?}");
     for (name, line) in ["m0", "m1", "m2"].iter().zip(&lines[4..]) {
         assert!(
-            line.starts_with(name) && line.ends_with("3.7.4"),
+            line.starts_with(name) && line.ends_with("3.7.5"),
             "{text:?}"
         );
     }

@@ -33,7 +33,7 @@ pub const DOWNGRADE_PATH: &str = "/downgrade/enabled";
 const ANSWER_BYTES_MAX: usize = 4 << 10;
 
 /// [`ETCD_VERSION`] as a number.
-const SERVER_VERSION: Version = Version::new(3, 7, 4);
+const SERVER_VERSION: Version = Version::new(3, 7, 5);
 
 /// Whether this server is compatible with a cluster of this version.
 ///

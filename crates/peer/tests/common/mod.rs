@@ -124,7 +124,7 @@ impl Default for Options {
     fn default() -> Options {
         Options {
             cluster_id: CLUSTER,
-            version: "3.7.4".into(),
+            version: "3.7.5".into(),
             min_version: "3.0.0".into(),
             read_timeout: Duration::from_secs(5),
         }

@@ -8,7 +8,7 @@ fn version_has_etcds_lines_and_our_own() {
     assert_eq!(
         out.lines().collect::<Vec<_>>(),
         [
-            "etcdutl version: 3.7.4",
+            "etcdutl version: 3.7.5",
             "API version: 3.7",
             concat!("Ferrite version: ", env!("CARGO_PKG_VERSION"))
         ]

@@ -55,7 +55,7 @@ fn transport() -> Transport {
         member_id: 1,
         cluster_id: 2,
         local_peer_urls: Vec::new(),
-        server_version: "3.7.4".into(),
+        server_version: "3.7.5".into(),
         min_cluster_version: "3.0.0".into(),
         snap_dir: "/nowhere".into(),
         dial_timeout: std::time::Duration::from_secs(1),

@@ -251,7 +251,7 @@ fn the_tar_unpacks_into_one_directory_that_says_how_to_install_it() {
         assert!(folder.join(path).is_file(), "{path}");
     }
     let version = output(Command::new(folder.join("bin/etcd")).arg("--version"));
-    assert!(version.contains("etcd Version: 3.7.4"), "{version}");
+    assert!(version.contains("etcd Version: 3.7.5"), "{version}");
 }
 
 /// A Debian container, removed when this is dropped.

@@ -285,7 +285,7 @@ fn the_version_old_flags_and_those_that_are_gone() {
     let (code, text) = with_variables(&["--version"], &[]);
     assert_eq!(code, Some(0));
     let lines: Vec<&str> = text.lines().collect();
-    assert_eq!(lines[0], "etcd Version: 3.7.4");
+    assert_eq!(lines[0], "etcd Version: 3.7.5");
     for (line, start) in lines[1..4]
         .iter()
         .zip(["Git SHA: ", "Go Version: ", "Go OS/Arch: "])

@@ -153,7 +153,7 @@ async fn three_members_change_hands_and_back_under_load() {
     refused(&outcome, "--hold-cluster-version=3.5");
     assert_eq!(cluster.member(2).kind(), Etcd35);
     let outcome = manager.exchange("step", 0, "ours", &[]).await;
-    refused(&outcome, "runs 3.7.4 already");
+    refused(&outcome, "runs 3.7.5 already");
     cluster.member(0).terminate().await;
     cluster.member(0).start_as_with(Ferrite, &[HOLD]);
     cluster.member(0).ready(WAIT_TIMEOUT).await;

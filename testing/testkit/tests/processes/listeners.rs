@@ -672,7 +672,7 @@ async fn metrics_have_addresses_of_their_own() {
     assert_eq!(undecided.header("content-type"), Some("application/json"));
     let known = undecided
         .body
-        .strip_prefix(r#"{"etcdserver":"3.7.4","etcdcluster":"not_decided","#);
+        .strip_prefix(r#"{"etcdserver":"3.7.5","etcdcluster":"not_decided","#);
     // The storage version depends on what the database already contains.
     assert!(
         matches!(

@@ -81,7 +81,7 @@ async fn every_line_has_its_keys_and_a_quiet_life_has_no_error() {
     }
 }
 
-/// The settings in the startup banner of etcd 3.7.4; `auto-compaction-interval` is derived from the retention.
+/// The settings in the startup banner of etcd 3.7.5; `auto-compaction-interval` is derived from the retention.
 const BANNER: &[&str] = &[
     "etcd-version",
     "git-sha",
@@ -160,7 +160,7 @@ async fn the_banner_tells_every_setting() {
     for key in BANNER {
         assert!(banner.contains_key(*key), "{key} is missing: {banner:?}");
     }
-    assert_eq!(banner["etcd-version"], "3.7.4");
+    assert_eq!(banner["etcd-version"], "3.7.5");
     assert_eq!(banner["corrupt-check-time-interval"], "1m30s");
     assert_eq!(banner["member-initialized"], false);
     assert_eq!(

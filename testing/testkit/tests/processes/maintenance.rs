@@ -432,7 +432,7 @@ fn over_http(url: &str) -> String {
 
 async fn version_becomes(member: &Member, cluster: &str, storage: &str) {
     let wanted = format!(
-        "{{\"etcdserver\":\"3.7.4\",\"etcdcluster\":\"{cluster}\",\"storage\":\"{storage}\"}}"
+        "{{\"etcdserver\":\"3.7.5\",\"etcdcluster\":\"{cluster}\",\"storage\":\"{storage}\"}}"
     );
     eventually(
         &format!("the version is {wanted}"),

@@ -310,7 +310,7 @@ async fn work(client: &Client, member: &Member, mut step: impl AsyncFnMut(&str))
     step("a look at the health").await;
 }
 
-/// Families of etcd 3.5.1 that 3.7.4 lacks.
+/// Families of etcd 3.5.1 that 3.7.5 lacks.
 const GONE: &[&str] = &[
     "etcd_debugging_mvcc_range_total",
     "go_memstats_gc_cpu_fraction",

@@ -1,4 +1,4 @@
-//! Mixed clusters: members of Ferrite beside members of etcd 3.7.4 or 3.5.1.
+//! Mixed clusters: members of Ferrite beside members of etcd 3.7.5 or 3.5.1.
 
 use std::time::Duration;
 

@@ -215,7 +215,7 @@ async fn it_tells_its_version_and_lets_a_learner_be_promoted() {
     .await;
     assert_eq!(
         version.body,
-        r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#
+        r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#
     );
     assert_eq!(version.kind.as_deref(), Some("application/json"));
     assert!(!version.names_cluster);

@@ -39,7 +39,7 @@ impl Who {
     fn head(&self, path: &str, length: usize) -> Vec<u8> {
         format!(
             "POST {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {length}\r\n\
-             X-Server-From: {:x}\r\nX-Server-Version: 3.7.4\r\nX-Min-Cluster-Version: 3.0.0\r\n\
+             X-Server-From: {:x}\r\nX-Server-Version: 3.7.5\r\nX-Min-Cluster-Version: 3.0.0\r\n\
              X-Etcd-Cluster-ID: {:x}\r\n\r\n",
             self.from, self.cluster
         )

@@ -433,7 +433,7 @@ async fn clear_text_and_tls_share_an_address() {
     let silent = TcpStream::connect(&address).await.expect("connected");
     let plain = TcpStream::connect(&address).await.expect("connected");
     let answer = ask(plain).await;
-    assert!(answer.contains("\"etcdserver\":\"3.7.4\""), "{answer}");
+    assert!(answer.contains("\"etcdserver\":\"3.7.5\""), "{answer}");
     let info = TlsInfo {
         trusted_ca_file: tls_files.pki.ca(),
         ..TlsInfo::default()
@@ -443,7 +443,7 @@ async fn clear_text_and_tls_share_an_address() {
         let stream = TcpStream::connect(&address).await.expect("connected");
         let stream = tls.connect("localhost", stream).await.expect("encrypted");
         let answer = ask(stream).await;
-        assert!(answer.contains("\"etcdserver\":\"3.7.4\""), "{answer}");
+        assert!(answer.contains("\"etcdserver\":\"3.7.5\""), "{answer}");
     }
     drop(silent);
     assert!(

@@ -375,7 +375,7 @@ mod tests {
                         revision,
                         raft_term: 4,
                     }),
-                    version: "3.7.4".to_owned(),
+                    version: "3.7.5".to_owned(),
                     db_size: 20_480,
                     db_size_in_use: 16_384,
                     db_size_quota: 2_147_483_648,
@@ -421,8 +421,8 @@ mod tests {
              writes 50.0/s   log entries 100.0/s\n\
              \n\
              NAME  ID  ROLE      READ   REQ/S  FSYNC P99  INDEX  BEHIND  DB     IN USE  QUOTA   MEMORY  VERSION\n\
-             a     1   leader    1.2ms  50     1.0ms      300    0       20 kB  16 kB   2.1 GB  30 MB   3.7.4\n\
-             b     2   follower  1.2ms  0      -          290    10      20 kB  16 kB   2.1 GB  30 MB   3.7.4\n"
+             a     1   leader    1.2ms  50     1.0ms      300    0       20 kB  16 kB   2.1 GB  30 MB   3.7.5\n\
+             b     2   follower  1.2ms  0      -          290    10      20 kB  16 kB   2.1 GB  30 MB   3.7.5\n"
         );
         now.members[0].answer = Err("connection refused".to_owned());
         let narrow = text(&before, &now, Some(60));

@@ -293,7 +293,7 @@ mod tests {
             );
         }
         // Supported since 3.0, and while no version is decided.
-        for version in ["3.0.0", "3.7.4", "4.0.0"] {
+        for version in ["3.0.0", "3.7.5", "4.0.0"] {
             assert!(told(version).is_ok(), "{version}");
         }
         assert!(capable_at(None).is_ok());
