@@ -24,7 +24,7 @@ const COPY_BYTES: usize = 1 << 20;
 /// Time to live of a lease that expired before the backup could read it. Its keys then expire soon after the restore.
 const UNKNOWN_TTL_SECONDS: i64 = 60;
 
-/// Creates a database at `path`, which must not exist. It is on disk when this function returns.
+/// Creates a database at `path`, which is missing or an empty file. It is on disk when this function returns.
 ///
 /// # Errors
 /// The backup does not contain the revision, no undamaged files contain it, or the disk is full.

@@ -19,7 +19,7 @@ pub mod run;
 mod seal;
 mod state;
 pub mod storage;
-mod temporary;
+pub mod temporary;
 pub mod undo;
 pub mod verify;
 pub mod view;

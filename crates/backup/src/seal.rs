@@ -53,15 +53,21 @@ impl Recipients {
     pub fn parse(keys: &[String]) -> Result<Self, Error> {
         #[cfg(feature = "encryption")]
         {
-            let parse = |key: &String| {
+            // The message must not contain the text: it may be a secret of any kind.
+            let parse = |(key, number): (&String, usize)| {
                 key.trim().parse().map_err(|reason| {
-                    Error::Key(format!(
-                        "{key:?} is not a public key of age, which age-keygen prints as age1…: {reason}"
-                    ))
+                    Error::Key(match Identities::occur_in(key) {
+                        true => format!(
+                            "key {number} of --encrypt-to is a secret key: give its public key, which `age-keygen -y key.txt` prints"
+                        ),
+                        false => format!(
+                            "key {number} of --encrypt-to is not a public key of age, which age-keygen prints as age1…: {reason}"
+                        ),
+                    })
                 })
             };
             Ok(Self {
-                keys: keys.iter().map(parse).collect::<Result<_, _>>()?,
+                keys: keys.iter().zip(1..).map(parse).collect::<Result<_, _>>()?,
             })
         }
         #[cfg(not(feature = "encryption"))]
@@ -82,6 +88,12 @@ impl Recipients {
 }
 
 impl Identities {
+    /// Whether a text contains a secret key of age, and must therefore not be printed.
+    #[must_use]
+    pub fn occur_in(text: &str) -> bool {
+        text.to_ascii_uppercase().contains("AGE-SECRET-KEY-1")
+    }
+
     /// Parses the content of an identity file of age: one `AGE-SECRET-KEY-1…` a line, and comments.
     ///
     /// # Errors

@@ -9,38 +9,62 @@ use ferrite_bolt::{Db, Options};
 
 use crate::error::Error;
 
+/// The system's directories for temporary files. The first is usually on a disk, and the second may be in memory.
+const SYSTEM_DIRS: [&str; 2] = ["/var/tmp", "/tmp"];
+
 /// The directory for temporary files.
 #[derive(Clone, Debug)]
 pub struct WorkDir(PathBuf);
 
 impl WorkDir {
     /// Uses `path`, or the system's directory for large temporary files.
+    #[must_use]
     pub fn new(path: Option<PathBuf>) -> Self {
-        let system = || {
-            std::env::var_os("TMPDIR")
-                .filter(|dir| !dir.is_empty())
-                .map_or_else(|| PathBuf::from("/var/tmp"), PathBuf::from)
-        };
-        Self(path.unwrap_or_else(system))
+        Self::with_fallbacks(path, [])
+    }
+
+    /// Uses `path` or `$TMPDIR`. Without them, uses the first writable one of the system's directories and `fallbacks`:
+    /// the root file system of a container may be read-only.
+    #[must_use]
+    pub fn with_fallbacks(
+        path: Option<PathBuf>,
+        fallbacks: impl IntoIterator<Item = PathBuf>,
+    ) -> Self {
+        let variable = std::env::var_os("TMPDIR").filter(|dir| !dir.is_empty());
+        let chosen = path.or(variable.map(PathBuf::from)).or_else(|| {
+            let mut dirs = SYSTEM_DIRS.map(PathBuf::from).into_iter().chain(fallbacks);
+            dirs.find(|dir| tempfile::tempfile_in(dir).is_ok())
+        });
+        Self(chosen.unwrap_or_else(|| SYSTEM_DIRS[0].into()))
     }
 
     /// Creates a file that has no name.
+    ///
+    /// # Errors
+    /// The directory is missing or not writable.
     pub fn file(&self) -> Result<File, Error> {
-        tempfile::tempfile_in(&self.0).map_err(Error::io("create a temporary file in", &self.0))
+        let action = "--work-dir: cannot create a temporary file in";
+        tempfile::tempfile_in(&self.0).map_err(Error::io(action, &self.0))
     }
 
     /// The directory.
+    #[must_use]
     pub fn path(&self) -> &Path {
         &self.0
     }
 }
 
+/// Returns a path by which this process can open a file without a name again. It is valid while the file is open.
+#[must_use]
+pub fn path_of(file: &File) -> PathBuf {
+    PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
+}
+
 /// Opens a database in a file without a name. The file must stay open as long as the database.
-pub fn open_database(file: &File) -> Result<Db, Error> {
-    let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
+pub(crate) fn open_database(file: &File) -> Result<Db, Error> {
     let options = Options {
         read_only: true,
         ..Options::default()
     };
-    Ok(Db::open(path, options)?)
+    Ok(Db::open(path_of(file), options)?)
 }

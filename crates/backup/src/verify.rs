@@ -7,7 +7,7 @@ use ferrite_client::{Client, pb};
 
 use crate::error::Error;
 use crate::history::{Chosen, History};
-use crate::{assemble, database};
+use crate::{assemble, database, temporary};
 
 /// Time limit for a member to hash its keys. It reads all of them: 8 GB from a slow disk take minutes.
 const HASH_MAX: Duration = Duration::from_secs(3600);
@@ -52,9 +52,8 @@ pub async fn compare(
     };
     // Request the hash first: the cluster may compact the revision while the backup is restored.
     let mut cluster = ask(chosen.revision).await?;
-    let folder = tempfile::tempdir_in(history.work().path())
-        .map_err(Error::io("create a folder in", history.work().path()))?;
-    let path = folder.path().join("db");
+    let file = history.work().file()?;
+    let path = temporary::path_of(&file);
     assemble::database(history, chosen, &path, progress).await?;
     let options = Options {
         read_only: true,

@@ -64,6 +64,18 @@ pub async fn keys_at(
     chosen: &Chosen,
     selection: &Selection,
 ) -> Result<Keys, Error> {
+    keys_where(history, chosen, |key| selection.has(key)).await
+}
+
+/// Reads the keys at a revision for which `is_selected` is true.
+///
+/// # Errors
+/// The same as for [`keys_at`].
+pub async fn keys_where(
+    history: &mut History,
+    chosen: &Chosen,
+    is_selected: impl Fn(&[u8]) -> bool,
+) -> Result<Keys, Error> {
     let start = |file| {
         let mut keys = Keys::new();
         let db = temporary::open_database(&file)?;
@@ -74,7 +86,7 @@ pub async fn keys_at(
         let mut bad = None;
         bucket.scan(&[], None, &mut |at, value| {
             match entry(at, value) {
-                Ok((false, kv)) if selection.has(&kv.key) && !kv.key.is_empty() => {
+                Ok((false, kv)) if is_selected(&kv.key) && !kv.key.is_empty() => {
                     keys.insert(kv.key.clone(), kv);
                 }
                 Ok((true, kv)) => {
@@ -100,7 +112,7 @@ pub async fn keys_at(
             };
             let deleted = event.r#type() == EventType::Delete;
             match event.kv {
-                Some(kv) if !selection.has(&kv.key) => {}
+                Some(kv) if !is_selected(&kv.key) => {}
                 Some(kv) if deleted => {
                     keys.remove(&kv.key);
                 }

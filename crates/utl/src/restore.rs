@@ -4,7 +4,7 @@
 //! the last step. If the command fails, it deletes what it created, so that it can be repeated. After a crash there
 //! is no incomplete `member`. The snapshot file is only read.
 
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::{DirBuilder, DirEntry, File, OpenOptions};
 use std::io::{Read, Write};
 use std::ops::ControlFlow;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -22,6 +22,7 @@ use ferrite_proto::etcdserverpb::Metadata;
 use ferrite_proto::raftpb::{ConfState, HardState, Snapshot, SnapshotMetadata};
 use ferrite_proto::walpb;
 use ferrite_wal::{FileUpkeep, Options as WalOptions, Wal, snap};
+use rustix::fs::{AtFlags, CWD, linkat};
 use sha2::{Digest, Sha256};
 
 use crate::error::Error;
@@ -59,7 +60,8 @@ pub struct Restore {
     pub peer_urls: Vec<String>,
     /// Accept a snapshot whose hash is missing or wrong.
     pub skip_hash_check: bool,
-    /// The snapshot is a temporary database without a hash, and is moved instead of copied.
+    /// The snapshot is a database without a hash in the file of [`Restore::unnamed_file`]. It is changed in place, and
+    /// gets its name last, so that an interrupted restore leaves no data.
     pub is_prepared: bool,
     /// Number of revisions to skip. The skipped ones are marked as compacted. 0 skips none.
     pub bump_revision: u64,
@@ -115,6 +117,16 @@ impl Restore {
         self.refuse_existing()
     }
 
+    /// Creates a file without a name on the file system of the data directory. This needs no other permission than the
+    /// restore itself, and the file becomes the member's database without a copy.
+    ///
+    /// # Errors
+    /// The data directory cannot be created or written.
+    pub fn unnamed_file(&self) -> Result<File, Error> {
+        let dir = nearest_existing(&self.data_dir);
+        tempfile::tempfile_in(dir).map_err(Error::io("create a file in", dir))
+    }
+
     /// Runs the restore.
     ///
     /// # Errors
@@ -160,10 +172,12 @@ impl Restore {
     fn refuse_existing(&self) -> Result<(), Error> {
         let present = |path: &Path| path.symlink_metadata().is_ok();
         if present(&self.data_dir) {
-            let empty = self
-                .data_dir
-                .read_dir()
-                .is_ok_and(|mut entries| entries.next().is_none());
+            // The root of a new file system contains `lost+found`. `snapshot restore` refuses it, as etcd's does.
+            let is_ignored =
+                |entry: &DirEntry| self.is_prepared && entry.file_name() == "lost+found";
+            let empty = self.data_dir.read_dir().is_ok_and(|mut entries| {
+                entries.all(|entry| entry.is_ok_and(|entry| is_ignored(&entry)))
+            });
             if !empty {
                 return Err(Error::DataDirExists(self.data_dir.clone()));
             }
@@ -205,10 +219,15 @@ impl Restore {
 
     fn build(&self, site: &StagingPaths, source: File, cluster: &Cluster) -> Result<(), Error> {
         let snap_dir = site.member.join("snap");
-        make_dir(&snap_dir)?;
-        let database = snap_dir.join("db");
-        self.copy(source, &database)?;
-        self.examine(&database)?;
+        let named = snap_dir.join("db");
+        let database = if self.is_prepared {
+            &self.snapshot
+        } else {
+            make_dir(&snap_dir)?;
+            self.copy(&source, &named)?;
+            &named
+        };
+        self.examine(database)?;
 
         let entries = conf_change_for_bootstrap(cluster.members.values());
         let conf_state = cluster.conf_state();
@@ -217,8 +236,9 @@ impl Restore {
             vote: cluster.member_ids().first().copied().unwrap_or_default(),
             commit: entries.len() as u64,
         };
-        self.rewrite_metadata(&database, cluster, &hard_state, &conf_state)?;
+        self.rewrite_metadata(database, cluster, &hard_state, &conf_state)?;
 
+        make_dir(&snap_dir)?;
         if let Some(parent) = site.wal.parent().filter(|p| !p.as_os_str().is_empty()) {
             make_dir(parent)?;
         }
@@ -251,6 +271,9 @@ impl Restore {
             conf_state: Some(conf_state),
         })?;
         wal.close()?;
+        if self.is_prepared {
+            self.link(&source, &named)?;
+        }
 
         let member = self.member_dir();
         sync_dir(&snap_dir)?;
@@ -258,18 +281,25 @@ impl Restore {
         std::fs::rename(&site.member, &member).map_err(Error::io("rename", &site.member))?;
         sync_dir(&self.data_dir)?;
         match self.data_dir.parent() {
+            // The parent is unchanged, and its owner may not allow reading it.
+            _ if site.data_existed => Ok(()),
             Some(parent) if !parent.as_os_str().is_empty() => sync_dir(parent),
             _ => sync_dir(Path::new(".")),
         }
     }
 
-    /// Copies the database from the snapshot file and checks the appended hash.
-    fn copy(&self, mut source: File, to: &Path) -> Result<(), Error> {
-        let from = &self.snapshot;
-        // Renaming fails if the data directory is on another file system. The database is then copied.
-        if self.is_prepared && std::fs::rename(from, to).is_ok() {
-            return Ok(());
+    /// Gives the prepared database its name. A file system that cannot do this, such as NFS, gets a copy.
+    fn link(&self, source: &File, to: &Path) -> Result<(), Error> {
+        match linkat(CWD, &self.snapshot, CWD, to, AtFlags::SYMLINK_FOLLOW) {
+            // The number of links is a part of the file's metadata.
+            Ok(()) => source.sync_all().map_err(Error::io("sync", to)),
+            Err(_) => self.copy(source, to),
         }
+    }
+
+    /// Copies the database from the snapshot file and checks the appended hash.
+    fn copy(&self, mut source: &File, to: &Path) -> Result<(), Error> {
+        let from = &self.snapshot;
         let length = source.metadata().map_err(Error::io("stat", from))?.len();
         let hashed = length % SECTOR_BYTES == HASH_BYTES;
         if !hashed && !self.skip_hash_check && !self.is_prepared {
@@ -484,6 +514,12 @@ fn latest_revision(db: &Db, path: &Path) -> Result<i64, Error> {
 fn conf_state_json(state: &ConfState) -> String {
     let voters: Vec<String> = state.voters.iter().map(u64::to_string).collect();
     format!("{{\"voters\":[{}],\"auto_leave\":false}}", voters.join(","))
+}
+
+/// Returns the path if it exists, or else the nearest of its ancestors that does.
+pub fn nearest_existing(path: &Path) -> &Path {
+    let found = path.ancestors().find(|dir| dir.exists());
+    found.unwrap_or(Path::new("."))
 }
 
 fn make_dir(path: &Path) -> Result<(), Error> {

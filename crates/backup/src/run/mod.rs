@@ -85,10 +85,14 @@ pub async fn run(
     })?;
     storage.prepare()?;
     // The directory of a local backup has space for a database. The system's temporary directory may not.
-    let folder = storage.folder();
+    // A snapshot is in plain text until it is sealed, so an encrypted backup uses its own directory last.
+    let work = match (storage.folder(), settings.work_dir.clone()) {
+        (folder, dir) if settings.recipients.encrypt() => WorkDir::with_fallbacks(dir, folder),
+        (folder, dir) => WorkDir::new(dir.or(folder)),
+    };
     let context = Context {
         client,
-        work: WorkDir::new(settings.work_dir.clone().or(folder)),
+        work,
         storage,
         settings,
         status,

@@ -97,7 +97,7 @@ impl Folder {
 
     pub fn clean(&self) -> io::Result<()> {
         self.visit(&mut |name, _| {
-            if name.ends_with(PART) {
+            if name.strip_suffix(PART).is_some_and(is_backup_file) {
                 self.delete(&name)?;
             }
             Ok(())
@@ -170,6 +170,14 @@ impl Folder {
             let _ = fs::remove_dir(parent);
         }
         Ok(())
+    }
+}
+
+/// Whether a run writes files with this path. Other programs may keep their files in the same directory.
+fn is_backup_file(path: &str) -> bool {
+    match path.split_once('/') {
+        Some((_, name)) => name == names::SERIES || names::FileName::parse(name).is_some(),
+        None => path == names::STATE,
     }
 }
 

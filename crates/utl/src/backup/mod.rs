@@ -15,12 +15,14 @@ mod verify;
 use std::path::PathBuf;
 
 use ferrite_backup::history::{History, Target};
+use ferrite_backup::temporary::WorkDir;
 use ferrite_backup::{Error, Identities, Moment, Storage};
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_cli::go_text;
 
 use crate::error::{BAD_ARGS, ERROR, Failure};
 use crate::log;
+use crate::restore::nearest_existing;
 
 /// The subcommands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +104,11 @@ fn path(values: &ParsedFlags, flag: &str) -> Option<PathBuf> {
 
 async fn history(storage: Storage, values: &ParsedFlags) -> Result<History, Failure> {
     let keys = match path(values, "identity") {
+        Some(file) if Identities::occur_in(&file.to_string_lossy()) => {
+            return Err(bad(
+                "--identity takes the name of a file that contains the secret key, not the key itself",
+            ));
+        }
         Some(file) => {
             let text = std::fs::read_to_string(&file).map_err(|error| {
                 let reason = go_text::system(&error);
@@ -111,7 +118,10 @@ async fn history(storage: Storage, values: &ParsedFlags) -> Result<History, Fail
         }
         None => Identities::default(),
     };
-    Ok(History::open(storage, path(values, "work-dir"), keys).await?)
+    let data_dir = path(values, "data-dir").map(|dir| nearest_existing(&dir).to_owned());
+    let fallbacks = data_dir.into_iter().chain(storage.folder());
+    let work = WorkDir::with_fallbacks(path(values, "work-dir"), fallbacks);
+    Ok(History::open(storage, Some(work.path().to_owned()), keys).await?)
 }
 
 /// The state that `--at` or `--revision` selects.
