@@ -4,20 +4,16 @@ use std::fs::File;
 use std::io::{Seek, Write};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
-use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::path::Path;
 use object_store::{
-    ClientConfigKey, Error as StoreError, GetOptions, GetRange, ObjectStore, ObjectStoreExt,
-    PutPayload, RetryConfig, WriteMultipart,
+    Error as StoreError, GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutPayload,
+    WriteMultipart,
 };
 
-use super::{Content, Stored, credentials};
+use super::{Content, Stored, providers};
 use crate::error::Error;
 
 /// Maximum size of the content of a request in bytes. Larger files are sent and received in parts. S3 accepts 10,000
@@ -25,15 +21,11 @@ use crate::error::Error;
 const PART_BYTES: usize = 8 << 20;
 /// Maximum number of parts that are sent or received at the same time. Each of them is in memory.
 const PARTS_MAX: usize = 2;
-/// Time limit for a request with its content. Two parts at once then need 2.3 Mbit/s.
-const REQUEST_TIMEOUT: &str = "60s";
 /// The codes of S3, Google and Azure for a bucket that does not exist. The status is the same as for a missing file.
 const MISSING_BUCKET: [&str; 2] = [
     "<Code>NoSuchBucket</Code>",
     "<Code>ContainerNotFound</Code>",
 ];
-/// Time limit for a request and its retries. The caller then decides whether to repeat it.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]
 pub struct Cloud {
@@ -55,34 +47,16 @@ impl Cloud {
         if bucket.is_empty() {
             return Err(invalid(&"the name of the bucket is missing"));
         }
-        let retry = RetryConfig {
-            retry_timeout: RETRY_TIMEOUT,
-            ..RetryConfig::default()
-        };
-        let timeout = ClientConfigKey::Timeout;
-        let built: Result<Arc<dyn ObjectStore>, StoreError> = match scheme {
-            "s3" => credentials::aws(AmazonS3Builder::from_env())
-                .map_err(|error| invalid(&error))?
-                .with_bucket_name(bucket)
-                .with_config(AmazonS3ConfigKey::Client(timeout), REQUEST_TIMEOUT)
-                .with_retry(retry)
-                .build()
-                .map(|store| Arc::new(store) as Arc<dyn ObjectStore>),
-            "gs" => GoogleCloudStorageBuilder::from_env()
-                .with_bucket_name(bucket)
-                .with_config(GoogleConfigKey::Client(timeout), REQUEST_TIMEOUT)
-                .with_retry(retry)
-                .build()
-                .map(|store| Arc::new(store) as Arc<dyn ObjectStore>),
-            _ => credentials::azure(MicrosoftAzureBuilder::from_env())
-                .with_container_name(bucket)
-                .with_config(AzureConfigKey::Client(timeout), REQUEST_TIMEOUT)
-                .with_retry(retry)
-                .build()
-                .map(|store| Arc::new(store) as Arc<dyn ObjectStore>),
-        };
+        let is_valid = |c: char| c.is_ascii_alphanumeric() || "-._$".contains(c);
+        if !bucket.chars().all(is_valid) {
+            // The place may contain a password, which must not be repeated.
+            return Err(Error::Place {
+                place: format!("{scheme}://…"),
+                reason: "the name of a bucket consists of letters, digits, - . and _; credentials are read from variables".to_owned(),
+            });
+        }
         Ok(Self {
-            store: built.map_err(|error| invalid(&error))?,
+            store: providers::store(scheme, bucket).map_err(|error| invalid(&error))?,
             bucket: bucket.to_owned(),
             prefix: Path::parse(path.trim_matches('/')).map_err(|error| invalid(&error))?,
         })
@@ -100,7 +74,7 @@ impl Cloud {
                 let reason = format!("the bucket {:?} does not exist", self.bucket);
                 Error::store(action, name)(reason)
             }
-            false => Error::store(action, name)(error),
+            false => Error::store(action, name)(providers::explain(&error)),
         }
     }
 

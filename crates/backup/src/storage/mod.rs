@@ -3,11 +3,19 @@
 //! A file appears complete under its name or not at all, and is durable when [`Storage::put`] returns. Names use `/`.
 
 #[cfg(feature = "cloud")]
+mod aws;
+#[cfg(feature = "cloud")]
 mod cloud;
 #[cfg(feature = "cloud")]
-mod credentials;
+mod environment;
 mod folder;
+#[cfg(feature = "cloud")]
+mod listing;
 mod mounts;
+#[cfg(feature = "cloud")]
+mod profile;
+#[cfg(feature = "cloud")]
+mod providers;
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -78,10 +86,12 @@ impl Storage {
             if path.is_empty() {
                 return Err(invalid("the place of a backup is a folder or a URL"));
             }
-            if path.contains("://") {
-                return Err(invalid(
-                    "a backup can be in a folder, or at s3://, gs:// or az://",
-                ));
+            if let Some((scheme, _)) = path.split_once("://") {
+                // The URL may contain a password or a signature, which must not be repeated.
+                return Err(Error::Place {
+                    place: format!("{scheme}://…"),
+                    reason: "a backup can be in a folder, or at s3://, gs:// or az://".to_owned(),
+                });
             }
             Kind::Folder(Arc::new(Folder::new(PathBuf::from(path))))
         };
