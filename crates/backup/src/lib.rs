@@ -16,6 +16,7 @@ pub mod history;
 mod moment;
 mod names;
 pub mod run;
+pub mod scope;
 mod seal;
 mod state;
 pub mod storage;

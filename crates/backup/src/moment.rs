@@ -8,6 +8,9 @@ use time::{OffsetDateTime, PrimitiveDateTime, UtcOffset};
 
 use crate::error::Error;
 
+/// Rounds a number of seconds that has no exact binary form.
+const HALF_MILLISECOND: Duration = Duration::from_micros(500);
+
 /// Milliseconds since 1970 in UTC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(pub i64);
@@ -20,38 +23,71 @@ impl Moment {
         Self(since.map_or(0, milliseconds))
     }
 
-    /// Parses a time that a user typed: `2026-12-21T09:37:00Z`, `2026-12-21 09:37` (in UTC), `10m` (ten minutes ago).
+    /// Parses a time that a user typed or a command printed: `2026-12-21T09:37:00Z`, `2026-12-21 09:37` (in UTC),
+    /// `10:37+01:00` (today), `10m`, `10 minutes ago`, `@1797845820`, or the form in file names.
     ///
     /// # Errors
     /// The text has none of these forms.
     pub fn parse(text: &str, now: Self) -> Result<Self, Error> {
         let text = text.trim();
-        if let Ok(ago) = parse_span(text.trim_start_matches('-')) {
-            return Ok(now.before(ago));
-        }
-        // RFC 3339 requires seconds and an offset. Users may omit both.
-        let mut full = text.replacen(' ', "T", 1);
-        if full.len() == "2026-12-21".len() {
-            full.push_str("T00:00");
-        }
-        if full.len() == "2026-12-21T09:37".len() {
-            full.push_str(":00");
-        } else if full.len() == "2026-12-21T09:37Z".len() && full.ends_with(['Z', 'z']) {
-            full.insert_str("2026-12-21T09:37".len(), ":00");
-        }
-        let has_offset = full.ends_with(['Z', 'z'])
-            || full
-                .get("2026-12-21T".len()..)
-                .is_some_and(|time| time.contains(['+', '-']));
-        if !has_offset {
-            full.push('Z');
-        }
-        let parsed = OffsetDateTime::parse(&full, &Rfc3339).map_err(|_| {
+        let upper = text.to_ascii_uppercase();
+        let span = upper
+            .strip_suffix("AGO")
+            .map_or(text, |rest| &text[..rest.len()]);
+        let ago = parse_span(span.trim_start_matches('-')).ok();
+        let found = (ago.map(|ago| now.before(ago)))
+            .or_else(|| Self::from_compact(&upper))
+            .or_else(|| Self::from_unix(text.strip_prefix('@')?))
+            .or_else(|| Self::from_calendar(&upper, now));
+        found.ok_or_else(|| {
             Error::Time(format!(
-                "{text:?} is not a time: write 2026-12-21T09:37:00Z, \"2026-12-21 09:37\" (in UTC), 10m (ten minutes ago) or now"
+                "{text:?} is not a time: write 2026-12-21T09:37:00Z, \"2026-12-21 09:37\" (in UTC), 10:37+01:00 (today), \"10 minutes ago\" or now; a zone is UTC or an offset such as +01:00"
             ))
-        })?;
-        Ok(Self::of(parsed))
+        })
+    }
+
+    /// Parses seconds since 1970, as in the metrics.
+    fn from_unix(text: &str) -> Option<Self> {
+        let since = Duration::try_from_secs_f64(text.parse().ok()?).ok()?;
+        Some(Self(milliseconds(since.checked_add(HALF_MILLISECOND)?)))
+    }
+
+    /// Parses a date, a time of day, or both, and an optional zone. The text is in upper case.
+    fn from_calendar(text: &str, now: Self) -> Option<Self> {
+        let (date, rest) = match text.split_at_checked("2026-12-21".len()) {
+            Some((date, rest)) if date.as_bytes()[4] == b'-' && !date.contains(':') => {
+                (Some(date), rest.trim_start_matches(['T', ' ']))
+            }
+            _ => (None, text),
+        };
+        let zone = rest.trim_start_matches(|c: char| c.is_ascii_digit() || c == ':' || c == '.');
+        let clock = &rest[..rest.len() - zone.len()];
+        let offset = parse_zone(zone)?;
+        let clock = match clock.split_once(':') {
+            None if clock.is_empty() && date.is_some() => "00:00:00".to_owned(),
+            None => return None,
+            Some((hour, rest)) if rest.contains(':') => format!("{hour:0>2}:{rest}"),
+            Some((hour, minute)) => format!("{hour:0>2}:{minute}:00"),
+        };
+        let today = now.utc().checked_to_offset(offset)?.date().to_string();
+        let full = format!("{}T{clock}Z", date.unwrap_or(&today));
+        let parsed = OffsetDateTime::parse(&full, &Rfc3339).ok()?;
+        Some(Self::of(parsed.replace_offset(offset)))
+    }
+
+    /// The form for people, such as `2026-12-21 09:37:00 UTC`. It has milliseconds unless they are zero.
+    #[must_use]
+    pub fn with_zone(self) -> String {
+        let at = self.utc();
+        let (hour, minute, second, millisecond) = at.to_hms_milli();
+        let fraction = match millisecond {
+            0 => String::new(),
+            _ => format!(".{millisecond:03}"),
+        };
+        format!(
+            "{} {hour:02}:{minute:02}:{second:02}{fraction} UTC",
+            at.date()
+        )
     }
 
     /// The moment `span` earlier.
@@ -144,44 +180,45 @@ impl fmt::Display for Moment {
     }
 }
 
-/// Parses a duration such as `14d`, `12h`, `1h30m` or `500ms`.
+/// Parses `Z`, `UTC`, `+01:00`, `+0100`, `+01`, `UTC+1` or `+0000 UTC`. An empty text means UTC. Other names of zones are
+/// ambiguous, and are refused.
+fn parse_zone(text: &str) -> Option<UtcOffset> {
+    let text = text.trim();
+    let named = ["UTC", "GMT", "Z"].iter().find_map(|name| {
+        let after = text.strip_prefix(name);
+        after.or_else(|| text.strip_suffix(name))
+    });
+    let (sign, digits) = match named.unwrap_or(text).trim().split_at_checked(1) {
+        Some(("+", digits)) => (1, digits),
+        Some(("-", digits)) => (-1, digits),
+        _ => return named.unwrap_or(text).is_empty().then_some(UtcOffset::UTC),
+    };
+    let (hours, minutes) = match digits.split_once(':') {
+        Some(parts) => parts,
+        None if digits.len() == 4 => digits.split_at_checked(2)?,
+        None => (digits, "0"),
+    };
+    let number = |text: &str| {
+        let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
+        Some(sign * text.parse::<i8>().ok().filter(|_| is_number)?)
+    };
+    UtcOffset::from_hms(number(hours)?, number(minutes)?, 0).ok()
+}
+
+/// Parses a duration such as `14d`, `1h30m`, `1.5h`, `10min` or `2 days`.
 ///
 /// # Errors
 /// The text is not a duration.
 pub fn parse_span(text: &str) -> Result<Duration, Error> {
-    let wrong = || {
+    let mut units = text.split(|c: char| !c.is_alphabetic());
+    // A bare `M` means months to some people and minutes to others.
+    let is_clear = text.contains(char::is_alphabetic) && !units.any(|unit| unit == "M");
+    let span = humantime::parse_duration(text.trim().to_ascii_lowercase().as_str());
+    span.ok().filter(|_| is_clear).ok_or_else(|| {
         Error::Time(format!(
             "{text:?} is not a duration: write 14d, 12h, 1h30m or 10s"
         ))
-    };
-    let mut total = Duration::ZERO;
-    let mut rest = text;
-    if rest.is_empty() {
-        return Err(wrong());
-    }
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;
-        let amount: u64 = rest[..digits].parse().map_err(|_| wrong())?;
-        let units = &rest[digits..];
-        let end = units
-            .find(|c: char| c.is_ascii_digit())
-            .unwrap_or(units.len());
-        let unit_ms: u64 = match &units[..end] {
-            "ms" => 1,
-            "s" => 1_000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            "w" => 7 * 86_400_000,
-            _ => return Err(wrong()),
-        };
-        let part = amount.checked_mul(unit_ms).ok_or_else(wrong)?;
-        total = total
-            .checked_add(Duration::from_millis(part))
-            .ok_or_else(wrong)?;
-        rest = &units[end..];
-    }
-    Ok(total)
+    })
 }
 
 #[cfg(test)]
@@ -199,6 +236,21 @@ mod tests {
             "2026-12-21 09:37:00",
             "2026-12-21T10:37:00+01:00",
             " 2026-12-21T09:37:00.000Z\r\n",
+            "2026-12-21 09:37 UTC",
+            "2026-12-21t09:37z",
+            "2026-12-21 10:37+01:00",
+            "2026-12-21T10:37:00.000+0100",
+            "2026-12-21 10:37 +01",
+            "2026-12-21 09:37:00 +0000 UTC",
+            "2026-12-21 04:07 UTC-5:30",
+            "9:37",
+            "10:37+01:00",
+            "8:37-01:00",
+            // In this zone, today is the day before.
+            "23:37 -1000",
+            "20261221T093700000Z",
+            "@1797845820",
+            &now.with_zone(),
         ] {
             assert_eq!(
                 parse(text).ok().as_deref(),
@@ -210,11 +262,37 @@ mod tests {
             parse("2026-12-21").ok().as_deref(),
             Some("2026-12-21T00:00:00Z")
         );
-        assert_eq!(
-            Moment::parse("10m", now).ok(),
-            Some(Moment(now.0 - 600_000))
-        );
-        for text in ["", "yesterday", "2026-13-01", "10", "21.12.2026", "é"] {
+        for text in [
+            "10m",
+            "-10m",
+            "10min",
+            "10 minutes ago",
+            "10 Minutes AGO",
+            "10m0s ago",
+        ] {
+            let found = Moment::parse(text, now).ok();
+            assert_eq!(found, Some(Moment(now.0 - 600_000)), "{text}");
+        }
+        for text in [
+            "",
+            "yesterday",
+            "2026-13-01",
+            "10",
+            "21.12.2026",
+            "é",
+            "ago",
+            "UTC",
+            "10M",
+            "25:00",
+            "09:37 CET",
+            "09:37+",
+            "09:37+-1",
+            "09:37 é",
+            "09:37+100",
+            "@-1",
+            "@inf",
+            "2026-12-21 09",
+        ] {
             assert!(parse(text).is_err(), "{text}");
         }
     }
@@ -234,7 +312,7 @@ mod tests {
             Some(Duration::from_secs(14 * 86_400))
         );
         assert_eq!(parse_span("1h30m").ok(), Some(Duration::from_secs(5_400)));
-        for text in ["", "5", "d", "1y", "99999999999999999999d"] {
+        for text in ["", "0", "5", "d", "6M", "99999999999999999999d"] {
             assert!(parse_span(text).is_err(), "{text}");
         }
     }

@@ -21,6 +21,8 @@ pub enum Kind {
     Text,
     /// Strings separated by commas. Repeating the flag appends to the list.
     List,
+    /// One string for each occurrence of the flag. A string may be empty or contain commas. There is no default.
+    Repeated,
 }
 
 /// The definition of a flag.
@@ -51,7 +53,7 @@ pub enum Value {
     Duration(Duration),
     /// A value of [`Kind::Text`].
     Text(String),
-    /// A value of [`Kind::List`].
+    /// A value of [`Kind::List`] or [`Kind::Repeated`].
     List(Vec<String>),
 }
 
@@ -141,12 +143,14 @@ impl ParsedFlags {
             Kind::Uint => Value::Uint(go_text::parse_uint(text, 0)?),
             Kind::Duration => Value::Duration(go_text::parse_duration(text)?),
             Kind::Text => Value::Text(text.to_owned()),
-            Kind::List => {
+            Kind::List | Kind::Repeated => {
                 let mut list = match self.set.remove(flag.name) {
                     Some(Value::List(list)) => list,
                     _ => Vec::new(),
                 };
-                if !text.is_empty() {
+                if flag.kind == Kind::Repeated {
+                    list.push(text.to_owned());
+                } else if !text.is_empty() {
                     list.extend(text.split(',').map(str::to_owned));
                 }
                 Value::List(list)
@@ -297,6 +301,9 @@ impl ParsedFlags {
             return Some(value.clone());
         }
         let flag = self.long(name)?;
+        if flag.kind == Kind::Repeated {
+            return Some(Value::List(Vec::new()));
+        }
         let mut defaults = Self::default();
         // Cannot fail: a test parses the defaults of all flags.
         defaults.set(flag, flag.default).ok()?;
@@ -362,9 +369,10 @@ pub fn help(flags: &[&Flag]) -> String {
                 Kind::Duration => " duration",
                 Kind::Text => " string",
                 Kind::List => " strings",
+                Kind::Repeated => " stringArray",
             };
             let default = match (flag.kind, flag.default) {
-                (Kind::Bool, "false") | (Kind::Text, "") | (Kind::Int | Kind::Uint, "0") => {
+                (Kind::Bool, "false") | (Kind::Text | Kind::Repeated, "") | (Kind::Int | Kind::Uint, "0") => {
                     String::new()
                 }
                 (Kind::Text, default) => format!(" (default \"{default}\")"),

@@ -556,16 +556,13 @@ static BACKUP: [Command; 7] = [
         &backup::RUN,
         Action::Backup(BackupCommand::Run),
     ),
-    Command {
-        required: &["prefix"],
-        ..leaf(
-            "undo",
-            "<place> --prefix {prefix} --at {time} [options]",
-            "Puts keys of the running cluster back, and overwrites nothing written meanwhile",
-            &backup::UNDO,
-            Action::Backup(BackupCommand::Undo),
-        )
-    },
+    leaf(
+        "undo",
+        "<place> {--prefix|--pattern|--namespace} {keys} --at {time} [options]",
+        "Puts keys of the running cluster back, which undoes every write to them from that moment until the preview",
+        &backup::UNDO,
+        Action::Backup(BackupCommand::Undo),
+    ),
     leaf(
         "verify",
         "<place> [options]",

@@ -47,10 +47,16 @@ pub static EXAMPLES: &Table = &[
     ),
     (
         "backup undo",
-        &[example(
-            "A deleted prefix returns to the running cluster",
-            "etcdutl backup undo /var/lib/etcd-backup --prefix app/ --at 10m",
-        )],
+        &[
+            example(
+                "A deleted prefix returns to the running cluster",
+                "etcdutl backup undo /var/lib/etcd-backup --prefix app/ --at 10m",
+            ),
+            example(
+                "A deleted namespace of Kubernetes returns; stop the controller manager first",
+                "etcdutl backup undo /var/lib/etcd-backup --namespace team-a --at 10m",
+            ),
+        ],
     ),
     (
         "backup verify",

@@ -40,6 +40,8 @@ pub async fn client(values: &ParsedFlags) -> Result<Client, Failure> {
     let values = &with_variables(values)?;
     let mut config = Config::new(values.list("endpoints"));
     config.call_timeout = Some(CALL_TIMEOUT);
+    // `undo` writes values of any size that the cluster has accepted before.
+    config.max_send_bytes = usize::MAX;
     config.tls = client_tls(values)?.map(Arc::new);
     let client = Client::new(config).map_err(|error| Failure::new(BAD_ARGS, error.to_string()))?;
     let user = values.text("user");

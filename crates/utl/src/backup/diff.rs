@@ -1,31 +1,16 @@
 //! `backup diff`: prints what changed between two times or revisions.
 
 use ferrite_backup::Storage;
-use ferrite_backup::history::Target;
 use ferrite_backup::view::{self, Selection};
 use ferrite_cli::flags::ParsedFlags;
 
-use super::{bad, history, print, report_damage, time};
+use super::{history, print, report_damage, time};
 use crate::error::Failure;
 use crate::printer::OutputFormat;
 
-/// Parses an argument of `diff`, which is a time or a revision.
-fn moment(text: &str) -> Result<Target, Failure> {
-    if text.is_empty() {
-        return Ok(Target::Latest);
-    }
-    match text.strip_prefix("rev:") {
-        Some(revision) => match revision.parse() {
-            Ok(revision) if revision > 0 => Ok(Target::Revision(revision)),
-            _ => Err(bad(format!("{text:?} is not a revision such as rev:1000"))),
-        },
-        None => time(text),
-    }
-}
-
 pub(super) async fn run(storage: Storage, values: &ParsedFlags) -> Result<(), Failure> {
     let form = OutputFormat::parse(&values.text("write-out"))?;
-    let (from, to) = (moment(&values.text("from"))?, moment(&values.text("to"))?);
+    let (from, to) = (time(&values.text("from"))?, time(&values.text("to"))?);
     let selection = Selection::Prefix(values.text("prefix").into());
     let mut history = history(storage, values).await?;
     let from = history.choose(from).await?;

@@ -16,7 +16,7 @@ const AT: Flag = flag(
     "at",
     Kind::Text,
     "",
-    "the time to go back to: 2026-12-21T09:37:00Z, \"2026-12-21 09:37\" (in UTC) or 10m (ten minutes ago); the last saved change if not set",
+    "the time to go back to: 2026-12-21T09:37:00Z, \"2026-12-21 09:37\" (in UTC), 10:37+01:00 (today) or \"10 minutes ago\"; the last saved change if not set",
 );
 const REVISION: Flag = flag(
     "revision",
@@ -34,7 +34,7 @@ const WORK_DIR: Flag = flag(
     "work-dir",
     Kind::Text,
     "",
-    "directory for temporary files, with room for a database; $TMPDIR or /var/tmp if not set",
+    "directory for temporary files, with room for a database; if not set, $TMPDIR, /var/tmp or another writable one",
 );
 const PREFIX: Flag = flag(
     "prefix",
@@ -162,16 +162,63 @@ pub static DIFF: [Flag; 5] = [
     WORK_DIR,
 ];
 
-pub static UNDO: [Flag; 12] = [
+pub static UNDO: [Flag; 19] = [
     AT,
     CACERT,
     CERT,
+    flag(
+        "check-after",
+        Kind::Duration,
+        "2s",
+        "time to wait after the changes before checking that the keys are still there",
+    ),
     ENDPOINTS,
     IDENTITY,
     INSECURE,
     KEY,
-    PREFIX,
+    flag(
+        "kubernetes-prefix",
+        Kind::Text,
+        "/registry",
+        "the --etcd-prefix of the API server, for --namespace",
+    ),
+    flag(
+        "namespace",
+        Kind::List,
+        "",
+        "namespaces of Kubernetes, each with its objects and custom resources",
+    ),
+    flag(
+        "only-missing",
+        Kind::Bool,
+        "false",
+        "only bring back deleted keys; overwrite and delete none",
+    ),
+    flag(
+        "other-cluster",
+        Kind::Bool,
+        "false",
+        "allow another cluster than the one that the backup is of",
+    ),
+    flag(
+        "pattern",
+        Kind::Repeated,
+        "",
+        "a prefix in which * stands for any characters except /; can be repeated",
+    ),
+    flag(
+        "prefix",
+        Kind::Repeated,
+        "",
+        "the beginning of the keys; \"\" means all keys; can be repeated",
+    ),
     REVISION,
+    flag(
+        "show-values",
+        Kind::Bool,
+        "false",
+        "print the values in the preview; they may be secrets",
+    ),
     USER,
     WORK_DIR,
     flag(

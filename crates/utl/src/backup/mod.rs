@@ -6,6 +6,7 @@ mod diff;
 pub mod flags;
 mod get;
 mod list;
+mod preview;
 mod print;
 mod restore;
 mod run;
@@ -136,11 +137,16 @@ fn target(values: &ParsedFlags) -> Result<Target, Failure> {
     }
 }
 
-/// Parses a time. `now` means the last saved change, because later changes are not in the backup yet.
+/// Parses a time, or a revision such as `rev:1000`. `now` and an empty text mean the last saved change, because later
+/// changes are not in the backup yet.
 fn time(text: &str) -> Result<Target, Failure> {
-    match text.trim() {
-        "now" => Ok(Target::Latest),
-        text => Ok(Target::At(Moment::parse(text, Moment::now())?)),
+    let is_unset = text.is_empty();
+    let text = text.trim();
+    match text.strip_prefix("rev:").map(str::parse) {
+        Some(Ok(revision)) if revision > 0 => Ok(Target::Revision(revision)),
+        Some(_) => Err(bad(format!("{text:?} is not a revision such as rev:1000"))),
+        None if is_unset || text.eq_ignore_ascii_case("now") => Ok(Target::Latest),
+        None => Ok(Target::At(Moment::parse(text, Moment::now())?)),
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ferrite_backup::history::{History, Target};
 use ferrite_backup::view::{self, Selection};
-use ferrite_backup::{Identities, Storage, undo};
+use ferrite_backup::{Identities, Storage};
 use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, oracle, pb, run};
 use serde_json::Value;
 
@@ -55,7 +55,7 @@ async fn a_deleted_prefix_returns_and_nothing_newer_is_lost() {
         "--endpoints",
         &backup.endpoints,
     ];
-    let shown = backup.ok("undo", &undo);
+    let shown = backup.ok("undo", &[&undo[..], &["--show-values"]].concat());
     assert!(shown.contains("create \"app/c\" \"3\""), "{shown}");
     assert_eq!(get(&client, "app/c").await, None);
     backup.ok("undo", &[&undo[..], &["--yes"]].concat());
@@ -91,26 +91,6 @@ async fn a_file_that_is_replaced_during_a_read_is_found_again() {
     let keys = view::keys_at(&mut history, &chosen, &key).await;
     let keys = keys.expect("the keys");
     assert_eq!(keys.values().next().expect("a key").value, "then");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_undo_changes_no_key_that_was_written_meanwhile() {
-    let (_cluster, client) = one_member().await;
-    put(&client, "a", "then").await;
-    put(&client, "b", "then").await;
-    let all = Selection::Prefix("".into());
-    let earlier = undo::present(&client, &all).await.expect("the keys").keys;
-    delete(&client, "a").await;
-    delete(&client, "b").await;
-    let present = undo::present(&client, &all).await.expect("the keys");
-    let differences = view::differences(&earlier, &present.keys);
-    let (steps, _) = undo::plan(&client, differences).await.expect("a plan");
-    put(&client, "a", "meanwhile").await;
-    let outcome = undo::apply(&client, &present, &steps).await;
-    let outcome = outcome.expect("the changes");
-    assert_eq!((outcome.done, &outcome.skipped[..]), (1, &["a".into()][..]));
-    assert_eq!(get(&client, "a").await.as_deref(), Some("meanwhile"));
-    assert_eq!(get(&client, "b").await.as_deref(), Some("then"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
