@@ -4,10 +4,10 @@
 //! the last step. If the command fails, it deletes what it created, so that it can be repeated. After a crash there
 //! is no incomplete `member`. The snapshot file is only read.
 
-use std::fs::{DirBuilder, DirEntry, File, OpenOptions};
+use std::fs::{DirBuilder, DirEntry, File, OpenOptions, Permissions};
 use std::io::{Read, Write};
 use std::ops::ControlFlow;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -124,7 +124,10 @@ impl Restore {
     /// The data directory cannot be created or written.
     pub fn unnamed_file(&self) -> Result<File, Error> {
         let dir = nearest_existing(&self.data_dir);
-        tempfile::tempfile_in(dir).map_err(Error::io("create a file in", dir))
+        let file = tempfile::tempfile_in(dir).map_err(Error::io("create a file in", dir))?;
+        let private = file.set_permissions(Permissions::from_mode(0o600));
+        private.map_err(Error::io("chmod a file in", dir))?;
+        Ok(file)
     }
 
     /// Runs the restore.
