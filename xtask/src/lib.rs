@@ -3,8 +3,9 @@
 //! - [`check`]: formatting, lints and docs; [`check::fix`] applies the corrections.
 //! - [`manifests`]: validates the Kubernetes manifests against the schemas of Kubernetes.
 //! - [`deny`]: licences, bans and sources of the dependencies.
-//! - [`suite`]: the whole test suite. [`test_programs`] builds it, [`oracle`] provides etcd's programs and
-//!   [`clients`] those of other projects, [`walkthroughs`] runs the walkthrough, and [`rerun`] repeats a failed test.
+//! - [`suite`]: the whole test suite. [`test_programs`] builds it, [`oracle`] provides etcd's programs,
+//!   [`clients`] and [`kubernetes`] those of other projects, [`walkthroughs`] runs the walkthrough, and [`rerun`] repeats
+//!   a failed test.
 //! - [`engine`]: the Docker engine, which CI installs and starts if it is missing.
 //! - [`known_bugs`]: bugs injected into a copy of the source. A test must find each.
 //! - [`package`]: the Debian package, the tar file and the container image.
@@ -19,6 +20,7 @@ pub mod deny;
 pub mod engine;
 pub mod error;
 pub mod known_bugs;
+pub mod kubernetes;
 pub mod manifests;
 pub mod oracle;
 pub mod package;

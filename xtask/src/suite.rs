@@ -15,7 +15,7 @@ use crate::rerun;
 use crate::run::{cargo, line_of, say, say_time_since, succeeds};
 use crate::tally::{Failure, Reader, Tally};
 use crate::test_programs::{self, Program};
-use crate::{in_ci, oracle, root, setup, target_dir, walkthroughs};
+use crate::{in_ci, kubernetes, oracle, root, setup, target_dir, walkthroughs};
 
 /// What building and running the tests may take in CI; on two cores they take some thirty minutes.
 const LIMIT: Duration = Duration::from_secs(3300);
@@ -147,6 +147,10 @@ fn others_programs() -> Result<Vec<(&'static str, PathBuf)>> {
                 "tests with etcd {release} have no programs: {why}"
             )),
         }
+    }
+    match kubernetes::programs() {
+        Ok(dir) => variables.push((kubernetes::VARIABLE, dir)),
+        Err(why) => say(&format!("the test with Kubernetes has no programs: {why}")),
     }
     if let Err(why) = guides_need() {
         say(&format!(

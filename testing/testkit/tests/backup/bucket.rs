@@ -6,7 +6,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use ferrite_testkit::{Client, Cluster, Ports, WAIT_TIMEOUT, eventually};
-use http::{Request, Response};
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -20,8 +21,8 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::tool::{Backup, one_member, put};
 
-const ACCESS: &str = "test-access-key";
-const SECRET: &str = "test-secret-key";
+pub const ACCESS: &str = "test-access-key";
+pub const SECRET: &str = "test-secret-key";
 
 /// An answer of a storage server.
 pub type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, S3Error>> + Send>>;
@@ -54,19 +55,34 @@ pub async fn serve(
     })
 }
 
+/// Passes a request to the S3 server.
+type Next<'a> = &'a dyn Fn(Request<Incoming>) -> Answer;
+/// Answers a request itself, or passes it on.
+type Layer = dyn Fn(Request<Incoming>, Next<'_>) -> Answer + Send + Sync;
+
 /// An S3 server with the bucket `etcd`, on loopback.
 pub struct Server {
-    port: u16,
+    pub port: u16,
+    layer: Arc<Layer>,
     folder: PathBuf,
     running: Option<JoinHandle<()>>,
 }
 
 impl Server {
     pub async fn start(cluster: &Cluster) -> Self {
+        Self::start_behind(cluster, |request, next| next(request)).await
+    }
+
+    /// Starts a server whose requests pass through `layer`.
+    pub async fn start_behind(
+        cluster: &Cluster,
+        layer: impl Fn(Request<Incoming>, Next<'_>) -> Answer + Send + Sync + 'static,
+    ) -> Self {
         let folder = cluster.scratch().join("s3");
         fs::create_dir_all(folder.join("etcd")).expect("a bucket");
         let mut server = Self {
             port: Ports::default().take(),
+            layer: Arc::new(layer),
             folder,
             running: None,
         };
@@ -79,7 +95,10 @@ impl Server {
         let mut builder = S3ServiceBuilder::new(files);
         builder.set_auth(SimpleAuth::from_single(ACCESS, SECRET));
         let service = builder.build().into_shared();
-        let running = serve(self.port, move |request| service.call(request));
+        let layer = Arc::clone(&self.layer);
+        let running = serve(self.port, move |request| {
+            layer(request, &|request| service.call(request))
+        });
         self.running = Some(running.await);
     }
 
@@ -165,6 +184,53 @@ async fn keeps_and_returns(client: &Client, backup: &Backup) {
     assert_eq!(then, "1\n");
     let compared = backup.ok("verify", &["--endpoints", &backup.endpoints]);
     assert!(compared.contains("equal to the cluster"), "{compared}");
+}
+
+/// Amazon refuses an upload without a checksum if the bucket has a retention period.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bucket_with_object_lock_accepts_the_uploads() {
+    let (cluster, client) = one_member().await;
+    let server = Server::start_behind(&cluster, |request, next| {
+        let mut names = request.headers().keys().map(|name| name.as_str());
+        let has_checksum =
+            names.any(|name| name == "content-md5" || name.starts_with("x-amz-checksum-"));
+        if request.method() != Method::PUT || has_checksum {
+            return next(request);
+        }
+        let mut refusal = Response::new(Body::empty());
+        *refusal.status_mut() = StatusCode::BAD_REQUEST;
+        Box::pin(async { Ok(refusal) })
+    })
+    .await;
+    let backup = Backup::of(&cluster).at("s3://etcd/locked", server.variables());
+    keeps_and_returns(&client, &backup).await;
+}
+
+/// The files of the test's server cannot have such names, so that they are added to its listings.
+#[tokio::test(flavor = "multi_thread")]
+async fn foreign_objects_with_odd_names_are_ignored() {
+    let (cluster, client) = one_member().await;
+    let server = Server::start_behind(&cluster, |request, next| {
+        let is_listing = request.uri().query().is_some_and(|query| query.contains("list-type"));
+        let answer = next(request);
+        if !is_listing {
+            return answer;
+        }
+        Box::pin(async {
+            let body = answer.await?.into_body().collect().await;
+            let listing = body.expect("a listing").to_bytes();
+            let objects = ["one//notes", "one/../notes", "one/a&#10;b"].map(|key| {
+                format!("<Contents><Key>{key}</Key><Size>1</Size><LastModified>2026-12-21T09:37:00Z</LastModified></Contents>")
+            });
+            let end = "</ListBucketResult>";
+            let listing = String::from_utf8_lossy(&listing).replace(end, &(objects.concat() + end));
+            assert!(listing.contains("one//notes"), "{listing}");
+            Ok(Response::new(Body::from(listing)))
+        })
+    })
+    .await;
+    let backup = Backup::of(&cluster).at("s3://etcd/one", server.variables());
+    keeps_and_returns(&client, &backup).await;
 }
 
 /// Any place, with its credentials in the environment. Azurite, Microsoft's emulator, needs these:

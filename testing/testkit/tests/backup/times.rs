@@ -1,0 +1,53 @@
+//! A time that one command prints is valid for every command.
+
+use ferrite_testkit::{WAIT_TIMEOUT, eventually};
+
+use crate::tool::{Backup, one_member, put};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_command_accepts_the_times_that_others_print() {
+    let (cluster, client) = one_member().await;
+    let revision = put(&client, "k", "v").await;
+    let backup = Backup::of(&cluster);
+    let running = backup.start().await;
+    eventually("the backup covers a second", WAIT_TIMEOUT, async || {
+        let span = backup.list().remove(0);
+        (span["from"] != span["to"]).then_some(())
+    })
+    .await;
+    running.terminate().await;
+
+    let span = backup.list().remove(0);
+    let listed = |field: &str| span[field].as_str().expect("a time").to_owned();
+    let undo = |at: &str| {
+        backup.ok(
+            "undo",
+            &["--prefix=k", "--at", at, "--endpoints", &backup.endpoints],
+        )
+    };
+    let shown = undo(&listed("to"));
+    let chosen = shown
+        .strip_prefix("going back to ")
+        .and_then(|rest| rest.split_once(" ("));
+    let (chosen, _) = chosen.unwrap_or_else(|| panic!("{shown}"));
+    let full = backup.files("full-").remove(0);
+    let name = full.file_name().expect("a name").to_string_lossy();
+    let in_name = name.split('-').nth(2).expect("a time");
+    let times = [
+        &listed("from"),
+        &listed("to"),
+        chosen,
+        in_name,
+        &format!("rev:{revision}"),
+    ];
+    for (number, time) in times.into_iter().enumerate() {
+        assert_eq!(backup.ok("get", &["k", "--at", time]), "k\nv\n", "{time}");
+        assert_eq!(
+            backup.ok("diff", &["--prefix=k", "--from", time, "--to", time]),
+            ""
+        );
+        assert!(undo(time).contains("nothing to put back"), "{time}");
+        let data_dir = backup.scratch(&format!("data-{number}"));
+        backup.ok("restore", &["--at", time, "--data-dir", &data_dir]);
+    }
+}
