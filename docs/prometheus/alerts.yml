@@ -185,6 +185,28 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: changes are not saved for {{ $value | humanizeDuration }}"
           description: "`/health` of that address and the log of `etcdutl backup run` say why. See backup.md."
+      - alert: EtcdBackupNotRestorable
+        expr: ferrite_backup_restorable == 0
+        for: 15m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }}: the latest state cannot be restored from the backup"
+          description: "It has no full snapshot, or files are damaged or missing. `/health` of that address says why. See backup.md."
+      - alert: EtcdBackupSnapshotFailing
+        expr: ferrite_backup_full_failing_seconds > 600
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }}: full snapshots have been failing for {{ $value | humanizeDuration }}"
+          description: "Changes of users and roles are not saved. `/health` of that address says why. See backup.md."
+      - alert: EtcdBackupDamaged
+        expr: ferrite_backup_damaged_files > min_over_time(ferrite_backup_damaged_files[1d])
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }}: {{ $value }} files of the backup are damaged"
+          description: "`etcdutl backup list` names them, and the revisions that are lost. Check the disk or the bucket."
       - alert: EtcdBackupStopped
         expr: last_over_time(ferrite_backup_age_seconds[1d]) unless ferrite_backup_age_seconds
         for: 5m

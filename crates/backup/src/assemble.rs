@@ -1,28 +1,55 @@
-//! Builds a database file that holds the state of the cluster at a revision. Revisions, versions, leases and deletions
-//! are the same as in the cluster.
+//! Builds a database file that holds the state of the cluster at a revision.
+//!
+//! The result depends on the revision, and not on the snapshot from which it is built or on what was saved later. It is
+//! compacted at the revision, has no free pages and no alarms, and has exactly the leases that its keys are attached to.
+//! Only users and roles come from the snapshot.
 
-use std::collections::BTreeSet;
-use std::fs::{File, OpenOptions};
-use std::io::{Read, Seek, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::path::Path;
 
-use ferrite_bolt::{Db, Options};
-use ferrite_mvcc::schema::{Bucket, BucketKey, Revision};
+use ferrite_bolt::{Db, Options, ReadTx, WriteTx};
+use ferrite_mvcc::schema::{self, Bucket, BucketKey, Revision};
 use ferrite_proto::leasepb::Lease;
 use ferrite_proto::mvccpb::{Event, KeyValue, event::EventType};
 use prost::Message;
 
 use crate::changes::Record;
+use crate::database;
 use crate::error::Error;
 use crate::history::{self, Chosen, History};
+use crate::temporary::{self, WorkDir};
 
 /// Size at which buffered changes are committed, in bytes.
 const COMMIT_BYTES: usize = 32 << 20;
-/// Size of the copy buffer in bytes.
-const COPY_BYTES: usize = 1 << 20;
-/// Time to live of a lease that expired before the backup could read it. Its keys then expire soon after the restore.
-const UNKNOWN_TTL_SECONDS: i64 = 60;
+/// Size of the page cache, in bytes. The databases are read and written in order.
+const CACHE_BYTES: usize = 4 << 20;
+/// Fill ratio of pages. Revisions are appended in order, so that full pages are never split again.
+const FILL: f64 = 0.9;
+/// Time to live of a lease that had ended when the run asked for it. Its keys then expire soon after the restore.
+const ENDED_TTL_SECONDS: i64 = 60;
+/// Time to live of a lease about which the backup knows nothing, if it knows no other lease either. It leaves an
+/// operator time to act on the warning.
+const UNKNOWN_TTL_SECONDS: i64 = 86_400;
+
+/// The leases of a restored database.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Leases {
+    /// The time to live of each lease in seconds, by ID.
+    pub ttls: BTreeMap<i64, i64>,
+    /// The leases whose time to live is not in the backup. They get the longest one of the others, so that no key is
+    /// deleted too early.
+    pub guessed: Vec<i64>,
+}
+
+/// What a restored database contains besides its keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restored {
+    /// Its leases.
+    pub leases: Leases,
+    /// Whether authentication is enabled.
+    pub is_auth_enabled: bool,
+}
 
 /// Creates a database at `path`, which is missing or an empty file. It is on disk when this function returns.
 ///
@@ -32,71 +59,125 @@ pub async fn database(
     history: &mut History,
     chosen: &Chosen,
     path: &Path,
+    progress: impl FnMut(u64),
+) -> Result<Restored, Error> {
+    let replayed = replay(history, chosen, progress).await?;
+    let mut target = Writer::open(path)?;
+    let leases = replayed.compact(history.work(), |key, value| target.put(key, value.to_vec()))?;
+    target.commit()?;
+    let mut tx = target.db.begin_write()?;
+    let source = replayed.db().begin_read()?;
+    copy_other_buckets(&source, &mut tx)?;
+    for (&id, &ttl) in &leases.ttls {
+        let lease = Lease {
+            id,
+            ttl,
+            remaining_ttl: 0,
+        };
+        let bucket = Bucket::Lease.name().as_bytes();
+        tx.put(bucket, &id.to_be_bytes(), &lease.encode_to_vec())?;
+    }
+    let revision = Revision::new(chosen.revision, 0).encode();
+    for name in [schema::SCHEDULED_COMPACT, schema::FINISHED_COMPACT] {
+        tx.put(Bucket::Meta.name().as_bytes(), name.as_bytes(), &revision)?;
+    }
+    tx.commit()?;
+    target.db.make_durable()?;
+    Ok(Restored {
+        leases,
+        is_auth_enabled: database::auth(&source)?.is_enabled,
+    })
+}
+
+/// Creates all buckets, and copies those that do not depend on the revision.
+fn copy_other_buckets(from: &ReadTx, to: &mut WriteTx) -> Result<(), Error> {
+    for bucket in Bucket::ALL {
+        let name = bucket.name().as_bytes();
+        let mut target = to.create_bucket_if_missing(name)?;
+        // An alarm is about a member of the old cluster, and would make the new one refuse writes.
+        let is_copied = !matches!(bucket, Bucket::Key | Bucket::Lease | Bucket::Alarm);
+        if is_copied {
+            database::scan(from, bucket, |key, value| Ok(target.put(key, value)?))?;
+        }
+    }
+    Ok(())
+}
+
+/// Applies the changes up to a revision to a snapshot, in a temporary file.
+///
+/// # Errors
+/// The same as for [`database`].
+pub async fn replay(
+    history: &mut History,
+    chosen: &Chosen,
     mut progress: impl FnMut(u64),
-) -> Result<(), Error> {
-    let start = |source: File| Writer::create(source, path);
+) -> Result<Replayed, Error> {
+    let start = |file| Replayed::open(file, chosen.revision);
     let mut changes = 0;
-    let writer = history
-        .replay(chosen, start, |writer: &mut Writer, record| match record {
+    let apply = |replayed: &mut Replayed, record| {
+        match record {
             Record::Event(event) => {
                 changes += 1;
                 progress(changes);
-                writer.event(event)
+                replayed.event(event)?;
             }
-            Record::Lease(lease) => writer.lease(lease),
-            Record::Time(_) => Ok(()),
-        })
-        .await?;
-    writer.finish()
+            Record::Lease(lease) if lease.ttl > 0 => {
+                replayed.ttls.insert(lease.id, lease.ttl);
+            }
+            Record::Lease(lease) | Record::LaterLease(lease) => {
+                replayed.ttls.entry(lease.id).or_insert(lease.ttl);
+            }
+            Record::Time(_) => {}
+        }
+        Ok(())
+    };
+    let mut replayed = history.replay(chosen, start, apply).await?;
+    replayed.writer.commit()?;
+    Ok(replayed)
 }
 
-struct Writer {
-    db: Db,
+/// A snapshot with the changes after it. Revisions, versions and deletions are the same as in the cluster.
+#[derive(Debug)]
+pub struct Replayed {
+    writer: Writer,
+    /// The file of the database, which has no name.
+    _file: File,
+    revision: i64,
     /// Revision of the last change, and its position in the transaction.
     at: Revision,
-    changes: Vec<(BucketKey, Vec<u8>)>,
-    bytes: usize,
-    leases: Vec<Lease>,
-    /// IDs of the leases that are in the database or in `leases`.
-    known: BTreeSet<i64>,
+    /// The last known time to live of each lease; 0 if it had ended when the run asked for it.
+    ttls: BTreeMap<i64, i64>,
 }
 
-impl Writer {
-    fn create(mut source: File, path: &Path) -> Result<Self, Error> {
-        let mut target = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(path)
-            .map_err(Error::io("create", path))?;
-        let mut buffer = vec![0; COPY_BYTES];
-        loop {
-            match source
-                .read(&mut buffer)
-                .map_err(Error::io("copy to", path))?
-            {
-                0 => break,
-                read => target
-                    .write_all(&buffer[..read])
-                    .map_err(Error::io("write", path))?,
-            }
-        }
-        source.rewind().map_err(Error::io("copy to", path))?;
-        drop(target);
-        // The file is useless until it is complete. It is synced once, at the end.
-        let options = Options {
-            no_sync: true,
-            ..Options::default()
-        };
+/// The only field of `KeyValue` that a compaction needs. Values are not copied.
+#[derive(Clone, PartialEq, Message)]
+struct LeaseOnly {
+    #[prost(int64, tag = "6")]
+    lease: i64,
+}
+
+impl Replayed {
+    fn open(file: File, revision: i64) -> Result<Self, Error> {
+        let writer = Writer::open(&temporary::path_of(&file))?;
+        let mut ttls = BTreeMap::new();
+        database::scan(&writer.db.begin_read()?, Bucket::Lease, |_, value| {
+            let lease: Lease = database::decode(value)?;
+            ttls.insert(lease.id, lease.ttl);
+            Ok(())
+        })?;
         Ok(Self {
-            db: Db::open(path, options)?,
+            writer,
+            _file: file,
+            revision,
             at: Revision::default(),
-            changes: Vec::new(),
-            bytes: 0,
-            leases: Vec::new(),
-            known: BTreeSet::new(),
+            ttls,
         })
+    }
+
+    /// The database. Its leases are those of the snapshot.
+    #[must_use]
+    pub fn db(&self) -> &Db {
+        &self.writer.db
     }
 
     fn event(&mut self, event: Event) -> Result<(), Error> {
@@ -110,9 +191,6 @@ impl Writer {
         let Some(kv) = event.kv else {
             return Ok(());
         };
-        if !tombstone && kv.lease != 0 && !self.known.contains(&kv.lease) {
-            self.lease_of(kv.lease)?;
-        }
         let stored = if tombstone {
             KeyValue {
                 key: kv.key,
@@ -125,7 +203,63 @@ impl Writer {
             revision: self.at,
             tombstone,
         };
-        let value = stored.encode_to_vec();
+        self.writer.put(key, stored.encode_to_vec())
+    }
+
+    /// Visits the changes that a compaction at the revision keeps. Returns the leases of their keys.
+    pub(crate) fn compact(
+        &self,
+        work: &WorkDir,
+        mut keep: impl FnMut(BucketKey, &[u8]) -> Result<(), Error>,
+    ) -> Result<Leases, Error> {
+        let mut attached = BTreeSet::new();
+        let tx = self.db().begin_read()?;
+        database::visit_kept(&tx, self.revision, work, |key, value| {
+            let LeaseOnly { lease } = database::decode(value)?;
+            attached.extend((lease != 0).then_some(lease));
+            keep(key, value)
+        })?;
+        let mut leases = Leases::default();
+        for id in attached {
+            let Some(&ttl) = self.ttls.get(&id) else {
+                leases.guessed.push(id);
+                continue;
+            };
+            let ttl = if ttl > 0 { ttl } else { ENDED_TTL_SECONDS };
+            leases.ttls.insert(id, ttl);
+        }
+        let longest = leases.ttls.values().max();
+        let guess = longest.map_or(UNKNOWN_TTL_SECONDS, |ttl| ENDED_TTL_SECONDS.max(*ttl));
+        let guessed = leases.guessed.iter().map(|id| (*id, guess));
+        leases.ttls.extend(guessed);
+        Ok(leases)
+    }
+}
+
+/// Appends changes to the key bucket of a database.
+#[derive(Debug)]
+struct Writer {
+    db: Db,
+    changes: Vec<(BucketKey, Vec<u8>)>,
+    bytes: usize,
+}
+
+impl Writer {
+    fn open(path: &Path) -> Result<Self, Error> {
+        let options = Options {
+            // The file is useless until it is complete. It is synced at most once, at the end.
+            no_sync: true,
+            cache_bytes: CACHE_BYTES,
+            ..Options::default()
+        };
+        Ok(Self {
+            db: Db::open(path, options)?,
+            changes: Vec::new(),
+            bytes: 0,
+        })
+    }
+
+    fn put(&mut self, key: BucketKey, value: Vec<u8>) -> Result<(), Error> {
         self.bytes += value.len();
         self.changes.push((key, value));
         if self.bytes >= COMMIT_BYTES {
@@ -134,50 +268,15 @@ impl Writer {
         Ok(())
     }
 
-    /// Adds a lease if the database does not have it, because a server does not attach keys to a missing lease.
-    fn lease_of(&mut self, id: i64) -> Result<(), Error> {
-        self.known.insert(id);
-        let tx = self.db.begin_read()?;
-        let stored = match tx.bucket(Bucket::Lease.name().as_bytes())? {
-            Some(leases) => leases.get(&id.to_be_bytes())?,
-            None => None,
-        };
-        if stored.is_none() {
-            self.leases.push(Lease {
-                id,
-                ttl: UNKNOWN_TTL_SECONDS,
-                remaining_ttl: 0,
-            });
-        }
-        Ok(())
-    }
-
-    fn lease(&mut self, lease: Lease) -> Result<(), Error> {
-        self.known.insert(lease.id);
-        self.leases.push(lease);
-        Ok(())
-    }
-
     fn commit(&mut self) -> Result<(), Error> {
         let mut tx = self.db.begin_write()?;
-        let mut leases = tx.create_bucket_if_missing(Bucket::Lease.name().as_bytes())?;
-        for lease in self.leases.drain(..) {
-            leases.put(&lease.id.to_be_bytes(), &lease.encode_to_vec())?;
-        }
         let mut keys = tx.create_bucket_if_missing(Bucket::Key.name().as_bytes())?;
-        // Revisions are appended in order, so that full pages are never split again.
-        keys.set_fill_percent(0.9);
+        keys.set_fill_percent(FILL);
         for (key, value) in self.changes.drain(..) {
             keys.put(&key.encode(), &value)?;
         }
         self.bytes = 0;
         tx.commit()?;
-        Ok(())
-    }
-
-    fn finish(mut self) -> Result<(), Error> {
-        self.commit()?;
-        self.db.make_durable()?;
         Ok(())
     }
 }

@@ -1,12 +1,13 @@
 //! What a backup contains, from the names of its files: which revisions and times can be restored, where gaps are, and
 //! which files a revision needs.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::error::Error;
 use crate::moment::Moment;
-use crate::names::{self, ChangesName, FileName, FullName};
-use crate::state::{SeriesInfo, State};
+use crate::names::{self, ChangesName, FileName, FullName, Mark};
+use crate::state::{SeriesInfo, State, UnsavedAuth};
 use crate::storage::{Storage, Stored};
 
 /// A file of a series.
@@ -33,6 +34,8 @@ pub struct Series {
     pub changes: Vec<File<ChangesName>>,
     /// Paths of files whose length is not the one in their name. They are ignored.
     pub cut: Vec<String>,
+    /// Paths of the marks of files.
+    pub marks: BTreeSet<String>,
 }
 
 /// A revision and its time.
@@ -76,6 +79,9 @@ pub enum Located<'a> {
     /// The latest revision is in this file, or is the one before it. The arrival times in the file decide. The number
     /// is the earliest revision that can be restored.
     Within(&'a Series, &'a File<ChangesName>, i64),
+    /// This revision was the latest one at an earlier time. The file has the next changes; it shows whether they may have
+    /// been made in between.
+    Between(&'a Series, Point, &'a File<ChangesName>),
 }
 
 /// The content of a backup.
@@ -139,9 +145,15 @@ impl Catalog {
                 name: folder.to_owned(),
                 ..Series::default()
             });
-            let Some(name) = FileName::parse(name) else {
+            let stored = names::without_mark(name);
+            let is_mark = stored != name;
+            let Some(name) = FileName::parse(stored) else {
                 continue;
             };
+            if is_mark {
+                found.marks.insert(file.name);
+                continue;
+            }
             let sum = match &name {
                 FileName::Full(full) => full.sum,
                 FileName::Changes(changes) => changes.sum,
@@ -161,7 +173,7 @@ impl Catalog {
             one.fulls
                 .sort_by_key(|full| (full.name.revision, full.name.time));
             one.changes
-                .sort_by_key(|changes| (changes.name.from, changes.name.to));
+                .sort_by_key(|File { name, .. }| (name.from, name.to, Reverse(name.end)));
         }
         Self {
             series,
@@ -176,6 +188,37 @@ impl Catalog {
             series.fulls.iter().any(|full| full.path == path)
                 || series.changes.iter().any(|changes| changes.path == path)
         })
+    }
+
+    /// Paths of the files that a run has found to be damaged.
+    #[must_use]
+    pub fn marked_damaged(&self) -> BTreeSet<String> {
+        let mut found = BTreeSet::new();
+        for series in &self.series {
+            let fulls = series.fulls.iter().map(|full| &full.path);
+            let all = fulls.chain(series.changes.iter().map(|changes| &changes.path));
+            let marked = all.filter(|path| series.is_marked(path, Mark::Damaged));
+            found.extend(marked.cloned());
+        }
+        found
+    }
+
+    /// Whether the latest snapshot or the latest changes are encrypted.
+    pub(crate) fn is_encrypted(&self) -> bool {
+        let mut series = self.series.iter().rev();
+        let latest = series.find(|one| !one.fulls.is_empty() || !one.changes.is_empty());
+        latest.is_some_and(|one| {
+            one.fulls.last().is_some_and(|full| full.name.encrypted)
+                || one.changes.last().is_some_and(|file| file.name.encrypted)
+        })
+    }
+
+    /// The change of users, roles or the auth switch that no snapshot of a series contains.
+    pub(crate) fn unsaved_auth(&self, series: &Series) -> Option<UnsavedAuth> {
+        let state = self.state.as_ref()?;
+        let unsaved = state.unsaved_auth.filter(|_| state.series == series.name)?;
+        let last = series.fulls.last()?;
+        (last.name.time.0 < unsaved.noticed_ms).then_some(unsaved)
     }
 
     /// Removes damaged files, so that no plan uses them.
@@ -237,22 +280,43 @@ impl Catalog {
         })
     }
 
-    /// Finds the files for a revision in a series, or in the latest series that has it.
+    /// Finds the series that has a revision.
     ///
     /// # Errors
-    /// The revision cannot be restored.
-    pub fn plan(&self, series: Option<&str>, revision: i64) -> Result<Plan<'_>, Error> {
-        self.series
-            .iter()
-            .rev()
-            .filter(|one| series.is_none_or(|name| one.name == name))
-            .find_map(|one| one.plan(revision))
-            .ok_or_else(|| {
-                Error::NotCovered(format!(
-                    "the backup does not contain revision {revision}; {}",
-                    self.summary()
-                ))
-            })
+    /// No series has the revision, or more than one has it.
+    pub fn series_of(&self, revision: i64) -> Result<&Series, Error> {
+        let mut found = Vec::new();
+        for series in &self.series {
+            let mut spans = self.spans(series).into_iter();
+            let span = spans.find(|one| (one.from.revision..=one.to.revision).contains(&revision));
+            found.extend(span.map(|span| (series, span)));
+        }
+        if let [(series, _)] = found[..] {
+            return Ok(series);
+        }
+        if found.is_empty() {
+            return Err(self.lacks(revision));
+        }
+        let choices = found.iter().map(|(series, Span { from, to, .. })| {
+            format!(
+                "--series {} ({} to {})",
+                series.number(),
+                from.time,
+                to.time
+            )
+        });
+        Err(Error::NotCovered(format!(
+            "revision {revision} is ambiguous, because the cluster was replaced or restored: add {}",
+            choices.collect::<Vec<_>>().join(" or ")
+        )))
+    }
+
+    /// The error for a revision that cannot be restored.
+    pub(crate) fn lacks(&self, revision: i64) -> Error {
+        let summary = self.summary();
+        Error::NotCovered(format!(
+            "the backup does not contain revision {revision}; {summary}"
+        ))
     }
 
     /// Finds the revision that was the latest one at the given time.
@@ -261,9 +325,14 @@ impl Catalog {
     /// The time is outside the backup or in a gap, or the clock showed it more than once.
     pub fn locate(&self, at: Moment) -> Result<Located<'_>, Error> {
         let mut hits: Vec<Located<'_>> = Vec::new();
+        let mut rounded = None;
         for series in &self.series {
             for span in self.spans(series) {
                 hits.extend(locate_in(series, &span, at));
+                // Commands print the start of a span in whole seconds.
+                if at.0 == span.from.time.0 - span.from.time.0.rem_euclid(1000) {
+                    rounded.get_or_insert(Located::Revision(series, span.from.revision));
+                }
             }
         }
         if hits.len() > 1 {
@@ -271,6 +340,7 @@ impl Catalog {
                 .iter()
                 .map(|hit| match hit {
                     Located::Revision(_, revision) => revision.to_string(),
+                    Located::Between(_, known, _) => known.revision.to_string(),
                     Located::Within(_, file, _) => format!("{}–{}", file.name.from, file.name.to),
                 })
                 .collect();
@@ -279,7 +349,7 @@ impl Catalog {
                 revisions.join(" and ")
             )));
         }
-        hits.pop().ok_or_else(|| {
+        hits.pop().or(rounded).ok_or_else(|| {
             Error::NotCovered(format!(
                 "the backup does not contain {at}; {}",
                 self.summary()
@@ -288,7 +358,7 @@ impl Catalog {
     }
 
     /// One line about what can be restored.
-    fn summary(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         let spans: Vec<String> = self
             .series
             .iter()
@@ -315,14 +385,13 @@ fn locate_in<'a>(series: &'a Series, span: &Span, at: Moment) -> Vec<Located<'a>
     let mut was_hit = false;
     for file in series.chain(first) {
         let (start, end) = (file.name.start, file.name.end);
-        // No run watched the cluster between two files. The later file contains the changes from this period, but not
-        // their times. Only the revision before them is certain.
+        // No run has saved a change between two files, and there may have been none to watch the cluster.
         let between = known.time <= at && at < start;
         let within = start.max(span.from.time.min(end)) <= at && at <= end;
         // Consecutive files share one boundary time. Any other repeated time means that the clock was set back.
         let is_shared = was_hit && at == start;
         if between {
-            hits.push(Located::Revision(series, known.revision.max(first)));
+            hits.push(Located::Between(series, known, file));
         } else if within && !is_shared {
             hits.push(Located::Within(series, file, first));
         }
@@ -339,6 +408,17 @@ fn locate_in<'a>(series: &'a Series, span: &Span, at: Moment) -> Vec<Located<'a>
 }
 
 impl Series {
+    /// The number by which `--series` selects this series.
+    #[must_use]
+    pub fn number(&self) -> u64 {
+        names::series_number(&self.name).unwrap_or_default()
+    }
+
+    /// Whether a file of this series has a mark.
+    pub(crate) fn is_marked(&self, path: &str, mark: Mark) -> bool {
+        !self.marks.is_empty() && self.marks.contains(&mark.of(path))
+    }
+
     /// Returns the files with the changes after a revision, up to the first gap. The first file may begin before the
     /// revision.
     pub fn chain(&self, after: i64) -> Vec<&File<ChangesName>> {
@@ -365,11 +445,11 @@ impl Series {
         chain
     }
 
-    /// Finds the files for a revision.
-    fn plan(&self, revision: i64) -> Option<Plan<'_>> {
+    /// Finds the files for a revision, with the latest snapshot that `is_allowed` accepts.
+    pub fn plan(&self, revision: i64, is_allowed: impl Fn(&FullName) -> bool) -> Option<Plan<'_>> {
         let fulls = self.fulls.iter().rev();
         fulls
-            .filter(|full| full.name.revision <= revision)
+            .filter(|full| full.name.revision <= revision && is_allowed(&full.name))
             .find_map(|full| {
                 let mut changes = self.chain(full.name.revision);
                 let needed = changes.partition_point(|file| file.name.to < revision) + 1;
@@ -444,11 +524,12 @@ mod tests {
         ];
         let catalog = Catalog::of(files.clone());
         assert_eq!(reach(&catalog), [(10, 20), (27, 30)]);
-        let plan = catalog.plan(None, 18).expect("18 is there");
-        assert_eq!((plan.full.name.revision, plan.changes.len()), (10, 2));
-        assert_eq!(catalog.plan(None, 10).expect("the full").changes.len(), 0);
+        let plan = |revision| catalog.series[0].plan(revision, |_| true);
+        let middle = plan(18).expect("18 is there");
+        assert_eq!((middle.full.name.revision, middle.changes.len()), (10, 2));
+        assert_eq!(plan(10).expect("the full").changes.len(), 0);
         for revision in [9, 21, 26, 31] {
-            assert!(catalog.plan(None, revision).is_err(), "{revision}");
+            assert!(plan(revision).is_none(), "{revision}");
         }
         // A truncated file leaves a gap.
         files[3].bytes -= 1;
@@ -469,7 +550,7 @@ mod tests {
         ]);
         let at = |time| catalog.locate(Moment(time));
         assert!(matches!(at(150), Ok(Located::Within(_, file, 10)) if file.name.from == 11));
-        assert!(matches!(at(250), Ok(Located::Revision(_, 12))));
+        assert!(matches!(at(250), Ok(Located::Between(_, known, _)) if known.revision == 12));
         assert!(matches!(at(320), Ok(Located::Within(_, file, _)) if file.name.from == 13));
         assert!(at(99).is_err() && at(401).is_err());
         let text = catalog.locate(Moment(370)).expect_err("twice").to_string();

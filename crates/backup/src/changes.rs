@@ -23,12 +23,15 @@ const RECORD_MAX: u32 = 1 << 30;
 /// An entry of a block.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Record {
-    /// The changes that follow arrived at this time.
+    /// The changes that follow arrived at this time. If another time comes directly before it, they were made at unknown
+    /// times between the two.
     Time(Moment),
     /// A change.
     Event(Event),
-    /// A lease that changes refer to.
+    /// A lease that earlier changes refer to. Its time to live is 0 if it had ended when the run asked for it.
     Lease(Lease),
+    /// A lease that is recorded after the revision to restore, in the same block. Only a replay delivers this.
+    LaterLease(Lease),
 }
 
 /// Writes a block.
@@ -99,6 +102,8 @@ pub struct Reader<'a> {
     crc: u32,
     /// Whether the next bytes are inside a block.
     inside: bool,
+    /// Number of blocks that have begun.
+    blocks: usize,
     last: i64,
     buffer: Vec<u8>,
 }
@@ -110,9 +115,15 @@ impl<'a> Reader<'a> {
             source,
             crc: 0,
             inside: false,
+            blocks: 0,
             last: 0,
             buffer: Vec::new(),
         }
+    }
+
+    /// The number of the block that the last record was in, from 1.
+    pub fn block(&self) -> usize {
+        self.blocks
     }
 
     fn damaged(&self, reason: impl Into<String>) -> Error {
@@ -153,6 +164,7 @@ impl<'a> Reader<'a> {
         }
         self.crc = crc32c::crc32c(&magic);
         self.inside = true;
+        self.blocks += 1;
         Ok(true)
     }
 

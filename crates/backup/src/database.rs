@@ -26,6 +26,20 @@ const KEY_BYTES: usize = 16;
 /// Size of an entry in a temporary file: the key, and the position of the revision in the file.
 const ENTRY_BYTES: usize = KEY_BYTES + 8;
 
+/// Keys of the auth bucket.
+const AUTH_REVISION: &[u8] = b"authRevision";
+const AUTH_ENABLED: &[u8] = b"authEnabled";
+
+/// The state of users, roles and the auth switch. Later states compare as greater: only the enabling of authentication
+/// does not raise the revision.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Auth {
+    /// The auth revision.
+    pub revision: u64,
+    /// Whether authentication is enabled.
+    pub is_enabled: bool,
+}
+
 /// The only field of `KeyValue` that is needed here. Values are not copied.
 #[derive(Clone, PartialEq, Message)]
 struct KeyOnly {
@@ -35,6 +49,71 @@ struct KeyOnly {
 
 fn damaged(reason: impl Into<String>) -> Error {
     ContentError::Damaged(reason.into()).into()
+}
+
+/// Decodes a stored message.
+pub(crate) fn decode<M: Message + Default>(value: &[u8]) -> Result<M, Error> {
+    M::decode(value).map_err(|error| damaged(error.to_string()))
+}
+
+/// Visits the keys and values of a bucket in ascending order. A missing bucket has none.
+pub(crate) fn scan(
+    tx: &ReadTx,
+    bucket: Bucket,
+    visit: impl FnMut(&[u8], &[u8]) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let bucket = tx.bucket(bucket.name().as_bytes())?;
+    bucket.map_or(Ok(()), |bucket| scan_until(&bucket, None, visit))
+}
+
+fn scan_until(
+    bucket: &BoltBucket,
+    end: Option<&[u8]>,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let mut failed = None;
+    bucket.scan(&[], end, &mut |key, value| match visit(key, value) {
+        Ok(()) => ControlFlow::Continue(()),
+        Err(error) => {
+            failed = Some(error);
+            ControlFlow::Break(())
+        }
+    })?;
+    failed.map_or(Ok(()), Err)
+}
+
+/// Reads the state of users, roles and the auth switch.
+pub(crate) fn auth(tx: &ReadTx) -> Result<Auth, Error> {
+    let mut auth = Auth::default();
+    scan(tx, Bucket::Auth, |key, value| {
+        match key {
+            AUTH_REVISION => auth.revision = value.try_into().map_or(0, u64::from_be_bytes),
+            AUTH_ENABLED => auth.is_enabled = value == [1],
+            _ => {}
+        }
+        Ok(())
+    })?;
+    Ok(auth)
+}
+
+/// Visits the changes that a compaction at `revision` keeps, in ascending order: the last put of each key that exists,
+/// and the deletions of this revision, which a watch from it must deliver.
+pub(crate) fn visit_kept(
+    tx: &ReadTx,
+    revision: i64,
+    work: &WorkDir,
+    mut keep: impl FnMut(BucketKey, &[u8]) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let Some(keys) = tx.bucket(Bucket::Key.name().as_bytes())? else {
+        return Ok(());
+    };
+    let kept = visible(&keys, revision, work)?;
+    let mut position = 0;
+    visit(&keys, revision, |at, _, value| {
+        let is_kept = has(&kept, position) || (at.tombstone && at.revision.main == revision);
+        position += 1;
+        if is_kept { keep(at, value) } else { Ok(()) }
+    })
 }
 
 /// The revision of the last compaction, finished or not; −1 if there was none.
@@ -126,20 +205,10 @@ fn visit(
     mut visit: impl FnMut(BucketKey, &[u8], &[u8]) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let end = Revision::new(last.saturating_add(1), 0).encode();
-    let mut failed = None;
-    keys.scan(&[], Some(&end), &mut |key, value| {
-        let visited = BucketKey::decode(key)
-            .map_err(|error| damaged(error.to_string()))
-            .and_then(|at| visit(at, key, value));
-        match visited {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(error) => {
-                failed = Some(error);
-                ControlFlow::Break(())
-            }
-        }
-    })?;
-    failed.map_or(Ok(()), Err)
+    scan_until(keys, Some(&end), |key, value| {
+        let at = BucketKey::decode(key).map_err(|error| damaged(error.to_string()))?;
+        visit(at, key, value)
+    })
 }
 
 fn has(bits: &[u8], position: usize) -> bool {

@@ -8,11 +8,11 @@ use std::path::PathBuf;
 
 use ferrite_proto::mvccpb::Event;
 
-use crate::catalog::{Catalog, Located};
+use crate::catalog::{self, Catalog, Located, Plan, Series};
 use crate::changes::{self, Reader, Record};
 use crate::error::Error;
 use crate::moment::Moment;
-use crate::names::Checksum;
+use crate::names::{ChangesName, Checksum, FullName};
 use crate::seal::{self, Identities};
 use crate::storage::Storage;
 use crate::temporary::WorkDir;
@@ -42,6 +42,8 @@ pub struct Chosen {
     pub revision: i64,
     /// ID of the cluster that the backup is of.
     pub cluster_id: u64,
+    /// The state that was requested.
+    pub target: Target,
 }
 
 /// A backup that is open for reading.
@@ -52,6 +54,13 @@ pub struct History {
     keys: Identities,
     catalog: Catalog,
     damaged: BTreeSet<String>,
+    /// The number of the only series that is read.
+    series: Option<u64>,
+    /// The ID of the only snapshot that is read.
+    snapshot: Option<String>,
+    /// The snapshot of the last replay.
+    used: Option<FullName>,
+    warnings: Vec<String>,
 }
 
 impl History {
@@ -71,7 +80,53 @@ impl History {
             keys,
             catalog,
             damaged: BTreeSet::new(),
+            series: None,
+            snapshot: None,
+            used: None,
+            warnings: Vec::new(),
         })
+    }
+
+    /// Reads only the series with this number.
+    ///
+    /// # Errors
+    /// There is no such series.
+    pub fn select_series(&mut self, number: u64) -> Result<(), Error> {
+        self.series = Some(number);
+        self.catalog.series.retain(|one| one.number() == number);
+        match self.catalog.series.is_empty() {
+            true => Err(Error::NotCovered(format!(
+                "the backup has no series {number}; `etcdutl backup list` shows the series"
+            ))),
+            false => Ok(()),
+        }
+    }
+
+    /// Reads only the snapshot with this ID, even if it is damaged and another one could replace it.
+    pub fn select_snapshot(&mut self, id: &str) {
+        self.snapshot = Some(id.trim().to_ascii_lowercase());
+    }
+
+    /// Lists the backup again.
+    pub(crate) async fn list_again(&mut self) -> Result<(), Error> {
+        let mut catalog = Catalog::read_existing(&self.storage).await?;
+        let is_selected = |one: &Series| self.series.is_none_or(|number| one.number() == number);
+        catalog.series.retain(is_selected);
+        catalog.without(&self.damaged);
+        self.catalog = catalog;
+        Ok(())
+    }
+
+    /// The snapshot from which the last state was read.
+    #[must_use]
+    pub fn used(&self) -> Option<&FullName> {
+        self.used.as_ref()
+    }
+
+    /// Why the chosen states may be older than the requested ones.
+    #[must_use]
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
     /// What the backup contains.
@@ -93,62 +148,111 @@ impl History {
     /// Finds the revision of the requested state.
     ///
     /// # Errors
-    /// The backup does not contain it.
+    /// The backup does not contain it, or contains it more than once.
     pub async fn choose(&mut self, target: Target) -> Result<Chosen, Error> {
         let (series, revision) = match target {
-            Target::Latest => {
-                let latest = self.catalog.latest();
-                let (series, point) = latest.ok_or_else(|| {
-                    Error::NotCovered("the backup has no complete full snapshot".to_owned())
-                })?;
-                (series.name.clone(), point.revision)
-            }
+            Target::Latest => self.latest()?,
             Target::Revision(revision) => {
-                let plan = self.catalog.plan(None, revision)?;
-                let series = plan.full.path.split_once('/').map_or("", |(name, _)| name);
-                (series.to_owned(), revision)
+                (self.catalog.series_of(revision)?.name.clone(), revision)
             }
-            Target::At(at) => loop {
-                let (series, path, name, first) = match self.catalog.locate(at)? {
-                    Located::Revision(series, revision) => break (series.name.clone(), revision),
-                    Located::Within(series, file, first) => (
-                        series.name.clone(),
-                        file.path.clone(),
-                        file.name.clone(),
-                        first,
-                    ),
-                };
-                let mut last = name.from - 1;
-                let mut arrived = Moment(i64::MIN);
-                let read = self.records(&path, name.sum, name.encrypted, |record| {
-                    match record {
-                        Record::Time(time) => arrived = time,
-                        Record::Event(event) if arrived <= at => last = changes::revision(&event),
-                        Record::Event(_) | Record::Lease(_) => {}
-                    }
-                    Ok(())
-                });
-                match read.await {
-                    Ok(()) => break (series, last.max(first)),
-                    Err(error) => self.recover(error).await?,
-                }
-            },
+            Target::At(at) => self.locate(at).await?,
         };
-        let cluster_id = self
-            .catalog
-            .series
-            .iter()
-            .find(|one| one.name == series)
-            .map_or(0, |one| one.cluster_id);
         Ok(Chosen {
+            cluster_id: self.series_named(&series).map_or(0, |one| one.cluster_id),
             series,
             revision,
-            cluster_id,
+            target,
         })
     }
 
+    /// Finds a series by the name of its directory.
+    #[must_use]
+    pub fn series_named(&self, name: &str) -> Option<&Series> {
+        self.catalog.series.iter().find(|one| one.name == name)
+    }
+
+    fn latest(&mut self) -> Result<(String, i64), Error> {
+        let (series, point) = self.catalog.latest().ok_or_else(|| {
+            Error::NotCovered("the backup has no complete full snapshot".to_owned())
+        })?;
+        let is_current = self.catalog.state.as_ref().is_some_and(|state| {
+            state.series == series.name
+                && state.revision <= point.revision
+                && !state.stopped
+                && !state.is_old(Moment::now())
+        });
+        let warning = format!(
+            "the backup ends at {} with revision {}; later changes are missing, if there were any",
+            point.time, point.revision
+        );
+        if !is_current && !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
+        }
+        Ok((series.name.clone(), point.revision))
+    }
+
+    /// Finds the revision that was the latest one at a time.
+    async fn locate(&mut self, at: Moment) -> Result<(String, i64), Error> {
+        loop {
+            let (series, file, first, since) = match self.catalog.locate(at)? {
+                Located::Revision(series, revision) => return Ok((series.name.clone(), revision)),
+                Located::Within(series, file, first) => (series, file, first, None),
+                Located::Between(series, known, file) => {
+                    (series, file, known.revision, Some(known.time))
+                }
+            };
+            let (series, file) = (series.name.clone(), file.clone());
+            let mut search = TimeSearch::new(at, file.name.from - 1, since);
+            let read = self.records(&file, |_, record| {
+                search.visit(&record);
+                Ok(())
+            });
+            match (read.await, since) {
+                (Ok(()), _) => {}
+                // The state before the file does not need it.
+                (Err(_), Some(since)) => search.next = Some((since, file.name.start)),
+                (Err(error), None) => {
+                    self.recover(error).await?;
+                    continue;
+                }
+            }
+            if let Some((known, arrived)) = search.next
+                && known < at
+                && search.last >= first
+            {
+                self.warnings.push(format!(
+                    "no run received the changes between {known} and {arrived} in time: revision {} is the state of {known}, and the cluster may have had later ones at {at}",
+                    search.last
+                ));
+            }
+            return Ok((series, search.last.max(first)));
+        }
+    }
+
+    /// Finds the files for a chosen state.
+    pub(crate) fn plan(&self, chosen: &Chosen) -> Result<Plan<'_>, Error> {
+        let revision = chosen.revision;
+        let lacks = || self.catalog.lacks(revision);
+        let series = self.series_named(&chosen.series).ok_or_else(lacks)?;
+        if let Some(id) = &self.snapshot {
+            return series.plan(revision, |full| full.id() == *id).ok_or_else(|| {
+                Error::NotCovered(format!(
+                    "series {} has no snapshot {id} from which revision {revision} can be restored",
+                    series.number()
+                ))
+            });
+        }
+        // A later snapshot of the same revision can have other users.
+        let earlier = match chosen.target {
+            Target::At(at) => series.plan(revision, |full| full.time <= at),
+            Target::Latest | Target::Revision(_) => None,
+        };
+        let plan = earlier.or_else(|| series.plan(revision, |_| true));
+        plan.ok_or_else(lacks)
+    }
+
     /// Prepares another attempt after an error: excludes a damaged file, so that others with the same revisions replace it, or
-    /// lists the backup again if `backup run` has meanwhile replaced the file by a longer one. Returns any other error.
+    /// lists the backup again if `backup run` has meanwhile merged the file with others. Returns any other error.
     async fn recover(&mut self, error: Error) -> Result<(), Error> {
         match error {
             Error::Damaged { name, reason } if !self.damaged.contains(&name) => {
@@ -160,15 +264,10 @@ impl History {
                 Ok(())
             }
             Error::Store { ref name, .. } if self.catalog.contains(name) => {
-                let Ok(mut catalog) = Catalog::read_existing(&self.storage).await else {
-                    return Err(error);
-                };
-                if catalog.contains(name) {
-                    return Err(error);
+                match self.list_again().await.is_err() || self.catalog.contains(name) {
+                    true => Err(error),
+                    false => Ok(()),
                 }
-                catalog.without(&self.damaged);
-                self.catalog = catalog;
-                Ok(())
             }
             error => Err(error),
         }
@@ -186,12 +285,19 @@ impl History {
         mut start: impl FnMut(File) -> Result<T, Error>,
         mut change: impl FnMut(&mut T, Record) -> Result<(), Error>,
     ) -> Result<T, Error> {
-        let mut cause: Option<Error> = None;
+        let mut cause: Option<(String, String)> = None;
         loop {
-            let plan = match self.catalog.plan(Some(&chosen.series), chosen.revision) {
-                Ok(plan) => plan,
+            let plan = match (self.plan(chosen), cause.take()) {
+                (Ok(plan), earlier) => {
+                    cause = earlier;
+                    plan
+                }
                 // Report the damaged file, which is the reason why the revision is missing.
-                Err(error) => return Err(cause.unwrap_or(error)),
+                (Err(_), Some((name, reason))) => {
+                    let reason = format!("{reason}; without it, {}", self.catalog.summary());
+                    return Err(Error::Damaged { name, reason });
+                }
+                (Err(error), None) => return Err(error),
             };
             let full = plan.full.clone();
             let files: Vec<_> = plan.changes.into_iter().cloned().collect();
@@ -203,15 +309,24 @@ impl History {
                 let mut done = full.name.revision;
                 for file in &files {
                     let after = done;
-                    let (sum, encrypted) = (file.name.sum, file.name.encrypted);
-                    self.records(&file.path, sum, encrypted, |record| {
-                        if let Record::Event(event) = &record {
-                            let revision = changes::revision(event);
-                            if revision <= after || revision > chosen.revision {
-                                return Ok(());
+                    // The block with the last change that is not after the revision, and whether a later one was read.
+                    let (mut last_block, mut is_past) = (0, false);
+                    self.records(file, |block, record| {
+                        let record = match record {
+                            Record::Event(event) => {
+                                let revision = changes::revision(&event);
+                                is_past = revision > chosen.revision;
+                                if revision <= after || is_past {
+                                    return Ok(());
+                                }
+                                (done, last_block) = (revision, block);
+                                Record::Event(event)
                             }
-                            done = revision;
-                        }
+                            // Which blocks follow depends on when the backup is read.
+                            _ if is_past && block != last_block => return Ok(()),
+                            Record::Lease(lease) if is_past => Record::LaterLease(lease),
+                            record => record,
+                        };
                         change(&mut state, record)
                     })
                     .await?;
@@ -219,10 +334,13 @@ impl History {
                 Ok(state)
             };
             match replayed.await {
-                Ok(state) => return Ok(state),
+                Ok(state) => {
+                    self.used = Some(full.name);
+                    return Ok(state);
+                }
                 Err(error) => {
                     if let Error::Damaged { name, reason } = &error {
-                        cause = Some(Error::damaged(name, reason.clone()));
+                        cause = Some((name.clone(), reason.clone()));
                     }
                     self.recover(error).await?;
                 }
@@ -232,12 +350,7 @@ impl History {
 
     /// Opens a stored file and compares it with the checksum in its name.
     async fn checked(&self, path: &str, sum: Checksum) -> Result<File, Error> {
-        let copy = match self.storage.folder() {
-            // A local file is opened in place, so the copy is not used.
-            Some(_) => File::open("/dev/null").map_err(Error::store("open", path))?,
-            None => self.work.file()?,
-        };
-        let mut file = self.storage.open_file(path, copy).await?;
+        let mut file = fetch(&self.storage, &self.work, path).await?;
         seal::check(&mut file, path, sum)?;
         Ok(file)
     }
@@ -270,21 +383,72 @@ impl History {
         Ok(database)
     }
 
-    /// Reads a file with changes.
+    /// Reads a file with changes. `visit` receives each record with the number of its block.
     async fn records(
         &self,
-        path: &str,
-        sum: Checksum,
-        encrypted: bool,
-        mut visit: impl FnMut(Record) -> Result<(), Error>,
+        catalog::File { path, name }: &catalog::File<ChangesName>,
+        mut visit: impl FnMut(usize, Record) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let stored = self.checked(path, sum).await?;
-        let mut reader = Reader::new(path, seal::open(stored, path, encrypted, &self.keys)?);
+        let stored = self.checked(path, name.sum).await?;
+        let content = seal::open(stored, path, name.encrypted, &self.keys)?;
+        let mut reader = Reader::new(path, content);
         while let Some(record) = reader.next()? {
-            visit(record)?;
+            visit(reader.block(), record)?;
         }
         Ok(())
     }
+}
+
+/// Finds the last change in a file that had arrived at a time.
+struct TimeSearch {
+    at: Moment,
+    /// The revision of this change.
+    last: i64,
+    /// The earliest time at which the next change was made, and when it arrived.
+    next: Option<(Moment, Moment)>,
+    /// The same for the changes that follow the last record with a time.
+    current: (Moment, Moment),
+    /// The time that makes a pair with the next one.
+    previous: Option<Moment>,
+}
+
+impl TimeSearch {
+    /// `since` is the earliest time at which the first change was made, unless the file says otherwise.
+    fn new(at: Moment, before: i64, since: Option<Moment>) -> Self {
+        Self {
+            at,
+            last: before,
+            next: None,
+            current: (Moment(i64::MIN), Moment(i64::MIN)),
+            previous: since,
+        }
+    }
+
+    fn visit(&mut self, record: &Record) {
+        match record {
+            Record::Time(time) => {
+                self.current = (self.previous.replace(*time).unwrap_or(*time), *time);
+            }
+            Record::Event(event) => {
+                self.previous = None;
+                match self.current.1 <= self.at {
+                    true => (self.last, self.next) = (changes::revision(event), None),
+                    false => self.next = self.next.or(Some(self.current)),
+                }
+            }
+            Record::Lease(_) | Record::LaterLease(_) => {}
+        }
+    }
+}
+
+/// Opens a stored file. A file in a bucket is downloaded into a temporary file.
+pub(crate) async fn fetch(storage: &Storage, work: &WorkDir, path: &str) -> Result<File, Error> {
+    let copy = match storage.folder() {
+        // A local file is opened in place, so the copy is not used.
+        Some(_) => File::open("/dev/null").map_err(Error::store("open", path))?,
+        None => work.file()?,
+    };
+    storage.open_file(path, copy).await
 }
 
 /// The revision at which a change was made.

@@ -10,6 +10,7 @@
 pub mod assemble;
 pub mod catalog;
 mod changes;
+pub mod choice;
 pub mod database;
 mod error;
 pub mod history;

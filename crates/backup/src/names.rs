@@ -63,6 +63,45 @@ pub enum FileName {
     Changes(ChangesName),
 }
 
+/// A fact about a stored file. It is an empty file whose name is that of the stored file with another ending.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mark {
+    /// The file differed from its checksum, or could not be read, when a run last read it.
+    Damaged,
+    /// The revision of the snapshot could be restored before the snapshot existed, with other users or leases.
+    Revises,
+}
+
+impl Mark {
+    const ALL: [Self; 2] = [Self::Damaged, Self::Revises];
+
+    fn ending(self) -> &'static str {
+        match self {
+            Self::Damaged => ".damaged",
+            Self::Revises => ".revises",
+        }
+    }
+
+    /// The path of this mark for a stored file.
+    pub fn of(self, path: &str) -> String {
+        format!("{path}{}", self.ending())
+    }
+}
+
+/// Returns the name of the stored file that a mark is about. Other names are returned unchanged.
+pub fn without_mark(name: &str) -> &str {
+    let mut marks = Mark::ALL.into_iter();
+    let marked = marks.find_map(|mark| name.strip_suffix(mark.ending()));
+    marked.unwrap_or(name)
+}
+
+impl FullName {
+    /// The text by which `--snapshot` selects this snapshot: its checksum.
+    pub fn id(&self) -> String {
+        format!("{:08x}", self.sum.crc)
+    }
+}
+
 fn suffix(encrypted: bool) -> &'static str {
     if encrypted { ENCRYPTED } else { "" }
 }

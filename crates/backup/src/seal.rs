@@ -77,6 +77,20 @@ impl Recipients {
         }
     }
 
+    /// A text that differs for different sets of keys. It is empty without keys.
+    #[must_use]
+    pub fn fingerprint(&self) -> String {
+        #[cfg(feature = "encryption")]
+        if self.encrypt() {
+            use sha2::{Digest, Sha256};
+            let keys = self.keys.iter().map(ToString::to_string);
+            let keys: std::collections::BTreeSet<String> = keys.collect();
+            let hash = Sha256::digest(String::from_iter(keys));
+            return hash[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+        }
+        String::new()
+    }
+
     /// Whether files are encrypted.
     #[must_use]
     pub fn encrypt(&self) -> bool {

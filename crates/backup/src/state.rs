@@ -39,10 +39,44 @@ pub struct State {
     pub time_ms: i64,
     /// The auth revision of the last full snapshot.
     pub auth_revision: u64,
+    /// Whether authentication is enabled in the last full snapshot.
+    #[serde(default)]
+    pub auth_enabled: bool,
+    /// A change of users, roles or the auth switch that is in no snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unsaved_auth: Option<UnsavedAuth>,
+    /// Whether the time to live of a lease could not be read, and is in no snapshot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unknown_lease: bool,
+    /// Fingerprint of the keys to which the run encrypts; empty without keys.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub recipients: String,
+    /// Time of the last full snapshot, if it is encrypted to these keys.
+    #[serde(default)]
+    pub full_ms: Option<i64>,
     /// ID of the cluster.
     pub cluster_id: u64,
     /// The highest term of the cluster so far.
     pub raft_term: u64,
+}
+
+/// A change of users, roles or the auth switch that waits for a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnsavedAuth {
+    /// The last revision that was saved before the change was noticed.
+    pub after: i64,
+    /// When the last such change was noticed, in milliseconds since 1970. A snapshot that began later contains it.
+    pub noticed_ms: i64,
+    /// Whether authentication was enabled.
+    pub enables: bool,
+}
+
+/// Age of the last saved state above which a backup is out of date: three missed intervals, and 30 seconds for a slow
+/// store.
+pub fn age_max(every: Duration) -> Duration {
+    every
+        .saturating_mul(3)
+        .saturating_add(Duration::from_secs(30))
 }
 
 impl State {
@@ -79,7 +113,7 @@ impl State {
     /// # Errors
     /// The store does not respond, refuses or is full.
     pub async fn write(&self, storage: &Storage) -> Result<(), Error> {
-        let mut text = serde_json::to_string_pretty(self)
+        let mut text = serde_json::to_string(self)
             .map_err(|error| Error::damaged(names::STATE, error.to_string()))?;
         text.push('\n');
         storage.put(names::STATE, Content::Bytes(text.into())).await
@@ -88,6 +122,11 @@ impl State {
     /// The last known time at which the last saved revision was the latest one.
     pub fn time(&self) -> Moment {
         Moment(self.time_ms)
+    }
+
+    /// Whether an active run would have saved a later state by this time.
+    pub fn is_old(&self, now: Moment) -> bool {
+        now.since(self.time()) > age_max(self.every())
     }
 
     /// Longest time between two writes.

@@ -3,6 +3,7 @@
 //! Each new stream begins with the last revision that was received. Its changes must be the same as before: after a
 //! restore, a cluster can have the same ID and other changes at the same revisions.
 
+use std::collections::BTreeSet;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -12,11 +13,13 @@ use std::time::Duration;
 use ferrite_client::{Client, Code, Status, describe, pb};
 use ferrite_proto::mvccpb::Event;
 use pb::watch_request::RequestUnion;
+use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::Context;
+use super::leases::{self, Leases};
 use crate::history::revision;
 use crate::state::Sums;
 
@@ -33,6 +36,14 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Delay before the next read of the stream, so that the process does not wake up for each change.
 const GATHER: Duration = Duration::from_millis(10);
 
+/// Size of the changes after which their leases are read, even if more changes wait. It is above the window of a stream,
+/// so that a cluster which has just died is asked at most twice.
+const HELD_BYTES_MAX: usize = 4 << 20;
+/// Limits of the time for which changes wait for an answer about their leases: a third of `--every`, and long enough
+/// for an election.
+const PATIENCE_MIN: Duration = Duration::from_secs(2);
+const PATIENCE_MAX: Duration = Duration::from_secs(10);
+
 /// What is known about the last received revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
@@ -46,11 +57,35 @@ pub struct Position {
     pub raft_term: u64,
 }
 
+/// Complete revisions.
+#[derive(Debug)]
+pub struct Batch {
+    /// Their changes.
+    pub events: Vec<Event>,
+    /// The leases that had to be read, in the order of the changes.
+    pub leases: Vec<UsedLease>,
+    /// The position after the changes.
+    pub last: Position,
+    /// When they arrived.
+    pub arrived: Instant,
+}
+
+/// A lease that a change refers to.
+#[derive(Clone, Copy, Debug)]
+pub struct UsedLease {
+    /// Index of the change in its batch.
+    pub index: usize,
+    /// ID of the lease.
+    pub id: i64,
+    /// Its granted time to live: 0 if it has ended, and `None` if the cluster has not answered.
+    pub ttl: Option<i64>,
+}
+
 /// What the watch delivers.
 #[derive(Debug)]
 pub enum Received {
-    /// Complete revisions, the position after them, and when they arrived.
-    Changes(Vec<Event>, Position, Instant),
+    /// The next changes.
+    Changes(Batch),
     /// The cluster cannot deliver the changes after the last received ones. The text is the reason.
     Interrupted(String),
 }
@@ -108,12 +143,16 @@ pub fn start(context: &Context, from: Position) -> mpsc::Receiver<Received> {
             pending: Vec::new(),
             repeated: Sums::default(),
             expected: None,
+            leases: Leases::default(),
+            held: Vec::new(),
+            held_bytes: 0,
             sender,
         };
         let mut pause = PAUSE_MIN;
         loop {
             let before = follower.at.revision;
-            match follower.stream(&context).await {
+            let ended = follower.stream(&context).await;
+            match follower.deliver(&context).await.err().unwrap_or(ended) {
                 Ended::Interrupted(reason) => {
                     // Fails only if the session has ended.
                     let _ = follower.sender.send(Received::Interrupted(reason)).await;
@@ -157,6 +196,10 @@ struct Follower {
     repeated: Sums,
     /// What `repeated` must be when it is complete; `None` if it was compared, or if nothing is known.
     expected: Option<Sums>,
+    leases: Leases,
+    /// Changes that wait for their leases to be read, and their size.
+    held: Vec<Batch>,
+    held_bytes: usize,
     sender: mpsc::Sender<Received>,
 }
 
@@ -202,7 +245,12 @@ impl Follower {
             let next = match poll_fn(|cx| Poll::Ready(message.as_mut().poll(cx))).await {
                 Poll::Ready(response) => Ok(response),
                 Poll::Pending => {
-                    if has_changes && !context.is_copying.load(Ordering::Relaxed) {
+                    // More changes may have arrived while leases were read. Their leases must not wait for a pause.
+                    let has_leases = !self.held.is_empty();
+                    if let Err(ended) = self.deliver(context).await {
+                        return ended;
+                    }
+                    if has_changes && !has_leases && !context.is_copying.load(Ordering::Relaxed) {
                         // Block the only thread of the runtime: with a timer, the connection would still wake up for
                         // each change. No other task is urgent, and metrics have their own thread.
                         std::thread::sleep(GATHER);
@@ -229,10 +277,30 @@ impl Follower {
                 let reason = Status::unavailable(response.cancel_reason);
                 return Ended::Broken(Some(reason));
             }
-            if let Err(ended) = self.take(client, response).await {
+            if let Err(ended) = self.take(context, response).await {
                 return ended;
             }
         }
+    }
+
+    /// Reads the leases of the held changes, and passes the changes on.
+    async fn deliver(&mut self, context: &Context) -> Result<(), Ended> {
+        let used = self.held.iter().flat_map(|batch| &batch.leases);
+        let ids: BTreeSet<i64> = used.map(|used| used.id).collect();
+        let patience = (context.settings.every / 3).clamp(PATIENCE_MIN, PATIENCE_MAX);
+        let ttls = leases::read(&context.client, ids.iter().copied(), patience).await;
+        if ttls.len() < ids.len() {
+            self.leases = Leases::default();
+        }
+        self.held_bytes = 0;
+        for mut batch in self.held.drain(..) {
+            for used in &mut batch.leases {
+                used.ttl = ttls.get(&used.id).copied();
+            }
+            let sent = self.sender.send(Received::Changes(batch)).await;
+            sent.map_err(|_| Ended::Unused)?;
+        }
+        Ok(())
     }
 
     /// Returns the reason if the endpoints belong to another cluster, or the cluster was restored.
@@ -251,7 +319,7 @@ impl Follower {
         })
     }
 
-    async fn take(&mut self, client: &Client, response: pb::WatchResponse) -> Result<(), Ended> {
+    async fn take(&mut self, context: &Context, response: pb::WatchResponse) -> Result<(), Ended> {
         let arrived = Instant::now();
         let has_events = !response.events.is_empty();
         for event in response.events {
@@ -264,7 +332,7 @@ impl Follower {
         let last = self.pending.last().map_or(0, revision);
         let is_repeated = last > 0 || (has_events && !response.fragment);
         if is_repeated && let Some(expected) = self.expected.take() {
-            self.compare(client, expected).await?;
+            self.compare(&context.client, expected).await?;
         }
         let complete = match response.fragment {
             // The next response may continue the last revision.
@@ -283,8 +351,26 @@ impl Follower {
         let mut sums = Sums::default();
         newest.for_each(|event| sums.add(event));
         self.at.sums = Some(sums);
-        let changes = Received::Changes(events, self.at, arrived);
-        self.sender.send(changes).await.map_err(|_| Ended::Unused)
+        let leases = events.iter().enumerate().filter_map(|(index, event)| {
+            let (id, ttl) = (self.leases.unread(event)?, None);
+            Some(UsedLease { index, id, ttl })
+        });
+        let batch = Batch {
+            leases: leases.collect(),
+            events,
+            last: self.at,
+            arrived,
+        };
+        if self.held.is_empty() && batch.leases.is_empty() {
+            let sent = self.sender.send(Received::Changes(batch)).await;
+            return sent.map_err(|_| Ended::Unused);
+        }
+        self.held_bytes += batch.events.iter().map(Event::encoded_len).sum::<usize>();
+        self.held.push(batch);
+        match self.held_bytes < HELD_BYTES_MAX {
+            true => Ok(()),
+            false => self.deliver(context).await,
+        }
     }
 
     /// Checks that the last revision has the same changes as before. In a restored cluster, they can be others.

@@ -5,87 +5,86 @@ use std::fs::File;
 use std::io::{Seek, Write};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use ferrite_client::pb;
 use ferrite_mvcc::schema::Bucket;
 use sha2::{Digest, Sha256};
 
 use super::Context;
-use crate::database;
+use crate::database::{self, Auth};
 use crate::error::Error;
 use crate::moment::Moment;
-use crate::names::{Checksum, FullName};
+use crate::names::{FullName, Mark};
 use crate::seal;
 use crate::storage::Content;
 use crate::temporary;
 
 /// Length of the SHA-256 hash after the database.
 const HASH_BYTES: usize = 32;
-/// Key of the auth revision in the auth bucket.
-const AUTH_REVISION: &[u8] = b"authRevision";
 
-/// A stored snapshot.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Taken {
-    /// The latest revision in it.
-    pub revision: i64,
-    /// The auth revision in it, which changes with users and roles.
-    pub auth_revision: u64,
-    /// Time at which the snapshot began.
-    pub time: Moment,
-    /// Stored size in bytes.
-    pub bytes: u64,
+/// A snapshot that is ready to be stored.
+#[derive(Debug)]
+pub struct Prepared {
+    /// Its name.
+    pub name: FullName,
+    /// The state of users and roles in it.
+    pub auth: Auth,
+    sealed: Arc<File>,
 }
 
-/// Takes a snapshot and stores it in a series. Its revision must be at least `first`.
+/// Receives a snapshot, and compresses and encrypts it. Its revision must be at least `first`.
 ///
 /// # Errors
-/// The snapshot is damaged or older than `first`, the cluster or the store does not respond, or a disk is full.
-pub async fn take(
-    context: Context,
-    series: String,
-    first: i64,
-    now: Moment,
-) -> Result<Taken, Error> {
-    let snapshot = receive(&context).await?;
-    let recipients = context.settings.recipients.clone();
-    let work = context.work.clone();
-    let sealed = tokio::task::spawn_blocking(move || {
-        let (revision, auth_revision) = inspect(&snapshot)?;
-        let mut snapshot = snapshot;
-        let mut sealed = work.file()?;
+/// The snapshot is damaged or older than `first`, the cluster does not respond or refuses, or the disk is full.
+pub async fn prepare(context: Context, first: i64, now: Moment) -> Result<Prepared, Error> {
+    let mut snapshot = receive(&context).await?;
+    let prepared = tokio::task::spawn_blocking(move || {
+        let (revision, auth) = inspect(&snapshot)?;
+        if revision < first {
+            return Err(Error::Snapshot(format!(
+                "the member is behind: it is at revision {revision} of {first}"
+            )));
+        }
+        let recipients = &context.settings.recipients;
+        let mut sealed = context.work.file()?;
         let written = snapshot
             .rewind()
-            .and_then(|()| seal::seal(&mut snapshot, &mut sealed, &recipients));
-        let sum = written.map_err(Error::io("write to", work.path()))?;
-        Ok::<_, Error>((revision, auth_revision, sealed, sum))
+            .and_then(|()| seal::seal(&mut snapshot, &mut sealed, recipients));
+        Ok(Prepared {
+            name: FullName {
+                revision,
+                time: now,
+                run: context.run.clone(),
+                sum: written.map_err(Error::io("write to", context.work.path()))?,
+                encrypted: recipients.encrypt(),
+            },
+            auth,
+            sealed: Arc::new(sealed),
+        })
     });
-    let sealed = sealed
-        .await
-        .map_err(|error| Error::Snapshot(error.to_string()))?;
-    let (revision, auth_revision, sealed, sum): (i64, u64, File, Checksum) = sealed?;
-    if revision < first {
-        return Err(Error::Snapshot(format!(
-            "the member is behind: it is at revision {revision} of {first}"
-        )));
+    let prepared = prepared.await;
+    prepared.map_err(|error| Error::Snapshot(error.to_string()))?
+}
+
+/// Stores a snapshot in a series. `revises` means that it changes the restore of its revision.
+///
+/// # Errors
+/// The store does not respond, refuses or is full.
+pub async fn store(
+    context: Context,
+    series: String,
+    prepared: Arc<Prepared>,
+    revises: bool,
+) -> Result<Arc<Prepared>, Error> {
+    let path = format!("{series}/{}", prepared.name);
+    if revises {
+        // The snapshot must never exist without its mark.
+        let empty = Content::Bytes(Bytes::new());
+        context.storage.put(&Mark::Revises.of(&path), empty).await?;
     }
-    let name = FullName {
-        revision,
-        time: now,
-        run: context.run.clone(),
-        sum,
-        encrypted: context.settings.recipients.encrypt(),
-    };
-    let name = format!("{series}/{name}");
-    context
-        .storage
-        .put(&name, Content::File(Arc::new(sealed)))
-        .await?;
-    Ok(Taken {
-        revision,
-        auth_revision,
-        time: now,
-        bytes: sum.bytes,
-    })
+    let content = Content::File(Arc::clone(&prepared.sealed));
+    context.storage.put(&path, content).await?;
+    Ok(prepared)
 }
 
 /// Receives a database with its hash, and checks the hash.
@@ -116,21 +115,15 @@ async fn receive(context: &Context) -> Result<File, Error> {
     Ok(file)
 }
 
-/// Verifies a database, and returns its latest revision and its auth revision.
-fn inspect(snapshot: &File) -> Result<(i64, u64), Error> {
+/// Verifies a database, and returns its latest revision and the state of its users and roles.
+fn inspect(snapshot: &File) -> Result<(i64, Auth), Error> {
     let db = temporary::open_database(snapshot)?;
     if let Some(problem) = db.check()?.first() {
         return Err(Error::Snapshot(format!("it is damaged: {problem}")));
     }
     let tx = db.begin_read()?;
-    let bucket = |bucket: Bucket| tx.bucket(bucket.name().as_bytes());
-    if bucket(Bucket::Key)?.is_none() {
+    if tx.bucket(Bucket::Key.name().as_bytes())?.is_none() {
         return Err(Error::Snapshot("it is no database of etcd".to_owned()));
     }
-    let auth = match bucket(Bucket::Auth)? {
-        Some(auth) => auth.get(AUTH_REVISION)?,
-        None => None,
-    };
-    let auth = auth.and_then(|bytes| <[u8; 8]>::try_from(&bytes[..]).ok());
-    Ok((database::latest(&tx)?, auth.map_or(0, u64::from_be_bytes)))
+    Ok((database::latest(&tx)?, database::auth(&tx)?))
 }

@@ -115,6 +115,7 @@ mod tests {
         stream.write_all(request.as_bytes()).expect("a request");
         let mut answer = String::new();
         stream.read_to_string(&mut answer).expect("an answer");
-        assert!(answer.starts_with("HTTP/1.1 200 OK"), "{answer}");
+        // There is no snapshot.
+        assert!(answer.starts_with("HTTP/1.1 503 "), "{answer}");
     }
 }

@@ -1,20 +1,27 @@
 //! `backup run`: follows a cluster and saves every change.
 //!
-//! `owner` makes sure that only one run at a time writes to a backup. `follow` receives the changes, `recorder`
-//! collects them in files, `full` takes full snapshots, `retention` deletes files that no restore needs, and
-//! `session` connects these parts. [`status`] records the progress for the log, for metrics and for health checks.
-//! [`http`] serves the last two.
+//! `owner` makes sure that only one run at a time writes to a backup, and `series` chooses where it continues. `follow`
+//! receives the changes and `leases` their leases, `probe` asks for what a watch does not deliver, and `recorder` collects
+//! the changes in files. `full` takes snapshots when `schedule` says so. `check` reads stored files back, and deletes
+//! those that `retention` names. `session` connects these parts. [`status`] records the progress for the log, for metrics
+//! and for health checks. [`http`] serves the last two.
 //!
 //! After the start, an error of the store or the cluster never ends a run: it is reported, and the operation is
 //! repeated.
 
+mod backoff;
+mod check;
 mod clock;
-mod follow;
+pub(crate) mod follow;
 mod full;
 pub mod http;
+pub(crate) mod leases;
 mod owner;
+pub(crate) mod probe;
 mod recorder;
 mod retention;
+mod schedule;
+mod series;
 mod session;
 pub mod status;
 
@@ -29,7 +36,6 @@ use ferrite_client::Client;
 use crate::error::Error;
 use crate::moment::Moment;
 use crate::seal::Recipients;
-use crate::state::State;
 use crate::storage::Storage;
 use crate::temporary::WorkDir;
 use session::{End, Session};
@@ -69,7 +75,7 @@ pub(crate) struct Context {
 /// Follows a cluster until `stop` completes.
 ///
 /// # Errors
-/// The store cannot be used at the start.
+/// The store cannot be used at the start, or the backup is encrypted and the settings have no key.
 pub async fn run(
     client: Client,
     storage: Storage,
@@ -100,12 +106,12 @@ pub async fn run(
         run: format!("{:08x}", u32::from_be_bytes(random)),
     };
     // Fail now if the address or the credentials are wrong. Later errors are only reported.
-    State::read(&context.storage).await?;
+    owner::refuse_plain_text(&context).await?;
     tokio::pin!(stop);
     loop {
         let state = tokio::select! {
             () = &mut stop => return Ok(()),
-            state = owner::acquire(&context) => state,
+            state = owner::acquire(&context) => state?,
         };
         match Session::run(&context, state, stop.as_mut()).await {
             End::Stopped => return Ok(()),

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Context;
+use crate::catalog::Catalog;
 use crate::error::Error;
 use crate::state::{State, VERSION};
 
@@ -23,19 +24,37 @@ const SETTLE: Duration = Duration::from_millis(200);
 const RETRY: Duration = Duration::from_secs(5);
 
 /// Waits until no other run writes to the backup. Returns the state that the last run has left.
-pub async fn acquire(context: &Context) -> State {
+///
+/// # Errors
+/// The backup is encrypted, and this run would continue it in plain text.
+pub async fn acquire(context: &Context) -> Result<State, Error> {
     loop {
         match try_acquire(context).await {
             Ok(Some(state)) => {
                 context.status.standby(false);
-                return state;
+                return Ok(state);
             }
             Ok(None) => {}
+            Err(error @ Error::Key(_)) => return Err(error),
             Err(error) => {
                 context.status.failed(&error);
                 tokio::time::sleep(RETRY.min(context.settings.every)).await;
             }
         }
+    }
+}
+
+/// Fails if the backup is encrypted and this run has no key, or if the store cannot be used.
+pub async fn refuse_plain_text(context: &Context) -> Result<(), Error> {
+    if context.settings.recipients.encrypt() {
+        return State::read(&context.storage).await.map(drop);
+    }
+    match Catalog::read(&context.storage).await?.is_encrypted() {
+        true => Err(Error::Key(format!(
+            "the backup in {} is encrypted: set --encrypt-to, or choose another place for a backup in plain text",
+            context.storage.place()
+        ))),
+        false => Ok(()),
     }
 }
 
@@ -59,6 +78,11 @@ async fn try_acquire(context: &Context) -> Result<Option<State>, Error> {
                 return Ok(None);
             }
         }
+    }
+    // The run that has just ended may have begun to encrypt.
+    refuse_plain_text(context).await?;
+    if State::read(storage).await? != before {
+        return Ok(None);
     }
     let previous = before.unwrap_or_default();
     let own = State {

@@ -1,18 +1,16 @@
-//! Collects changes in a file that grows with every save, until it is large or old enough for a new one.
+//! Collects changes, and decides which file a save writes.
 //!
-//! A saved file is never changed. A longer one gets its own name, and the shorter one is deleted afterwards.
+//! A save writes a small file with the new changes only. When such files are large, many or old enough, a save writes one
+//! file with all of their changes instead. Each change is therefore written at most twice.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ferrite_client::{Client, pb};
 use ferrite_proto::leasepb::Lease;
-use ferrite_proto::mvccpb::Event;
 use tokio::time::Instant;
 
 use super::Context;
-use super::follow::Position;
+use super::follow::{Batch, Position};
 use crate::changes::Block;
 use crate::error::Error;
 use crate::moment::Moment;
@@ -20,77 +18,81 @@ use crate::names::ChangesName;
 use crate::seal;
 use crate::storage::Content;
 
-/// Size at which a file is closed, in bytes. Until then, each save stores the whole file again.
-const FILE_BYTES: usize = 2 << 20;
-/// Age at which a file is closed.
-const FILE_AGE: Duration = Duration::from_secs(3600);
+/// Total size at which small files are merged, in bytes.
+const MERGE_BYTES: usize = 2 << 20;
+/// Age at which small files are merged.
+const MERGE_AGE: Duration = Duration::from_secs(3600);
+/// Number of small files that are merged. A restore needs a request for each.
+const MERGE_FILES: usize = 360;
 /// Size at which uncompressed changes are compressed into a block, in bytes.
 const BLOCK_BYTES: usize = 4 << 20;
 /// Size of unsaved changes above which no more are received, in bytes. The cluster keeps later changes until its next
 /// compaction.
 const UNSAVED_MAX: usize = 64 << 20;
-/// Maximum number of leases that are remembered as read. A forgotten lease is read again.
-const LEASES_MAX: usize = 100_000;
-/// Maximum number of leases that are read in one save. The time to live of the others is in the next full snapshot.
-const LEASES_PER_SAVE: usize = 1000;
 
-/// The open file, to which changes are added until it is closed.
+/// The changes that are not saved, and those that are saved in small files.
 pub struct Recorder {
-    /// The first revision of the file.
-    from: i64,
-    /// The last known time at which the revision before `from` was the latest one.
-    start: Moment,
-    opened: Instant,
-    /// Compressed blocks.
-    blocks: Vec<u8>,
+    /// The changes that are in no save yet.
+    unsaved: Part,
     block: Block,
+    /// The stored files that are not merged, and their number.
+    small: Option<(Part, usize)>,
+    /// The save that is running or has failed. It is repeated unchanged.
+    pending: Option<Save>,
     last: Position,
     arrived: Moment,
-    /// Name of the last stored version of this file.
-    stored: Option<String>,
-    stored_to: i64,
-    leases: BTreeSet<i64>,
-    new_leases: Vec<i64>,
+    /// The last time at which the cluster is known to have had no other changes than the received ones.
+    confirmed: Moment,
+    /// Whether no change has arrived since the start or a correction of the clock.
+    is_first: bool,
 }
 
-/// A version of the open file that is ready to be stored.
+/// Compressed blocks with consecutive changes.
+struct Part {
+    /// The first revision.
+    from: i64,
+    /// The time from which the run has waited for this revision.
+    start: Moment,
+    opened: Instant,
+    blocks: Vec<u8>,
+}
+
+impl Part {
+    fn after(revision: i64, start: Moment) -> Self {
+        Self {
+            from: revision + 1,
+            start,
+            opened: Instant::now(),
+            blocks: Vec::new(),
+        }
+    }
+}
+
+/// What a save stores.
 #[derive(Clone, Debug)]
 pub struct Save {
-    compressed: Option<Bytes>,
-    from: i64,
-    start: Moment,
-    replaces: Option<String>,
+    /// The first revision, the start and the content of the file; `None` if only the state is written.
+    file: Option<(i64, Moment, Bytes)>,
     /// The position of the last change.
     pub last: Position,
     /// The last known time at which this revision was the latest one.
     pub end: Moment,
-}
-
-/// A stored version of the open file.
-#[derive(Clone, Debug)]
-pub struct Saved {
-    name: Option<String>,
-    /// The version that was stored.
-    pub save: Save,
-    /// Number of stored bytes.
-    pub bytes: u64,
+    /// The time until which every change of the cluster is saved.
+    pub confirmed: Moment,
 }
 
 impl Recorder {
-    /// Creates a recorder for the changes after `last`, which was the latest position at `start`.
-    pub fn new(last: Position, start: Moment) -> Self {
+    /// Creates a recorder for the changes after `last`, which was the latest position at `confirmed`.
+    pub fn new(last: Position, confirmed: Moment, now: Moment) -> Self {
         Self {
-            from: last.revision + 1,
-            start,
-            opened: Instant::now(),
-            blocks: Vec::new(),
+            unsaved: Part::after(last.revision, now),
             block: Block::new(),
+            small: None,
+            pending: None,
             last,
-            arrived: start,
-            stored: None,
-            stored_to: last.revision,
-            leases: BTreeSet::new(),
-            new_leases: Vec::new(),
+            arrived: confirmed,
+            confirmed,
+            is_first: true,
         }
     }
 
@@ -99,38 +101,64 @@ impl Recorder {
         self.last
     }
 
+    /// The last time at which the cluster is known to have had no other changes than the received ones.
+    pub fn confirmed(&self) -> Moment {
+        self.confirmed
+    }
+
+    /// Records that every change until this time was received.
+    pub fn confirm(&mut self, at: Moment) {
+        self.confirmed = self.confirmed.max(at);
+    }
+
     /// Whether the unsaved changes are below their limit, so that more may be received.
     pub fn has_room(&self) -> bool {
-        self.blocks.len() + self.block.len() < UNSAVED_MAX
+        let file = self.pending.as_ref().and_then(|save| save.file.as_ref());
+        let pending = file.map_or(0, |(_, _, content)| content.len());
+        pending + self.unsaved.blocks.len() + self.block.len() < UNSAVED_MAX
     }
 
     /// Whether the changes should be saved before the interval ends.
     pub fn is_large(&self) -> bool {
-        self.last.revision > self.stored_to && self.blocks.len() >= FILE_BYTES
+        self.unsaved.blocks.len() >= MERGE_BYTES
     }
 
-    /// Whether everything that was received is saved.
-    pub fn is_saved(&self) -> bool {
-        self.stored_to == self.last.revision
+    /// Whether a save is running or has failed.
+    pub fn is_pending(&self) -> bool {
+        self.pending.is_some()
     }
 
-    /// Adds complete revisions up to `last`.
-    pub fn add(
-        &mut self,
-        events: &[Event],
-        last: Position,
-        arrived: Moment,
-    ) -> std::io::Result<()> {
-        self.block.time(arrived);
-        for event in events {
-            let lease = event.kv.as_ref().map_or(0, |kv| kv.lease);
-            if lease != 0 && self.leases.insert(lease) {
-                self.new_leases.push(lease);
-            }
-            self.block.event(event);
+    /// Whether everything that was received is saved, and no small file waits to be merged.
+    pub fn is_closed(&self) -> bool {
+        !self.is_pending() && self.unsaved.from > self.last.revision && self.small.is_none()
+    }
+
+    /// Adds complete revisions. `is_late` means that they may have been made long before they arrived.
+    pub fn add(&mut self, batch: &Batch, arrived: Moment, is_late: bool) -> std::io::Result<()> {
+        let arrived = arrived.max(self.unsaved.start);
+        if is_late {
+            self.block.time(self.confirmed);
+        } else if self.is_first {
+            // Readers learn from this that nothing was changed while no run was active.
+            self.block.time(arrived);
         }
-        self.last = last;
+        self.block.time(arrived);
+        let mut leases = batch.leases.iter().peekable();
+        for (index, event) in batch.events.iter().enumerate() {
+            self.block.event(event);
+            if let Some(used) = leases.next_if(|used| used.index == index)
+                && let Some(ttl) = used.ttl
+            {
+                self.block.lease(&Lease {
+                    id: used.id,
+                    ttl,
+                    remaining_ttl: 0,
+                });
+            }
+        }
+        self.last = batch.last;
         self.arrived = arrived;
+        self.is_first = false;
         if self.block.len() >= BLOCK_BYTES {
             self.close_block()?;
         }
@@ -140,134 +168,95 @@ impl Recorder {
     fn close_block(&mut self) -> std::io::Result<()> {
         if self.block.last() > 0 {
             let block = std::mem::replace(&mut self.block, Block::new());
-            self.blocks.extend(seal::compress(&block.finish())?);
+            self.unsaved.blocks.extend(seal::compress(&block.finish())?);
         }
         Ok(())
     }
 
-    /// Reads the time to live of new leases, which the watch does not deliver.
-    pub async fn read_leases(&mut self, client: &Client) {
-        if self.block.last() == 0 {
-            return;
+    /// Returns what to store next. `is_last` means that the clock is corrected after this save. The small files are
+    /// then merged even without new changes, because only a file name can record until when the old clock was in use.
+    pub fn save(&mut self, is_last: bool) -> std::io::Result<Save> {
+        if let Some(pending) = &self.pending {
+            return Ok(pending.clone());
         }
-        for _ in 0..LEASES_PER_SAVE {
-            let Some(id) = self.new_leases.pop() else {
-                break;
-            };
-            let request = pb::LeaseTimeToLiveRequest { id, keys: false };
-            let Ok(lease) = client.lease().lease_time_to_live(request).await else {
-                self.new_leases.push(id);
-                return;
-            };
-            let lease = lease.into_inner();
-            // An expired lease has no time to live, and later changes delete its keys.
-            if lease.ttl > 0 {
-                self.block.lease(&Lease {
-                    id,
-                    ttl: lease.granted_ttl,
-                    remaining_ttl: 0,
-                });
-            }
-        }
-        self.new_leases.clear();
-        if self.leases.len() > LEASES_MAX {
-            self.leases.clear();
-        }
-    }
-
-    /// Returns the next version to store. `confirmed` is a time at which the last revision was still the latest one.
-    /// `is_last` means that the clock is corrected after this save. The file is then stored again even without new
-    /// changes, because only its name can record `confirmed`.
-    pub fn save(&mut self, confirmed: Option<Moment>, is_last: bool) -> std::io::Result<Save> {
         self.close_block()?;
-        let is_longer = is_last && confirmed.is_some() && self.stored.is_some();
-        let has_news = self.last.revision > self.stored_to || is_longer;
-        Ok(Save {
-            compressed: has_news.then(|| Bytes::copy_from_slice(&self.blocks)),
-            from: self.from,
-            start: self.start,
-            replaces: self.stored.clone(),
+        let end = self.confirmed.max(self.arrived);
+        let file = self.next_file(end, is_last);
+        let save = Save {
+            file: file.map(|part| (part.from, part.start, part.blocks.into())),
             last: self.last,
-            end: confirmed.map_or(self.arrived, |at| at.max(self.arrived)),
-        })
+            end,
+            confirmed: self.confirmed,
+        };
+        self.pending = save.file.is_some().then(|| save.clone());
+        Ok(save)
     }
 
-    /// Records that a version was stored. Closes the file if it is large or old enough.
-    pub fn saved(&mut self, saved: &Saved) {
-        if let Some(name) = &saved.name {
-            self.stored = Some(name.clone());
-            self.stored_to = saved.save.last.revision;
+    fn next_file(&mut self, end: Moment, is_last: bool) -> Option<Part> {
+        let next = Part::after(self.last.revision, end.max(self.unsaved.start));
+        if self.unsaved.blocks.is_empty() {
+            let is_due = |(small, files): &mut (Part, usize)| {
+                is_last || (*files > 1 && small.opened.elapsed() >= MERGE_AGE)
+            };
+            let (merged, _) = self.small.take_if(is_due)?;
+            self.unsaved = next;
+            return Some(merged);
         }
-        let is_full = self.opened.elapsed() >= FILE_AGE || self.blocks.len() >= FILE_BYTES;
-        // A block that was added during the save is not stored yet. The file then stays open for the next save.
-        let is_whole = saved
-            .save
-            .compressed
-            .as_ref()
-            .is_none_or(|stored| stored.len() == self.blocks.len());
-        if is_full && is_whole && self.stored.is_some() {
-            self.close(saved.save.end);
+        let new = std::mem::replace(&mut self.unsaved, next);
+        let (small, files) = self
+            .small
+            .get_or_insert_with(|| (Part::after(new.from - 1, new.start), 0));
+        small.blocks.extend_from_slice(&new.blocks);
+        *files += 1;
+        let is_due = is_last
+            || small.blocks.len() >= MERGE_BYTES
+            || *files >= MERGE_FILES
+            || small.opened.elapsed() >= MERGE_AGE;
+        match is_due {
+            true => self.small.take().map(|(merged, _)| merged),
+            false => Some(new),
         }
     }
 
-    /// Begins a new file. All changes in compressed blocks must be saved.
-    pub fn close(&mut self, start: Moment) {
-        self.from = self.stored_to + 1;
-        self.start = start;
-        self.arrived = start.max(self.arrived);
-        self.opened = Instant::now();
-        self.blocks = Vec::new();
-        self.stored = None;
+    /// Records that the file of the last save was stored.
+    pub fn stored(&mut self) {
+        self.pending = None;
     }
 
-    /// Begins a new file after a correction of the clock. All changes must be saved.
+    /// Continues with a corrected clock. The recorder must be closed.
     pub fn restart_clock(&mut self, now: Moment) {
-        self.close(now);
-        self.arrived = now;
+        *self = Self::new(self.last, now, now);
     }
 }
 
 impl Save {
-    /// Stores the changes in a series and deletes the version that they replace.
+    /// Stores the file in a series. Returns its size.
     ///
     /// # Errors
     /// The store does not respond, refuses or is full.
-    pub async fn store(self, context: &Context, series: &str) -> Result<Saved, Error> {
-        let Some(compressed) = self.compressed.clone() else {
-            return Ok(Saved {
-                name: None,
-                save: self,
-                bytes: 0,
-            });
+    pub async fn store(&self, context: &Context, series: &str) -> Result<u64, Error> {
+        let Some((from, start, content)) = &self.file else {
+            return Ok(0);
         };
         let recipients = &context.settings.recipients;
         let (stored, sum) =
-            seal::encrypt(&compressed, recipients).map_err(Error::store("encrypt", series))?;
+            seal::encrypt(content, recipients).map_err(Error::store("encrypt", series))?;
         let name = ChangesName {
-            from: self.from,
+            from: *from,
             to: self.last.revision,
-            start: self.start,
-            end: self.end.max(self.start),
+            start: *start,
+            end: self.end.max(*start),
             run: context.run.clone(),
             sum,
             encrypted: recipients.encrypt(),
         };
-        let name = format!("{series}/{name}");
         context
             .storage
-            .put(&name, Content::Bytes(stored.into()))
+            .put(&format!("{series}/{name}"), Content::Bytes(stored.into()))
             .await
-            // Each attempt uses another name. Without it, a repeated error has the same text and is logged only once.
-            .map_err(|error| error.renamed(format!("changes after revision {}", self.from - 1)))?;
-        if let Some(replaced) = self.replaces.as_ref().filter(|old| **old != name) {
-            // If this fails, the shorter file remains until the next cleaning.
-            let _ = context.storage.delete(replaced).await;
-        }
-        Ok(Saved {
-            name: Some(name),
-            save: self,
-            bytes: sum.bytes,
-        })
+            // Encryption gives each attempt another name. Without it, a repeated error is logged only once.
+            .map_err(|error| error.renamed(format!("changes after revision {}", from - 1)))?;
+        Ok(sum.bytes)
     }
 }
 
@@ -276,8 +265,15 @@ mod tests {
     use super::*;
     use crate::changes::{Reader, Record};
     use crate::seal::{Identities, open};
-    use ferrite_proto::mvccpb::KeyValue;
+    use ferrite_proto::mvccpb::{Event, KeyValue};
     use std::io::{Seek, Write};
+
+    fn position(revision: i64) -> Position {
+        Position {
+            revision,
+            ..Position::default()
+        }
+    }
 
     fn receive(recorder: &mut Recorder, mod_revision: i64) {
         let event = Event {
@@ -288,18 +284,24 @@ mod tests {
             }),
             ..Default::default()
         };
-        let last = Position {
-            revision: mod_revision,
-            ..Position::default()
+        let batch = Batch {
+            events: vec![event],
+            leases: Vec::new(),
+            last: position(mod_revision),
+            arrived: Instant::now(),
         };
-        let added = recorder.add(&[event], last, Moment(mod_revision));
+        let added = recorder.add(&batch, Moment(mod_revision), false);
         added.expect("compression in memory");
     }
 
-    fn revisions(save: &Save) -> Vec<i64> {
+    /// The revisions in the file of the next save.
+    fn next(recorder: &mut Recorder) -> Vec<i64> {
+        let save = recorder.save(false).expect("a save");
+        let Some((from, _, stored)) = save.file else {
+            return Vec::new();
+        };
         let mut file = tempfile::tempfile().expect("a file");
-        let stored = save.compressed.as_ref().expect("changes");
-        file.write_all(stored).expect("its content");
+        file.write_all(&stored).expect("its content");
         file.rewind().expect("its start");
         let content = open(file, "f", false, &Identities::default()).expect("gzip");
         let mut reader = Reader::new("f", content);
@@ -309,49 +311,38 @@ mod tests {
                 found.push(crate::changes::revision(&event));
             }
         }
+        assert_eq!(found, Vec::from_iter(from..=save.last.revision));
         found
     }
 
     #[tokio::test]
-    async fn every_change_is_in_one_file_or_the_next() {
-        let start = Position {
-            revision: 10,
-            ..Position::default()
-        };
-        let mut recorder = Recorder::new(start, Moment(0));
-        let saved = |save: &Save| Saved {
-            name: Some("f".to_owned()),
-            save: save.clone(),
-            bytes: 1,
-        };
+    async fn a_failed_save_is_repeated_before_later_changes() {
+        let mut recorder = Recorder::new(position(10), Moment(0), Moment(0));
         receive(&mut recorder, 11);
-        let first = recorder.save(None, false).expect("a save");
-        // This change arrives during the first save, which then fails.
+        assert_eq!(next(&mut recorder), [11]);
         receive(&mut recorder, 12);
-        let second = recorder.save(None, false).expect("a save");
-        receive(&mut recorder, 13);
-        recorder.saved(&saved(&second));
-        assert_eq!(
-            (revisions(&first), revisions(&second)),
-            (vec![11], vec![11, 12])
-        );
-        assert!(!recorder.is_saved());
-        // The file is closed, and the unsaved change begins the next one.
-        recorder.close(Moment(12));
-        let third = recorder.save(Some(Moment(20)), false).expect("a save");
-        assert_eq!(
-            (third.from, third.last.revision, third.end),
-            (13, 13, Moment(20))
-        );
-        assert_eq!(revisions(&third), [13]);
-        recorder.saved(&saved(&third));
-        assert!(recorder.is_saved());
-        assert!(
-            recorder
-                .save(None, false)
-                .expect("a save")
-                .compressed
-                .is_none()
-        );
+        assert_eq!(next(&mut recorder), [11]);
+        recorder.stored();
+        assert_eq!(next(&mut recorder), [12]);
+        recorder.stored();
+        assert!(next(&mut recorder).is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_change_is_written_at_most_twice() {
+        let mut recorder = Recorder::new(position(0), Moment(0), Moment(0));
+        let mut writes = vec![0; 3 * MERGE_FILES];
+        let mut merged = 0;
+        for revision in 1..=writes.len() {
+            receive(&mut recorder, revision as i64);
+            let file = next(&mut recorder);
+            recorder.stored();
+            merged += usize::from(file.len() == MERGE_FILES);
+            for revision in file {
+                writes[revision as usize - 1] += 1;
+            }
+        }
+        assert_eq!(merged, 3);
+        assert!(writes.iter().all(|count| (1..=2).contains(count)));
     }
 }

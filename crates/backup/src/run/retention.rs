@@ -1,179 +1,238 @@
-//! Deletes the files that are older than the history to keep.
+//! Finds the files that no restore needs: small files that were merged, and files that are older than the history to
+//! keep.
 //!
 //! The age of a file is the time that the backup covers after it, not the time on a clock. Files therefore do not age
-//! when a clock jumps or while no run is active. The two latest full snapshots are always kept.
+//! when a clock jumps or while no run is active. The two latest undamaged snapshots are always kept.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
-use super::Context;
-use crate::catalog::{Catalog, Series};
-use crate::error::Error;
+use crate::catalog::{Catalog, File, Series};
+use crate::moment::Moment;
+use crate::names::{self, FileName, FullName};
 
-/// Number of full snapshots that are never deleted.
-const FULLS_MIN: usize = 2;
-
-/// Deletes old files. Returns whether every saved revision from the latest full snapshot of the series up to `revision`
-/// can be restored.
-///
-/// # Errors
-/// The store does not respond or refuses.
-pub async fn clean(context: Context, series: String, revision: i64) -> Result<bool, Error> {
-    let catalog = Catalog::read(&context.storage).await?;
-    for name in removable(&catalog, context.settings.keep, &series) {
-        context.storage.delete(&name).await?;
-    }
-    let current = catalog.series.iter().find(|one| one.name == series);
-    let reached = current.and_then(|series| catalog.spans(series).pop());
-    Ok(reached.is_some_and(|span| span.to.revision >= revision))
+/// How long files are kept.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// Minimum length of the history that can be restored.
+    pub keep: Duration,
+    /// Longest time between two snapshots of a run that is active.
+    pub between_fulls: Duration,
 }
 
-/// Returns the files to delete, in this order.
-fn removable(catalog: &Catalog, keep: Duration, current: &str) -> Vec<String> {
-    let mut covered = Duration::ZERO;
-    let mut fulls = 0;
-    // The oldest full snapshot to keep: its series, and its revision.
-    let mut oldest: Option<(&str, i64)> = None;
-    'series: for series in catalog.series.iter().rev() {
-        let chain = match series.fulls.first() {
-            Some(first) => series.chain(first.name.revision),
-            None => continue,
-        };
-        let mut changes = chain.into_iter().rev().peekable();
-        for full in series.fulls.iter().rev() {
-            while let Some(file) = changes.next_if(|file| file.name.from > full.name.revision) {
-                covered += file.name.end.since(file.name.start);
-            }
-            fulls += 1;
-            oldest = Some((&series.name, full.name.revision));
-            if fulls >= FULLS_MIN && covered >= keep {
-                break 'series;
-            }
-        }
-    }
-    let Some((oldest, first)) = oldest else {
-        return Vec::new();
-    };
+/// Files that are older than the history to keep.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Expired {
+    /// Their paths, in the order of deletion.
+    pub paths: Vec<String>,
+    /// The latest snapshot and the oldest one that is kept. They must be whole.
+    pub replaced_by: Vec<String>,
+}
+
+/// Returns the files whose changes are all in a whole file of the same run.
+pub fn replaced(catalog: &Catalog, is_whole: impl Fn(&str) -> bool) -> Vec<String> {
     let mut found = Vec::new();
     for series in &catalog.series {
-        if series.name.as_str() < oldest || (series.fulls.is_empty() && series.name != current) {
-            if series.name.as_str() < current {
-                found.extend(all(series));
+        let mut files: Vec<_> = series.changes.iter().collect();
+        files.sort_by_key(|File { name, .. }| (&name.run, name.from, Reverse((name.to, name.end))));
+        for files in files.chunk_by(|a, b| a.name.run == b.name.run) {
+            let mut whole_to = 0;
+            for file in files {
+                if file.name.to <= whole_to {
+                    found.push(file.path.clone());
+                } else if is_whole(&file.path) {
+                    whole_to = file.name.to;
+                }
             }
-            continue;
         }
-        let is_oldest = series.name == oldest;
-        // Delete snapshots before changes. Changes without a snapshot are harmless, but a snapshot without its changes
-        // looks like a gap if the deletion is interrupted.
-        let fulls = series
-            .fulls
-            .iter()
-            .filter(|full| full.name.revision < first);
-        found.extend(fulls.filter(|_| is_oldest).map(|full| full.path.clone()));
-        let old = series.changes.iter().filter(|file| {
-            let shorter = series.changes.iter().any(|other| {
-                (other.name.from, &other.name.run) == (file.name.from, &file.name.run)
-                    && other.name.to > file.name.to
-            });
-            (is_oldest && file.name.to <= first) || shorter
-        });
-        found.extend(old.map(|file| file.path.clone()));
     }
     found
 }
 
-fn all(series: &Series) -> Vec<String> {
-    let fulls = series.fulls.iter().map(|full| full.path.clone());
-    let changes = series.changes.iter().map(|file| file.path.clone());
-    let info = format!("{}/{}", series.name, crate::names::SERIES);
-    fulls
-        .chain(changes)
-        .chain(series.cut.iter().cloned())
-        .chain([info])
-        .collect()
+/// Returns the files of `catalog` that are older than the history to keep. Only the files in `undamaged` count as
+/// history. `current` is the series that the run writes.
+pub fn expired(catalog: &Catalog, undamaged: &Catalog, limits: Limits, current: &str) -> Expired {
+    let mut covered = Duration::ZERO;
+    let mut fulls = undamaged.series.iter().rev().flat_map(|series| {
+        let indexes = (0..series.fulls.len()).rev();
+        indexes.map(move |index| (series, &series.fulls[index], series.fulls.get(index + 1)))
+    });
+    let Some((series, latest, _)) = fulls.next() else {
+        return Expired::default();
+    };
+    covered += coverage(series, &latest.name, None, limits);
+    let oldest = fulls.find(|(series, full, next)| {
+        covered += coverage(series, &full.name, next.map(|next| &next.name), limits);
+        covered >= limits.keep
+    });
+    let mut expired = Expired {
+        paths: Vec::new(),
+        replaced_by: vec![latest.path.clone()],
+    };
+    for series in &catalog.series {
+        let is_older = |other: &str| series.name.as_str() < other;
+        let is_expired = oldest.is_some_and(|(kept, _, _)| is_older(&kept.name));
+        if is_older(current) && (is_expired || series.fulls.is_empty()) {
+            let info = format!("{}/{}", series.name, names::SERIES);
+            expired.paths.extend(before(series, None).chain([info]));
+        } else if let Some((_, full, _)) = oldest.filter(|(kept, _, _)| kept.name == series.name) {
+            expired.paths.extend(before(series, Some(&full.name)));
+        }
+    }
+    let oldest = oldest.map(|(_, full, _)| full.path.clone());
+    expired.replaced_by.extend(oldest);
+    expired
+}
+
+/// The time that the backup covers from a snapshot to the next one, or to the end of the series.
+fn coverage(series: &Series, full: &FullName, next: Option<&FullName>, limits: Limits) -> Duration {
+    let until = next.map_or(Moment(i64::MAX), |next| next.time);
+    let between = until.since(full.time);
+    let chain = series.chain(full.revision);
+    let watched = chain.iter().map(|file| {
+        until
+            .min(file.name.end)
+            .since(full.time.max(file.name.start))
+    });
+    // No file records the time in which nothing was changed. A longer time than the run allows is an outage, or a jump
+    // of the clock.
+    let idle = match next {
+        Some(next) if next.revision == full.revision => limits.between_fulls,
+        _ => Duration::ZERO,
+    };
+    watched.sum::<Duration>().max(idle).min(between)
+}
+
+/// Returns the files and marks of a series that only restores before a snapshot need; all of them without a snapshot.
+fn before<'a>(series: &'a Series, kept: Option<&'a FullName>) -> impl Iterator<Item = String> {
+    let fulls = series.fulls.iter().map(|full| &full.path);
+    let changes = series.changes.iter().map(|file| &file.path);
+    // Delete snapshots before changes. Changes without a snapshot are harmless, but a snapshot without its changes looks
+    // like a gap if the deletion is interrupted.
+    let all = fulls.chain(changes).chain(&series.cut).chain(&series.marks);
+    let is_older = move |path: &&String| {
+        let name = path.rsplit('/').next().unwrap_or_default();
+        match (kept, FileName::parse(names::without_mark(name))) {
+            (None, _) => true,
+            (Some(kept), Some(FileName::Full(full))) => {
+                (full.revision, full.time) < (kept.revision, kept.time)
+            }
+            (Some(kept), Some(FileName::Changes(changes))) => changes.to <= kept.revision,
+            (Some(_), None) => false,
+        }
+    };
+    all.filter(is_older).cloned()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::File;
-    use crate::moment::Moment;
-    use crate::names::{ChangesName, Checksum, FullName};
+    use crate::names::{ChangesName, Checksum};
+
+    const FIRST: &str = "00000001-r";
+
+    fn hour(n: i64) -> Moment {
+        Moment(n * 3_600_000)
+    }
+
+    fn full(series: &str, revision: i64, time: i64) -> File<FullName> {
+        let name = FullName {
+            revision,
+            time: hour(time),
+            run: "r".to_owned(),
+            sum: Checksum::default(),
+            encrypted: false,
+        };
+        let path = format!("{series}/{name}");
+        File { path, name }
+    }
+
+    fn changes(series: &str, from: i64, to: i64) -> File<ChangesName> {
+        let name = ChangesName {
+            from,
+            to,
+            start: hour(from - 1),
+            end: hour(to),
+            run: "r".to_owned(),
+            sum: Checksum::default(),
+            encrypted: false,
+        };
+        let path = format!("{series}/{name}");
+        File { path, name }
+    }
 
     /// A series with a full snapshot at each revision that is divisible by ten, and an hour between two revisions.
     fn series(name: &str, revisions: std::ops::Range<i64>) -> Series {
-        let hour = |n: i64| Moment(n * 3_600_000);
-        let run = "r".to_owned();
-        let sum = Checksum::default();
-        let mut series = Series {
+        let tens = revisions.clone().filter(|n| n % 10 == 0);
+        Series {
             name: name.to_owned(),
+            fulls: tens.map(|n| full(name, n, n)).collect(),
+            changes: revisions.map(|n| changes(name, n, n)).collect(),
             ..Series::default()
-        };
-        for n in revisions {
-            if n % 10 == 0 {
-                let name = FullName {
-                    revision: n,
-                    time: hour(n),
-                    run: run.clone(),
-                    sum,
-                    encrypted: false,
-                };
-                let path = format!("{}/full-{n}", series.name);
-                series.fulls.push(File { path, name });
-            }
-            let name = ChangesName {
-                from: n,
-                to: n,
-                start: hour(n),
-                end: hour(n + 1),
-                run: run.clone(),
-                sum,
-                encrypted: false,
-            };
-            let path = format!("{}/changes-{n}", series.name);
-            series.changes.push(File { path, name });
         }
-        series
     }
 
-    fn hours(n: u64) -> Duration {
-        Duration::from_secs(n * 3600)
+    /// Returns the hours of the snapshots that remain, and the catalog.
+    fn clean(series: Vec<Series>, keep: u64, damaged: &[File<FullName>]) -> (Vec<i64>, Catalog) {
+        let limits = Limits {
+            keep: Duration::from_secs(keep * 3600),
+            between_fulls: Duration::from_secs(10 * 3600),
+        };
+        let current = series.last().expect("a series").name.clone();
+        let mut catalog = Catalog {
+            series,
+            state: None,
+        };
+        let mut undamaged = catalog.clone();
+        undamaged.without(&damaged.iter().map(|full| full.path.clone()).collect());
+        let gone = expired(&catalog, &undamaged, limits, &current).paths;
+        catalog.without(&gone.into_iter().collect());
+        let fulls = catalog.series.iter().flat_map(|series| &series.fulls);
+        let hours = fulls.map(|full| full.name.time.0 / hour(1).0).collect();
+        (hours, catalog)
     }
 
     #[test]
     fn what_is_in_the_kept_time_can_still_be_restored() {
-        let mut catalog = Catalog {
-            series: vec![series("00000001-r", 10..45)],
-            state: None,
-        };
-        let gone = removable(&catalog, hours(12), "00000001-r");
         // 44 is the latest revision. Twelve hours before, it was 32, which needs the snapshot at 30.
-        assert!(gone.contains(&"00000001-r/full-20".to_owned()), "{gone:?}");
-        assert!(gone.contains(&"00000001-r/changes-30".to_owned()));
-        assert!(
-            !gone
-                .iter()
-                .any(|name| name.ends_with("-31") || name.contains("full-30"))
-        );
-        catalog.without(&gone.into_iter().collect());
-        assert!(catalog.plan(None, 32).is_ok() && catalog.plan(None, 29).is_err());
-        assert!(removable(&catalog, hours(12), "00000001-r").is_empty());
+        let (kept, catalog) = clean(vec![series(FIRST, 10..45)], 12, &[]);
+        assert_eq!(kept, [30, 40]);
+        assert_eq!(catalog.series[0].changes[0].name.from, 31);
+        assert!(catalog.series_of(32).is_ok() && catalog.series_of(29).is_err());
+        assert_eq!(clean(catalog.series, 12, &[]).0, [30, 40]);
     }
 
     #[test]
-    fn the_two_latest_snapshots_stay() {
+    fn the_two_latest_undamaged_snapshots_stay() {
+        let both = || vec![series(FIRST, 10..31), series("00000002-r", 100..102)];
+        assert_eq!(clean(both(), 0, &[]).0, [30, 100]);
+        assert_eq!(clean(both(), 0, &[full(FIRST, 30, 30)]).0, [20, 30, 100]);
+        assert_eq!(clean(both(), 1000, &[]).0, [10, 20, 30, 100]);
+    }
+
+    #[test]
+    fn snapshots_without_changes_grow_old_but_not_in_an_outage() {
+        let idle = |hours: &[i64]| Series {
+            name: FIRST.to_owned(),
+            fulls: hours.iter().map(|time| full(FIRST, 5, *time)).collect(),
+            ..Series::default()
+        };
+        assert_eq!(clean(vec![idle(&[0, 10, 20, 30])], 15, &[]).0, [10, 20, 30]);
+        let kept = clean(vec![idle(&[0, 10, 20, 9000])], 15, &[]).0;
+        assert_eq!(kept, [10, 20, 9000]);
+    }
+
+    #[test]
+    fn only_a_whole_file_replaces_small_ones() {
+        let mut series = series(FIRST, 1..5);
+        let merged = changes(FIRST, 1, 3);
+        let small: Vec<String> = series.changes.iter().map(|one| one.path.clone()).collect();
+        series.changes.push(merged.clone());
         let catalog = Catalog {
-            series: vec![series("00000001-r", 10..31), series("00000002-r", 100..102)],
+            series: vec![series],
             state: None,
         };
-        let gone = removable(&catalog, Duration::ZERO, "00000002-r");
-        assert!(
-            !gone
-                .iter()
-                .any(|name| name.contains("full-30") || name.contains("full-100"))
-        );
-        assert!(gone.contains(&"00000001-r/full-20".to_owned()));
-        // Nothing is old enough. The oldest snapshot contains the first change.
-        let gone = removable(&catalog, hours(1000), "00000002-r");
-        assert_eq!(gone, ["00000001-r/changes-10"]);
+        assert_eq!(replaced(&catalog, |_| true), small[..3]);
+        assert!(replaced(&catalog, |path| path != merged.path).is_empty());
     }
 }

@@ -1,35 +1,41 @@
 //! Connects the parts of a run while it owns the backup. It receives changes and saves them at each interval. Full
-//! snapshots and the deletion of old files run in the background.
+//! snapshots, the reading of stored files and the deletion of old ones run in the background.
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ferrite_client::Status;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use super::backoff::Backoff;
+use super::check::{Checker, Expected, Findings};
 use super::clock::Clock;
-use super::follow::{self, Current, Position, Received};
-use super::full::{self, Taken};
-use super::recorder::{Recorder, Save, Saved};
-use super::{Context, owner, retention};
-use crate::catalog::Catalog;
+use super::follow::{self, Batch, Received};
+use super::full::{self, Prepared};
+use super::probe::{self, Probe};
+use super::recorder::{Recorder, Save};
+use super::schedule::{Schedule, Step};
+use super::series::{self, Start};
+use super::{Context, owner};
 use crate::error::Error;
-use crate::names;
-use crate::state::{SeriesInfo, State, VERSION};
-use crate::storage::Content;
+use crate::moment::Moment;
+use crate::state::State;
 
 /// Time after which a watch that lags behind the cluster is opened again.
 const LAG_MAX: Duration = Duration::from_secs(30);
 /// Time limit for the last save when a run is stopped. systemd and Kubernetes kill a process after 30 seconds or more.
 const STOP_LIMIT: Duration = Duration::from_secs(15);
-/// Time between two deletions of old files if there is no full snapshot in between.
-const CLEAN_EVERY: Duration = Duration::from_secs(3600);
-/// Minimum number of intervals between two full snapshots. Otherwise, a script that changes users in a loop would copy
-/// the database each time.
-const FULL_PAUSE: u32 = 6;
+/// A twentieth of `--every` is left for the cluster's answer to a probe, and another one for the store.
+const MARGIN_PARTS: u32 = 20;
+/// First delay after a failed save. It doubles up to `--every`.
+const RETRY_MIN: Duration = Duration::from_millis(500);
+/// Time beyond two intervals without an answer of the cluster, after which arriving changes may be old.
+const LATE_MARGIN: Duration = Duration::from_secs(1);
 
 /// Why a session ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,85 +49,97 @@ pub enum End {
 /// The state of a run while it owns the backup.
 pub struct Session<'a> {
     context: &'a Context,
+    /// The state that was last written.
     state: State,
-    series: String,
-    /// The revision after which this session receives changes.
-    first: i64,
+    start: Start,
     clock: Clock,
     recorder: Recorder,
+    schedule: Schedule,
+    /// `None` while it runs.
+    checker: Option<Checker>,
     changes: mpsc::Receiver<Received>,
-    /// The latest revision of the cluster, and a time at which no later one existed.
-    latest: Option<(i64, Instant)>,
+    /// A revision of the cluster that has not arrived yet, and a time at which no later one existed.
+    awaited: Option<(i64, Instant)>,
     lags_since: Option<Instant>,
-    /// Whether changes should be saved as soon as no other save is running.
-    is_due: bool,
+    /// The last revision that is saved, or that a save was started for.
+    saving_to: i64,
+    /// When the save of this interval begins at the latest. It begins earlier when the cluster has answered.
+    save_due: Option<Instant>,
+    /// When the oldest change that is in no save must be saved.
+    change_due: Option<Instant>,
+    retry_at: Instant,
+    retries: Backoff,
     /// Whether the clock must be corrected after the next save.
     is_adjusting: bool,
-    /// Whether the series has a full snapshot.
-    has_full: bool,
-    /// Whether the last attempt to take a full snapshot failed.
-    has_full_failed: bool,
-    full_due: Instant,
-    full_not_before: Instant,
-    clean_due: Instant,
+    probing: Task<Result<Probe, Status>>,
+    saving: Task<Stored>,
+    receiving: Task<Result<Prepared, Error>>,
+    storing: Task<Result<Arc<Prepared>, Error>>,
+    checking: Task<(Checker, Findings)>,
 }
 
-type Task<T> = Option<JoinHandle<T>>;
+/// Work in the background. It is aborted when it is dropped.
+struct Task<T>(Option<JoinHandle<T>>);
 
-/// Waits for a task. Without a task, waits forever, so that `select!` ignores it.
-async fn finished<T>(task: &mut Task<Result<T, Error>>) -> Result<T, Error> {
-    let Some(running) = task else {
-        return std::future::pending().await;
-    };
-    let result = running.await;
-    *task = None;
-    result.unwrap_or_else(|error| Err(Error::Snapshot(error.to_string())))
-}
-
-/// The state of the cluster, which is requested at each interval.
-struct Probe {
-    current: Current,
-    at: Instant,
-    auth_revision: Option<u64>,
-}
-
-async fn probe(context: Context) -> Result<Probe, Error> {
-    let at = Instant::now();
-    let current = follow::current(&context.client).await?;
-    // etcd 3.4 does not have this call. Changes of users and roles are then saved only by scheduled full snapshots.
-    let request = ferrite_client::pb::AuthStatusRequest {};
-    let auth = context.client.auth().auth_status(request).await.ok();
-    Ok(Probe {
-        current,
-        at,
-        auth_revision: auth.map(|response| response.into_inner().auth_revision),
-    })
-}
-
-/// Stores changes and the state. Returns `None` if another run writes to the backup.
-async fn store(
-    context: Context,
-    series: String,
-    save: Save,
-    mut state: State,
-) -> Result<Option<(Saved, State)>, Error> {
-    if !owner::is_owner(&context).await? {
-        return Ok(None);
+impl<T: Send + 'static> Task<T> {
+    fn spawn(work: impl Future<Output = T> + Send + 'static) -> Self {
+        Self(Some(tokio::spawn(work)))
     }
-    let saved = save.store(&context, &series).await?;
-    let (last, end) = (saved.save.last, saved.save.end);
-    state.time_ms = match state.revision == last.revision && state.series == series {
-        true => state.time_ms.max(end.0),
-        false => end.0,
+
+    fn is_running(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Waits for the result. Without work, waits forever, so that `select!` ignores it.
+    async fn finished(&mut self) -> T {
+        let Some(running) = &mut self.0 else {
+            return std::future::pending().await;
+        };
+        let result = running.await;
+        self.0 = None;
+        match result.map_err(tokio::task::JoinError::try_into_panic) {
+            Ok(result) => result,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime is shutting down.
+            Err(Err(_)) => std::future::pending().await,
+        }
+    }
+}
+
+impl<T> Drop for Task<T> {
+    fn drop(&mut self) {
+        if let Some(running) = &self.0 {
+            running.abort();
+        }
+    }
+}
+
+/// The result of a save.
+struct Stored {
+    /// Size of the file, if this part of the save has succeeded.
+    bytes: Option<u64>,
+    /// The time until which the save has every change.
+    confirmed: Moment,
+    /// The written state; `None` if another run writes to the backup.
+    state: Result<Option<State>, Error>,
+}
+
+/// Stores changes and the state.
+async fn store(context: Context, save: Save, state: State) -> Stored {
+    let mut bytes = None;
+    let written = async {
+        if !owner::is_owner(&context).await? {
+            return Ok(None);
+        }
+        bytes = Some(save.store(&context, &state.series).await?);
+        state.write(&context.storage).await?;
+        Ok(Some(state))
     };
-    state.counter += 1;
-    state.series = series;
-    state.revision = last.revision;
-    state.revision_sums = last.sums;
-    state.cluster_id = last.cluster_id;
-    state.raft_term = last.raft_term;
-    state.write(&context.storage).await?;
-    Ok(Some((saved, state)))
+    Stored {
+        state: written.await,
+        bytes,
+        confirmed: save.confirmed,
+    }
 }
 
 impl<'a> Session<'a> {
@@ -133,12 +151,12 @@ impl<'a> Session<'a> {
     ) -> End {
         let mut interrupted = None;
         loop {
-            let begun = tokio::select! {
+            let start = tokio::select! {
                 () = &mut stop => return End::Stopped,
-                begun = Self::begin(context, &state, interrupted.clone()) => begun,
+                start = series::start(context, &state, interrupted.clone()) => start,
             };
-            let mut session = match begun {
-                Ok(session) => session,
+            let mut session = match start {
+                Ok(start) => Self::new(context, &state, start),
                 Err(error) => {
                     context.status.failed(&error);
                     tokio::select! {
@@ -150,6 +168,7 @@ impl<'a> Session<'a> {
             match session.follow(stop.as_mut()).await {
                 Ok(end) => return end,
                 Err(reason) => {
+                    context.status.unrestorable(&reason);
                     state = session.state;
                     interrupted = Some(reason);
                 }
@@ -157,104 +176,40 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Continues the last series, or begins a new one if that is impossible.
-    async fn begin(
-        context: &'a Context,
-        state: &State,
-        mut interrupted: Option<String>,
-    ) -> Result<Self, Error> {
-        let now = follow::current(&context.client).await?;
-        let catalog = Catalog::read(&context.storage).await?;
+    fn new(context: &'a Context, state: &State, start: Start) -> Self {
         let clock = Clock::new(context.settings.clock);
-        let latest = catalog.latest();
-        if let Some((series, _)) = latest
-            && series.cluster_id != now.cluster_id
-        {
-            interrupted = interrupted.or_else(|| {
-                Some(format!(
-                    "the endpoints belong to another cluster, {:x} instead of {:x}",
-                    now.cluster_id, series.cluster_id
-                ))
-            });
+        let now = clock.now();
+        let confirmed = start.confirmed.map_or(now, |at| at.min(now));
+        if let Some(full) = &start.full {
+            context.status.full(full.time, full.sum.bytes);
         }
-        let every = context.settings.every;
-        let mut full_due = Instant::now();
-        let mut has_full = false;
-        let (series, at) = match latest.filter(|_| interrupted.is_none()) {
-            Some((series, point)) => {
-                let is_known = state.series == series.name && state.revision == point.revision;
-                if let Some(full) = series.fulls.last() {
-                    has_full = true;
-                    let age = clock.now().since(full.name.time);
-                    full_due += context.settings.full_every.saturating_sub(age);
-                    context.status.full(full.name.time, full.name.sum.bytes);
-                }
-                let text = format!("continuing after revision {}", point.revision);
-                context.status.report("info", &text);
-                let at = Position {
-                    revision: point.revision,
-                    sums: state.revision_sums.filter(|_| is_known),
-                    cluster_id: now.cluster_id,
-                    raft_term: if is_known { state.raft_term } else { 0 },
-                };
-                (series.name.clone(), at)
-            }
-            None => {
-                let reason = match (interrupted, latest) {
-                    (Some(reason), _) => {
-                        context.status.gap();
-                        context.status.report(
-                            "warn",
-                            &format!("{reason}; starting again with a full snapshot"),
-                        );
-                        reason
-                    }
-                    (None, _) => "the backup began".to_owned(),
-                };
-                let numbers = catalog
-                    .series
-                    .iter()
-                    .filter_map(|one| names::series_number(&one.name));
-                let series = names::series(numbers.max().unwrap_or(0) + 1, &context.run);
-                let info = SeriesInfo {
-                    version: VERSION,
-                    cluster_id: now.cluster_id,
-                    reason,
-                };
-                let text = serde_json::to_vec_pretty(&info)
-                    .map_err(|error| Error::damaged(names::SERIES, error.to_string()))?;
-                let name = format!("{series}/{}", names::SERIES);
-                context
-                    .storage
-                    .put(&name, Content::Bytes(text.into()))
-                    .await?;
-                let at = Position {
-                    revision: now.revision,
-                    sums: None,
-                    cluster_id: now.cluster_id,
-                    raft_term: now.raft_term,
-                };
-                (series, at)
-            }
-        };
-        Ok(Self {
+        Self {
             context,
             state: state.clone(),
-            series,
-            first: at.revision,
-            recorder: Recorder::new(at, clock.now()),
             clock,
-            changes: follow::start(context, at),
-            latest: None,
+            recorder: Recorder::new(start.at, confirmed, now),
+            schedule: Schedule::new(&context.settings, start.full.clone(), state, now),
+            checker: Some(Checker::new(context, &start.series)),
+            changes: follow::start(context, start.at),
+            awaited: None,
             lags_since: None,
-            is_due: false,
+            saving_to: start.at.revision,
+            save_due: None,
+            change_due: None,
+            retry_at: Instant::now(),
+            retries: Backoff::new(RETRY_MIN, context.settings.every),
             is_adjusting: false,
-            has_full,
-            has_full_failed: false,
-            full_due,
-            full_not_before: Instant::now(),
-            clean_due: Instant::now() + every * FULL_PAUSE,
-        })
+            probing: Task(None),
+            saving: Task(None),
+            receiving: Task(None),
+            storing: Task(None),
+            checking: Task(None),
+            start,
+        }
+    }
+
+    fn margin(&self) -> Duration {
+        self.context.settings.every / MARGIN_PARTS
     }
 
     /// Follows the cluster until the session ends. The error is the reason why the series cannot be continued.
@@ -263,253 +218,290 @@ impl<'a> Session<'a> {
         mut stop: Pin<&mut impl Future<Output = ()>>,
     ) -> Result<End, String> {
         let context = self.context;
-        let status = &context.status;
-        let mut interval = tokio::time::interval(context.settings.every);
+        let mut interval = tokio::time::interval(context.settings.every - self.margin() * 2);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut probing: Task<Result<Probe, Error>> = None;
-        let mut saving: Task<Result<Option<(Saved, State)>, Error>> = None;
-        let mut taking: Task<Result<Taken, Error>> = None;
-        let mut cleaning: Task<Result<bool, Error>> = None;
+        let mut timer = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         let end = loop {
-            if saving.is_none() && self.wants_save() {
-                self.is_due = false;
-                match self.next_save().await {
-                    Ok(save) => {
-                        let job = store(
-                            context.clone(),
-                            self.series.clone(),
-                            save,
-                            self.state.clone(),
-                        );
-                        saving = Some(tokio::spawn(job));
-                    }
-                    Err(error) => status.failed(&error),
-                }
+            if self.save_at().is_some_and(|at| at <= Instant::now()) {
+                self.begin_save();
             }
-            let now = Instant::now();
-            if taking.is_none() && now >= self.full_due.max(self.full_not_before) {
-                // Log only the first attempt: repeated ones would fill the log.
-                if !self.has_full_failed {
-                    status.report("info", "taking a full snapshot");
-                }
-                context.is_copying.store(true, Ordering::Relaxed);
-                let (series, at) = (self.series.clone(), self.clock.now());
-                taking = Some(tokio::spawn(full::take(
-                    context.clone(),
-                    series,
-                    self.first,
-                    at,
-                )));
-            }
-            if cleaning.is_none() && taking.is_none() && now >= self.clean_due {
-                self.clean_due = now + CLEAN_EVERY;
-                let (series, saved) = (self.series.clone(), self.saved_revision());
-                cleaning = Some(tokio::spawn(retention::clean(
-                    context.clone(),
-                    series,
-                    saved,
-                )));
+            self.begin_snapshot();
+            let save_at = self.save_at();
+            if let Some(at) = save_at.filter(|at| *at != timer.deadline()) {
+                timer.as_mut().reset(at);
             }
             tokio::select! {
-                () = &mut stop => break End::Stopped,
+                () = &mut stop => break Ok(End::Stopped),
                 received = self.changes.recv(), if self.recorder.has_room() && !self.is_adjusting => match received {
-                    Some(Received::Changes(events, last, arrived)) => {
-                        status.received(events.len());
-                        self.lags_since = None;
-                        if let Err(error) = self.recorder.add(&events, last, self.clock.at(arrived)) {
-                            status.failed(&error);
-                        }
-                    }
-                    Some(Received::Interrupted(reason)) => {
-                        self.save_rest(saving).await;
-                        abort(taking);
-                        return Err(reason);
-                    }
+                    Some(Received::Changes(batch)) => self.received(&batch),
+                    Some(Received::Interrupted(reason)) => break Err(reason),
                     None => self.changes = follow::start(context, self.recorder.last()),
                 },
-                _ = interval.tick() => {
-                    self.check_clock();
-                    // `latest` is still set if a save has waited for changes for a whole interval. Save without them.
-                    self.is_due |= self.latest.is_some();
-                    if probing.is_none() {
-                        probing = Some(tokio::spawn(probe(context.clone())));
+                _ = interval.tick() => self.tick(),
+                () = &mut timer, if save_at.is_some() => {}
+                probed = self.probing.finished() => self.probed(probed),
+                stored = self.saving.finished() => if !self.saved(stored) {
+                    break Ok(End::Replaced);
+                },
+                prepared = self.receiving.finished() => {
+                    context.is_copying.store(false, Ordering::Relaxed);
+                    match prepared {
+                        Ok(prepared) => self.schedule.received(prepared),
+                        Err(error) => self.snapshot_failed(&error),
                     }
                 }
-                probed = finished(&mut probing) => match probed {
-                    Ok(probed) => self.probed(&probed),
-                    Err(error) => {
-                        status.failed(&error);
-                        self.is_due = true;
-                    }
+                stored = self.storing.finished() => match stored {
+                    Ok(stored) => self.snapshot_stored(&stored),
+                    Err(error) => self.snapshot_failed(&error),
                 },
-                saved = finished(&mut saving) => match saved {
-                    Ok(Some((saved, state))) => self.saved(&saved, state),
-                    Ok(None) => break End::Replaced,
-                    Err(error) => status.failed(&error),
-                },
-                taken = finished(&mut taking) => self.taken(taken),
-                is_complete = finished(&mut cleaning) => match is_complete {
-                    Ok(true) => {}
-                    Ok(false) if !self.has_full => {}
-                    Ok(false) => {
-                        status.report("warn", "files of the backup are damaged or missing; taking a full snapshot");
-                        self.full_due = Instant::now();
-                    }
-                    Err(error) => status.failed(&error),
-                },
+                (checker, findings) = self.checking.finished() => self.checked(checker, findings),
             }
         };
-        abort(taking);
-        abort(cleaning);
-        if end == End::Stopped {
-            self.save_rest(saving).await;
-            self.state.stopped = true;
-            self.state.counter += 1;
-            let written = async {
-                match owner::is_owner(context).await? {
-                    true => self.state.write(&context.storage).await,
-                    false => Ok(()),
-                }
-            };
-            if let Ok(Err(error)) = tokio::time::timeout(STOP_LIMIT, written).await {
-                status.failed(&error);
+        // A snapshot that is on its way may be of the cluster that has replaced the one of this series.
+        (self.receiving, self.storing, self.checking) = (Task(None), Task(None), Task(None));
+        context.is_copying.store(false, Ordering::Relaxed);
+        if end != Ok(End::Replaced) {
+            let rest = self.save_rest(end.is_ok());
+            if tokio::time::timeout(STOP_LIMIT, rest).await != Ok(true) {
+                let text = "the last changes could not be saved";
+                context.status.report("warn", text);
             }
         }
-        Ok(end)
+        end
     }
 
-    fn saved_revision(&self) -> i64 {
-        match self.state.series == self.series {
-            true => self.state.revision,
-            false => 0,
+    fn tick(&mut self) {
+        self.check_clock();
+        let due = Instant::now() + self.margin();
+        self.save_due.get_or_insert(due);
+        if !self.probing.is_running() {
+            self.probing = Task::spawn(probe::probe(self.context.client.clone()));
+        }
+        if let Some(full) = self.schedule.last()
+            && let Some(checker) = self.checker.take()
+        {
+            let is_written = self.state.series == self.start.series;
+            let expected = Expected {
+                full: full.clone(),
+                revision: if is_written { self.state.revision } else { 0 },
+            };
+            self.checking = Task::spawn(checker.round(expected));
         }
     }
 
-    /// Whether to save now: the interval is over and all changes of the cluster have arrived, or the open file is
-    /// large.
-    fn wants_save(&self) -> bool {
-        let has_all = self
-            .latest
-            .is_some_and(|(revision, _)| self.recorder.last().revision >= revision);
-        self.is_due || has_all || self.recorder.is_large()
+    fn received(&mut self, batch: &Batch) {
+        let (status, every) = (&self.context.status, self.context.settings.every);
+        status.received(batch.events.len());
+        self.lags_since = None;
+        let arrived = self.clock.at(batch.arrived);
+        let is_late = self.recorder.last().revision < self.start.current
+            || arrived.since(self.recorder.confirmed()) > every * 2 + LATE_MARGIN;
+        if let Err(error) = self.recorder.add(batch, arrived, is_late) {
+            status.failed(&error);
+        }
+        let due = batch.arrived + (every - self.margin());
+        self.change_due.get_or_insert(due);
+        if batch.leases.iter().any(|used| used.ttl.is_none()) {
+            status.failed(&"the cluster has not sent the time to live of a lease");
+            self.schedule.saw_unknown_lease();
+            // These changes have already waited for the answer.
+            self.change_due = Some(Instant::now());
+        }
+        self.confirm();
     }
 
-    async fn next_save(&mut self) -> Result<Save, Error> {
-        self.recorder.read_leases(&self.context.client).await;
-        let last = self.recorder.last().revision;
-        let confirmed = self
-            .latest
-            .take_if(|(revision, _)| last >= *revision)
-            .map(|(_, at)| self.clock.at(at))
-            .or_else(|| {
-                let is_known = self.is_adjusting && self.saved_revision() == last;
-                is_known.then(|| self.state.time())
-            });
-        let save = self.recorder.save(confirmed, self.is_adjusting);
-        save.map_err(Error::store("compress", &self.series))
-    }
-
-    fn probed(&mut self, probe: &Probe) {
-        self.latest = Some((probe.current.revision, probe.at));
-        if probe.current.revision > self.recorder.last().revision {
+    fn probed(&mut self, probed: Result<Probe, Status>) {
+        let probe = match probed {
+            Ok(probe) => probe,
+            Err(status) => {
+                if probe::is_refusal(&status) {
+                    self.schedule.saw_refusal(self.saving_to, self.clock.now());
+                }
+                return self.context.status.failed(&Error::from(status));
+            }
+        };
+        if let Some(auth) = probe.auth {
+            let now = self.clock.now();
+            self.schedule.saw_auth(auth, self.saving_to, now);
+        }
+        // Keep an earlier revision until it arrives. A watch that always lags might never reach the latest one.
+        self.awaited.get_or_insert((probe.revision, probe.at));
+        self.confirm();
+        if probe.revision > self.recorder.last().revision {
             let since = *self.lags_since.get_or_insert_with(Instant::now);
             if since.elapsed() > LAG_MAX && self.recorder.has_room() {
                 self.lags_since = None;
                 self.changes = follow::start(self.context, self.recorder.last());
             }
         }
-        if self.has_full
-            && probe
-                .auth_revision
-                .is_some_and(|now| now != self.state.auth_revision)
-        {
-            self.full_due = self.full_due.min(Instant::now());
+    }
+
+    /// Begins the save of this interval if all changes that the cluster has reported have arrived.
+    fn confirm(&mut self) {
+        let last = self.recorder.last().revision;
+        if let Some((_, at)) = self.awaited.take_if(|(revision, _)| *revision <= last) {
+            self.recorder.confirm(self.clock.at(at));
+            self.save_due = self.save_due.map(|_| Instant::now());
         }
     }
 
-    fn saved(&mut self, saved: &Saved, state: State) {
-        // A full snapshot may have updated the auth revision during the save.
-        self.state = State {
-            auth_revision: self.state.auth_revision,
-            ..state
+    /// When the next save begins; `None` while one is running, or none is due.
+    fn save_at(&self) -> Option<Instant> {
+        if self.saving.is_running() {
+            return None;
+        }
+        if self.recorder.is_pending() || self.recorder.is_large() || self.is_adjusting {
+            return Some(self.retry_at);
+        }
+        let due = self.save_due.into_iter().chain(self.change_due).min()?;
+        Some(due.max(self.retry_at))
+    }
+
+    fn begin_save(&mut self) {
+        // A repeated save does not contain the changes that have arrived since its first attempt.
+        if !self.recorder.is_pending() {
+            (self.save_due, self.change_due) = (None, None);
+        }
+        let save = match self.recorder.save(self.is_adjusting) {
+            Ok(save) => save,
+            Err(error) => return self.save_failed(&Error::store("compress", "changes")(error)),
         };
-        self.recorder.saved(saved);
-        self.context.status.stored(saved.bytes);
-        self.context
-            .status
-            .saved(self.state.time(), self.state.revision);
-        if self.is_adjusting && self.recorder.is_saved() {
+        let mut state = State {
+            counter: self.state.counter + 1,
+            series: self.start.series.clone(),
+            revision: save.last.revision,
+            revision_sums: save.last.sums,
+            time_ms: save.end.0,
+            cluster_id: save.last.cluster_id,
+            raft_term: save.last.raft_term,
+            ..self.state.clone()
+        };
+        self.schedule.describe(&mut state);
+        self.saving_to = save.last.revision;
+        self.saving = Task::spawn(store(self.context.clone(), save, state));
+    }
+
+    /// Takes the result of a save. Returns `false` if another run writes to the backup.
+    fn saved(&mut self, stored: Stored) -> bool {
+        let status = &self.context.status;
+        if let Some(bytes) = stored.bytes {
+            self.recorder.stored();
+            status.stored(bytes);
+        }
+        match stored.state {
+            Ok(Some(state)) => {
+                status.saved(stored.confirmed, state.revision);
+                self.state = state;
+                self.retries.reset();
+            }
+            Ok(None) => return false,
+            Err(error) => self.save_failed(&error),
+        }
+        if self.is_adjusting && self.recorder.is_closed() {
             self.clock = self.clock.restarted();
             self.recorder.restart_clock(self.clock.now());
-            self.state.time_ms = self.clock.now().0;
             self.is_adjusting = false;
+        }
+        true
+    }
+
+    fn save_failed(&mut self, error: &Error) {
+        self.retry_at = Instant::now() + self.retries.delay();
+        self.context.status.failed(error);
+    }
+
+    /// Saves the received changes, with one attempt. Returns whether it has succeeded.
+    async fn save_rest(&mut self, is_stopped: bool) -> bool {
+        if self.saving.is_running() {
+            let stored = self.saving.finished().await;
+            self.saved(stored);
+        }
+        while let Ok(Received::Changes(batch)) = self.changes.try_recv() {
+            self.received(&batch);
+        }
+        loop {
+            let is_last = !self.recorder.is_pending();
+            self.state.stopped = is_stopped && is_last;
+            self.begin_save();
+            if !self.saving.is_running() {
+                return false;
+            }
+            let stored = self.saving.finished().await;
+            let is_saved = matches!(stored.state, Ok(Some(_)));
+            self.saved(stored);
+            if is_last || !is_saved {
+                return is_saved;
+            }
         }
     }
 
-    fn taken(&mut self, taken: Result<Taken, Error>) {
-        self.context.is_copying.store(false, Ordering::Relaxed);
-        let now = Instant::now();
-        self.full_not_before = now + self.context.settings.every * FULL_PAUSE;
-        self.has_full_failed = taken.is_err();
-        match taken {
-            Ok(taken) => {
-                self.has_full = true;
-                self.state.auth_revision = taken.auth_revision;
-                self.full_due = now + self.context.settings.full_every;
-                self.clean_due = now;
-                self.context.status.full(taken.time, taken.bytes);
-                self.context.status.report(
-                    "info",
-                    &format!("saved a full snapshot at revision {}", taken.revision),
-                );
+    fn begin_snapshot(&mut self) {
+        if self.receiving.is_running() || self.storing.is_running() {
+            return;
+        }
+        let context = self.context;
+        match self.schedule.next(self.saving_to) {
+            Some(Step::Receive) => {
+                context.status.taking_full();
+                context.is_copying.store(true, Ordering::Relaxed);
+                let (first, now) = (self.start.at.revision, self.clock.now());
+                self.receiving = Task::spawn(full::prepare(context.clone(), first, now));
             }
-            Err(error) => {
-                self.full_not_before = now + self.context.settings.every;
-                self.context.status.failed(&error);
+            Some(Step::Store(prepared, revises)) => {
+                let series = self.start.series.clone();
+                self.storing = Task::spawn(full::store(context.clone(), series, prepared, revises));
             }
+            None => {}
+        }
+    }
+
+    fn snapshot_failed(&mut self, error: &Error) {
+        self.schedule.failed();
+        self.context.status.full_failed(error);
+    }
+
+    fn snapshot_stored(&mut self, stored: &Prepared) {
+        self.schedule.stored(stored);
+        self.save_due = Some(Instant::now());
+        let (status, name) = (&self.context.status, &stored.name);
+        status.stored(name.sum.bytes);
+        status.full(name.time, name.sum.bytes);
+        let text = format!("saved a full snapshot at revision {}", name.revision);
+        status.report("info", &text);
+    }
+
+    fn checked(&mut self, checker: Checker, findings: Findings) {
+        self.checker = Some(checker);
+        // A snapshot that was stored during the round has replaced what the round has found.
+        if self.schedule.last() != Some(&findings.full) {
+            return;
+        }
+        match findings.is_complete {
+            Some(true) => {
+                self.schedule.saw_no_damage();
+                self.context.status.restorable();
+            }
+            Some(false) => {
+                let text = "files that the latest state needs are damaged or missing";
+                self.context.status.unrestorable(text);
+                let text = format!("{text}; taking a full snapshot");
+                self.context.status.report("warn", &text);
+            }
+            None => {}
+        }
+        if findings.has_new_damage || findings.is_complete == Some(false) {
+            self.schedule.saw_damage();
         }
     }
 
     fn check_clock(&mut self) {
         if let Some(drift) = self.clock.drift().filter(|_| !self.is_adjusting) {
             self.is_adjusting = true;
-            self.is_due = true;
             let text = format!(
                 "the clock of this machine has moved by {} s",
                 drift.as_secs()
             );
             self.context.status.report("warn", &text);
         }
-    }
-
-    /// Saves the received changes. There is only one attempt, which has a time limit.
-    async fn save_rest(&mut self, saving: Task<Result<Option<(Saved, State)>, Error>>) {
-        let rest = async {
-            if let Some(running) = saving
-                && let Ok(Ok(Some((saved, state)))) = running.await
-            {
-                self.saved(&saved, state);
-            }
-            let save = self.next_save().await?;
-            let (context, series) = (self.context.clone(), self.series.clone());
-            if let Some((saved, state)) = store(context, series, save, self.state.clone()).await? {
-                self.saved(&saved, state);
-            }
-            Ok::<_, Error>(())
-        };
-        match tokio::time::timeout(STOP_LIMIT, rest).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => self.context.status.report("warn", &error.to_string()),
-            Err(_) => self
-                .context
-                .status
-                .report("warn", "the last changes could not be saved in time"),
-        }
-    }
-}
-
-fn abort<T>(task: Task<T>) {
-    if let Some(task) = task {
-        task.abort();
     }
 }

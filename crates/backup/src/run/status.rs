@@ -1,10 +1,11 @@
 //! The progress of a run, for the log, for metrics and for health checks.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::moment::Moment;
+use crate::state;
 
 /// Receives log lines: a level (`info`, `warn`) and a text.
 pub type Report = Box<dyn Fn(&str, &str) + Send + Sync>;
@@ -24,7 +25,33 @@ pub struct Status {
     failures: AtomicU64,
     gaps: AtomicU64,
     standby: AtomicBool,
+    checked_bytes: AtomicU64,
+    damaged: AtomicU64,
+    /// Why the latest state cannot be restored.
+    unrestorable: Mutex<Option<Problem>>,
+    /// Why the full snapshot that is due is not saved.
+    full_failure: Mutex<Option<Problem>>,
     last_report: Mutex<String>,
+}
+
+/// Something that is wrong until further notice.
+#[derive(Clone, Debug)]
+struct Problem {
+    since: Moment,
+    text: String,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Sets the text of a problem. A problem that already exists keeps its start.
+fn raise(problem: &Mutex<Option<Problem>>, text: &str) {
+    let mut problem = lock(problem);
+    *problem = Some(Problem {
+        since: problem.as_ref().map_or_else(Moment::now, |old| old.since),
+        text: text.to_owned(),
+    });
 }
 
 impl std::fmt::Debug for Status {
@@ -39,8 +66,7 @@ impl Status {
     pub fn new(every: Duration, report: Report) -> Self {
         Self {
             report,
-            // Three missed intervals, and 30 seconds for a slow store.
-            late_after: every * 3 + Duration::from_secs(30),
+            late_after: state::age_max(every),
             started: Moment::now(),
             saved_until_ms: AtomicI64::new(0),
             saved_revision: AtomicI64::new(0),
@@ -51,16 +77,20 @@ impl Status {
             failures: AtomicU64::new(0),
             gaps: AtomicU64::new(0),
             standby: AtomicBool::new(false),
+            checked_bytes: AtomicU64::new(0),
+            damaged: AtomicU64::new(0),
+            unrestorable: Mutex::new(Some(Problem {
+                since: Moment::now(),
+                text: "there is no full snapshot yet".to_owned(),
+            })),
+            full_failure: Mutex::new(None),
             last_report: Mutex::new(String::new()),
         }
     }
 
     /// Writes a log line, unless it repeats the last one.
     pub(crate) fn report(&self, level: &str, text: &str) {
-        let mut last = match self.last_report.lock() {
-            Ok(last) => last,
-            Err(poisoned) => poisoned.into_inner(),
-        };
+        let mut last = lock(&self.last_report);
         if *last != text {
             text.clone_into(&mut last);
             (self.report)(level, text);
@@ -86,10 +116,41 @@ impl Status {
         self.changes.fetch_add(changes as u64, Ordering::Relaxed);
     }
 
+    /// Reports the start of a full snapshot. Repeated attempts would fill the log.
+    pub(crate) fn taking_full(&self) {
+        if lock(&self.full_failure).is_none() {
+            self.report("info", "taking a full snapshot");
+        }
+    }
+
+    /// Records that the series has this full snapshot.
     pub(crate) fn full(&self, at: Moment, bytes: u64) {
         self.full_ms.store(at.0, Ordering::Relaxed);
         self.full_bytes.store(bytes, Ordering::Relaxed);
-        self.stored(bytes);
+        *lock(&self.full_failure) = None;
+        self.restorable();
+    }
+
+    pub(crate) fn full_failed(&self, error: &dyn std::fmt::Display) {
+        let text = format!("a full snapshot has failed: {error}");
+        raise(&self.full_failure, &text);
+        self.failed(&text);
+    }
+
+    pub(crate) fn restorable(&self) {
+        *lock(&self.unrestorable) = None;
+    }
+
+    pub(crate) fn unrestorable(&self, reason: &str) {
+        raise(&self.unrestorable, reason);
+    }
+
+    pub(crate) fn checked(&self, bytes: u64) {
+        self.checked_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn damaged(&self, files: usize) {
+        self.damaged.store(files as u64, Ordering::Relaxed);
     }
 
     pub(crate) fn gap(&self) {
@@ -100,15 +161,17 @@ impl Status {
         self.standby.store(waits, Ordering::Relaxed);
     }
 
-    /// The age of the last saved state. Before the first save, it is the time since the start.
+    /// The age of the last saved state that can be restored. Before the first one, it is the time since the start.
     fn age(&self, now: Moment) -> Duration {
-        match self.saved_until_ms.load(Ordering::Relaxed) {
-            0 => now.since(self.started),
-            saved => now.since(Moment(saved)),
-        }
+        let saved = match self.saved_until_ms.load(Ordering::Relaxed) {
+            0 => self.started,
+            saved => Moment(saved),
+        };
+        let lost = lock(&self.unrestorable).as_ref().map(|lost| lost.since);
+        now.since(lost.map_or(saved, |lost| lost.min(saved)))
     }
 
-    /// Whether the backup is up to date, and a line that explains it.
+    /// Whether the backup is up to date and can be restored, and a line that explains it.
     #[must_use]
     pub fn health(&self) -> (bool, String) {
         if self.standby.load(Ordering::Relaxed) {
@@ -119,96 +182,69 @@ impl Status {
         }
         let age = self.age(Moment::now());
         let seconds = age.as_secs();
-        let revision = self.saved_revision.load(Ordering::Relaxed);
-        let has_full = self.full_ms.load(Ordering::Relaxed) > 0;
-        match (age <= self.late_after, has_full) {
-            (true, true) => (
-                true,
-                format!("saved up to revision {revision}, {seconds} s ago"),
-            ),
-            (true, false) => (
-                age <= self.late_after,
-                "the first full snapshot is not complete".to_owned(),
-            ),
-            (false, _) => {
-                let last = match self.last_report.lock() {
-                    Ok(last) => last.clone(),
-                    Err(poisoned) => poisoned.into_inner().clone(),
-                };
-                (false, format!("nothing was saved for {seconds} s: {last}"))
-            }
+        let failure = lock(&self.full_failure).clone().map(|one| one.text);
+        let lost = lock(&self.unrestorable).clone();
+        let last = || lock(&self.last_report).clone();
+        if let Some(Problem { text, .. }) = lost {
+            let detail = failure.unwrap_or_else(last);
+            let text = format!("the latest state cannot be restored: {text} ({detail})");
+            return (false, text);
         }
+        if let Some(failure) = failure {
+            return (false, failure);
+        }
+        if age > self.late_after {
+            let text = format!("the backup is {seconds} s behind the cluster: {}", last());
+            return (false, text);
+        }
+        let revision = self.saved_revision.load(Ordering::Relaxed);
+        let mut text = format!("saved up to revision {revision}, {seconds} s ago");
+        if let files @ 1.. = self.damaged.load(Ordering::Relaxed) {
+            text.push_str(&format!("; {files} older file(s) are damaged"));
+        }
+        (true, text)
     }
 
     /// The metrics in Prometheus' text format.
     #[must_use]
     pub fn metrics(&self) -> String {
         let number = |value: &AtomicU64| value.load(Ordering::Relaxed) as f64;
-        let seconds = |value: &AtomicI64| value.load(Ordering::Relaxed) as f64 / 1000.0;
+        let signed = |value: &AtomicI64| value.load(Ordering::Relaxed) as f64;
+        let now = Moment::now();
         let standby = self.standby.load(Ordering::Relaxed);
-        // A waiting run must not raise an alert. The active run reports the age of the backup.
-        let age = match standby {
-            true => 0.0,
-            false => self.age(Moment::now()).as_secs_f64(),
+        let failing = lock(&self.full_failure).as_ref().map(|one| one.since);
+        // A waiting run must not raise an alert. The active run reports the state of the backup.
+        let (age, failing, restorable) = match standby {
+            true => (Duration::ZERO, None, true),
+            false => {
+                let restorable = lock(&self.unrestorable).is_none();
+                (self.age(now), failing, restorable)
+            }
         };
+        let failing = failing.map_or(0.0, |since| now.since(since).as_secs_f64());
+        #[rustfmt::skip]
         let rows = [
-            (
-                "age_seconds",
-                "gauge",
-                "Time since every change was saved.",
-                age,
-            ),
-            (
-                "saved_revision",
-                "gauge",
-                "The last saved revision.",
-                self.saved_revision.load(Ordering::Relaxed) as f64,
-            ),
-            (
-                "full_timestamp_seconds",
-                "gauge",
-                "When the last full snapshot began.",
-                seconds(&self.full_ms),
-            ),
-            (
-                "full_bytes",
-                "gauge",
-                "Stored size of the last full snapshot.",
-                number(&self.full_bytes),
-            ),
-            (
-                "changes_total",
-                "counter",
-                "Changes received from the cluster.",
-                number(&self.changes),
-            ),
-            (
-                "stored_bytes_total",
-                "counter",
-                "Bytes written to the backup.",
-                number(&self.stored_bytes),
-            ),
-            (
-                "failures_total",
-                "counter",
-                "Failed attempts to read from the cluster or to write to the backup.",
-                number(&self.failures),
-            ),
-            (
-                "gaps_total",
-                "counter",
-                "Interruptions after which changes may be missing.",
-                number(&self.gaps),
-            ),
-            (
-                "standby",
-                "gauge",
-                "1 while another run writes to the same backup.",
-                f64::from(u8::from(standby)),
-            ),
+            ("age_seconds", "Time since every change was saved and could be restored.", age.as_secs_f64()),
+            ("restorable", "1 if the latest saved state can be restored.", f64::from(u8::from(restorable))),
+            ("saved_revision", "The last saved revision.", signed(&self.saved_revision)),
+            ("full_timestamp_seconds", "When the last full snapshot began.", signed(&self.full_ms) / 1000.0),
+            ("full_bytes", "Stored size of the last full snapshot.", number(&self.full_bytes)),
+            ("full_failing_seconds", "Time for which a full snapshot has been failing.", failing),
+            ("damaged_files", "Stored files that are damaged.", number(&self.damaged)),
+            ("changes_total", "Changes received from the cluster.", number(&self.changes)),
+            ("stored_bytes_total", "Bytes written to the backup.", number(&self.stored_bytes)),
+            ("checked_bytes_total", "Bytes read back from the backup.", number(&self.checked_bytes)),
+            ("failures_total", "Failed attempts to read from the cluster or to use the backup.", number(&self.failures)),
+            ("gaps_total", "Interruptions after which changes may be missing.", number(&self.gaps)),
+            ("standby", "1 while another run writes to the same backup.", f64::from(u8::from(standby))),
         ];
         let mut text = String::new();
-        for (name, kind, help, value) in rows {
+        for (name, help, value) in rows {
+            let kind = if name.ends_with("_total") {
+                "counter"
+            } else {
+                "gauge"
+            };
             text.push_str(&format!(
                 "# HELP ferrite_backup_{name} {help}\n# TYPE ferrite_backup_{name} {kind}\nferrite_backup_{name} {value}\n"
             ));

@@ -176,7 +176,9 @@ impl Folder {
 /// Whether a run writes files with this path. Other programs may keep their files in the same directory.
 fn is_backup_file(path: &str) -> bool {
     match path.split_once('/') {
-        Some((_, name)) => name == names::SERIES || names::FileName::parse(name).is_some(),
+        Some((_, name)) => {
+            name == names::SERIES || names::FileName::parse(names::without_mark(name)).is_some()
+        }
         None => path == names::STATE,
     }
 }

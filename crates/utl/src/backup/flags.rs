@@ -24,6 +24,12 @@ const REVISION: Flag = flag(
     "0",
     "the revision to go back to, instead of a time",
 );
+const SERIES: Flag = flag(
+    "series",
+    Kind::Uint,
+    "0",
+    "the series to read, as `backup list` shows it; needed if a revision exists in more than one",
+);
 const IDENTITY: Flag = flag(
     "identity",
     Kind::Text,
@@ -112,7 +118,7 @@ pub static RUN: [Flag; 12] = [
     WORK_DIR,
 ];
 
-pub static GET: [Flag; 9] = [
+pub static GET: [Flag; 10] = [
     AT,
     flag(
         "hex",
@@ -135,6 +141,7 @@ pub static GET: [Flag; 9] = [
         "print only the values, in the format simple",
     ),
     REVISION,
+    SERIES,
     flag(
         "limit",
         Kind::Uint,
@@ -144,7 +151,7 @@ pub static GET: [Flag; 9] = [
     WORK_DIR,
 ];
 
-pub static DIFF: [Flag; 5] = [
+pub static DIFF: [Flag; 6] = [
     flag(
         "from",
         Kind::Text,
@@ -153,6 +160,7 @@ pub static DIFF: [Flag; 5] = [
     ),
     IDENTITY,
     PREFIX,
+    SERIES,
     flag(
         "to",
         Kind::Text,
@@ -162,7 +170,7 @@ pub static DIFF: [Flag; 5] = [
     WORK_DIR,
 ];
 
-pub static UNDO: [Flag; 19] = [
+pub static UNDO: [Flag; 20] = [
     AT,
     CACERT,
     CERT,
@@ -213,6 +221,7 @@ pub static UNDO: [Flag; 19] = [
         "the beginning of the keys; \"\" means all keys; can be repeated",
     ),
     REVISION,
+    SERIES,
     flag(
         "show-values",
         Kind::Bool,
@@ -233,7 +242,7 @@ pub static VERIFY: [Flag; 8] = [
     CACERT, CERT, ENDPOINTS, IDENTITY, INSECURE, KEY, USER, WORK_DIR,
 ];
 
-pub static RESTORE: [Flag; 11] = [
+pub static RESTORE: [Flag; 13] = [
     AT,
     flag(
         "bump-revision",
@@ -268,6 +277,13 @@ pub static RESTORE: [Flag; 11] = [
     ),
     flag("name", Kind::Text, "default", "name of this member"),
     REVISION,
+    SERIES,
+    flag(
+        "snapshot",
+        Kind::Text,
+        "",
+        "the full snapshot to take users and roles from, as the restore on the first machine prints it",
+    ),
     flag(
         "wal-dir",
         Kind::Text,

@@ -122,7 +122,11 @@ async fn history(storage: Storage, values: &ParsedFlags) -> Result<History, Fail
     let data_dir = path(values, "data-dir").map(|dir| nearest_existing(&dir).to_owned());
     let fallbacks = data_dir.into_iter().chain(storage.folder());
     let work = WorkDir::with_fallbacks(path(values, "work-dir"), fallbacks);
-    Ok(History::open(storage, Some(work.path().to_owned()), keys).await?)
+    let mut history = History::open(storage, Some(work.path().to_owned()), keys).await?;
+    if values.changed("series") {
+        history.select_series(values.uint("series"))?;
+    }
+    Ok(history)
 }
 
 /// The state that `--at` or `--revision` selects.
@@ -150,7 +154,11 @@ fn time(text: &str) -> Result<Target, Failure> {
     }
 }
 
+/// Prints why the result may differ from what was requested.
 fn report_damage(history: &History) {
+    for warning in history.warnings() {
+        log::warn(warning, &[]);
+    }
     for name in history.damaged() {
         log::warn(&format!("{name} is damaged; other files were used"), &[]);
     }

@@ -142,6 +142,9 @@ pub fn list(form: OutputFormat, catalog: &Catalog) -> Result<(), Failure> {
     let mut rows = Vec::new();
     let mut objects = Vec::new();
     let mut previous: Option<(i64, u64)> = None;
+    let marked = catalog.marked_damaged();
+    let mut catalog = catalog.clone();
+    catalog.without(&marked);
     for series in &catalog.series {
         let mut reason = series.reason.clone();
         for span in catalog.spans(series) {
@@ -164,25 +167,36 @@ pub fn list(form: OutputFormat, catalog: &Catalog) -> Result<(), Failure> {
                 "fullSnapshots": span.fulls,
                 "bytes": span.bytes,
                 "gapBefore": gap,
+                "series": series.number(),
             }));
-            rows.push((span.clone(), gap));
+            rows.push((span.clone(), gap, series.number()));
             previous = Some((span.to.revision, series.cluster_id));
-            reason = match series.cut.first() {
-                Some(name) => format!("{name} was cut off"),
-                None => "a file was deleted".to_owned(),
+            let damaged = marked.iter().find(|name| name.starts_with(&series.name));
+            reason = match (series.cut.first(), damaged) {
+                (Some(name), _) => format!("{name} was cut off"),
+                (None, Some(name)) => format!("{name} is damaged"),
+                (None, None) => "a file was deleted".to_owned(),
             };
         }
     }
     let cut: Vec<&String> = catalog.series.iter().flat_map(|one| &one.cut).collect();
     match form {
         OutputFormat::Json => {
-            let all = json!({ "restorable": objects, "damagedFiles": cut });
+            let damaged: Vec<&String> = cut.into_iter().chain(&marked).collect();
+            let all = json!({ "restorable": objects, "damagedFiles": damaged });
             console::line(&all.to_string());
         }
         OutputFormat::Simple | OutputFormat::Table => {
-            let header = ["from", "to", "revisions", "full snapshots", "size"];
+            let header = [
+                "from",
+                "to",
+                "revisions",
+                "full snapshots",
+                "size",
+                "series",
+            ];
             let mut part: Vec<Vec<String>> = Vec::new();
-            for (span, gap) in rows {
+            for (span, gap, series) in rows {
                 if let Some(gap) = gap {
                     console::out(table::render(&header, &std::mem::take(&mut part)).as_bytes());
                     console::line(&format!("gap: {gap}"));
@@ -193,6 +207,7 @@ pub fn list(form: OutputFormat, catalog: &Catalog) -> Result<(), Failure> {
                     format!("{}–{}", span.from.revision, span.to.revision),
                     span.fulls.to_string(),
                     go_text::size(span.bytes),
+                    series.to_string(),
                 ]);
             }
             if part.is_empty() {
@@ -202,6 +217,9 @@ pub fn list(form: OutputFormat, catalog: &Catalog) -> Result<(), Failure> {
             }
             for name in cut {
                 console::line(&format!("damaged: {name} was cut off"));
+            }
+            for name in &marked {
+                console::line(&format!("damaged: {name} was changed or cannot be read"));
             }
         }
         OutputFormat::Fields => return Err(unsupported("fields")),

@@ -2,7 +2,10 @@
 
 use std::path::PathBuf;
 
-use ferrite_backup::{Storage, assemble, temporary};
+use ferrite_backup::assemble::{self, Leases};
+use ferrite_backup::history::{Chosen, History};
+use ferrite_backup::{Storage, choice, temporary};
+use ferrite_cli::console;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_cli::progress::{Progress, Unit};
 
@@ -11,6 +14,9 @@ use crate::error::Failure;
 use crate::log;
 use crate::restore::Restore;
 
+/// Maximum number of leases that a warning names.
+const NAMED_MAX: usize = 20;
+
 pub(super) async fn run(storage: Storage, values: &ParsedFlags) -> Result<(), Failure> {
     let target = target(values)?;
     let mut restore = Restore::of(values, PathBuf::new());
@@ -18,14 +24,59 @@ pub(super) async fn run(storage: Storage, values: &ParsedFlags) -> Result<(), Fa
     restore.check()?;
     let mut history = history(storage, values).await?;
     let chosen = history.choose(target).await?;
+    match values.text("snapshot") {
+        id if id.is_empty() => choice::refuse_ambiguous(&history, &chosen)?,
+        id => history.select_snapshot(&id),
+    }
     let database = restore.unnamed_file()?;
     restore.snapshot = temporary::path_of(&database);
     let text = format!("restoring revision {}", chosen.revision);
     log::info(&text, &[]);
     let mut progress = Progress::new("changes applied", Unit::Count, None);
     let applied = |count| progress.set(count);
-    assemble::database(&mut history, &chosen, &restore.snapshot, applied).await?;
+    let restored = assemble::database(&mut history, &chosen, &restore.snapshot, applied).await?;
     drop(progress);
+    restore.run()?;
     report_damage(&history);
-    Ok(restore.run()?)
+    report_guessed(&restored.leases);
+    if let Some(warning) = choice::auth_warning(&history, &chosen, restored.is_auth_enabled) {
+        log::warn(&warning, &[]);
+    }
+    print_flags(&history, &chosen, values);
+    Ok(())
+}
+
+fn report_guessed(leases: &Leases) {
+    let Some(ttl) = leases.guessed.first().and_then(|id| leases.ttls.get(id)) else {
+        return;
+    };
+    let named = leases.guessed.iter().take(NAMED_MAX);
+    let named: Vec<String> = named.map(|id| format!("{id:016x}")).collect();
+    let text = format!(
+        "the backup lacks the time to live of {} lease(s); they have {ttl} s, and `etcdctl lease revoke` ends one earlier",
+        leases.guessed.len()
+    );
+    log::warn(&text, &[("leases", log::Field::List(&named))]);
+}
+
+/// Prints the flags that give the same state, whatever is saved later.
+fn print_flags(history: &History, chosen: &Chosen, values: &ParsedFlags) {
+    let (Some(series), Some(full)) = (history.series_named(&chosen.series), history.used()) else {
+        return;
+    };
+    let revision = chosen.revision;
+    console::line(&format!(
+        "restored revision {revision}, with the users and roles of {}",
+        full.time
+    ));
+    let mut flags = format!(
+        "--series {} --revision {revision} --snapshot {}",
+        series.number(),
+        full.id()
+    );
+    if values.changed("bump-revision") {
+        let bump = values.uint("bump-revision");
+        flags.push_str(&format!(" --bump-revision {bump}"));
+    }
+    console::line(&format!("on the other machines, pass: {flags}"));
 }

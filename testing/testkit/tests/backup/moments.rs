@@ -1,41 +1,39 @@
 //! Every moment returns exactly: random changes, compactions, kills of the tool, the store and the leader. Then every
-//! tenth revision is restored, and its hash compared with the one that the cluster gave at the time.
+//! tenth revision is restored, and its keys and leases are compared with those that the cluster had at the time. At the
+//! end, three separate restores become a cluster, which must work.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ferrite_backup::database;
-use ferrite_bolt::{Db, Options};
+use ferrite_proto::mvccpb::KeyValue;
 use ferrite_testkit::{
-    Client, Cluster, Random, ServerKind, TestProcess, WAIT_TIMEOUT, etcd34, eventually, oracle, pb,
+    Client, Cluster, Contents, Random, ServerKind, TestProcess, WAIT_TIMEOUT, dump, etcd34,
+    eventually, oracle, pb,
 };
 use pb::request_op::Request;
+use prost::Message;
 
 use crate::bucket::Server;
-use crate::tool::{Backup, compact};
+use crate::machines::{
+    AS_ROOT, CHEAP_PASSWORDS, ROOT, add_user, attach, enable_auth, grant, restore_member, restored,
+};
+use crate::tool::{Backup, compact, get, put};
 
+/// The flags of the old and the new cluster.
+const FLAGS: [&str; 2] = ["--quota-backend-bytes=2097152", CHEAP_PASSWORDS];
+/// Size of a value of which the quota holds few.
+const LARGE_BYTES: usize = 100_000;
+/// ID of a lease that ends in the restored cluster, and its time to live in seconds.
+const SHORT: (i64, i64) = (7, 5);
 /// Number of changes in a test.
 const CHANGES: usize = 300;
 
-/// A hash that the cluster gave.
-pub struct Witness {
-    revision: i64,
-    compacted: i64,
-    hash: u32,
-}
-
-/// Asks for the hash at a revision, which a follower may receive a little later.
-pub async fn witness(client: &Client, revision: i64) -> Witness {
-    eventually("a hash", WAIT_TIMEOUT, async || {
-        let request = pb::HashKvRequest { revision };
-        let hash = client.maintenance().hash_kv(request).await.ok()?;
-        let hash = hash.into_inner();
-        Some(Witness {
-            revision,
-            compacted: hash.compact_revision,
-            hash: hash.hash,
-        })
+/// Reads all keys at a revision.
+pub async fn witness(client: &Client, revision: i64) -> Contents {
+    eventually("the keys", WAIT_TIMEOUT, async || {
+        dump(client, revision, false, 2000).await.ok()
     })
     .await
 }
@@ -80,8 +78,10 @@ impl<'a> Backups<'a> {
         let mut backups = Self {
             cluster,
             server,
-            folder: Backup::of(cluster),
-            bucket: Backup::of(cluster).at("s3://etcd/moments", variables),
+            folder: Backup::of(cluster).with(&[AS_ROOT]),
+            bucket: Backup::of(cluster)
+                .at("s3://etcd/moments", variables)
+                .with(&[AS_ROOT]),
             running: Vec::new(),
         };
         backups.run("saved a full snapshot").await;
@@ -119,30 +119,104 @@ impl<'a> Backups<'a> {
     }
 }
 
-/// Restores a revision and compares its hash with the one that the cluster gave.
-pub fn compare(backup: &Backup, witness: &Witness) {
-    let target = tempfile::tempdir().expect("a folder");
-    let data_dir = target.path().join("data");
-    let revision = witness.revision.to_string();
-    let arguments = ["--revision", &revision, "--bump-revision=0", "--data-dir"];
-    let data_dir_text = data_dir.display().to_string();
-    backup.ok("restore", &[&arguments[..], &[&data_dir_text]].concat());
-    let options = Options {
-        read_only: true,
-        ..Options::default()
-    };
-    let db = Db::open(data_dir.join("member/snap/db"), options).expect("a database");
-    let restored = database::hash_kv(&db, witness.revision, witness.compacted, None);
-    let restored = restored.expect("the hash of the restored database").hash;
-    assert_eq!(restored, witness.hash, "{} at {revision}", backup.place);
+/// Restores a revision and compares its keys and leases with those that the cluster had.
+pub fn compare(backup: &Backup, witness: &Contents) {
+    let revision = format!("--revision={}", witness.revision);
+    let buckets = restored(backup, &[&revision, "--bump-revision=0"]);
+    let puts = buckets.0["key"].iter().filter(|(at, _)| at.len() == 17);
+    let mut pairs: Vec<KeyValue> = puts
+        .map(|(_, value)| KeyValue::decode(&value[..]).expect("a key-value"))
+        .collect();
+    pairs.sort_by(|a, b| a.key.cmp(&b.key));
+    assert!(pairs == witness.pairs, "{} {revision}", backup.place);
+    let attached = pairs.iter().map(|pair| pair.lease).filter(|id| *id != 0);
+    let leases: BTreeSet<i64> = buckets.leases().into_keys().collect();
+    assert_eq!(leases, attached.collect(), "{} {revision}", backup.place);
+}
+
+/// Writes more than the quota, enables authentication and grants a short lease. Returns the state after this.
+async fn finish(backups: &Backups<'_>, client: &Client) -> Contents {
+    for n in 0..24 {
+        let revision = put(client, "large", &"v".repeat(LARGE_BYTES)).await;
+        if n % 3 == 2 {
+            backups.saved(revision).await;
+            compact(client, revision).await;
+        }
+    }
+    if backups.cluster.member(0).kind() != ServerKind::Etcd34 {
+        enable_auth(client).await;
+    }
+    for backup in [&backups.folder, &backups.bucket] {
+        let flags = ["--endpoints", &backup.endpoints, AS_ROOT];
+        eventually("the backup is equal", WAIT_TIMEOUT, async || {
+            (backup.outcome("verify", &flags).code() == Some(0)).then_some(())
+        })
+        .await;
+    }
+    grant(client, SHORT.0, SHORT.1).await;
+    let last = attach(client, "short", SHORT.0).await;
+    backups.saved(last).await;
+    witness(client, last).await
+}
+
+/// Starts three members from three restores, from both backups. They serve the last state, and go on from there.
+async fn three_restores_work(backups: &Backups<'_>, last: &Contents) {
+    let etcd = oracle().map_or(ServerKind::Ferrite, |_| ServerKind::Etcd);
+    let kinds = [ServerKind::Ferrite, etcd, ServerKind::Ferrite];
+    let new = Cluster::builder().kinds(&kinds).extra_args(&FLAGS).build();
+    let revision = format!("--revision={}", last.revision);
+    let flags = restore_member(&backups.folder, &new, 0, &[&revision]);
+    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+    restore_member(&backups.folder, &new, 1, &flags);
+    restore_member(&backups.bucket, &new, 2, &[&revision]);
+    let ttls = restored(&backups.bucket, &[&revision]).leases();
+    assert!(
+        ttls.iter()
+            .all(|(id, ttl)| (*id, *ttl) == SHORT || *ttl == 600)
+    );
+    new.start_all().await;
+
+    let mut hashes = BTreeSet::new();
+    let clients: Vec<Client> = (0..kinds.len()).map(|index| new.client(index)).collect();
+    for client in &clients {
+        let anonymous = client.auth().user_list(pb::AuthUserListRequest {}).await;
+        anonymous.expect_err("authentication is enabled");
+        client.login(ROOT.0, ROOT.1).await.expect("a login");
+        let found = witness(client, last.revision + 1_000_000_000).await;
+        assert!(found.pairs == last.pairs, "the keys of a member");
+        put(client, "large", &"w".repeat(LARGE_BYTES)).await;
+    }
+    eventually("the short lease ends", WAIT_TIMEOUT, async || {
+        get(&clients[0], "short").await.is_none().then_some(())
+    })
+    .await;
+    let revision = put(&clients[0], "k", "v").await;
+    for client in &clients {
+        assert_eq!(get(client, "short").await, None);
+        let hash = client
+            .maintenance()
+            .hash_kv(pb::HashKvRequest { revision })
+            .await;
+        hashes.insert(hash.expect("a hash").into_inner().hash);
+    }
+    assert_eq!(hashes.len(), 1, "the members are equal");
 }
 
 async fn exact(kinds: &[ServerKind]) {
-    let cluster = Cluster::builder().kinds(kinds).start().await;
+    let cluster = Cluster::builder()
+        .kinds(kinds)
+        .extra_args(&FLAGS)
+        .start()
+        .await;
     let client = cluster.client_all();
+    add_user(&client, ROOT.0, "root").await;
+    // etcd 3.4 does not report changes of the auth switch.
+    if kinds == [ServerKind::Etcd34] {
+        enable_auth(&client).await;
+    }
     let mut backups = Backups::start(&cluster).await;
     let mut random = Random::announced("backup");
-    let mut witnesses: Vec<Witness> = Vec::new();
+    let mut witnesses: Vec<Contents> = Vec::new();
     let mut last = 0;
     let mut owner = lease(&client).await;
     for n in 0..CHANGES {
@@ -197,9 +271,10 @@ async fn exact(kinds: &[ServerKind]) {
             _ => tokio::time::sleep(Duration::from_millis(2)).await,
         }
     }
-    backups.saved(last).await;
+    let last = finish(&backups, &client).await;
     backups.kill();
 
+    three_restores_work(&backups, &last).await;
     for backup in [&backups.folder, &backups.bucket] {
         let spans = backup.list();
         assert_eq!(spans.len(), 1, "no gap: {spans:?}");

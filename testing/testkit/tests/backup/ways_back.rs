@@ -8,6 +8,7 @@ use ferrite_backup::{Identities, Storage};
 use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, oracle, pb, run};
 use serde_json::Value;
 
+use crate::machines::noise;
 use crate::tool::{Backup, delete, get, one_member, put};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -67,7 +68,7 @@ async fn a_deleted_prefix_returns_and_nothing_newer_is_lost() {
     assert_eq!(run.terminate().await.code(), Some(0));
 }
 
-/// While `backup run` saves changes, it replaces the last file by a longer one.
+/// While `backup run` saves changes, it replaces small files by a larger one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_is_replaced_during_a_read_is_found_again() {
     let (cluster, client) = one_member().await;
@@ -80,8 +81,9 @@ async fn a_file_that_is_replaced_during_a_read_is_found_again() {
     let opened = History::open(storage, None, Identities::default()).await;
     let mut history = opened.expect("a backup");
     let listed = backup.files("changes-");
-    let later = put(&client, "a", "later").await;
-    backup.saved(later).await;
+    for n in 0..3 {
+        put(&client, "a", &noise(n, 1 << 20)).await;
+    }
     eventually("the file is replaced", WAIT_TIMEOUT, async || {
         (!listed.last()?.exists()).then_some(())
     })
@@ -104,7 +106,7 @@ async fn etcd_and_ferrite_start_on_what_was_restored() {
     };
     client.auth().role_add(role).await.expect("a role");
     eventually("a snapshot with the role", WAIT_TIMEOUT, async || {
-        (backup.files("full-").len() == 2).then_some(())
+        (run_process.log().matches("saved a full snapshot").count() == 2).then_some(())
     })
     .await;
     let lease = pb::LeaseGrantRequest { ttl: 600, id: 7 };
@@ -249,7 +251,7 @@ async fn metrics_and_health_say_how_old_the_backup_is() {
     assert!(ask("/health").starts_with("HTTP/1.1 200 OK"));
     // The alert rule, the panels and the manual name metrics that exist.
     for (text, least) in [
-        (include_str!("../../../../docs/prometheus/alerts.yml"), 1),
+        (include_str!("../../../../docs/prometheus/alerts.yml"), 4),
         (include_str!("../../../../docs/grafana/ferrite.json"), 3),
         (include_str!("../../../../docs/backup.md"), 7),
     ] {

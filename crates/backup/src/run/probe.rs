@@ -1,0 +1,46 @@
+//! Asks the cluster at each interval for what the watch does not deliver: its latest revision, and whether users, roles
+//! or the auth switch have changed.
+
+use ferrite_client::{Client, Code, Status, pb};
+use tokio::time::Instant;
+
+use super::follow;
+use crate::database::Auth;
+
+/// The answer to a request without a user, while authentication is enabled.
+const NO_USER: &str = "etcdserver: user name is empty";
+
+/// The state of the cluster.
+pub struct Probe {
+    /// The latest revision.
+    pub revision: i64,
+    /// A time at which no later revision existed.
+    pub at: Instant,
+    /// The state of users and roles, if the cluster reports it.
+    pub auth: Option<Auth>,
+}
+
+/// Reads the state of the cluster.
+pub async fn probe(client: Client) -> Result<Probe, Status> {
+    let at = Instant::now();
+    let revision = follow::current(&client).await?.revision;
+    let auth = auth(&client).await?;
+    Ok(Probe { revision, at, auth })
+}
+
+/// Reads the state of users and roles. Returns `None` for etcd 3.4, which does not have this call.
+pub async fn auth(client: &Client) -> Result<Option<Auth>, Status> {
+    match client.auth().auth_status(pb::AuthStatusRequest {}).await {
+        Ok(response) => Ok(Some(Auth {
+            revision: response.get_ref().auth_revision,
+            is_enabled: response.get_ref().enabled,
+        })),
+        Err(status) if status.code() == Code::Unimplemented => Ok(None),
+        Err(status) => Err(status),
+    }
+}
+
+/// Whether only a cluster with authentication answers like this.
+pub fn is_refusal(status: &Status) -> bool {
+    status.code() == Code::PermissionDenied || status.message() == NO_USER
+}

@@ -1,0 +1,101 @@
+//! Chooses the series of a session: continues the last one, or begins a new one if that is impossible.
+
+use super::Context;
+use super::follow::{self, Position};
+use crate::catalog::Catalog;
+use crate::error::Error;
+use crate::moment::Moment;
+use crate::names::{self, FullName};
+use crate::state::{SeriesInfo, State, VERSION};
+use crate::storage::Content;
+
+/// Where a session begins.
+pub struct Start {
+    /// Name of the series.
+    pub series: String,
+    /// The position after which changes are received.
+    pub at: Position,
+    /// The revision of the cluster. Changes up to it were made while no run was watching.
+    pub current: i64,
+    /// Until when `at` is known to have been the latest position; `None` if it still is.
+    pub confirmed: Option<Moment>,
+    /// The last full snapshot of the series.
+    pub full: Option<FullName>,
+}
+
+/// Finds the start of a session. `interrupted` is the reason why the last series cannot be continued.
+///
+/// # Errors
+/// The cluster or the store does not respond.
+pub async fn start(
+    context: &Context,
+    state: &State,
+    interrupted: Option<String>,
+) -> Result<Start, Error> {
+    let now = follow::current(&context.client).await?;
+    let catalog = Catalog::read(&context.storage).await?;
+    let reason = match (interrupted, catalog.latest().zip(catalog.series.last())) {
+        (Some(reason), _) => Some(reason),
+        (None, None) => None,
+        // The last series got no snapshot. The reason why the one before it has ended still holds.
+        (None, Some(((series, _), last))) if series.name != last.name => Some(last.reason.clone()),
+        (None, Some(((series, _), _))) if series.cluster_id != now.cluster_id => Some(format!(
+            "the endpoints belong to another cluster, {:x} instead of {:x}",
+            now.cluster_id, series.cluster_id
+        )),
+        (None, Some(((series, point), _))) => {
+            let text = format!("continuing after revision {}", point.revision);
+            context.status.report("info", &text);
+            let is_known = state.series == series.name && state.revision == point.revision;
+            return Ok(Start {
+                series: series.name.clone(),
+                at: Position {
+                    revision: point.revision,
+                    sums: state.revision_sums.filter(|_| is_known),
+                    cluster_id: now.cluster_id,
+                    raft_term: if is_known { state.raft_term } else { 0 },
+                },
+                current: now.revision,
+                confirmed: (now.revision != point.revision).then_some(point.time),
+                full: series.fulls.last().map(|full| full.name.clone()),
+            });
+        }
+    };
+    if let Some(reason) = &reason {
+        context.status.gap();
+        let text = format!("{reason}; starting again with a full snapshot");
+        context.status.report("warn", &text);
+    }
+    let info = SeriesInfo {
+        version: VERSION,
+        cluster_id: now.cluster_id,
+        reason: reason.unwrap_or_else(|| "the backup began".to_owned()),
+    };
+    Ok(Start {
+        series: create(context, &catalog, &info).await?,
+        at: Position {
+            revision: now.revision,
+            sums: None,
+            cluster_id: now.cluster_id,
+            raft_term: now.raft_term,
+        },
+        current: now.revision,
+        confirmed: None,
+        full: None,
+    })
+}
+
+/// Creates the next series. Returns its name.
+async fn create(context: &Context, catalog: &Catalog, info: &SeriesInfo) -> Result<String, Error> {
+    let numbers = catalog
+        .series
+        .iter()
+        .filter_map(|one| names::series_number(&one.name));
+    let series = names::series(numbers.max().unwrap_or(0) + 1, &context.run);
+    let text = serde_json::to_vec_pretty(info)
+        .map_err(|error| Error::damaged(names::SERIES, error.to_string()))?;
+    let name = format!("{series}/{}", names::SERIES);
+    let content = Content::Bytes(text.into());
+    context.storage.put(&name, content).await?;
+    Ok(series)
+}
