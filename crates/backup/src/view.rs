@@ -11,6 +11,7 @@ use prost::Message;
 use crate::changes::Record;
 use crate::error::Error;
 use crate::history::{Chosen, History};
+use crate::moment::Moment;
 use crate::temporary;
 
 /// Keys in ascending order, with their values.
@@ -64,10 +65,12 @@ pub async fn keys_at(
     chosen: &Chosen,
     selection: &Selection,
 ) -> Result<Keys, Error> {
-    keys_where(history, chosen, |key| selection.has(key)).await
+    let (keys, _) = keys_where(history, chosen, |key| selection.has(key)).await?;
+    Ok(keys)
 }
 
-/// Reads the keys at a revision for which `is_selected` is true.
+/// Reads the keys at a revision for which `is_selected` is true. Also returns when the revision arrived, unless it is that
+/// of a full snapshot.
 ///
 /// # Errors
 /// The same as for [`keys_at`].
@@ -75,13 +78,13 @@ pub async fn keys_where(
     history: &mut History,
     chosen: &Chosen,
     is_selected: impl Fn(&[u8]) -> bool,
-) -> Result<Keys, Error> {
+) -> Result<(Keys, Option<Moment>), Error> {
     let start = |file| {
         let mut keys = Keys::new();
         let db = temporary::open_database(&file)?;
         let tx = db.begin_read()?;
         let Some(bucket) = tx.bucket(Bucket::Key.name().as_bytes())? else {
-            return Ok(keys);
+            return Ok((keys, None));
         };
         let mut bad = None;
         bucket.scan(&[], None, &mut |at, value| {
@@ -102,14 +105,19 @@ pub async fn keys_where(
         })?;
         match bad {
             Some(reason) => Err(Error::Snapshot(reason)),
-            None => Ok(keys),
+            None => Ok((keys, None)),
         }
     };
+    let mut clock = None;
     history
-        .replay(chosen, start, |keys, record| {
+        .replay(chosen, start, |(keys, arrived), record| {
+            if let Record::Time(time) = record {
+                clock = Some(time);
+            }
             let Record::Event(event) = record else {
                 return Ok(());
             };
+            *arrived = clock;
             let deleted = event.r#type() == EventType::Delete;
             match event.kv {
                 Some(kv) if !is_selected(&kv.key) => {}

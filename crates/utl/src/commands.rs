@@ -559,14 +559,14 @@ static BACKUP: [Command; 7] = [
     leaf(
         "undo",
         "<place> {--prefix|--pattern|--namespace} {keys} --at {time} [options]",
-        "Puts keys of the running cluster back, which undoes every write to them from that moment until the preview",
+        "Puts keys of the running cluster back to a moment; only writes after the preview are never overwritten",
         &backup::UNDO,
         Action::Backup(BackupCommand::Undo),
     ),
     leaf(
         "verify",
         "<place> [options]",
-        "Restores the latest state into a temporary folder and compares it with the cluster",
+        "Restores the latest state into a temporary file and compares it with the cluster",
         &backup::VERIFY,
         Action::Backup(BackupCommand::Verify),
     ),

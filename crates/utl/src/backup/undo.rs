@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ferrite_backup::history::Target;
+use ferrite_backup::history::{Chosen, History, Target};
 use ferrite_backup::scope::{Scope, Selector};
 use ferrite_backup::undo::{self, Step};
 use ferrite_backup::{Moment, Storage, view};
@@ -25,7 +25,7 @@ pub(super) async fn run(storage: Storage, values: &ParsedFlags) -> Result<(), Fa
     let mut history = history(storage, values).await?;
     let chosen = history.choose(target).await?;
     let client = connect::client(values).await?;
-    let earlier = view::keys_where(&mut history, &chosen, |key| scope.has(key)).await?;
+    let (earlier, arrived) = view::keys_where(&mut history, &chosen, |key| scope.has(key)).await?;
     report_damage(&history);
     let present = undo::present(&client, &scope).await?;
     if !values.bool("other-cluster")
@@ -40,7 +40,11 @@ pub(super) async fn run(storage: Storage, values: &ParsedFlags) -> Result<(), Fa
     let plan = undo::plan(&client, &earlier, &present.keys, only_missing).await?;
 
     let revision = chosen.revision;
-    let moment = describe_moment(&target, revision);
+    let at = match target {
+        Target::At(at) => Some(at),
+        _ => arrived.or_else(|| snapshot_time(&history, &chosen)),
+    };
+    let moment = describe_moment(at, revision);
     console::line(&format!("going back to {moment}"));
     preview::print(&plan, values.bool("show-values"));
     if plan.steps.is_empty() {
@@ -91,15 +95,20 @@ fn scope(values: &ParsedFlags) -> Result<Scope, Failure> {
     Ok(Scope(selectors))
 }
 
-fn describe_moment(target: &Target, revision: i64) -> String {
-    match target {
-        Target::At(at) => {
-            let ago = Duration::from_secs(Moment::now().since(*at).as_secs());
-            let ago = go_text::duration(ago);
-            format!("{} ({ago} ago), revision {revision}", at.with_zone())
-        }
-        _ => format!("revision {revision}"),
-    }
+/// The time of the first full snapshot that has the chosen revision.
+fn snapshot_time(history: &History, chosen: &Chosen) -> Option<Moment> {
+    let mut series = history.catalog().series.iter();
+    let mut fulls = series.find(|one| one.name == chosen.series)?.fulls.iter();
+    let full = fulls.find(|full| full.name.revision == chosen.revision)?;
+    Some(full.name.time)
+}
+
+fn describe_moment(at: Option<Moment>, revision: i64) -> String {
+    let Some(at) = at else {
+        return format!("revision {revision}");
+    };
+    let ago = go_text::duration(Duration::from_secs(Moment::now().since(at).as_secs()));
+    format!("{} ({ago} ago), revision {revision}", at.with_zone())
 }
 
 /// Says that the selection is empty, and names its likely cause.

@@ -15,6 +15,8 @@ async fn every_command_accepts_the_times_that_others_print() {
         (span["from"] != span["to"]).then_some(())
     })
     .await;
+    let later = put(&client, "other", "v").await;
+    backup.saved(later).await;
     running.terminate().await;
 
     let span = backup.list().remove(0);
@@ -39,6 +41,7 @@ async fn every_command_accepts_the_times_that_others_print() {
         chosen,
         in_name,
         &format!("rev:{revision}"),
+        &format!("rev:{later}"),
     ];
     for (number, time) in times.into_iter().enumerate() {
         assert_eq!(backup.ok("get", &["k", "--at", time]), "k\nv\n", "{time}");
@@ -46,7 +49,9 @@ async fn every_command_accepts_the_times_that_others_print() {
             backup.ok("diff", &["--prefix=k", "--from", time, "--to", time]),
             ""
         );
-        assert!(undo(time).contains("nothing to put back"), "{time}");
+        let shown = undo(time);
+        assert!(shown.contains(" UTC ("), "{time}: {shown}");
+        assert!(shown.contains("nothing to put back"), "{time}: {shown}");
         let data_dir = backup.scratch(&format!("data-{number}"));
         backup.ok("restore", &["--at", time, "--data-dir", &data_dir]);
     }
