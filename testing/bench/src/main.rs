@@ -34,7 +34,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use closed_loop::Measurement;
 use error::{Error, Result};
 use report::say;
-use servers::Program;
+use servers::{Conditions, Program};
 use workload::{Run, Workload};
 
 #[derive(Parser)]
@@ -85,6 +85,8 @@ struct Ours {
     /// The directory with our program `etcd`; without it the one beside this program, built anew under cargo.
     #[arg(long)]
     ours: Option<PathBuf>,
+    #[command(flatten)]
+    conditions: Conditions,
 }
 
 impl Ours {
@@ -93,14 +95,22 @@ impl Ours {
             Some(dir) => dir.clone(),
             None => build_ours()?,
         };
-        Program::in_dir("ours", &dir)
+        self.with_conditions(Program::in_dir("ours", &dir))
+    }
+
+    fn with_conditions(&self, program: Result<Program>) -> Result<Program> {
+        Ok(Program {
+            conditions: self.conditions,
+            ..program?
+        })
     }
 }
 
 impl Programs {
     /// etcd's program and ours.
     fn both(&self) -> Result<[Program; 2]> {
-        Ok([Program::in_dir("etcd", &self.oracle)?, self.ours.program()?])
+        let etcd = (self.ours).with_conditions(Program::in_dir("etcd", &self.oracle))?;
+        Ok([etcd, self.ours.program()?])
     }
 }
 

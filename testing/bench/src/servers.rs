@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use ferrite_conditions::{Relays, SlowDisk};
 use ferrite_proto::etcdserverpb as pb;
 
 use crate::client::Client;
@@ -30,6 +31,19 @@ pub struct Program {
     pub path: PathBuf,
     /// The number of processors that it is told to use; `None` leaves that to the program.
     pub processors: Option<usize>,
+    /// The disk and the network of its members.
+    pub conditions: Conditions,
+}
+
+/// The disk and the network of the members.
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub struct Conditions {
+    /// Add this many milliseconds to each sync of each member.
+    #[arg(long, value_name = "MS")]
+    sync_ms: Option<u64>,
+    /// Connect the members through relays that delay each direction by this many milliseconds.
+    #[arg(long, value_name = "MS")]
+    peer_delay_ms: Option<u64>,
 }
 
 impl Program {
@@ -44,6 +58,7 @@ impl Program {
                 name,
                 path,
                 processors: None,
+                conditions: Conditions::default(),
             })
         } else {
             Err(Error::msg(format!("there is no {}", path.display())))
@@ -55,6 +70,8 @@ struct Member {
     name: String,
     client: u16,
     peer: u16,
+    /// The port that other members connect to: that of a relay, or `peer`.
+    advertised: u16,
     child: Option<Child>,
 }
 
@@ -74,6 +91,8 @@ pub struct Cluster {
     // Before the folder: members end before their data goes.
     members: Vec<Member>,
     dir: tempfile::TempDir,
+    disk: Option<SlowDisk>,
+    _relays: Option<Relays>,
 }
 
 impl Cluster {
@@ -84,21 +103,31 @@ impl Cluster {
     /// They cannot be started or do not serve in time.
     pub async fn start(program: &Program, size: usize) -> Result<Self> {
         let dir = temporary_dir()?;
-        let ports = free_ports(size * 2)?;
-        let members = ports
-            .chunks_exact(2)
-            .enumerate()
-            .map(|(i, pair)| Member {
-                name: format!("m{i}"),
-                client: pair[0],
-                peer: pair[1],
+        let [sync_time, delay] = [program.conditions.sync_ms, program.conditions.peer_delay_ms]
+            .map(|millis| millis.map(Duration::from_millis));
+        let disk =
+            (sync_time.map(SlowDisk::new).transpose()).map_err(Error::io("delaying syncs"))?;
+        let relays = (delay.map(Relays::new).transpose()).map_err(Error::io("starting relays"))?;
+        let mut members = Vec::new();
+        for (index, ports) in free_ports(size * 3)?.chunks_exact(3).enumerate() {
+            let (client, peer, relay) = (ports[0], ports[1], ports[2]);
+            if let Some(relays) = &relays {
+                (relays.add(index, relay, peer)).map_err(Error::io("starting a relay"))?;
+            }
+            members.push(Member {
+                name: format!("m{index}"),
+                client,
+                peer,
+                advertised: if relays.is_some() { relay } else { peer },
                 child: None,
-            })
-            .collect();
+            });
+        }
         let mut cluster = Self {
             program: program.clone(),
             members,
             dir,
+            disk,
+            _relays: relays,
         };
         for member in 0..size {
             cluster.spawn(member)?;
@@ -216,11 +245,12 @@ impl Cluster {
         let initial: Vec<String> = self
             .members
             .iter()
-            .map(|member| format!("{}=http://127.0.0.1:{}", member.name, member.peer))
+            .map(|member| format!("{}=http://127.0.0.1:{}", member.name, member.advertised))
             .collect();
         let member = &mut self.members[index];
         let client = format!("http://127.0.0.1:{}", member.client);
         let peer = format!("http://127.0.0.1:{}", member.peer);
+        let advertised = format!("http://127.0.0.1:{}", member.advertised);
         let log_path = self.dir.path().join(format!("{}.log", member.name));
         let log = File::options()
             .create(true)
@@ -236,7 +266,7 @@ impl Cluster {
             .args(["--listen-client-urls", &client])
             .args(["--advertise-client-urls", &client])
             .args(["--listen-peer-urls", &peer])
-            .args(["--initial-advertise-peer-urls", &peer])
+            .args(["--initial-advertise-peer-urls", &advertised])
             .args(["--initial-cluster", &initial.join(",")])
             .args(["--quota-backend-bytes", &QUOTA_BYTES.to_string()])
             .stdin(Stdio::null())
@@ -251,7 +281,11 @@ impl Cluster {
             command.env("GOMAXPROCS", processors.to_string());
         }
         kill_with_parent(&mut command);
-        let child = command.spawn().map_err(Error::io(format!(
+        let spawned = match &self.disk {
+            Some(disk) => disk.spawn(command),
+            None => command.spawn(),
+        };
+        let child = spawned.map_err(Error::io(format!(
             "starting {}",
             self.program.path.display()
         )))?;

@@ -6,13 +6,17 @@ use std::time::Duration;
 
 use ferrite_client::tls::ClientTls;
 use ferrite_client::{Client, Config, pb};
+use ferrite_conditions::{Link, Relays, SlowDisk};
 
 use crate::member::State;
-use crate::peer_links::PeerLinks;
 use crate::{Member, Ports, ServerKind, WAIT_TIMEOUT, eventually};
 
 /// How many bytes of each member's log a failing test prints.
 const TAIL_BYTES: u64 = 4_000;
+/// The sync time of a network disk in a cloud.
+const CLOUD_SYNC: Duration = Duration::from_millis(5);
+/// The delay between two zones of a cloud, in each direction.
+const CLOUD_DELAY: Duration = Duration::from_millis(1);
 
 /// The settings of a cluster that is not built yet.
 #[derive(Debug, Clone)]
@@ -30,7 +34,8 @@ pub struct Builder {
     tls: Option<Arc<ClientTls>>,
     variables: Vec<(String, String)>,
     descriptors: Option<u64>,
-    partitionable: bool,
+    relay_delay: Option<Duration>,
+    sync_time: Option<Duration>,
 }
 
 impl Builder {
@@ -137,11 +142,30 @@ impl Builder {
         self
     }
 
-    /// Connects the members through relays that [`Cluster::partition`] can cut. Does not work with encrypted peers.
+    /// Connects the members through [`Cluster::relays`] without a delay.
     #[must_use]
-    pub fn partitionable(mut self) -> Self {
-        self.partitionable = true;
+    pub fn partitionable(self) -> Self {
+        self.relayed(Duration::ZERO)
+    }
+
+    /// Connects the members through [`Cluster::relays`], which delay all data by `delay` in each direction.
+    #[must_use]
+    pub fn relayed(mut self, delay: Duration) -> Self {
+        self.relay_delay = Some(delay);
         self
+    }
+
+    /// Adds this time to each sync of each member. [`Member::set_sync_time`] changes it.
+    #[must_use]
+    pub fn sync_time(mut self, sync_time: Duration) -> Self {
+        self.sync_time = Some(sync_time);
+        self
+    }
+
+    /// Gives the members the disks and the network of a cloud: syncs of 5 ms, and relays with a delay of 1 ms.
+    #[must_use]
+    pub fn in_cloud(self) -> Self {
+        self.sync_time(CLOUD_SYNC).relayed(CLOUD_DELAY)
     }
 
     /// Copies a data directory to a member before its first start.
@@ -157,7 +181,7 @@ impl Builder {
     /// Creates directories and reserves ports; starts no process.
     ///
     /// # Panics
-    /// If the directories cannot be created; with [`Builder::partitionable`], outside a tokio runtime.
+    /// If the directories cannot be created, or the kernel does not support [`Builder::sync_time`].
     #[must_use]
     pub fn build(self) -> Cluster {
         let dir = tempfile::Builder::new()
@@ -165,16 +189,16 @@ impl Builder {
             .tempdir()
             .expect("a temporary folder can be made");
         let mut ports = Ports::default();
-        let peer_links = self.partitionable.then(PeerLinks::new);
+        let relays = (self.relay_delay).map(|delay| Relays::new(delay).expect("relays start"));
         // For each member: its client URL, the peer URL it listens on, and the peer URL it advertises.
         let urls: Vec<(String, String, String)> = (0..self.kinds.len())
             .map(|index| {
                 let clients = loopback(ports.take(), self.tls.is_some());
                 let real = ports.take();
-                let advertised = match &peer_links {
-                    Some(peer_links) => {
+                let advertised = match &relays {
+                    Some(relays) => {
                         let port = ports.take();
-                        peer_links.relay(index, port, real);
+                        relays.add(index, port, real).expect("the port is reserved");
                         port
                     }
                     None => real,
@@ -237,6 +261,7 @@ impl Builder {
                     log_dir: dir.path().to_owned(),
                     variables: self.variables.clone(),
                     descriptors: self.descriptors,
+                    disk: (self.sync_time).map(|time| SlowDisk::new(time).expect("a slow disk")),
                     arguments,
                     state: Mutex::new(State {
                         kind: *kind,
@@ -252,7 +277,7 @@ impl Builder {
             members,
             dir,
             tls: self.tls,
-            peer_links,
+            relays,
             _ports: ports,
         }
     }
@@ -279,7 +304,7 @@ pub struct Cluster {
     members: Vec<Member>,
     dir: tempfile::TempDir,
     tls: Option<Arc<ClientTls>>,
-    peer_links: Option<PeerLinks>,
+    relays: Option<Relays>,
     _ports: Ports,
 }
 
@@ -301,7 +326,8 @@ impl Cluster {
             tls: None,
             variables: Vec::new(),
             descriptors: None,
-            partitionable: false,
+            relay_delay: None,
+            sync_time: None,
         }
     }
 
@@ -442,7 +468,7 @@ impl Cluster {
     /// Cuts the links between these members and the others, in both directions; clients still reach every member.
     ///
     /// # Panics
-    /// Without [`Builder::partitionable`], or if a member does not answer.
+    /// Without [`Builder::relayed`], or if a member does not answer. Links with TLS are not cut.
     pub async fn partition(&self, some: &[usize]) {
         let others = (0..self.members.len()).filter(|index| !some.contains(index));
         self.cut_links(some, &others.collect::<Vec<_>>()).await;
@@ -453,38 +479,53 @@ impl Cluster {
     /// # Panics
     /// As [`Cluster::partition`].
     pub async fn cut_links(&self, some: &[usize], others: &[usize]) {
-        let peer_links = self.peer_links();
-        let ids = eventually("every member says who it is", WAIT_TIMEOUT, async || {
-            let statuses = self.statuses().await;
-            (statuses.len() == self.members.len()).then_some(statuses)
+        let mut links = Vec::new();
+        for (&one, &other) in some
+            .iter()
+            .flat_map(|one| std::iter::repeat(one).zip(others))
+        {
+            links.extend([self.link(one, other).await, self.link(other, one).await]);
+        }
+        self.relays().cut(links);
+    }
+
+    /// The connections that the member `from` opens to the member `to`.
+    ///
+    /// # Panics
+    /// If the member `from` does not answer.
+    pub async fn link(&self, from: usize, to: usize) -> Link {
+        let from_id = eventually("the member tells its ID", WAIT_TIMEOUT, async || {
+            let mut maintenance = self.client(from).maintenance();
+            let status = maintenance.status(pb::StatusRequest {}).await.ok()?;
+            status.into_inner().header.map(|header| header.member_id)
         })
-        .await
-        .into_iter()
-        .map(|(_, status)| format!("{:x}", status.header.expect("a header").member_id))
-        .collect();
-        peer_links.name(ids);
-        peer_links.partition(some, others);
+        .await;
+        Link { from_id, to }
     }
 
     /// Makes the peer URL of a member refuse new connections. Its open connections stay.
     ///
     /// # Panics
-    /// Without [`Builder::partitionable`].
+    /// Without [`Builder::relayed`].
     pub fn refuse_peer_connections(&self, member: usize) {
-        self.peer_links().refuse_connections(member);
+        self.relays().refuse(member);
     }
 
-    /// Restores all links between members, and lets their peer URLs accept connections.
+    /// Ends all faults of the relays.
     ///
     /// # Panics
-    /// Without [`Builder::partitionable`].
+    /// Without [`Builder::relayed`].
     pub fn heal(&self) {
-        self.peer_links().heal();
+        self.relays().heal();
     }
 
-    fn peer_links(&self) -> &PeerLinks {
-        let peer_links = self.peer_links.as_ref();
-        peer_links.expect("built with `partitionable`")
+    /// The relays in front of the peer ports. Their numbers are the indexes of the members.
+    ///
+    /// # Panics
+    /// Without [`Builder::relayed`].
+    #[must_use]
+    pub fn relays(&self) -> &Relays {
+        self.relays.as_ref().expect("built with `relayed`")
     }
 
     /// Waits until each running member answers a linearizable read; returns the newest revision seen.

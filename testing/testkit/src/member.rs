@@ -7,6 +7,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use ferrite_conditions::SlowDisk;
+
 use crate::{ServerKind, eventually, run};
 
 /// The log message of a server that is ready.
@@ -25,6 +27,8 @@ pub struct Member {
     pub(crate) variables: Vec<(String, String)>,
     /// The limit of open files, if there is one.
     pub(crate) descriptors: Option<u64>,
+    /// Delays the syncs of the process, if the test has asked for that.
+    pub(crate) disk: Option<SlowDisk>,
     /// The arguments; those with a kind apply to servers of that kind only.
     pub(crate) arguments: Vec<(Option<ServerKind>, String)>,
     pub(crate) state: Mutex<State>,
@@ -122,6 +126,15 @@ impl Member {
         kib.parse::<u64>().expect("a number") << 10
     }
 
+    /// Changes the time that each sync of this member takes in addition.
+    ///
+    /// # Panics
+    /// Without [`crate::Builder::sync_time`].
+    pub fn set_sync_time(&self, sync_time: Duration) {
+        let disk = self.disk.as_ref().expect("built with `sync_time`");
+        disk.set_sync_time(sync_time);
+    }
+
     /// Whether a process is running and not paused.
     #[must_use]
     pub fn serving(&self) -> bool {
@@ -181,9 +194,12 @@ impl Member {
             .stdin(Stdio::null())
             .stdout(log)
             .stderr(second);
-        let child = command
-            .spawn()
-            .unwrap_or_else(|error| panic!("{} does not start: {error}", program.display()));
+        let spawned = match &self.disk {
+            Some(disk) => disk.spawn(command),
+            None => command.spawn(),
+        };
+        let child =
+            spawned.unwrap_or_else(|error| panic!("{} does not start: {error}", program.display()));
         state.child = Some(child);
         state.paused = false;
     }
