@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::error::Error;
 use crate::hash::HashJob;
-use crate::hash_scan::{HashScan, KeepRule};
+use crate::hash_scan::{HashScan, KEPT_HASHES};
 use crate::released::Released;
 use crate::schema::{self, Bucket, Revision};
-use crate::store::{Compaction, Store};
+use crate::store::{Compaction, HashProgress, PendingHash, Store};
 use ferrite_failpoints::failpoint;
+use ferrite_injected_bugs::injected_bug;
 
 /// Maximum number of revisions released or deleted under one lock, which blocks readers.
 const SLICE: usize = 128;
@@ -57,18 +58,16 @@ impl Store {
             self.publish(state.current, revision);
             previous
         };
-        // Compute no hash while the previous compaction is unfinished, because it would include that one's remaining
-        // revisions.
-        let hash = (self.options.compaction_hash && writer.compactions.is_empty()).then(|| {
-            let epoch = self.state.read().epoch;
-            let to = Revision::new(revision.saturating_add(1), 0).encode();
-            let view = self.backend.view_of(Bucket::Key, &[], Some(&to));
-            HashScan::new(view, previous, revision, KeepRule::Compaction, epoch)
+        let is_skipped = injected_bug!("hash-needs-idle-store") && !writer.compactions.is_empty();
+        let hash = (self.options.compaction_hash && !is_skipped).then_some(PendingHash {
+            previous,
+            view: None,
+            progress: HashProgress::NotStarted,
         });
         self.mark(schema::SCHEDULED_COMPACT, revision);
-        if writer.compactions.len() > 1 {
-            // One compaction is in progress. Replace those that have not started by the new one.
-            writer.compactions.truncate(1);
+        if writer.compactions.len() > KEPT_HASHES {
+            // The first one is in progress. The hash of the second would not be kept, and the third deletes all that it would.
+            writer.compactions.remove(1);
         }
         writer
             .compactions
@@ -87,12 +86,10 @@ impl Store {
     pub fn take_hash_job(&self) -> Option<HashJob> {
         let mut writer = self.writer.lock();
         let compaction = writer.compactions.front_mut()?;
-        if compaction.hash.as_ref()?.has_begun() {
-            return None;
-        }
+        let scan = self.first_scan(compaction)?;
         let done = Arc::new(AtomicBool::new(false));
-        compaction.hash_job_done = Some(done.clone());
-        Some(HashJob::new(compaction.hash.take()?, done))
+        compaction.hash.as_mut()?.progress = HashProgress::InJob(done.clone());
+        Some(HashJob::new(scan, done))
     }
 
     /// Runs a step of the oldest unfinished compaction: hashes or removes up to `max` revisions. The apply thread
@@ -106,20 +103,7 @@ impl Store {
         let Some(compaction) = writer.compactions.front_mut() else {
             return Ok(CompactionProgress::Idle);
         };
-        if let Some(hash) = &mut compaction.hash {
-            match hash.step(&self.state, max) {
-                Ok(None) => {}
-                Ok(Some(result)) => {
-                    compaction.hash = None;
-                    self.hashes.lock().store(result);
-                }
-                Err(e) => {
-                    compaction.hash = None;
-                    if !matches!(e, Error::Compacted) {
-                        return Err(e);
-                    }
-                }
-            }
+        if self.hash_step(compaction, max)? {
             return Ok(CompactionProgress::Working);
         }
         failpoint("compactAfterAcquiredBatchTxLock");
@@ -135,12 +119,11 @@ impl Store {
             None => self.release(revision, max, &mut compaction.released),
         };
         failpoint("compactBeforeCommitBatch");
+        failpoint("compactAfterCommitBatch");
         if more {
             return Ok(CompactionProgress::Working);
         }
-        if let Some(done) = &compaction.hash_job_done
-            && !done.load(Ordering::Acquire)
-        {
+        if compaction.hash.is_some() {
             return Ok(CompactionProgress::AwaitingHash);
         }
         writer.compactions.pop_front();
@@ -148,6 +131,43 @@ impl Store {
         self.mark(schema::FINISHED_COMPACT, revision);
         failpoint("compactAfterSetFinishedCompact");
         Ok(CompactionProgress::Finished(revision))
+    }
+
+    /// Advances the hash of a compaction. Returns false if the compaction may delete.
+    fn hash_step(&self, compaction: &mut Compaction, max: usize) -> Result<bool, Error> {
+        let scan = self.first_scan(compaction);
+        let Some(hash) = &mut compaction.hash else {
+            return Ok(false);
+        };
+        if let Some(scan) = scan {
+            hash.progress = HashProgress::InSteps(scan);
+        }
+        let stepped = match &mut hash.progress {
+            HashProgress::InSteps(scan) => scan.step(&self.state, max),
+            HashProgress::InJob(done) if done.load(Ordering::Acquire) => {
+                compaction.hash = None;
+                return Ok(false);
+            }
+            HashProgress::InJob(_) | HashProgress::NotStarted => return Ok(false),
+        };
+        match stepped {
+            Ok(None) => return Ok(true),
+            Ok(Some(result)) => self.hashes.lock().store(result),
+            Err(_) => {}
+        }
+        compaction.hash = None;
+        match stepped {
+            Ok(_) | Err(Error::Compacted) => Ok(true),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the scan for a hash whose computation has not started.
+    fn first_scan(&self, compaction: &mut Compaction) -> Option<HashScan> {
+        match compaction.hash.as_ref()?.progress {
+            HashProgress::NotStarted => self.compaction_scan(compaction),
+            HashProgress::InSteps(_) | HashProgress::InJob(_) => None,
+        }
     }
 
     /// Lets the index release up to `max` revisions. Returns whether there is more to do.

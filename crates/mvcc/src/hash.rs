@@ -4,11 +4,12 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::backend::View;
 use crate::error::Error;
 use crate::hash_scan::{HashKv, HashScan, KeepRule};
 use crate::schema::{self, Bucket, Revision};
 use crate::state::SLICE_KEYS;
-use crate::store::Store;
+use crate::store::{Compaction, Store};
 
 /// The hash of a compaction, for computing it on another thread than the apply thread.
 pub struct HashJob {
@@ -59,11 +60,18 @@ impl Store {
     }
 
     /// Returns the hash of all revisions up to `revision` (0: the current one). If `revision` is that of a recent
-    /// compaction, returns the hash stored then.
+    /// compaction, returns the hash of that compaction, however far this member has deleted.
     ///
     /// # Errors
     /// The revision is compacted or in the future, or the file is damaged.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, Error> {
+        if let Some(scan) = self.pending_hash(revision) {
+            let hash = scan.run(&self.state);
+            // Otherwise a later compaction may have changed the index during the scan.
+            if self.pending_hash(revision).is_some() {
+                return hash;
+            }
+        }
         if let Some(kept) = self.hashes.lock().get(revision) {
             return Ok(HashKv {
                 current_revision: self.current_revision(),
@@ -79,8 +87,33 @@ impl Store {
         }
     }
 
+    /// Returns a scan for the hash of the compaction at `revision`, if that hash is still to be stored.
+    fn pending_hash(&self, revision: i64) -> Option<HashScan> {
+        if revision > self.compact_revision() || self.hashes.lock().get(revision).is_some() {
+            return None;
+        }
+        let mut writer = self.writer.lock();
+        let mut compactions = writer.compactions.iter_mut();
+        self.compaction_scan(compactions.find(|compaction| compaction.revision == revision)?)
+    }
+
+    /// Returns a scan for the pending hash of a compaction. Its result does not depend on how far earlier compactions have
+    /// deleted, because the scan skips what they delete.
+    pub(crate) fn compaction_scan(&self, compaction: &mut Compaction) -> Option<HashScan> {
+        let (revision, hash) = (compaction.revision, compaction.hash.as_mut()?);
+        let view = hash.view.get_or_insert_with(|| self.view_up_to(revision));
+        let (rule, epoch) = (KeepRule::Compaction, self.state.read().epoch);
+        let view = Arc::clone(view);
+        Some(HashScan::new(view, hash.previous, revision, rule, epoch))
+    }
+
+    fn view_up_to(&self, revision: i64) -> Arc<View> {
+        let to = Revision::new(revision.saturating_add(1), 0).encode();
+        Arc::new(self.backend.view_of(Bucket::Key, &[], Some(&to)))
+    }
+
     fn hash_now(&self, revision: i64) -> Result<HashKv, Error> {
-        let (mut scan, current) = {
+        let (scan, current) = {
             let state = self.state.read();
             if revision > 0 {
                 state.check_readable(revision)?;
@@ -102,19 +135,14 @@ impl Store {
                     current_revision: state.current,
                 });
             }
-            let to = Revision::new(at.saturating_add(1), 0).encode();
-            let view = self.backend.view_of(Bucket::Key, &[], Some(&to));
+            let view = self.view_up_to(at);
             let scan = HashScan::new(view, state.compacted, at, KeepRule::Read, state.epoch);
             (scan, state.current)
         };
-        loop {
-            if let Some(hash) = scan.step(&self.state, SLICE_KEYS)? {
-                return Ok(HashKv {
-                    current_revision: current,
-                    ..hash
-                });
-            }
-        }
+        Ok(HashKv {
+            current_revision: current,
+            ..scan.run(&self.state)?
+        })
     }
 
     /// Returns the hash of all buckets and the revision at which it was computed. Values that can differ between

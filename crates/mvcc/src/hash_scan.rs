@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
 
 use ferrite_proto::mvccpb::KeyValue;
 use parking_lot::RwLock;
@@ -14,7 +15,7 @@ use crate::schema::{Bucket, BucketKey, Revision};
 use crate::state::{SLICE_KEYS, State};
 
 /// Maximum number of stored compaction hashes.
-const KEPT_HASHES: usize = 10;
+pub(crate) const KEPT_HASHES: usize = 10;
 /// Size in bytes at which a step ends, however few revisions it has read.
 const SLICE_BYTES: usize = 128 << 10;
 /// First byte of an encoded `KeyValue` that begins with its key: the number and the type of that field.
@@ -82,7 +83,7 @@ struct StoredRevision {
 
 /// A hash computation in progress, over an unchanging view.
 pub(crate) struct HashScan {
-    view: View,
+    view: Arc<View>,
     compacted: i64,
     revision: i64,
     rule: KeepRule,
@@ -97,7 +98,7 @@ pub(crate) struct HashScan {
 
 impl HashScan {
     pub(crate) fn new(
-        view: View,
+        view: Arc<View>,
         compacted: i64,
         revision: i64,
         rule: KeepRule,
@@ -116,8 +117,13 @@ impl HashScan {
         }
     }
 
-    pub(crate) fn has_begun(&self) -> bool {
-        self.keeps_any.is_some() || self.search.is_some()
+    /// Runs all remaining steps.
+    pub(crate) fn run(mut self, state: &RwLock<State>) -> Result<HashKv, Error> {
+        loop {
+            if let Some(hash) = self.step(state, SLICE_KEYS)? {
+                return Ok(hash);
+            }
+        }
     }
 
     /// Processes up to `max` keys or revisions; returns the hash when it is complete.

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use ferrite_metrics::{Counter, ShardedCounter};
 use parking_lot::{Mutex, RwLock};
 
-use crate::backend::Backend;
+use crate::backend::{Backend, View};
 use crate::error::Error;
 use crate::file::FileView;
 use crate::hash_scan::{HashCache, HashScan};
@@ -102,20 +102,17 @@ pub(crate) struct StoreCounters {
 /// An unfinished compaction.
 pub(crate) struct Compaction {
     pub(crate) revision: i64,
-    /// The hash to compute before the compaction is finished.
-    pub(crate) hash: Option<HashScan>,
-    /// Set if another thread computes the hash; `true` once that is done or abandoned.
-    pub(crate) hash_job_done: Option<Arc<AtomicBool>>,
+    /// The hash, until it is stored or abandoned.
+    pub(crate) hash: Option<PendingHash>,
     /// Revisions that the index has released and the file still holds.
     pub(crate) released: Released,
 }
 
 impl Compaction {
-    pub(crate) fn new(revision: i64, hash: Option<HashScan>) -> Self {
+    pub(crate) fn new(revision: i64, hash: Option<PendingHash>) -> Self {
         Self {
             revision,
             hash,
-            hash_job_done: None,
             released: Released::default(),
         }
     }
@@ -124,6 +121,24 @@ impl Compaction {
     fn resumed(revision: i64) -> Self {
         Self::new(revision, None)
     }
+}
+
+/// The hash of an unfinished compaction.
+pub(crate) struct PendingHash {
+    /// The revision of the compaction before it.
+    pub(crate) previous: i64,
+    /// The revisions before the compaction deletes any. The first scan sets it.
+    pub(crate) view: Option<Arc<View>>,
+    pub(crate) progress: HashProgress,
+}
+
+/// Where the hash of a compaction is computed.
+pub(crate) enum HashProgress {
+    NotStarted,
+    /// In the steps of the compaction, before it deletes.
+    InSteps(HashScan),
+    /// On another thread, which sets the flag when it is done or has given up.
+    InJob(Arc<AtomicBool>),
 }
 
 /// State that only the writer uses.

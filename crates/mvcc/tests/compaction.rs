@@ -243,12 +243,17 @@ fn compactions_keep_their_hashes() {
     );
     assert_eq!(m.store.hash_kv(5), Err(Error::Compacted));
 
-    // A compaction that starts while another one is unfinished stores no hash.
-    m.store.compact(21).unwrap();
-    m.store.compact(22).unwrap();
-    m.finish_compactions();
-    assert_eq!(m.store.hash_kv(21).unwrap().compact_revision, 20);
-    assert_eq!(m.store.hash_kv(22).unwrap().compact_revision, 22);
+    // The hashes of compactions that wait for each other are the same before, during and after their deletions.
+    let revisions = [21, 22, 23];
+    for revision in revisions {
+        m.store.compact(revision).unwrap();
+    }
+    let hashes = || revisions.map(|revision| m.store.hash_kv(revision).unwrap());
+    let before = hashes();
+    assert_eq!(before.map(|hash| hash.compact_revision), [20, 21, 22]);
+    while m.store.compaction_step(1).unwrap() != CompactionProgress::Idle {
+        assert_eq!(hashes(), before);
+    }
 
     // Only the last ten hashes are kept.
     for _ in 0..12 {

@@ -215,23 +215,6 @@ pub const LIST: &[Exception] = &[
         },
     },
     Exception {
-        row: "MN-10",
-        what: "a compaction remembers the hash at its revision only if the compaction before it has finished, which is a matter of time",
-        against: &[ServerKind::Etcd],
-        apply: |context, ferrite, etcd| {
-            if let (Answer::HashKv(ferrite_response), Answer::HashKv(etcd_response)) =
-                (ferrite, &*etcd)
-                && ferrite_response.hash_revision == etcd_response.hash_revision
-                && context
-                    .compactions
-                    .contains(&ferrite_response.hash_revision)
-            {
-                (ferrite_response.hash, ferrite_response.compact_revision) =
-                    (etcd_response.hash, etcd_response.compact_revision);
-            }
-        },
-    },
-    Exception {
         row: "LE-12",
         what: "questions about leases, members and the server need a user since 3.7, moving the leader needs root (also CL-09, MN-09); 3.5.1 asked for none",
         against: BEFORE_3_6,

@@ -23,6 +23,8 @@ const WATCH_PATIENCE: Duration = Duration::from_secs(20);
 
 /// Time limit for the physical part of a compaction. The stores are small.
 const COMPACTED_WITHIN: Duration = Duration::from_secs(5);
+/// Most revisions whose hashes are compared before a compaction. A sequence writes fewer.
+const HASHED_REVISIONS_MAX: i64 = 200;
 
 /// A step with different results.
 #[derive(Debug, Clone)]
@@ -239,6 +241,9 @@ impl Pair {
                         return heard;
                     }
                 }
+                if let Some(different) = self.hash_every_revision(step).await {
+                    return different;
+                }
                 let answers = self.both(step).await;
                 if matches!(answers.1, Answer::Done(_)) {
                     self.bases.compacted = request.revision;
@@ -252,6 +257,25 @@ impl Pair {
             Call::Observe(_) => self.observe(step).await,
             _ => self.both(step).await,
         }
+    }
+
+    /// Compares the hashes from just before the last compaction to the current revision. Returns the first difference.
+    ///
+    /// Equal hashes at the last compaction also show that etcd has finished it. Otherwise etcd would keep no hash for the next.
+    async fn hash_every_revision(&mut self, step: &Step) -> Option<(Answer, Answer)> {
+        let (compacted, now) = (self.bases.compacted, self.bases.now);
+        let recent = (compacted + 1).max(now - HASHED_REVISIONS_MAX)..=now;
+        for revision in [compacted - 1, compacted].into_iter().chain(recent) {
+            let step = Step {
+                call: Call::HashKv(pb::HashKvRequest { revision }),
+                ..step.clone()
+            };
+            let answers = self.hash(&step).await;
+            if answers.0 != answers.1 {
+                return Some(answers);
+            }
+        }
+        None
     }
 
     /// If no key is visible at the revision, etcd's hash includes revisions that a compaction has not deleted yet.

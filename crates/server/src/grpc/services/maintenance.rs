@@ -120,9 +120,16 @@ impl Maintenance for MaintenanceService {
     async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
         self.0.admit(request.metadata(), false)?;
         self.0.require_admin(&Caller::of(&request)).await?;
-        let store = self.0.node.store().clone();
+        let node = self.0.node.clone();
         let started = Instant::now();
-        let hash = run_blocking(move || store.hash()).await;
+        let hash = run_blocking(move || {
+            // This hash includes what a compaction has yet to delete, and the members delete at different times.
+            if node.store().compaction_pending() {
+                node.flush_after_compaction();
+            }
+            node.store().hash()
+        })
+        .await;
         self.0.node.metrics().hash.observe(started.elapsed());
         let (hash, revision) =
             hash?.map_err(|error| status::request(&RequestError::from(error)))?;
