@@ -72,8 +72,8 @@ pub trait Handler: Send + Sync + 'static {
     fn is_removed(&self, id: u64) -> bool;
     /// Reports that a message to the member was lost.
     fn report_unreachable(&self, id: u64);
-    /// Reports that the member's process has ended: its streams are closed, and no connection can be opened. Repeated with
-    /// every attempt until the member is back.
+    /// Reports that the member's process seems to have ended; see [`Contact`](crate::Contact). Repeated with every attempt
+    /// to connect until the member is back.
     fn report_stopped(&self, _id: u64) {}
     /// Reports that a snapshot transfer to the member has ended, and whether it succeeded.
     fn report_snapshot(&self, id: u64, ok: bool);

@@ -12,6 +12,7 @@ mod client;
 pub mod codec;
 mod config;
 mod conn;
+mod contact;
 mod format;
 mod headers;
 mod peer;
@@ -37,6 +38,7 @@ pub use conn::{
     Acceptor, BoxFuture, BoxedIo, Connector, Dialer, Io, PlainAcceptor, PlainConnector,
     RejectedConnection,
 };
+pub use contact::Contact;
 pub use ferrite_go_text::duration as go_duration;
 pub use serve::{Fallback, serve, serve_with};
 pub use socket::{Listener, Remote, Socket};

@@ -1,7 +1,7 @@
 //! One remote member: its queues, its state, and the choice of a channel for each message.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::Waker;
 
 use ferrite_proto::raftpb::{Message, MessageType};
@@ -10,6 +10,7 @@ use tokio::task::AbortHandle;
 
 use crate::config::{Config, Handler, ReceiveError};
 use crate::conn::Connector;
+use crate::contact::Contact;
 use crate::format::{hex, type_name};
 use crate::headers::OwnHeaders;
 use crate::queue::{PipelineQueue, Queued};
@@ -41,7 +42,9 @@ pub(crate) struct Peer {
     pub(crate) rtt: RttCell,
     /// Streams on which the member sends to this one.
     pub(crate) streams_in: AtomicUsize,
-    pub(crate) sending_snapshot: std::sync::atomic::AtomicBool,
+    /// Whether the last attempt to open such a stream failed at once.
+    pub(crate) is_refused: AtomicBool,
+    pub(crate) sending_snapshot: AtomicBool,
     send_dropped: RateLimited,
     receive_dropped: RateLimited,
     /// A remote is a sender that is not a known member yet. It only gets responses through the pipeline, and has no
@@ -102,7 +105,8 @@ impl Peer {
             pipeline: PipelineQueue::new(),
             rtt: RttCell::default(),
             streams_in: AtomicUsize::new(0),
-            sending_snapshot: std::sync::atomic::AtomicBool::new(false),
+            is_refused: AtomicBool::new(false),
+            sending_snapshot: AtomicBool::new(false),
             send_dropped: RateLimited::default(),
             receive_dropped: RateLimited::default(),
             is_remote,
@@ -217,6 +221,18 @@ impl Peer {
             ) => {
                 add(&self.counters.received_failures, 1);
             }
+        }
+    }
+
+    /// Tells the node if the member's process seems to have ended. Call it when a connection has failed or closed.
+    pub(crate) fn report_if_stopped(&self) {
+        let contact = Contact {
+            is_refused: self.is_refused.load(Ordering::Acquire),
+            has_dialed_stream: self.streams_in.load(Ordering::Acquire) > 0,
+            has_accepted_stream: self.msgapp.is_attached() || self.message.is_attached(),
+        };
+        if contact.seems_stopped() {
+            self.core.handler.report_stopped(self.id);
         }
     }
 

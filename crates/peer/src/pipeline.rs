@@ -1,4 +1,7 @@
 //! The fallback channel: sends each message in its own POST request.
+//!
+//! A message is sent at most once. Without a response it may still have arrived, and a second copy of a proposal would be
+//! applied a second time. Raft repeats what it needs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -138,20 +141,12 @@ async fn post(
         ));
     };
     let work = async {
-        let body = bytes::Bytes::from(item.msg.encode_to_vec());
         let usable = match kept.take() {
             Some((conn, of)) if of == url => conn.ready().await,
             _ => None,
         };
-        let mut reply = None;
-        if let Some(mut conn) = usable {
-            // If this fails, the peer had just closed the connection: try once more on a new one. Raft tolerates
-            // duplicate messages.
-            reply = exchange(peer, &mut conn, &url, body.clone()).await.ok();
-            *kept = Some((conn, url.clone()));
-        }
-        let reply = match reply {
-            Some(reply) => reply,
+        let mut conn = match usable {
+            Some(conn) => conn,
             None => {
                 let config = &peer.core.config;
                 let limits = Timeouts {
@@ -159,12 +154,11 @@ async fn post(
                     read: None,
                     write: Some(config.write_timeout),
                 };
-                let mut conn = Conn::open(&*peer.core.connector, &url, limits).await?;
-                let reply = exchange(peer, &mut conn, &url, body).await?;
-                *kept = Some((conn, url.clone()));
-                reply
+                Conn::open(&*peer.core.connector, &url, limits).await?
             }
         };
+        let reply = exchange(peer, &mut conn, &url, item.msg.encode_to_vec().into()).await?;
+        *kept = Some((conn, url.clone()));
         check_answer(peer, &url, "/raft", &reply)
     };
     let result = match tokio::time::timeout(POST_TIMEOUT, work).await {

@@ -101,15 +101,15 @@ pub(crate) async fn run(peer: Arc<Peer>, kind: StreamKind) {
     loop {
         let begun = tokio::time::Instant::now();
         changes.mark_unchanged();
-        match dial(&peer, kind).await {
+        let dialed = dial(&peer, kind).await;
+        let is_refused = matches!(dialed, Err(DialError::Gone(_)));
+        peer.is_refused.store(is_refused, Ordering::Release);
+        match dialed {
             Err(DialError::Unsupported) => {}
             Err(DialError::Failed(error)) => peer.status.deactivate(kind.name(), "dial", &error),
             Err(DialError::Gone(error)) => {
                 peer.status.deactivate(kind.name(), "dial", &error);
-                // While a stream is open, the process runs: only its listener is closed.
-                if peer.streams_in.load(Ordering::Acquire) == 0 {
-                    peer.core.handler.report_stopped(peer.id);
-                }
+                peer.report_if_stopped();
             }
             Ok((mut conn, mut body)) => {
                 delay = REDIAL_MIN;

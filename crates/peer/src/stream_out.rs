@@ -167,5 +167,6 @@ impl Drop for StreamBody {
             "lost TCP streaming connection with remote peer"
         );
         peer.status.poke();
+        peer.report_if_stopped();
     }
 }

@@ -84,6 +84,10 @@ impl StreamSlot {
         Ok(inner.waker.take())
     }
 
+    pub(crate) fn is_attached(&self) -> bool {
+        self.0.lock().attached != 0
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.0.lock().lanes.len()
     }
