@@ -107,6 +107,17 @@ impl Db {
         }
         Ok(check.finish().problems)
     }
+
+    /// Checks the pages that hold the keys of the last commit, and returns the first problem.
+    ///
+    /// # Errors
+    /// The same as for [`Db::check`].
+    pub fn check_trees(&self) -> Result<Option<Problem>, Error> {
+        let tx = self.begin_read()?;
+        let mut check = Check::new(&self.0, tx.pin().meta);
+        check.tree()?;
+        Ok(check.finish().problems.into_iter().next())
+    }
 }
 
 struct Check<'a> {
@@ -252,6 +263,9 @@ impl Check<'_> {
             self.problem(*id, format!("deeper than {DEPTH_MAX} levels"));
             return Ok(());
         }
+        if !page.is_contiguous() {
+            self.problem(*id, "its count or the lengths of its elements are wrong");
+        }
         if page.count() > 0 {
             if low.as_deref().is_some_and(|low| page.key(0) < low) {
                 self.problem(*id, "its first key is below its key in the branch above");
@@ -281,6 +295,9 @@ impl Check<'_> {
                     match self.note(bucket)? {
                         Some((Root::Page(root), _)) => roots.push(root),
                         Some((Root::Inline(inline), _)) => {
+                            if !inline.is_contiguous() {
+                                self.problem(*id, "an inline bucket has a wrong count or length");
+                            }
                             self.report.keys += inline.count() as u64;
                         }
                         _ => {}

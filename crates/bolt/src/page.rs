@@ -141,6 +141,20 @@ impl Page {
         self.count
     }
 
+    /// Whether the data of the elements follows the element table without a gap, as every writer lays it out. A damaged
+    /// count or length that still fits the page breaks this.
+    pub fn is_contiguous(&self) -> bool {
+        if self.count == 0 {
+            let mut first_element = self.buf.iter().skip(PAGE_HEADER).take(ELEMENT);
+            return first_element.all(|byte| *byte == 0);
+        }
+        let mut expected = (PAGE_HEADER + ELEMENT * self.count) as u64;
+        (0..self.count).all(|i| {
+            let (start, _, end) = span(&self.buf, self.kind, i);
+            std::mem::replace(&mut expected, end) == start
+        })
+    }
+
     /// Number of pages including overflow pages.
     pub fn span(&self) -> u64 {
         u64::from(self.overflow) + 1

@@ -42,6 +42,8 @@ struct Timer {
 #[derive(Debug)]
 struct Primary {
     term: u64,
+    /// A renewal counts from this time at the earliest.
+    renewals_from: Duration,
     timers: BTreeMap<i64, Timer>,
     queue: BTreeSet<(Duration, i64)>,
     checkpoints: BTreeSet<(Duration, i64)>,
@@ -142,10 +144,26 @@ impl Expiry {
             .collect();
         self.primary = Some(Primary {
             term,
+            renewals_from: now,
             timers,
             queue: deadlines.into_iter().collect(),
             checkpoints,
         });
+    }
+
+    /// Like [`Expiry::promote`], while a former leader may acknowledge renewals for the time `overlap`. No lease ends before
+    /// such a renewal would, even if this member renews it too.
+    pub fn promote_early(
+        &mut self,
+        term: u64,
+        now: Duration,
+        overlap: Duration,
+        leases: &[(i64, i64)],
+    ) {
+        self.promote(term, now, overlap, leases);
+        if let Some(primary) = &mut self.primary {
+            primary.renewals_from = now.saturating_add(overlap);
+        }
     }
 
     /// Drops every deadline, because this member no longer leads.
@@ -173,7 +191,8 @@ impl Expiry {
 
     /// Renews a lease for its full TTL from now.
     pub fn renew(&mut self, id: i64, ttl_seconds: i64, now: Duration) -> Renewal {
-        let renewed = self.timer(now.saturating_add(seconds(ttl_seconds)), ttl_seconds, now);
+        let from = (self.primary.as_ref()).map_or(now, |primary| primary.renewals_from.max(now));
+        let renewed = self.timer(from.saturating_add(seconds(ttl_seconds)), ttl_seconds, now);
         let Some(primary) = &mut self.primary else {
             return Renewal::NotPrimary;
         };

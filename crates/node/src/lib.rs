@@ -768,7 +768,7 @@ impl Node {
     }
 
     /// Like [`Node::flush`], but first waits for a compaction in progress if it ends soon.
-    fn flush_after_compaction(&self) -> bool {
+    pub fn flush_after_compaction(&self) -> bool {
         let (reply, flushed) = std::sync::mpsc::channel();
         self.0.apply.push(ApplyInput::FlushAfterCompaction(reply));
         match flushed.recv_timeout(COMPACTION_WAIT) {

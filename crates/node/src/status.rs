@@ -32,6 +32,7 @@ pub struct Status {
     leader: AtomicU64,
     term: AtomicU64,
     is_leader: AtomicBool,
+    is_early: AtomicBool,
     local_reads_safe: AtomicBool,
     committed: AtomicU64,
     last_index: AtomicU64,
@@ -59,6 +60,7 @@ impl Status {
             leader: AtomicU64::new(0),
             term: AtomicU64::new(0),
             is_leader: AtomicBool::new(false),
+            is_early: AtomicBool::new(false),
             local_reads_safe: AtomicBool::new(false),
             committed: AtomicU64::new(0),
             last_index: AtomicU64::new(0),
@@ -78,6 +80,7 @@ impl Status {
         self.term.store(seen.term, Ordering::Release);
         self.committed.store(seen.committed, Ordering::Release);
         self.last_index.store(seen.last_index, Ordering::Release);
+        self.is_early.store(seen.is_early, Ordering::Release);
         self.is_leader.store(seen.is_leader, Ordering::Release);
         // Store this after the commit index: a reader that sees it set then also sees a commit index of this
         // leadership.
@@ -108,6 +111,11 @@ impl Status {
     /// Whether this member is the leader.
     pub fn is_leader(&self) -> bool {
         self.is_leader.load(Ordering::Acquire)
+    }
+
+    /// See [`Leadership::is_early`].
+    pub fn is_early(&self) -> bool {
+        self.is_early.load(Ordering::Acquire)
     }
 
     /// The commit index.

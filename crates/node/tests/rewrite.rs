@@ -167,6 +167,7 @@ fn a_copy_that_speeds_up_when_it_is_behind_overtakes_fast_writers() {
     assert!(large_batches < last_round.expect("the copy ends") * 2 / 3);
 }
 
+/// Fails if the directory is not synced after the rename, because the old file then returns.
 #[test]
 fn a_copy_in_small_batches_and_later_commits_survive_a_power_loss() {
     for seed in 0..4 {

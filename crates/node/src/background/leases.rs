@@ -62,8 +62,8 @@ pub struct TimeToLive {
 pub struct LeaseManager {
     view: LeaseView,
     status: Arc<Status>,
-    /// Every lease is extended by this time when a new leader takes over.
-    extend: Duration,
+    /// A new leader extends every lease by this time, and by twice as much after an early election.
+    election_timeout: Duration,
     origin: Instant,
     state: Mutex<State>,
     /// Signalled when the next deadline is earlier than before.
@@ -97,14 +97,14 @@ impl LeaseManager {
     pub fn new(
         view: LeaseView,
         status: Arc<Status>,
-        extend: Duration,
+        election_timeout: Duration,
         checkpoint_interval: Option<Duration>,
         now: Instant,
     ) -> Self {
         LeaseManager {
             view,
             status,
-            extend,
+            election_timeout,
             origin: now,
             state: Mutex::new(State {
                 expiry: checkpoint_interval.map_or_else(Expiry::default, Expiry::with_checkpoints),
@@ -139,7 +139,12 @@ impl LeaseManager {
                             .into_iter()
                             .map(|(id, lives)| (id, lives.remaining_ttl_seconds()))
                             .collect();
-                        state.expiry.promote(term, now, self.extend, &leases);
+                        let timeout = self.election_timeout;
+                        if self.status.is_early() && !injected_bug!("early-leader-ends-leases") {
+                            state.expiry.promote_early(term, now, timeout * 2, &leases);
+                        } else {
+                            state.expiry.promote(term, now, timeout, &leases);
+                        }
                         // A new term extends expired leases: let the waiting renewals try again.
                         state.expired_waiters.clear();
                         self.wake.notify_one();
@@ -255,13 +260,13 @@ impl LeaseManager {
 }
 
 /// Whether this member may answer lease requests as the leader. If its raft thread has stalled, another leader may
-/// exist: ask the quorum first, then check the role again.
+/// exist: ask the quorum first, then check the role again. A member that knows that it does not lead asks no quorum.
 async fn check_leadership(
     at_work: bool,
     quorum: impl Future<Output = Result<(), Error>>,
     leads: impl Fn() -> bool,
 ) -> bool {
-    if !at_work && quorum.await.is_err() {
+    if !at_work && (!leads() || quorum.await.is_err()) {
         return false;
     }
     leads()
@@ -408,7 +413,14 @@ impl Node {
     async fn confirms_leadership(&self) -> bool {
         let status = self.status();
         let at_work = status.is_fresh(Instant::now(), self.0.config.tick);
-        check_leadership(at_work, self.linearizable(), || status.is_leader()).await
+        let quorum = async {
+            let mut leader = status.watch_leader();
+            tokio::select! {
+                confirmed = self.linearizable() => confirmed,
+                _ = leader.wait_for(|id| *id != self.0.member_id) => Err(Error::NotPrimary),
+            }
+        };
+        check_leadership(at_work, quorum, || status.is_leader()).await
     }
 
     /// Waits until every entry committed before the call is applied on this member.
@@ -690,8 +702,14 @@ mod tests {
         assert!(!check_leadership(false, quorum(Err(Error::Timeout)), || true).await);
         assert!(check_leadership(false, quorum(Ok(())), || true).await);
         // Another member leads by the time the quorum answers.
-        assert!(!check_leadership(false, quorum(Ok(())), || false).await);
+        assert!(!check_leadership(false, quorum(Ok(())), || asked.get() < 3).await);
         assert!(!check_leadership(true, quorum(Ok(())), || false).await);
         assert_eq!(asked.get(), 3);
+    }
+
+    #[tokio::test]
+    async fn a_deposed_leader_does_not_wait_for_a_read_index() {
+        let quorum = async { panic!("the member asks a quorum") };
+        assert!(!check_leadership(false, quorum, || false).await);
     }
 }

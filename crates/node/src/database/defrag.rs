@@ -136,7 +136,13 @@ impl Defrag {
         kind: BatchKind,
         pause: &dyn Fn(),
     ) -> Result<bool, DefragError> {
-        failpoint("defragBeforeCopy");
+        // As in etcd, a defragmentation passes each failpoint once.
+        if self.at == 0 && self.from.is_empty() {
+            failpoint("defragBeforeCopy");
+            if let Some(error) = failpoint("defragdbFail") {
+                return Err(DefragError::Aborted(error));
+            }
+        }
         self.set_durable(kind == BatchKind::Large && !self.no_sync)
             .map_err(kept)?;
         let bytes_max = match kind {
@@ -146,9 +152,6 @@ impl Defrag {
         self.copy_slice(old, bytes_max, pause).map_err(kept)?;
         if kind == BatchKind::Small && !self.no_sync {
             self.new.db().write_back().map_err(kept)?;
-        }
-        if let Some(error) = failpoint("defragdbFail") {
-            return Err(DefragError::Aborted(error));
         }
         Ok(self.at == self.buckets.len())
     }
@@ -211,7 +214,7 @@ impl Defrag {
             .saturating_add(batch.bytes() * SPEED_FACTOR);
         let current = self.buckets.get(self.at).map(Vec::as_slice);
         self.new
-            .commit_where(batch, &|| {}, |bucket: Bucket, key| match current {
+            .commit_part(batch, |bucket: Bucket, key| match current {
                 None => true,
                 Some(current) => match bucket.name().as_bytes().cmp(current) {
                     std::cmp::Ordering::Less => true,
@@ -219,7 +222,6 @@ impl Defrag {
                     std::cmp::Ordering::Greater => false,
                 },
             })
-            .map(drop)
             .map_err(kept)
     }
 

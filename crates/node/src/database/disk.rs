@@ -14,6 +14,9 @@ use ferrite_wal::{AppendPriority, FileUpkeep, Options as WalOptions};
 
 use super::engine::{DatabaseOptions, Engine};
 
+/// A check reads each page once, so its page cache need only hold the branches above the current leaf.
+const READ_ONLY_CACHE_BYTES: usize = 1 << 20;
+
 /// Gives access to a member's files; see the module documentation.
 #[derive(Clone)]
 pub struct Disk {
@@ -155,6 +158,26 @@ impl Disk {
             source: Arc::new(error),
         })?;
         Engine::open_on(Arc::new(pages), options)
+    }
+
+    /// Opens a database that no process uses, for reading.
+    ///
+    /// # Errors
+    /// The file is missing, damaged or unreadable.
+    pub fn open_read_only(&self, path: &Path) -> Result<Db, BoltError> {
+        let options = Options {
+            read_only: true,
+            cache_bytes: READ_ONLY_CACHE_BYTES,
+            ..Options::default()
+        };
+        if self.real {
+            return Db::open(path, options);
+        }
+        let file = (self.fs.open(path, OpenMode::Read)).map_err(|error| BoltError::Io {
+            action: format!("open {}", path.display()),
+            source: Arc::new(error),
+        })?;
+        Db::open_on(Arc::new(Pages(file)), options)
     }
 
     /// Creates a database that is not synced before [`ferrite_bolt::Db::make_durable`]. A file that a crash left

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ferrite_bolt::{
-    Bucket as BoltBucket, CommitStats, Db, Error as BoltError, Options, PageFile, ReadTx,
+    Bucket as BoltBucket, CommitStats, Db, Error as BoltError, Options, PageFile, ReadTx, WriteTx,
 };
 use ferrite_failpoints::failpoint;
 use ferrite_mvcc::schema::Bucket;
@@ -48,7 +48,11 @@ pub struct DatabaseView {
 }
 
 impl DatabaseView {
-    fn open(db: &Db) -> Result<Self, BoltError> {
+    /// Takes a view of the last commit.
+    ///
+    /// # Errors
+    /// The file is damaged or unreadable.
+    pub fn open(db: &Db) -> Result<Self, BoltError> {
         let tx = db.begin_read()?;
         let mut buckets = BTreeMap::new();
         for bucket in Bucket::ALL {
@@ -112,18 +116,6 @@ impl FileView for DatabaseView {
     fn size_in_use(&self) -> u64 {
         self.tx.in_use_bytes()
     }
-}
-
-/// Opens a file that no process uses yet, read-only.
-///
-/// # Errors
-/// The file is damaged or unreadable.
-pub fn read_only(path: &Path) -> Result<DatabaseView, BoltError> {
-    let options = Options {
-        read_only: true,
-        ..Options::default()
-    };
-    DatabaseView::open(&Db::open(path, options)?)
 }
 
 /// The file, open for writing.
@@ -200,34 +192,20 @@ impl Engine {
     /// # Errors
     /// The I/O error. Every later call fails too.
     pub fn commit(&self, batch: &Batch) -> Result<CommitStats, BoltError> {
-        self.commit_where(batch, &|| {}, |_, _| true)
+        self.commit_with_pauses(batch, &|| {})
     }
 
-    /// Like [`Engine::commit`], but writes only the changes that `wanted` accepts, and calls `pause` before each write.
-    pub(crate) fn commit_where(
+    /// Like [`Engine::commit`], but calls `pause` before each write.
+    pub(crate) fn commit_with_pauses(
         &self,
         batch: &Batch,
         pause: &dyn Fn(),
-        wanted: impl Fn(Bucket, &[u8]) -> bool,
     ) -> Result<CommitStats, BoltError> {
         failpoint("beforeStartDBTxn");
         let mut tx = self.db.begin_write()?;
         failpoint("afterStartDBTxn");
         failpoint("beforeWritebackBuf");
-        for bucket in Bucket::ALL {
-            let mut changes = batch
-                .iter(bucket)
-                .filter(|(key, _)| wanted(bucket, key))
-                .peekable();
-            if changes.peek().is_none() {
-                continue;
-            }
-            let mut into = tx.bucket_mut(bucket.name().as_bytes())?;
-            if bucket == Bucket::Key {
-                into.set_fill_percent(KEY_FILL_PERCENT);
-            }
-            into.change_all(changes.map(|(key, value)| (key, value.cloned())))?;
-        }
+        write_changes(&mut tx, batch, |_, _| true)?;
         failpoint("afterWritebackBuf");
         failpoint("beforeCommit");
         let stats = tx.commit_with_pauses(pause)?;
@@ -235,8 +213,42 @@ impl Engine {
         Ok(stats)
     }
 
+    /// Commits the changes that `wanted` accepts to the copy of a defragmentation. It passes no failpoints, because the batch
+    /// has passed them on its way into the database.
+    pub(crate) fn commit_part(
+        &self,
+        batch: &Batch,
+        wanted: impl Fn(Bucket, &[u8]) -> bool,
+    ) -> Result<(), BoltError> {
+        let mut tx = self.db.begin_write()?;
+        write_changes(&mut tx, batch, wanted)?;
+        tx.commit().map(drop)
+    }
+
     /// The open file.
     pub fn db(&self) -> &Db {
         &self.db
     }
+}
+
+fn write_changes(
+    tx: &mut WriteTx,
+    batch: &Batch,
+    wanted: impl Fn(Bucket, &[u8]) -> bool,
+) -> Result<(), BoltError> {
+    for bucket in Bucket::ALL {
+        let mut changes = batch
+            .iter(bucket)
+            .filter(|(key, _)| wanted(bucket, key))
+            .peekable();
+        if changes.peek().is_none() {
+            continue;
+        }
+        let mut into = tx.bucket_mut(bucket.name().as_bytes())?;
+        if bucket == Bucket::Key {
+            into.set_fill_percent(KEY_FILL_PERCENT);
+        }
+        into.change_all(changes.map(|(key, value)| (key, value.cloned())))?;
+    }
+    Ok(())
 }

@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ferrite_apply::Applier;
+use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::v2store;
 use ferrite_metrics::Metrics;
 use ferrite_peer::{Handler, ReceiveError, SnapshotSource};
@@ -14,7 +16,8 @@ use ferrite_proto::raftpb::{Message, Snapshot, SnapshotMetadata};
 use ferrite_raft::{is_local_msg, is_local_target};
 use parking_lot::Mutex;
 
-use super::engine::{self, DatabaseView, Engine};
+use super::disk::Disk;
+use super::engine::{DatabaseView, Engine};
 use super::metadata::DatabaseMetadata;
 use crate::queue::Queue;
 use crate::stage::raft::Input;
@@ -131,19 +134,21 @@ impl Handler for PeerHandler {
     }
 
     fn check_snapshot(&self, file: &Path, msg: &Message) -> Result<(), String> {
-        check(file, self.member_id, msg)
+        check(&Disk::real(), file, self.member_id, msg)
     }
 }
 
-/// Checks that a received database matches its snapshot message, before it replaces this member's database.
+/// Checks a received database before it replaces this member's own. It must match its snapshot message, and everything in it
+/// must be readable: after the replacement there is no way back.
 ///
 /// # Errors
-/// The mismatch.
-pub fn check(file: &Path, member_id: u64, msg: &Message) -> Result<(), String> {
+/// The mismatch or the damage.
+pub fn check(disk: &Disk, file: &Path, member_id: u64, msg: &Message) -> Result<(), String> {
     let promised = msg.snapshot.as_ref().and_then(|s| s.metadata.as_ref());
     let index = promised.map_or(0, |metadata| metadata.index);
-    let view = engine::read_only(file).map_err(|error| error.to_string())?;
-    let facts = DatabaseMetadata::read(&view).map_err(|error| error.to_string())?;
+    let db = disk.open_read_only(file).map_err(damaged)?;
+    let view = DatabaseView::open(&db).map_err(damaged)?;
+    let facts = DatabaseMetadata::read(&view).map_err(damaged)?;
     if facts.progress.index != index {
         return Err(format!(
             "the database holds applied index {}, the raft snapshot it came with {index}",
@@ -158,7 +163,17 @@ pub fn check(file: &Path, member_id: u64, msg: &Message) -> Result<(), String> {
             "the database is that of a cluster without this member ({member_id:x})"
         ));
     }
-    Ok(())
+    if injected_bug!("only-metadata-is-checked") {
+        return Ok(());
+    }
+    if let Some(problem) = db.check_trees().map_err(damaged)? {
+        return Err(damaged(problem));
+    }
+    Applier::check_installable(Arc::new(view)).map_err(damaged)
+}
+
+fn damaged(reason: impl std::fmt::Display) -> String {
+    format!("the received database is damaged, so this member keeps its own: {reason}")
 }
 
 /// Prepares the database for a `MsgSnap`, and the message to send with it. The message gets exactly the index, term

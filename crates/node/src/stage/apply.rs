@@ -3,7 +3,8 @@
 //!
 //! The order of effects is: publish the new state (the store does that for each entry), answer clients and release
 //! readers, then notify raft. While a snapshot is being installed, or while too many changes wait to be written, all
-//! other inputs are held back in their order.
+//! other inputs are held back in their order. From the decision to install a database until its end, no batch goes to the
+//! commit stage: the buffered changes belong to the old file.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -22,6 +23,7 @@ use ferrite_mvcc::{CompactionProgress, HashJob, RequestError};
 use ferrite_proto::raftpb::{EntryType, Snapshot};
 
 use super::commit::{CommitJob, Input as CommitInput, SnapshotPoint};
+use super::commit_waiters::{CommitWaiters, Waiter};
 use super::compaction_turn::{self, Pace};
 use super::raft::{ApplyJob, Input as RaftInput};
 use crate::background::versions::{self, STORAGE_VERSION_SINCE};
@@ -42,11 +44,11 @@ pub enum Input {
     Install(Snapshot),
     /// The database of that snapshot is installed.
     Installed(Arc<DatabaseView>),
-    /// The database file is durable through this index.
+    /// The commit in progress has ended, and the database file is durable through this index.
     Committed(u64),
     /// Write this storage version to the database.
     StorageVersion(Version),
-    /// Commit all buffered changes, then reply.
+    /// Commit the changes that are buffered now, then reply.
     Flush(mpsc::Sender<()>),
     /// The same after a compaction in progress, which begins without a delay.
     FlushAfterCompaction(mpsc::Sender<()>),
@@ -187,21 +189,16 @@ pub struct ApplyStage {
     committing: bool,
     /// When the next batch of a compaction is due.
     compact_at: Option<Instant>,
-    /// Clients that wait until a compaction is complete on disk.
-    physical_waiters: Vec<(u64, Response)>,
-    /// These clients are answered once a commit has reached this index. Set when the compaction is complete.
-    physical_waiters_index: Option<u64>,
-    /// Callers that wait until everything is committed.
-    flushes: Vec<mpsc::Sender<()>>,
-    /// Callers that wait until the compaction in progress is committed too.
-    compaction_flushes: Vec<mpsc::Sender<()>>,
+    waiters: CommitWaiters,
+    /// Whether a compaction was applied since the last commit ended. Only a failpoint needs it.
+    scheduled_compaction_is_buffered: bool,
     frozen_position: AppliedPosition,
     /// Write a `.snap` file after the next batch, so that an older server need not read the log before it.
     force_snapshot: bool,
     /// Index at which the last `.snap` file was due.
     last_snapshot: u64,
-    /// The `.snap` file that is due with the next batch.
-    due_snapshot: Option<SnapshotPoint>,
+    /// The `.snap` files that are due with the next batch.
+    due_snapshots: Vec<SnapshotPoint>,
 }
 
 impl ApplyStage {
@@ -214,14 +211,12 @@ impl ApplyStage {
             freeze_at: Some(now + params.batch_interval),
             committing: false,
             compact_at: applier.store().compaction_pending().then_some(now),
-            physical_waiters: Vec::new(),
-            physical_waiters_index: None,
-            flushes: Vec::new(),
-            compaction_flushes: Vec::new(),
+            waiters: CommitWaiters::default(),
+            scheduled_compaction_is_buffered: false,
             frozen_position: applier.progress(),
             force_snapshot: false,
             last_snapshot: params.last_snapshot,
-            due_snapshot: None,
+            due_snapshots: Vec::new(),
             applier,
             params,
         }
@@ -280,7 +275,7 @@ impl ApplyStage {
         let mut effects = Effects::default();
         let now = clock();
         match input {
-            Input::Committed(index) => self.committed(index, now, &mut effects),
+            Input::Committed(_) => self.committed(now, &mut effects),
             Input::Installed(view) => self.installed(view, now, &mut effects)?,
             other if self.is_blocked() => self.held.push_back(other),
             other => {
@@ -304,7 +299,7 @@ impl ApplyStage {
         if matches!(self.waiting, BlockedOn::Install { .. }) {
             return Ok(effects);
         }
-        if !self.committing && self.freeze_at.is_some_and(|at| at <= now) {
+        if self.freeze_at.is_some_and(|at| at <= now) {
             self.freeze(now, &mut effects);
         }
         self.compact_if_due(now, &mut effects)?;
@@ -331,8 +326,8 @@ impl ApplyStage {
                 Ok(())
             }
             Input::Installed(view) => self.installed(view, now, effects),
-            Input::Committed(index) => {
-                self.committed(index, now, effects);
+            Input::Committed(_) => {
+                self.committed(now, effects);
                 Ok(())
             }
             Input::StorageVersion(version) => {
@@ -349,53 +344,43 @@ impl ApplyStage {
             }
             Input::FlushAfterCompaction(reply) if self.compact_at.is_some() => {
                 self.end_compaction_delay(now);
-                self.compaction_flushes.push(reply);
+                let revision = self.applier.store().compact_revision();
+                (self.waiters).push_after_compaction(revision, Waiter::Flush(reply));
                 Ok(())
             }
             Input::Flush(reply) | Input::FlushAfterCompaction(reply) => {
-                self.flushes.push(reply);
+                self.waiters.push(Waiter::Flush(reply));
                 self.flush(now, effects);
                 Ok(())
             }
         }
     }
 
-    fn committed<R>(&mut self, index: u64, now: Instant, effects: &mut Effects<R>) {
+    fn committed<R>(&mut self, now: Instant, effects: &mut Effects<R>) {
         self.committing = false;
-        if self.compact_at.is_some() {
+        if std::mem::take(&mut self.scheduled_compaction_is_buffered) {
             failpoint("compactAfterCommitScheduledCompact");
-            failpoint("compactAfterCommitBatch");
         }
         if matches!(self.waiting, BlockedOn::Commit) {
             self.waiting = BlockedOn::Nothing;
         }
-        if self
-            .physical_waiters_index
-            .is_some_and(|after| index >= after)
-        {
-            self.physical_waiters_index = None;
-            effects.answers.extend(
-                self.physical_waiters
-                    .drain(..)
-                    .map(|(id, response)| (id, Ok(response))),
-            );
-        }
-        if !self.flushes.is_empty() {
-            self.flush(now, effects);
+        self.answer_waiters(effects);
+        self.flush(now, effects);
+    }
+
+    fn answer_waiters<R>(&mut self, effects: &mut Effects<R>) {
+        for waiter in self.waiters.end_commit() {
+            match waiter {
+                Waiter::Flush(reply) => effects.flushed.push(reply),
+                Waiter::Compaction(id, response) => effects.answers.push((id, Ok(*response))),
+            }
         }
     }
 
-    /// Commits the buffered changes. Answers the flush callers once there are none.
+    /// Begins a commit before its time if a caller waits for it.
     fn flush<R>(&mut self, now: Instant, effects: &mut Effects<R>) {
-        if self.committing {
-            return;
-        }
-        if self.applier.backend().pending().0 > 0 || self.frozen_position != self.applier.progress()
-        {
+        if self.waiters.needs_commit() {
             self.freeze(now, effects);
-        }
-        if !self.committing {
-            effects.flushed.append(&mut self.flushes);
         }
     }
 
@@ -455,7 +440,7 @@ impl ApplyStage {
         let position = self.applier.progress();
         if position.index.saturating_sub(self.last_snapshot) > self.params.snapshot_count {
             self.last_snapshot = position.index;
-            self.due_snapshot = Some(SnapshotPoint {
+            self.due_snapshots.push(SnapshotPoint {
                 position,
                 cluster: Arc::clone(&self.cluster),
             });
@@ -515,6 +500,7 @@ impl ApplyStage {
         }
         if let Ok(Response::Compaction(_, physical)) = &applied.outcome {
             failpoint("compactBeforeCommitScheduledCompact");
+            self.scheduled_compaction_is_buffered = true;
             // The members soon compare the hash of this compaction, so it is computed before the turn of this member.
             effects.hashes.extend(self.applier.store().take_hash_job());
             let turn = now + self.compaction_delay(physical.then_some(applied.request_id));
@@ -522,8 +508,9 @@ impl ApplyStage {
             if *physical {
                 if let (true, Ok(response)) = (answered_here(applied.request_id), applied.outcome) {
                     self.end_compaction_delay(now);
-                    self.physical_waiters.push((applied.request_id, response));
-                    self.physical_waiters_index = None;
+                    let revision = self.applier.store().compact_revision();
+                    let waiter = Waiter::Compaction(applied.request_id, Box::new(response));
+                    self.waiters.push_after_compaction(revision, waiter);
                     (effects.raft).push(RaftInput::AppliedUnanswered(applied.request_id));
                 }
                 return Ok(());
@@ -574,8 +561,7 @@ impl ApplyStage {
     /// the buffer is full too, apply waits.
     fn freeze_if_full<R>(&mut self, now: Instant, effects: &mut Effects<R>) {
         let (ops, bytes) = self.applier.backend().live();
-        if (ops >= self.params.batch_limit || bytes >= self.params.batch_bytes) && !self.committing
-        {
+        if ops >= self.params.batch_limit || bytes >= self.params.batch_bytes {
             self.freeze(now, effects);
         }
         if self.committing && self.applier.backend().pending().1 >= self.params.buffer_bytes_max {
@@ -583,11 +569,17 @@ impl ApplyStage {
         }
     }
 
+    /// Passes the buffered changes to the commit stage, unless that stage is busy with a commit or an installation. This is
+    /// the only way by which changes reach the database file.
     fn freeze<R>(&mut self, now: Instant, effects: &mut Effects<R>) {
+        if self.committing || (self.is_installing() && !injected_bug!("flush-during-install")) {
+            return;
+        }
         self.freeze_at = None;
         let progress = self.applier.progress();
         if progress == self.frozen_position && self.applier.backend().live().0 == 0 {
-            return;
+            self.waiters.begin_commit();
+            return self.answer_waiters(effects);
         }
         failpoint("commitBeforePreCommitHook");
         self.applier.save_consistent_index();
@@ -596,6 +588,9 @@ impl ApplyStage {
             self.freeze_at = Some(now + self.params.batch_interval);
             return;
         };
+        if !injected_bug!("flush-waits-for-idle") {
+            self.waiters.begin_commit();
+        }
         self.committing = true;
         self.frozen_position = progress;
         effects.commit.push(CommitInput::Commit(CommitJob {
@@ -603,7 +598,7 @@ impl ApplyStage {
             progress,
             cluster: Arc::clone(&self.cluster),
             force_snapshot: std::mem::take(&mut self.force_snapshot),
-            due_snapshot: self.due_snapshot.take(),
+            due_snapshots: std::mem::take(&mut self.due_snapshots),
         }));
     }
 
@@ -652,6 +647,8 @@ impl ApplyStage {
                         "compact-revision" = revision,
                         "finished scheduled compaction"
                     );
+                    self.waiters.compacted(revision);
+                    self.flush(now, effects);
                     // The next compaction, if there is one, starts at once.
                     Duration::ZERO
                 }
@@ -666,19 +663,6 @@ impl ApplyStage {
             }
         }
         self.compact_at = None;
-        if !self.physical_waiters.is_empty() {
-            self.physical_waiters_index = Some(self.applier.progress().index);
-            if self.committing {
-                self.freeze_at = Some(now);
-            } else {
-                self.frozen_position = AppliedPosition::default();
-                self.freeze(now, effects);
-            }
-        }
-        if !self.compaction_flushes.is_empty() {
-            self.flushes.append(&mut self.compaction_flushes);
-            self.flush(now, effects);
-        }
         Ok(())
     }
 
@@ -748,8 +732,12 @@ impl ApplyStage {
         self.committing = false;
         self.freeze_at = None;
         self.frozen_position = progress;
-        (self.last_snapshot, self.due_snapshot) = (progress.index, None);
+        self.last_snapshot = progress.index;
+        self.due_snapshots.clear();
         self.compact_at = self.applier.store().compaction_pending().then_some(now);
+        if self.compact_at.is_none() {
+            self.waiters.compacted(i64::MAX);
+        }
         self.publish_cluster(effects);
         effects.alarms = Some(self.applier.alarms().clone());
         effects.progress = Some(progress);
@@ -759,6 +747,7 @@ impl ApplyStage {
         ));
         effects.events.push(Event::ClusterAttributes);
         effects.commit.push(CommitInput::InstallApplied);
+        self.flush(now, effects);
         effects.raft.push(RaftInput::DatabaseDurable {
             index: progress.index,
             conf_state: self.applier.cluster().conf_state(),

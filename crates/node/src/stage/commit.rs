@@ -35,8 +35,8 @@ pub struct CommitJob {
     pub cluster: Arc<Cluster>,
     /// Write a `.snap` file even if few entries were applied since the last one.
     pub force_snapshot: bool,
-    /// A `.snap` file is due for this state, which the changes contain.
-    pub due_snapshot: Option<SnapshotPoint>,
+    /// A `.snap` file is due for each of these states, which the changes contain. The oldest is first.
+    pub due_snapshots: Vec<SnapshotPoint>,
 }
 
 /// Inputs of the stage.
@@ -89,10 +89,10 @@ pub struct Durable {
 pub struct Effects {
     /// For the raft stage; `None` if a raft snapshot has replaced the database since the batch was made.
     pub durable: Option<Durable>,
-    /// For the log stage: a `.snap` file covers the log up to this snapshot.
-    pub snapshot: Option<walpb::Snapshot>,
-    /// Number of writes to the version-2 store that this `.snap` file stands for, as etcd counts them.
-    pub v2_writes: Option<v2store::Writes>,
+    /// For the log stage: a `.snap` file covers the log up to each of these snapshots.
+    pub snapshots: Vec<walpb::Snapshot>,
+    /// Number of writes to the version-2 store that each `.snap` file stands for, as etcd counts them.
+    pub v2_writes: Vec<v2store::Writes>,
     /// For the apply stage: the batch up to this index is committed.
     pub committed: Option<u64>,
     /// Durations of the commit.
@@ -219,7 +219,12 @@ impl CommitStage {
             return Ok(Effects::default());
         };
         let old = self.engine.lock().clone();
-        match rewrite.copy(&old, kind, pause) {
+        let mut copied = rewrite.copy(&old, kind, pause);
+        // Commits wait meanwhile. Otherwise clients that write more than a batch for each commit would outrun the copy.
+        while matches!(copied, Ok(false)) && rewrite.is_behind() {
+            copied = rewrite.copy(&old, BatchKind::Large, pause);
+        }
+        match copied {
             Ok(false) => {
                 self.defragmentation.rewrite = Some(rewrite);
                 Ok(Effects {
@@ -263,7 +268,7 @@ impl CommitStage {
     fn commit(&mut self, sealed: &CommitJob) -> Result<Effects, String> {
         let engine = self.engine.lock().clone();
         let stats = engine
-            .commit_where(&sealed.batch, &|| self.disk.priority().wait(), |_, _| true)
+            .commit_with_pauses(&sealed.batch, &|| self.disk.priority().wait())
             .map_err(|error| error.to_string())?;
         let view = engine.view().map_err(|error| error.to_string())?;
         let still_current = self.backend.commit_done(view);
@@ -280,24 +285,29 @@ impl CommitStage {
                 conf_state: sealed.cluster.conf_state(),
             });
             self.bytes_since_snapshot += sealed.batch.bytes();
-            let much =
-                self.bytes_since_snapshot >= self.snapshot_bytes && index > self.last_snapshot;
-            let forced = sealed.force_snapshot && index > self.last_snapshot;
-            let point = match &sealed.due_snapshot {
-                _ if much || forced => Some(SnapshotPoint {
-                    position: sealed.progress,
-                    cluster: Arc::clone(&sealed.cluster),
-                }),
-                due => due
-                    .clone()
-                    .filter(|due| due.position.index > self.last_snapshot),
-            };
-            if let Some(point) = point {
-                effects.snapshot = Some(self.save_snapshot(&point)?);
-                effects.v2_writes = Some(v2store::writes(&point.cluster));
+            for point in self.snapshot_points(sealed) {
+                effects.snapshots.push(self.save_snapshot(&point)?);
+                effects.v2_writes.push(v2store::writes(&point.cluster));
             }
         }
         Ok(effects)
+    }
+
+    /// Returns the states in a committed batch that get a `.snap` file, without those whose files would be purged at once.
+    fn snapshot_points(&self, sealed: &CommitJob) -> Vec<SnapshotPoint> {
+        let mut points = sealed.due_snapshots.clone();
+        if sealed.force_snapshot || self.bytes_since_snapshot >= self.snapshot_bytes {
+            points.push(SnapshotPoint {
+                position: sealed.progress,
+                cluster: Arc::clone(&sealed.cluster),
+            });
+        }
+        points.dedup_by_key(|point| point.position.index);
+        points.retain(|point| point.position.index > self.last_snapshot);
+        if self.max_snapshots > 0 {
+            points.drain(..points.len().saturating_sub(self.max_snapshots));
+        }
+        points
     }
 
     /// Applies a committed batch to the defragmentation in progress. If that fails, the defragmentation is aborted.

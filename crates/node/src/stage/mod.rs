@@ -6,7 +6,9 @@
 
 pub mod apply;
 pub mod commit;
+mod commit_waiters;
 mod compaction_turn;
+mod early_votes;
 mod gathering;
 pub mod log;
 pub mod raft;

@@ -16,6 +16,7 @@ use ferrite_raft::{
     SnapshotStatus, StateRole,
 };
 
+use super::early_votes::EarlyVotes;
 use super::gathering::{Gathering, can_gather};
 use super::succession::Succession;
 use super::unconfirmed::Unconfirmed;
@@ -114,7 +115,7 @@ pub enum Input<R> {
     TransferLeader(u64),
     /// A message to this member was lost.
     Unreachable(u64),
-    /// The process of this member has ended: its connections are closed, and new ones fail.
+    /// The process of this member seems to have ended: all its connections are closed, and new ones fail.
     Stopped(u64),
     /// The transfer of a snapshot to a member has ended.
     SnapshotSent {
@@ -154,6 +155,8 @@ pub struct Leadership {
     /// Whether this member leads as the only voter and has committed an entry in this term. Its commit index is then
     /// current, and reads need no confirmation.
     pub local_reads_safe: bool,
+    /// Whether an election began before the election timeout, so that a former leader may renew leases for longer.
+    pub is_early: bool,
     /// Last index of the log in memory.
     pub last_index: u64,
     /// Commit index.
@@ -277,6 +280,7 @@ pub struct RaftStage<R> {
     delayed: usize,
     unconfirmed: Unconfirmed,
     succession: Option<Succession>,
+    early_votes: EarlyVotes,
     unsent_reads: Vec<R>,
     rounds: VecDeque<ReadRound<R>>,
     read_context: u64,
@@ -290,6 +294,7 @@ impl<R> RaftStage<R> {
         let read_context = params.first_read_context;
         RaftStage {
             raw,
+            early_votes: EarlyVotes::new(params.election_ticks),
             params,
             last_hard_state: hard_state,
             leadership: Leadership::default(),
@@ -372,7 +377,11 @@ impl<R> RaftStage<R> {
             {
                 self.gathering.add(message.entries, self.raw.term());
             }
-            Input::Peer(message) => self.step_message(message, effects),
+            Input::Peer(message) => {
+                if self.early_votes.admits(&message) {
+                    self.step_message(message, effects);
+                }
+            }
             Input::Propose(proposal) => self.proposals.push(proposal),
             Input::ProposeInTerm { term, proposal } => {
                 let its_term =
@@ -548,6 +557,7 @@ impl<R> RaftStage<R> {
             return;
         }
         self.raw.forget_leader();
+        self.early_votes.begin();
         let voters = self.raw.config().voters.ids();
         self.succession = Succession::new(self.params.id, id, voters);
         self.campaign_in_turn();
@@ -620,6 +630,7 @@ impl<R> RaftStage<R> {
         } else {
             self.raw.set_campaign_allowed(!disk_stalled);
         }
+        self.early_votes.tick();
         self.raw.tick();
         self.tick_succession();
         let hold = self.params.hold_ticks;
@@ -774,7 +785,8 @@ impl<R> RaftStage<R> {
         for state in ready.read_states {
             self.read_confirmed(state.index, &state.request_ctx, effects);
         }
-        for message in ready.messages {
+        for mut message in ready.messages {
+            self.early_votes.mark(&mut message);
             match message.to {
                 LOCAL_APPEND_THREAD => effects.persist.push(self.persist_job(message)),
                 LOCAL_APPLY_THREAD => effects.apply.push(ApplyJob {
@@ -861,6 +873,7 @@ impl<R> RaftStage<R> {
             term: status.hard_state.term,
             is_leader: status.soft_state.state == StateRole::Leader,
             local_reads_safe: self.is_sole_voter_leader(status.hard_state.commit),
+            is_early: self.early_votes.is_active(),
             last_index: status.last_index,
             committed: status.hard_state.commit,
         };

@@ -111,7 +111,7 @@ impl<R: Send + 'static> CommitThread<R> {
             metrics.commit_spill.observe(stats.rebuild);
             metrics.commit_write.observe(stats.write + stats.sync);
         }
-        if let Some(written) = &effects.v2_writes {
+        for written in &effects.v2_writes {
             metrics.v2_store_written(written.created, written.set);
         }
         let ended = !effects.defragmented.is_empty();
@@ -138,7 +138,7 @@ impl<R: Send + 'static> CommitThread<R> {
                 keep_log: self.transfers.busy(now),
             });
         }
-        if let Some(record) = effects.snapshot {
+        for record in effects.snapshots {
             self.wal.push(LogInput::Snapshot(record));
         }
         if let Some(index) = effects.committed {

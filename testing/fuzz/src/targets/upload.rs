@@ -3,7 +3,8 @@
 
 use std::path::Path;
 
-use ferrite_node::database::engine::read_only;
+use ferrite_node::database::disk::Disk;
+use ferrite_node::database::engine::DatabaseView;
 use ferrite_node::database::metadata::DatabaseMetadata;
 use ferrite_node::database::snapshot;
 use ferrite_peer::codec::MessageDecoder;
@@ -104,7 +105,7 @@ fn run(bytes: &[u8]) {
     if let Err(error) = std::fs::write(&path, &file) {
         panic!("the file is written: {error}");
     }
-    match snapshot::check(&path, *member, &message) {
+    match snapshot::check(&Disk::real(), &path, *member, &message) {
         Err(reason) => feature(&reason),
         Ok(()) => {
             feature("accepted");
@@ -115,7 +116,8 @@ fn run(bytes: &[u8]) {
 
 /// Installs a file that passed the check. The member must start with it or report an error.
 fn adopt(path: &Path, file: &[u8]) {
-    if let Ok(view) = read_only(path)
+    if let Ok(db) = Disk::real().open_read_only(path)
+        && let Ok(view) = DatabaseView::open(&db)
         && let Ok(facts) = DatabaseMetadata::read(&view)
     {
         crate::count("members", facts.cluster(1).members.len());

@@ -86,7 +86,7 @@ fn run() {
             progress: ferrite_apply::AppliedPosition { index, term: 1 },
             cluster: Arc::default(),
             force_snapshot: false,
-            due_snapshot: None,
+            due_snapshots: Vec::new(),
         }));
         'committed: loop {
             assert_eq!(apply.recv_batch(&mut batch, None), QueueState::Open);

@@ -11,6 +11,7 @@ async fn kill_9_of_one_two_and_all_under_load() {
     let _turn = beside_others().await;
     let mut random = Random::announced("three members killed at random");
     let cluster = Cluster::builder()
+        .in_cloud()
         .members(3)
         .snapshot_count(1_000)
         .catchup_entries(200)
@@ -47,7 +48,7 @@ async fn kill_9_of_one_two_and_all_under_load() {
 async fn kill_9_while_catching_up() {
     let _turn = beside_others().await;
     let mut random = Random::announced("killed while catching up");
-    let cluster = Cluster::builder().members(3).start().await;
+    let cluster = Cluster::builder().in_cloud().members(3).start().await;
     let load = Workload::new()
         .readers(2)
         .pause(Duration::from_millis(2))
@@ -68,7 +69,7 @@ async fn kill_9_while_catching_up() {
 #[tokio::test(flavor = "multi_thread")]
 async fn kill_9_around_a_change_of_log_segment() {
     let _turn = beside_others().await;
-    let cluster = Cluster::builder().members(3).start().await;
+    let cluster = Cluster::builder().in_cloud().members(3).start().await;
     let load = Workload::new()
         .writers(2)
         .value_bytes(512 * 1024)
@@ -112,6 +113,7 @@ async fn a_member_behind_the_log_catches_up_by_snapshot_even_when_killed_during_
     let _turn = beside_others().await;
     let mut random = Random::announced("snapshot install");
     let cluster = Cluster::builder()
+        .in_cloud()
         .members(3)
         .snapshot_count(100)
         .catchup_entries(10)

@@ -160,7 +160,7 @@ impl Under {
         pause: Duration,
         random: &mut Random,
     ) -> Self {
-        let mut builder = Cluster::builder().kinds(kinds).partitionable();
+        let mut builder = Cluster::builder().kinds(kinds).in_cloud();
         if snapshots {
             builder = builder.snapshot_count(1_000).catchup_entries(100);
         }

@@ -70,7 +70,7 @@ const RECEIVED_SNAPSHOT: &[&str] = &[
 ];
 
 /// Returns the address at which the running process takes failpoints. `None` if it was built without them.
-async fn address(member: &Member) -> Option<String> {
+pub async fn address(member: &Member) -> Option<String> {
     let found = eventually("the first lines of the log", WAIT_TIMEOUT, async || {
         let log = member.log();
         let line = log
@@ -92,7 +92,7 @@ async fn address(member: &Member) -> Option<String> {
     found
 }
 
-fn set(address: &str, name: &str, terms: &str) {
+pub fn set(address: &str, name: &str, terms: &str) {
     let mut stream = TcpStream::connect(address).expect("the port for failpoints");
     let length = terms.len();
     let request = format!(

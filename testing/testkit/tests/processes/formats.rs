@@ -6,11 +6,11 @@ use std::path::Path;
 
 use ferrite_bolt::{Db, Options};
 use ferrite_proto::{authpb, etcdserverpb, raftpb, walpb};
-use ferrite_testkit::{Client, Cluster, ServerKind, etcd35, pb};
+use ferrite_testkit::{Client, Cluster, ServerKind, etcd35, oracle, pb};
 use ferrite_wal::Wal;
 use prost::Message as _;
 
-use crate::beside_others;
+use crate::{beside_others, put};
 
 /// The lines `bucket key value` of the blocks marked `store`; `''` is empty, everything else is hexadecimal.
 fn examples(page: &str) -> BTreeSet<(String, Vec<u8>, Vec<u8>)> {
@@ -215,5 +215,69 @@ async fn both_kinds_log_the_examples_of_entries() {
                 found.iter().map(|data| hex(data)).collect::<Vec<_>>()
             );
         }
+    }
+}
+
+/// Changes the membership between writes. Returns the index of each `.snap` file and whether it lists a learner, the newest first.
+async fn snap_files_after_changes(kind: ServerKind) -> Vec<(u64, bool)> {
+    // All changes are in one batch of the database.
+    let builder = Cluster::builder().extra_args(&["--backend-batch-interval=30s"]);
+    let cluster = builder.kinds(&[kind]).snapshot_count(10).start().await;
+    let client = cluster.client(0);
+    let write_up_to = async |index| loop {
+        let status = client.maintenance().status(pb::StatusRequest {}).await;
+        if status.expect("a status").into_inner().raft_index >= index {
+            break;
+        }
+        put(&client, "k", "v").await;
+    };
+    let mut ports = ferrite_testkit::Ports::default();
+    let learner = pb::MemberAddRequest {
+        peer_urls: vec![format!("http://127.0.0.1:{}", ports.take())],
+        is_learner: true,
+    };
+    write_up_to(35).await;
+    let added = client
+        .cluster()
+        .member_add(learner)
+        .await
+        .expect("a learner");
+    let id = added.into_inner().member.expect("a member").id;
+    write_up_to(57).await;
+    let removed = client
+        .cluster()
+        .member_remove(pb::MemberRemoveRequest { id })
+        .await;
+    removed.expect("a removal");
+    write_up_to(69).await;
+    cluster.member(0).terminate().await;
+
+    let dir = cluster.member(0).data_dir().join("member/snap");
+    let names = ferrite_wal::snap::names(&dir).expect("a directory");
+    let describe = |name: &String| {
+        let snapshot = ferrite_wal::snap::load(&dir.join(name)).expect("a snapshot");
+        let members = String::from_utf8_lossy(&snapshot.data);
+        let index = snapshot.metadata.expect("metadata").index;
+        (index, members.contains("isLearner"))
+    };
+    names.iter().take(5).map(describe).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snap_files_list_the_members_at_the_same_indexes_as_in_etcd() {
+    let _turn = beside_others().await;
+    let expected = [
+        (66, false),
+        (55, true),
+        (44, true),
+        (33, false),
+        (22, false),
+    ];
+    assert_eq!(
+        snap_files_after_changes(ServerKind::Ferrite).await,
+        expected
+    );
+    if oracle().is_some() {
+        assert_eq!(snap_files_after_changes(ServerKind::Etcd).await, expected);
     }
 }

@@ -225,7 +225,7 @@ async fn refusals_and_revocation_are_etcds() {
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_pass_renewals_and_questions_on() {
     let _turn = measuring().await;
-    let cluster = Cluster::builder().members(3).start().await;
+    let cluster = Cluster::builder().members(3).in_cloud().start().await;
     let leader = cluster.leader().await;
     let follower = cluster.client((leader + 1) % 3);
     let other = cluster.client((leader + 2) % 3);
@@ -274,7 +274,7 @@ async fn followers_pass_renewals_and_questions_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_leader_restarts_what_is_left() {
     let _turn = measuring().await;
-    let cluster = Cluster::builder().members(3).start().await;
+    let cluster = Cluster::builder().members(3).in_cloud().start().await;
     let old = cluster.leader().await;
     let next = (old + 1) % 3;
     let client = cluster.client(next);
@@ -305,7 +305,7 @@ async fn a_new_leader_restarts_what_is_left() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_slept_revokes_nothing_that_its_successor_keeps_alive() {
     let _turn = measuring().await;
-    let cluster = Cluster::builder().members(3).start().await;
+    let cluster = Cluster::builder().members(3).in_cloud().start().await;
     let old = cluster.leader().await;
     let client = cluster.client((old + 1) % 3);
     for id in 1..=40 {
@@ -548,7 +548,7 @@ async fn members_of_both_kinds_pass_renewals_to_each_other() {
         return;
     }
     let kinds = [ServerKind::Ferrite, ServerKind::Etcd, ServerKind::Ferrite];
-    let cluster = Cluster::builder().kinds(&kinds).start().await;
+    let cluster = Cluster::builder().kinds(&kinds).in_cloud().start().await;
     for leader in [0, 1] {
         cluster.move_leader(leader).await;
         let through = cluster.client(1 - leader);

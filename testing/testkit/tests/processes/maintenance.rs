@@ -80,7 +80,7 @@ async fn fill_and_free(client: &Client) -> i64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_defragmentation_gives_space_back_while_everything_goes_on() {
     let _turn = beside_others().await;
-    let cluster = Cluster::builder().start().await;
+    let cluster = Cluster::builder().in_cloud().start().await;
     let client = cluster.client(0);
     let revision = fill_and_free(&client).await;
     let before = status(&client).await;
@@ -138,7 +138,11 @@ async fn a_defragmentation_gives_space_back_while_everything_goes_on() {
 async fn kill_9_in_a_defragmentation_loses_nothing() {
     let _turn = beside_others().await;
     let mut random = Random::announced("killed while defragmenting");
-    let cluster = Cluster::builder().snapshot_count(300).start().await;
+    let cluster = Cluster::builder()
+        .in_cloud()
+        .snapshot_count(300)
+        .start()
+        .await;
     let member = cluster.member(0);
     let revision = fill_and_free(&cluster.client(0)).await;
     let hash = cluster.hash_kv_all(revision).await;
@@ -171,6 +175,7 @@ async fn kill_9_in_a_defragmentation_loses_nothing() {
 async fn health_says_so_when_a_defragmentation_is_to_stop_it() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
+        .in_cloud()
         .extra_args(&["--feature-gates=StopGRPCServiceOnDefrag=true"])
         .start()
         .await;
@@ -215,6 +220,7 @@ async fn health_says_so_when_a_defragmentation_is_to_stop_it() {
 async fn a_start_defragments_when_the_flag_says_so() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
+        .in_cloud()
         .extra_args(&["--bootstrap-defrag-threshold-megabytes=2"])
         .start()
         .await;
@@ -238,6 +244,7 @@ async fn a_start_defragments_when_the_flag_says_so() {
 async fn runs_out_of_space_and_gets_out(kind: ServerKind) -> Vec<String> {
     let quota = format!("--quota-backend-bytes={}", 20 * 4096);
     let cluster = Cluster::builder()
+        .in_cloud()
         .kinds(&[kind])
         .extra_args(&[&quota])
         .start()
@@ -318,7 +325,7 @@ async fn a_full_database_refuses_writes_until_there_is_room_and_the_alarm_is_off
 
 /// Which calls fail after the members were found to differ. Run with both kinds.
 async fn is_corrupt(kind: ServerKind) -> Vec<String> {
-    let cluster = Cluster::builder().kinds(&[kind]).start().await;
+    let cluster = Cluster::builder().in_cloud().kinds(&[kind]).start().await;
     let client = cluster.client(0);
     let revision = put(&client, "k", "v").await;
     let lease = pb::LeaseGrantRequest { id: 7, ttl: 600 };
@@ -446,7 +453,7 @@ async fn version_becomes(member: &Member, cluster: &str, storage: &str) {
 async fn a_downgrade_is_checked_begun_followed_and_cancelled() {
     use DowngradeAction::{Cancel, Enable, Validate};
     let _turn = beside_others().await;
-    let cluster = Cluster::builder().start().await;
+    let cluster = Cluster::builder().in_cloud().start().await;
     let (member, client) = (cluster.member(0), cluster.client(0));
     version_becomes(member, "3.7.0", "3.7.0").await;
     let refused = |code, text: &str| Err((code, format!("etcdserver: {text}")));
@@ -640,6 +647,7 @@ async fn accused(cluster: &Cluster, asked: usize) -> Vec<(u64, pb::AlarmType)> {
 async fn a_member_whose_data_differs_does_not_start_when_it_is_to_be_checked() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
+        .in_cloud()
         .members(3)
         .extra_args(&["--feature-gates=InitialCorruptCheck=true"])
         .start()
@@ -669,6 +677,7 @@ async fn a_member_whose_data_differs_does_not_start_when_it_is_to_be_checked() {
 async fn a_member_whose_data_differs_is_named_by_the_periodic_check() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
+        .in_cloud()
         .members(3)
         .extra_args(&["--corrupt-check-time=500ms"])
         .start()
@@ -697,6 +706,7 @@ async fn a_member_whose_data_differs_is_named_by_the_check_of_compactions() {
     let _turn = beside_others().await;
     for guilty_leads in [false, true] {
         let cluster = Cluster::builder()
+            .in_cloud()
             .members(3)
             .extra_args(&[
                 "--feature-gates=CompactHashCheck=true",
@@ -724,6 +734,7 @@ async fn both_kinds_accuse_each_other_of_what_differs() {
     let _turn = beside_others().await;
     for (leader, guilty) in [(0, 1), (1, 0)] {
         let cluster = Cluster::builder()
+            .in_cloud()
             .kinds(&[ServerKind::Ferrite, ServerKind::Etcd, ServerKind::Etcd])
             .extra_args(&["--corrupt-check-time=500ms"])
             .start()
@@ -737,7 +748,7 @@ async fn both_kinds_accuse_each_other_of_what_differs() {
 
 /// MN-06: the messages of a snapshot, and the database that they contain.
 async fn snapshot_of(kind: ServerKind) {
-    let cluster = Cluster::builder().kinds(&[kind]).start().await;
+    let cluster = Cluster::builder().in_cloud().kinds(&[kind]).start().await;
     let client = cluster.client(0);
     if kind == ServerKind::Ferrite {
         version_becomes(cluster.member(0), "3.7.0", "3.7.0").await;
@@ -850,7 +861,7 @@ async fn the_hash_is_that_of_the_file() {
         Some(_) => [ServerKind::Ferrite, ServerKind::Etcd, ServerKind::Ferrite],
         None => [ServerKind::Ferrite; 3],
     };
-    let cluster = Cluster::builder().kinds(&kinds).start().await;
+    let cluster = Cluster::builder().in_cloud().kinds(&kinds).start().await;
     let client = cluster.client(0);
     for n in 0..50 {
         put(&client, &format!("k{}", n % 20), "v").await;
@@ -894,7 +905,11 @@ async fn the_hash_is_that_of_the_file() {
 /// MN-07: moving leadership to a member that cannot lead fails. If the call succeeds, the new leader already leads.
 /// If the target does not answer, the call waits until the client's deadline.
 async fn leadership_moves(kind: ServerKind) {
-    let cluster = Cluster::builder().kinds(&[kind; 3]).start().await;
+    let cluster = Cluster::builder()
+        .in_cloud()
+        .kinds(&[kind; 3])
+        .start()
+        .await;
     let leader = cluster.leader().await;
     let client = cluster.client(leader);
     let peer_urls = Vec::from(["http://127.0.0.1:1".to_owned()]);
@@ -981,7 +996,7 @@ async fn leadership_goes_to_voters_only_and_is_there_when_the_answer_comes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_status_tells_the_quota() {
     let _turn = beside_others().await;
-    let cluster = Cluster::builder().build();
+    let cluster = Cluster::builder().in_cloud().build();
     let member = cluster.member(0);
     for (given, told) in [("0", 2 << 30), ("12345678", 12_345_678), ("-1", -1)] {
         member.start_once_with(&[format!("--quota-backend-bytes={given}")]);

@@ -29,7 +29,7 @@ async fn speaks_everywhere(cluster: &Cluster, round: &str) {
 
 /// Members of both kinds lead and are killed under load: leaders, followers, then all at once.
 async fn both_kinds_lead_and_fall(kinds: &[ServerKind]) {
-    let cluster = Cluster::builder().kinds(kinds).start().await;
+    let cluster = Cluster::builder().in_cloud().kinds(kinds).start().await;
     speaks_everywhere(&cluster, "founded").await;
     let load = Workload::new()
         .writers(3)
@@ -97,7 +97,7 @@ async fn five_members_of_both_kinds() {
     }
     let _turn = beside_others().await;
     let kinds = [Etcd, Ferrite, Etcd, Ferrite, Ferrite];
-    let cluster = Cluster::builder().kinds(&kinds).start().await;
+    let cluster = Cluster::builder().in_cloud().kinds(&kinds).start().await;
     let load = Workload::new()
         .writers(3)
         .readers(2)
@@ -125,6 +125,7 @@ async fn five_members_of_both_kinds() {
 async fn snapshot_between(leader_kind: ServerKind, follower_kind: ServerKind) {
     let kinds = [leader_kind, follower_kind, leader_kind];
     let cluster = Cluster::builder()
+        .in_cloud()
         .kinds(&kinds)
         .snapshot_count(200)
         .catchup_entries(20)
@@ -200,7 +201,11 @@ async fn ours_installs_their_snapshot() {
 
 /// Replaces a running etcd cluster member by member, under load.
 async fn taken_over_member_by_member(theirs: ServerKind) {
-    let cluster = Cluster::builder().kinds(&[theirs; 3]).start().await;
+    let cluster = Cluster::builder()
+        .in_cloud()
+        .kinds(&[theirs; 3])
+        .start()
+        .await;
     let load = Workload::new()
         .writers(3)
         .readers(2)
@@ -238,7 +243,7 @@ async fn followers_of_one_kind_hand_on_to_leaders_of_the_other() {
     }
     let _turn = beside_others().await;
     let kinds = [Ferrite, Etcd, Ferrite, Etcd];
-    let cluster = Cluster::builder().kinds(&kinds).start().await;
+    let cluster = Cluster::builder().in_cloud().kinds(&kinds).start().await;
     let mut ports = Ports::default();
     for (leader, follower) in [(0, 1), (1, 0)] {
         cluster.move_leader(leader).await;
