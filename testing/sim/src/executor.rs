@@ -158,6 +158,11 @@ impl World {
         running.stages.raft.set_grouping(grouping);
         let before = running.stages.raft.leadership();
         let inputs = std::mem::take(&mut running.raft_in);
+        let stopped = inputs.iter().filter_map(|input| match input {
+            Input::Stopped(id) => Some(*id),
+            _ => None,
+        });
+        let stopped: Vec<u64> = stopped.collect();
         let waiting = &running.waiting;
         (running.stages.raft).forget_answered(|id| waiting.contains(&id));
         let effects = running.stages.raft.step(inputs);
@@ -186,6 +191,12 @@ impl World {
         }
         if leads.is_some() && leads != running.led {
             self.stats.count("elections won");
+            if let Some((term, at_us)) = running.gave_up_leader
+                && term + 1 == seen.term
+            {
+                self.stats.count("early elections");
+                self.book.early_terms.insert(seen.term, at_us);
+            }
             if let Err(reason) = self.safety.elected(running.stages.raft.core(), &self.model) {
                 self.fail(reason);
             }
@@ -193,6 +204,7 @@ impl World {
         if let Some(running) = self.running(member_index) {
             running.led = leads;
         }
+        self.check_leader_kept(member_index, before, &stopped);
         self.execute_raft(member_index, seen.term, effects);
     }
 
@@ -514,10 +526,17 @@ impl World {
     }
 
     fn execute_apply(&mut self, member_index: usize, mut effects: apply::Effects<u64>) {
+        if effects.replace_peers
+            && let Some(running) = self.running(member_index)
+        {
+            running.compacted_in_database =
+                running.stages.apply.applier().store().compact_revision();
+        }
         if effects.progress.is_some() {
             // The checker's own reads must not fail.
             let bad = self.members[member_index].disk.fail_reads(None);
-            if let Err(reason) = self.check_applied(member_index) {
+            let checked = self.check_applied(member_index);
+            if let Err(reason) = checked.and_then(|()| self.check_compaction_hash(member_index)) {
                 self.fail(format!("{}: {reason}", name(member_index)));
             }
             self.members[member_index].disk.fail_reads(bad);
@@ -601,6 +620,9 @@ impl World {
                 }
             }
         }
+        if !effects.flushed.is_empty() {
+            self.flushed(member_index, effects.flushed);
+        }
         if effects.replace_peers {
             self.stats.count("databases installed");
         }
@@ -655,6 +677,29 @@ impl World {
         Ok(())
     }
 
+    /// Checks that all members that have applied a compaction give the same hash for it, however far they have deleted.
+    fn check_compaction_hash(&mut self, member_index: usize) -> Result<(), String> {
+        let member = &self.members[member_index];
+        // A failed read makes a member give up the hash.
+        let Some(running) = member.running.as_ref().filter(|_| !member.armed.reads) else {
+            return Ok(());
+        };
+        let store = running.stages.apply.applier().store();
+        let revision = store.compact_revision();
+        if revision <= running.compacted_in_database || !store.compaction_pending() {
+            return Ok(());
+        }
+        let hash = store.hash_kv(revision).map_err(|error| error.to_string())?;
+        let seen = (hash.hash, hash.compact_revision);
+        self.stats.count("compaction hashes compared");
+        match *self.compaction_hashes.entry(revision).or_insert(seen) {
+            first if first == seen => Ok(()),
+            first => Err(format!(
+                "has hash {seen:?} for the compaction at {revision}, another member {first:?}"
+            )),
+        }
+    }
+
     fn begin_commit(&mut self, member_index: usize) {
         let early = self.rng.per_mille(500);
         let Some(running) = self.running(member_index) else {
@@ -671,7 +716,8 @@ impl World {
                 None => return,
             }
         }
-        let took = self.sync_time();
+        let took = self.sync_time() + self.rng.range(0, self.plan.commit_max_us);
+        self.isolate_during_commit(member_index, took);
         self.schedule(member_index, Stage::CommitDone, took, took + 1);
     }
 
@@ -736,6 +782,7 @@ impl World {
             self.schedule(member_index, Stage::Commit, 5, 1_000);
         }
         self.stats.count("database writes");
+        self.follow_commit(member_index, &effects);
         if effects
             .committed
             .is_some_and(|index| index % REWRITE_EVERY == 0)
@@ -760,7 +807,7 @@ impl World {
                 },
             );
         }
-        if let Some(record) = effects.snapshot {
+        for record in effects.snapshots {
             if !self.continue_or_crash(member_index) {
                 return;
             }

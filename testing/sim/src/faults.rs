@@ -4,7 +4,7 @@ use ferrite_wal::fs::Fs;
 
 use crate::member::{EarlierDisk, Unfinished};
 use crate::plan::Fault;
-use crate::world::{Event, World};
+use crate::world::{Event, MEMBERS_MAX, World};
 
 /// The message of a failed read.
 const READ_FAILURE: &str = "injected failure to read";
@@ -75,10 +75,8 @@ impl World {
                 let other = (member_index + 1 + self.rng.below(members - 1)) % members;
                 self.slow[member_index][other] = self.rng.range(5, 60);
             }
-            Fault::Heal => {
-                self.cut = Default::default();
-                self.slow = [[1; crate::world::MEMBERS_MAX]; crate::world::MEMBERS_MAX];
-            }
+            Fault::Reject if members > 1 => self.reject(member_index),
+            Fault::Heal => self.heal(),
             Fault::Pause if running => {
                 self.stats.count("pauses");
                 self.members[member_index].paused_until =
@@ -106,6 +104,30 @@ impl World {
             Fault::GoBack => self.members[member_index].goes_back = true,
             _ => {}
         }
+    }
+
+    /// Cuts a member off for a part of a stalled commit, so that it may receive a database while changes are buffered.
+    pub(crate) fn isolate_during_commit(&mut self, member_index: usize, commit_us: u64) {
+        if commit_us > 1_000_000 && self.rng.per_mille(500) {
+            self.after(200_000, Event::Isolate(member_index, true));
+            self.after(800_000, Event::Isolate(member_index, false));
+        }
+    }
+
+    pub(crate) fn isolate(&mut self, member_index: usize, is_cut: bool) {
+        for other in (0..self.members.len()).filter(|other| *other != member_index) {
+            let is_rejected =
+                self.rejected[member_index][other] && self.rejected[other][member_index];
+            let is_cut = (is_cut && self.faults_ended_at.is_none()) || is_rejected;
+            (self.cut[member_index][other], self.cut[other][member_index]) = (is_cut, is_cut);
+        }
+    }
+
+    /// Restores all links.
+    pub(crate) fn heal(&mut self) {
+        self.cut = Default::default();
+        self.rejected = Default::default();
+        self.slow = [[1; MEMBERS_MAX]; MEMBERS_MAX];
     }
 
     /// Makes a few reads of a member's disk fail, after up to `after_max` successful ones.

@@ -27,6 +27,8 @@ pub enum InjectedBug {
     ReadBeforeApplied,
     /// A proposal is passed to raft twice.
     ProposeTwice,
+    /// The transport sends a message again when its response is lost.
+    ResendUnanswered,
     /// One member skips an entry.
     SkipEntry,
     /// A new leader's entries are applied as soon as they are appended.
@@ -36,7 +38,7 @@ pub enum InjectedBug {
 }
 
 /// The bugs around the production code.
-const EXECUTOR_BUGS: [InjectedBug; 10] = [
+const EXECUTOR_BUGS: [InjectedBug; 11] = [
     InjectedBug::LogSyncLies,
     InjectedBug::DatabaseSyncLies,
     InjectedBug::PersistedTooEarly,
@@ -45,12 +47,13 @@ const EXECUTOR_BUGS: [InjectedBug; 10] = [
     InjectedBug::ReadWithoutQuorum,
     InjectedBug::ReadBeforeApplied,
     InjectedBug::ProposeTwice,
+    InjectedBug::ResendUnanswered,
     InjectedBug::SkipEntry,
     InjectedBug::ApplyUncommitted,
 ];
 
 /// The bugs inside the production crates, by the name in `injected_bug!`.
-const PRODUCTION_BUGS: [&str; 45] = [
+const PRODUCTION_BUGS: [&str; 51] = [
     "append-without-term-check",
     "vote-twice",
     "vote-for-shorter-log",
@@ -96,6 +99,12 @@ const PRODUCTION_BUGS: [&str; 45] = [
     "tokens-outlive-users",
     "tokens-live-for-ever",
     "tokens-do-not-wait",
+    "flush-during-install",
+    "flush-waits-for-idle",
+    "early-leader-ends-leases",
+    "refusal-ends-leader",
+    "only-metadata-is-checked",
+    "hash-needs-idle-store",
 ];
 
 impl InjectedBug {

@@ -18,6 +18,9 @@ const RETRY_US: u64 = 7_000_000;
 /// A former leader may answer renewals for up to two election timeouts, until it notices the missing quorum. The
 /// new leader extends every lease by one election timeout.
 const SLACK_US: u64 = TICK_US * ELECTION_TICKS as u64 * 12 / 10;
+/// After an early election, the renewals of the former leader count in full for this long after the winner gave it up: two
+/// election timeouts, less a tick and the drift of the clocks.
+const EARLY_OVERLAP_US: u64 = TICK_US * ELECTION_TICKS as u64 * 17 / 10;
 
 impl World {
     pub(crate) fn step_lease_client(&mut self, client: usize) {
@@ -84,6 +87,22 @@ impl World {
         }
         let next = self.rng.range(third_us / 2, third_us);
         self.after(next, Event::LeaseClient(client));
+    }
+
+    /// Renews some leases at a leader that has just been cut off, until shortly before it must step down.
+    pub(crate) fn keep_renewing_at(&mut self, member_index: usize) {
+        let leases: Vec<i64> = self.book.held.keys().copied().take(3).collect();
+        for lease in leases {
+            for after_us in [400_000, 800_000, 1_200_000, 1_400_000, 1_600_000] {
+                let event = Event::Renew {
+                    client: 0,
+                    member_index,
+                    lease,
+                    asked_us: self.now + after_us,
+                };
+                self.after(after_us, event);
+            }
+        }
     }
 
     fn ask(
@@ -277,8 +296,12 @@ impl World {
             .map(|(_, member)| member.clock.leapt_since(held.since_us))
             .sum();
         let needs = clock.world(held.ttl_us.saturating_sub(leapt));
+        let is_covered = |at_us: &u64| {
+            held.since_us <= at_us + EARLY_OVERLAP_US && clock.leapt_since(*at_us) == 0
+        };
         let slack = match held.by {
             _ if noted => SLACK_US + held.ttl_us / 10,
+            _ if self.book.early_terms.get(&term).is_some_and(is_covered) => 2_000,
             Some(by) if by != (member_index, term) => SLACK_US + held.ttl_us / 10,
             _ => 2_000,
         };

@@ -10,7 +10,7 @@ use ferrite_node::Status;
 use ferrite_node::background::leases::LeaseManager;
 use ferrite_node::background::tokens::Tokens;
 use ferrite_node::database::disk::Disk;
-use ferrite_node::database::snapshot::Transfers;
+use ferrite_node::database::snapshot::{self, Transfers};
 use ferrite_node::idgen::IdGenerator;
 use ferrite_node::recovery::assemble::{Stages, assemble};
 use ferrite_node::recovery::recover::recover_on;
@@ -18,12 +18,14 @@ use ferrite_node::stage::{apply, commit, log, raft};
 use ferrite_node::wait::AppliedIndex;
 use ferrite_node::watch_hub::WatchHub;
 use ferrite_node::{Config, MaintenanceConfig, RemoteCluster, StartError};
+use ferrite_proto::raftpb::Message;
 use ferrite_wal::fs::Fs;
 use ferrite_wal::memfs::{MemFs, VolumeCopy};
 use ferrite_watch::Limits as WatchLimits;
 
 use crate::clock::Clock;
 use crate::injected_bug::{InjectedBug, LyingFs};
+use crate::maintenance::Call;
 use crate::plan::Plan;
 use crate::safety::{Shadow, shadow_of};
 
@@ -168,6 +170,18 @@ pub struct Running {
     pub tokens_seen: BTreeMap<String, (Instant, bool)>,
     /// The state up to this index came from a database, so the member does not know the tokens assigned before.
     pub from_database: u64,
+    /// The compacted revision in that database. The member has a hash only for later compactions.
+    pub compacted_in_database: i64,
+    /// The index of the last database that the commit stage has installed.
+    pub installed_index: u64,
+    /// Calls of `snapshot save` and `defrag` that have not ended.
+    pub calls: Vec<Call>,
+    /// The ticket of the last such defragmentation.
+    pub last_ticket: u64,
+    /// A member that the transport has just reported as stopped, although its messages arrive.
+    pub suspected_although_heard: Option<u64>,
+    /// The term and the time at which this member last gave up a leader that seemed to have ended.
+    pub gave_up_leader: Option<(u64, u64)>,
 }
 
 /// Returns the name of the member at this position in `World::members`.
@@ -248,6 +262,7 @@ impl Member {
         let shadow = shadow_of(&recovered.storage);
         let applied = recovered.applier.progress().index;
         let revision = recovered.applier.store().current_revision();
+        let compacted_in_database = recovered.applier.store().compact_revision();
         let status = Arc::new(Status::new(now));
         let leases = Arc::new(LeaseManager::new(
             recovered.applier.lessor().view(),
@@ -295,6 +310,12 @@ impl Member {
             tokens: Tokens::new(self.config.token_ttl),
             tokens_seen: BTreeMap::new(),
             from_database: applied,
+            compacted_in_database,
+            installed_index: 0,
+            calls: Vec::new(),
+            last_ticket: 0,
+            suspected_although_heard: None,
+            gave_up_leader: None,
         });
         Ok(())
     }
@@ -320,17 +341,21 @@ impl Member {
             .join(ferrite_wal::snap::snap_db_name(index))
     }
 
-    /// Saves a received database like the transport: under a temporary name, then fsync, rename and fsync of the
-    /// directory. An existing file is kept.
+    /// Saves a received database like the transport: under a temporary name, then check, fsync, rename and fsync of
+    /// the directory. An existing file is kept.
     ///
     /// # Errors
-    /// The I/O error.
-    pub fn receive(&self, index: u64, database: &[u8]) -> std::io::Result<()> {
+    /// The I/O error, or one of the kind `InvalidData` if the check refuses the database.
+    pub fn receive(&self, message: &Message, database: &[u8]) -> std::io::Result<()> {
+        let metadata = message.snapshot.as_ref().and_then(|s| s.metadata.as_ref());
+        let index = metadata.map_or(0, |metadata| metadata.index);
         let fs = self.faulty_disk.fs();
         let folder = self.config.snap_dir();
         let temporary = folder.join("tmp1");
         let file = fs.open(&temporary, ferrite_wal::fs::OpenMode::Create)?;
         file.write_at(0, database)?;
+        snapshot::check(&self.faulty_disk, &temporary, self.id, message)
+            .map_err(|reason| std::io::Error::new(std::io::ErrorKind::InvalidData, reason))?;
         file.sync()?;
         let target = self.received(index);
         if !self.faulty_disk.exists(&target)? {

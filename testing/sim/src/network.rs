@@ -1,5 +1,6 @@
-//! The network: delays, losses and duplicates of messages, and database transfers.
+//! The network: delays, losses and duplicates of messages, lost responses, and database transfers.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 use ferrite_node::database::engine::DatabaseView;
@@ -7,7 +8,15 @@ use ferrite_node::database::snapshot::prepare;
 use ferrite_node::stage::raft::Input;
 use ferrite_proto::raftpb::{Message, MessageType};
 
+use crate::injected_bug::InjectedBug;
 use crate::world::{Event, World};
+
+/// Size of a page of the database.
+const PAGE_BYTES: usize = 4096;
+/// Size of a page's header: ID, type, number of elements and number of overflow pages.
+const PAGE_HEADER_BYTES: usize = 16;
+/// The type of a leaf page, as it is stored after the ID.
+const LEAF_TYPE: [u8; 2] = [2, 0];
 
 impl World {
     /// A member passes a message to its transport.
@@ -41,12 +50,28 @@ impl World {
             }
             return;
         }
+        let confirms_read = message.msg_type() == MessageType::MsgReadIndexResp;
+        if confirms_read && !calm && self.rng.per_mille(self.plan.crash_after_vote / 20) {
+            // The response reaches the next run of the member that asked.
+            self.members[to].armed.effects = Some(0);
+            self.members[to].armed.quick = true;
+            let (delay, message) = (self.rng.range(200_000, 1_000_000), Box::new(message));
+            return self.after(delay, Event::Deliver { from, to, message });
+        }
         // Two copies of a forwarded proposal would be two proposals, so the transport sends it at most once.
         let once = message.msg_type() == MessageType::MsgProp;
         if !once && !calm && self.rng.per_mille(self.plan.duplicate) {
             self.stats.count("messages duplicated");
             let message = Box::new(message.clone());
             self.carry(from, to, message);
+        }
+        if !calm && self.rng.per_mille(self.plan.lost_responses) {
+            // The message arrives, but its POST fails.
+            self.stats.count("responses lost");
+            self.push_raft(from, Input::Unreachable(message.to));
+            if self.mutation == Some(InjectedBug::ResendUnanswered) {
+                self.carry(from, to, Box::new(message.clone()));
+            }
         }
         self.carry(from, to, Box::new(message));
     }
@@ -125,11 +150,6 @@ impl World {
             return;
         }
         let id = message.to;
-        let index = message
-            .snapshot
-            .as_ref()
-            .and_then(|snapshot| snapshot.metadata.as_ref())
-            .map_or(0, |metadata| metadata.index);
         let mut database = Vec::new();
         let mut unread = false;
         if let Err(error) = view.tx().write_to(&mut database) {
@@ -151,22 +171,51 @@ impl World {
                 self.retire(from);
             }
         }
-        if ok {
-            match self.members[to].receive(index, &database) {
-                Ok(()) => {
-                    self.stats.count("databases received");
-                    self.push_raft(to, Input::Peer(message));
-                }
-                Err(_) if self.members[to].armed.writes => {
-                    ok = false;
-                    self.crash(to);
-                }
-                Err(_) if self.members[to].full => ok = false,
-                Err(error) if self.is_read_failure(to, &error.to_string()) => ok = false,
-                Err(error) => self.fail(format!("saving a received database: {error}")),
-            }
+        ok = ok && self.receive_database(to, message, database);
+        if ok && self.faults_ended_at.is_none() && self.rng.per_mille(self.plan.lost_responses) {
+            self.stats.count("responses lost");
+            ok = false;
         }
         let delay = self.delay();
         self.after(delay, Event::TransferEnded { from, life, id, ok });
+    }
+
+    /// Returns whether the member has accepted the database.
+    fn receive_database(&mut self, to: usize, message: Message, mut database: Vec<u8>) -> bool {
+        let is_damaged =
+            self.faults_ended_at.is_none() && self.rng.per_mille(self.plan.damaged_transfers);
+        if is_damaged {
+            self.flip_bit_in_leaf_header(&mut database);
+        }
+        let Err(error) = self.members[to].receive(&message, &database) else {
+            self.stats.count("databases received");
+            self.push_raft(to, Input::Peer(message));
+            if self.plan.maintain_us.is_some() {
+                self.call_maintenance(to);
+            }
+            return true;
+        };
+        let (is_refused, reason) = (error.kind() == ErrorKind::InvalidData, error.to_string());
+        if is_refused && is_damaged {
+            self.stats.count("damaged databases refused");
+        } else if self.members[to].armed.writes {
+            self.crash(to);
+        } else if is_refused && reason.contains("without this member") {
+            self.stats.count("databases from before a member was added");
+        } else if !self.members[to].full && !self.is_read_failure(to, &reason) {
+            self.fail(format!("saving a received database: {reason}"));
+        }
+        false
+    }
+
+    fn flip_bit_in_leaf_header(&mut self, database: &mut [u8]) {
+        let pages = database.chunks_exact_mut(PAGE_BYTES).zip(0u64..);
+        let mut leaves: Vec<_> = pages
+            .filter(|(page, id)| page[..8] == id.to_le_bytes() && page[8..10] == LEAF_TYPE)
+            .collect();
+        let chosen = self.rng.below(leaves.len().max(1));
+        if let Some((page, _)) = leaves.get_mut(chosen) {
+            page[self.rng.below(PAGE_HEADER_BYTES)] ^= 1 << self.rng.below(8);
+        }
     }
 }

@@ -17,10 +17,16 @@ pub struct Plan {
     pub loss: u64,
     /// Rate of duplicate messages.
     pub duplicate: u64,
+    /// Rate of messages and databases that arrive, but whose response is lost.
+    pub lost_responses: u64,
+    /// Rate of sent databases with a flipped bit in the header of a leaf.
+    pub damaged_transfers: u64,
     /// Rate of messages with ten times the delay.
     pub straggle: u64,
     /// Maximum duration of an fsync.
     pub sync_max_us: u64,
+    /// Maximum time that a commit of the database takes in addition to its fsync.
+    pub commit_max_us: u64,
     /// Rate of fsyncs that take seconds.
     pub stall: u64,
     /// Mean time between two faults.
@@ -45,7 +51,7 @@ pub struct Plan {
     pub cache_bytes: usize,
     /// Size of a log segment.
     pub segment_bytes: u64,
-    /// Rate of members that crash directly after a vote and restart immediately.
+    /// Rate of members that crash directly after a vote and restart immediately. A twentieth as many do so during a read.
     pub crash_after_vote: u64,
     /// Whether members run a pre-vote before an election.
     pub pre_vote: bool,
@@ -53,6 +59,8 @@ pub struct Plan {
     pub initial_members: usize,
     /// Pause between two actions of the operator; `None` for a cluster without one.
     pub operate_us: Option<u64>,
+    /// Mean time between two calls of `snapshot save` or `defrag`; `None` for a cluster without them.
+    pub maintain_us: Option<u64>,
     /// Whether the operator adds and removes members.
     pub reconfigures: bool,
     /// Whether the operator creates users and switches authentication.
@@ -80,7 +88,7 @@ pub struct Plan {
 }
 
 /// Number of kinds of faults.
-pub const FAULTS: usize = 17;
+pub const FAULTS: usize = 18;
 
 /// A fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,6 +127,8 @@ pub enum Fault {
     BadReads,
     /// Copies a member's disk, or restores the copy.
     GoBack,
+    /// Rejects connections to a member, or those in both directions.
+    Reject,
 }
 
 const KINDS: [Fault; FAULTS] = [
@@ -139,6 +149,7 @@ const KINDS: [Fault; FAULTS] = [
     Fault::FlipDatabase,
     Fault::BadReads,
     Fault::GoBack,
+    Fault::Reject,
 ];
 
 impl Plan {
@@ -169,8 +180,11 @@ impl Plan {
             } else {
                 rng.range(0, 80)
             },
+            lost_responses: [0, 60][rng.below(2)],
+            damaged_transfers: [0, 300][rng.below(2)],
             straggle: rng.range(0, 40),
             sync_max_us: rng.range(500, 30_000),
+            commit_max_us: [1, 1, 1, 150_000][rng.below(4)],
             stall: if rng.per_mille(600) {
                 0
             } else {
@@ -209,6 +223,7 @@ impl Plan {
                 _ => 3,
             },
             operate_us: rng.per_mille(850).then(|| rng.range(200_000, 1_500_000)),
+            maintain_us: rng.per_mille(700).then(|| rng.range(100_000, 1_000_000)),
             reconfigures: rng.per_mille(600),
             auth: rng.per_mille(300),
             token_ttl_us: rng.range(800_000, 10_000_000),

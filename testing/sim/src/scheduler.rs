@@ -37,6 +37,7 @@ impl World {
             members: Vec::new(),
             cluster_id: 0,
             cut: Default::default(),
+            rejected: Default::default(),
             slow: [[1; MEMBERS_MAX]; MEMBERS_MAX],
             arrives: Default::default(),
             pending: BTreeMap::new(),
@@ -53,6 +54,7 @@ impl World {
             model: Model::default(),
             safety: Safety::default(),
             hashes: BTreeMap::new(),
+            compaction_hashes: BTreeMap::new(),
             digests: BTreeMap::new(),
             stats: Stats::default(),
             violation: None,
@@ -103,6 +105,7 @@ impl World {
         if let Some(pause) = self.plan.operate_us {
             self.after(1_500_000 + pause, Event::Operate);
         }
+        self.after(1_000_000, Event::Maintain);
         let first = self.rng.range(0, 3_000_000);
         self.after(first, Event::Fault);
         self.after(self.plan.fault_phase_us, Event::FaultsEnd);
@@ -215,6 +218,9 @@ impl World {
                     self.push_raft(at, Input::Stopped(id));
                 }
             }
+            Event::Dial { from, to } => self.dial(from, to),
+            Event::Isolate(member_index, is_cut) => self.isolate(member_index, is_cut),
+            Event::Maintain => self.maintain(),
             Event::Client(client) => self.step_client(client),
             Event::Timeout(request) => self.time_out_request(request),
             Event::LeaseClient(client) => self.step_lease_client(client),
@@ -480,8 +486,7 @@ impl World {
 
     fn end_faults(&mut self) {
         self.faults_ended_at = Some(self.now);
-        self.cut = Default::default();
-        self.slow = [[1; MEMBERS_MAX]; MEMBERS_MAX];
+        self.heal();
         for member_index in 0..self.members.len() {
             let member = &mut self.members[member_index];
             member.paused_until = 0;
@@ -518,6 +523,7 @@ impl World {
                     let one = seen.leader != 0 && *leader.get_or_insert(seen.leader) == seen.leader;
                     one && seen.committed == last
                         && seen.last_index == last
+                        && running.calls.is_empty()
                         && running.stages.apply.applier().progress().index == last
                         && !running.stages.apply.applier().store().compaction_pending()
                 })

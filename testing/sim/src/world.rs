@@ -65,6 +65,12 @@ pub(crate) enum Event {
         at: usize,
         mistaken: bool,
     },
+    /// A member tries to connect to another through a firewall.
+    Dial { from: usize, to: usize },
+    /// All links of a member are cut, or restored.
+    Isolate(usize, bool),
+    /// The next call of `snapshot save` or `defrag`.
+    Maintain,
     /// The next step of a client.
     Client(usize),
     /// The time limit of a request.
@@ -120,6 +126,8 @@ pub struct World {
     pub(crate) cluster_id: u64,
     /// `cut[from][to]`: messages on this link are lost.
     pub(crate) cut: [[bool; MEMBERS_MAX]; MEMBERS_MAX],
+    /// `rejected[from][to]`: the member `from` cannot open connections to `to`.
+    pub(crate) rejected: [[bool; MEMBERS_MAX]; MEMBERS_MAX],
     /// Factor by which a link is slower.
     pub(crate) slow: [[u64; MEMBERS_MAX]; MEMBERS_MAX],
     /// Arrival time of the last message on a link.
@@ -143,6 +151,8 @@ pub struct World {
     pub(crate) safety: Safety,
     /// Applied index → hash of the store and its compacted revision.
     pub(crate) hashes: BTreeMap<u64, (u32, i64)>,
+    /// Revision of a compaction → its hash and the revision of the compaction before it.
+    pub(crate) compaction_hashes: BTreeMap<i64, (u32, i64)>,
     /// Applied index → digest of the rest of the state.
     pub(crate) digests: BTreeMap<u64, String>,
     pub(crate) stats: Stats,
@@ -237,6 +247,8 @@ pub(crate) struct LeaseChecker {
     pub(crate) held: BTreeMap<i64, ExpectedLease>,
     /// Revocations in progress by request ID: the lease, the time of the decision, the member and its term.
     pub(crate) expiring: BTreeMap<u64, (i64, u64, usize, u64)>,
+    /// Terms of early elections, and when their winner gave up the leader before it.
+    pub(crate) early_terms: BTreeMap<u64, u64>,
     /// Requests without a response, and their indexes in the history.
     pub unanswered: Vec<(u64, usize)>,
 }

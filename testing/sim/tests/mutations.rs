@@ -13,9 +13,6 @@ const SEEDS_MAX: u64 = 60;
 /// Maximum number of seeds for a bug inside the production code. Some require two rare events.
 #[cfg(feature = "mutations")]
 const SEEDS_MAX_INSIDE: u64 = 1_500;
-/// Bugs that only one seed in thousands finds, with a seed near it: the search begins there.
-#[cfg(feature = "mutations")]
-const RARE: [(&str, u64); 1] = [("confirm-by-any-answer", 800)];
 
 /// Returns the first of these seeds that finds the bug, with the violation.
 fn found(mutation: InjectedBug, mut seeds: RangeInclusive<u64>) -> Option<(u64, String)> {
@@ -37,9 +34,7 @@ fn every_injected_bug_in_a_production_crate_is_found() {
     let inside =
         InjectedBug::all().filter(|mutation| matches!(mutation, InjectedBug::InProduction(_)));
     let outcomes = common::parallel(inside, |mutation| {
-        let rare = RARE.iter().find(|(name, _)| *name == mutation.name());
-        let first = rare.map_or(1, |(_, seed)| *seed);
-        (mutation, found(mutation, first..=first + SEEDS_MAX_INSIDE))
+        (mutation, found(mutation, 1..=SEEDS_MAX_INSIDE))
     });
     assert!(outcomes.len() >= 25, "{} mistakes", outcomes.len());
     let mut missed = Vec::new();
@@ -96,6 +91,11 @@ fn a_read_that_does_not_wait_to_be_applied() {
 #[test]
 fn a_request_that_is_proposed_twice() {
     is_found(InjectedBug::ProposeTwice);
+}
+
+#[test]
+fn a_message_that_is_sent_again_after_a_lost_response() {
+    is_found(InjectedBug::ResendUnanswered);
 }
 
 #[test]
