@@ -21,6 +21,16 @@ RUN set -eu; \
     esac; \
     mkdir /out; \
     for program in etcd etcdctl etcdutl; do install -m 0755 "$from/$program" /out/; done
+# The public CAs, for backups in a bucket: those beside prebuilt programs, those of the builder, or Debian's.
+RUN set -eu; \
+    cas=/etc/ssl/certs/ca-certificates.crt; \
+    if [ "$BINARIES" = prebuilt ] && [ -s target/image/ca-certificates.crt ]; then \
+        cas=target/image/ca-certificates.crt; \
+    elif [ ! -s "$cas" ]; then \
+        apt-get update; \
+        apt-get install --yes --no-install-recommends ca-certificates; \
+    fi; \
+    install -m 0644 "$cas" /ca-certificates.crt
 
 FROM ${BASE}
 ARG VERSION=0.1.0
@@ -31,6 +41,7 @@ LABEL org.opencontainers.image.title="Ferrite" \
 # So `etcdctl member list` prints the format of version 2, as in the walkthrough.
 ENV ETCDCTL_API=2
 COPY --from=build /out/ /usr/local/bin/
+COPY --from=build /ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 # A new volume gets the mode of this directory, so that any user can create the data directory in it. etcd creates
 # that with mode 0700.
 RUN mkdir -p /var/lib/etcd && chmod 1777 /var/lib/etcd

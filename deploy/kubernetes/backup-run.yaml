@@ -1,5 +1,5 @@
 # A backup that saves every change of the cluster within ten seconds: docs/backup.md. For etcd-tls.yaml. With etcd.yaml, use
-# http:// in the endpoint, and remove the three variables after it and the volume pki.
+# http:// in the endpoint, and remove the three variables of certificates and the volume pki.
 #
 #   kubectl apply -f backup-run.yaml
 #   kubectl exec deploy/etcd-backup-run -- etcdutl backup list /var/lib/etcd-backup
@@ -62,7 +62,6 @@ spec:
             - run
           args:
             - /var/lib/etcd-backup
-            - --work-dir=/var/lib/etcd-backup
             - --listen-metrics=0.0.0.0:2389
           env:
             - name: ETCDCTL_ENDPOINTS
@@ -73,6 +72,9 @@ spec:
               value: /etc/etcd/pki/root.crt
             - name: ETCDCTL_KEY
               value: /etc/etcd/pki/root.key
+            # The root file system is read-only. All commands, also those of `kubectl exec`, keep their temporary files here.
+            - name: TMPDIR
+              value: /var/lib/etcd-backup
           ports:
             - name: metrics
               containerPort: 2389

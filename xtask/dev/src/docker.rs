@@ -218,6 +218,14 @@ impl Testbed for Docker {
             "the image: ETCDCTL_API=2, etcd is process 1, programs in /usr/local/bin, data directory 0700",
             if seen == want { "" } else { &seen },
         );
+        let bundle = [
+            "grep",
+            "-c",
+            "BEGIN CERTIFICATE",
+            "/etc/ssl/certs/ca-certificates.crt",
+        ];
+        let cas = run::run(self.exec(0).args(bundle), LIMIT)?;
+        report.check(cas.ok, "the image has the public CAs", cas.out.trim());
         let image = self.image.clone();
         let ports = self.docker(&[
             "image",

@@ -15,6 +15,9 @@ const PULLED_BASE: &str = "debian:bookworm-slim";
 /// The base image that debootstrap creates.
 const OWN_BASE: &str = "ferrite-base:bookworm";
 const SUITE: &str = "bookworm";
+/// The CAs of Debian's package `ca-certificates`. The bundle in `/etc/ssl` also has the private CAs of this machine, which an
+/// image must not trust.
+const PUBLIC_CAS: &str = "/usr/share/ca-certificates/mozilla";
 
 /// Time limit for a step of the build, including downloads.
 const STEP_LIMIT: Duration = Duration::from_secs(1800);
@@ -53,6 +56,8 @@ pub fn build(options: &Options) -> Result<()> {
         let _ = std::fs::remove_file(&to);
         std::fs::copy(&from, &to).map_err(Error::io(format!("copying {}", from.display())))?;
     }
+    let cas = context.join("ca-certificates.crt");
+    std::fs::write(&cas, public_cas()?).map_err(Error::io(cas.display()))?;
     say(&format!(
         "building {} on {base} with the programs of {}",
         options.tag,
@@ -67,6 +72,19 @@ pub fn build(options: &Options) -> Result<()> {
         .args(["--tag", &options.tag])
         .arg(&options.root);
     run::run_visibly(&mut command, STEP_LIMIT)
+}
+
+/// Returns the public CAs of this machine, so that the build needs no network. If there are none, the Dockerfile installs them.
+fn public_cas() -> Result<Vec<u8>> {
+    let entries = std::fs::read_dir(PUBLIC_CAS).into_iter().flatten();
+    let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+    files.sort();
+    let mut bundle = Vec::new();
+    for file in files {
+        bundle.extend(std::fs::read(&file).map_err(Error::io(file.display()))?);
+        bundle.push(b'\n');
+    }
+    Ok(bundle)
 }
 
 /// Whether the Docker engine has this image.

@@ -115,6 +115,7 @@ fn fields(version: &str, architecture: &str, glibc: Option<&str>, kib: u64) -> S
          Maintainer: {}\n\
          Installed-Size: {kib}\n\
          Depends: adduser{libraries}\n\
+         Recommends: ca-certificates\n\
          Provides: etcd, etcd-client, etcd-server\n\
          Conflicts: etcd, etcd-client, etcd-server\n\
          Replaces: etcd, etcd-client, etcd-server\n\

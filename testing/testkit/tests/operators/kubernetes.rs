@@ -278,6 +278,21 @@ fn the_backup_fits_the_members() {
     assert!(list(&ours["volumeMounts"]).contains(&list(&theirs["volumeMounts"])[1]));
 }
 
+/// With a read-only root and a backup in a bucket, the commands have no other directory for temporary files.
+#[test]
+fn the_continuous_backup_has_a_writable_directory_for_every_command() {
+    let all = read("backup-run.yaml");
+    let pod = &object(&all, "Deployment", "etcd-backup-run")["spec"]["template"]["spec"];
+    let container = &list(&pod["containers"])[0];
+    let mut variables = list(&container["env"]).iter();
+    let dir = &variables
+        .find(|one| one["name"] == "TMPDIR")
+        .expect("TMPDIR")["value"];
+    let mut mounts = list(&container["volumeMounts"]).iter();
+    let mount = mounts.find(|mount| mount["mountPath"] == *dir);
+    assert_eq!(mount.expect("a volume")["readOnly"], Value::Null);
+}
+
 /// A process that ends with the test.
 pub struct Pod(pub Child);
 

@@ -96,6 +96,7 @@ fn the_debian_package_has_what_it_should_and_is_the_same_each_time() {
     for name in ["Provides", "Conflicts", "Replaces"] {
         assert_eq!(field(name), "etcd, etcd-client, etcd-server", "{name}");
     }
+    assert_eq!(field("Recommends"), "ca-certificates");
     assert!(
         field("Depends").contains("libc6 (>= 2."),
         "{}",
