@@ -11,7 +11,8 @@ use http::Method;
 use crate::bucket::Server;
 use crate::tool::{Backup, one_member, put};
 
-/// A key for tests only.
+/// A key pair for tests only.
+const PUBLIC: &str = "age1zvkyg2lqzraa2lnjvqej32nkuu0ues2s82hzrye869xeexvn73equnujwj";
 const SECRET: &str = "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX";
 
 #[test]
@@ -34,6 +35,20 @@ fn a_secret_in_the_wrong_argument_is_not_printed() {
         assert!(outcome.stderr.contains(advice), "{outcome:?}");
         assert!(!outcome.text().contains("GFPYYSJZ"), "{outcome:?}");
     }
+}
+
+/// The folder of an encrypted backup may be on a file server, which must not see the snapshot before it is encrypted.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_encrypted_backup_keeps_its_temporary_files_out_of_its_folder() {
+    let (cluster, _client) = one_member().await;
+    let backup = Backup::of(&cluster);
+    // Temporary files have no name. A missing directory shows where they are created.
+    let (place, missing) = (backup.place.clone(), backup.scratch("missing"));
+    let backup = backup.at(&place, vec![("TMPDIR".to_owned(), missing.clone())]);
+    let backup = backup.with(&["--encrypt-to", PUBLIC]);
+    backup
+        .start_until(&format!("temporary file in {missing}"))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
