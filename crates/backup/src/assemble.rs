@@ -280,3 +280,39 @@ impl Writer {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the leases after a put with each of the IDs 1 and 2, given these recorded times to live.
+    fn leases(recorded: &[(i64, i64)]) -> (Vec<i64>, Vec<i64>) {
+        let work = WorkDir::new(None);
+        let mut replayed = Replayed::open(work.file().expect("a file"), 3).expect("a database");
+        replayed.ttls.extend(recorded.iter().copied());
+        for lease in [1, 2] {
+            let kv = KeyValue {
+                key: lease.to_string().into(),
+                mod_revision: lease + 1,
+                lease,
+                ..KeyValue::default()
+            };
+            let event = Event {
+                kv: Some(kv),
+                ..Event::default()
+            };
+            replayed.event(event).expect("a change");
+        }
+        replayed.writer.commit().expect("a commit");
+        let leases = replayed.compact(&work, |_, _| Ok(())).expect("the leases");
+        (leases.ttls.into_values().collect(), leases.guessed)
+    }
+
+    #[test]
+    fn an_unknown_lease_is_named_and_does_not_end_early() {
+        assert_eq!(leases(&[(1, 5), (2, 0), (3, 9)]), (vec![5, 60], vec![]));
+        assert_eq!(leases(&[(1, 900)]), (vec![900, 900], vec![2]));
+        assert_eq!(leases(&[(1, 5)]), (vec![5, 60], vec![2]));
+        assert_eq!(leases(&[]), (vec![86_400; 2], vec![1, 2]));
+    }
+}

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ferrite_bolt::ReadTx;
-use ferrite_client::{Client, pb};
+use ferrite_client::{Client, Status, pb};
 use ferrite_mvcc::schema::Bucket;
 use ferrite_proto::authpb::{Role, User};
 use tokio::time::Instant;
@@ -25,6 +25,8 @@ const LEASE_MAX: Duration = Duration::from_secs(10);
 const SAVE_MARGIN: Duration = Duration::from_secs(10);
 /// Number of listings in an interval while a save is awaited.
 const LISTINGS: u32 = 5;
+/// The answer to a request for a compacted revision.
+const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 /// The role that has all permissions, whatever is stored for it.
 const ROOT: &str = "root";
 
@@ -53,27 +55,18 @@ pub async fn compare(
     progress: impl FnMut(u64),
 ) -> Result<Compared, Error> {
     let chosen = catch_up(history, client).await?;
-    let ask = async |revision| {
-        let mut request = tonic::Request::new(pb::HashKvRequest { revision });
-        request.set_timeout(HASH_MAX);
-        let response = client.maintenance().hash_kv(request).await?;
-        Ok::<_, Error>(response.into_inner())
-    };
     // Request the hash first: the cluster may compact the revision while the backup is restored.
-    let mut cluster = ask(chosen.revision).await?;
+    let mut cluster = match hash_kv(client, chosen.revision).await {
+        // etcd 3.4 also refuses the revision of the compaction itself.
+        Err(status) if status.message() == COMPACTED => latest_hash(client, &chosen).await?,
+        answer => answer?,
+    };
     let replayed = assemble::replay(history, &chosen, progress).await?;
     let tx = replayed.db().begin_read()?;
     if database::compacted(&tx)? > cluster.compact_revision {
         // The restored database has had a later compaction than the member's hash. For a recently compacted revision,
         // members return a hash from before the compaction, which includes revisions that the database lacks.
-        // For the latest revision (0), they compute a new hash.
-        cluster = ask(0).await?;
-        if cluster.header.unwrap_or_default().revision != chosen.revision {
-            return Err(Error::NotCovered(format!(
-                "the cluster has changed since revision {}, which it has compacted: try again when the backup has the change",
-                chosen.revision
-            )));
-        }
+        cluster = latest_hash(client, &chosen).await?;
     }
     let work = Some(history.work().path().to_owned());
     let compacted = cluster.compact_revision;
@@ -94,6 +87,24 @@ pub async fn compare(
         hash,
         differences,
     })
+}
+
+async fn hash_kv(client: &Client, revision: i64) -> Result<pb::HashKvResponse, Status> {
+    let mut request = tonic::Request::new(pb::HashKvRequest { revision });
+    request.set_timeout(HASH_MAX);
+    Ok(client.maintenance().hash_kv(request).await?.into_inner())
+}
+
+/// Asks for the hash of the latest revision, which members always compute anew. It must be the chosen one.
+async fn latest_hash(client: &Client, chosen: &Chosen) -> Result<pb::HashKvResponse, Error> {
+    let hash = hash_kv(client, 0).await?;
+    if hash.header.unwrap_or_default().revision != chosen.revision {
+        return Err(Error::NotCovered(format!(
+            "the cluster has changed since revision {}, which it has compacted: try again when the backup has the change",
+            chosen.revision
+        )));
+    }
+    Ok(hash)
 }
 
 /// Waits until the backup has the revision at which the cluster is now, if a run is active.

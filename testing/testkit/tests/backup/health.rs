@@ -5,10 +5,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ferrite_backup::Moment;
-use ferrite_testkit::{Cluster, Ports, WAIT_TIMEOUT, eventually, run};
+use ferrite_proto::authpb::Permission;
+use ferrite_testkit::{Cluster, Ports, WAIT_TIMEOUT, eventually, pb, run};
 use serde_json::Value;
 
-use crate::machines::{attach, grant, restored};
+use crate::machines::{
+    CHEAP_PASSWORDS, ROOT, add_user, attach, both_kinds, enable_auth, grant, restored,
+};
 use crate::tool::{Backup, one_member, put};
 
 fn page(port: u16, path: &str) -> String {
@@ -75,6 +78,33 @@ async fn failing_snapshots_are_unhealthy() {
     fs::remove_dir(&work).expect("an empty folder");
     health(port, 503, &work).await;
     assert!(metric(port, "full_failing_seconds") > 0.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_who_may_only_read_is_unhealthy() {
+    for kind in both_kinds() {
+        let builder = Cluster::builder().kinds(&[kind]);
+        let cluster = builder.extra_args(&[CHEAP_PASSWORDS]).start().await;
+        let client = cluster.client(0);
+        let name = "reader".to_owned();
+        let role = pb::AuthRoleAddRequest { name: name.clone() };
+        client.auth().role_add(role).await.expect("a role");
+        let perm = Some(Permission {
+            key: "\0".into(),
+            range_end: "\0".into(),
+            ..Permission::default()
+        });
+        let request = pb::AuthRoleGrantPermissionRequest { name, perm };
+        let granted = client.auth().role_grant_permission(request).await;
+        granted.expect("a permission");
+        add_user(&client, "alice", "reader").await;
+        add_user(&client, ROOT.0, "root").await;
+        enable_auth(&client).await;
+        let (backup, port) = observed(&cluster);
+        let backup = backup.with(&["--user", &format!("alice:{}", ROOT.1)]);
+        let _running = backup.start_until("a full snapshot has failed").await;
+        health(port, 503, "permission denied").await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -138,7 +138,7 @@ pub fn compare(backup: &Backup, witness: &Contents) {
 async fn finish(backups: &Backups<'_>, client: &Client) -> Contents {
     for n in 0..24 {
         let revision = put(client, "large", &"v".repeat(LARGE_BYTES)).await;
-        if n % 3 == 2 {
+        if n % 4 == 3 {
             backups.saved(revision).await;
             compact(client, revision).await;
         }
@@ -149,7 +149,14 @@ async fn finish(backups: &Backups<'_>, client: &Client) -> Contents {
     for backup in [&backups.folder, &backups.bucket] {
         let flags = ["--endpoints", &backup.endpoints, AS_ROOT];
         eventually("the backup is equal", WAIT_TIMEOUT, async || {
-            (backup.outcome("verify", &flags).code() == Some(0)).then_some(())
+            // The auth switch needs a snapshot.
+            let outcome = backup.outcome("verify", &flags);
+            let is_equal = outcome.code() == Some(0);
+            assert!(
+                is_equal || outcome.stderr.contains("authentication is disabled"),
+                "{outcome:?}"
+            );
+            is_equal.then_some(())
         })
         .await;
     }

@@ -108,7 +108,12 @@ async fn a_restore_says_if_the_auth_switch_could_not_be_saved() {
     let running = backup.start().await;
     enable_auth(&client).await;
     running.logs("a full snapshot has failed").await;
+    // The watch has begun without a user, and goes on.
+    let last = put(&client, "k", "v").await;
+    backup.saved(last).await;
     running.terminate().await;
+    let (refused, _) = try_restore(&backup, &[&format!("--revision={last}")]);
+    assert!(refused.stderr.contains("add --snapshot"), "{refused:?}");
     let (outcome, _) = try_restore(&backup, &[]);
     assert!(outcome.stderr.contains("anybody can read"), "{outcome:?}");
 }
@@ -269,7 +274,7 @@ async fn verify_compares_leases_users_and_the_auth_switch() {
     }
 }
 
-/// The files in `layout-1` are those that `etcdutl` of commit 230fe64 wrote for etcd 3.7.5, with authentication. The key
+/// The files in `layout-1` are those that the first released `etcdutl backup run` wrote for etcd 3.7.5, with authentication. The key
 /// `gone` was deleted between two runs.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_released_layout_is_restored() {
