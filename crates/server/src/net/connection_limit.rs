@@ -1,9 +1,9 @@
 //! Limits the number of client connections, and closes idle ones when others need their slots.
 //!
 //! Every connection takes a file descriptor, and the log and the database need some too. At the limit, a new
-//! connection takes the slot of one without open calls: first of those that never made a call, oldest first. A flood
-//! of idle connections therefore closes itself, and clients that make calls are still served. If every connection has
-//! an open call, new ones wait, as in etcd.
+//! connection takes the slot of an unused one: first of those that never made a call, oldest first. A flood of idle
+//! connections therefore closes itself. A connection that has an open call or has recently made one keeps its slot,
+//! because its client might not get another. If no connection is unused, new ones wait, as in etcd.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,6 +25,16 @@ const PEER_SHARE_DIVISOR: u64 = 8;
 const PEER_DESCRIPTORS_MAX: u64 = 4096;
 /// At the limit, up to 1/64 of the connections are closed at once, because finding idle ones scans them all.
 const EVICTION_DIVISOR: usize = 64;
+/// A connection keeps its slot for this time after its last call. It covers the renewals of leases of up to 15 minutes,
+/// which clients renew after a third of their TTL.
+const IN_USE_AFTER_CALL: Duration = Duration::from_secs(300);
+/// A new connection keeps its slot for this time, so that the next one does not evict it during its handshake.
+const IN_USE_AFTER_ACCEPT: Duration = Duration::from_millis(500);
+/// Interval at which a waiting connection checks whether another one has become unused.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Slots beyond the limit that only metrics listeners can take, so that health probes work when clients have all
+/// others. They are part of [`RESERVED_DESCRIPTORS`].
+const METRICS_SLOTS: usize = 8;
 /// Minimum time between two log entries about evictions.
 const LOG_PAUSE: Duration = Duration::from_secs(10);
 
@@ -98,6 +108,15 @@ impl ConnectionLimit {
         }
     }
 
+    /// Returns the same slots, and a few more, for the metrics listeners.
+    #[must_use]
+    pub fn for_metrics(&self) -> Self {
+        ConnectionLimit {
+            limit: self.limit.saturating_add(METRICS_SLOTS),
+            ..self.clone()
+        }
+    }
+
     /// Returns the number of slots in use.
     pub fn in_use(&self) -> usize {
         self.inner.lock().open.len()
@@ -114,7 +133,7 @@ impl ConnectionLimit {
             if let Some(slot) = self.try_take(Instant::now()) {
                 return slot;
             }
-            self.freed.notified().await;
+            let _elapsed = tokio::time::timeout(RECHECK_INTERVAL, self.freed.notified()).await;
         }
     }
 
@@ -138,13 +157,20 @@ impl ConnectionLimit {
             inner.logged = Some(now);
             tracing::warn!(
                 limit = self.limit,
-                "too many client connections; closing some that have no call under way"
+                "too many client connections; closing unused ones, and new ones wait if there are none"
             );
         }
         let mut idle: Vec<_> = inner
             .open
             .values()
             .filter_map(|activity| Some((activity.idle_since()?, activity)))
+            .filter(|((has_called, since), _)| {
+                let in_use = match has_called {
+                    true => IN_USE_AFTER_CALL,
+                    false => IN_USE_AFTER_ACCEPT,
+                };
+                now.saturating_duration_since(*since) >= in_use
+            })
             .collect();
         idle.sort_unstable_by_key(|(since, _)| *since);
         for (_, activity) in idle
@@ -214,11 +240,15 @@ mod tests {
         let others = [take(9), take(10)];
         let calls: Vec<_> = others.iter().map(|p| p.activity.begin(at(11))).collect();
         assert!(owner.try_take(at(12)).is_none());
+        assert!(!unwanted(&asked), "its last call is recent");
+        assert!(owner.try_take(at(1000)).is_none());
         assert!(unwanted(&asked));
         drop(asked);
-        let last = owner.try_take(at(13)).expect("a place was given up");
-        let busy = last.activity.begin(at(14));
-        assert!(owner.try_take(at(15)).is_none());
+        let last = owner.try_take(at(1001)).expect("a place was given up");
+        assert!(owner.try_take(at(1001)).is_none());
+        assert!(!unwanted(&last), "it had no time for a call");
+        let busy = last.activity.begin(at(1002));
+        assert!(owner.try_take(at(2000)).is_none());
         assert!(
             ![&asks, &others[0], &others[1], &last]
                 .into_iter()

@@ -45,7 +45,7 @@ const DROPPED: usize = 4 << 10;
 pub struct Activity {
     opened_at: Instant,
     calls: AtomicUsize,
-    /// Time of the last call's start, in milliseconds after the connection opened; 0 before the first call.
+    /// Time of the latest start or end of a call, in milliseconds after the connection opened; 0 before the first call.
     last_call_ms: AtomicU64,
     /// Signals that the connection's slot is needed.
     pub close_requested: Notify,
@@ -70,7 +70,7 @@ impl Activity {
         self.calls.load(Ordering::Relaxed)
     }
 
-    /// Returns whether there was any call, and when the last one started or, without one, the connection opened.
+    /// Returns whether there was any call, and when the last one ended or, without one, the connection opened.
     /// `None` while a call is open.
     pub fn idle_since(&self) -> Option<(bool, Instant)> {
         if self.calls() > 0 {
@@ -94,10 +94,14 @@ impl Activity {
     /// Records the start of a call, which ends when the guard is dropped.
     pub fn begin(self: &Arc<Self>, now: Instant) -> CallGuard {
         self.calls.fetch_add(1, Ordering::Relaxed);
+        self.record_use(now);
+        CallGuard(Arc::clone(self))
+    }
+
+    fn record_use(&self, now: Instant) {
         let since = now.saturating_duration_since(self.opened_at).as_millis();
         let since = u64::try_from(since).unwrap_or(u64::MAX);
-        self.last_call_ms.store(since.max(1), Ordering::Relaxed);
-        CallGuard(Arc::clone(self))
+        self.last_call_ms.fetch_max(since.max(1), Ordering::Relaxed);
     }
 }
 
@@ -107,6 +111,7 @@ pub struct CallGuard(Arc<Activity>);
 
 impl Drop for CallGuard {
     fn drop(&mut self) {
+        self.0.record_use(Instant::now());
         self.0.calls.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -326,7 +326,8 @@ async fn bootstrap(
     let initialized = recover::is_initialized(node_config)?;
     if !initialized && config.discovery.is_none() {
         // Check the list of members before waiting for any of them.
-        recover::check_initial_cluster(node_config)?;
+        let node_config = node_config.clone();
+        on_recovery_thread(move || recover::check_initial_cluster(&node_config)).await?;
     }
     let remote = if initialized {
         None
@@ -455,13 +456,14 @@ impl Frontend {
         listeners: Vec<BoundListener>,
         name: &'static str,
         threads: usize,
+        connection_limit: ConnectionLimit,
     ) -> Result<ClientServer, ServeError> {
         let memory = memory::usable(self.http.node.config().memory_limit);
         let options = ServerOptions {
             name,
             threads,
             limits: self.limits,
-            connection_limit: self.http.connection_limit.clone(),
+            connection_limit,
             thread_loads: self.http.thread_loads.clone(),
             send_budget: send_budget::budget_bytes(memory),
         };
@@ -480,7 +482,8 @@ fn serve_metrics(
     if ports.is_empty() {
         return Ok(None);
     }
-    let server = frontend.serve(ports, "metrics", 1)?;
+    let limit = frontend.http.connection_limit.for_metrics();
+    let server = frontend.serve(ports, "metrics", 1, limit)?;
     for url in &config.listen.metrics {
         tracing::info!(address = %url, "serving metrics");
     }
@@ -504,7 +507,8 @@ async fn publish_and_serve(
             (port.address.clone(), security, port.traffic.name())
         })
         .collect();
-    let server = frontend.serve(ports, "client", client_thread_count())?;
+    let limit = frontend.http.connection_limit.clone();
+    let server = frontend.serve(ports, "client", client_thread_count(), limit)?;
     for (address, security, traffic) in served {
         if security.plain {
             tracing::info!(

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{CertParams, Client, Cluster, Pki, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{CertParams, Client, Cluster, Pki, Ports, WAIT_TIMEOUT, eventually, pb};
 use prost::Message as _;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -74,6 +74,59 @@ async fn connections_by_the_hundred_cost_those_that_ask_nothing() {
     assert!(open < PLACES + 60, "{open} descriptors");
     drop(silent);
     served(&cluster.client(0), "after", 5).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_that_renews_a_lease_keeps_its_slot() {
+    let _turn = beside_others().await;
+    let mut ports = Ports::default();
+    let metrics = format!("http://127.0.0.1:{}", ports.take());
+    let cluster = Cluster::builder()
+        .descriptors(200)
+        .extra_args(&[&format!("--listen-metrics-urls={metrics}")])
+        .start()
+        .await;
+    let member = cluster.member(0);
+    let mut kept = Wire::open(member.endpoint()).await;
+    let mut streams = (1..).step_by(2);
+    let mut ask = async |method: &str, request: Vec<u8>| {
+        let stream = streams.next().expect("a number");
+        let headers = call(&format!("/etcdserverpb.Lease/{method}"), &[]);
+        kept.begin(stream, &headers, &wire::message(false, &request))
+            .await;
+        let (headers, _) = kept.answer(stream).await;
+        assert_eq!(headers.get("grpc-status").map(String::as_str), Some("0"));
+    };
+    let grant = pb::LeaseGrantRequest { ttl: 60, id: 1 };
+    ask("LeaseGrant", grant.encode_to_vec()).await;
+    let mut watching = Vec::new();
+    // The member has 50 slots.
+    for number in 1..=80 {
+        let mut other = Wire::open(member.endpoint()).await;
+        let health = call("/grpc.health.v1.Health/Watch", &[]);
+        other.begin(1, &health, &wire::message(false, &[])).await;
+        if number < 50 {
+            other.next_of(wire::DATA).await.expect("an answer");
+        }
+        watching.push(other);
+    }
+    member
+        .wait_for_log("too many client connections", WAIT_TIMEOUT)
+        .await;
+    // Renew for longer than an eviction takes.
+    for _ in 0..5 {
+        tokio::time::sleep(Duration::from_millis(250)).await;
+        let renew = pb::LeaseKeepAliveRequest { id: 1 };
+        ask("LeaseKeepAlive", renew.encode_to_vec()).await;
+    }
+    assert_eq!(
+        wire::get(&metrics, "/livez").await.status,
+        "HTTP/1.1 200 OK"
+    );
+    // The connections that wait are served when others close.
+    let mut last = watching.pop().expect("a connection");
+    drop(watching);
+    last.next_of(wire::DATA).await.expect("an answer");
 }
 
 #[tokio::test(flavor = "multi_thread")]
