@@ -28,8 +28,8 @@ const PURE_CRATES: &[&str] = &[
     "gateway",
     "go_text",
 ];
-/// Crates that do I/O. They do not depend on each other.
-const IO_CRATES: &[&str] = &["wal", "bolt", "peer", "http2", "tls", "token"];
+/// Crates that do I/O. They do not depend on each other, except on `net`, which opens the sockets for all.
+const IO_CRATES: &[&str] = &["net", "wal", "bolt", "peer", "http2", "tls", "token"];
 /// The programs and their libraries.
 const PROGRAM_CRATES: &[&str] = &[
     "node", "server", "client", "cli", "console", "ctl", "utl", "proxy", "backup",
@@ -157,7 +157,7 @@ fn crates_depend_inwards_only() {
             let other = short(full);
             if ours.contains(full) {
                 let Some(to) = ring(&other) else { continue };
-                let inwards = to < from || (to == from && from != 2);
+                let inwards = to < from || (to == from && (from != 2 || other == "net"));
                 if !inwards {
                     broken.push(format!(
                         "{name} (ring {from}) depends on {other} (ring {to})"

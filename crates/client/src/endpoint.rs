@@ -80,6 +80,11 @@ impl Endpoint {
         if host.is_empty() {
             return Err("the address is missing");
         }
+        // As in Go, a port without a host is on this machine.
+        let host = match host.strip_prefix(':') {
+            Some(port) if port.parse::<u16>().is_ok() => format!("localhost:{port}"),
+            _ => host.to_owned(),
+        };
         let authority: Authority = host
             .parse()
             .map_err(|_| "not a host and a port; write host:port, or [ipv6]:port")?;
@@ -172,6 +177,7 @@ mod tests {
         assert_eq!(parsed("http://me:p@ss@etcd-00:2379/?a=b"), "etcd-00:2379");
         assert_eq!(parsed("http://etcd-00:2379?a=b"), "etcd-00:2379");
         assert_eq!(parsed("7:2379"), "7:2379");
+        assert_eq!(parsed(":2379"), "localhost:2379");
         assert_eq!(parsed("unixs:///run/e.sock"), "unixs:///run/e.sock");
     }
 

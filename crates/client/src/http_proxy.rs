@@ -137,7 +137,7 @@ impl HttpProxy {
     /// # Errors
     /// The proxy does not respond or rejects the connection.
     pub(crate) async fn connect(&self, target: &str) -> io::Result<TcpStream> {
-        let mut stream = TcpStream::connect(self.address.as_str()).await?;
+        let mut stream = ferrite_net::dial(&self.address).await?;
         let mut request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n");
         if let Some(authorization) = &self.authorization {
             request.push_str(&format!("Proxy-Authorization: {authorization}\r\n"));

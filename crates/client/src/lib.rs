@@ -16,18 +16,13 @@ mod channel;
 mod config;
 mod connect_error;
 mod dial;
-mod dns;
 mod endpoint;
 mod error;
 mod http_proxy;
 mod method;
 mod observer;
 mod probe;
-mod resolv_conf;
-mod resolve;
-pub mod reverse;
 mod socket;
-pub mod srv;
 mod urls;
 mod watcher;
 
@@ -39,10 +34,10 @@ pub use error::{
     ConfigError, code_name, connect_errors, describe, is_known_error, is_local_deadline,
     is_misconfigured, last_failure,
 };
+pub use ferrite_net::{dial as connect_tcp, srv};
 pub use ferrite_proto::etcdserverpb as pb;
 pub use ferrite_tls as tls;
 pub use observer::{ClientEvent, Observer};
-pub use socket::connect_tcp;
 pub use tonic::{Code, Status, Streaming};
 pub use urls::check_peer_urls;
 pub use watcher::{WatchEvent, Watcher};

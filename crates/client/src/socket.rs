@@ -9,7 +9,6 @@ use crate::connect_error::ConnectCause;
 use crate::endpoint::{Address, Endpoint};
 use crate::http_proxy;
 use crate::observer::{ClientEvent, Observer};
-use crate::resolve::resolve;
 
 /// A connection of any kind.
 pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -18,25 +17,13 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 /// Why a connection failed, with the reason in words.
 pub(crate) type Failure = (ConnectCause, String);
 
-/// Connects to a host and port. A hostname with a trailing dot is also looked up without it.
-///
-/// # Errors
-/// The operating system's error.
-pub async fn connect_tcp(address: &str) -> io::Result<TcpStream> {
-    TcpStream::connect(&resolve(address).await?[..]).await
-}
-
 /// Connects to an endpoint.
 pub(crate) async fn open(
     endpoint: &Endpoint,
     observer: &Observer,
 ) -> Result<Box<dyn Socket>, Failure> {
     match &endpoint.address {
-        Address::Tcp(authority) => {
-            let stream = open_tcp(authority.as_str(), observer).await?;
-            stream.set_nodelay(true).map_err(|error| failure(&error))?;
-            Ok(Box::new(stream))
-        }
+        Address::Tcp(authority) => Ok(Box::new(open_tcp(authority.as_str(), observer).await?)),
         Address::Unix(path) => match UnixStream::connect(path).await {
             Ok(stream) => Ok(Box::new(stream)),
             Err(error) => Err(failure(&error)),
@@ -51,14 +38,14 @@ async fn open_tcp(target: &str, observer: &Observer) -> Result<TcpStream, Failur
     if let Some(proxy) = http_proxy::of_environment(target) {
         return proxy.connect(target).await.map_err(|e| failure(&e));
     }
-    let addresses = resolve(target)
+    let addresses = ferrite_net::resolve(target)
         .await
         .map_err(|error| (ConnectCause::UnknownHost, error.to_string()))?;
     observer.notify(|| ClientEvent::Resolved {
         target: target.to_owned(),
         addresses: addresses.clone(),
     });
-    TcpStream::connect(&addresses[..])
+    ferrite_net::dial_addresses(&addresses, None)
         .await
         .map_err(|error| failure(&error))
 }

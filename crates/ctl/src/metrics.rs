@@ -8,7 +8,6 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper::{Request, header::HOST};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 
 /// Time limit for fetching the page.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,7 +46,7 @@ fn text(error: impl std::fmt::Display) -> String {
 }
 
 async fn fetch(address: &str, tls: Option<&ClientTls>) -> Result<Bytes, String> {
-    let stream = TcpStream::connect(address).await.map_err(text)?;
+    let stream = ferrite_client::connect_tcp(address).await.map_err(text)?;
     let Some(tls) = tls else {
         return get(address, stream).await;
     };

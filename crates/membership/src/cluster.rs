@@ -116,7 +116,7 @@ impl Cluster {
 
     /// Copies the IDs of a running cluster to this configured one, by matching the members' peer URLs. `same`
     /// compares two lists of URLs, may resolve names, and returns how they differ. [`initial::same_urls`] compares
-    /// only the text.
+    /// only the text. Members whose URLs have the same text never reach `same`: a member that is down may have no name.
     pub fn validate_and_assign_ids(
         &mut self,
         existing: &Cluster,
@@ -126,33 +126,26 @@ impl Cluster {
             return Err(self.unequal(existing));
         }
         let mut local: Vec<Member> = self.members.values().cloned().collect();
-        for member in existing.members.values() {
+        let mut members = BTreeMap::new();
+        let mut assign = |member: &Member, same: &mut initial::SameUrls<'_>| {
             let mut detail = "<nil>".to_owned();
-            let mut found = false;
-            for mine in &mut local {
-                match same(&member.peer_urls, &mine.peer_urls) {
-                    Ok(()) => {
-                        mine.id = member.id;
-                        found = true;
-                        break;
-                    }
-                    Err(why) => detail = why,
-                }
-            }
-            if !found {
-                return Err(Error::NoMatch {
-                    id: member.id,
-                    peer_urls: member.peer_urls.clone(),
-                    detail,
-                });
-            }
-        }
-        let members: BTreeMap<u64, Member> = local
-            .into_iter()
-            .map(|member| (member.id, member))
-            .collect();
-        if members.len() != existing.members.len() {
-            return Err(self.unequal(existing));
+            let position = local.iter().position(|configured| {
+                let compared = same(&member.peer_urls, &configured.peer_urls);
+                compared.map_err(|why| detail = why).is_ok()
+            });
+            let mut configured = local.remove(position.ok_or(detail)?);
+            configured.id = member.id;
+            members.insert(member.id, configured);
+            Ok::<(), String>(())
+        };
+        let mut unmatched: Vec<&Member> = existing.members.values().collect();
+        unmatched.retain(|member| assign(member, &mut initial::same_urls).is_err());
+        for member in unmatched {
+            assign(member, same).map_err(|detail| Error::NoMatch {
+                id: member.id,
+                peer_urls: member.peer_urls.clone(),
+                detail,
+            })?;
         }
         self.members = members;
         self.id = existing.id;

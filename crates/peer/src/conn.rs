@@ -5,7 +5,7 @@
 
 use std::future::Future;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpSocket, TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tokio::time::{Instant, Sleep};
 
 use crate::socket::{Remote, Socket};
@@ -88,44 +88,16 @@ impl PlainConnector {
     /// Opens the connection.
     ///
     /// # Errors
-    /// The I/O error of the last address that was tried.
+    /// The host is unknown, or none of its addresses accepts the connection.
     pub async fn dial(&self, url: &PeerUrl) -> io::Result<Socket> {
         if let Some(path) = url.socket_path() {
             return UnixStream::connect(path).await.map(Socket::Unix);
         }
-        let stream = match self.from {
-            None => TcpStream::connect((url.host(), url.port())).await?,
-            Some(from) => dial_from(from, url).await?,
-        };
-        stream.set_nodelay(true)?;
+        let address = ferrite_net::join_host_port(url.host(), url.port());
+        let addresses = ferrite_net::resolve(&address).await?;
+        let stream = ferrite_net::dial_addresses(&addresses, self.from).await?;
         Ok(Socket::Tcp(stream))
     }
-}
-
-async fn dial_from(from: IpAddr, url: &PeerUrl) -> io::Result<TcpStream> {
-    let mut last = io::Error::new(
-        io::ErrorKind::AddrNotAvailable,
-        format!(
-            "{} has no address that can be reached from {from}",
-            url.host()
-        ),
-    );
-    for to in tokio::net::lookup_host((url.host(), url.port())).await? {
-        if to.is_ipv4() != from.is_ipv4() {
-            continue;
-        }
-        let socket = if to.is_ipv4() {
-            TcpSocket::new_v4()?
-        } else {
-            TcpSocket::new_v6()?
-        };
-        socket.bind(SocketAddr::new(from, 0))?;
-        match socket.connect(to).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
 }
 
 impl Connector for PlainConnector {

@@ -136,10 +136,6 @@ async fn connection(
         let config = &server.transport.shared.core.config;
         (config.read_timeout, config.write_timeout)
     };
-    if let Err(error) = stream.prepare() {
-        tracing::warn!("remote-addr" = %remote, %error, "rejected connection on peer endpoint");
-        return;
-    }
     let accepted = tokio::select! {
         accepted = acceptor.accept(stream, remote) => accepted,
         _ = stopped.wait_for(|stop| *stop) => return,

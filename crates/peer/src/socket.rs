@@ -5,14 +5,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
-use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-
-/// After this time without data the operating system sends a keepalive probe, and repeats it at the same interval.
-const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// A connection to or from another member.
 #[derive(Debug)]
@@ -65,7 +60,7 @@ impl Listener {
     pub async fn accept(&self) -> io::Result<(Socket, Remote)> {
         match self {
             Listener::Tcp(listener) => {
-                let (stream, address) = listener.accept().await?;
+                let (stream, address) = ferrite_net::accept(listener).await?;
                 Ok((Socket::Tcp(stream), Remote::Tcp(address)))
             }
             Listener::Unix(listener) => {
@@ -73,21 +68,6 @@ impl Listener {
                 Ok((Socket::Unix(stream), Remote::Unix))
             }
         }
-    }
-}
-
-impl Socket {
-    /// Sends small packets without delay and enables keepalive probes.
-    pub(crate) fn prepare(&self) -> io::Result<()> {
-        let Socket::Tcp(stream) = self else {
-            return Ok(());
-        };
-        // Delaying small packets would delay heartbeats by 40 milliseconds.
-        stream.set_nodelay(true)?;
-        let keepalive = TcpKeepalive::new()
-            .with_time(TCP_KEEPALIVE)
-            .with_interval(TCP_KEEPALIVE);
-        SockRef::from(stream).set_tcp_keepalive(&keepalive)
     }
 }
 

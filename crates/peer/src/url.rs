@@ -94,7 +94,7 @@ impl PeerUrl {
     pub(crate) fn endpoint(&self) -> String {
         match &self.socket {
             Some(path) => format!("unix {path}"),
-            None => format!("tcp {}:{}", self.host, self.port),
+            None => format!("tcp {}", ferrite_net::join_host_port(&self.host, self.port)),
         }
     }
 

@@ -129,7 +129,7 @@ impl Proxy {
         look.tick().await;
         loop {
             tokio::select! {
-                accepted = listener.accept() => match accepted {
+                accepted = ferrite_net::accept(&listener) => match accepted {
                     Ok((client, _)) => {
                         tokio::spawn(Arc::clone(&self).serve(client));
                     }
@@ -147,8 +147,6 @@ impl Proxy {
         let Some(mut server) = self.dial().await else {
             return;
         };
-        // Disable Nagle's algorithm, so that small messages are not delayed.
-        let _kept = client.set_nodelay(true).and(server.set_nodelay(true));
         // Either side may close the connection at any time.
         let _ended = tokio::io::copy_bidirectional(&mut client, &mut server).await;
     }
@@ -203,7 +201,7 @@ impl Proxy {
 }
 
 async fn dial(address: &str) -> Result<TcpStream, String> {
-    match tokio::time::timeout(DIAL_TIMEOUT, ferrite_client::connect_tcp(address)).await {
+    match tokio::time::timeout(DIAL_TIMEOUT, ferrite_net::dial(address)).await {
         Ok(Ok(stream)) => Ok(stream),
         Ok(Err(error)) => Err(format!("dial tcp {address}: {error}")),
         Err(_) => Err(format!("dial tcp {address}: i/o timeout")),

@@ -4,7 +4,12 @@ use std::future::Future;
 use std::net::IpAddr;
 use std::pin::Pin;
 
+use futures_util::stream::{self, StreamExt};
+
 use crate::x509::Names;
+
+/// Most hostnames of one certificate that are looked up at the same time. Each lookup takes a thread.
+const LOOKUPS_MAX: usize = 16;
 
 /// A reverse DNS lookup: returns all names of an address or an error.
 pub type ReverseLookup =
@@ -55,14 +60,14 @@ pub(crate) async fn check_cert_san(
         }
         Err(error) => why = format!(" ({error})"),
     }
-    for name in hosts {
-        match tokio::net::lookup_host((name.as_str(), 0)).await {
-            Ok(mut addresses) => {
-                if addresses.any(|found| found.ip().to_canonical() == address) {
-                    return Ok(());
-                }
-            }
-            Err(_) => why = format!(" (lookup {name}: no such host)"),
+    // A name whose lookup is slow must not use up the time of the handshake.
+    let lookups: Vec<_> = hosts.into_iter().map(|name| look_up(name)).collect();
+    let mut lookups = stream::iter(lookups).buffer_unordered(LOOKUPS_MAX);
+    while let Some(found) = lookups.next().await {
+        match found {
+            Ok(found) if found.contains(&address) => return Ok(()),
+            Ok(_) => {}
+            Err(error) => why = format!(" ({error})"),
         }
     }
     let quoted: Vec<String> = names.dns.iter().map(|name| format!("{name:?}")).collect();
@@ -70,4 +75,11 @@ pub(crate) async fn check_cert_san(
         "tls: {host:?} does not match any of DNSNames [{}]{why}",
         quoted.join(" ")
     ))
+}
+
+async fn look_up(name: &str) -> Result<Vec<IpAddr>, String> {
+    match ferrite_net::resolve(&ferrite_net::join_host_port(name, 0)).await {
+        Ok(found) => Ok(found.iter().map(|one| one.ip().to_canonical()).collect()),
+        Err(_) => Err(format!("lookup {name}: no such host")),
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
+use std::net::Ipv6Addr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, absolute};
 
@@ -14,9 +15,11 @@ use time::{Duration, OffsetDateTime};
 use crate::error::TlsError;
 use crate::info::TlsInfo;
 
-/// Uses the certificate in a directory. If there is none, creates one for these hosts (names or addresses) that is
-/// valid for this number of years. etcd uses keys on the curve P-521. Ferrite uses P-256, which every peer supports
-/// and which needs a tenth of the time. Each program accepts the other's files.
+/// Uses the certificate in a directory. If there is none, creates one for these hosts that is valid for this number of
+/// years. A host is a name, an address, either with a port, or a URL.
+///
+/// etcd uses keys on the curve P-521. Ferrite uses P-256, which every peer supports and which needs a tenth of the time.
+/// Each program accepts the other's files.
 ///
 /// # Errors
 /// The validity is zero, or the files cannot be written.
@@ -86,9 +89,31 @@ pub fn self_signed(dir: &Path, hosts: &[String], years: u64) -> Result<TlsInfo, 
     })
 }
 
+/// Returns the name or address under which a certificate lists a host; `None` if the text has none.
+fn subject_name(text: &str) -> Option<&str> {
+    let authority = match text.split_once("://") {
+        Some((_, rest)) => rest.split(['/', '?', '#']).next()?.rsplit('@').next()?,
+        None => text,
+    };
+    let host = match ferrite_net::split_host_port(authority) {
+        Some((host, _)) => host,
+        None => authority.trim_start_matches('[').trim_end_matches(']'),
+    };
+    // A certificate has no place for the interface of a link-local address.
+    let host = host.split('%').next()?;
+    let is_valid = !host.is_empty() && (!host.contains(':') || host.parse::<Ipv6Addr>().is_ok());
+    is_valid.then_some(host)
+}
+
 fn generate(hosts: &[String], not_after: OffsetDateTime) -> Result<(String, String), rcgen::Error> {
-    let hosts: Vec<String> = hosts.iter().filter(|h| !h.is_empty()).cloned().collect();
-    let mut params = CertificateParams::new(hosts)?;
+    let mut names = Vec::new();
+    for host in hosts {
+        match subject_name(host) {
+            Some(name) => names.push(name.to_owned()),
+            None => tracing::warn!(host, "ignoring invalid host"),
+        }
+    }
+    let mut params = CertificateParams::new(names)?;
     params.distinguished_name = DistinguishedName::new();
     params
         .distinguished_name
@@ -110,6 +135,24 @@ fn generate(hosts: &[String], not_after: OffsetDateTime) -> Result<(String, Stri
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hosts_may_be_urls_and_bare_addresses() {
+        for (text, name) in [
+            ("m1", Some("m1")),
+            ("m1:2379", Some("m1")),
+            ("https://user@m1:2379/path", Some("m1")),
+            ("https://10.0.0.1", Some("10.0.0.1")),
+            ("::1", Some("::1")),
+            ("[::1]:2379", Some("::1")),
+            ("https://[::1]", Some("::1")),
+            ("https://[fe80::1%25eth0]:2379", Some("fe80::1")),
+            (":2379", None),
+            ("a:b:c", None),
+        ] {
+            assert_eq!(subject_name(text), name, "{text}");
+        }
+    }
 
     #[test]
     fn a_pair_is_made_once_and_kept() {

@@ -2,11 +2,13 @@
 //!
 //! `_etcd-server-ssl._tcp` lists the members whose peer port uses TLS, and `_etcd-server._tcp` the others. The record
 //! that resolves to an advertised URL of this member gets its name; the others are numbered. All this happens before
-//! anything is on disk. [`ferrite_client::srv`] chooses the name servers.
+//! anything is on disk. [`ferrite_net::srv`] chooses the name servers. All lookups run at the same time, so that slow
+//! ones do not add up.
 
 use std::net::SocketAddr;
 
-use ferrite_client::srv;
+use ferrite_net::srv;
+use futures_util::future::{join_all, try_join_all};
 
 use crate::config::dns::Settings;
 use crate::config::urls::Url;
@@ -31,9 +33,12 @@ pub async fn members(
 ) -> Result<SrvCluster, String> {
     let mut found = Vec::new();
     let mut failures = Vec::new();
-    for (scheme, encrypted) in [("https", true), ("http", false)] {
+    let services = [("https", true), ("http", false)].map(async |(scheme, encrypted)| {
         let service = srv::service_name("etcd-server", &settings.suffix, encrypted);
         let asked = service_members(settings, &service, scheme, name, advertised).await;
+        (scheme, encrypted, service, asked)
+    });
+    for (scheme, encrypted, service, asked) in join_all(services).await {
         let failure = match asked {
             Ok(members) => {
                 found.extend(members);
@@ -87,28 +92,33 @@ async fn service_members(
     advertised: &[Url],
 ) -> Result<Vec<String>, String> {
     let querying = |why: String| format!("error querying DNS SRV records for _{service} {why}");
-    let mut own = Vec::new();
-    for url in advertised {
-        own.push((resolve(&url.address).await.map_err(querying)?, url));
-    }
-    let records = srv::lookup(service, &settings.domain)
-        .await
-        .map_err(|error| querying(error.to_string()))?;
-    let mut members = Vec::new();
-    let mut failure = None;
-    let mut unnamed = 0_usize;
-    for record in records {
+    let (own, records) = tokio::join!(
+        try_join_all(advertised.iter().map(|url| resolve(&url.address))),
+        srv::lookup(service, &settings.domain),
+    );
+    let own: Vec<_> = own.map_err(querying)?.into_iter().zip(advertised).collect();
+    let records = records.map_err(|error| querying(error.to_string()))?;
+    let lookups = records.iter().map(async |record| {
         // Hosts in records end with a dot; those in URLs do not.
         let host = record.target.strip_suffix('.').unwrap_or(&record.target);
         let address = format!("{host}:{}", record.port);
-        let resolved = match resolve(&address).await {
+        let resolved = resolve(&address).await;
+        (address, resolved)
+    });
+    let mut members = Vec::new();
+    let mut failure = None;
+    let mut unnamed = 0_usize;
+    for (address, resolved) in join_all(lookups).await {
+        let resolved = match resolved {
             Ok(resolved) => resolved,
             Err(why) => {
                 failure = Some(why);
                 continue;
             }
         };
-        let this = own.iter().find(|(known, _)| *known == resolved);
+        let this = own
+            .iter()
+            .find(|(known, _)| known.iter().any(|one| resolved.contains(one)));
         if let Some((_, url)) = this.filter(|(_, url)| url.scheme != scheme) {
             failure = Some(format!(
                 "bootstrap at {scheme}://{address} from DNS for {service} has scheme mismatch with expected peer {url}"
@@ -130,18 +140,13 @@ async fn service_members(
     }
 }
 
-/// Resolves a host and port to the first address; IPv4 is preferred.
-async fn resolve(address: &str) -> Result<SocketAddr, String> {
+/// Resolves a host and port to the first address of each family.
+async fn resolve(address: &str) -> Result<Vec<SocketAddr>, String> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let found = tokio::net::lookup_host(address)
+    let found = ferrite_net::resolve(address)
         .await
         .map_err(|error| format!("lookup {host}: {error}"))?;
-    let mut found: Vec<SocketAddr> = found.collect();
-    found.sort_by_key(SocketAddr::is_ipv6);
-    found
-        .first()
-        .copied()
-        .ok_or_else(|| format!("lookup {host}: no such host"))
+    Ok(ferrite_net::first_of_each_family(&found))
 }
 
 fn texts(urls: &[Url]) -> Vec<String> {

@@ -52,13 +52,6 @@ impl Url {
         };
         Some((host, port))
     }
-
-    /// Returns the port if it is invalid.
-    pub fn bad_port(&self) -> Option<&str> {
-        let (_, port) = self.parts()?;
-        let bad = !port.is_empty() && port.parse::<u16>().is_err();
-        bad.then_some(port)
-    }
 }
 
 impl std::fmt::Display for Url {

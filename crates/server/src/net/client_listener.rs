@@ -18,7 +18,6 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use socket2::{SockRef, TcpKeepalive};
 use tokio::sync::{mpsc, watch};
 use tonic::body::Body;
 
@@ -38,8 +37,6 @@ use crate::telemetry::slow_requests::RemoteAddr;
 const THREADS_MAX: usize = 8;
 /// Time limit for receiving the headers of a request, also while the connection is idle; the same as etcd's.
 pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
-/// Idle time before the first TCP keepalive probe, and the interval between probes.
-pub(crate) const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 /// Time for open calls to finish when a connection is closed.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
@@ -230,12 +227,7 @@ impl AsyncListener {
     async fn accept(&self) -> std::io::Result<(StdSocket, String)> {
         match self {
             AsyncListener::Tcp(listener) => {
-                let (stream, remote) = listener.accept().await?;
-                stream.set_nodelay(true)?;
-                let keepalive = TcpKeepalive::new()
-                    .with_time(TCP_KEEPALIVE)
-                    .with_interval(TCP_KEEPALIVE);
-                SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+                let (stream, remote) = ferrite_net::accept(listener).await?;
                 Ok((StdSocket::Tcp(stream.into_std()?), remote.to_string()))
             }
             AsyncListener::Unix(listener) => {

@@ -1,19 +1,16 @@
 //! Binds the sockets for clients and metrics, and defines their security and traffic.
 
 use crate::config::listeners::{Settings, SocketOptions};
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::TcpListener;
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ferrite_net::ListenOptions;
 use ferrite_tls::{ServerTls, TlsInfo};
-use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::config::urls::Url;
-
-/// Length of the accept queue. The system reduces it to its own limit.
-const BACKLOG: i32 = 4096;
 
 /// Whether a listener accepts clear text, TLS or both.
 #[derive(Debug, Default)]
@@ -170,7 +167,7 @@ fn bind_all(
             Traffic::GrpcAndHttp | Traffic::Http | Traffic::Metrics => &["h2", "http/1.1"],
         };
         let tls = ServerTls::new(info, protocols).map_err(|error| error.to_string())?;
-        let tls = tls.with_reverse_lookup(ferrite_client::reverse::names_of);
+        let tls = tls.with_reverse_lookup(ferrite_net::reverse::names_of);
         Some(Arc::new(tls))
     } else {
         None
@@ -199,7 +196,7 @@ fn bind_all(
     addresses
         .into_iter()
         .map(|(url, security)| {
-            let (listener, address) = bind_url(url, options)?;
+            let (listener, address) = bind_url(url, urls, options)?;
             Ok(BoundListener {
                 listener,
                 address,
@@ -210,63 +207,36 @@ fn bind_all(
         .collect()
 }
 
-/// Binds the address or the Unix socket of a URL. Also returns its name for the log, with the port that the system
-/// chose.
+/// Binds the address or the Unix socket of `url`, which is one of `listed`. Also returns its name for the log, with the
+/// port that the system chose.
 ///
 /// # Errors
-/// The same as those of [`bind`] and [`bind_path`].
-pub fn bind_url(url: &Url, options: SocketOptions) -> Result<(Listener, String), String> {
+/// Returns the system's error with the address, formatted as in Go.
+pub fn bind_url(
+    url: &Url,
+    listed: &[Url],
+    options: SocketOptions,
+) -> Result<(Listener, String), String> {
     if url.is_socket() {
         return Ok((bind_path(&url.address)?, url.address.clone()));
     }
-    let listener = bind(url, options)?;
+    let options = ListenOptions {
+        reuse_port: options.reuse_port,
+        single_family: listed.iter().any(|other| splits_port(url, other)),
+    };
+    let listener = ferrite_net::listen(&url.address, options).map_err(|error| error.to_string())?;
     let address = listener
         .local_addr()
         .map_or_else(|error| error.to_string(), |address| address.to_string());
     Ok((Listener::Tcp(listener), address))
 }
 
-/// Binds a TCP address.
-///
-/// # Errors
-/// Returns the system's error with the address, formatted as in Go.
-pub fn bind(url: &Url, options: SocketOptions) -> Result<TcpListener, String> {
-    if let Some(port) = url.bad_port() {
-        return Err(format!("listen tcp: address {port}: invalid port"));
-    }
-    let failed = |why: String| format!("listen tcp {}: {why}", url.address);
-    let (host, port) = url
-        .host_port()
-        .ok_or_else(|| failed("it is no address".into()))?;
-    let mut addresses: Vec<SocketAddr> = (host, port)
-        .to_socket_addrs()
-        .map_err(|error| failed(error.to_string()))?
-        .collect();
-    addresses.sort_by_key(SocketAddr::is_ipv6);
-    let address = addresses
-        .first()
-        .ok_or_else(|| failed("it has no address".into()))?;
-    open(*address, options).map_err(|error| match error.kind() {
-        std::io::ErrorKind::AddrInUse => failed(
-            "bind: address already in use (another process listens there: stop it, or choose another port)".into(),
-        ),
-        std::io::ErrorKind::PermissionDenied => failed("bind: permission denied".into()),
-        std::io::ErrorKind::AddrNotAvailable => failed("bind: cannot assign requested address".into()),
-        _ => failed(format!("bind: {error}")),
-    })
-}
-
-fn open(address: SocketAddr, options: SocketOptions) -> std::io::Result<TcpListener> {
-    let domain = Domain::for_address(address);
-    let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
-    // Always set this, whatever the flag says: a restart must not wait for old connections to time out.
-    socket.set_reuse_address(true)?;
-    if options.reuse_port {
-        socket.set_reuse_port(true)?;
-    }
-    socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    Ok(socket.into())
+/// Whether two URLs have the same port in different address families. A wildcard must then leave the other family free.
+fn splits_port(a: &Url, b: &Url) -> bool {
+    let (Some((host_a, port_a)), Some((host_b, port_b))) = (a.host_port(), b.host_port()) else {
+        return false;
+    };
+    port_a == port_b && port_a != 0 && host_a.contains(':') != host_b.contains(':')
 }
 
 /// Binds a Unix socket. Replaces a socket left by a previous process, but no other kind of file.

@@ -80,7 +80,8 @@ impl Settings {
     ) -> Result<TlsInfo, TlsError> {
         let hosts: Vec<String> = listen
             .iter()
-            .filter_map(|url| url.host_port().map(|(host, _)| host.to_owned()))
+            .filter(|url| !url.is_socket())
+            .map(|url| url.address.clone())
             .collect();
         let made = self_signed(dir, &hosts, self.validity_years)?;
         Ok(TlsInfo {
@@ -118,7 +119,7 @@ pub fn peer_acceptor(
         ));
     }
     let tls = ServerTls::new(info, &[PEER_PROTOCOL]).map_err(|error| error.to_string())?;
-    let tls = tls.with_reverse_lookup(ferrite_client::reverse::names_of);
+    let tls = tls.with_reverse_lookup(ferrite_net::reverse::names_of);
     Ok(Arc::new(TlsAcceptor(tls)))
 }
 

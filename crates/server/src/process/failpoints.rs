@@ -35,8 +35,8 @@ pub fn start() -> Result<(), String> {
         return Ok(());
     }
     let failed = |error: std::io::Error| format!("{ADDRESS}={address}: {error}");
-    let listener = std::net::TcpListener::bind(address.as_str()).map_err(failed)?;
-    listener.set_nonblocking(true).map_err(failed)?;
+    let listener = ferrite_net::listen(&address, ferrite_net::ListenOptions::default())
+        .map_err(|error| format!("{ADDRESS}={address}: {error}"))?;
     let address = listener.local_addr().map_err(failed)?;
     tracing::warn!(address = %address, "failpoints can be set over HTTP");
     let runtime = tokio::runtime::Builder::new_current_thread()

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ferrite_client::srv::{self, Record};
 use ferrite_tls::{ClientTls, TlsInfo};
+use futures_util::future::join_all;
 
 use super::StartError;
 
@@ -72,22 +73,28 @@ pub(super) async fn discover_members(asked: &SrvQuery<'_>) -> Result<Vec<SrvMemb
 }
 
 /// Separates the members that use TLS and accept connections from the others, and returns the reasons for skipping
-/// those.
+/// those. All members are tested at the same time.
 async fn reachable(found: Vec<SrvMember>) -> (Vec<SrvMember>, Vec<String>) {
+    let results = join_all(found.iter().map(|(url, _)| test_member(url))).await;
     let (mut good, mut why) = (Vec::new(), Vec::new());
-    for (url, record) in found {
-        let Some(address) = url.strip_prefix("https://") else {
-            why.push(format!("{url:?} is insecure"));
-            continue;
-        };
-        let dialed = tokio::time::timeout(DIAL_TIMEOUT, ferrite_client::connect_tcp(address));
-        match dialed.await {
-            Ok(Ok(_)) => good.push((url, record)),
-            Ok(Err(error)) => why.push(format!("{url:?} failed to dial ({error})")),
-            Err(_) => why.push(format!("{url:?} failed to dial (i/o timeout)")),
+    for (member, result) in found.into_iter().zip(results) {
+        match result {
+            Ok(()) => good.push(member),
+            Err(reason) => why.push(reason),
         }
     }
     (good, why)
+}
+
+async fn test_member(url: &str) -> Result<(), String> {
+    let Some(address) = url.strip_prefix("https://") else {
+        return Err(format!("{url:?} is insecure"));
+    };
+    match tokio::time::timeout(DIAL_TIMEOUT, ferrite_net::dial(address)).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(format!("{url:?} failed to dial ({error})")),
+        Err(_) => Err(format!("{url:?} failed to dial (i/o timeout)")),
+    }
 }
 
 fn urls(found: &[SrvMember]) -> Vec<String> {

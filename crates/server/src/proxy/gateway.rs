@@ -1,14 +1,15 @@
 //! `etcd gateway start`: a TCP proxy that forwards connections to members.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, ToSocketAddrs};
+use std::net::IpAddr;
 
 use ferrite_cli::flags::ParsedFlags;
+use ferrite_net::{join_host_port, split_host_port};
 use ferrite_proxy::tcp::{Proxy, Target};
-use tokio::net::TcpListener;
+use futures_util::future::join_all;
 
 use super::discover::{SrvQuery, discover_members};
-use super::{StartError, bind, split_host_port, start_log};
+use super::{StartError, bind, start_log};
 use crate::config::log::Severity;
 use crate::process::sd_notify;
 use crate::process::signals::Signals;
@@ -26,20 +27,19 @@ pub(super) fn start(values: &ParsedFlags) -> Result<i32, StartError> {
 
 async fn run(values: &ParsedFlags) -> Result<i32, StartError> {
     let mut signals = Signals::new().map_err(|error| StartError::Stderr(error.to_string()))?;
+    let listen = values.text("listen-addr");
+    let checked = async {
+        let targets = targets(values).await?;
+        check(&listen, &targets).await.map(|()| targets)
+    };
     let targets = tokio::select! {
-        targets = targets(values) => targets?,
+        targets = checked => targets?,
         number = signals.recv() => return Ok(number),
     };
-    let listen = values.text("listen-addr");
-    check(&listen, &targets)?;
     if targets.is_empty() {
         return Err(StartError::Stdout("no endpoints found\n".into()));
     }
-    let listener = bind(&listen).map_err(StartError::Stderr)?;
-    let listener = listener
-        .set_nonblocking(true)
-        .and_then(|()| TcpListener::from_std(listener))
-        .map_err(|error| StartError::Stderr(error.to_string()))?;
+    let listener = bind(&listen)?;
     let proxy = Proxy::new(targets, values.duration("retry-delay"));
     sd_notify::ready();
     tokio::select! {
@@ -94,17 +94,21 @@ fn strip_scheme(endpoint: &str) -> &str {
 }
 
 /// Rejects an endpoint that is the gateway's own address, which would forward to itself forever.
-fn check(listen: &str, targets: &[Target]) -> Result<(), StartError> {
+async fn check(listen: &str, targets: &[Target]) -> Result<(), StartError> {
     let Some((host, listen_port)) = split_host_port(listen) else {
         return Err(StartError::Stdout(format!(
             "failed to validate listen address: {listen}\n"
         )));
     };
     let own = addresses(host)
+        .await
         .ok_or_else(|| StartError::Stdout(format!("failed to resolve listen host: {host}\n")))?;
-    for target in targets {
+    let lookups = targets.iter().map(async |target| {
         let (host, port) = split_host_port(&target.address).unwrap_or((&target.address, ""));
-        let resolved = addresses(host).ok_or_else(|| {
+        (host, port, addresses(host).await)
+    });
+    for (host, port, resolved) in join_all(lookups).await {
+        let resolved = resolved.ok_or_else(|| {
             StartError::Stdout(format!("failed to resolve endpoint host: {host}\n"))
         })?;
         if port != listen_port {
@@ -119,12 +123,8 @@ fn check(listen: &str, targets: &[Target]) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Resolves a host. Also tries without the final dot of a DNS name, because the hosts file has none.
-fn addresses(host: &str) -> Option<BTreeSet<IpAddr>> {
-    let resolve = |host: &str| {
-        let found = (host, 0).to_socket_addrs().ok()?;
-        let found: BTreeSet<IpAddr> = found.map(|address| address.ip()).collect();
-        (!found.is_empty()).then_some(found)
-    };
-    resolve(host).or_else(|| resolve(host.strip_suffix('.')?))
+/// Returns the addresses of a host; `None` if it is unknown.
+async fn addresses(host: &str) -> Option<BTreeSet<IpAddr>> {
+    let found = ferrite_net::resolve(&join_host_port(host, 0)).await.ok()?;
+    Some(found.iter().map(|address| address.ip()).collect())
 }

@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 use super::discover::{SrvQuery, discover_members};
 use super::http_endpoints::HttpEndpoints;
 use super::listener::{self, RuntimePool, Server};
-use super::{StartError, bind, split_host_port, start_log};
+use super::{StartError, bind, start_log};
 use crate::config::listeners::{GrpcLimits, KEEPALIVE_INTERVAL_MIN, KEEPALIVE_MIN_TIME_DEFAULT};
 use crate::config::log::Severity;
 use crate::net::client_listener::ThreadLoads;
@@ -112,9 +112,7 @@ async fn serve(
     let failed = |error: std::io::Error| StartError::Stderr(error.to_string());
     let listen = values.text("listen-addr");
     let shown = server_tls(values, &listen)?;
-    let listener = bind(&listen).map_err(StartError::Stderr)?;
-    listener.set_nonblocking(true).map_err(failed)?;
-    let listener = TcpListener::from_std(listener).map_err(failed)?;
+    let listener = bind(&listen)?;
     let tls = match &shown {
         None => None,
         Some(info) => {
@@ -217,9 +215,8 @@ fn server_tls(values: &ParsedFlags, listen: &str) -> Result<Option<TlsInfo>, Sta
     } else if values.bool("auto-tls") {
         let folder = text("data-dir");
         let folder = Path::new(&folder).join("fixtures").join("proxy");
-        let (host, _) = split_host_port(listen).unwrap_or((listen, ""));
         let years = values.uint("self-signed-cert-validity");
-        self_signed(&folder, &[host.to_owned()], years).map_err(failed)?
+        self_signed(&folder, &[listen.to_owned()], years).map_err(failed)?
     } else {
         return Ok(None);
     };
@@ -354,8 +351,10 @@ fn self_client(
     Ok(Some(client))
 }
 
-/// Updates the endpoints regularly from the cluster's list of members.
+/// Updates the endpoints regularly from the cluster's list of members. An unchanged list is logged at debug level.
 async fn sync_endpoints(client: Client, interval: Duration) {
+    const SYNCED: &str = "set etcd endpoints by autoSync";
+    let mut known = Vec::new();
     loop {
         tokio::time::sleep(interval).await;
         let asked = pb::MemberListRequest { linearizable: true };
@@ -379,6 +378,11 @@ async fn sync_endpoints(client: Client, interval: Duration) {
             .collect();
         if let Err(error) = client.channel().set_endpoints(&endpoints) {
             tracing::warn!(%error, "auto sync endpoints failed");
+        } else if endpoints == known {
+            tracing::debug!(?endpoints, "{SYNCED}");
+        } else {
+            tracing::info!(?endpoints, "{SYNCED}");
+            known = endpoints;
         }
     }
 }
@@ -414,11 +418,7 @@ fn metrics_listener(url: &str, can_encrypt: bool) -> Result<(TcpListener, bool),
             "cannot listen on TLS for {address}: KeyFile and CertFile are not presented"
         )));
     }
-    let listener = bind(address.trim_end_matches('/')).map_err(StartError::Stderr)?;
-    let listener = listener
-        .set_nonblocking(true)
-        .and_then(|()| TcpListener::from_std(listener))
-        .map_err(|error| StartError::Stderr(error.to_string()))?;
+    let listener = bind(address.trim_end_matches('/'))?;
     tracing::info!(address = url, "gRPC proxy listening for metrics");
     Ok((listener, encrypted))
 }

@@ -16,7 +16,6 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tonic::body::Body;
@@ -30,7 +29,7 @@ use crate::grpc::router::{
     use_grpc_go_errors,
 };
 use crate::net::authority_rewrite::AuthorityRewrite;
-use crate::net::client_listener::{CountGuard, HEADER_TIMEOUT, TCP_KEEPALIVE, ThreadLoad};
+use crate::net::client_listener::{CountGuard, HEADER_TIMEOUT, ThreadLoad};
 use crate::net::connection::{self, Established, Protocol, establish};
 use crate::net::http2;
 use crate::net::keepalive::{Activity, KeepaliveStream};
@@ -98,7 +97,7 @@ pub(super) async fn serve(
         tls,
     });
     loop {
-        match listener.accept().await {
+        match ferrite_net::accept(&listener).await {
             Ok((stream, remote)) => {
                 let (security, server) = (Arc::clone(&security), Arc::clone(&server));
                 // A socket is registered with one runtime, so register it with that of the chosen thread.
@@ -127,12 +126,6 @@ async fn connection(
     server: Arc<Server>,
 ) {
     let _counted = CountGuard::new(&server.load, |load| &load.connections);
-    let keepalive = TcpKeepalive::new()
-        .with_time(TCP_KEEPALIVE)
-        .with_interval(TCP_KEEPALIVE);
-    let _kept = stream
-        .set_nodelay(true)
-        .and_then(|()| SockRef::from(&stream).set_tcp_keepalive(&keepalive));
     let socket = connection::Socket::Tcp(stream);
     let remote = remote.to_string();
     let established = establish(socket, &security, traffic, &remote, HEADER_TIMEOUT).await;

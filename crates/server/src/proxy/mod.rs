@@ -14,12 +14,11 @@ use std::process::ExitCode;
 
 use ferrite_cli::console::{err, out};
 use ferrite_cli::flags::{Flag, Kind, ParseError, ParsedFlags, help};
+use ferrite_net::ListenOptions;
+use tokio::net::TcpListener;
 
-use crate::config::listeners::SocketOptions;
 use crate::config::log::{Format, Severity};
 use crate::config::proxy_flags;
-use crate::config::urls::Url;
-use crate::net::listeners;
 use crate::telemetry::log;
 
 /// How the command ended.
@@ -166,36 +165,16 @@ fn usage_error(message: &str, usage: &str) -> Exit {
     Exit::Code(ExitCode::FAILURE)
 }
 
-/// Starts logging to standard error, as JSON unless it is a terminal.
+/// Starts logging to standard error.
 fn start_log(least: Severity) {
-    let output = log::output::Output::Stderr.readable();
-    log::start(vec![output], least, Format::Json);
+    log::start(vec![log::output::Output::Stderr], least, Format::Json);
 }
 
 /// Binds an address. Without a host, it binds all addresses of the machine.
-fn bind(address: &str) -> Result<std::net::TcpListener, String> {
-    let everywhere = address.starts_with(':');
-    let url = |address: String| Url {
-        scheme: "http".into(),
-        user: String::new(),
-        address,
-        query: String::new(),
-    };
-    if !everywhere {
-        return listeners::bind(&url(address.to_owned()), SocketOptions::default());
-    }
-    // Fall back to IPv4 if IPv6 is not available.
-    listeners::bind(&url(format!("[::]{address}")), SocketOptions::default())
-        .or_else(|_| listeners::bind(&url(format!("0.0.0.0{address}")), SocketOptions::default()))
-}
-
-/// Splits host and port as in Go: an IPv6 address is in brackets.
-fn split_host_port(address: &str) -> Option<(&str, &str)> {
-    let (host, port) = address.rsplit_once(':')?;
-    match host.strip_prefix('[') {
-        Some(inner) => Some((inner.strip_suffix(']')?, port)),
-        None => (!host.contains([':', '[', ']'])).then_some((host, port)),
-    }
+fn bind(address: &str) -> Result<TcpListener, StartError> {
+    let listener = ferrite_net::listen(address, ListenOptions::default())
+        .map_err(|error| StartError::Stderr(error.to_string()))?;
+    TcpListener::from_std(listener).map_err(|error| StartError::Stderr(error.to_string()))
 }
 
 #[cfg(test)]
@@ -209,16 +188,6 @@ mod tests {
             for flag in program.flags {
                 assert!(values.get(flag.name).is_some(), "{}", flag.name);
             }
-        }
-    }
-
-    #[test]
-    fn hosts_and_ports_are_taken_apart_as_go_does_it() {
-        assert_eq!(split_host_port("a:1"), Some(("a", "1")));
-        assert_eq!(split_host_port("[::1]:1"), Some(("::1", "1")));
-        assert_eq!(split_host_port(":1"), Some(("", "1")));
-        for bad in ["a", "::1:1", "[::1]", "[::1:1"] {
-            assert_eq!(split_host_port(bad), None, "{bad}");
         }
     }
 }

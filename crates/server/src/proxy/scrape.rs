@@ -33,7 +33,7 @@ pub(super) async fn fetch(
     };
     let address = address.trim_end_matches('/');
     let asked = async {
-        let stream = ferrite_client::connect_tcp(address).await;
+        let stream = ferrite_net::dial(address).await;
         let stream = stream.map_err(|error| error.to_string())?;
         if !encrypted {
             return send_request(address, stream).await;

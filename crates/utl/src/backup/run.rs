@@ -36,7 +36,8 @@ pub(super) async fn run(storage: Storage, values: &ParsedFlags) -> Result<(), Fa
     let status = Arc::new(Status::new(every, Box::new(report)));
     let address = values.text("listen-metrics");
     if !address.is_empty() {
-        let serving = std::net::TcpListener::bind(&address)
+        let serving = ferrite_net::listen(&address, ferrite_net::ListenOptions::default())
+            .map_err(std::io::Error::other)
             .and_then(|listener| run::http::serve(listener, Arc::clone(&status)));
         serving.map_err(|error| {
             let reason = go_text::system(&error);

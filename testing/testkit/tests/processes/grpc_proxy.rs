@@ -773,6 +773,14 @@ async fn a_proxy_finds_members_that_it_was_not_told_of() {
         (seen.len() == 3).then_some(())
     })
     .await;
+    let synced = "set etcd endpoints by autoSync";
+    proxy.running.logs(synced).await;
+    let logged = proxy.running.lines(synced)[0]["endpoints"].clone();
+    let mut logged: Vec<String> = serde_json::from_value(logged).expect("a list");
+    let mut endpoints = cluster.endpoints();
+    logged.sort();
+    endpoints.sort();
+    assert_eq!(logged, endpoints);
     cluster.member(0).kill9();
     eventually("a write gets through", WAIT_TIMEOUT, async || {
         let request = pb::PutRequest {

@@ -38,6 +38,7 @@ mod membership_changes;
 mod memory;
 mod metrics;
 mod mixed;
+mod networks;
 mod no_leader;
 mod one_member;
 mod overload;

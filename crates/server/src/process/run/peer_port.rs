@@ -72,7 +72,7 @@ pub fn bind_all(
     info: &TlsInfo,
 ) -> Result<Vec<PeerEndpoint>, String> {
     let bind = |url: &Url| {
-        let (listener, address) = bind_url(url, options)?;
+        let (listener, address) = bind_url(url, urls, options)?;
         Ok(PeerEndpoint {
             acceptor: tls::peer_acceptor(url, &address, info)?,
             listener: PeerListener(listener),

@@ -14,7 +14,6 @@ use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 
 use crate::config::spans::{Collector, Protocol};
 
@@ -73,11 +72,7 @@ impl CollectorClient {
 
     /// Returns `host:port` of the collector.
     pub fn address(&self) -> String {
-        let Collector { host, port, .. } = &self.collector;
-        match host.contains(':') {
-            true => format!("[{host}]:{port}"),
-            false => format!("{host}:{port}"),
-        }
+        ferrite_net::join_host_port(&self.collector.host, self.collector.port)
     }
 
     /// Sends a batch: an encoded `ExportTraceServiceRequest`. Returns the collector's report on rejected spans.
@@ -173,8 +168,7 @@ impl CollectorClient {
         let address = self.address();
         let failed = |error: &dyn std::fmt::Display| format!("dial {address}: {error}");
         let protocol = self.collector.protocol;
-        let target = (self.collector.host.as_str(), self.collector.port);
-        let socket = TcpStream::connect(target).await.map_err(|e| failed(&e))?;
+        let socket = ferrite_net::dial(&address).await.map_err(|e| failed(&e))?;
         let Some(info) = &self.collector.tls else {
             return open(protocol, socket).await.map_err(|e| failed(&e));
         };

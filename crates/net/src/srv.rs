@@ -120,9 +120,9 @@ pub async fn client_records(domain: &str, suffix: &str) -> Result<Vec<(String, R
         service_name("etcd-client", suffix, true),
         service_name("etcd-client", suffix, false),
     );
-    let (tls, plain) = (
-        lookup_service(&resolver, &tls, domain).await,
-        lookup_service(&resolver, &plain, domain).await,
+    let (tls, plain) = tokio::join!(
+        lookup_service(&resolver, &tls, domain),
+        lookup_service(&resolver, &plain, domain),
     );
     if let (Err(tls), Err(plain)) = (&tls, &plain) {
         return Err(format!("dns lookup errors: {tls} and {plain}"));

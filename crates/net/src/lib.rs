@@ -1,0 +1,19 @@
+//! TCP and names: how every program listens, dials and resolves.
+//!
+//! The rules are those of Go's package `net`, on which etcd's users rely. Other crates open their TCP sockets and look
+//! up names through this one. It knows no protocol above TCP except DNS, and leaves time limits to its callers.
+
+mod address;
+mod dial;
+mod dns;
+mod listen;
+mod resolv_conf;
+mod resolve;
+pub mod reverse;
+pub mod srv;
+mod stream;
+
+pub use address::{join_host_port, split_host_port};
+pub use dial::{dial, dial_addresses};
+pub use listen::{ListenError, ListenOptions, accept, listen};
+pub use resolve::{first_of_each_family, resolve, resolve_blocking};
