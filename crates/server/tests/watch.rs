@@ -441,7 +441,7 @@ async fn progress_is_told_behind_the_events_it_covers() {
         assert_eq!((progress.watch_id, progress.events.len()), (-1, 0));
         assert_eq!(progress.header.unwrap().revision, revision);
     }
-    // A watcher with a start revision in the future prevents progress notifications for the whole stream.
+    // A watcher with a start revision in the future gets no notification, so the other watcher gets its own.
     watch
         .created(WatchCreateRequest {
             start_revision: 10_000,
@@ -450,6 +450,9 @@ async fn progress_is_told_behind_the_events_it_covers() {
         })
         .await;
     watch.progress();
+    let progress = watch.next().await;
+    assert_eq!((progress.watch_id, progress.events.len()), (0, 0));
+    assert_eq!(progress.header.unwrap().revision, 201);
     watch.is_quiet().await;
     watch.cancel(1);
     assert!(watch.next().await.canceled);

@@ -388,17 +388,21 @@ impl Registry {
             queued: 0,
             state,
         });
-        // Drop a queued progress notification for the whole stream (watch ID −1) if it does not hold for the new
-        // watcher.
-        stream.queue.retain(|queued| match &queued.delivery {
-            Delivery::Progress {
-                watch_id: -1,
-                revision,
-            } if queued.watcher.is_none() => {
-                state == State::Synced && create.start_revision <= *revision
+        // A queued progress notification for the whole stream (watch ID −1) may not hold for the new watcher. The other
+        // watchers then get one each.
+        let mut withdrawn = false;
+        stream.queue.retain(|queued| match queued.delivery {
+            Delivery::Progress { revision, .. } if queued.watcher.is_none() => {
+                let holds = state == State::Synced && create.start_revision <= revision;
+                withdrawn |= !holds;
+                holds
             }
             _ => true,
         });
+        let others: Vec<u32> = match withdrawn {
+            true => stream.watchers.values().copied().collect(),
+            false => Vec::new(),
+        };
         stream.watchers.insert(id, number);
         if create.progress_notify {
             stream.notices.insert(id, true);
@@ -409,6 +413,7 @@ impl Registry {
             stream.behind.insert((next, number));
             self.wake_up(stream_id);
         }
+        self.notify_each(stream_id, others);
         Ok(id)
     }
 
@@ -592,9 +597,9 @@ impl Registry {
         }
     }
 
-    /// Handles a client's progress request. It is answered only if every watcher of the stream is synced and past its
-    /// start revision; otherwise it is dropped. `current` is the store's revision, and the response is never older
-    /// than that.
+    /// Handles a client's progress request. If every watcher of the stream is synced and past its start revision, one
+    /// notification covers them all. Otherwise each watcher that is gets its own. `current` is the store's revision, and
+    /// the response is never older than that.
     pub fn request_progress(&mut self, stream: StreamId, current: i64) {
         if current <= self.published {
             self.answer_progress(stream);
@@ -609,23 +614,31 @@ impl Registry {
             return;
         };
         let behind = !stream.behind.is_empty() && !injected_bug!("progress-while-behind");
-        if stream.watchers.is_empty() || behind || stream.compacted > 0 {
-            return;
-        }
         let started = |number: &u32| {
             self.watchers
                 .get(*number)
                 .is_some_and(|watcher| watcher.start <= revision)
         };
-        if stream.watchers.values().all(started) {
-            self.push_progress(
-                id,
-                None,
-                Delivery::Progress {
-                    watch_id: -1,
-                    revision,
-                },
-            );
+        if behind || stream.compacted > 0 || !stream.watchers.values().all(started) {
+            self.notify_each(id, stream.watchers.values().copied().collect());
+        } else if !stream.watchers.is_empty() {
+            let watch_id = -1;
+            self.push_progress(id, None, Delivery::Progress { watch_id, revision });
+        }
+    }
+
+    /// Sends a progress notification to each of these watchers that is synced and past its start revision.
+    fn notify_each(&mut self, id: StreamId, numbers: Vec<u32>) {
+        for number in numbers {
+            if let Some(watcher) = self.watchers.get(number)
+                && watcher.state == State::Synced
+                && watcher.start <= self.published
+            {
+                // A watcher that has read history may be ahead of the published revision.
+                let revision = self.published.max(watcher.next - 1);
+                let watch_id = watcher.id;
+                self.push_progress(id, Some(number), Delivery::Progress { watch_id, revision });
+            }
         }
     }
 
@@ -637,23 +650,11 @@ impl Registry {
         };
         let mut due = Vec::new();
         for (watch_id, quiet) in &mut stream.notices {
-            let quiet = std::mem::replace(quiet, true);
-            if let Some(number) = stream.watchers.get(watch_id)
-                && let Some(watcher) = self.watchers.get(*number)
-                && quiet
-                && watcher.state == State::Synced
-            {
-                // A watcher that has read history may be ahead of the published revision.
-                let revision = match watcher.start > self.published {
-                    true => continue,
-                    false => self.published.max(watcher.next - 1),
-                };
-                due.push((*watch_id, *number, revision));
+            if std::mem::replace(quiet, true) {
+                due.extend(stream.watchers.get(watch_id));
             }
         }
-        for (watch_id, number, revision) in due {
-            self.push_progress(id, Some(number), Delivery::Progress { watch_id, revision });
-        }
+        self.notify_each(id, due);
     }
 
     fn push_progress(&mut self, id: StreamId, watcher: Option<u32>, delivery: Delivery) {

@@ -163,22 +163,18 @@ fn progress_stands_behind_the_events_it_covers_and_waits_for_what_readers_see() 
 /// KB-05: a queued progress notification must not apply to a watcher that was created later.
 #[test]
 fn an_answer_does_not_speak_for_those_it_was_not_asked_for() {
-    for (start, answered) in [(0, true), (2, false), (9, false)] {
+    for (start, answer) in [(0, "-1@5"), (2, "0@5"), (9, "0@5")] {
         let mut registry = Registry::new(Limits::default(), 5);
         let stream = registry.open();
         registry.create(stream, &create("k", 0), 5).unwrap();
         registry.request_progress(stream, 5);
         registry.create(stream, &create("k", start), 5).unwrap();
-        assert_eq!(
-            !told(&mut registry, stream).is_empty(),
-            answered,
-            "start {start}"
-        );
+        assert_eq!(told(&mut registry, stream), [answer], "start {start}");
     }
 }
 
 #[test]
-fn a_question_for_progress_is_dropped_unless_all_are_synced() {
+fn a_progress_request_is_answered_for_the_watchers_that_are_synced() {
     let mut registry = Registry::new(Limits::default(), 5);
     let stream = registry.open();
     registry.request_progress(stream, 5);
@@ -186,6 +182,16 @@ fn a_question_for_progress_is_dropped_unless_all_are_synced() {
     registry.create(stream, &create("k", 0), 5).unwrap();
     registry.create(stream, &create("k", 2), 5).unwrap();
     registry.request_progress(stream, 5);
+    let Work::Deliver(answer) = registry.take(stream) else {
+        panic!("one is synced");
+    };
+    assert!(matches!(
+        answer[..],
+        [Delivery::Progress {
+            watch_id: 0,
+            revision: 5
+        }]
+    ));
     let Work::CatchUp(plan) = registry.take(stream) else {
         panic!("one is behind");
     };
@@ -199,7 +205,7 @@ fn a_question_for_progress_is_dropped_unless_all_are_synced() {
         }]
     ));
     registry.request_progress(stream, 5);
-    assert!(told(&mut registry, stream).is_empty(), "one is dead");
+    assert_eq!(told(&mut registry, stream), ["0@5"], "one is compacted");
     // WA-24: the ID stays in use until the watcher is cancelled.
     let again = WatcherRequest {
         watch_id: 1,

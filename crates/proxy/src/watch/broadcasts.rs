@@ -13,6 +13,7 @@ use ferrite_client::pb::watch_create_request::FilterType;
 use ferrite_metrics::Metrics;
 use ferrite_proto::mvccpb::Event;
 use ferrite_proto::mvccpb::event::EventType;
+use ferrite_watch::{MESSAGE_BYTES_MAX, split_between_revisions};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
 use tonic::Status;
@@ -112,7 +113,7 @@ impl Watcher {
             return true;
         }
         self.header.clone_from(&response.header);
-        self.enqueue(pb::WatchResponse {
+        let response = pb::WatchResponse {
             header: response.header,
             watch_id: self.id,
             created: response.created,
@@ -121,7 +122,9 @@ impl Watcher {
             cancel_reason: response.cancel_reason.clone(),
             fragment: false,
             events,
-        })
+        };
+        // A member that runs etcd sends responses of any size.
+        split_between_revisions(response, MESSAGE_BYTES_MAX).all(|piece| self.enqueue(piece))
     }
 
     fn enqueue(&self, response: pb::WatchResponse) -> bool {

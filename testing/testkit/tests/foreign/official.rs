@@ -82,6 +82,9 @@ async fn exercise(
         None
     };
     arguments.push(format!("-endpoints={endpoint}"));
+    if program.ends_with("go-client") && server == our_program("etcd") {
+        arguments.push("-ferrite".to_owned());
+    }
     if transport == Transport::Tls {
         let client = pki.issue("client", &CertParams::common_name("client"));
         let nameless = pki.issue("nameless", &CertParams::hosts(&["127.0.0.1"]));

@@ -26,6 +26,7 @@ mod held;
 mod http_proxy;
 mod json_gateway;
 mod known_bugs;
+mod large_watches;
 mod leases;
 mod leasing;
 mod left;

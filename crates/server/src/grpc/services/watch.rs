@@ -13,7 +13,9 @@ use ferrite_node::watch_hub::{WatchError, WatchStream};
 use ferrite_proto::etcdserverpb::watch_request::RequestUnion;
 use ferrite_proto::etcdserverpb::watch_server::Watch;
 use ferrite_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use ferrite_watch::{Delivery, Filters, WatcherRequest, fragments};
+use ferrite_watch::{
+    Delivery, Filters, MESSAGE_BYTES_MAX, WatcherRequest, fragments, split_between_revisions,
+};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -275,7 +277,7 @@ impl WatchService {
                 if fragment {
                     let limit = self.0.node.config().max_request_bytes + FRAGMENT_OVERHEAD;
                     let events = self.count(&response);
-                    for piece in fragments(response, limit) {
+                    for piece in fragments(response, limit.min(MESSAGE_BYTES_MAX)) {
                         send(responses, piece).await;
                     }
                     return Ok(events);
@@ -300,7 +302,9 @@ impl WatchService {
             },
         };
         let events = self.count(&response);
-        send(responses, response).await;
+        for piece in split_between_revisions(response, MESSAGE_BYTES_MAX) {
+            send(responses, piece).await;
+        }
         Ok(events)
     }
 

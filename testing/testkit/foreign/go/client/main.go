@@ -1,7 +1,8 @@
 // Command client uses an etcd server as Go programs do: with clientv3 and with plain grpc-go.
 //
 // It prints one line for each scenario and exits with 1 when one of them fails. The scenarios describe
-// etcd's behavior; the tests run the same program against etcd and against Ferrite.
+// etcd's behavior; the tests run the same program against etcd and against Ferrite. -ferrite adds
+// scenarios in which Ferrite differs.
 package main
 
 import (
@@ -35,6 +36,8 @@ type place struct {
 	plainOnly bool
 	// namelessOnly needs a client certificate without a common name.
 	namelessOnly bool
+	// ferriteOnly excludes etcd, which behaves differently.
+	ferriteOnly bool
 }
 
 func scenarios() []scenario {
@@ -54,6 +57,8 @@ func scenarios() []scenario {
 		{"many_large_values", place{}, manyLargeValues},
 		{"watch_from_the_past", place{}, watchFromThePast},
 		{"watch_read_late", place{}, watchReadLate},
+		{"watch_with_default_limit", place{ferriteOnly: true}, watchWithDefaultLimit},
+		{"progress_beside_future_watcher", place{memberOnly: true, ferriteOnly: true}, progressBesideFutureWatcher},
 		{"watch_beside_large_reads", member, watchBesideLargeReads},
 		{"cancelled_calls", place{}, cancelledCalls},
 		{"timed_out_calls", place{}, timedOutCalls},
@@ -69,6 +74,7 @@ func scenarios() []scenario {
 
 func (p place) includes(s *suite) bool {
 	return !(p.memberOnly && s.proxied) &&
+		!(p.ferriteOnly && !s.ferrite) &&
 		!(p.plainOnly && s.tls != nil) &&
 		!(p.namelessOnly && s.nameless == nil)
 }
@@ -82,6 +88,7 @@ func main() {
 		namelessCert = flag.String("nameless-cert", "", "file with a client certificate without a common name")
 		namelessKey  = flag.String("nameless-key", "", "file with the key of -nameless-cert")
 		proxied      = flag.Bool("proxied", false, "the endpoints are grpc-proxies")
+		ferrite      = flag.Bool("ferrite", false, "the server is Ferrite")
 		only         = flag.String("only", "", "names of the scenarios to run, separated by commas; all by default")
 		timeout      = flag.Duration("timeout", time.Minute, "time limit for one scenario")
 		latency      = flag.Duration("latency", 150*time.Millisecond, "time in which a watch event has to arrive")
@@ -90,6 +97,7 @@ func main() {
 	s := &suite{
 		endpoints: strings.Split(*endpoints, ","),
 		proxied:   *proxied,
+		ferrite:   *ferrite,
 		latency:   *latency,
 	}
 	var err error

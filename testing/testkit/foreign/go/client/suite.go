@@ -27,6 +27,7 @@ type suite struct {
 	tls       *tls.Config
 	nameless  *tls.Config
 	proxied   bool
+	ferrite   bool
 	latency   time.Duration
 	client    *clientv3.Client
 }
@@ -89,8 +90,10 @@ type watcher struct {
 }
 
 // watch starts a watcher of a prefix and returns when the server has created it.
-func (c *connection) watch(ctx context.Context, prefix string, revision int64) (*watcher, error) {
-	stream, err := pb.NewWatchClient(c).Watch(ctx)
+func (c *connection) watch(
+	ctx context.Context, prefix string, revision int64, options ...grpc.CallOption,
+) (*watcher, error) {
+	stream, err := pb.NewWatchClient(c).Watch(ctx, options...)
 	if err != nil {
 		return nil, err
 	}
