@@ -1,4 +1,5 @@
-//! Returns the free space of the database file to the disk, and ends the NOSPACE alarm when there is space again.
+//! Returns the free space of the database file to the disk, and ends the NOSPACE alarm when there is space again or
+//! its member has been removed.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use ferrite_proto::etcdserverpb::{
 };
 use tokio::time::Instant;
 
-use crate::Node;
+use crate::{Node, hex};
 
 /// Interval between two checks of the database's size.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -64,7 +65,8 @@ pub async fn run(node: Node) {
             retry_at = Instant::now() + RETRY_DELAY;
         }
         if disarm {
-            end_alarm(&node).await;
+            end_own_alarm(&node).await;
+            end_alarms_of_former_members(&node).await;
         }
     }
 }
@@ -99,7 +101,7 @@ fn available_bytes(dir: &Path) -> Option<u64> {
     Some(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-async fn end_alarm(node: &Node) {
+async fn end_own_alarm(node: &Node) {
     let id = node.member_id();
     let alarms = node.published().alarms(AlarmType::Nospace);
     if !alarms.iter().any(|alarm| alarm.member_id == id) {
@@ -110,22 +112,44 @@ async fn end_alarm(node: &Node) {
     if quota.is_some_and(|quota| size >= quota / 100 * DISARM_PERCENT) {
         return;
     }
+    if deactivate(node, id).await {
+        tracing::info!(
+            "current-db-size-bytes" = size,
+            "quota-size-bytes" = quota,
+            "there is space again; ended the NOSPACE alarm of this member"
+        );
+    }
+}
+
+/// A member that has left the cluster cannot end its alarm. If a remaining member lacks space too, it raises its own.
+async fn end_alarms_of_former_members(node: &Node) {
+    for alarm in node.published().alarms(AlarmType::Nospace) {
+        let id = alarm.member_id;
+        // ID 0 stands for the whole cluster; only an operator raises such an alarm.
+        let is_former = id != 0 && node.published().cluster().member(id).is_none();
+        if is_former && deactivate(node, id).await {
+            tracing::info!(
+                "removed-member-id" = %hex(id),
+                "ended the NOSPACE alarm of a removed member"
+            );
+        }
+    }
+}
+
+/// Ends the NOSPACE alarm of a member. Returns `false` if that fails.
+async fn deactivate(node: &Node, member_id: u64) -> bool {
     let request = InternalRaftRequest {
         alarm: Some(AlarmRequest {
             action: AlarmAction::Deactivate as i32,
-            member_id: id,
+            member_id,
             alarm: AlarmType::Nospace as i32,
         }),
         ..InternalRaftRequest::default()
     };
-    match node.propose(request).await {
-        Ok(_) => tracing::info!(
-            "current-db-size-bytes" = size,
-            "quota-size-bytes" = quota,
-            "there is space again; ended the NOSPACE alarm of this member"
-        ),
-        Err(error) => tracing::warn!(error = %error, "cannot end the NOSPACE alarm"),
-    }
+    node.propose(request)
+        .await
+        .inspect_err(|error| tracing::warn!(error = %error, "cannot end the NOSPACE alarm"))
+        .is_ok()
 }
 
 #[cfg(test)]

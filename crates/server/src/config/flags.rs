@@ -871,7 +871,7 @@ pub const FLAGS: &[Flag] = &[
         Kind::Bool,
         "false",
         FEATURES,
-        "Only in Ferrite: end the alarm NOSPACE of this member when its database is below 90 % of the quota again.",
+        "Only in Ferrite: end the alarm NOSPACE of this member when its database is below 90 % of the quota again, and the alarms of removed members.",
     ),
     flag(
         "force-new-cluster",

@@ -58,3 +58,44 @@ async fn deleted_data_leave_the_file_and_end_the_alarm() {
     );
     assert_eq!(status.errors, [""; 0]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_alarm_of_a_removed_member_ends() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder()
+        .members(3)
+        .extra_args(&["--auto-disarm", "--strict-reconfig-check=false"])
+        .extra_args_at(2, &["--quota-backend-bytes=200000"])
+        .start()
+        .await;
+    let put = async |member: usize| {
+        let request = pb::PutRequest {
+            key: "k".into(),
+            value: vec![b'x'; 100_000].into(),
+            ..Default::default()
+        };
+        cluster.client(member).kv().put(request).await
+    };
+    let alarms = async || {
+        let request = pb::AlarmRequest::default();
+        let response = cluster.client(0).maintenance().alarm(request).await;
+        response.expect("the alarms").into_inner().alarms
+    };
+    let alarm = eventually("a member raises the alarm", WAIT_TIMEOUT, async || {
+        let _refused = put(0).await;
+        alarms().await.pop()
+    })
+    .await;
+    put(0).await.expect_err("the alarm stops all writes");
+    cluster.move_leader(0).await;
+    let request = pb::MemberRemoveRequest {
+        id: alarm.member_id,
+    };
+    let removed = cluster.client(0).cluster().member_remove(request).await;
+    removed.expect("the member is removed");
+    eventually("writes are accepted again", WAIT_TIMEOUT, async || {
+        put(0).await.ok()
+    })
+    .await;
+    assert_eq!(alarms().await, []);
+}
