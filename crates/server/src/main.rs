@@ -145,7 +145,7 @@ fn main() -> ExitCode {
 /// Starts the log with default settings, before the configured ones are known.
 fn start_default_log() {
     log::start(
-        vec![log::output::Output::Stderr.readable()],
+        vec![log::output::Output::Stderr],
         config::log::Severity::Info,
         config::log::Format::Json,
     );

@@ -773,7 +773,7 @@ pub const FLAGS: &[Flag] = &[
         Kind::Text,
         "json",
         LOGGING,
-        "json or console. If it is not set, a terminal gets readable lines.",
+        "json or console. With console, a terminal gets shorter lines with colours.",
     ),
     flag(
         "feature-gates",

@@ -204,8 +204,6 @@ pub struct LogConfig {
     pub min_level: Severity,
     /// Format of the lines.
     pub format: Format,
-    /// Whether outputs that are terminals get lines for people instead. An explicit `--log-format` prevents that.
-    pub readable_on_terminals: bool,
     /// The outputs.
     pub targets: Vec<LogTarget>,
 }
@@ -270,7 +268,6 @@ pub fn read_log_config(values: &Values) -> Result<LogConfig, String> {
     Ok(LogConfig {
         min_level,
         format,
-        readable_on_terminals: !values.is_set("log-format"),
         targets,
     })
 }

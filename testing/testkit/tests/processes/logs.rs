@@ -489,9 +489,9 @@ async fn an_output_that_nobody_reads_holds_up_nothing() {
     lines(&text);
 }
 
-/// `script` gives the server a terminal. An explicit `--log-format` takes precedence there.
+/// `script` gives the server a terminal.
 #[test]
-fn a_terminal_gets_lines_for_people() {
+fn a_terminal_gets_json_unless_the_format_is_console() {
     let etcd = our_program("etcd");
     let shown = |environment: &str, flags: &str| {
         // An invalid flag makes the server log a warning and exit before it opens a port or a file.
@@ -507,18 +507,25 @@ fn a_terminal_gets_lines_for_people() {
         assert_eq!(outcome.code(), Some(1), "{}", outcome.text());
         outcome.stdout
     };
-    let readable = shown("", "");
+    let readable = shown("", "--log-format=console");
     assert!(
         readable.contains("\u{1b}[33mWARN \u{1b}[0m failed to verify flags "),
         "{readable}"
     );
     assert!(!readable.contains("{\"level\""), "{readable}");
-    let plain = shown("NO_COLOR=1", "");
+    let plain = shown("NO_COLOR=1", "--log-format=console");
     assert!(
         plain.contains(" WARN  failed to verify flags error=\""),
         "{plain}"
     );
     assert!(!plain.contains('\u{1b}'), "{plain}");
-    let json = shown("", "--log-format=json");
-    assert!(json.contains("{\"level\":\"warn\","), "{json}");
+    // With an invalid level, the configured log cannot start.
+    for flags in ["", "--log-format=json", "--log-level=loud"] {
+        let json = shown("", flags);
+        assert!(!lines(&json).is_empty(), "{flags}");
+    }
+    let gateway = format!("'{}' gateway start --endpoints=no-port", etcd.display());
+    let arguments = ["-qec", &gateway, "/dev/null"];
+    let json = run(Path::new("script"), &arguments, WAIT_TIMEOUT).stdout;
+    assert!(json.starts_with("{\"level\":\"info\","), "{json}");
 }

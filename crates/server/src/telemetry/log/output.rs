@@ -13,7 +13,7 @@ use super::journal::{self, Journal};
 use super::line_file::{LineFile, Unwritten};
 use super::lock;
 use super::rotate::RotatingFile;
-use crate::config::log::{LogConfig, LogTarget, Severity};
+use crate::config::log::{Format, LogConfig, LogTarget, Severity};
 
 /// Maximum number of lines in a queue.
 const QUEUE_LINES_MAX: usize = 8_192;
@@ -51,9 +51,9 @@ pub fn open(path: &std::path::Path) -> std::io::Result<File> {
 /// Returns etcd's message for the first output that cannot be opened.
 pub fn open_targets(config: &LogConfig) -> Result<Vec<Output>, String> {
     let targets = config.targets.iter().map(open_target);
-    match config.readable_on_terminals {
-        true => targets.map(|output| output.map(Output::readable)).collect(),
-        false => targets.collect(),
+    match config.format {
+        Format::Console => targets.map(|output| output.map(Output::readable)).collect(),
+        Format::Json => targets.collect(),
     }
 }
 
@@ -85,8 +85,7 @@ fn open_target(target: &LogTarget) -> Result<Output, String> {
 
 impl Output {
     /// Selects the format for people if the output is a terminal.
-    #[must_use]
-    pub fn readable(self) -> Self {
+    fn readable(self) -> Self {
         let terminal = match self {
             Output::Stderr => std::io::stderr().is_terminal(),
             Output::Stdout => std::io::stdout().is_terminal(),
