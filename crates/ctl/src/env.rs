@@ -54,7 +54,7 @@ pub fn apply(
                     );
                 }
             }
-            None if name == API && value == "3" => {}
+            None if name == API && (value == "2" || value == "3") => {}
             _ => console::log(
                 "warn",
                 "unrecognized environment variable",

@@ -1,8 +1,8 @@
 //! `etcdctl`: etcd's command line client.
 //!
-//! [`run`] selects the command set (version 3, or version 2 if `ETCDCTL_API=2`), finds the command in the table of
-//! [`commands`], and reads flags and environment variables. A module under [`cmd`] runs the command. A [`Failure`]
-//! becomes a line on standard error and an exit code.
+//! [`run`] selects the command set (version 3, or version 2 for its command lines if `ETCDCTL_API=2`), finds the command
+//! in the table of [`commands`], and reads flags and environment variables. A module under [`cmd`] runs the command. A
+//! [`Failure`] becomes a line on standard error and an exit code.
 
 mod child;
 mod cmd;
@@ -56,7 +56,7 @@ fn main() -> ExitCode {
             return ExitCode::from(exit::ERROR);
         }
     };
-    let version2 = std::env::var_os(env::API).is_some_and(|v| v == "2");
+    let version2 = std::env::var_os(env::API).is_some_and(|v| v == "2") && v2::accepts(&arguments);
     let result = runtime.block_on(async {
         if version2 {
             v2::run(&arguments).await

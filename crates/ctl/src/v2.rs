@@ -1,8 +1,9 @@
 //! The version 2 command set, for documents and scripts from the time when `ETCDCTL_API=2` was the default. `member
 //! …` and `cluster-health` print the output of version 2, but use the version 3 API. For any other version 2 command,
-//! the error names the version 3 command to use.
+//! the error names the version 3 command to use. [`grammar`] decides which command lines belong to version 2.
 
 mod changes;
+mod grammar;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,8 @@ use crate::cmd::{self, endpoint::is_denied};
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::go_text::parse_duration;
+use grammar::CommandLine;
+pub use grammar::accepts;
 
 const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
 /// Polling interval while an election runs.
@@ -40,7 +43,7 @@ Commands
   member update <ID> <peerURLs>   Changes a member's peer URLs
   cluster-health                  Checks every member
 
-Everything else is done with the version-3 commands: set ETCDCTL_API=3 and see \"etcdctl help\".
+A command line that is not valid in version 2 runs as version 3: see \"ETCDCTL_API=3 etcdctl help\".
 
 Global options
   --endpoints value       addresses of the members, with commas between
@@ -91,7 +94,7 @@ pub async fn run(arguments: &[Vec<u8>]) -> Result<(), Failure> {
     };
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match words[..] {
-        [] | ["help" | "h" | "--help" | "-h", ..] | ["member", "--help" | "-h", ..] => {
+        [] | ["help" | "h", ..] | ["member"] | ["member", "--help" | "-h"] => {
             console::out(HELP.as_bytes());
             Ok(())
         }
@@ -103,7 +106,6 @@ pub async fn run(arguments: &[Vec<u8>]) -> Result<(), Failure> {
         ["member", "add", ref rest @ ..] => changes::add(&options, rest).await,
         ["member", "remove", ref rest @ ..] => changes::remove(&options, rest).await,
         ["member", "update", ref rest @ ..] => changes::update(&options, rest).await,
-        ["member", "list", ..] => Err(Failure::new(exit::ERROR, "No arguments accepted")),
         ["cluster-health"] => cluster_health(&options, false).await,
         ["cluster-health", "--forever" | "-forever" | "-f" | "--f"] => {
             cluster_health(&options, true).await
@@ -112,12 +114,12 @@ pub async fn run(arguments: &[Vec<u8>]) -> Result<(), Failure> {
             exit::ERROR,
             "cluster-health takes no arguments but --forever",
         )),
-        [command, ref rest @ ..] => Err(pointer(command, rest.first().copied())),
+        [command, ..] => Err(pointer(command)),
     }
 }
 
 /// Returns the failure that names the version 3 command for a version 2 one.
-fn pointer(command: &str, next: Option<&str>) -> Failure {
+fn pointer(command: &str) -> Failure {
     let use_v3 = |instead: &str| {
         Failure::new(
             exit::ERROR,
@@ -126,88 +128,36 @@ fn pointer(command: &str, next: Option<&str>) -> Failure {
             ),
         )
     };
-    match (command, next) {
-        ("set" | "update", _) => use_v3("put <key> <value>"),
-        ("mk", _) => {
+    match command {
+        "set" | "update" => use_v3("put <key> <value>"),
+        "mk" => {
             use_v3("txn\", or to overwrite what is there \"ETCDCTL_API=3 etcdctl put <key> <value>")
         }
-        ("mkdir" | "setdir" | "updatedir", _) => use_v3("put <dir>/<key> <value>"),
-        ("rmdir", _) => use_v3("del --prefix <dir>/"),
-        ("ls", _) => use_v3("get --prefix --keys-only <dir>"),
-        ("get", _) => use_v3("get <key>"),
-        ("rm", _) => use_v3("del <key>"),
-        ("watch" | "exec-watch", _) => use_v3("watch <key>"),
-        ("backup", _) => use_v3("snapshot save <file>"),
-        ("user" | "role" | "auth", _) => use_v3(&format!("{command} …")),
-        ("member", _) => Failure::new(
-            exit::ERROR,
-            "ETCDCTL_API=2 has \"member list\", \"add\", \"remove\" and \"update\"; for promote set ETCDCTL_API=3",
-        ),
-        _ => {
-            let known = crate::commands::find(&crate::commands::COMMANDS, command);
-            let message = match known {
-                Some(v3) => format!(
-                    "ETCDCTL_API=2 is set, and \"{0}\" is a version-3 command: use \"ETCDCTL_API=3 etcdctl {0} …\"",
-                    v3.name
-                ),
-                None => format!(
-                    "no command \"{command}\"; ETCDCTL_API=2 has \"member\" and \"cluster-health\", ETCDCTL_API=3 all others"
-                ),
-            };
-            Failure::new(exit::ERROR, message)
-        }
+        "mkdir" | "setdir" | "updatedir" => use_v3("put <dir>/<key> <value>"),
+        "rmdir" => use_v3("del --prefix <dir>/"),
+        "ls" => use_v3("get --prefix --keys-only <dir>"),
+        "get" => use_v3("get <key>"),
+        "rm" => use_v3("del <key>"),
+        "watch" | "exec-watch" => use_v3("watch <key>"),
+        "backup" => use_v3("snapshot save <file>"),
+        _ => use_v3(&format!("{command} …")),
     }
 }
 
-/// Parses the global flags before the command. They may start with one or two dashes.
+/// Reads the global flags and the variables.
 fn parse(arguments: &[String]) -> Result<Start, Failure> {
-    let mut given: Vec<(String, String)> = Vec::new();
-    let mut rest = arguments.iter();
-    let mut words: Vec<String> = Vec::new();
-    while let Some(argument) = rest.next() {
-        if argument == "--" {
-            words.extend(rest.cloned());
-            break;
-        }
-        let Some(name) = argument.strip_prefix('-').filter(|n| !n.is_empty()) else {
-            words.push(argument.clone());
-            words.extend(rest.cloned());
-            break;
-        };
-        let name = name.strip_prefix('-').unwrap_or(name);
-        let (name, value) = match name.split_once('=') {
-            Some((name, value)) => (name, Some(value.to_owned())),
-            None => (name, None),
-        };
-        match name {
-            "help" | "h" => return Ok(Start::Help),
-            "version" | "v" => return Ok(Start::Version),
-            "debug" | "no-sync" | "insecure-discovery" => {}
-            "endpoints" | "endpoint" | "peers" | "C" | "timeout" | "total-timeout" | "output"
-            | "o" | "discovery-srv" | "D" | "cert-file" | "key-file" | "ca-file" | "username"
-            | "u" => {
-                let value = value.or_else(|| rest.next().cloned()).ok_or_else(|| {
-                    Failure::new(exit::ERROR, format!("flag needs an argument: -{name}"))
-                })?;
-                let name = match name {
-                    "C" | "peers" | "endpoint" => "endpoints",
-                    "u" => "username",
-                    "D" => "discovery-srv",
-                    name => name,
-                };
-                given.push((name.to_owned(), value));
-            }
-            name => {
-                return Err(Failure::new(
-                    exit::ERROR,
-                    format!("flag provided but not defined: -{name}"),
-                ));
-            }
-        }
-    }
+    let (given, words) = match grammar::split(arguments) {
+        Ok(CommandLine::Help) => return Ok(Start::Help),
+        Ok(CommandLine::Version) => return Ok(Start::Version),
+        Ok(CommandLine::Command { flags, words }) => (flags, words.to_vec()),
+        Err(error) => return Err(Failure::new(exit::ERROR, error)),
+    };
     let value = |name: &str| {
-        let found = given.iter().rev().find(|(n, v)| n == name && !v.is_empty());
-        found.map(|(_, value)| value.clone())
+        let found = given
+            .iter()
+            .rev()
+            .find(|(n, v)| *n == name && !v.is_empty());
+        found.map(|(_, value)| (*value).to_owned())
     };
     let limit = |name: &str, default: Duration| match value(name) {
         None => Ok(default),

@@ -296,11 +296,9 @@ fn version_2_commands_are_pointed_to_version_3() {
         (&["setdir", "a"], "put"),
         (&["backup"], "snapshot save"),
         (&["user", "list"], "user"),
-        (&["member", "promote", "a"], "ETCDCTL_API=3"),
-        (&["put", "a", "b"], "ETCDCTL_API=3"),
-        (&["endpoint", "status"], "ETCDCTL_API=3"),
-        (&["frobnicate"], "ETCDCTL_API=3"),
-        (&["--bogus", "member", "list"], "not defined"),
+        (&["get", "--quorum", "a"], "get <key>"),
+        (&["role", "grant", "r", "--path", "/a", "--rw"], "role"),
+        (&["--bogus", "cluster-health"], "not defined"),
     ] {
         let run = run(&ours(), &[("ETCDCTL_API", "2")], args, b"");
         assert_eq!((run.code, run.stdout.as_str()), (Some(1), ""), "{args:?}");

@@ -1,6 +1,9 @@
-//! `ETCDCTL_API=2 etcdctl member list` and `cluster-health` while members stop and start.
+//! `ETCDCTL_API=2 etcdctl member list` and `cluster-health` while members stop and start, and the command lines that
+//! run as version 3 in spite of the variable.
 
 use std::time::{Duration, Instant};
+
+use ferrite_testkit::{CertParams, Cluster, Pki};
 
 use crate::common::{Member, Run, cluster, eventually, oracle, ours, run};
 
@@ -212,4 +215,53 @@ fn members_go_and_move_in_the_words_of_version_2() {
         format!("Removed member {gone} from cluster\n")
     );
     eventually("two members", || ask(&["list"]).stdout.lines().count() == 2);
+}
+
+/// The container image sets `ETCDCTL_API=2`, and kubeadm's users type the commands of version 3 into it.
+#[tokio::test(flavor = "multi_thread")]
+async fn other_command_lines_run_as_version_3() {
+    let dir = tempfile::tempdir().unwrap();
+    let pki = Pki::new(dir.path(), "ca");
+    let server = pki.issue("server", &CertParams::hosts(&["127.0.0.1"]));
+    let cluster = Cluster::builder()
+        .encrypted_clients(pki.client(None))
+        .extra_args(&[
+            &format!("--cert-file={}", server.cert),
+            &format!("--key-file={}", server.key),
+        ])
+        .start()
+        .await;
+    let (ca, file) = (pki.ca(), dir.path().join("saved.db"));
+    let ask = |variables: &[(&str, &str)], line: &str| {
+        let line = format!("--endpoints {} {line}", cluster.member(0).endpoint());
+        let words: Vec<&str> = line.split(' ').collect();
+        let variables = [variables, &[("ETCDCTL_API", "2")]].concat();
+        let run = run(&ours(), &variables, &words, b"");
+        assert_eq!(run.code, Some(0), "{line}: {run:?}");
+        assert!(!run.logs.contains("ETCDCTL_API"), "{line}: {run:?}");
+        run.stdout + &run.stderr
+    };
+    let save = format!("snapshot save {}", file.display());
+    for (command, output) in [
+        (save.as_str(), "Snapshot saved"),
+        ("defrag", "Finished defragmenting"),
+        ("member list", ", started, "),
+        ("endpoint health", "is healthy"),
+        ("put k v", "OK"),
+        ("get k", "k\nv\n"),
+    ] {
+        for (variables, line) in [
+            (&[][..], format!("--cacert {ca} {command}")),
+            (&[], format!("{command} --cacert={ca}")),
+            (&[("ETCDCTL_CACERT", ca.as_str())], command.to_owned()),
+        ] {
+            let printed = ask(variables, &line);
+            assert!(printed.contains(output), "{line}: {printed}");
+        }
+    }
+    assert!(ask(&[], "help put").contains("--lease"));
+    // A flag or variable that only version 2 has keeps its output.
+    let (old, new) = (("ETCDCTL_CA_FILE", &ca[..]), ("ETCDCTL_CACERT", &ca[..]));
+    assert!(ask(&[old, new], "member list").contains("isLeader=true"));
+    assert!(ask(&[new], &format!("--ca-file {ca} member list")).contains("isLeader=true"));
 }
