@@ -9,6 +9,7 @@ mod compaction;
 mod configuration;
 mod crash;
 mod discovery;
+mod empty_range_end;
 mod errors;
 mod every_kind;
 mod failover;
