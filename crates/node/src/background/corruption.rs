@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ferrite_membership::Cluster;
+use ferrite_membership::{Cluster, Member};
 use ferrite_mvcc::{Error as StoreError, HashKv, Store};
 use ferrite_peer::{Dialer, HttpClient};
 use ferrite_proto::etcdserverpb::AlarmType;
+use futures_util::future::join_all;
 use http::{Method, StatusCode};
 
 use super::tasks;
@@ -59,36 +60,36 @@ struct HashKvReply {
 }
 
 impl PeerHashClient<'_> {
-    /// Requests the hash at a revision from every other member.
+    /// Requests the hash at a revision from all other members at the same time, so that their time limits do not add up.
     async fn hashes_at(&self, revision: i64) -> Vec<PeerHash> {
-        let mut peers = Vec::new();
+        let mut requests = Vec::new();
         for member in self.cluster.members.values() {
-            if member.id == self.member_id || member.peer_urls.is_empty() {
-                continue;
+            if member.id != self.member_id && !member.peer_urls.is_empty() {
+                requests.push(self.hash_of(member, revision));
             }
-            let mut reported = None;
-            for url in &member.peer_urls {
-                match self.hash_at(url, revision).await {
-                    Ok(found) => {
-                        reported = Some(found);
-                        break;
-                    }
-                    Err(error) => tracing::warn!(
-                        "local-member-id" = %hex(self.member_id),
-                        "remote-peer-id" = %hex(member.id),
-                        "requested-revision" = revision,
-                        "remote-peer-endpoint" = url,
-                        error,
-                        "failed hash kv request"
-                    ),
-                }
-            }
-            peers.push(PeerHash {
-                id: member.id,
-                hash: reported,
-            });
         }
-        peers
+        join_all(requests).await
+    }
+
+    async fn hash_of(&self, member: &Member, revision: i64) -> PeerHash {
+        let id = member.id;
+        for url in &member.peer_urls {
+            match self.hash_at(url, revision).await {
+                Ok(found) => {
+                    let hash = Some(found);
+                    return PeerHash { id, hash };
+                }
+                Err(error) => tracing::warn!(
+                    "local-member-id" = %hex(self.member_id),
+                    "remote-peer-id" = %hex(id),
+                    "requested-revision" = revision,
+                    "remote-peer-endpoint" = url,
+                    error,
+                    "failed hash kv request"
+                ),
+            }
+        }
+        PeerHash { id, hash: None }
     }
 
     async fn hash_at(&self, url: &str, revision: i64) -> Result<HashKv, String> {

@@ -14,6 +14,7 @@ use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_peer::{Dialer, HttpClient, get_json};
 use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest};
+use futures_util::future::join_all;
 use tokio::task::JoinSet;
 
 use crate::config::ETCD_VERSION;
@@ -153,12 +154,14 @@ pub fn major_minor(version: Version) -> String {
 
 /// The versions of all members, including this one. `None` means unknown and sorts first.
 async fn member_versions(node: &Node, cluster: &Cluster) -> Vec<Option<Version>> {
-    let mut versions = vec![Some(node.advertised_version())];
+    let mut requests = Vec::new();
     for member in cluster.members.values() {
         if member.id != node.member_id() {
-            versions.push(server_version(node, member).await);
+            requests.push(server_version(node, member));
         }
     }
+    let mut versions = vec![Some(node.advertised_version())];
+    versions.extend(join_all(requests).await);
     versions
 }
 
