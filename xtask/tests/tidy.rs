@@ -37,6 +37,7 @@ const PROGRAM_CRATES: &[&str] = &[
 /// Tools and tests. Nothing that ships depends on them.
 const NEVER_SHIPPED: &[&str] = &[
     "testkit",
+    "conditions",
     "dev",
     "codegen",
     "xtask",
@@ -67,6 +68,7 @@ const PURE: &[&str] = &[
 const UNSAFE: &[&str] = &[
     "testing/bench/src/procstat.rs",
     "testing/bench/src/servers.rs",
+    "testing/conditions/src/slow_disk.rs",
     "xtask/dev/src/sys.rs",
     "testing/fuzz/src/memory.rs",
     "crates/bolt/src/storage.rs",

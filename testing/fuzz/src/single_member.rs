@@ -247,7 +247,7 @@ impl SingleMember {
             });
         }
         self.log_in
-            .extend(effects.snapshot.into_iter().map(log::Input::Snapshot));
+            .extend(effects.snapshots.into_iter().map(log::Input::Snapshot));
         self.apply_in
             .extend(effects.committed.into_iter().map(apply::Input::Committed));
         if effects.continue_defrag {

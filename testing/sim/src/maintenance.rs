@@ -9,7 +9,7 @@ use ferrite_mvcc::{Backend, NoLeases, RestoreOptions, Store};
 use ferrite_node::database::metadata::DatabaseMetadata;
 use ferrite_node::stage::{apply, commit};
 
-use crate::member::name;
+use crate::member::{Call, Step, name};
 use crate::world::{Event, World};
 
 /// Most commits until a snapshot can be saved: one in progress, one with the caller's changes, and one that may begin
@@ -19,25 +19,6 @@ const SAVE_COMMITS_MAX: u64 = 3;
 const COPY_COMMITS_MAX: u64 = 60;
 /// Most calls that wait for one member.
 const CALLS_MAX: usize = 4;
-
-/// A call that a member has accepted.
-pub struct Call {
-    step: Step,
-    /// The member's applied index at the call.
-    applied: u64,
-    /// The member's commit index at the call. The call waits behind these entries.
-    committed: u64,
-    /// Commits since the step could begin.
-    commits: u64,
-}
-
-/// What a call waits for.
-enum Step {
-    FlushForSave(mpsc::Receiver<()>),
-    FlushForDefrag(mpsc::Receiver<()>),
-    /// The defragmentation with this ticket.
-    Copy(u64),
-}
 
 impl World {
     /// Calls a random member, and schedules the next call.

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use ferrite_node::Status;
@@ -25,7 +25,7 @@ use ferrite_watch::Limits as WatchLimits;
 
 use crate::clock::Clock;
 use crate::injected_bug::{InjectedBug, LyingFs};
-use crate::maintenance::Call;
+use crate::turns::Turns;
 use crate::plan::Plan;
 use crate::safety::{Shadow, shadow_of};
 
@@ -115,6 +115,28 @@ pub enum Unfinished<E> {
     Begun,
 }
 
+/// A call of `snapshot save` or `defrag` that a member has accepted.
+pub struct Call {
+    /// What it waits for.
+    pub step: Step,
+    /// The member's applied index at the call.
+    pub applied: u64,
+    /// The member's commit index at the call. The call waits behind these entries.
+    pub committed: u64,
+    /// Commits since the step could begin.
+    pub commits: u64,
+}
+
+/// What a call waits for.
+pub enum Step {
+    /// The flush before a snapshot.
+    FlushForSave(mpsc::Receiver<()>),
+    /// The flush before a defragmentation.
+    FlushForDefrag(mpsc::Receiver<()>),
+    /// The defragmentation with this ticket.
+    Copy(u64),
+}
+
 /// A running process.
 pub struct Running {
     /// The production stages.
@@ -145,6 +167,8 @@ pub struct Running {
     pub ids: IdGenerator,
     /// Requests whose clients wait for this member.
     pub waiting: BTreeSet<u64>,
+    /// The proposals of clients that wait for their turn or have it.
+    pub turns: Turns,
     /// Database transfers in progress.
     pub transfers: Arc<Transfers>,
     /// The log as the raft stage has last written it.
@@ -299,6 +323,7 @@ impl Member {
             applied: AppliedIndex::new(applied),
             ids,
             waiting: BTreeSet::new(),
+            turns: Turns::new(seed, now),
             transfers: Arc::new(Transfers::new(KEEP_LOG)),
             shadow,
             revision,
