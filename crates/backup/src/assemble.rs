@@ -25,11 +25,10 @@ const COMMIT_BYTES: usize = 32 << 20;
 /// Size of the page cache, in bytes. The databases are read and written in order.
 const CACHE_BYTES: usize = 4 << 20;
 /// Fill ratio of pages. Revisions are appended in order, so that full pages are never split again.
-const FILL: f64 = 0.9;
+const FILL: f64 = 1.0;
 /// Time to live of a lease that had ended when the run asked for it. Its keys then expire soon after the restore.
 const ENDED_TTL_SECONDS: i64 = 60;
-/// Time to live of a lease about which the backup knows nothing, if it knows no other lease either. It leaves an
-/// operator time to act on the warning.
+/// Minimum time to live of a lease about which the backup knows nothing. It leaves an operator time to act on the warning.
 const UNKNOWN_TTL_SECONDS: i64 = 86_400;
 
 /// The leases of a restored database.
@@ -37,8 +36,8 @@ const UNKNOWN_TTL_SECONDS: i64 = 86_400;
 pub struct Leases {
     /// The time to live of each lease in seconds, by ID.
     pub ttls: BTreeMap<i64, i64>,
-    /// The leases whose time to live is not in the backup. They get the longest one of the others, so that no key is
-    /// deleted too early.
+    /// The leases whose time to live is not in the backup. They get a day, or the longest one of the others, so that
+    /// no key is deleted too early.
     pub guessed: Vec<i64>,
 }
 
@@ -106,7 +105,7 @@ fn copy_other_buckets(from: &ReadTx, to: &mut WriteTx) -> Result<(), Error> {
 /// Applies the changes up to a revision to a snapshot, in a temporary file.
 ///
 /// # Errors
-/// The same as for [`database`].
+/// The same as for [`database()`].
 pub async fn replay(
     history: &mut History,
     chosen: &Chosen,
@@ -229,7 +228,7 @@ impl Replayed {
             leases.ttls.insert(id, ttl);
         }
         let longest = leases.ttls.values().max();
-        let guess = longest.map_or(UNKNOWN_TTL_SECONDS, |ttl| ENDED_TTL_SECONDS.max(*ttl));
+        let guess = longest.map_or(UNKNOWN_TTL_SECONDS, |ttl| UNKNOWN_TTL_SECONDS.max(*ttl));
         let guessed = leases.guessed.iter().map(|id| (*id, guess));
         leases.ttls.extend(guessed);
         Ok(leases)
@@ -311,8 +310,8 @@ mod tests {
     #[test]
     fn an_unknown_lease_is_named_and_does_not_end_early() {
         assert_eq!(leases(&[(1, 5), (2, 0), (3, 9)]), (vec![5, 60], vec![]));
-        assert_eq!(leases(&[(1, 900)]), (vec![900, 900], vec![2]));
-        assert_eq!(leases(&[(1, 5)]), (vec![5, 60], vec![2]));
+        assert_eq!(leases(&[(1, 90_000)]), (vec![90_000; 2], vec![2]));
+        assert_eq!(leases(&[(1, 5)]), (vec![5, 86_400], vec![2]));
         assert_eq!(leases(&[]), (vec![86_400; 2], vec![1, 2]));
     }
 }

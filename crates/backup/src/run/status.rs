@@ -186,8 +186,11 @@ impl Status {
         let lost = lock(&self.unrestorable).clone();
         let last = || lock(&self.last_report).clone();
         if let Some(Problem { text, .. }) = lost {
-            let detail = failure.unwrap_or_else(last);
-            let text = format!("the latest state cannot be restored: {text} ({detail})");
+            let detail = match failure.unwrap_or_else(last) {
+                detail if detail.is_empty() || detail.starts_with(&text) => String::new(),
+                detail => format!(" ({detail})"),
+            };
+            let text = format!("the latest state cannot be restored: {text}{detail}");
             return (false, text);
         }
         if let Some(failure) = failure {

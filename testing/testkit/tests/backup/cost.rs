@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use ferrite_testkit::{WAIT_TIMEOUT, eventually};
 use http::{Method, Response, StatusCode};
+use http_body_util::BodyExt;
 use s3s::Body;
 
 use crate::bucket::Server;
@@ -30,7 +31,11 @@ async fn a_store_that_refuses_gets_few_attempts_and_the_cluster_sends_one_snapsh
         counts[kind].fetch_add(1, Ordering::SeqCst);
         let mut refusal = Response::new(Body::empty());
         *refusal.status_mut() = StatusCode::FORBIDDEN;
-        Box::pin(async { Ok(refusal) })
+        Box::pin(async {
+            // An answer before the end of the upload can break the connection, and the client then repeats the request.
+            let _ = request.into_body().collect().await;
+            Ok(refusal)
+        })
     })
     .await;
     let backup = Backup::of(&cluster).at("s3://etcd/one", server.variables());

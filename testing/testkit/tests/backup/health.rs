@@ -145,8 +145,9 @@ async fn damaged_snapshots_do_not_replace_whole_ones() {
     let (cluster, client) = one_member().await;
     let backup = Backup::of(&cluster).with(&["--full-every=100ms"]);
     for value in ["1", "2", "3"] {
-        put(&client, "k", value).await;
-        backup.start().await.terminate().await;
+        let running = backup.start().await;
+        backup.saved(put(&client, "k", value).await).await;
+        running.terminate().await;
     }
     let mut fulls = backup.files("full-");
     let whole = fulls.remove(0);

@@ -106,6 +106,7 @@ async fn a_restore_says_if_the_auth_switch_could_not_be_saved() {
     let (cluster, client) = with_users(ServerKind::Ferrite).await;
     let backup = Backup::of(&cluster);
     let running = backup.start().await;
+    backup.saved(put(&client, "k", "open").await).await;
     enable_auth(&client).await;
     running.logs("a full snapshot has failed").await;
     // The watch has begun without a user, and goes on.
