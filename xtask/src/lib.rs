@@ -24,6 +24,7 @@ pub mod kubernetes;
 pub mod manifests;
 pub mod oracle;
 pub mod package;
+pub mod quick_tier;
 pub mod rerun;
 pub mod run;
 pub mod setup;

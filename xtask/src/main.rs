@@ -23,8 +23,16 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum What {
-    /// Run the whole test suite; the last line summarizes the results
+    /// Run the quick tests, or all; the last line summarizes the results
     Test {
+        /// Run the tests whose name has this word, also those that are not quick
+        word: Option<String>,
+        /// Run all tests, with etcd, foreign clients, containers and a browser; downloads them into target/
+        #[arg(long)]
+        all: bool,
+        /// Install missing system packages with apt-get; the default if the variable CI is set
+        #[arg(long, requires = "all")]
+        install: bool,
         /// Number of failures in earlier steps, which the last line includes
         #[arg(long, value_name = "N", default_value_t = 0)]
         failed_before: u64,
@@ -104,10 +112,19 @@ impl Packed {
 fn main() -> ExitCode {
     let answer = match Cli::parse().command {
         What::Test {
+            word,
+            all,
+            install,
             failed_before,
             with_check,
         } => {
-            return match suite::test(failed_before, with_check) {
+            let options = suite::Options {
+                word,
+                all,
+                install,
+                with_check,
+            };
+            return match suite::test(failed_before, &options) {
                 true => ExitCode::SUCCESS,
                 false => ExitCode::FAILURE,
             };

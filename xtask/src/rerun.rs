@@ -2,6 +2,8 @@
 //!
 //! On a busy machine, a test with too short a time limit can fail. That is a mistake in the test, but not in the
 //! change that is being tested. So the test counts as passed, and the summary lists it as flaky.
+//!
+//! A test for lost data or wrong order is not repeated: such a fault shows only now and then.
 
 use crate::tally::{Failure, Flaky, Tally};
 use crate::test_programs::Program;
@@ -9,13 +11,39 @@ use crate::test_programs::Program;
 /// With more failures than this, something is broken, and repeating them would take too long.
 const RERUNS_MAX: usize = 10;
 
+/// Directories whose tests are never repeated.
+const SAFETY_PROGRAMS: [&str; 11] = [
+    "crates/apply",
+    "crates/auth",
+    "crates/bolt",
+    "crates/lease",
+    "crates/membership",
+    "crates/mvcc",
+    "crates/raft",
+    "crates/wal",
+    "crates/watch",
+    "testing/shuttle_tests",
+    "testing/sim",
+];
+
+/// Modules of the process tests that are never repeated.
+const SAFETY_MODULES: [&str; 4] = ["crash::", "one_member::", "soak::", "watch_guarantees::"];
+
 /// Returns the failures to repeat.
 #[must_use]
-pub fn to_rerun(failures: Vec<(Program, Failure)>) -> Vec<(Program, Failure)> {
-    match failures.len() <= RERUNS_MAX {
-        true => failures,
-        false => Vec::new(),
+pub fn to_rerun(mut failures: Vec<(Program, Failure)>) -> Vec<(Program, Failure)> {
+    if failures.len() > RERUNS_MAX {
+        return Vec::new();
     }
+    failures.retain(|(program, failure)| {
+        !SAFETY_PROGRAMS
+            .iter()
+            .any(|path| program.source.starts_with(path))
+            && !SAFETY_MODULES
+                .iter()
+                .any(|module| failure.test.starts_with(module))
+    });
+    failures
 }
 
 /// Returns the arguments with which a test program runs only this test.
@@ -106,6 +134,19 @@ mod tests {
         let few = vec![(program(), failure("one")); RERUNS_MAX];
         assert_eq!(to_rerun(few.clone()), few);
         assert!(to_rerun(vec![(program(), failure("one")); RERUNS_MAX + 1]).is_empty());
+    }
+
+    #[test]
+    fn a_test_for_lost_data_gets_no_second_run() {
+        let of_the_log = Program {
+            source: "crates/wal/tests/crash.rs".into(),
+            ..program()
+        };
+        let failures = vec![
+            (program(), failure("crash::one")),
+            (of_the_log, failure("one")),
+        ];
+        assert!(to_rerun(failures).is_empty());
     }
 
     #[test]

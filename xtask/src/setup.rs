@@ -5,16 +5,30 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Once;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::error::{Error, Result};
 use crate::run::{run_visible, say, succeeds};
 use crate::{in_ci, root, target_dir};
 
+static MAY_INSTALL: AtomicBool = AtomicBool::new(true);
+
+/// Makes [`packages`] fail instead of changing the system.
+pub fn forbid_packages() {
+    MAY_INSTALL.store(false, Ordering::Relaxed);
+}
+
 /// Installs Debian packages without starting their services.
 ///
 /// # Errors
-/// This is not Debian, the user is not root, or the packages are not available.
+/// Installing is forbidden, this is not Debian, the user is not root, or the packages are not available.
 pub fn packages(names: &[&str]) -> Result<()> {
+    if !MAY_INSTALL.load(Ordering::Relaxed) {
+        return Err(Error::msg(format!(
+            "install the packages {}, or allow it with --install",
+            names.join(", ")
+        )));
+    }
     say(&format!("installing {} (apt-get)", names.join(" ")));
     if !succeeds("apt-get", &["--version"]) {
         return Err(Error::msg(format!(

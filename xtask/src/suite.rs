@@ -1,6 +1,4 @@
-//! The whole test suite: every test program of the workspace with everything the tests need, and the
-//! user's walkthrough, on loopback and, where a Docker engine answers, in containers. What fails is run
-//! once more alone, at the end.
+//! Runs the test programs of the workspace and the user's walkthrough: the quick tier, or all of them with everything that they need.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -15,7 +13,7 @@ use crate::rerun;
 use crate::run::{cargo, line_of, say, say_time_since, succeeds};
 use crate::tally::{Failure, Reader, Tally};
 use crate::test_programs::{self, Program};
-use crate::{in_ci, kubernetes, oracle, root, setup, target_dir, walkthroughs};
+use crate::{in_ci, kubernetes, oracle, quick_tier, root, setup, target_dir, walkthroughs};
 
 /// What building and running the tests may take in CI; on two cores they take some thirty minutes.
 const LIMIT: Duration = Duration::from_secs(3300);
@@ -43,19 +41,55 @@ const BACKGROUND_TESTS: [(&str, &str); 2] = [
 /// Seeds of the simulator in a run of the suite: some fifty seconds on two idle cores.
 const SIMULATIONS: &str = "2000";
 
-/// Runs everything. `failed_before`: failures of earlier steps, for the summary. With `with_check`, `cargo xtask check` runs too,
-/// in the processor time that the tests leave.
+/// What `--all` needs beyond the workspace.
+const NEEDS: &str = "\
+all tests need these programs, which are downloaded into target/ if they are missing:
+  etcd 3.7, 3.5 and 3.4; clients in Go, Java, Python and Rust; the servers of Kubernetes
+and these system packages, which are installed only with --install or in CI:
+  docker.io, docker-compose, debootstrap, chromium, openssl, curl, python3-pip, protobuf-compiler, etcd-client";
+
+/// Selects the tests.
+#[derive(Debug, Default, Clone)]
+pub struct Options {
+    /// Run only the tests whose name has this word, in all test programs.
+    pub word: Option<String>,
+    /// Run all tests, and fetch what they need. Otherwise only the quick tier runs.
+    pub all: bool,
+    /// Install missing system packages, also outside CI.
+    pub install: bool,
+    /// Run `cargo xtask check` too, in the processor time that the tests leave.
+    pub with_check: bool,
+}
+
+impl Options {
+    /// Returns the name filters for a test program; `None` if it does not run.
+    fn filters(&self, program: &Program) -> Option<Vec<&str>> {
+        match &self.word {
+            Some(word) => Some(vec![word]),
+            None if self.all => Some(Vec::new()),
+            None => quick_tier::filters(&program.source).map(<[_]>::to_vec),
+        }
+    }
+}
+
+/// Runs the tests. `failed_before`: failures of earlier steps, for the summary.
 ///
 /// The last line printed is `N passed, N failed, N skipped`; true if nothing failed.
 #[must_use]
-pub fn test(failed_before: u64, with_check: bool) -> bool {
+pub fn test(failed_before: u64, options: &Options) -> bool {
     let start = Instant::now();
     let mut tally = Tally {
         failed: failed_before,
         ..Tally::default()
     };
-    if let Err(why) = all(with_check, &mut tally) {
+    if let Err(why) = run(options, &mut tally) {
         say(&format!("FAILED: {why}"));
+        tally.failed += 1;
+    }
+    if let Some(word) = &options.word
+        && tally.passed + tally.failed + tally.skipped == 0
+    {
+        say(&format!("FAILED: no test has {word:?} in its name"));
         tally.failed += 1;
     }
     for flaky in &tally.flaky {
@@ -85,9 +119,17 @@ pub fn test(failed_before: u64, with_check: bool) -> bool {
     tally.failed == 0
 }
 
-fn all(with_check: bool, tally: &mut Tally) -> Result<()> {
+fn run(options: &Options, tally: &mut Tally) -> Result<()> {
+    let installs = options.all && (options.install || in_ci());
+    if !installs {
+        setup::forbid_packages();
+    }
+    if options.all {
+        say(NEEDS);
+    }
+    let is_complete = options.all && options.word.is_none();
     // Kept until the suite ends: the tests of packages need the engine as well as the walkthrough.
-    let _engine = match in_ci() && !engine::is_running() {
+    let _engine = match installs && !engine::is_running() {
         true => engine::start()
             .inspect_err(|why| {
                 say(&format!("FAILED: {why}"));
@@ -98,7 +140,10 @@ fn all(with_check: bool, tally: &mut Tally) -> Result<()> {
     };
     // Each of the two leaves a core idle for minutes, so they run side by side.
     let (tests, others) = std::thread::scope(|scope| {
-        let others = scope.spawn(others_programs);
+        let others = scope.spawn(|| match options.all {
+            true => others_programs(),
+            false => Ok(Vec::new()),
+        });
         (test_programs::build(), others.join())
     });
     let tests = tests?;
@@ -111,10 +156,12 @@ fn all(with_check: bool, tally: &mut Tally) -> Result<()> {
         show: print,
     };
     // First, because the check holds cargo's lock on the same build directory.
-    suite.examples(tally)?;
-    let check = with_check.then(|| suite.check()).transpose()?;
-    let simulations = suite.simulations()?;
-    let failures = match suite.programs(tests, tally) {
+    if is_complete {
+        suite.examples(tally)?;
+    }
+    let check = options.with_check.then(|| suite.check()).transpose()?;
+    let simulations = is_complete.then(|| suite.simulations()).transpose()?;
+    let failures = match suite.programs(tests, options, tally) {
         Ok(failures) => failures,
         Err(why) => {
             say(&format!("FAILED: {why}"));
@@ -122,9 +169,14 @@ fn all(with_check: bool, tally: &mut Tally) -> Result<()> {
             Vec::new()
         }
     };
-    walkthroughs::run(&ours, tally);
+    if options.word.is_none() {
+        walkthroughs::on_loopback(&ours, tally);
+    }
+    if is_complete {
+        walkthroughs::in_containers(&ours, tally);
+    }
     // These do not depend on what else runs, so a second run would have the same result.
-    for running in [Some(simulations), check].into_iter().flatten() {
+    for running in [simulations, check].into_iter().flatten() {
         suite.ended(running, tally)?;
     }
     // Last, so that nothing else runs.
@@ -157,8 +209,7 @@ fn others_programs() -> Result<Vec<(&'static str, PathBuf)>> {
             "what the guides' commands need is not all here: {why}"
         ));
     }
-    if in_ci()
-        && !succeeds("chromium", &["--version"])
+    if !succeeds("chromium", &["--version"])
         && let Err(why) = setup::packages(&["chromium"])
     {
         say(&format!("the console's tests have no browser: {why}"));
@@ -177,27 +228,40 @@ struct Suite {
 }
 
 impl Suite {
-    /// Runs all test programs; the tests that failed.
-    fn programs(&self, tests: Vec<Program>, tally: &mut Tally) -> Result<Vec<(Program, Failure)>> {
+    /// Runs the selected test programs; the tests that failed.
+    fn programs(
+        &self,
+        tests: Vec<Program>,
+        options: &Options,
+        tally: &mut Tally,
+    ) -> Result<Vec<(Program, Failure)>> {
         let mut failures = Vec::new();
         let mut beside = Vec::new();
         let mut others = Vec::new();
         for program in tests {
+            let Some(filters) = options.filters(&program) else {
+                continue;
+            };
+            if options
+                .word
+                .as_ref()
+                .is_some_and(|word| !program.has_test(word))
+            {
+                continue;
+            }
+            let mut command = program.command();
+            command.arg("--show-output").args(filters);
             match (BACKGROUND_TESTS.iter()).find(|(source, _)| program.source == Path::new(source))
             {
                 Some((_, nice)) => {
-                    let mut command = program.command();
-                    command.arg("--show-output");
                     let log = format!("{}.log", program.source.display()).replace('/', "-");
                     beside.push((self.start_in_background(&command, nice, &log)?, program));
                 }
-                None => others.push(program),
+                None => others.push((program, command)),
             }
         }
-        for program in others {
+        for (program, mut command) in others {
             say(&format!("{}", program.source.display()));
-            let mut command = program.command();
-            command.arg("--show-output");
             let at_once =
                 (TESTS_AT_ONCE.iter()).find(|(source, _)| program.source == Path::new(source));
             if let Some((_, threads)) = at_once {

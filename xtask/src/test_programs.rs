@@ -40,6 +40,16 @@ impl Program {
             .env("CARGO_MANIFEST_DIR", &self.package);
         command
     }
+
+    /// Whether it has a test with this word in its name. A program that cannot list its tests is run, so that it fails.
+    #[must_use]
+    pub fn has_test(&self, word: &str) -> bool {
+        let listed = self
+            .command()
+            .args(["--list", "--format=terse", word])
+            .output();
+        !listed.is_ok_and(|listed| listed.status.success() && listed.stdout.is_empty())
+    }
 }
 
 /// Returns the directory with the programs that tests start, such as `etcd` and `etcdctl`.

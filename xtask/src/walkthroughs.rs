@@ -8,13 +8,18 @@ use crate::run::{run_visible, say, succeeds};
 use crate::tally::Tally;
 use crate::{engine, setup};
 
-/// Runs both walkthroughs with the programs in this directory, and counts each as one test.
-pub fn run(programs: &Path, tally: &mut Tally) {
-    let dev = programs.join("ferrite-dev");
-    let mut loopback = Command::new(&dev);
+/// The image of the walkthrough in containers. The user's own image has another tag.
+const IMAGE: &str = "ferrite-etcd:test";
+
+/// Runs the walkthrough on loopback with the programs in this directory, and counts it as one test.
+pub fn on_loopback(programs: &Path, tally: &mut Tally) {
+    let mut loopback = Command::new(programs.join("ferrite-dev"));
     loopback.args(["walkthrough", "--loopback", "--bin-dir"]);
     tally.step(passes(loopback.arg(programs)));
+}
 
+/// The same in containers.
+pub fn in_containers(programs: &Path, tally: &mut Tally) {
     if !engine::is_running() {
         let reason = "the walkthrough in containers: no Docker engine answers on this machine";
         return tally.skip(reason);
@@ -23,8 +28,15 @@ pub fn run(programs: &Path, tally: &mut Tally) {
         say(&why.to_string());
         return tally.step(false);
     }
-    let mut docker = Command::new(&dev);
-    docker.args(["walkthrough", "--docker", "--build", "--bin-dir"]);
+    let mut docker = Command::new(programs.join("ferrite-dev"));
+    docker.args([
+        "walkthrough",
+        "--docker",
+        "--build",
+        "--image",
+        IMAGE,
+        "--bin-dir",
+    ]);
     tally.step(passes(docker.arg(programs)));
 }
 

@@ -253,8 +253,9 @@ fn modules_do_not_import_each_other() {
 }
 
 #[test]
-fn deliberate_mistakes_are_few_and_in_no_program_that_ships() {
+fn injected_bugs_are_few_and_in_no_program_that_ships() {
     let mut broken = Vec::new();
+    let mut all_hooks = 0;
     for (name, text) in texts() {
         if name.ends_with("/Cargo.toml") {
             let simulator = name == "testing/sim/Cargo.toml";
@@ -272,12 +273,14 @@ fn deliberate_mistakes_are_few_and_in_no_program_that_ships() {
                 }
             }
         } else if name.ends_with(".rs") && name.contains("/src/") && !name.contains("/sim/") {
-            let hooks = text.matches(concat!("muta", "tion!(\"")).count();
+            let hooks = text.matches(concat!("injected_", "bug!(\"")).count();
+            all_hooks += hooks;
             if hooks > 4 && !name.starts_with("crates/injected_bugs/") {
                 broken.push(format!("{name}: {hooks} mistakes in one file"));
             }
         }
     }
+    assert!(all_hooks > 20, "only {all_hooks} injected bugs were found");
     report(
         "only the simulator's own builds can make mistakes on purpose, few in a file",
         &broken,

@@ -37,6 +37,9 @@ impl Group {
             segment_bytes: 3_000,
             quota_bytes: None,
             pre_vote: true,
+            // Only `save_database` starts a commit.
+            snapshot_count: 10_000,
+            batch_bytes: 1 << 20,
             ..Plan::draw(&mut Prng::new(1))
         };
         let now = Instant::now();

@@ -1,5 +1,5 @@
 //! Runs whole clusters with production stages for many seeds. No checker may find a violation, whatever faults
-//! happen. By default there are only a few seeds; `cargo xtask test` sets `FERRITE_SIM_SEEDS` and uses an optimized
+//! happen. By default there are only a few seeds; `cargo xtask test --all` sets `FERRITE_SIM_SEEDS` and uses an optimized
 //! build.
 #![allow(clippy::print_stdout)] // the figures are what whoever runs it wants to see
 

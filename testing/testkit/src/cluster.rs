@@ -1,5 +1,6 @@
 //! A cluster of members, and the operations on the cluster as a whole.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -260,6 +261,7 @@ impl Builder {
                     data_dir,
                     log_dir: dir.path().to_owned(),
                     variables: self.variables.clone(),
+                    client_threads: client_threads(index),
                     descriptors: self.descriptors,
                     disk: (self.sync_time).map(|time| SlowDisk::new(time).expect("a slow disk")),
                     arguments,
@@ -291,6 +293,14 @@ impl Builder {
         cluster.start_all().await;
         cluster
     }
+}
+
+/// Chooses a member's number of client threads from the name of the test and `FERRITE_SEED`, whatever the machine's cores.
+fn client_threads(member: usize) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    let seed = std::env::var_os("FERRITE_SEED");
+    (std::thread::current().name(), seed, member).hash(&mut hasher);
+    1 + hasher.finish() % 8
 }
 
 fn loopback(port: u16, encrypted: bool) -> String {

@@ -25,6 +25,8 @@ pub struct Member {
     pub(crate) log_dir: PathBuf,
     /// Environment variables of the process.
     pub(crate) variables: Vec<(String, String)>,
+    /// Number of threads on which Ferrite serves clients, unless `variables` set it.
+    pub(crate) client_threads: u64,
     /// The limit of open files, if there is one.
     pub(crate) descriptors: Option<u64>,
     /// Delays the syncs of the process, if the test has asked for that.
@@ -179,6 +181,10 @@ impl Member {
             }
         };
         run::clean(&mut command);
+        if state.kind == ServerKind::Ferrite {
+            // Half of the processors serve clients.
+            command.env("GOMAXPROCS", (2 * self.client_threads).to_string());
+        }
         command.envs(self.variables.iter().map(|(name, value)| (name, value)));
         command.envs(variables.iter().copied());
         let kind = state.kind;

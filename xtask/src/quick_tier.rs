@@ -1,0 +1,62 @@
+//! The tests that `cargo xtask test` runs without `--all`. They need nothing but the workspace, and take a few minutes.
+
+use std::path::Path;
+
+/// Test programs of which the quick tier runs only the tests with these words in their names. They start real processes.
+const SELECTED: [(&str, &[&str]); 1] = [(
+    "testing/testkit/tests/processes/main.rs",
+    &[
+        "auth::users_survive_kill_9",
+        "crash::kill_9_of_one_two_and_all_under_load",
+        "json_gateway::every_route_leads_to_its_call",
+        "leases::followers_pass_renewals_and_questions_on",
+        "maintenance::a_snapshot_comes_in_pieces",
+        "membership_changes::a_learner_that_serves_clients",
+        "one_member::acknowledged_writes_survive_kill_9",
+    ],
+)];
+
+/// Test programs, or their directories, that take long, or that need the programs of other projects.
+const LEFT_OUT: [&str; 11] = [
+    "crates/bolt/tests/corrupt.rs",
+    "crates/bolt/tests/oracle.rs",
+    "crates/bolt/tests/scale.rs",
+    "crates/console/tests",
+    "crates/ctl/tests",
+    "crates/peer/tests/oracle.rs",
+    "crates/utl/tests",
+    "crates/wal/tests/oracle.rs",
+    "testing/difftest/tests",
+    "testing/fuzz/tests",
+    "testing/testkit/tests",
+];
+
+/// Returns the name filters for the test program with this source; none for all its tests. `None` if it is left out.
+#[must_use]
+pub fn filters(source: &Path) -> Option<&'static [&'static str]> {
+    match SELECTED.iter().find(|(path, _)| source == Path::new(path)) {
+        Some((_, words)) => Some(words),
+        None => (!LEFT_OUT.iter().any(|path| source.starts_with(path))).then_some(&[]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::root;
+
+    #[test]
+    fn every_path_and_every_selected_test_exists() {
+        for path in LEFT_OUT {
+            assert!(root().join(path).exists(), "{path}");
+        }
+        for (source, words) in SELECTED {
+            for word in words {
+                let (module, test) = word.split_once("::").expect("a module and a test");
+                let file = root().join(source).with_file_name(format!("{module}.rs"));
+                let text = std::fs::read_to_string(file).expect("the module exists");
+                assert!(text.contains(&format!("fn {test}")), "{word}");
+            }
+        }
+    }
+}
