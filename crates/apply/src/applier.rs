@@ -486,10 +486,11 @@ impl Applier {
         } else if let Some(delete) = &request.delete_range {
             self.unless_corrupt(corrupt, |state| {
                 state.permit_with_leases(request, |may| may.delete_range(delete))?;
+                let mut deferred = kv::Deferred::default();
                 let (response, changes) =
-                    kv::apply_delete_range(&state.store, delete, &mut state.lessor)?;
+                    kv::apply_delete_range(&state.store, delete, &mut state.lessor, &mut deferred)?;
                 state.changes = changes;
-                Ok(Response::DeleteRange(response))
+                Ok(Response::DeleteRange(response).with(deferred))
             })
         } else if let Some(range) = &request.range {
             self.unless_corrupt(corrupt, |state| {
@@ -562,10 +563,11 @@ impl Applier {
     }
 
     fn txn(&mut self, request: &pb::TxnRequest, skip_ranges: bool) -> Result<Response, ApplyError> {
-        let (response, changes) =
-            kv::apply_txn(&self.store, request, &mut self.lessor, skip_ranges)?;
+        let mut deferred = kv::Deferred::default();
+        let wanted = (!skip_ranges).then_some(&mut deferred);
+        let (response, changes) = kv::apply_txn(&self.store, request, &mut self.lessor, wanted)?;
         self.changes = changes;
-        Ok(Response::Txn(response))
+        Ok(Response::Txn(response).with(deferred))
     }
 
     fn grant(

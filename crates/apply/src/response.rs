@@ -1,6 +1,7 @@
 //! Responses to applied requests.
 
 use ferrite_auth::AuthResponse;
+use ferrite_mvcc::kv::Deferred;
 use ferrite_proto::etcdserverpb as pb;
 
 /// The response to one applied request. Its header contains at most the revision; the server adds the cluster, member
@@ -15,6 +16,8 @@ pub enum Response {
     DeleteRange(pb::DeleteRangeResponse),
     /// Response to a transaction.
     Txn(pb::TxnResponse),
+    /// Response to a delete or a transaction, and the pairs that it lacks.
+    Partial(Box<Response>, Deferred),
     /// Response to a compaction. The second field tells whether the client waits until the compaction is complete on
     /// disk.
     Compaction(pb::CompactionResponse, bool),
@@ -37,4 +40,22 @@ pub enum Response {
     Members(Vec<pb::Member>),
     /// Response to a request that changes the cluster's attributes.
     Empty,
+}
+
+impl Response {
+    /// Adds the deferred pairs, if there are any.
+    pub(crate) fn with(self, deferred: Deferred) -> Self {
+        match deferred.is_empty() {
+            true => self,
+            false => Response::Partial(Box::new(self), deferred),
+        }
+    }
+
+    /// Separates the response from its deferred pairs.
+    pub fn into_parts(self) -> (Response, Deferred) {
+        match self {
+            Response::Partial(response, deferred) => (*response, deferred),
+            whole => (whole, Deferred::default()),
+        }
+    }
 }

@@ -24,6 +24,7 @@ mod page_file;
 mod read;
 mod rebuild;
 mod shared;
+mod split;
 mod storage;
 mod tree;
 mod walk;

@@ -9,6 +9,7 @@ use crate::format::{BUCKET_HEADER, DEPTH_MAX, ELEMENT, ELEMENT_BUCKET, PAGE_HEAD
 use crate::freelist::Run;
 use crate::page::{Item, Kind, Page, encode_branch, encode_leaf};
 use crate::shared::{Inner, Pin};
+use crate::split::{pack, split};
 use crate::tree::Root;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -272,7 +273,7 @@ impl<'a> Rebuild<'a> {
         Ok(Some(Node::Branch { entries, shrunk }))
     }
 
-    /// Appends a child, and merges it with the previous one if either is underfull; returns whether it did.
+    /// Appends a child, and merges it with the previous one if either is underfull or both have shrunk; returns whether it did.
     fn push_merging(&mut self, entries: &mut Vec<Entry>, entry: Entry) -> Result<bool, Error> {
         let thin = |e: &Entry| matches!(e, Entry::Dirty(n) if n.is_underfull(self.page_size));
         let must = |e: &Entry| matches!(e, Entry::Dirty(n) if n.must_merge());
@@ -280,7 +281,9 @@ impl<'a> Rebuild<'a> {
             entries.push(entry);
             return Ok(false);
         };
-        if !thin(last) && !thin(&entry) {
+        // Neighbours that have both lost elements are rewritten anyway. Together they need less padding.
+        let shrunk = |e: &Entry| matches!(e, Entry::Dirty(Node::Leaf { shrunk: true, .. }));
+        if !(thin(last) || thin(&entry) || (shrunk(last) && shrunk(&entry))) {
             entries.push(entry);
             return Ok(false);
         }
@@ -377,7 +380,11 @@ impl<'a> Rebuild<'a> {
     fn spill(&mut self, node: Node, fill: f64) -> Result<Vec<(Bytes, u64)>, Error> {
         match node {
             Node::Leaf { items, .. } => {
-                let ranges = split(items.len(), self.page_size, fill, 1, |i| items[i].size());
+                let size_of = |i: usize| items[i].size();
+                let ranges = match fill < 1.0 {
+                    true => split(items.len(), self.page_size, fill, 1, size_of),
+                    false => pack(items.len(), self.page_size, size_of),
+                };
                 self.splits += ranges.len() as u64 - 1;
                 let mut out = Vec::with_capacity(ranges.len());
                 for (start, end) in ranges {
@@ -527,59 +534,4 @@ fn apply_leaf(page: Option<&Page>, ops: &[TreeOp]) -> Result<Option<Node>, Error
         items.extend((next..count).map(|i| item(page, i)));
     }
     Ok(Some(Node::Leaf { items, shrunk }))
-}
-
-/// Splits `n` elements into pages. If they do not fit into one page, fills each page up to `fill`, with at least
-/// `min` elements, until the rest fits.
-fn split(
-    n: usize,
-    page_size: usize,
-    fill: f64,
-    min: usize,
-    size_of: impl Fn(usize) -> usize,
-) -> Vec<(usize, usize)> {
-    let threshold = (page_size as f64 * fill) as usize;
-    let mut rest: usize = (0..n).map(&size_of).sum();
-    let mut ranges = Vec::new();
-    let mut start = 0;
-    while PAGE_HEADER + rest > page_size && n - start >= 2 * min {
-        let mut used = PAGE_HEADER;
-        let mut i = start;
-        while i < n - min {
-            let size = size_of(i);
-            if i - start >= min && used + size > threshold {
-                break;
-            }
-            used += size;
-            i += 1;
-        }
-        ranges.push((start, i));
-        rest -= used - PAGE_HEADER;
-        start = i;
-    }
-    ranges.push((start, n));
-    ranges
-}
-
-#[cfg(test)]
-mod tests {
-    use super::split;
-
-    #[test]
-    fn what_fits_is_not_split_and_the_rest_is_filled_as_asked() {
-        assert_eq!(split(0, 4096, 0.5, 1, |_| 0), [(0, 0)]);
-        assert_eq!(split(40, 4096, 0.5, 1, |_| 100), [(0, 40)]);
-        assert_eq!(split(50, 4096, 0.5, 1, |_| 100), [(0, 20), (20, 50)]);
-        assert_eq!(split(50, 4096, 0.9, 1, |_| 100), [(0, 36), (36, 50)]);
-    }
-
-    #[test]
-    fn a_large_element_stands_alone_and_branches_keep_two() {
-        let sizes = [10_000, 50, 60, 20_000];
-        assert_eq!(
-            split(4, 4096, 0.5, 1, |i| sizes[i]),
-            [(0, 1), (1, 3), (3, 4)]
-        );
-        assert_eq!(split(5, 4096, 0.5, 2, |_| 5000), [(0, 2), (2, 5)]);
-    }
 }

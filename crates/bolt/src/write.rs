@@ -318,8 +318,8 @@ impl BucketMut<'_> {
         self.state.sequence
     }
 
-    /// Sets the fill ratio of pages after a split in this transaction: 0.1 to 1.0, by default 0.5. Use a high value
-    /// if keys are appended in order.
+    /// Sets the fill ratio of pages after a split in this transaction: 0.1 to 1.0, by default 0.5. Use 1.0
+    /// if keys are appended in order: leaves then also get the length that needs little padding.
     pub fn set_fill_percent(&mut self, fill: f64) {
         self.state.fill = fill.clamp(0.1, 1.0);
     }

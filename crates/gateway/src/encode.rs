@@ -25,79 +25,145 @@ pub enum JsonTarget {
 /// The bytes are not a valid message.
 pub fn to_json(bytes: &[u8], message: &Message, form: JsonTarget) -> Result<Vec<u8>, JsonError> {
     let mut out = Vec::with_capacity(64 + bytes.len() + bytes.len() / 2);
-    let for_html = form == JsonTarget::Line;
-    if for_html {
-        out.extend_from_slice(b"{\"result\":");
-    }
-    let written = write(&mut out, bytes, message, for_html, DEPTH_MAX);
-    written.ok_or_else(|| {
-        JsonError::Invalid("proto: cannot parse invalid wire-format data".to_owned())
-    })?;
-    if for_html {
-        out.extend_from_slice(b"}\n");
-    }
-    Ok(out)
+    let mut encoder = JsonEncoder::begin(message, bytes.len(), form, &mut out);
+    encoder.write(bytes, &mut out)?;
+    encoder.is_complete().then_some(out).ok_or_else(invalid)
 }
 
-fn write(
-    out: &mut Vec<u8>,
-    mut bytes: &[u8],
-    message: &Message,
-    for_html: bool,
-    depth: usize,
-) -> Option<()> {
-    let depth = depth.checked_sub(1)?;
-    out.push(b'{');
-    // Number of the repeated field whose JSON array is still open.
-    let mut open: Option<u32> = None;
-    let mut first = true;
-    while !bytes.is_empty() {
-        let key = varint(&mut bytes)?;
-        let value = value(&mut bytes, key & 7)?;
-        let Some(field) = message.by_number(key >> 3) else {
-            continue;
-        };
-        if open == Some(field.number) {
-            out.push(b',');
-        } else {
-            if open.take().is_some() {
-                out.push(b']');
+fn invalid() -> JsonError {
+    JsonError::Invalid("proto: cannot parse invalid wire-format data".to_owned())
+}
+
+/// Converts a message to JSON while its bytes arrive.
+pub struct JsonEncoder<'a> {
+    /// The messages whose objects are not closed, the outermost first.
+    open: Vec<OpenMessage<'a>>,
+    form: JsonTarget,
+}
+
+struct OpenMessage<'a> {
+    schema: &'a Message,
+    /// Number of bytes after the last field that was begun.
+    remaining: usize,
+    last_field: Option<&'a Field>,
+}
+
+impl<'a> JsonEncoder<'a> {
+    /// Begins a message of `length` bytes.
+    pub fn begin(schema: &'a Message, length: usize, form: JsonTarget, out: &mut Vec<u8>) -> Self {
+        if form == JsonTarget::Line {
+            out.extend_from_slice(b"{\"result\":");
+        }
+        let open = vec![OpenMessage::begin(schema, length, out)];
+        JsonEncoder { open, form }
+    }
+
+    /// Whether the whole message is converted.
+    pub fn is_complete(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// Converts the values that are complete in `bytes`. Returns the number of bytes that it has used.
+    ///
+    /// # Errors
+    /// The bytes are not a valid message.
+    pub fn write(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<usize, JsonError> {
+        let is_line = self.form == JsonTarget::Line;
+        let mut used = 0;
+        while let Some(message) = self.open.last_mut() {
+            if message.remaining == 0 {
+                message.end_array(out);
+                out.push(b'}');
+                self.open.pop();
+                if is_line && self.open.is_empty() {
+                    out.extend_from_slice(b"}\n");
+                }
+                continue;
             }
-            if !std::mem::take(&mut first) {
-                out.push(b',');
-            }
-            text::write(out, field.name, false);
-            out.push(b':');
-            if field.repeated {
-                out.push(b'[');
-                open = Some(field.number);
+            let mut rest = &bytes[used..];
+            let Some((field, value)) = next_field(&mut rest, message.schema) else {
+                return match bytes.len() - used < message.remaining {
+                    true => Ok(used),
+                    false => Err(invalid()),
+                };
+            };
+            let read = bytes.len() - rest.len() - used;
+            used += read;
+            message.remaining = message.remaining.checked_sub(read).ok_or_else(invalid)?;
+            let Some(field) = field else { continue };
+            message.begin_value(field, out);
+            match value {
+                Value::Message(schema, length) => {
+                    message.remaining =
+                        message.remaining.checked_sub(length).ok_or_else(invalid)?;
+                    if self.open.len() == DEPTH_MAX {
+                        return Err(invalid());
+                    }
+                    self.open.push(OpenMessage::begin(schema, length, out));
+                }
+                value => write_value(out, field, value, is_line).ok_or_else(invalid)?,
             }
         }
-        write_value(out, field, value, for_html, depth)?;
+        Ok(used)
     }
-    if open.is_some() {
-        out.push(b']');
+}
+
+impl<'a> OpenMessage<'a> {
+    fn begin(schema: &'a Message, length: usize, out: &mut Vec<u8>) -> Self {
+        out.push(b'{');
+        OpenMessage {
+            schema,
+            remaining: length,
+            last_field: None,
+        }
     }
-    out.push(b'}');
-    Some(())
+
+    /// Writes what precedes a value of this field.
+    fn begin_value(&mut self, field: &'a Field, out: &mut Vec<u8>) {
+        if field.repeated
+            && self
+                .last_field
+                .is_some_and(|last| last.number == field.number)
+        {
+            return out.push(b',');
+        }
+        self.end_array(out);
+        if self.last_field.replace(field).is_some() {
+            out.push(b',');
+        }
+        text::write(out, field.name, false);
+        out.extend_from_slice(if field.repeated { b":[" } else { b":" });
+    }
+
+    fn end_array(&self, out: &mut Vec<u8>) {
+        if self.last_field.is_some_and(|last| last.repeated) {
+            out.push(b']');
+        }
+    }
 }
 
 enum Value<'a> {
     Number(u64),
     Bytes(&'a [u8]),
+    /// A nested message of this length follows.
+    Message(&'static Message, usize),
 }
 
-fn value<'a>(bytes: &mut &'a [u8], kind: u64) -> Option<Value<'a>> {
-    match kind {
-        0 => Some(Value::Number(varint(bytes)?)),
-        2 => {
-            let length = usize::try_from(varint(bytes)?).ok()?;
-            let (piece, rest) = bytes.split_at_checked(length)?;
-            *bytes = rest;
-            Some(Value::Bytes(piece))
-        }
-        _ => None,
-    }
+/// Reads a field and its value; of a nested message, only the length. Returns `None` if they are incomplete or invalid.
+fn next_field<'a, 'b>(
+    bytes: &mut &'b [u8],
+    schema: &'a Message,
+) -> Option<(Option<&'a Field>, Value<'b>)> {
+    let key = varint(bytes)?;
+    let field = schema.by_number(key >> 3);
+    let number = varint(bytes)?;
+    let value = match (key & 7, field.map(|field| field.kind)) {
+        (0, _) => Value::Number(number),
+        (2, Some(Kind::Message(nested))) => Value::Message(nested, usize::try_from(number).ok()?),
+        (2, _) => Value::Bytes(bytes.split_off(..usize::try_from(number).ok()?)?),
+        _ => return None,
+    };
+    Some((field, value))
 }
 
 fn varint(bytes: &mut &[u8]) -> Option<u64> {
@@ -113,13 +179,7 @@ fn varint(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
-fn write_value(
-    out: &mut Vec<u8>,
-    field: &Field,
-    value: Value<'_>,
-    for_html: bool,
-    depth: usize,
-) -> Option<()> {
+fn write_value(out: &mut Vec<u8>, field: &Field, value: Value<'_>, for_html: bool) -> Option<()> {
     match (field.kind, value) {
         (Kind::Bool, Value::Number(number)) => {
             out.extend_from_slice(if number == 0 { b"false" } else { b"true" });
@@ -146,9 +206,6 @@ fn write_value(
             let room = out.get_mut(start..)?;
             STANDARD.encode_slice(bytes, room).ok()?;
             out.push(b'"');
-        }
-        (Kind::Message(message), Value::Bytes(bytes)) => {
-            write(out, bytes, message, for_html, depth)?;
         }
         _ => return None,
     }

@@ -17,7 +17,7 @@ mod text;
 pub mod websocket;
 
 pub use decode::to_message;
-pub use encode::{JsonTarget, to_json};
+pub use encode::{JsonEncoder, JsonTarget, to_json};
 pub use metadata::{Metadata, RpcStatus, metadata_of, parse_timeout};
 pub use routes::{Route, find, routes};
 pub use scan::{JsonError, ValueDecoder};

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ferrite_gateway::websocket::FrameDecoder;
 use ferrite_gateway::{
-    JsonError, JsonTarget, Route, ValueDecoder, find, routes, to_json, to_message,
+    JsonEncoder, JsonError, JsonTarget, Route, ValueDecoder, find, routes, to_json, to_message,
 };
 use ferrite_proto::etcdserverpb as pb;
 use ferrite_proto::mvccpb::KeyValue;
@@ -276,7 +276,15 @@ proptest! {
     ) {
         let txn = pb::TxnRequest { success, failure, ..Default::default() };
         let input = route("kv/txn").method.input;
-        let json = to_json(&txn.encode_to_vec(), input, JsonTarget::Body).expect("a message");
+        let encoded = txn.encode_to_vec();
+        let json = to_json(&encoded, input, JsonTarget::Body).expect("a message");
+        // The text is the same if the message arrives byte by byte.
+        let (mut in_pieces, mut used) = (Vec::new(), 0);
+        let mut encoder = JsonEncoder::begin(input, encoded.len(), JsonTarget::Body, &mut in_pieces);
+        for end in 0..=encoded.len() {
+            used += encoder.write(&encoded[used..end], &mut in_pieces).expect("a message");
+        }
+        prop_assert_eq!(&in_pieces, &json);
         serde_json::from_slice::<serde_json::Value>(&json).expect("JSON");
         let mut values = ValueDecoder::new(1 << 20);
         values.push(&json);

@@ -1,4 +1,4 @@
-//! The definition of every metric family: its name, help text, type and buckets. All but one are etcd's.
+//! The definition of every metric family: its name, help text, type and buckets. Those that begin with `ferrite_` are not etcd's.
 //!
 //! Families that are updated by events are fields of [`Metrics`]. Families whose values are computed during a scrape
 //! are in [`on_scrape`], with their names only. A family with labels appears once it has a sample.
@@ -53,6 +53,12 @@ macro_rules! cells {
             pub features: MetricVec,
             /// Active alarms, and earlier ones with the value 0: member and type.
             pub alarms: MetricVec,
+            /// Requests above a rate of `--limits-file`: rule and mode.
+            pub limit_waits: MetricVec,
+            /// Requests that a rule of `--limits-file` refuses: rule and mode.
+            pub limit_refusals: MetricVec,
+            /// 1 if `--limits-file` was valid when it was last read, else 0.
+            pub limits_file_valid: MetricVec,
             /// Scrapes by HTTP status code.
             pub scrapes: MetricVec,
         }
@@ -79,6 +85,9 @@ macro_rules! cells {
                     store_writes: MetricVec::new(SAMPLES_MAX),
                     features: MetricVec::new(SAMPLES_MAX),
                     alarms: MetricVec::new(SAMPLES_MAX),
+                    limit_waits: MetricVec::new(SAMPLES_MAX),
+                    limit_refusals: MetricVec::new(SAMPLES_MAX),
+                    limits_file_valid: MetricVec::new(1),
                     scrapes,
                 }
             }
@@ -240,6 +249,12 @@ cells! {
     watch_progress: Histogram = sending(), Histogram,
         "etcd_debugging_server_watch_send_loop_progress_duration_seconds",
         "The total duration in seconds of running through the progress loop control stream response.";
+    pacing_waits: ShardedCounter, Counter, "ferrite_pacing_waits_total",
+        "The number of proposals that had to wait for their turn.";
+    pacing_wait: Histogram = sending(), Histogram, "ferrite_pacing_wait_seconds",
+        "How long proposals waited until they got their turn.";
+    pacing_refusals: Counter, Counter, "ferrite_pacing_refusals_total",
+        "The number of proposals refused because those that wait took too much memory.";
     scrapes_in_flight: Gauge, Gauge, "promhttp_metric_handler_requests_in_flight",
         "Current number of scrapes being served.";
 }
@@ -260,6 +275,12 @@ pub mod on_scrape {
     families! {
         STAGE_BUSY, Gauge, "ferrite_stage_busy_seconds",
             "How long a stage has been working on its current batch. 0 if it is idle.";
+        PACING_IN_RAFT, Gauge, "ferrite_pacing_in_raft_bytes",
+            "Cost of the proposals of this member's clients that are on their way through raft.";
+        PACING_WAITING, Gauge, "ferrite_pacing_waiting_bytes",
+            "Cost of the proposals that wait for their turn.";
+        LIMIT_STORED, Gauge, "ferrite_limit_stored_bytes",
+            "Bytes of the current keys and values under a prefix for which the limits file sets stored-bytes.";
         HAS_LEADER, Gauge, "etcd_server_has_leader",
             "Whether or not a leader exists. 1 is existence, 0 is not.";
         IS_LEADER, Gauge, "etcd_server_is_leader",
@@ -489,6 +510,12 @@ mod labelled {
             "The latency distributions of txn.Range";
         PROMOTE_FAILURES, Counter, "etcd_server_learner_promote_failures",
             "The total number of failed learner promotions (likely learner not ready) while this member is leader.";
+        LIMIT_WAITS, Counter, "ferrite_limit_waits_total",
+            "The number of requests that exceeded a rate of a rule in the limits file.";
+        LIMIT_REFUSALS, Counter, "ferrite_limit_refusals_total",
+            "The number of requests that a rule in the limits file refused, or would have refused.";
+        LIMITS_FILE_VALID, Gauge, "ferrite_limits_file_valid",
+            "1 if the limits file was valid when it was last read. 0 if earlier rules are in force.";
         FEATURES, Gauge, "etcd_server_feature_enabled",
             "Whether or not a feature is enabled. 1 is enabled, 0 is not.";
         HEALTHCHECK, Gauge, "etcd_server_healthcheck",
@@ -570,6 +597,13 @@ impl Metrics {
                 &["Reason"][..],
                 &self.promote_failures,
             ),
+            (&labelled::LIMIT_WAITS, &["rule", "mode"], &self.limit_waits),
+            (
+                &labelled::LIMIT_REFUSALS,
+                &["rule", "mode"],
+                &self.limit_refusals,
+            ),
+            (&labelled::LIMITS_FILE_VALID, &[], &self.limits_file_valid),
             (&labelled::HEALTHCHECK, &["type", "name"], &self.healthcheck),
             (
                 &labelled::HEALTHCHECKS,

@@ -31,6 +31,8 @@ pub enum CompactionProgress {
     Idle,
     /// There is more to do. Call again.
     Working,
+    /// A reader needs revisions that the compaction removes. Call again later, or end it with [`Store::end_old_reads`].
+    AwaitingReaders,
     /// All old revisions are removed, but a [`HashJob`] on another thread is not finished. Call again later.
     AwaitingHash,
     /// The compaction at this revision is finished. Its old revisions are no longer visible, and the next commit
@@ -75,6 +77,12 @@ impl Store {
         Ok(())
     }
 
+    /// Makes the reads of compacted revisions fail, so that compactions do not wait for them.
+    pub fn end_old_reads(&self) {
+        let mut state = self.state.write();
+        state.kept_from = state.compacted;
+    }
+
     /// Whether a compaction is unfinished.
     pub fn compaction_pending(&self) -> bool {
         !self.writer.lock().compactions.is_empty()
@@ -106,8 +114,11 @@ impl Store {
         if self.hash_step(compaction, max)? {
             return Ok(CompactionProgress::Working);
         }
-        failpoint("compactAfterAcquiredBatchTxLock");
         let revision = compaction.revision;
+        if (self.pins).any_between(self.state.read().kept_from, revision) {
+            return Ok(CompactionProgress::AwaitingReaders);
+        }
+        failpoint("compactAfterAcquiredBatchTxLock");
         let more = match compaction.released.next_to_delete(max) {
             Some(keys) => {
                 for slice in keys.chunks(SLICE) {

@@ -12,6 +12,9 @@ use crate::schema::{Bucket, BucketKey, Revision};
 use crate::store::Store;
 use crate::write::{Event, EventKind};
 
+/// Size of keys and values in bytes at which a part of the history ends. Each watch stream that catches up holds one part.
+const HISTORY_BYTES: usize = 1 << 20;
+
 /// A part of the history.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct History {
@@ -24,7 +27,7 @@ pub struct History {
 }
 
 impl Store {
-    /// Returns the events from main revision `from` on: at least those of one revision, and about `max_events`.
+    /// Returns the events from main revision `from` on: at least those of one revision, and about `max_events` or a megabyte.
     ///
     /// The history is complete from the compacted revision on.
     ///
@@ -55,7 +58,7 @@ impl Store {
             events: Vec::new(),
             next: current + 1,
         };
-        let mut last = 0;
+        let (mut last, mut bytes) = (0, 0);
         let mut bad = None;
         view.scan(Bucket::Key, &first, Some(&end), &mut |key, value| {
             let event = match event(key, value) {
@@ -66,11 +69,13 @@ impl Store {
                 }
             };
             let main = event.kv.mod_revision;
-            if main != last && history.events.len() >= max_events.max(1) {
+            if main != last && (history.events.len() >= max_events.max(1) || bytes >= HISTORY_BYTES)
+            {
                 history.next = main;
                 return ControlFlow::Break(());
             }
             last = main;
+            bytes += value.len();
             history.events.push(event);
             ControlFlow::Continue(())
         })?;

@@ -11,8 +11,9 @@ use std::sync::Arc;
 
 use ferrite_injected_bugs::injected_bug;
 
+use crate::prefix_sizes::PrefixSizes;
 use crate::schema::BucketKey;
-use crate::version::Version;
+use crate::version::{StoredLength, Version};
 
 /// Maximum number of keys in a leaf. An insertion moves half of them (7 KiB), a split moves the separators.
 const LEAF_MAX: usize = 256;
@@ -249,6 +250,8 @@ pub(crate) struct Index {
     superseded: VecDeque<Garbage>,
     /// Tombstones, ordered by revision.
     tombstones: VecDeque<Garbage>,
+    /// The bytes under the prefixes that have a limit.
+    pub(crate) prefix_sizes: PrefixSizes,
 }
 
 impl Index {
@@ -321,41 +324,33 @@ impl Index {
         self.superseded.len() + self.tombstones.len()
     }
 
-    /// Records a put at revision `main`.`sub`; returns the key's create revision and version.
-    pub(crate) fn put(&mut self, key: &[u8], main: i64, sub: u32) -> (i64, i64) {
-        match self.find(key) {
-            Ok((leaf, at)) => {
-                let before = self.leaves[leaf].entries[at].newest;
-                let (created, version) = if before.tombstone {
-                    (main, 1)
-                } else {
-                    (before.created, before.version.saturating_add(1))
-                };
-                self.update(
-                    leaf,
-                    at,
-                    Version {
-                        main,
-                        created,
-                        version,
-                        sub,
-                        tombstone: false,
-                    },
-                );
-                (created, version)
-            }
-            Err((leaf, at)) => {
-                let first = Version {
-                    main,
-                    created: main,
-                    version: 1,
-                    sub,
-                    tombstone: false,
-                };
-                self.insert(leaf, at, key, first);
-                (main, 1)
-            }
+    /// Records a put at revision `main`.`sub`; returns the key's create revision and version. `length_of` computes the length
+    /// of the stored pair from these two.
+    pub(crate) fn put(
+        &mut self,
+        key: &[u8],
+        (main, sub): (i64, u32),
+        length_of: impl FnOnce(i64, i64) -> usize,
+    ) -> (i64, i64) {
+        let position = self.find(key);
+        let before = position.map(|(leaf, at)| self.leaves[leaf].entries[at].newest);
+        let (created, version) = match before {
+            Ok(before) if !before.tombstone => (before.created, before.version.saturating_add(1)),
+            _ => (main, 1),
+        };
+        let newest = Version {
+            main,
+            created,
+            version,
+            sub,
+            tombstone: false,
+            length: StoredLength::new(length_of(created, version)),
+        };
+        match position {
+            Ok((leaf, at)) => self.update(leaf, at, newest),
+            Err((leaf, at)) => self.insert(leaf, at, key, newest),
         }
+        (created, version)
     }
 
     /// Adds versions from the file, which are sorted by key and then by revision. All of them are newer than those of earlier
@@ -401,6 +396,7 @@ impl Index {
         let entry = &mut self.leaves[leaf].entries[at];
         let before = entry.newest;
         entry.push(next);
+        (self.prefix_sizes).replace(&entry.key, before.length, next.length);
         self.newest_main = self.newest_main.max(next.main);
         if !before.tombstone {
             self.superseded.push_back(Garbage {
@@ -451,6 +447,7 @@ impl Index {
             }
         }
         self.newest_main = self.newest_main.max(version.main);
+        (self.prefix_sizes).replace(&key, StoredLength::default(), version.length);
         if version.tombstone {
             self.tombstones.push_back(Garbage {
                 at: version.main,
@@ -555,6 +552,24 @@ impl Index {
         None
     }
 
+    /// Counts up to `max` keys of a newly tracked prefix. Returns false if all prefixes were counted before.
+    pub(crate) fn count_prefix_slice(&mut self, max: usize) -> bool {
+        let Some((prefix, last)) = self.prefix_sizes.next_slice() else {
+            return false;
+        };
+        let (mut bytes, mut is_inside) = (0, true);
+        let span = KeyRange::From(prefix);
+        let last = self.walk(span, last, i64::MAX, max, |key, version| {
+            is_inside = key.starts_with(prefix);
+            if is_inside {
+                bytes += version.length.at_least() as u64;
+            }
+            is_inside
+        });
+        (self.prefix_sizes).add_slice(bytes, last.filter(|_| is_inside));
+        true
+    }
+
     /// Returns the number of keys in `span` that exist now, without visiting all of them.
     pub(crate) fn count(&self, span: KeyRange<'_>) -> usize {
         let (first, last_end) = match span {
@@ -619,6 +634,7 @@ impl Index {
                             version: 0,
                             sub,
                             tombstone: true,
+                            length: StoredLength::default(),
                         },
                     );
                 }
@@ -764,7 +780,7 @@ mod tests {
         let mut index = Index::default();
         let key = |main: i64| (3000 - main).to_string().into_bytes();
         for main in 1..3000 {
-            index.put(&key(main), main, 0);
+            index.put(&key(main), (main, 0), |_, _| 0);
         }
         assert!(index.separators[0] > index.separators[1]);
         shape(&index);
@@ -794,7 +810,7 @@ mod tests {
                         next() % 20_000
                     };
                     let key = format!("k{n:05}").into_bytes();
-                    let (created, version) = index.put(&key, main, 0);
+                    let (created, version) = index.put(&key, (main, 0), |_, _| 0);
                     let before = model.insert(key, main);
                     assert_eq!(version == 1, before.is_none());
                     assert!(created <= main);
@@ -825,7 +841,7 @@ mod tests {
                 assert_eq!(index.keys(), model.len() + sub as usize);
             }
             main += 1;
-            index.put(b"last", main, 0);
+            index.put(b"last", (main, 0), |_, _| 0);
             while index.collect(main, 1, &mut Vec::new()) {}
             assert_eq!(index.keys(), model.len() + 1);
             shape(&index);

@@ -18,6 +18,10 @@ use crate::state::{SLICE_KEYS, State};
 use crate::store::Store;
 use crate::version::Version;
 
+/// Most pairs of a short range. Keys that were written in another order lie all over the database file, and each then takes
+/// several microseconds.
+const SHORT_KEYS_MAX: usize = 100;
+
 /// Options of a range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RangeOptions {
@@ -34,6 +38,8 @@ pub struct RangeOptions {
     /// Stop after the pair with which the total size of keys and values reaches this number of bytes; 0 means no
     /// limit. Requires `skip_total`.
     pub bytes_max: usize,
+    /// Read nothing, and set [`RangeResult::is_long`], unless the range has few pairs that take at most this many bytes.
+    pub short_bytes_max: Option<usize>,
 }
 
 /// The result of a range.
@@ -47,6 +53,8 @@ pub struct RangeResult {
     pub revision: i64,
     /// Whether `bytes_max` ended the range, so that there may be more keys.
     pub truncated: bool,
+    /// Whether the range was not read because of `short_bytes_max`.
+    pub is_long: bool,
 }
 
 impl Store {
@@ -122,6 +130,11 @@ impl Store {
                 }
             } else {
                 resume = slice.fill(&state, span, &resume, at, limit);
+                let is_complete = resume.is_none() || slice.found.len() >= limit;
+                if !slice.is_within(&options, is_complete) {
+                    result.is_long = true;
+                    return Ok(result);
+                }
                 slice.look_up(self, &options);
                 (at, total)
             }
@@ -180,7 +193,7 @@ impl Store {
 }
 
 /// Returns the revision to read at.
-fn resolve_revision(state: &State, wanted: i64, current: i64) -> Result<i64, Error> {
+pub(crate) fn resolve_revision(state: &State, wanted: i64, current: i64) -> Result<i64, Error> {
     if wanted > current {
         return Err(Error::FutureRevision);
     }
@@ -222,6 +235,21 @@ impl RangePage {
             })
     }
 
+    /// Whether `options` allow to read the range that begins with this page.
+    fn is_within(&self, options: &RangeOptions, is_complete: bool) -> bool {
+        let Some(bytes_max) = options.short_bytes_max else {
+            return true;
+        };
+        let lengths = self
+            .found
+            .iter()
+            .map(|(key, version)| match options.keys_only {
+                true => key.len(),
+                false => version.length.at_least(),
+            });
+        is_complete && self.found.len() <= SHORT_KEYS_MAX && lengths.sum::<usize>() <= bytes_max
+    }
+
     /// Takes the values from the buffers. This must run under the same lock as `fill`, because a compaction could
     /// remove a version in between.
     fn look_up(&mut self, store: &Store, options: &RangeOptions) {
@@ -244,13 +272,7 @@ impl RangePage {
         out: &mut Vec<KeyValue>,
     ) -> Result<(), Error> {
         if options.keys_only {
-            out.extend(self.found.drain(..).map(|(key, version)| KeyValue {
-                key: Bytes::copy_from_slice(&key),
-                create_revision: version.created,
-                mod_revision: version.main,
-                version: version.version,
-                ..KeyValue::default()
-            }));
+            out.extend(self.found.drain(..).map(|entry| without_value(&entry)));
             return Ok(());
         }
         let Some(file) = self.file.take() else {
@@ -290,7 +312,18 @@ impl RangePage {
     }
 }
 
-fn missing(revision: Revision) -> Error {
+/// The pair as the index knows it.
+pub(crate) fn without_value((key, version): &(Arc<[u8]>, Version)) -> KeyValue {
+    KeyValue {
+        key: Bytes::copy_from_slice(key),
+        create_revision: version.created,
+        mod_revision: version.main,
+        version: version.version,
+        ..KeyValue::default()
+    }
+}
+
+pub(crate) fn missing(revision: Revision) -> Error {
     Error::Damaged(format!(
         "revision {}.{} is in the index and not in the database",
         revision.main, revision.sub

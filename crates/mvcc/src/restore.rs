@@ -16,7 +16,7 @@ use crate::indexed_fields::IndexedFields;
 use crate::revision_batch::{RevisionBatch, StoredRevision};
 use crate::schema::{self, Bucket, BucketKey};
 use crate::state::State;
-use crate::version::Version;
+use crate::version::{StoredLength, Version};
 
 /// Upper limit for revisions. No real cluster reaches it. A file with a higher one is damaged, and further revisions
 /// could overflow.
@@ -54,6 +54,7 @@ pub(crate) fn scan(view: &View, epoch: u64) -> Result<Restored, Error> {
             current: index.newest_main().max(compacted).max(1),
             index,
             compacted,
+            kept_from: compacted,
             epoch,
         },
         unfinished: scheduled > finished,
@@ -106,6 +107,7 @@ fn decode<'v>(key: &[u8], value: &'v [u8]) -> Result<(&'v [u8], StoredRevision),
         tombstone: at.tombstone,
         created,
         version,
+        length: StoredLength::new(value.len()),
     };
     Ok((fields.key, StoredRevision { version, lease }))
 }

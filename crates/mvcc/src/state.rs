@@ -13,6 +13,8 @@ pub(crate) struct State {
     pub(crate) current: i64,
     /// Revision of the last compaction; −1 if there was none.
     pub(crate) compacted: i64,
+    /// Versions that were visible only before this revision may be gone, even if a reader has pinned them.
+    pub(crate) kept_from: i64,
     /// Changes when the whole state is replaced.
     pub(crate) epoch: u64,
 }

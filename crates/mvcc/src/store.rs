@@ -15,9 +15,10 @@ use crate::error::Error;
 use crate::file::FileView;
 use crate::hash_scan::{HashCache, HashScan};
 use crate::index::Index;
+use crate::pin::Pins;
 use crate::released::Released;
 use crate::restore::{Restored, scan};
-use crate::state::State;
+use crate::state::{SLICE_KEYS, State};
 
 /// The store's interface to the leases.
 pub trait LeaseAttachments {
@@ -153,6 +154,7 @@ pub struct Store {
     /// The lock of the writer. It is taken before `state`.
     pub(crate) writer: Mutex<Writer>,
     pub(crate) hashes: Mutex<HashCache>,
+    pub(crate) pins: Arc<Pins>,
     pub(crate) options: RestoreOptions,
     pub(crate) counters: StoreCounters,
     // Copies of the values in `state`, so that they can be read without its lock.
@@ -178,12 +180,14 @@ impl Store {
                 index: Index::default(),
                 current: 1,
                 compacted: -1,
+                kept_from: -1,
                 epoch: 0,
             }),
             writer: Mutex::new(Writer {
                 compactions: VecDeque::new(),
             }),
             hashes: Mutex::default(),
+            pins: Arc::default(),
             options,
             counters: StoreCounters::default(),
             current: AtomicI64::new(1),
@@ -234,9 +238,12 @@ impl Store {
             if let Some(file) = file {
                 self.backend.replace(file);
             }
+            let prefix_sizes = state.index.prefix_sizes.uncounted();
             *state = restored.state;
+            state.index.prefix_sizes = prefix_sizes;
             self.publish(current, compacted);
         }
+        self.count_prefixes();
         writer.compactions.clear();
         if restored.unfinished && self.options.resume_compaction {
             writer.compactions.push_back(Compaction::resumed(compacted));
@@ -268,6 +275,30 @@ impl Store {
     /// The backend of this store.
     pub fn backend(&self) -> &Backend {
         &self.backend
+    }
+
+    /// Chooses the prefixes whose bytes are counted. Returns when the new ones are counted.
+    pub fn track_prefixes(&self, prefixes: &[&[u8]]) {
+        self.state.write().index.prefix_sizes.track(prefixes);
+        self.count_prefixes();
+    }
+
+    fn count_prefixes(&self) {
+        while self.state.write().index.count_prefix_slice(SLICE_KEYS) {}
+    }
+
+    /// Returns the bytes under a tracked prefix; 0 for any other.
+    pub fn prefix_size(&self, prefix: &[u8]) -> u64 {
+        let sizes = &self.state.read().index.prefix_sizes;
+        let size = sizes.iter().find(|(tracked, _)| *tracked == prefix);
+        size.map_or(0, |(_, bytes)| bytes)
+    }
+
+    /// Returns each tracked prefix with its bytes.
+    pub fn prefix_sizes(&self) -> Vec<(Box<[u8]>, u64)> {
+        let sizes = &self.state.read().index.prefix_sizes;
+        let sizes = sizes.iter().map(|(prefix, bytes)| (prefix.into(), bytes));
+        sizes.collect()
     }
 
     /// Returns values for metrics.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 use ferrite_injected_bugs::injected_bug;
+use ferrite_proto::etcdserverpb::PutRequest;
 use ferrite_proto::mvccpb::KeyValue;
 use parking_lot::MutexGuard;
 use prost::Message;
@@ -17,6 +18,7 @@ use crate::index::KeyRange;
 use crate::range::{RangeOptions, RangeResult};
 use crate::schema::{Bucket, BucketKey, Revision};
 use crate::store::{LeaseAttachments, Store, Writer};
+use crate::version::StoredLength;
 
 /// Maximum number of keys deleted under one lock, which blocks readers.
 const DELETE_SLICE: usize = 256;
@@ -80,6 +82,22 @@ pub struct WriteTxn<'a> {
 }
 
 impl Store {
+    /// Returns by how many bytes a put would grow its prefixes now. The revisions of an existing key are taken as they
+    /// are, so that a value of the same size is no growth.
+    pub fn growth_by(&self, put: &PutRequest) -> i64 {
+        if put.ignore_value {
+            return 0;
+        }
+        let state = self.state.read();
+        let existing = state.index.version_at(&put.key, i64::MAX);
+        let (before, [created, main, version]) = match existing.filter(|old| !old.tombstone) {
+            Some(old) => (old.length.at_least(), [old.created, old.main, old.version]),
+            None => (0, [state.current + 1, state.current + 1, 1]),
+        };
+        let after = stored_length(&put.key, &put.value, [created, main, version, put.lease]);
+        StoredLength::new(after).at_least() as i64 - before as i64
+    }
+
     /// Starts a write transaction. Waits while another one or a compaction step runs.
     pub fn write(&self) -> WriteTxn<'_> {
         let writer = self.writer.lock();
@@ -103,6 +121,11 @@ impl WriteTxn<'_> {
         self.begin + i64::from(!self.events.is_empty())
     }
 
+    /// The store of this transaction.
+    pub(crate) fn store(&self) -> &Store {
+        self.store
+    }
+
     /// The changes so far.
     pub fn changes(&self) -> &[Event] {
         &self.events
@@ -121,7 +144,14 @@ impl WriteTxn<'_> {
         let main = self.begin + 1;
         let sub = self.next_sub();
         let at = Revision::new(main, i64::from(sub));
-        let (created, version) = self.store.state.write().index.put(key, main, sub);
+        let length_of =
+            |created, version| stored_length(key, value, [created, main, version, lease]);
+        let (created, version) = self
+            .store
+            .state
+            .write()
+            .index
+            .put(key, (main, sub), length_of);
         // Readers do not use this revision before the transaction ends, so the value is copied without the lock.
         let (stored, kv) = encode(key, value, created, main, version, lease);
         self.store
@@ -273,6 +303,14 @@ fn sub_of(changes: usize) -> u32 {
     u32::try_from(changes).unwrap_or_else(|_| panic!("a transaction has under 2^32 changes"))
 }
 
+/// The length of an encoded `KeyValue` with these fields. A number takes a tag and its digits, or nothing if it is zero.
+pub(crate) fn stored_length(key: &[u8], value: &[u8], numbers: [i64; 4]) -> usize {
+    let present = numbers.into_iter().filter(|number| *number != 0);
+    let numbers =
+        present.map(|number| 1 + prost::encoding::encoded_len_varint(number.cast_unsigned()));
+    bytes_field_len(key) + numbers.sum::<usize>() + bytes_field_len(value)
+}
+
 /// Encodes a key-value pair for storage; also returns it as slices of the encoded bytes.
 fn encode(
     key: &[u8],
@@ -293,9 +331,7 @@ fn encode(
         lease,
         ..KeyValue::default()
     };
-    let head_len = bytes_field_len(key);
-    let value_len = bytes_field_len(value);
-    let total = head_len + numbers.encoded_len() + value_len + tail.encoded_len();
+    let total = stored_length(key, value, [create_revision, mod_revision, version, lease]);
     let mut out = Vec::with_capacity(total);
     put_bytes_field(1, key, &mut out);
     let key_end = out.len();

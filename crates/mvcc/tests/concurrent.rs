@@ -181,9 +181,11 @@ fn two_ranges(store: &Store) {
         success: vec![op("k00000", ""), op("k00001", "l")],
         ..TxnRequest::default()
     };
-    match kv::range_txn(store, &request) {
+    let mut deferred = kv::Deferred::default();
+    match kv::range_txn(store, &request, &mut deferred) {
         Ok(response) => {
             let mut seen = Vec::new();
+            let mut positions = deferred.into_positions();
             for op in response.responses {
                 let Some(ferrite_proto::etcdserverpb::response_op::Response::ResponseRange(r)) =
                     op.response
@@ -191,6 +193,11 @@ fn two_ranges(store: &Store) {
                     panic!("a range answers a range");
                 };
                 seen.extend(r.kvs.into_iter().map(|kv| kv.mod_revision));
+                if let Some(mut pairs) = positions() {
+                    while let Some(page) = pairs.next_decoded(store).unwrap() {
+                        seen.extend(page.iter().map(|kv| kv.mod_revision));
+                    }
+                }
             }
             assert!(seen.is_empty() || seen.len() == KEYS);
             assert!(seen.windows(2).all(|w| w[0] == w[1]), "torn between ranges");

@@ -83,7 +83,13 @@ fn keys(m: &Member, request: &RangeRequest) -> (String, bool, i64) {
 }
 
 fn apply(m: &mut Member, request: &TxnRequest) -> Result<TxnResponse, RequestError> {
-    kv::apply_txn(&m.store, request, &mut m.leases, false).map(|(response, _)| response)
+    kv::apply_txn(
+        &m.store,
+        request,
+        &mut m.leases,
+        Some(&mut kv::Deferred::default()),
+    )
+    .map(|(response, _)| response)
 }
 
 #[test]
@@ -529,15 +535,26 @@ fn kb23_restart_attaches_to_existing_leases_only() {
 #[test]
 fn kv16_deletions() {
     let mut m = member();
-    let (nothing, changes) =
-        kv::apply_delete_range(&m.store, &delete("x", ""), &mut m.leases).unwrap();
+    let (nothing, changes) = kv::apply_delete_range(
+        &m.store,
+        &delete("x", ""),
+        &mut m.leases,
+        &mut kv::Deferred::default(),
+    )
+    .unwrap();
     assert_eq!((nothing.deleted, nothing.header.unwrap().revision), (0, 7));
     assert_eq!((changes.revision, changes.events.len()), (7, 0));
     let request = DeleteRangeRequest {
         prev_kv: true,
         ..delete("a", "c")
     };
-    let (gone, changes) = kv::apply_delete_range(&m.store, &request, &mut m.leases).unwrap();
+    let (gone, changes) = kv::apply_delete_range(
+        &m.store,
+        &request,
+        &mut m.leases,
+        &mut kv::Deferred::default(),
+    )
+    .unwrap();
     assert_eq!((gone.deleted, gone.header.unwrap().revision), (2, 8));
     let previous: Vec<_> = gone.prev_kvs.iter().map(|kv| &kv.key[..]).collect();
     assert_eq!(previous, [b"a", b"b"]);
@@ -604,7 +621,12 @@ fn kv20_38_compares() {
             holds,
             "{request:?}"
         );
-        assert_eq!(kv::range_txn(&m.store, &request).unwrap().succeeded, holds);
+        assert_eq!(
+            kv::range_txn(&m.store, &request, &mut kv::Deferred::default())
+                .unwrap()
+                .succeeded,
+            holds
+        );
     }
 }
 
@@ -683,7 +705,13 @@ fn kv22_revisions() {
         ],
         vec![],
     );
-    let (response, changes) = kv::apply_txn(&m.store, &request, &mut m.leases, false).unwrap();
+    let (response, changes) = kv::apply_txn(
+        &m.store,
+        &request,
+        &mut m.leases,
+        Some(&mut kv::Deferred::default()),
+    )
+    .unwrap();
     let revisions: Vec<_> = response
         .responses
         .iter()
@@ -744,7 +772,12 @@ fn kv23_kb13_revisions_in_a_txn() {
             for skip in [false, true] {
                 let before = m.store.current_revision();
                 let request = txn(vec![put_op("w"), at(revision)], vec![]);
-                let result = kv::apply_txn(&m.store, &request, &mut m.leases, skip);
+                let result = kv::apply_txn(
+                    &m.store,
+                    &request,
+                    &mut m.leases,
+                    (!skip).then(kv::Deferred::default).as_mut(),
+                );
                 assert_eq!(result.is_err(), refused, "revision {revision}");
                 let written = m.store.current_revision() - before;
                 assert_eq!(
@@ -795,7 +828,7 @@ fn kv25_skipped_ranges() {
         vec![put_op("p"), op(Request::RequestRange(range("a", "z")))],
         vec![],
     );
-    let (response, _) = kv::apply_txn(&m.store, &request, &mut m.leases, true).unwrap();
+    let (response, _) = kv::apply_txn(&m.store, &request, &mut m.leases, None).unwrap();
     let Some(Response::ResponseRange(skipped)) = &response.responses[1].response else {
         panic!("a range answers a range");
     };

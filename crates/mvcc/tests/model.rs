@@ -503,7 +503,39 @@ fn gen_txn(rng: &mut Rng, model: &Model, serial: &mut u64, depth: u32) -> TxnReq
     }
 }
 
+/// Defers all pairs, some of them or none, depending on the revision.
+fn deferred_of(m: &Member) -> kv::Deferred {
+    kv::Deferred::above([0, 40, usize::MAX][m.store.current_revision() as usize % 3])
+}
+
+/// Reads the deferred pairs into the response.
+fn complete(mut response: Response, deferred: kv::Deferred, m: &Member) -> Response {
+    fn fill(response: &mut Response, next: &mut dyn FnMut() -> Vec<KeyValue>) {
+        match response {
+            Response::ResponseRange(range) => range.kvs.extend(next()),
+            Response::ResponseDeleteRange(delete) => delete.prev_kvs.extend(next()),
+            Response::ResponseTxn(txn) => {
+                let responses = txn.responses.iter_mut();
+                responses
+                    .flat_map(|op| &mut op.response)
+                    .for_each(|response| fill(response, next));
+            }
+            Response::ResponsePut(_) => {}
+        }
+    }
+    let mut positions = deferred.into_positions();
+    fill(&mut response, &mut || {
+        let Some(mut pairs) = positions() else {
+            return Vec::new();
+        };
+        let pages = std::iter::from_fn(|| pairs.next_decoded(&m.store).unwrap());
+        pages.flatten().collect()
+    });
+    response
+}
+
 fn apply(m: &mut Member, request: &Request, skip_range: bool) -> Refused<(Response, Changes)> {
+    let mut deferred = deferred_of(m);
     Ok(match request {
         Request::RequestRange(_) => unreachable!("ranges are not applied"),
         Request::RequestPut(r) => {
@@ -511,12 +543,24 @@ fn apply(m: &mut Member, request: &Request, skip_range: bool) -> Refused<(Respon
             (Response::ResponsePut(response), changes)
         }
         Request::RequestDeleteRange(r) => {
-            let (response, changes) = kv::apply_delete_range(&m.store, r, &mut m.leases)?;
-            (Response::ResponseDeleteRange(response), changes)
+            let (response, changes) =
+                kv::apply_delete_range(&m.store, r, &mut m.leases, &mut deferred)?;
+            (
+                complete(Response::ResponseDeleteRange(response), deferred, m),
+                changes,
+            )
         }
         Request::RequestTxn(r) => {
-            let (response, changes) = kv::apply_txn(&m.store, r, &mut m.leases, skip_range)?;
-            (Response::ResponseTxn(response), changes)
+            let (response, changes) = kv::apply_txn(
+                &m.store,
+                r,
+                &mut m.leases,
+                (!skip_range).then_some(&mut deferred),
+            )?;
+            (
+                complete(Response::ResponseTxn(response), deferred, m),
+                changes,
+            )
         }
     })
 }
@@ -679,7 +723,9 @@ fn run(seed: u64, steps: u32) {
                 let whole = Request::RequestTxn(request.clone());
                 let expected = model.apply(&whole).map(|(response, _)| response);
                 for m in &members {
-                    let got = kv::range_txn(&m.store, &request).map(Response::ResponseTxn);
+                    let mut deferred = deferred_of(m);
+                    let got = kv::range_txn(&m.store, &request, &mut deferred);
+                    let got = got.map(|got| complete(Response::ResponseTxn(got), deferred, m));
                     assert_eq!(got, expected, "{context}: {request:?}");
                 }
             }

@@ -153,6 +153,8 @@ pub struct Budget {
     pub batch_bytes: usize,
     /// Changes not yet committed to the database file; from this size on the apply stage waits.
     pub buffer_bytes: usize,
+    /// Events that are queued for slow watch streams.
+    pub watch_bytes: usize,
 }
 
 impl Budget {
@@ -160,6 +162,7 @@ impl Budget {
     const LOG_MAX: usize = 64 << 20;
     const BATCH_MAX: usize = 8 << 20;
     const BUFFER_MAX: usize = 64 << 20;
+    const WATCH_MAX: usize = 256 << 20;
     /// Smallest useful share.
     const SHARE_MIN: usize = 1 << 20;
 
@@ -176,6 +179,7 @@ impl Budget {
             log_bytes: share(16, Self::LOG_MAX),
             batch_bytes: share(64, Self::BATCH_MAX),
             buffer_bytes: share(32, Self::BUFFER_MAX),
+            watch_bytes: share(8, Self::WATCH_MAX),
         }
     }
 }

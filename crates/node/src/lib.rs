@@ -3,6 +3,7 @@
 //! The stages ([`stage`]) decide, the threads ([`threads`]) execute, and [`recovery`] restores a member from its disk.
 //! Code that serves clients uses [`Node`] and never handles a thread.
 
+mod admission;
 mod applied_state;
 pub mod background;
 mod call_timer;
@@ -12,6 +13,7 @@ mod error;
 mod failpoint_in_call;
 pub mod idgen;
 pub mod mailbox;
+pub mod pacing;
 mod physical_compaction;
 pub mod queue;
 pub mod reconfigure;
@@ -51,12 +53,14 @@ pub use recovery::recover::RemoteCluster;
 pub use status::{RaftStatus, Status};
 pub use threads::OnFatal;
 
+use admission::Admission;
 use background::leases::{self, LeaseManager};
 use background::no_space::NoSpaceAlarm;
 use background::tokens::Tokens;
 use database::engine::Engine;
 use database::snapshot::{PeerHandler, Transfers};
 use idgen::IdGenerator;
+use pacing::fair_queue::{self, ConnectionId, Ending};
 use queue::Queue;
 use recovery::assemble::assemble;
 use recovery::log_fault::Marker;
@@ -139,6 +143,7 @@ struct Inner {
     waiters: Arc<Waiters<ProposalResult>>,
     defragmentations: Arc<Waiters<Result<(), String>>>,
     ids: IdGenerator,
+    admission: Admission,
     raft: Queue<Input<ReadWaiter>>,
     wal: Queue<LogInput>,
     apply: Queue<ApplyInput>,
@@ -199,6 +204,7 @@ impl Node {
         let remotes = recovered.remotes.clone();
         let transfers = Arc::new(Transfers::default());
         let watch = SyncTimer::new(now);
+        let admission = Admission::new(&config, now);
         let nonce = startup_nonce(unix_ms);
         let ids = recovered.request_ids(unix_ms, nonce);
         let store = Arc::clone(recovered.applier.store());
@@ -255,7 +261,11 @@ impl Node {
             append_delay: AppendDelay::default(),
             refusals: Refusals::default(),
         };
-        let hub = WatchHub::new(Arc::clone(&store));
+        let watch_limits = ferrite_watch::Limits {
+            total_bytes: config.budget().watch_bytes,
+            ..ferrite_watch::Limits::default()
+        };
+        let hub = WatchHub::with_limits(Arc::clone(&store), watch_limits);
         let apply_thread = ApplyThread {
             hub: hub.clone(),
             stage: stages.apply,
@@ -272,6 +282,7 @@ impl Node {
             warn_apply: config.warn_apply,
             metrics: Arc::clone(&config.metrics),
             compacting: None,
+            foreign_cost: admission.foreign_cost(),
             on_fatal: on_fatal.clone(),
         };
         let shared = SharedStages {
@@ -336,6 +347,7 @@ impl Node {
             waiters,
             defragmentations,
             ids,
+            admission,
             raft,
             wal,
             apply,
@@ -443,13 +455,16 @@ impl Node {
     /// Whether so many committed entries are not applied yet that this proposal is refused. The limit is higher for
     /// requests that free resources.
     pub fn exceeds_backlog(&self, request: &InternalRaftRequest) -> bool {
-        let first = self.0.config.maintenance.priority_requests && request.lease_revoke.is_some();
-        let most = if first {
+        let most = if self.has_priority(request) {
             PRIORITY_BACKLOG_MAX
         } else {
             BACKLOG_MAX
         };
         self.backlog() > most
+    }
+
+    fn has_priority(&self, request: &InternalRaftRequest) -> bool {
+        self.0.config.maintenance.priority_requests && request.lease_revoke.is_some()
     }
 
     fn backlog(&self) -> u64 {
@@ -467,20 +482,26 @@ impl Node {
         &self,
         request: InternalRaftRequest,
     ) -> impl Future<Output = ProposalResult> + Send {
-        self.propose_until(request, None)
+        self.propose_until(request, None, None)
     }
 
-    /// Like [`Node::propose`], with an earlier deadline.
+    /// Like [`Node::propose`], with an earlier deadline. A request from a client's `connection` first waits for its
+    /// turn, as [`pacing`] decides.
     ///
     /// # Errors
     /// [`Error`]. After a timeout the request may still be applied.
     pub fn propose_until(
         &self,
         mut request: InternalRaftRequest,
+        connection: Option<ConnectionId>,
         deadline: Option<Instant>,
     ) -> impl Future<Output = ProposalResult> + Send {
         let physical_revision = (request.compaction.as_ref())
             .and_then(|compaction| compaction.physical.then_some(compaction.revision));
+        // Health checks list the alarms, and a compaction ends an overload.
+        let is_urgent =
+            request.alarm.is_some() || request.compaction.is_some() || self.has_priority(&request);
+        let connection = connection.filter(|_| !is_urgent);
         // Encode the request before the first await: it is a large struct that the future should not hold.
         let taken = if self.exceeds_backlog(&request) {
             Err(Error::TooManyRequests)
@@ -490,17 +511,13 @@ impl Node {
         };
         async move {
             let (asked, proposal) = taken?;
-            let mut timeout = self.0.config.request_timeout();
-            if let Some(deadline) = deadline {
-                timeout = timeout.min(deadline.saturating_duration_since(Instant::now()));
-            }
             let outcome = match (proposal, physical_revision) {
                 (Ok(proposal), Some(revision)) => {
                     // Boxed, so that the futures of all other requests stay small.
                     Box::pin(self.compact_physically(proposal, revision, deadline)).await
                 }
                 (Ok(proposal), None) => {
-                    self.wait_for(proposal.id, Input::Propose(proposal), Some(timeout))
+                    self.propose_in_turn(proposal, connection, asked.started, deadline)
                         .await
                 }
                 (Err(error), _) => Err(error),
@@ -508,6 +525,46 @@ impl Node {
             asked.answered(&outcome);
             outcome
         }
+    }
+
+    async fn propose_in_turn(
+        &self,
+        proposal: Proposal,
+        connection: Option<ConnectionId>,
+        started: Instant,
+        deadline: Option<Instant>,
+    ) -> ProposalResult {
+        let mut timeout = self.0.config.request_timeout();
+        let cost = fair_queue::cost(proposal.data.len());
+        let mut turn = connection.map(|from| self.0.admission.arrive(from, cost, started));
+        if let Some(turn) = &mut turn {
+            if turn.is_waiting() {
+                // Boxed, so that the futures of requests that do not wait stay small.
+                match Box::pin(turn.wait(timeout, deadline)).await {
+                    Err(Error::Timeout) => return Err(self.timeout_cause(started)),
+                    waited => waited?,
+                }
+            }
+            turn.ending = Ending::Abandoned;
+        }
+        if let Some(deadline) = deadline {
+            timeout = timeout.min(deadline.saturating_duration_since(Instant::now()));
+        }
+        let answer = self.wait_for(proposal.id, Input::Propose(proposal), Some(timeout));
+        let outcome = answer.await;
+        if let Some(turn) = &mut turn {
+            turn.ending = match outcome {
+                Ok(_) | Err(Error::Apply(_)) => Ending::Applied,
+                Err(Error::TooManyRequests | Error::Dropped) => Ending::Unused,
+                Err(_) => Ending::Abandoned,
+            };
+        }
+        outcome
+    }
+
+    /// Costs of the proposals of clients, in bytes: those in raft, and those that wait for their turn.
+    pub fn proposal_costs(&self) -> (u64, u64) {
+        self.0.admission.costs()
     }
 
     fn proposal(&self, request: &mut InternalRaftRequest) -> Result<Proposal, Error> {

@@ -62,6 +62,7 @@ fn size(response: &Response) -> Option<usize> {
         Response::Put(answer) => answer.encoded_len(),
         Response::DeleteRange(answer) => answer.encoded_len(),
         Response::Txn(answer) => answer.encoded_len(),
+        Response::Partial(answer, deferred) => size(answer)? + deferred.bytes(),
         Response::Compaction(answer, _) => answer.encoded_len(),
         Response::LeaseGrant(answer) => answer.encoded_len(),
         Response::LeaseRevoke(answer) => answer.encoded_len(),

@@ -18,10 +18,6 @@ use crate::sync::{Arc, Mutex};
 
 /// Most events in one batch of history. A revision is never split, so a batch can be larger.
 const SLICE_EVENTS_MAX: usize = 1000;
-/// Most events in a stream's first batch, before their size is known.
-const SLICE_EVENTS_FIRST: usize = 256;
-/// After a batch of more than this many bytes, the next one is smaller.
-const SLICE_BYTES: usize = 4 << 20;
 
 /// A change to publish to watchers.
 #[derive(Debug)]
@@ -137,8 +133,6 @@ impl WatchHub {
             hub: self.clone(),
             id,
             notify,
-            slice_events: SLICE_EVENTS_FIRST,
-            yield_next: false,
         }
     }
 
@@ -159,9 +153,6 @@ pub struct WatchStream {
     hub: WatchHub,
     id: StreamId,
     notify: Arc<Notify>,
-    slice_events: usize,
-    /// A batch of history was read: yield to other tasks on this thread first.
-    yield_next: bool,
 }
 
 impl Drop for WatchStream {
@@ -230,11 +221,23 @@ impl WatchStream {
     /// # Errors
     /// The stream must end.
     pub async fn next(&mut self) -> Result<Vec<Delivery>, WatchError> {
+        self.next_within(tokio::task::yield_now).await
+    }
+
+    /// Like [`WatchStream::next`], but waits for `turn` before it reads a batch of history.
+    ///
+    /// # Errors
+    /// The stream must end.
+    pub async fn next_within<F: Future<Output = ()>>(
+        &mut self,
+        turn: impl Fn() -> F,
+    ) -> Result<Vec<Delivery>, WatchError> {
         loop {
-            if std::mem::take(&mut self.yield_next) {
-                tokio::task::yield_now().await;
+            let work = self.take_work()?;
+            if matches!(work, Work::CatchUp(_)) {
+                turn().await;
             }
-            match self.step()? {
+            match self.perform(work)? {
                 Step::Deliver(deliveries) => return Ok(deliveries),
                 Step::Idle => self.notify.notified().await,
                 Step::Retry => {}
@@ -247,18 +250,22 @@ impl WatchStream {
     /// # Errors
     /// The stream must end.
     pub fn step(&mut self) -> Result<Step, WatchError> {
-        let work = {
-            let mut state = self.hub.0.state.lock();
-            if state.closed {
-                return Err(WatchError::Stopped);
-            }
-            state.registry.take(self.id)
-        };
+        self.perform(self.take_work()?)
+    }
+
+    fn take_work(&self) -> Result<Work, WatchError> {
+        let mut state = self.hub.0.state.lock();
+        match state.closed {
+            true => Err(WatchError::Stopped),
+            false => Ok(state.registry.take(self.id)),
+        }
+    }
+
+    fn perform(&self, work: Work) -> Result<Step, WatchError> {
         match work {
             Work::Deliver(deliveries) => Ok(Step::Deliver(deliveries)),
             Work::Idle => Ok(Step::Idle),
             Work::CatchUp(plan) => {
-                self.yield_next = true;
                 let deliveries = self.catch_up(plan)?;
                 Ok(if deliveries.is_empty() {
                     Step::Retry
@@ -269,20 +276,10 @@ impl WatchStream {
         }
     }
 
-    fn catch_up(&mut self, plan: ferrite_watch::CatchUp) -> Result<Vec<Delivery>, WatchError> {
+    fn catch_up(&self, plan: ferrite_watch::CatchUp) -> Result<Vec<Delivery>, WatchError> {
         let store = &self.hub.0.store;
-        match store.history(plan.from(), self.slice_events) {
+        match store.history(plan.from(), SLICE_EVENTS_MAX) {
             Ok(history) => {
-                let bytes: usize = history
-                    .events
-                    .iter()
-                    .map(|event| event.kv.key.len() + event.kv.value.len())
-                    .sum();
-                self.slice_events = if bytes > SLICE_BYTES {
-                    (self.slice_events / 4).max(1)
-                } else {
-                    (self.slice_events * 2).min(SLICE_EVENTS_MAX)
-                };
                 let slice = plan.into_page(history.events, history.next, store.current_revision());
                 Ok(self.hub.0.state.lock().registry.deliver_history(slice))
             }

@@ -325,15 +325,22 @@ async fn conversation(kind: ServerKind) -> Vec<String> {
     collect(&mut watch, told, 1).await;
     drop(watch);
 
-    // Fragmented responses.
-    let first = put(&client, "big/0", vec![b'v'; 300_000]).await;
-    for n in 1..12 {
-        put(&client, &format!("big/{n}"), vec![b'v'; 300_000]).await;
+    // The fragments of one large revision.
+    let mut last = 0;
+    for n in 0..12 {
+        last = put(&client, &format!("big/{n}"), vec![b'v'; 300_000]).await;
     }
+    let all = DeleteRangeRequest {
+        key: "big/".into(),
+        range_end: "big0".into(),
+        ..Default::default()
+    };
+    client.kv().delete_range(all).await.unwrap();
     let mut watch = Watch::open(&client).await;
     watch.created(on("unrelated")).await;
     watch.create(WatchCreateRequest {
-        start_revision: first,
+        start_revision: last + 1,
+        prev_kv: true,
         fragment: true,
         ..prefix("big/")
     });

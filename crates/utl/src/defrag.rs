@@ -22,7 +22,7 @@ const KEYS_MAX: usize = 10_000;
 /// Maximum size of the keys and values per commit, in bytes. It limits memory use if values are large.
 const BYTES_MAX: usize = 16 << 20;
 /// Fill ratio of pages. Keys are inserted in order, so pages need little free space.
-const FILL: f64 = 0.9;
+const FILL: f64 = 1.0;
 
 /// Defragments the database of a data directory.
 ///

@@ -296,7 +296,12 @@ impl World {
             let data = data.clone();
             self.push_raft(member_index, Input::Propose(Proposal { id, data }));
         }
-        self.push_raft(member_index, Input::Propose(Proposal { id, data }));
+        match owner {
+            Owner::Client(client) if request.compaction.is_none() => {
+                self.propose_in_turn(member_index, client, Proposal { id, data });
+            }
+            _ => self.push_raft(member_index, Input::Propose(Proposal { id, data })),
+        }
         id
     }
 
@@ -471,6 +476,7 @@ impl World {
     }
 
     fn ends(&mut self, id: u64, request: &Pending, answer: Option<&ProposalResult>) {
+        self.end_turn(request.member_index, id, answer.is_some());
         match request.owner {
             Owner::Client(client) => {
                 let pause = self.rng.range(100, self.plan.think_us);
@@ -710,6 +716,7 @@ fn check_response(
             check_txn_response(txn, outcome)?;
             (revision(txn.header.as_ref())?, i64::from(txn.succeeded))
         }
+        Response::Partial(..) => return Err("a short response lacks its pairs".to_owned()),
         Response::Compaction(compaction, _) => (revision(compaction.header.as_ref())?, 0),
         Response::LeaseGrant(grant) => (revision(grant.header.as_ref())?, 0),
         Response::LeaseRevoke(revoke) => (revision(revoke.header.as_ref())?, 0),

@@ -25,9 +25,9 @@ use ferrite_watch::Limits as WatchLimits;
 
 use crate::clock::Clock;
 use crate::injected_bug::{InjectedBug, LyingFs};
-use crate::turns::Turns;
 use crate::plan::Plan;
 use crate::safety::{Shadow, shadow_of};
+use crate::turns::Turns;
 
 /// Duration of a tick in microseconds.
 pub const TICK_US: u64 = 100_000;

@@ -18,7 +18,9 @@ use ferrite_proto::etcdserverpb::{
 };
 use ferrite_proto::mvccpb::KeyValue;
 
-use super::range::{RangeMode, execute, retry_if_compacted};
+use super::deferred::{Deferred, INLINE_BYTES};
+use super::range::retry_if_compacted;
+use super::selection::Selection;
 use super::{RequestError, header};
 use crate::error::Error;
 use crate::range::{RangeOptions, RangeResult};
@@ -44,7 +46,7 @@ pub fn apply_put(
     Ok((response, txn.end()))
 }
 
-/// Executes a delete.
+/// Executes a delete. Many previous pairs go to `deferred`.
 ///
 /// # Errors
 /// The database is damaged.
@@ -52,14 +54,15 @@ pub fn apply_delete_range(
     store: &Store,
     delete: &DeleteRangeRequest,
     leases: &mut dyn LeaseAttachments,
+    deferred: &mut Deferred,
 ) -> Result<(DeleteRangeResponse, Changes), RequestError> {
     let mut txn = store.write();
-    let response = execute_delete(&mut txn, delete, leases)?;
+    let response = execute_delete(&mut txn, delete, leases, Some(deferred))?;
     Ok((response, txn.end()))
 }
 
-/// Executes a transaction. With `skip_range`, its ranges are checked but not read. Members use this if no client
-/// waits for the response.
+/// Executes a transaction. Many pairs of its response go to `deferred`. Without it, ranges are checked but not read, and
+/// deletes return no pairs: no client of this member waits for the response.
 ///
 /// # Errors
 /// A check of a selected branch fails, and nothing is changed; or the database is damaged.
@@ -67,29 +70,41 @@ pub fn apply_txn(
     store: &Store,
     request: &TxnRequest,
     leases: &mut dyn LeaseAttachments,
-    skip_range: bool,
+    deferred: Option<&mut Deferred>,
 ) -> Result<(TxnResponse, Changes), RequestError> {
     let mut txn = store.write();
     let before = &mut |key: &[u8], end: &[u8], options| txn.range(key, end, options);
-    let plan = plan(request, before)?;
+    let plan = plan(request, (store, txn.revision()), before)?;
     check_plan(&plan, store.bounds(), leases, before)?;
     txn.count_compares();
-    let mut response = execute_plan(&mut txn, &plan, leases, skip_range)?;
+    let mut response = execute_plan(&mut txn, &plan, leases, deferred)?;
     let changes = txn.end();
     response.header = header(changes.revision);
     Ok((response, changes))
 }
 
-/// Executes a read-only transaction at the current revision.
+/// Executes a read-only transaction at the current revision. Many pairs of its response go to `deferred`.
 ///
 /// # Errors
 /// The revision of a range is compacted or in the future, the database is damaged, or the transaction is not
 /// read-only, which is reported as an empty operation.
-pub fn range_txn(store: &Store, request: &TxnRequest) -> Result<TxnResponse, RequestError> {
-    retry_if_compacted(0, || range_txn_once(store, request))
+pub fn range_txn(
+    store: &Store,
+    request: &TxnRequest,
+    deferred: &mut Deferred,
+) -> Result<TxnResponse, RequestError> {
+    let empty = deferred.clone();
+    retry_if_compacted(0, || {
+        deferred.clone_from(&empty);
+        range_txn_once(store, request, deferred)
+    })
 }
 
-fn range_txn_once(store: &Store, request: &TxnRequest) -> Result<TxnResponse, RequestError> {
+fn range_txn_once(
+    store: &Store,
+    request: &TxnRequest,
+    deferred: &mut Deferred,
+) -> Result<TxnResponse, RequestError> {
     let (compacted, current) = store.bounds();
     let reads = Cell::new(0);
     let read = &mut |key: &[u8], end: &[u8], options: RangeOptions| {
@@ -101,14 +116,14 @@ fn range_txn_once(store: &Store, request: &TxnRequest) -> Result<TxnResponse, Re
             Some(current),
         )
     };
-    let plan = plan(request, read)?;
+    let plan = plan(request, (store, current), read)?;
     let mut responses = Vec::with_capacity(plan.ops.len());
     for op in &plan.ops {
         let PlannedOp::Range(range) = op else {
             return Err(RequestError::KeyNotFound);
         };
         check_revision(range, compacted, current)?;
-        let response = execute(range, RangeMode::Whole, |options| {
+        let response = deferred.range((store, current), range, |options| {
             read(&range.key, &range.range_end, options)
         })?;
         responses.push(ResponseOp {
@@ -178,10 +193,14 @@ enum PlannedOp<'a> {
 }
 
 /// Evaluates all compares, including nested ones, on the state before the transaction.
-fn plan<'a>(txn: &'a TxnRequest, read: &mut Read<'_>) -> Result<Plan<'a>, RequestError> {
+fn plan<'a>(
+    txn: &'a TxnRequest,
+    at: (&Store, i64),
+    read: &mut Read<'_>,
+) -> Result<Plan<'a>, RequestError> {
     let mut succeeded = true;
     for compare in &txn.compare {
-        if !holds(compare, read)? {
+        if !holds(compare, at, read)? {
             succeeded = false;
             break;
         }
@@ -197,28 +216,45 @@ fn plan<'a>(txn: &'a TxnRequest, read: &mut Read<'_>) -> Result<Plan<'a>, Reques
             Some(Request::RequestRange(range)) => PlannedOp::Range(range),
             Some(Request::RequestPut(put)) => PlannedOp::Put(put),
             Some(Request::RequestDeleteRange(delete)) => PlannedOp::Delete(delete),
-            Some(Request::RequestTxn(nested)) => PlannedOp::Txn(plan(nested, read)?),
+            Some(Request::RequestTxn(nested)) => PlannedOp::Txn(plan(nested, at, read)?),
             None => PlannedOp::Empty,
         });
     }
     Ok(Plan { succeeded, ops })
 }
 
-fn holds(compare: &Compare, read: &mut Read<'_>) -> Result<bool, RequestError> {
+fn holds(compare: &Compare, at: (&Store, i64), read: &mut Read<'_>) -> Result<bool, RequestError> {
     let target = CompareTarget::try_from(compare.target).ok();
+    let all_hold = |pairs: &[KeyValue]| pairs.iter().all(|kv| holds_for(compare, target, kv));
     // Only value and lease are not in the index.
     let keys_only = !matches!(target, Some(CompareTarget::Value | CompareTarget::Lease));
     let options = RangeOptions {
         keys_only,
+        short_bytes_max: (!compare.range_end.is_empty()).then_some(INLINE_BYTES),
         ..RangeOptions::default()
     };
-    let found = read(&compare.key, &compare.range_end, options)?.kvs;
-    if found.is_empty() {
-        // A missing key has no value, so every compare with a value fails.
-        return Ok(target != Some(CompareTarget::Value)
-            && holds_for(compare, target, &KeyValue::default()));
+    let found = read(&compare.key, &compare.range_end, options)?;
+    if found.is_long {
+        let (store, current) = at;
+        let range = RangeRequest {
+            keys_only,
+            ..range_of(&compare.key, &compare.range_end)
+        };
+        let (_, mut pairs) = Selection::begin_at(store, &range, Some(current))?.run(store)?;
+        if pairs.count() > 0 {
+            while let Some(page) = pairs.next_decoded(store)? {
+                if !all_hold(&page) {
+                    return Ok(false);
+                }
+            }
+            return Ok(true);
+        }
     }
-    Ok(found.iter().all(|kv| holds_for(compare, target, kv)))
+    if found.kvs.is_empty() {
+        // A missing key has no value, so every compare with a value fails.
+        return Ok(target != Some(CompareTarget::Value) && all_hold(&[KeyValue::default()]));
+    }
+    Ok(all_hold(&found.kvs))
 }
 
 /// Evaluates a compare. As in etcd, a union field that does not match the target counts as zero, an unknown target as
@@ -305,20 +341,18 @@ fn execute_plan(
     txn: &mut WriteTxn<'_>,
     plan: &Plan<'_>,
     leases: &mut dyn LeaseAttachments,
-    skip_range: bool,
+    mut deferred: Option<&mut Deferred>,
 ) -> Result<TxnResponse, RequestError> {
     let mut responses = Vec::with_capacity(plan.ops.len());
     for op in &plan.ops {
         let response = match op {
-            PlannedOp::Range(_) if skip_range => Some(Response::ResponseRange(RangeResponse {
-                header: header(txn.revision()),
-                ..RangeResponse::default()
+            PlannedOp::Range(range) => Some(Response::ResponseRange(match &mut deferred {
+                Some(deferred) => execute_range(txn, range, deferred)?,
+                None => RangeResponse {
+                    header: header(txn.revision()),
+                    ..RangeResponse::default()
+                },
             })),
-            PlannedOp::Range(range) => Some(Response::ResponseRange(execute(
-                range,
-                RangeMode::Whole,
-                |options| txn.range(&range.key, &range.range_end, options),
-            )?)),
             PlannedOp::Put(put) => {
                 let previous = previous_of(put, |key, options| txn.range(key, &[], options))?;
                 Some(Response::ResponsePut(execute_put(
@@ -326,10 +360,16 @@ fn execute_plan(
                 )))
             }
             PlannedOp::Delete(delete) => Some(Response::ResponseDeleteRange(execute_delete(
-                txn, delete, leases,
+                txn,
+                delete,
+                leases,
+                deferred.as_deref_mut(),
             )?)),
             PlannedOp::Txn(nested) => Some(Response::ResponseTxn(execute_plan(
-                txn, nested, leases, skip_range,
+                txn,
+                nested,
+                leases,
+                deferred.as_deref_mut(),
             )?)),
             PlannedOp::Empty => None,
         };
@@ -341,6 +381,24 @@ fn execute_plan(
         succeeded: plan.succeeded,
         responses,
     })
+}
+
+fn execute_range(
+    txn: &WriteTxn<'_>,
+    range: &RangeRequest,
+    deferred: &mut Deferred,
+) -> Result<RangeResponse, RequestError> {
+    deferred.range((txn.store(), txn.revision()), range, |options| {
+        txn.range(&range.key, &range.range_end, options)
+    })
+}
+
+fn range_of(key: &Bytes, range_end: &Bytes) -> RangeRequest {
+    RangeRequest {
+        key: key.clone(),
+        range_end: range_end.clone(),
+        ..RangeRequest::default()
+    }
 }
 
 fn needs_key(put: &PutRequest) -> bool {
@@ -393,13 +451,17 @@ fn execute_delete(
     txn: &mut WriteTxn<'_>,
     delete: &DeleteRangeRequest,
     leases: &mut dyn LeaseAttachments,
+    deferred: Option<&mut Deferred>,
 ) -> Result<DeleteRangeResponse, RequestError> {
-    let prev_kvs = if delete.prev_kv {
-        let options = RangeOptions::default();
-        txn.range(&delete.key, &delete.range_end, options)?.kvs
-    } else {
-        Vec::new()
-    };
+    let mut prev_kvs = Vec::new();
+    match deferred {
+        Some(deferred) if delete.prev_kv => {
+            let range = range_of(&delete.key, &delete.range_end);
+            prev_kvs = execute_range(txn, &range, deferred)?.kvs;
+        }
+        Some(deferred) => deferred.skip(),
+        None => {}
+    }
     let deleted = txn.delete_range(&delete.key, &delete.range_end, leases);
     Ok(DeleteRangeResponse {
         header: header(txn.revision()),

@@ -1,13 +1,16 @@
 //! etcd's key-value requests, executed on a [`Store`](crate::Store).
 //!
-//! `check` validates requests before they are proposed, `range` reads, `apply` executes the requests in the log, and
+//! `check` validates requests before they are proposed, `range` reads short ranges, `selection` long ones, `apply` executes the requests in the log, and
 //! `cost` computes the size of a request for the quota. The results of `apply` depend only on the replicated state
 //! and the request.
 
 mod apply;
 mod check;
 mod cost;
+mod deferred;
 mod range;
+mod selection;
+mod value_order;
 
 use thiserror::Error;
 
@@ -17,9 +20,11 @@ pub use apply::{
 };
 pub use check::{check_delete, check_put, check_range, check_range_stream, check_txn};
 pub use cost::{LEASE_GRANT_COST, put_cost, txn_cost};
+pub use deferred::{Deferred, INLINE_BYTES};
 pub use range::{
-    arrange, count, has_revision_filters, is_default_ordering, range, range_chunk, range_next_chunk,
+    count, has_revision_filters, is_default_ordering, range, range_chunk, range_if_short,
 };
+pub use selection::Selection;
 
 use crate::error::Error as StoreError;
 

@@ -9,6 +9,7 @@ use ferrite_proto::mvccpb::KeyValue;
 
 use super::{RequestError, header};
 use crate::error::Error;
+use crate::pairs::RevisionFilter;
 use crate::range::{RangeOptions, RangeResult};
 use crate::store::Store;
 
@@ -41,25 +42,43 @@ pub fn range_chunk(
     })
 }
 
-/// Like [`range_chunk`], but for later chunks of a range, which the metrics do not count again.
+/// Executes a range if it has few pairs that take at most `bytes_max` bytes. Otherwise it needs a
+/// [`Selection`](super::Selection).
 ///
 /// # Errors
 /// The same as for [`range`].
-pub fn range_next_chunk(
+pub fn range_if_short(
     store: &Store,
     request: &RangeRequest,
     bytes_max: usize,
-) -> Result<RangeResponse, RequestError> {
+) -> Result<Option<RangeResponse>, RequestError> {
     retry_if_compacted(request.revision, || {
-        execute(request, RangeMode::Chunk { bytes_max }, |options| {
-            store.range_uncounted(&request.key, &request.range_end, options)
+        execute_if_short(request, bytes_max, |options| {
+            store.range(&request.key, &request.range_end, options)
         })
     })
 }
 
+pub(super) fn execute_if_short(
+    request: &RangeRequest,
+    bytes_max: usize,
+    read: impl FnOnce(RangeOptions) -> Result<RangeResult, Error>,
+) -> Result<Option<RangeResponse>, RequestError> {
+    let mut is_long = false;
+    let response = execute(request, RangeMode::Whole, |options| {
+        let short_bytes_max = Some(bytes_max);
+        read(RangeOptions {
+            short_bytes_max,
+            ..options
+        })
+        .inspect(|found| is_long = found.is_long)
+    })?;
+    Ok((!is_long).then_some(response))
+}
+
 /// How much of a range to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RangeMode {
+enum RangeMode {
     /// All of it, including the total number of keys.
     Whole,
     /// Up to its limit or this number of bytes (0: no limit).
@@ -118,7 +137,7 @@ pub(super) fn retry_if_compacted<T>(
     result
 }
 
-pub(super) fn execute(
+fn execute(
     request: &RangeRequest,
     piece: RangeMode,
     read: impl FnOnce(RangeOptions) -> Result<RangeResult, Error>,
@@ -141,6 +160,7 @@ pub(super) fn execute(
             RangeMode::Whole => 0,
             RangeMode::Chunk { bytes_max } => bytes_max,
         },
+        short_bytes_max: None,
     })?;
     let limited = arrange(request, &mut result.kvs);
     Ok(RangeResponse {
@@ -153,9 +173,9 @@ pub(super) fn execute(
 
 /// Applies the options of a request to all key-value pairs of a range: filters, order, limit, and whether values are
 /// included. `kvs` must be in key order. Returns whether the limit removed some.
-pub fn arrange(request: &RangeRequest, kvs: &mut Vec<KeyValue>) -> bool {
+fn arrange(request: &RangeRequest, kvs: &mut Vec<KeyValue>) -> bool {
     if has_revision_filters(request) {
-        kvs.retain(|kv| passes(request, kv));
+        kvs.retain(|kv| filter_of(request).passes(kv.mod_revision, kv.create_revision));
     }
     sort(request, kvs);
     let limit = usize::try_from(request.limit).unwrap_or_default();
@@ -171,17 +191,11 @@ pub fn arrange(request: &RangeRequest, kvs: &mut Vec<KeyValue>) -> bool {
     limited
 }
 
-fn passes(request: &RangeRequest, kv: &KeyValue) -> bool {
-    let within = |at: i64, min: i64, max: i64| (min == 0 || at >= min) && (max == 0 || at <= max);
-    within(
-        kv.mod_revision,
-        request.min_mod_revision,
-        request.max_mod_revision,
-    ) && within(
-        kv.create_revision,
-        request.min_create_revision,
-        request.max_create_revision,
-    )
+pub(super) fn filter_of(request: &RangeRequest) -> RevisionFilter {
+    RevisionFilter {
+        modified: (request.min_mod_revision, request.max_mod_revision),
+        created: (request.min_create_revision, request.max_create_revision),
+    }
 }
 
 /// Sorts as requested. If there is a target other than the key but no order, sorts in ascending order.

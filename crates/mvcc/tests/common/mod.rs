@@ -110,6 +110,7 @@ impl Member {
         for _ in 0..1_000_000 {
             match self.store.compaction_step(7).expect("the file is sound") {
                 CompactionProgress::Idle => return,
+                CompactionProgress::AwaitingReaders => std::thread::yield_now(),
                 CompactionProgress::AwaitingHash => panic!("nobody computes the hash"),
                 _ => {}
             }

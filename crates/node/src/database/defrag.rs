@@ -26,8 +26,8 @@ const SMALL_BYTES_MAX: usize = 32 << 10;
 const SPEED_FACTOR: usize = 2;
 /// Number of keys that are read or inserted between two pauses.
 const KEYS_BETWEEN_PAUSES: usize = 500;
-/// Keys are copied in order, so pages need little free space for later inserts.
-const FILL_PERCENT: f64 = 0.9;
+/// Keys are copied in order, so the pages are packed.
+const FILL_PERCENT: f64 = 1.0;
 /// Name of the unfinished copy. At start, a member removes files whose names begin with `db.tmp`.
 const TEMPORARY: &str = "db.tmp.rewrite";
 

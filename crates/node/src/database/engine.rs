@@ -35,9 +35,8 @@ impl DatabaseOptions {
     }
 }
 
-/// Fill percentage at which pages of the key bucket are split. It can be high, because new keys are always the
-/// largest.
-const KEY_FILL_PERCENT: f64 = 0.9;
+/// The pages of the key bucket are packed, because new keys are always the largest.
+const KEY_FILL_PERCENT: f64 = 1.0;
 
 /// An immutable view of the file.
 pub struct DatabaseView {

@@ -29,12 +29,15 @@ use super::raft::{ApplyJob, Input as RaftInput};
 use crate::background::versions::{self, STORAGE_VERSION_SINCE};
 use crate::database::engine::DatabaseView;
 use crate::database::metadata::DatabaseMetadata;
+use crate::pacing::fair_queue;
 use crate::slow;
 use crate::watch_hub::WatchChange;
-use crate::{Event, ProposalResult};
+use crate::{Event, ProposalResult, idgen};
 
-/// Interval between two checks whether the hash of a compaction is complete.
-const HASH_POLL: Duration = Duration::from_millis(10);
+/// Interval between two checks whether a compaction still waits for its hash or for readers.
+const COMPACTION_POLL: Duration = Duration::from_millis(10);
+/// Time for which a compaction waits for responses that still read compacted revisions.
+const READER_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Inputs of the stage.
 pub enum Input {
@@ -88,6 +91,8 @@ pub struct Effects<R> {
     pub tokens: Vec<TokenChange>,
     /// Replies to clients, by request ID.
     pub answers: Vec<(u64, ProposalResult)>,
+    /// Cost of the applied entries that other members proposed.
+    pub foreign_cost: u64,
     /// Events for the rest of the server.
     pub events: Vec<Event>,
     /// Changes for watchers, in order. Publish them after clients are answered and readers released.
@@ -115,6 +120,7 @@ impl<R> Default for Effects<R> {
             leases: Vec::new(),
             tokens: Vec::new(),
             answers: Vec::new(),
+            foreign_cost: 0,
             events: Vec::new(),
             watch: Vec::new(),
             commit: Vec::new(),
@@ -189,6 +195,8 @@ pub struct ApplyStage {
     committing: bool,
     /// When the next batch of a compaction is due.
     compact_at: Option<Instant>,
+    /// Since when the compaction waits for readers.
+    awaits_readers_since: Option<Instant>,
     waiters: CommitWaiters,
     /// Whether a compaction was applied since the last commit ended. Only a failpoint needs it.
     scheduled_compaction_is_buffered: bool,
@@ -211,6 +219,7 @@ impl ApplyStage {
             freeze_at: Some(now + params.batch_interval),
             committing: false,
             compact_at: applier.store().compaction_pending().then_some(now),
+            awaits_readers_since: None,
             waiters: CommitWaiters::default(),
             scheduled_compaction_is_buffered: false,
             frozen_position: applier.progress(),
@@ -412,6 +421,10 @@ impl ApplyStage {
                 slow::warn_of_entry(entry, &applied, took, self.params.warn_apply);
             }
             seen(applied.operation, succeeded(&applied), took);
+            let is_own = idgen::is_from(applied.request_id, self.applier.member_id());
+            if applied.request_id != 0 && !is_own {
+                effects.foreign_cost += fair_queue::cost(entry.data.len());
+            }
             self.outcome(applied, now, answered_here, effects)?;
             self.note_due_snapshot();
             self.freeze_if_full(now, effects);
@@ -641,6 +654,7 @@ impl ApplyStage {
                 .map_err(|error| format!("compaction: {error}"))?;
             self.dirty(now);
             effects.compacted = Some(progress);
+            let waiting_since = self.awaits_readers_since.take();
             let pause = match progress {
                 CompactionProgress::Finished(revision) => {
                     tracing::info!(
@@ -652,7 +666,17 @@ impl ApplyStage {
                     // The next compaction, if there is one, starts at once.
                     Duration::ZERO
                 }
-                CompactionProgress::AwaitingHash => HASH_POLL,
+                CompactionProgress::AwaitingHash => COMPACTION_POLL,
+                CompactionProgress::AwaitingReaders => {
+                    let since = waiting_since.unwrap_or(now);
+                    if now < since + READER_WAIT_MAX {
+                        self.awaits_readers_since = Some(since);
+                    } else {
+                        tracing::warn!("ending the responses that still read compacted revisions");
+                        store.end_old_reads();
+                    }
+                    COMPACTION_POLL
+                }
                 CompactionProgress::Working | CompactionProgress::Idle => {
                     self.params.compaction_pause
                 }

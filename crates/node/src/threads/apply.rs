@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ferrite_apply::Alarms;
@@ -77,6 +78,8 @@ pub struct ApplyThread {
     pub metrics: Arc<Metrics>,
     /// The compaction in progress: when it began, and the total duration of its batches.
     pub compacting: Option<(Instant, Duration)>,
+    /// Total cost of the applied entries that other members proposed.
+    pub foreign_cost: Arc<AtomicU64>,
     /// Called when the member must stop.
     pub on_fatal: OnFatal,
 }
@@ -132,7 +135,9 @@ impl ApplyThread {
         let metrics = &self.metrics;
         match progress {
             CompactionProgress::Idle => {}
-            CompactionProgress::AwaitingHash => self.compacting = Some((began, sum)),
+            CompactionProgress::AwaitingHash | CompactionProgress::AwaitingReaders => {
+                self.compacting = Some((began, sum))
+            }
             CompactionProgress::Working => {
                 metrics.compaction_pause.observe(took);
                 self.compacting = Some((began, sum));
@@ -186,6 +191,7 @@ impl ApplyThread {
     }
 
     fn execute(&self, effects: Effects<ReadWaiter>) {
+        (self.foreign_cost).fetch_add(effects.foreign_cost, Ordering::Relaxed);
         let cluster = effects.cluster;
         if let Some(cluster) = &cluster {
             set_version_metric(&self.metrics, cluster);

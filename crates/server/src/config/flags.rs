@@ -302,6 +302,13 @@ pub const FLAGS: &[Flag] = &[
         "Only in Ferrite: memory in bytes that buffers are sized for; 0 means the limit of the control group.",
     ),
     flag(
+        "limits-file",
+        Kind::Text,
+        "",
+        MEMBER,
+        "Only in Ferrite: file with limits on the requests and stored bytes of users and key prefixes; read again at SIGHUP.",
+    ),
+    flag(
         "max-request-bytes",
         Kind::Unsigned,
         "1572864",

@@ -8,6 +8,7 @@ pub mod file;
 pub mod flag_docs;
 pub mod flags;
 pub mod http;
+pub mod limits_file;
 pub mod listeners;
 pub mod log;
 pub mod processors;
@@ -100,6 +101,8 @@ pub struct Config {
     pub discovery: Option<discovery::Settings>,
     /// Settings of DNS discovery, if it is used.
     pub srv: Option<dns::Settings>,
+    /// The rules of `--limits-file`, if it is set.
+    pub limits: Option<limits_file::LimitsFile>,
     /// Lock all memory in RAM.
     pub lock_memory: bool,
     /// Settings of distributed tracing, if it is enabled.
@@ -391,6 +394,7 @@ pub fn read(
         warnings,
         discovery,
         srv,
+        limits: limits_file::from_flag(values)?,
         lock_memory: values.bool("memory-mlock"),
         tracing,
         values: values.clone(),

@@ -5,11 +5,13 @@
 use crate::config::auth::TokenProvider;
 use crate::grpc::headers;
 use crate::net::connection::CertificateName;
+use crate::telemetry::slow_requests::RemoteAddr;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use ferrite_auth::{AuthInfo, Error as AuthError, password};
 use ferrite_node::background::tokens::{TokenContext, TokenLookup};
+use ferrite_node::pacing::fair_queue::ConnectionId;
 use ferrite_node::{Error, Node};
 use http::HeaderValue;
 use http::header::AUTHORIZATION;
@@ -29,11 +31,19 @@ pub struct Caller {
     token: Option<HeaderValue>,
     certificate: Option<CertificateName>,
     deadline: Option<Deadline>,
+    connection: ConnectionId,
 }
 
 /// The caller's deadline, passed as an extension of the request.
 #[derive(Debug, Clone, Copy)]
 pub struct Deadline(pub Instant);
+
+/// Returns the connection of a request with these extensions.
+pub fn connection_of(extensions: &http::Extensions) -> ConnectionId {
+    // All requests of a connection share one allocation. Its text is the same for all clients of a Unix socket.
+    let address = |RemoteAddr(remote): &RemoteAddr| Arc::as_ptr(remote).addr() as u64;
+    ConnectionId(extensions.get().map_or(0, address))
+}
 
 impl Caller {
     /// Reads the credentials and deadline of a request.
@@ -41,7 +51,13 @@ impl Caller {
         let extensions = request.extensions();
         let mut caller = Self::from_parts(request.metadata(), extensions.get::<CertificateName>());
         caller.deadline = extensions.get::<Deadline>().copied();
+        caller.connection = connection_of(extensions);
         caller
+    }
+
+    /// Returns the connection over which the call came.
+    pub fn connection(&self) -> ConnectionId {
+        self.connection
     }
 
     /// Returns the time until which the caller waits for a response.
@@ -61,6 +77,7 @@ impl Caller {
             token: token.cloned(),
             certificate: certificate.filter(|_| !gateway).cloned(),
             deadline: None,
+            connection: ConnectionId::default(),
         }
     }
 

@@ -3,7 +3,10 @@
 pub mod credentials;
 pub mod deadline;
 pub mod headers;
+pub mod limits;
+pub mod own_body;
 pub mod request_body;
+pub mod request_memory;
 pub mod router;
 pub mod services;
 pub mod status;

@@ -25,22 +25,23 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tonic::codegen::BoxFuture;
 use tower_service::Service;
 
-use crate::grpc::credentials::Deadline;
-use crate::grpc::deadline;
+use crate::grpc::credentials::{Deadline, connection_of};
 use crate::grpc::headers::{GRPC_ACCEPT_ENCODING, GRPC_ENCODING, GRPC_MESSAGE, GRPC_STATUS};
+use crate::grpc::own_body::OwnBody;
+use crate::grpc::request_memory::{Exhausted, RequestShare};
 use crate::grpc::services::Context;
 use crate::grpc::services::auth::AuthService;
 use crate::grpc::services::cluster::ClusterService;
 use crate::grpc::services::election::ElectionService;
 use crate::grpc::services::health::HealthService;
 use crate::grpc::services::kv::KvService;
-use crate::grpc::services::large_range::LargeRange;
 use crate::grpc::services::lease::LeaseService;
 use crate::grpc::services::lock::LockService;
 use crate::grpc::services::maintenance::MaintenanceService;
 use crate::grpc::services::traced::Traced;
 use crate::grpc::services::watch::WatchService;
 use crate::grpc::unary::{self, Resumed};
+use crate::grpc::{deadline, status};
 use crate::net::authority_rewrite::malformed_path;
 use crate::telemetry::metrics::calls::{self, CountedRequestBody, CountedResponseBody};
 use crate::telemetry::slow_requests::{self, RemoteAddr, RequestStats};
@@ -238,6 +239,22 @@ impl Services {
         })
     }
 
+    /// Counts a large write before the gRPC library allocates its buffer.
+    async fn reserve_memory(
+        &self,
+        path: &str,
+        request: &mut CallRequest,
+    ) -> Result<Option<RequestShare<'_>>, Exhausted> {
+        if !matches!(path, "/etcdserverpb.KV/Put" | "/etcdserverpb.KV/Txn") {
+            return Ok(None);
+        }
+        let announced = request.body_mut().announced_length().await;
+        // The library refuses a message above the maximum unread.
+        let bytes = announced.filter(|bytes| *bytes as usize <= self.receive_max);
+        let connection = connection_of(request.extensions());
+        (self.context.request_memory).reserve(connection, bytes.map_or(0, u64::from))
+    }
+
     async fn call(&self, path: &str, request: &mut CallRequest, traced: bool) -> Response<Body> {
         let Some((service, method)) = path.strip_prefix('/').unwrap_or(path).rsplit_once('/')
         else {
@@ -253,16 +270,19 @@ impl Services {
             && let Some(response) = self.call_kv(method, request).await
         {
             response
-        } else if let Some(call) = self.call_library(service, request, traced) {
+        } else {
+            let Ok(_share) = self.reserve_memory(path, request).await else {
+                self.context.node.metrics().pacing_refusals.inc();
+                return status::status(&ferrite_node::Error::TooManyRequests).into_http();
+            };
+            let Some(call) = self.call_library(service, request, traced) else {
+                return unimplemented(&format!("unknown service {service}"));
+            };
             let Ok(response) = call.await;
             response
-        } else {
-            return unimplemented(&format!("unknown service {service}"));
         };
-        if let Some(large) = response.extensions_mut().remove::<LargeRange>()
-            && let Some(body) = large.take_body()
-        {
-            *response.body_mut() = body;
+        if let Some(body) = response.extensions_mut().remove::<OwnBody>() {
+            *response.body_mut() = body.take();
         }
         let headers = response.headers();
         // For an unknown method, the library returns this code without a message.

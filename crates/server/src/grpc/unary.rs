@@ -47,6 +47,16 @@ impl<B: HttpBody<Data = Bytes, Error = hyper::Error> + Unpin> Resumed<B> {
         }
     }
 
+    /// Returns the length that the first message announces in the first frame. The whole body can still be read afterwards.
+    pub async fn announced_length(&mut self) -> Option<u32> {
+        if self.read.is_empty() {
+            self.read.extend(self.rest.frame().await);
+        }
+        let data = self.read.front()?.as_ref().ok()?.data_ref()?;
+        let [_compressed, length @ ..] = *data.first_chunk::<PREFIX_BYTES>()?;
+        Some(u32::from_be_bytes(length))
+    }
+
     /// Returns the message if the body is one uncompressed message of at most `receive_max` bytes in one frame. The whole body
     /// can still be read afterwards.
     pub async fn peek_message(&mut self, receive_max: usize) -> Option<Bytes> {

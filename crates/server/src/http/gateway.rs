@@ -29,6 +29,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::grpc::request_body::RequestBody;
+use crate::grpc::services::CallBudget;
 use crate::grpc::status;
 use crate::http::Handler;
 use crate::telemetry::slow_requests::RemoteAddr;
@@ -38,7 +39,7 @@ use json_messages::JsonMessages;
 
 /// Maximum size of JSON input, as a multiple of the size limit for its message.
 const JSON_FACTOR: usize = 8;
-/// Responses larger than this many bytes are converted to JSON on a blocking thread.
+/// Responses larger than this many bytes are converted to JSON in pieces. For a WebSocket, a blocking thread converts them at once.
 const INLINE_JSON_MAX: usize = 256 << 10;
 /// Upper bound for the number in `grpc-timeout`, which has at most eight digits.
 const TIMEOUT_VALUE_LIMIT: i64 = 100_000_000;
@@ -91,7 +92,17 @@ pub async fn serve(
     {
         parts.headers.insert(HOST, host);
     }
-    answer(handler, path, &parts.method, &parts.headers, json, remote).await
+    let budget = CallBudget(parts.extensions.get().cloned());
+    answer(
+        handler,
+        path,
+        &parts.method,
+        &parts.headers,
+        json,
+        remote,
+        budget,
+    )
+    .await
 }
 
 /// Makes the call for a request that came over HTTP or a WebSocket.
@@ -102,6 +113,7 @@ async fn answer(
     headers: &HeaderMap,
     mut json: JsonInput,
     remote: &RemoteAddr,
+    budget: CallBudget,
 ) -> Response<Body> {
     let Some(route) = find(path) else {
         json.drain_limited().await;
@@ -111,7 +123,7 @@ async fn answer(
         json.drain_limited().await;
         return error(Code::Unimplemented.into(), "Method Not Allowed", headers);
     }
-    match call_method(handler, route, headers, json, remote).await {
+    match call_method(handler, route, headers, json, remote, budget).await {
         Ok(response) => response,
         Err(refused) => error(refused.code, &refused.message, headers),
     }
@@ -123,7 +135,10 @@ async fn call_method(
     headers: &HeaderMap,
     mut json: JsonInput,
     remote: &RemoteAddr,
+    budget: CallBudget,
 ) -> Result<Response<Body>, RpcStatus> {
+    // Each frame of the body becomes a message of the WebSocket.
+    let is_one_frame = matches!(json, JsonInput::Socket(_));
     let (inner, deadline) = inner_headers(headers)?;
     let limit = handler.services.receive_max().saturating_mul(JSON_FACTOR);
     let (source, gone) = if route.method.client_streaming {
@@ -166,6 +181,9 @@ async fn call_method(
     *request.uri_mut() = ::http::Uri::from_static(route.method.path);
     *request.headers_mut() = inner;
     request.extensions_mut().insert(remote.clone());
+    if let Some(budget) = budget.0 {
+        request.extensions_mut().insert(budget);
+    }
     let response = handler.services.answer(request, remote).await;
     let mut answers = ResponseMessages::new(response, gone, slot);
     if route.method.server_streaming {
@@ -175,6 +193,11 @@ async fn call_method(
         code: status.code().into(),
         message: status.message().to_owned(),
     };
+    let output = route.method.output;
+    let length = answers.next_length().await.map_err(refused)?;
+    if let Some(length) = length.filter(|length| *length > INLINE_JSON_MAX && !is_one_frame) {
+        return Ok(json_response(answers.into_json_body(output, length)));
+    }
     let message = answers
         .next()
         .await
@@ -190,7 +213,6 @@ async fn call_method(
         return Err(deadline_exceeded());
     }
     drop(answers);
-    let output = route.method.output;
     let written = if message.len() > INLINE_JSON_MAX {
         tokio::task::spawn_blocking(move || to_json(&message, output, JsonTarget::Body))
             .await
@@ -207,11 +229,15 @@ async fn call_method(
         code: Code::Internal.into(),
         message: broken.to_string(),
     })?;
-    let mut response = Response::new(Body::new(Full::new(Bytes::from(body))));
+    Ok(json_response(Body::new(Full::new(Bytes::from(body)))))
+}
+
+fn json_response(body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, JSON_TYPE);
     headers.insert(INNER_TYPE, GRPC_TYPE);
-    Ok(response)
+    response
 }
 
 const JSON_TYPE: HeaderValue = HeaderValue::from_static("application/json");
@@ -230,14 +256,7 @@ async fn stream(
 ) -> Response<Body> {
     let output = route.method.output;
     match answers.next().await {
-        Ok(Some(message)) => {
-            let lines = JsonLines::new(message, answers, output);
-            let mut response = Response::new(Body::new(lines));
-            let headers = response.headers_mut();
-            headers.insert(CONTENT_TYPE, JSON_TYPE);
-            headers.insert(INNER_TYPE, GRPC_TYPE);
-            response
-        }
+        Ok(Some(message)) => json_response(Body::new(JsonLines::new(message, answers, output))),
         Ok(None) => Response::new(Body::empty()),
         Err(status) => {
             let line = error_line(status.code().into(), status.message());

@@ -6,7 +6,7 @@ use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context as TaskContext, Poll};
+use std::task::{Context as TaskContext, Poll, ready};
 use std::time::{Duration, Instant};
 
 use ::http::header::UPGRADE;
@@ -29,7 +29,7 @@ use crate::net::connection_limit::{ConnectionLimit, ConnectionSlot};
 use crate::net::http2;
 use crate::net::keepalive::{CallGuard, KeepaliveStream};
 use crate::net::listeners::{BoundListener, Listener, Traffic, TransportSecurity};
-use crate::net::send_budget::{ConnectionBudget, Reservation, ResponseSize, SendBudget};
+use crate::net::send_budget::{ConnectionBudget, SendBudget};
 use crate::telemetry::metrics::calls::CountedResponseBody;
 use crate::telemetry::slow_requests::RemoteAddr;
 
@@ -37,6 +37,8 @@ use crate::telemetry::slow_requests::RemoteAddr;
 const THREADS_MAX: usize = 8;
 /// Time limit for receiving the headers of a request, also while the connection is idle; the same as etcd's.
 pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
+/// Most bytes that the HTTP library gets at once. Its request for more shows that the client reads.
+const FRAME_BYTES_MAX: usize = 128 << 10;
 /// Time for open calls to finish when a connection is closed.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
@@ -324,6 +326,7 @@ async fn serve_connections<H: RequestHandler>(
     mut stopped: watch::Receiver<bool>,
 ) {
     tokio::spawn(server.handler.background());
+    tokio::spawn(Arc::clone(&server.send_budget).supervise());
     let open = Arc::new(());
     loop {
         let arrived = tokio::select! {
@@ -410,28 +413,22 @@ async fn serve_connection<H: RequestHandler>(
         insert_tls_info(&mut request, caller.as_ref());
         let remote = remote.clone();
         request.extensions_mut().insert(remote.clone());
+        request
+            .extensions_mut()
+            .insert(Arc::clone(&connection_budget));
         if protocol == Protocol::Http1 && request.headers().contains_key(UPGRADE) {
             request.extensions_mut().insert(later.clone());
         }
         let handler = Arc::clone(&server.handler);
         let connection_budget = Arc::clone(&connection_budget);
         Box::pin(async move {
-            let mut response = handler.handle(request, traffic, &remote).await;
-            let (reservation, piecewise) = match response.extensions_mut().remove::<ResponseSize>()
-            {
-                Some(ResponseSize::Whole(bytes)) => (Some(connection_budget.reserve(bytes)), false),
-                Some(ResponseSize::Piecewise(bytes)) => {
-                    (Some(connection_budget.reserve(bytes)), true)
-                }
-                None => (None, false),
-            };
+            let response = handler.handle(request, traffic, &remote).await;
             Ok(response.map(|body| TrackedBody {
                 body,
                 _call: call,
                 _counted: counted,
                 connection_budget,
-                reservation,
-                piecewise,
+                rest: Bytes::new(),
             }))
         })
     });
@@ -537,10 +534,8 @@ struct TrackedBody {
     _call: CallGuard,
     _counted: CountGuard,
     connection_budget: Arc<ConnectionBudget>,
-    /// Reservation for a response that is not encoded yet.
-    reservation: Option<Reservation>,
-    /// The response is encoded in pieces, and `reservation` covers the rest.
-    piecewise: bool,
+    /// The part of a large frame that the HTTP library has not taken.
+    rest: Bytes,
 }
 
 impl http_body::Body for TrackedBody {
@@ -552,28 +547,26 @@ impl http_body::Body for TrackedBody {
         cx: &mut TaskContext<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, tonic::Status>>> {
         let this = self.get_mut();
-        let frame = Pin::new(&mut this.body).poll_frame(cx);
-        frame.map(|frame| {
-            frame.map(|frame| {
-                // Encoded bytes have their own reservation.
-                let encoded = frame
-                    .as_ref()
-                    .ok()
-                    .and_then(Frame::data_ref)
-                    .map(Bytes::len);
-                match &mut this.reservation {
-                    Some(reservation) if this.piecewise => {
-                        reservation.release(encoded.unwrap_or_default())
-                    }
-                    reservation => *reservation = None,
-                }
-                frame.map(|frame| frame.map_data(|bytes| this.connection_budget.track(bytes)))
-            })
-        })
+        if this.rest.is_empty() {
+            match ready!(Pin::new(&mut this.body).poll_frame(cx)) {
+                Some(Ok(frame)) => match frame.into_data() {
+                    Ok(data) => this.rest = this.connection_budget.track(data),
+                    Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
+                },
+                end => return Poll::Ready(end),
+            }
+        } else {
+            this.connection_budget.record_progress();
+        }
+        let data = match this.rest.len() > FRAME_BYTES_MAX {
+            true => this.rest.split_to(FRAME_BYTES_MAX),
+            false => std::mem::take(&mut this.rest),
+        };
+        Poll::Ready(Some(Ok(Frame::data(data))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.rest.is_empty() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -16,6 +16,8 @@ use crate::config::Config;
 use crate::config::feature_gates::Feature;
 use crate::config::listeners::GrpcLimits;
 use crate::grpc::credentials::Authenticator;
+use crate::grpc::limits::Limiter;
+use crate::grpc::request_memory::RequestMemory;
 use crate::grpc::router::{Services, peer_body};
 use crate::grpc::services::leader::LeaderLost;
 use crate::grpc::services::{Context, HealthStatus};
@@ -208,6 +210,9 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
             Arc::clone(&config.tokens),
             config.bcrypt_cost,
         )),
+        limiter: (config.limits.as_ref())
+            .map(|file| subjects.set_limiter(Limiter::new(&node, file))),
+        request_memory: Arc::new(RequestMemory::new(config.node.memory_limit)),
         progress_interval: config.watch_progress_interval,
         warn_unary: config.warn_unary,
         leader_lost: LeaderLost::monitor(&node),

@@ -12,6 +12,7 @@ use ferrite_tls::{CertUsage, ServerTls, TlsInfo, UnixTime, examine};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::config::urls::Url;
+use crate::grpc::limits::Limiter;
 use crate::http::debug;
 use crate::net::client_listener::ThreadLoads;
 use crate::net::connection_limit::ConnectionLimit;
@@ -59,6 +60,7 @@ impl Signals {
 pub struct SignalTargets {
     node: Arc<OnceLock<Node>>,
     connection_limit: Arc<OnceLock<ConnectionLimit>>,
+    limiter: Arc<OnceLock<Arc<Limiter>>>,
     certificates: Arc<Mutex<Vec<Arc<ServerTls>>>>,
     config_file: Option<PathBuf>,
     examined: Arc<Mutex<Vec<(TlsInfo, CertUsage)>>>,
@@ -90,6 +92,14 @@ impl SignalTargets {
         let _second = self.connection_limit.set(connection_limit.clone());
     }
 
+    /// Sets the limiter whose file SIGHUP reads again, and returns it. The file is read once more, because a SIGHUP
+    /// may have come during the recovery.
+    pub fn set_limiter(&self, limiter: Limiter) -> Arc<Limiter> {
+        let limiter = self.limiter.get_or_init(|| Arc::new(limiter));
+        limiter.reload();
+        Arc::clone(limiter)
+    }
+
     /// Adds certificates that SIGHUP reloads.
     pub fn add_certificates(&self, tls: &Arc<ServerTls>) {
         let mut all = self
@@ -117,12 +127,15 @@ impl SignalTargets {
         }
     }
 
-    /// Reloads certificates and log settings. Changed files would also be read when they are next used; reading them
+    /// Reloads certificates, limits and log settings. Changed files would also be read when they are next used; reading them
     /// now shows the operator at once whether they are valid.
     fn reload(&self) {
         // Reopen the log first, so that the following lines go to the new files.
         log::reopen(self.config_file.as_deref());
         tracing::info!("received SIGHUP; reading certificates and settings again");
+        if let Some(limiter) = self.limiter.get() {
+            limiter.reload();
+        }
         let all = self
             .certificates
             .lock()

@@ -107,7 +107,7 @@ fn read(single_member: &SingleMember, kind: u8, bytes: &[u8]) {
         && kv::is_txn_readonly(&txn)
     {
         kv::is_txn_serializable(&txn);
-        match kv::range_txn(store, &txn) {
+        match kv::range_txn(store, &txn, &mut kv::Deferred::default()) {
             Ok(found) => crate::count("found in a txn", found.responses.len()),
             Err(error) => feature(&error.to_string()),
         }

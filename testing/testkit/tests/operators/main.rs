@@ -1,8 +1,10 @@
 //! Tests the packages, examples and guides for operators by using them as documented.
 
+mod container;
 mod guides;
 mod kubeadm;
 mod kubernetes;
+mod memory_limit;
 mod package;
 
 use std::path::PathBuf;

@@ -2,21 +2,12 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::LazyLock;
-use std::time::{Duration, Instant};
 
-use ferrite_dev::{docker, image};
+use ferrite_dev::docker;
 use xtask::package::{self, Kind, Options};
 
+use crate::container::{BASE, Debian, output};
 use crate::programs;
-
-/// The image of a minimal Debian; the first test makes it while others wait.
-static BASE: LazyLock<String> = LazyLock::new(|| {
-    image::base(&xtask::root(), None).unwrap_or_else(|why| panic!("no base image: {why}"))
-});
-
-/// The time limit of a command in a container, on a busy machine.
-const LIMIT: Duration = Duration::from_secs(60);
 
 fn make(kind: Kind, out: &Path) -> PathBuf {
     let options = Options {
@@ -27,20 +18,6 @@ fn make(kind: Kind, out: &Path) -> PathBuf {
     let made = package::make(&[kind], &options);
     let mut made = made.unwrap_or_else(|why| panic!("{kind:?}: {why}"));
     made.remove(0)
-}
-
-fn output(command: &mut Command) -> String {
-    let ended = command.stdin(Stdio::null()).output();
-    let ended = ended.unwrap_or_else(|why| panic!("{command:?}: {why}"));
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    assert!(
-        ended.status.success(),
-        "{command:?}: {}: {}{}",
-        ended.status,
-        text(&ended.stdout),
-        text(&ended.stderr)
-    );
-    text(&ended.stdout)
 }
 
 fn has(program: &str) -> bool {
@@ -255,60 +232,6 @@ fn the_tar_unpacks_into_one_directory_that_says_how_to_install_it() {
     assert!(version.contains("etcd Version: 3.7.5"), "{version}");
 }
 
-/// A Debian container, removed when this is dropped.
-struct Debian(String);
-
-impl Debian {
-    fn start() -> Option<Self> {
-        if let Err(why) = docker::engine() {
-            eprintln!("SKIPPED: installing the package in a container: {why}");
-            return None;
-        }
-        let base = BASE.as_str();
-        let mut run = Command::new("docker");
-        run.args([
-            "run",
-            "--detach",
-            "--rm",
-            "--network=none",
-            base,
-            "sleep",
-            "600",
-        ]);
-        Some(Self(output(&mut run).trim().to_owned()))
-    }
-
-    fn sh(&self, script: &str) -> String {
-        output(Command::new("docker").args(["exec", &self.0, "/bin/sh", "-ec", script]))
-    }
-
-    /// Repeats the script until it succeeds.
-    fn wait(&self, script: &str) -> String {
-        let start = Instant::now();
-        loop {
-            let mut exec = Command::new("docker");
-            exec.args(["exec", &self.0, "/bin/sh", "-ec", script]);
-            let ended = exec.output().expect("docker runs");
-            if ended.status.success() {
-                return String::from_utf8_lossy(&ended.stdout).into_owned();
-            }
-            let why = String::from_utf8_lossy(&ended.stderr).into_owned();
-            assert!(start.elapsed() < LIMIT, "{script}: {why}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
-    }
-}
-
-impl Drop for Debian {
-    fn drop(&mut self) {
-        let mut remove = Command::new("docker");
-        let _ = remove
-            .args(["rm", "--force", &self.0])
-            .stdout(Stdio::null())
-            .status();
-    }
-}
-
 /// Starts what the unit starts, as its user and with its variables, because systemd does not run in a container.
 const START: &str = r#"
 unit=/lib/systemd/system/etcd.service
@@ -320,7 +243,7 @@ eval "exec setpriv --reuid=etcd --regid=etcd --init-groups --no-new-privs $(sed 
 
 #[test]
 fn a_debian_installs_it_runs_a_member_and_keeps_its_data() {
-    let Some(debian) = Debian::start() else {
+    let Some(debian) = Debian::start(&["--network=none"], &["sleep", "600"]) else {
         return;
     };
     let dir = tempfile::tempdir().expect("a folder");

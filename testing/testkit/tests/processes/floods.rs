@@ -386,11 +386,14 @@ async fn unread_responses_end_their_connection() {
             }
             hoarders.push(hoarder);
         }
-        // The clients request a thousand megabytes. The server keeps a quarter of the limit, so the first
-        // connections are closed.
-        for hoarder in hoarders.iter_mut().take(2) {
-            let end = async { while hoarder.next().await.is_some() {} };
-            tokio::time::timeout(WAIT_TIMEOUT, end)
+        // The clients request a thousand megabytes. The server keeps an eighth of the limit, and closes
+        // connections when they have read nothing for some seconds.
+        let mut ends = tokio::task::JoinSet::new();
+        for mut hoarder in hoarders {
+            ends.spawn(async move { while hoarder.next().await.is_some() {} });
+        }
+        for _ in 0..2 {
+            tokio::time::timeout(WAIT_TIMEOUT, ends.join_next())
                 .await
                 .expect("a connection that takes nothing ends");
         }
@@ -404,6 +407,6 @@ async fn unread_responses_end_their_connection() {
         .wait_for_log("does not take what it asked for", WAIT_TIMEOUT)
         .await;
     let peak = member.peak_bytes();
-    assert!(peak < LIMIT_BYTES * 3 / 2, "{peak} bytes");
+    assert!(peak < LIMIT_BYTES, "{peak} bytes");
     assert_eq!(member.exited(), None);
 }

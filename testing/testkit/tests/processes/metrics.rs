@@ -319,8 +319,13 @@ const GONE: &[&str] = &[
 /// Families of the version-2 store, which no member of 3.6 or later uses.
 const SECOND_STORE: &str = "etcd_debugging_store_";
 /// Families that are newer than 3.5.1 (marked [3.6] and [3.7] in the contract) or come from newer libraries, and
-/// one of Ferrite's own.
+/// Ferrite's own.
 const NEW: &[&str] = &[
+    "ferrite_pacing_in_raft_bytes",
+    "ferrite_pacing_refusals_total",
+    "ferrite_pacing_wait_seconds",
+    "ferrite_pacing_waiting_bytes",
+    "ferrite_pacing_waits_total",
     "ferrite_stage_busy_seconds",
     "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds",
     "etcd_debugging_server_watch_send_loop_progress_duration_seconds",

@@ -170,19 +170,16 @@ async fn revoked_in_overload(gates: &str) -> Result<(), Status> {
     granted(&client, 8).await;
     put(&client, "k", "v").await;
     let work = busy(&client, Duration::from_secs(6)).await;
-    let mut puts = tokio::task::JoinSet::new();
+    let mut calls = tokio::task::JoinSet::new();
     let connections: Vec<Client> = (0..8)
         .map(|_| self::client(&cluster, WAIT_TIMEOUT))
         .collect();
     for n in 0..6_000 {
         let client = connections[n % connections.len()].clone();
-        puts.spawn(async move {
-            let request = pb::PutRequest {
-                key: "k".into(),
-                value: "v".into(),
-                ..Default::default()
-            };
-            client.kv().put(request).await.map(drop)
+        // Puts would wait for their turn instead of filling the backlog.
+        calls.spawn(async move {
+            let request = pb::AlarmRequest::default();
+            client.maintenance().alarm(request).await.map(drop)
         });
     }
     let mut full = || async {
@@ -220,8 +217,8 @@ async fn revoked_in_overload(gates: &str) -> Result<(), Status> {
     assert_eq!(waits, outcome.is_ok(), "{outcome:?}");
     work.await.expect("no panic").expect("the entry");
     let mut taken = 0;
-    while let Some(put) = puts.join_next().await {
-        match put.expect("no panic") {
+    while let Some(call) = calls.join_next().await {
+        match call.expect("no panic") {
             Ok(()) => taken += 1,
             Err(status) => {
                 assert_eq!((status.code(), status.message().to_owned()), too_many);

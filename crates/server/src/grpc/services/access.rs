@@ -8,6 +8,7 @@ use tonic::Status;
 
 use super::Context;
 use crate::grpc::credentials::Caller;
+use crate::grpc::limits::{Demand, Reservation};
 use crate::grpc::status;
 use crate::telemetry::spans;
 
@@ -132,25 +133,63 @@ impl Context {
         caller: &Caller,
         request: InternalRaftRequest,
     ) -> impl Future<Output = Result<Applied, Status>> + Send + use<'a> {
-        // Without authentication, the request is encoded before the future is created: it is a large struct, and the
+        // Without authentication and limits, the request is encoded before the future is created: it is a large struct, and the
         // call should not hold it.
-        let named = if self.node.auth().enabled() {
+        let named = if self.node.auth().enabled() || self.limiter.is_some() {
             let caller = caller.clone();
-            Err(Box::pin(
-                async move { self.propose_as(&caller, request).await },
-            ))
+            Err(Box::pin(async move {
+                self.propose_limited(&caller, request).await
+            }))
         } else {
-            Ok(self.node.propose_until(request, caller.deadline()))
+            let connection = Some(caller.connection());
+            Ok((self.node).propose_until(request, connection, caller.deadline()))
         };
         async move {
             spans::event("Send raft proposal");
             let answer = match named {
-                Ok(answer) => answer.await,
+                Ok(answer) => answer.await.map_err(|error| status::status(&error)),
                 Err(answer) => answer.await,
             };
             spans::event("Receive raft result");
-            answer.map_err(|error| status::status(&error))
+            answer
         }
+    }
+
+    /// Waits as `--limits-file` demands. The reservation must be kept until the request is answered.
+    ///
+    /// # Errors
+    /// Returns the status for the client.
+    pub async fn limit(&self, caller: &Caller, demand: Demand<'_>) -> Result<Reservation, Status> {
+        let Some(limiter) = &self.limiter else {
+            return Ok(Reservation::default());
+        };
+        // Boxed, so that calls on a member without limits stay small.
+        Box::pin(async move {
+            let auth_info = self.auth_info(caller).await;
+            let auth_info = auth_info.map_err(|error| status::status(&error))?;
+            let auth_info = auth_info.unwrap_or_default();
+            // A request without permission fails later, and must not use up the rate of others.
+            if self.node.auth().enabled()
+                && !demand.is_permitted(&self.node.auth().state(), &auth_info)
+            {
+                return Ok(Reservation::default());
+            }
+            limiter.admit(&auth_info.username, demand).await
+        })
+        .await
+    }
+
+    async fn propose_limited(
+        &self,
+        caller: &Caller,
+        request: InternalRaftRequest,
+    ) -> Result<Applied, Status> {
+        let _reservation = match Demand::of_proposal(&request) {
+            Some(demand) => self.limit(caller, demand).await?,
+            None => Reservation::default(),
+        };
+        let answer = self.propose_as(caller, request).await;
+        answer.map_err(|error| status::status(&error))
     }
 
     async fn propose_as(
@@ -169,6 +208,8 @@ impl Context {
                 auth_revision: auth_info.revision,
             });
         }
-        self.node.propose_until(request, caller.deadline()).await
+        let connection = Some(caller.connection());
+        let answer = (self.node).propose_until(request, connection, caller.deadline());
+        answer.await
     }
 }

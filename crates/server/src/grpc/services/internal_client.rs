@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ferrite_node::watch_hub::WatchStream;
-use ferrite_proto::etcdserverpb::kv_server::Kv as _;
 use ferrite_proto::etcdserverpb::lease_server::Lease as _;
 use ferrite_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, RangeRequest, RangeResponse,
@@ -23,6 +22,7 @@ use tonic::{Code, Extensions, Request, Status};
 use super::Context;
 use super::kv::KvService;
 use super::lease::LeaseService;
+use super::partial_response::{PartialResponse, Segmented};
 use super::watch;
 use crate::grpc::credentials::Caller;
 use crate::grpc::status;
@@ -56,15 +56,23 @@ impl InternalClient {
         Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
     }
 
+    async fn whole<M: Segmented>(
+        &self,
+        answer: Result<PartialResponse<M>, Status>,
+    ) -> Result<M, Status> {
+        let whole = async { answer?.into_whole(self.context.node.store()).await };
+        whole.await.map_err(status::from_internal_client)
+    }
+
     /// Reads a range.
     ///
     /// # Errors
     /// Returns the service's error with code Unknown.
     pub async fn range(&self, range: RangeRequest) -> Result<RangeResponse, Status> {
         let answer = KvService(self.context.clone())
-            .answer_range(self.request(range), None)
+            .answer_range(self.request(range))
             .await;
-        answer.map_err(status::from_internal_client)
+        self.whole(answer).await
     }
 
     /// Reads a range, and retries while the member cannot confirm that it is up to date. For clients in a lock queue,
@@ -76,7 +84,7 @@ impl InternalClient {
         let stopped = status::status(&ferrite_node::Error::Stopped);
         loop {
             let answer = KvService(self.context.clone())
-                .answer_range(self.request(range.clone()), None)
+                .answer_range(self.request(range.clone()))
                 .await;
             match answer {
                 Err(status)
@@ -85,7 +93,7 @@ impl InternalClient {
                 {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
-                answer => return answer.map_err(status::from_internal_client),
+                answer => return self.whole(answer).await,
             }
         }
     }
@@ -95,8 +103,10 @@ impl InternalClient {
     /// # Errors
     /// Returns the service's error with code Unknown.
     pub async fn txn(&self, txn: TxnRequest) -> Result<TxnResponse, Status> {
-        let answer = KvService(self.context.clone()).txn(self.request(txn)).await;
-        Ok(answer.map_err(status::from_internal_client)?.into_inner())
+        let answer = KvService(self.context.clone())
+            .answer_txn(self.request(txn))
+            .await;
+        self.whole(answer).await
     }
 
     /// Deletes one key.
@@ -109,9 +119,9 @@ impl InternalClient {
             ..DeleteRangeRequest::default()
         };
         let answer = KvService(self.context.clone())
-            .delete_range(self.request(delete))
+            .answer_delete_range(self.request(delete))
             .await;
-        Ok(answer.map_err(status::from_internal_client)?.into_inner())
+        self.whole(answer).await
     }
 
     /// Returns the client's lease, or grants one of 60 seconds if the client names none. The new lease is not

@@ -15,20 +15,17 @@ use ferrite_proto::etcdserverpb::{
     TxnResponse,
 };
 use ferrite_proto::loggable;
-use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use super::access::ReadPermission;
-use super::large_range::EncodedPairs;
+use super::partial_response::{PartialResponse, Segmented};
 use super::range_stream::RangeChunks;
-use super::{
-    Context, is_compressed, large_range, paged_range, requires_leader, sized_response,
-    unexpected_response,
-};
+use super::{CallBudget, Context, is_compressed, reads, requires_leader, unexpected_response};
 use crate::grpc::credentials::Caller;
+use crate::grpc::limits::Demand;
 use crate::grpc::status;
 use crate::telemetry::metrics::ReadTimer;
-use crate::telemetry::slow_requests::LoggedCall;
+use crate::telemetry::slow_requests::{LoggedCall, LoggedRequest};
 
 /// Implements `etcdserverpb.KV`.
 #[derive(Clone)]
@@ -49,6 +46,7 @@ impl KvService {
         caller: &Caller,
         request: &RangeRequest,
     ) -> Result<ReadPermission, Status> {
+        self.0.limit(caller, Demand::Range(request)).await?;
         if !request.serializable {
             self.linearizable().await?;
         }
@@ -59,32 +57,30 @@ impl KvService {
             .await
     }
 
-    /// Reads a range. With `encoded`, the first pairs of a large range go there instead of into the response.
+    /// Executes a range.
     pub(super) async fn answer_range(
         &self,
         request: Request<RangeRequest>,
-        mut encoded: Option<&mut EncodedPairs>,
-    ) -> Result<RangeResponse, Status> {
+    ) -> Result<PartialResponse<RangeResponse>, Status> {
         self.0.require_capability()?;
         self.0
             .admit(request.metadata(), request.get_ref().serializable)?;
         let caller = Caller::of(&request);
+        let budget = CallBudget::of(&request);
         let request = request.into_inner();
         kv::check_range(&request).map_err(|error| status::request(&error))?;
         let reading = ReadTimer::begin(&self.0.node, Operation::Range);
-        let found = self.find(&caller, &request, encoded.as_deref_mut()).await;
+        let found = self.find(&caller, &request, &budget).await;
         let took = reading.end(found.is_ok());
         self.warn_if_slow(took, &found, "read-only range ", || {
             let found = found.as_ref().ok().map(|found| {
-                let first = encoded.as_deref();
-                let count = first.map_or(0, EncodedPairs::count) + found.kvs.len();
-                let size = first.map_or(0, EncodedPairs::bytes) + found.encoded_len();
-                format!("range_response_count:{count} size:{size}")
+                let count = found.message.kvs.len() + found.deferred.count_at(0);
+                format!("range_response_count:{count} size:{}", found.size())
             });
             (loggable::range(&request), found.unwrap_or_default())
         });
         let mut response = found?;
-        response.header = self.0.complete_header(response.header);
+        response.message.header = self.0.complete_header(response.message.header);
         Ok(response)
     }
 
@@ -92,12 +88,12 @@ impl KvService {
         &self,
         caller: &Caller,
         request: &RangeRequest,
-        encoded: Option<&mut EncodedPairs>,
-    ) -> Result<RangeResponse, Status> {
+        budget: &CallBudget,
+    ) -> Result<PartialResponse<RangeResponse>, Status> {
         let node = &self.0.node;
         let permission = self.begin_range(caller, request).await?;
         let started = Instant::now();
-        let found = paged_range::range(node.store(), request, caller.deadline(), encoded).await;
+        let found = reads::range(node.store(), request, budget, caller.deadline()).await;
         let metrics = node.metrics();
         metrics.observe_range(found.is_ok(), started.elapsed());
         permission.still_holds(&self.0)?;
@@ -105,7 +101,13 @@ impl KvService {
     }
 
     /// Executes a read-only transaction.
-    async fn find_txn(&self, caller: &Caller, request: &TxnRequest) -> Result<TxnResponse, Status> {
+    async fn find_txn(
+        &self,
+        caller: &Caller,
+        request: &TxnRequest,
+        budget: &CallBudget,
+    ) -> Result<PartialResponse<TxnResponse>, Status> {
+        self.0.limit(caller, Demand::Txn(request)).await?;
         if !kv::is_txn_serializable(request) {
             self.linearizable().await?;
         }
@@ -114,7 +116,7 @@ impl KvService {
             Checker::new(state, auth_info, |_| None).txn(request)
         });
         let permission = permission.await?;
-        let found = paged_range::txn(self.0.node.store(), request).await;
+        let found = reads::txn(self.0.node.store(), request, budget).await;
         permission.still_holds(&self.0)?;
         let found = found?;
         reading.end(true);
@@ -160,10 +162,11 @@ impl KvService {
         Ok(Response::new(response))
     }
 
-    async fn answer_delete_range(
+    /// Executes a delete.
+    pub(super) async fn answer_delete_range(
         &self,
         request: Request<DeleteRangeRequest>,
-    ) -> Result<Response<DeleteRangeResponse>, Status> {
+    ) -> Result<PartialResponse<DeleteRangeResponse>, Status> {
         self.0.require_capability()?;
         self.0.admit(request.metadata(), false)?;
         let caller = Caller::of(&request);
@@ -174,28 +177,29 @@ impl KvService {
             ..InternalRaftRequest::default()
         };
         let applied = self.0.propose(&caller, request).await?;
-        let Applied::DeleteRange(mut response) = applied else {
+        let (Applied::DeleteRange(mut response), deferred) = applied.into_parts() else {
             return Err(unexpected_response());
         };
         response.header = self.0.complete_header(response.header);
-        Ok(Response::new(response))
+        Ok(PartialResponse::new(response, deferred))
     }
 
-    async fn answer_txn(
+    /// Executes a transaction.
+    pub(super) async fn answer_txn(
         &self,
         request: Request<TxnRequest>,
-    ) -> Result<Response<TxnResponse>, Status> {
+    ) -> Result<PartialResponse<TxnResponse>, Status> {
         self.0.require_capability()?;
         self.0.admit(request.metadata(), false)?;
         let caller = Caller::of(&request);
-        let compressed = is_compressed(request.metadata());
+        let budget = CallBudget::of(&request);
         let request = request.into_inner();
         self.0.check_quota(kv::txn_cost(&request))?;
         kv::check_txn(&request, self.0.node.config().max_txn_ops)
             .map_err(|error| status::request(&error))?;
         let mut response = if kv::is_txn_readonly(&request) {
             let started = Instant::now();
-            let found = self.find_txn(&caller, &request).await;
+            let found = self.find_txn(&caller, &request, &budget).await;
             self.warn_if_slow(started.elapsed(), &found, "read-only txn ", || {
                 let found = found.as_ref().ok().map(txn_summary);
                 (loggable::txn(&request), found.unwrap_or_default())
@@ -206,35 +210,54 @@ impl KvService {
                 txn: Some(request),
                 ..InternalRaftRequest::default()
             };
-            match self.0.propose(&caller, request).await? {
-                Applied::Txn(response) => response,
+            match self.0.propose(&caller, request).await?.into_parts() {
+                (Applied::Txn(response), deferred) => PartialResponse::new(response, deferred),
                 _ => return Err(unexpected_response()),
             }
         };
-        response.header = self.0.complete_header(response.header);
-        debug_assert!(response.responses.iter().all(|op| !matches!(
+        response.message.header = self.0.complete_header(response.message.header);
+        debug_assert!(response.message.responses.iter().all(|op| !matches!(
             &op.response,
             Some(OpResponse::ResponsePut(put)) if put.header.is_none()
         )));
-        Ok(sized_response(response, compressed))
+        Ok(response)
+    }
+
+    /// Runs a call whose response can have many pairs, and logs it if it is slow.
+    async fn with_pairs<M, F>(
+        &self,
+        request: Request<M>,
+        answer: impl FnOnce(Request<M>) -> F,
+    ) -> Result<Response<M::Answer>, Status>
+    where
+        M: LoggedRequest<Answer: Segmented>,
+        F: Future<Output = Result<PartialResponse<M::Answer>, Status>>,
+    {
+        let call = LoggedCall::begin(self.0.warn_unary, &request);
+        let (budget, compressed) = (CallBudget::of(&request), is_compressed(request.metadata()));
+        let answer = answer(request).await;
+        let found = answer.as_ref().ok();
+        let deferred_bytes = found.map_or(0, |found| found.deferred.bytes());
+        call.end_in_parts(found.map(|found| &found.message), deferred_bytes);
+        answer?
+            .into_response(self.0.node.store(), budget, compressed)
+            .await
     }
 }
 
 /// Describes how many keys each range of a transaction returned.
-fn txn_summary(found: &TxnResponse) -> String {
-    let counts: Vec<String> = (found.responses.iter())
-        .filter_map(|op| match &op.response {
+fn txn_summary(found: &PartialResponse<TxnResponse>) -> String {
+    // A read-only transaction has only ranges, so an operation's index is its position.
+    let counts: Vec<String> = (found.message.responses.iter().enumerate())
+        .filter_map(|(position, op)| match &op.response {
             Some(OpResponse::ResponseRange(range)) => {
-                Some(format!("range_response_count:{}", range.kvs.len()))
+                let count = range.kvs.len() + found.deferred.count_at(position);
+                Some(format!("range_response_count:{count}"))
             }
             _ => None,
         })
         .collect();
-    format!(
-        "responses:<{}> size:{}",
-        counts.join(" "),
-        found.encoded_len()
-    )
+    format!("responses:<{}> size:{}", counts.join(" "), found.size())
 }
 
 #[tonic::async_trait]
@@ -243,14 +266,8 @@ impl Kv for KvService {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
-        let call = LoggedCall::begin(self.0.warn_unary, &request);
-        let compressed = is_compressed(request.metadata());
-        let mut first = EncodedPairs::default();
-        // The gRPC library compresses only a whole message.
-        let encoded = (!compressed).then_some(&mut first);
-        let answer = self.answer_range(request, encoded).await;
-        call.end_in_parts(answer.as_ref().ok(), first.bytes());
-        large_range::response(first, answer?, compressed)
+        self.with_pairs(request, |request| self.answer_range(request))
+            .await
     }
 
     type RangeStreamStream = RangeChunks;
@@ -266,6 +283,7 @@ impl Kv for KvService {
             Box::pin(async move { lost.wait().await }) as _
         });
         let caller = Caller::of(&request);
+        let budget = CallBudget::of(&request);
         let request = request.into_inner();
         kv::check_range_stream(&request).map_err(|error| status::request(&error))?;
         let permission = self.begin_range(&caller, &request).await?;
@@ -274,6 +292,7 @@ impl Kv for KvService {
             request,
             permission,
             leader_lost,
+            budget,
         )))
     }
 
@@ -288,17 +307,13 @@ impl Kv for KvService {
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let call = LoggedCall::begin(self.0.warn_unary, &request);
-        let answer = self.answer_delete_range(request).await;
-        call.end(&answer);
-        answer
+        self.with_pairs(request, |request| self.answer_delete_range(request))
+            .await
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        let call = LoggedCall::begin(self.0.warn_unary, &request);
-        let answer = self.answer_txn(request).await;
-        call.end(&answer);
-        answer
+        self.with_pairs(request, |request| self.answer_txn(request))
+            .await
     }
 
     async fn compact(

@@ -7,14 +7,14 @@ pub mod election;
 pub mod health;
 pub mod internal_client;
 pub mod kv;
-pub mod large_range;
 pub mod leader;
 pub mod lease;
 pub mod lock;
 pub mod lock_queue;
 pub mod maintenance;
-pub mod paged_range;
+pub mod partial_response;
 pub mod range_stream;
+pub mod reads;
 pub mod response_stream;
 pub mod traced;
 pub mod watch;
@@ -22,17 +22,20 @@ pub mod watch;
 use std::sync::Arc;
 use std::time::Instant;
 
+use ferrite_http2::next_turn;
 use ferrite_membership::Version;
 use ferrite_node::Node;
 use ferrite_proto::etcdserverpb::ResponseHeader;
 use http::header::CONTENT_TYPE;
 use tonic::metadata::MetadataMap;
-use tonic::{Code, Response, Status};
+use tonic::{Code, Request, Status};
 
 use crate::grpc::credentials::Authenticator;
 use crate::grpc::headers;
+use crate::grpc::limits::Limiter;
+use crate::grpc::request_memory::RequestMemory;
 use crate::grpc::status;
-use crate::net::send_budget::{self, ResponseSize};
+use crate::net::send_budget::ConnectionBudget;
 use crate::telemetry::spans::Tracer;
 use leader::LeaderLost;
 
@@ -43,6 +46,10 @@ pub struct Context {
     pub node: Node,
     /// Authenticates callers.
     pub authenticator: Arc<Authenticator>,
+    /// Enforces `--limits-file`; `None` without it.
+    pub limiter: Option<Arc<Limiter>>,
+    /// Bounds the memory of large writes.
+    pub request_memory: Arc<RequestMemory>,
     /// Idle time after which watchers that ask for progress notifications get one.
     pub progress_interval: std::time::Duration,
     /// Duration from which unary calls are logged as slow.
@@ -241,27 +248,40 @@ pub fn unexpected_response() -> Status {
     Status::internal("the answer does not belong to the request")
 }
 
-/// Maximum size in bytes of a compressed response. Compressing more would block all other calls on the thread.
-const COMPRESSED_MAX: usize = 1 << 20;
+/// The send budget of a call's connection. A call that came over a WebSocket has none.
+#[derive(Clone, Default)]
+pub struct CallBudget(pub Option<Arc<ConnectionBudget>>);
+
+impl CallBudget {
+    /// Returns the budget of this request.
+    pub fn of<T>(request: &Request<T>) -> Self {
+        CallBudget(request.extensions().get().cloned())
+    }
+
+    /// Whether the call may produce more data.
+    pub fn has_room(&self) -> bool {
+        self.0.as_ref().is_none_or(ConnectionBudget::has_room)
+    }
+
+    /// Waits until the call may produce more data.
+    pub async fn wait_for_room(&self) {
+        if let Some(budget) = &self.0 {
+            budget.wait_for_room().await;
+        }
+    }
+
+    /// Waits until the call may produce the next piece of a large response.
+    pub async fn wait_for_turn(&self) {
+        match &self.0 {
+            Some(budget) => budget.wait_for_turn().await,
+            None => next_turn().await,
+        }
+    }
+}
 
 /// Whether a call's messages are compressed; its responses are then compressed too.
 pub fn is_compressed(metadata: &MetadataMap) -> bool {
     metadata.as_ref().contains_key(&headers::GRPC_ENCODING)
-}
-
-/// Creates a response, and records the size of a large one for the send budget.
-pub fn sized_response<T: prost::Message>(message: T, compressed: bool) -> Response<T> {
-    let length = message.encoded_len();
-    let mut response = Response::new(message);
-    if compressed && length > COMPRESSED_MAX {
-        response.disable_compression();
-    }
-    if length >= send_budget::TRACKED_MIN_BYTES {
-        response
-            .extensions_mut()
-            .insert(ResponseSize::Whole(length));
-    }
-    response
 }
 
 /// Whether the client requires that this member knows a leader.

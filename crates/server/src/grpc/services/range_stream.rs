@@ -10,15 +10,14 @@ use std::time::Instant;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use ferrite_failpoints::failpoint;
-use ferrite_http2::next_turn;
 use ferrite_mvcc::{RequestError, kv};
 use ferrite_proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use prost::Message as _;
 use tokio_stream::Stream;
 use tonic::Status;
 
-use super::Context;
 use super::access::ReadPermission;
+use super::{CallBudget, Context};
 use crate::grpc::status;
 
 /// Number of keys in the first message, when the size of the values is not known yet.
@@ -29,6 +28,12 @@ const SIZE_SPREAD: usize = 2;
 
 /// Completes when this member has been without a leader for too long.
 pub type LeaderLostFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+type Turn = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+fn turn(budget: CallBudget) -> Turn {
+    Box::pin(async move { budget.wait_for_turn().await })
+}
 
 /// The stream of responses to one call.
 pub struct RangeChunks {
@@ -44,8 +49,9 @@ pub struct RangeChunks {
     /// Target size of a message in bytes.
     target: usize,
     done: bool,
-    /// Set after each message, so that other calls on this thread run before the next one.
-    yielding: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    budget: CallBudget,
+    /// Completes when the next message may be read.
+    turn: Turn,
     leader_lost: Option<LeaderLostFuture>,
 }
 
@@ -56,6 +62,7 @@ impl RangeChunks {
         request: RangeRequest,
         permission: ReadPermission,
         leader_lost: Option<LeaderLostFuture>,
+        budget: CallBudget,
     ) -> Self {
         let wanted = match request.limit {
             limit if limit > 0 => limit,
@@ -74,7 +81,8 @@ impl RangeChunks {
             revision: None,
             target,
             done: false,
-            yielding: None,
+            turn: turn(budget.clone()),
+            budget,
             leader_lost,
         }
     }
@@ -132,7 +140,7 @@ impl RangeChunks {
 }
 
 /// Returns the smallest key greater than this one.
-pub fn next_key(key: &[u8]) -> Bytes {
+fn next_key(key: &[u8]) -> Bytes {
     let mut next = BytesMut::with_capacity(key.len() + 1);
     next.put_slice(key);
     next.put_u8(0);
@@ -170,10 +178,8 @@ impl Stream for RangeChunks {
             self.permission = None;
             return Poll::Ready(Some(Err(status::no_leader())));
         }
-        if let Some(yielding) = &mut self.yielding {
-            ready!(yielding.as_mut().poll(cx));
-        }
-        self.yielding = Some(Box::pin(next_turn()));
+        ready!(self.turn.as_mut().poll(cx));
+        self.turn = turn(self.budget.clone());
         let started = Instant::now();
         let piece = if self.request.count_only {
             self.count()

@@ -21,9 +21,11 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::response_stream::{ResponseSender, ResponseStream};
 use super::traced::WatchSpans;
-use super::{Context, is_failure, requires_leader};
+use super::{CallBudget, Context, is_compressed, is_failure, requires_leader};
 use crate::grpc::credentials::Caller;
+use crate::grpc::own_body::{self, OwnBody};
 use crate::grpc::status;
+use crate::net::send_budget::TRACKED_MIN_BYTES;
 
 /// Watch ID of responses that concern no watcher or all of them.
 const INVALID_WATCH_ID: i64 = -1;
@@ -53,15 +55,28 @@ impl Watch for WatchService {
         self.0.admit_stream(request.metadata(), false)?;
         let needs_leader = requires_leader(request.metadata());
         let caller = Caller::of(&request);
+        let budget = CallBudget::of(&request);
+        let compressed = is_compressed(request.metadata());
         let service = self.clone();
         let spans = WatchSpans::new(request.extensions().get().cloned());
         let incoming = request.into_inner();
         let stream = ResponseStream::new(|mut responses| async move {
             service
-                .serve(incoming, &caller, &mut responses, needs_leader, spans)
+                .serve(
+                    incoming,
+                    &caller,
+                    &mut responses,
+                    needs_leader,
+                    spans,
+                    &budget,
+                )
                 .await
         });
-        Ok(Response::new(stream))
+        if compressed {
+            return Ok(Response::new(stream));
+        }
+        let placeholder = ResponseStream::new(|_| async { Ok(()) });
+        Ok(OwnBody::response(own_body::of_stream(stream), placeholder))
     }
 }
 
@@ -94,6 +109,7 @@ impl WatchService {
         responses: &mut ResponseSender<WatchResponse>,
         needs_leader: bool,
         mut spans: WatchSpans,
+        budget: &CallBudget,
     ) -> Result<(), Status> {
         let metrics = self.0.node.metrics();
         let mut stream = self.0.node.watch_hub().open();
@@ -124,7 +140,7 @@ impl WatchService {
                         return Err(status);
                     }
                 },
-                deliveries = stream.next() => {
+                deliveries = stream.next_within(|| budget.wait_for_turn()) => {
                     let deliveries = deliveries.map_err(|error| watch_error_status(&error))?;
                     for (index, delivery) in deliveries.into_iter().enumerate() {
                         // A stream that gave way to the writers of its keys would fall further and further behind them.
@@ -135,7 +151,7 @@ impl WatchService {
                             next_turn().await;
                         }
                         let started = Instant::now();
-                        let delivered = self.deliver(&stream, delivery, responses).await;
+                        let delivered = self.deliver(&stream, delivery, responses, budget).await;
                         let events = delivered.map_err(|error| watch_error_status(&error))?;
                         let took = started.elapsed();
                         metrics.watch_send.observe(took);
@@ -253,6 +269,7 @@ impl WatchService {
         stream: &WatchStream,
         delivery: Delivery,
         responses: &mut ResponseSender<WatchResponse>,
+        budget: &CallBudget,
     ) -> Result<u32, WatchError> {
         let response = match delivery {
             Delivery::Events {
@@ -263,6 +280,9 @@ impl WatchService {
                 prev_kv,
                 fragment,
             } => {
+                if !budget.has_room() && batch.bytes(&selection) >= TRACKED_MIN_BYTES {
+                    budget.wait_for_room().await;
+                }
                 let previous = |key: &[u8], revision| stream.previous(key, revision);
                 let events = match prev_kv {
                     true => batch.to_proto_with_previous(&selection, &previous)?,

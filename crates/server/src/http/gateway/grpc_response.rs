@@ -1,4 +1,4 @@
-//! Reads the response messages of a call, and converts those of a stream to lines of JSON.
+//! Reads the response messages of a call, and converts streams and large messages to JSON.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -6,12 +6,14 @@ use std::task::{Context, Poll, ready};
 
 use ::http::Response;
 use bytes::{Buf, Bytes, BytesMut};
-use ferrite_gateway::{JsonTarget, Message, error_line, to_json};
+use ferrite_gateway::{JsonEncoder, JsonTarget, Message, error_line, to_json};
 use http_body::{Body as _, Frame};
+use http_body_util::StreamBody;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use crate::grpc::services::response_stream::ResponseStream;
 use crate::telemetry::metrics::calls::CountedResponseBody;
 
 /// Length of gRPC's message prefix: a compression flag, which is never set here, and the message length.
@@ -55,7 +57,52 @@ impl ResponseMessages {
         poll_fn(|cx| self.poll_next(cx)).await
     }
 
+    /// Returns the length of the next message; `None` after the last.
+    ///
+    /// # Errors
+    /// Fails if the call failed.
+    pub async fn next_length(&mut self) -> Result<Option<usize>, Status> {
+        while self.length().is_none() && poll_fn(|cx| self.poll_piece(cx)).await? {}
+        Ok(self.length())
+    }
+
+    /// Converts the only message, which has this length, to JSON while it arrives. An error ends the body early.
+    pub fn into_json_body(mut self, output: &'static Message, length: usize) -> Body {
+        let frames = ResponseStream::new(|mut frames| async move {
+            let mut json = Vec::new();
+            let mut encoder = JsonEncoder::begin(output, length, JsonTarget::Body, &mut json);
+            self.pieces.advance(PREFIX);
+            loop {
+                let used = encoder.write(&self.pieces, &mut json);
+                let used = used.map_err(|broken| Status::internal(broken.to_string()))?;
+                // A new buffer is not as large as the largest value was.
+                self.pieces = BytesMut::from(&self.pieces[used..]);
+                frames
+                    .send(Frame::data(Bytes::from(std::mem::take(&mut json))))
+                    .await;
+                if !poll_fn(|cx| self.poll_piece(cx)).await? {
+                    let incomplete = || Status::internal("the response ended early");
+                    return encoder.is_complete().then_some(()).ok_or_else(incomplete);
+                }
+                json.reserve(self.pieces.len() / 2 * 3);
+            }
+        });
+        Body::new(StreamBody::new(frames))
+    }
+
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        loop {
+            if let Some(message) = self.next_message() {
+                return Poll::Ready(Ok(Some(message)));
+            }
+            if !ready!(self.poll_piece(cx))? {
+                return Poll::Ready(Ok(None));
+            }
+        }
+    }
+
+    /// Reads the next piece of the response. Returns false at its end.
+    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, Status>> {
         if let Some(status) = self.refused.take() {
             self.body = None;
             return Poll::Ready(Err(status));
@@ -71,43 +118,37 @@ impl ResponseMessages {
                 return Poll::Ready(Err(Status::cancelled("the client disconnected")));
             }
         }
-        loop {
-            if let Some(message) = self.next_message() {
-                return Poll::Ready(Ok(Some(message)));
+        let Some(body) = &mut self.body else {
+            return Poll::Ready(Ok(false));
+        };
+        let failure = match ready!(Pin::new(body).poll_frame(cx))
+            .map(|frame| frame.map(Frame::into_data))
+        {
+            Some(Ok(Ok(piece))) => {
+                self.pieces.extend_from_slice(&piece);
+                return Poll::Ready(Ok(true));
             }
-            let Some(body) = &mut self.body else {
-                return Poll::Ready(Ok(None));
-            };
-            match ready!(Pin::new(body).poll_frame(cx)) {
-                Some(Ok(frame)) => match frame.into_data() {
-                    Ok(piece) => self.pieces.extend_from_slice(&piece),
-                    Err(frame) => {
-                        self.body = None;
-                        let trailers = frame.trailers_ref();
-                        let status = trailers.and_then(Status::from_header_map);
-                        return Poll::Ready(match status {
-                            Some(status) if status.code() != Code::Ok => Err(status),
-                            _ => Ok(None),
-                        });
-                    }
-                },
-                Some(Err(status)) => {
-                    self.body = None;
-                    return Poll::Ready(Err(status));
-                }
-                None => self.body = None,
-            }
-        }
+            Some(Ok(Err(trailers))) => trailers.trailers_ref().and_then(Status::from_header_map),
+            Some(Err(status)) => Some(status),
+            None => None,
+        };
+        self.body = None;
+        Poll::Ready(
+            failure
+                .filter(|status| status.code() != Code::Ok)
+                .map_or(Ok(false), Err),
+        )
+    }
+
+    fn length(&self) -> Option<usize> {
+        let [_, length @ ..] = *self.pieces.first_chunk::<PREFIX>()?;
+        Some(u32::from_be_bytes(length) as usize)
     }
 
     fn next_message(&mut self) -> Option<Bytes> {
-        let [_, a, b, c, d, rest @ ..] = &self.pieces[..] else {
-            return None;
-        };
-        let length = u32::from_be_bytes([*a, *b, *c, *d]) as usize;
-        if rest.len() < length {
-            return None;
-        }
+        let length = self
+            .length()
+            .filter(|length| self.pieces.len() >= PREFIX + length)?;
         self.pieces.advance(PREFIX);
         Some(self.pieces.split_to(length).freeze())
     }

@@ -24,6 +24,7 @@ use tonic::body::Body;
 
 use super::json_input::JsonInput;
 use super::{JSON_FACTOR, answer, with_authorization};
+use crate::grpc::services::CallBudget;
 use crate::http::Handler;
 use crate::net::client_listener::UpgradeTask;
 use crate::telemetry::slow_requests::RemoteAddr;
@@ -170,7 +171,8 @@ async fn serve_connection(
     let (messages, json) = mpsc::channel(1);
     let answering = async {
         let json = JsonInput::Socket(json);
-        let response = answer(handler, path, &Method::POST, headers, json, remote).await;
+        let budget = CallBudget::default();
+        let response = answer(handler, path, &Method::POST, headers, json, remote, budget).await;
         let mut body = response.into_body();
         while let Some(Ok(frame)) = body.frame().await {
             let Ok(lines) = frame.into_data() else {

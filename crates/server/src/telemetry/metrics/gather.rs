@@ -42,6 +42,9 @@ fn member(node: &Node, page: &mut MetricFamilies) {
     plain(page, &on_scrape::COMMITTED, status.committed() as f64);
     plain(page, &on_scrape::APPLIED, node.applied_index() as f64);
     plain(page, &on_scrape::PENDING, node.pending_proposals() as f64);
+    let (in_raft, waiting) = node.proposal_costs();
+    plain(page, &on_scrape::PACING_IN_RAFT, in_raft as f64);
+    plain(page, &on_scrape::PACING_WAITING, waiting as f64);
     for (stage, load) in node.loads() {
         let busy = load.since.as_secs_f64() * flag(load.is_working);
         page.number(&on_scrape::STAGE_BUSY, &[("stage", stage.into())], busy);
@@ -81,6 +84,10 @@ fn store(node: &Node, page: &mut MetricFamilies) {
     let backend = store.backend();
     let watchers = node.watch_hub().stats();
     let compacted = store.compact_revision() as f64;
+    for (prefix, bytes) in store.prefix_sizes() {
+        let labels = [("prefix", String::from_utf8_lossy(&prefix))];
+        page.number(&on_scrape::LIMIT_STORED, &labels, bytes as f64);
+    }
     let readers = node.engine().db().open_readers().count;
     for (family, number) in [
         (&on_scrape::RANGES, stats.ranges as f64),

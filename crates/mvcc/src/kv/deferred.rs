@@ -1,0 +1,107 @@
+//! The pairs that a response lacks because they are too many to hold in memory.
+
+use std::collections::VecDeque;
+
+use ferrite_proto::etcdserverpb::{RangeRequest, RangeResponse};
+
+use super::RequestError;
+use super::range::execute_if_short;
+use super::selection::Selection;
+use crate::error::Error;
+use crate::pairs::Pairs;
+use crate::range::{RangeOptions, RangeResult};
+use crate::store::Store;
+
+/// Most bytes of pairs that a response usually holds itself.
+pub const INLINE_BYTES: usize = 64 << 10;
+
+/// The pairs of one response that are read later. Each range, and each delete, of the response has a position: they are counted
+/// in the order of the response's encoding.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Deferred {
+    /// Bytes of pairs that the response can still take.
+    inline_bytes: usize,
+    /// The position of the next range or delete.
+    position: usize,
+    pairs: VecDeque<(usize, Pairs)>,
+}
+
+impl Default for Deferred {
+    fn default() -> Self {
+        Deferred::above(INLINE_BYTES)
+    }
+}
+
+impl Deferred {
+    /// Defers the pairs that would make a response hold more than `inline_bytes`, and those of ranges with many keys.
+    pub fn above(inline_bytes: usize) -> Self {
+        Deferred {
+            inline_bytes,
+            position: 0,
+            pairs: VecDeque::new(),
+        }
+    }
+
+    /// The pairs of a response that is a single range.
+    pub fn of_range(pairs: Pairs) -> Self {
+        Deferred {
+            pairs: VecDeque::from([(0, pairs)]),
+            ..Deferred::default()
+        }
+    }
+
+    /// Whether the response is complete.
+    pub fn is_empty(&self) -> bool {
+        self.pairs.is_empty()
+    }
+
+    /// The size of the deferred pairs in the response, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.pairs.iter().map(|(_, pairs)| pairs.bytes()).sum()
+    }
+
+    /// Number of deferred pairs at a position.
+    pub fn count_at(&self, position: usize) -> usize {
+        let found = self.pairs.iter().find(|(at, _)| *at == position);
+        found.map_or(0, |(_, pairs)| pairs.count())
+    }
+
+    /// The memory that the selections take, in bytes.
+    pub fn memory(&self) -> usize {
+        self.pairs.iter().map(|(_, pairs)| pairs.memory()).sum()
+    }
+
+    /// Returns a function that gives the deferred pairs of one position after the other.
+    pub fn into_positions(mut self) -> impl FnMut() -> Option<Pairs> {
+        let mut positions = 0..;
+        move || {
+            let position = positions.next()?;
+            self.pairs.front().filter(|(at, _)| *at == position)?;
+            self.pairs.pop_front().map(|(_, pairs)| pairs)
+        }
+    }
+
+    /// Passes a position that has no pairs.
+    pub(super) fn skip(&mut self) {
+        self.position += 1;
+    }
+
+    /// Executes the range at the next position. `read` reads at the revision `current`.
+    pub(super) fn range(
+        &mut self,
+        (store, current): (&Store, i64),
+        request: &RangeRequest,
+        read: impl FnOnce(RangeOptions) -> Result<RangeResult, Error>,
+    ) -> Result<RangeResponse, RequestError> {
+        let position = self.position;
+        self.skip();
+        if let Some(response) = execute_if_short(request, self.inline_bytes, read)? {
+            let lengths = response.kvs.iter().map(|kv| kv.key.len() + kv.value.len());
+            self.inline_bytes = self.inline_bytes.saturating_sub(lengths.sum());
+            return Ok(response);
+        }
+        let (response, pairs) = Selection::begin_at(store, request, Some(current))?.run(store)?;
+        self.pairs.push_back((position, pairs));
+        Ok(response)
+    }
+}

@@ -1,0 +1,222 @@
+//! The key-value pairs of a long response, which are read while the response is sent.
+//!
+//! The index knows the length of each stored pair, so the size of the response is known before any value is read. A stored pair
+//! is an encoded `KeyValue`, and goes into the response as it is.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ferrite_proto::mvccpb::KeyValue;
+use prost::Message as _;
+
+use crate::error::Error;
+use crate::index::{KeyRange, Resume};
+use crate::indexed_fields::IndexedFields;
+use crate::pin::Pin;
+use crate::range::{decode, missing, without_value};
+use crate::schema::Bucket;
+use crate::state::SLICE_KEYS;
+use crate::store::Store;
+use crate::version::Version;
+
+/// Most pairs in a page. Reading them takes about a millisecond if they lie all over the database file.
+const PAGE_KEYS: usize = 256;
+/// Size in bytes at which a page ends.
+const PAGE_BYTES: usize = 64 << 10;
+
+/// A key and one of its versions.
+pub(crate) type Entry = (Arc<[u8]>, Version);
+
+/// Bounds for the revisions of the pairs, as the lowest and the highest allowed; 0 means no bound.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct RevisionFilter {
+    pub(crate) modified: (i64, i64),
+    pub(crate) created: (i64, i64),
+}
+
+impl RevisionFilter {
+    pub(crate) fn passes(self, modified: i64, created: i64) -> bool {
+        let within = |at, (min, max)| (min == 0 || at >= min) && (max == 0 || at <= max);
+        within(modified, self.modified) && within(created, self.created)
+    }
+}
+
+/// A position in the keys of a range at a revision.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Walk {
+    pub(crate) key: Bytes,
+    pub(crate) range_end: Bytes,
+    pub(crate) revision: i64,
+    pub(crate) filter: RevisionFilter,
+    pub(crate) resume: Resume,
+}
+
+impl Walk {
+    /// Visits the keys of one slice of the index, until `visit` returns false. Returns whether there may be more.
+    pub(crate) fn step(
+        &mut self,
+        store: &Store,
+        pin: &Pin,
+        visit: impl FnMut(&Arc<[u8]>, &Version) -> bool,
+    ) -> Result<bool, Error> {
+        let state = store.state.read();
+        pin.check(&state)?;
+        let span = KeyRange::new(&self.key, &self.range_end);
+        self.resume = (state.index).walk(span, &self.resume, self.revision, SLICE_KEYS, visit);
+        Ok(self.resume.is_some())
+    }
+}
+
+/// Where the remaining pairs come from.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Source {
+    /// The index, in key order.
+    Walk(Walk),
+    /// A list, in the order of the response.
+    List(VecDeque<Entry>),
+    /// Pairs without values that are encoded already.
+    Encoded(VecDeque<Bytes>),
+}
+
+/// Pairs that are selected but not read. They pin their revision until they are dropped.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Pairs {
+    pub(crate) pin: Arc<Pin>,
+    pub(crate) source: Source,
+    pub(crate) keys_only: bool,
+    pub(crate) count: usize,
+    pub(crate) bytes: usize,
+}
+
+/// The size of a pair of this length as a field of a message: a tag of one byte, the length, and the pair.
+pub(crate) fn field_bytes(length: usize) -> usize {
+    1 + prost::length_delimiter_len(length) + length
+}
+
+impl Pairs {
+    /// Number of pairs that are not read yet.
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    /// The size of all pairs in their response, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The memory that the selection takes, in bytes. It is zero for pairs in key order.
+    pub fn memory(&self) -> usize {
+        match &self.source {
+            Source::Walk(_) => 0,
+            Source::List(entries) => entries.capacity() * size_of::<Entry>(),
+            Source::Encoded(pairs) => pairs.capacity() * size_of::<Bytes>() + self.bytes,
+        }
+    }
+
+    /// Reads the next pairs, each as an encoded `KeyValue`. A page can be empty although [`Pairs::count`] is not zero.
+    ///
+    /// # Errors
+    /// [`Error::Compacted`] if the member has stopped waiting for this reader, or the file is damaged.
+    pub fn next_page(&mut self, store: &Store) -> Result<Vec<Bytes>, Error> {
+        let keys_max = self.count.min(PAGE_KEYS);
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let keys_only = self.keys_only;
+        let mut add = |(key, version): Entry| {
+            bytes += if keys_only {
+                key.len()
+            } else {
+                version.length.at_least()
+            };
+            entries.push((key, version));
+            entries.len() < keys_max && bytes < PAGE_BYTES
+        };
+        match &mut self.source {
+            _ if keys_max == 0 => {}
+            Source::Walk(walk) => {
+                let filter = walk.filter;
+                let has_more = walk.step(store, &self.pin, |key, version| {
+                    !filter.passes(version.main, version.created) || add((key.clone(), *version))
+                })?;
+                if !has_more && entries.len() < self.count {
+                    return Err(Error::Damaged(
+                        "a range has lost keys while it was read".into(),
+                    ));
+                }
+            }
+            Source::List(list) => while list.pop_front().is_some_and(&mut add) {},
+            Source::Encoded(pairs) => {
+                self.count -= keys_max;
+                return Ok(pairs.drain(..keys_max).collect());
+            }
+        }
+        self.count -= entries.len();
+        match keys_only {
+            true => Ok(entries
+                .iter()
+                .map(|entry| without_value(entry).encode_to_vec().into())
+                .collect()),
+            false => read_stored(store, &self.pin, &entries),
+        }
+    }
+
+    /// Reads and decodes the next pairs; `None` after the last.
+    ///
+    /// # Errors
+    /// As for [`Pairs::next_page`].
+    pub fn next_decoded(&mut self, store: &Store) -> Result<Option<Vec<KeyValue>>, Error> {
+        if self.count == 0 {
+            return Ok(None);
+        }
+        let page = self.next_page(store)?.into_iter().map(KeyValue::decode);
+        let page = page.collect::<Result<_, _>>();
+        page.map(Some)
+            .map_err(|error| Error::Damaged(error.to_string()))
+    }
+}
+
+/// Reads and decodes one pair.
+pub(crate) fn read_one(store: &Store, pin: &Pin, entry: &Entry) -> Result<KeyValue, Error> {
+    let stored = read_stored(store, pin, std::slice::from_ref(entry))?.pop();
+    decode(entry.1.revision(), stored.unwrap_or_default())
+}
+
+/// Reads pairs as they are stored, and checks that they are those of the index.
+pub(crate) fn read_stored(
+    store: &Store,
+    pin: &Pin,
+    entries: &[Entry],
+) -> Result<Vec<Bytes>, Error> {
+    let mut buffered = Vec::with_capacity(entries.len());
+    let file = {
+        let state = store.state.read();
+        pin.check(&state)?;
+        let keys = entries
+            .iter()
+            .map(|(_, version)| version.revision().encode());
+        store.backend.buffered(Bucket::Key, keys, &mut buffered)
+    };
+    let read = |((key, version), buffered): (&Entry, Option<Bytes>)| {
+        let revision = version.revision();
+        let stored = match buffered {
+            Some(stored) => stored,
+            None => {
+                (file.get(Bucket::Key, &revision.encode())?).ok_or_else(|| missing(revision))?
+            }
+        };
+        let has_key = IndexedFields::decode(&stored).is_ok_and(|fields| fields.key == &key[..]);
+        if !has_key
+            || version
+                .length
+                .exact()
+                .is_some_and(|length| length != stored.len())
+        {
+            return Err(Error::Damaged(format!(
+                "revision {}.{} holds another pair than the index says",
+                revision.main, revision.sub
+            )));
+        }
+        Ok(stored)
+    };
+    entries.iter().zip(buffered).map(read).collect()
+}

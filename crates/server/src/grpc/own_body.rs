@@ -1,0 +1,113 @@
+//! Response bodies that a service encodes without the gRPC library.
+//!
+//! The library keeps one buffer for each stream, which stays as large as the largest message. For thousands of watch streams that
+//! would be gigabytes. Here each frame has its own buffer, which is freed when the frame is sent.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::{Bytes, BytesMut};
+use http::HeaderMap;
+use http_body::Frame;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio_stream::Stream;
+use tonic::body::Body;
+use tonic::{Response, Status};
+
+use crate::grpc::request_body::{PREFIX_BYTES, put_prefix};
+use crate::grpc::unary::{response_length, success_trailers};
+
+/// Size in bytes at which a frame takes no further messages; the same as in the gRPC library.
+const FRAME_BYTES: usize = 32 << 10;
+
+/// The body that the router sends in place of a response's own message. It is an extension of the response.
+#[derive(Clone)]
+pub struct OwnBody(Arc<Mutex<Body>>);
+
+impl OwnBody {
+    /// Creates a response with this body. `placeholder` is not sent.
+    pub fn response<T>(body: Body, placeholder: T) -> Response<T> {
+        let mut response = Response::new(placeholder);
+        response
+            .extensions_mut()
+            .insert(OwnBody(Arc::new(Mutex::new(body))));
+        response
+    }
+
+    /// Returns the body.
+    pub fn take(self) -> Body {
+        std::mem::take(&mut self.0.lock())
+    }
+}
+
+/// Returns the trailers of a call that has ended with this outcome.
+///
+/// # Errors
+/// The status is not a valid header.
+pub fn trailers(outcome: Result<(), Status>) -> Result<Frame<Bytes>, Status> {
+    let Err(status) = outcome else {
+        return Ok(Frame::trailers(success_trailers()));
+    };
+    let mut headers = HeaderMap::new();
+    status.add_header(&mut headers)?;
+    Ok(Frame::trailers(headers))
+}
+
+/// Encodes a stream of messages, without compression.
+pub fn of_stream<M: Message>(
+    messages: impl Stream<Item = Result<M, Status>> + Unpin + Send + 'static,
+) -> Body {
+    Body::new(EncodedStream {
+        messages: Some(messages),
+        outcome: None,
+    })
+}
+
+struct EncodedStream<S> {
+    /// `None` after its end.
+    messages: Option<S>,
+    /// Set from the end of the stream until the trailers are sent.
+    outcome: Option<Result<(), Status>>,
+}
+
+fn append(frame: &mut BytesMut, message: &impl Message) -> Result<(), Status> {
+    let length = message.encoded_len();
+    let prefix = response_length(length)?;
+    frame.reserve(PREFIX_BYTES + length);
+    put_prefix(frame, prefix);
+    message.encode_raw(frame);
+    Ok(())
+}
+
+impl<M: Message, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body for EncodedStream<S> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let mut frame = BytesMut::new();
+        while frame.len() < FRAME_BYTES
+            && let Some(messages) = &mut self.messages
+            && let Poll::Ready(next) = Pin::new(messages).poll_next(cx)
+        {
+            let appended = next.map(|message| append(&mut frame, &message?));
+            if !matches!(appended, Some(Ok(()))) {
+                self.messages = None;
+                self.outcome = appended.or(Some(Ok(())));
+            }
+        }
+        match (frame.is_empty(), &self.messages) {
+            (false, _) => Poll::Ready(Some(Ok(Frame::data(frame.freeze())))),
+            (true, Some(_)) => Poll::Pending,
+            (true, None) => Poll::Ready(self.outcome.take().map(trailers)),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.messages.is_none() && self.outcome.is_none()
+    }
+}

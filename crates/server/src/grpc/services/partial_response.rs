@@ -1,0 +1,253 @@
+//! Responses whose key-value pairs are read from the store while they are sent.
+//!
+//! The gRPC library encodes a whole message at once, which would keep it in memory. But protobuf fields can be encoded separately,
+//! and the concatenated pieces are the whole message. Its length is known in advance, because the index knows the pairs' lengths.
+
+use std::sync::Arc;
+
+use bytes::{BufMut as _, Bytes};
+use ferrite_http2::next_turn;
+use ferrite_mvcc::kv::Deferred;
+use ferrite_mvcc::{Pairs, RequestError, Store};
+use ferrite_proto::etcdserverpb::response_op::Response as Operation;
+use ferrite_proto::etcdserverpb::{DeleteRangeResponse, RangeResponse, ResponseOp, TxnResponse};
+use http_body::Frame;
+use http_body_util::StreamBody;
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
+use tonic::body::Body;
+use tonic::{Response, Status};
+
+use super::CallBudget;
+use super::response_stream::{ResponseSender, ResponseStream};
+use crate::grpc::own_body::{OwnBody, trailers};
+use crate::grpc::status;
+use crate::grpc::unary::response_length;
+use crate::net::send_budget::TRACKED_MIN_BYTES;
+
+/// Maximum size in bytes of a compressed response. Compressing more would block all other calls on the thread.
+const COMPRESSED_MAX: usize = 1 << 20;
+
+/// A part of an encoded message.
+pub enum Segment {
+    /// Fields that are encoded already.
+    Encoded(Vec<u8>),
+    /// The values of the repeated field with this number.
+    Pairs(u32, Pairs),
+}
+
+fn encoded(fields: &impl Message) -> Segment {
+    Segment::Encoded(fields.encode_to_vec())
+}
+
+fn length_of(segments: &[Segment]) -> usize {
+    let lengths = segments.iter().map(|segment| match segment {
+        Segment::Encoded(bytes) => bytes.len(),
+        Segment::Pairs(_, pairs) => pairs.bytes(),
+    });
+    lengths.sum()
+}
+
+fn put_field_head(out: &mut Vec<u8>, number: u32, length: usize) {
+    encode_key(number, WireType::LengthDelimited, out);
+    encode_varint(length as u64, out);
+}
+
+/// Wraps a message into the field with this number.
+fn nested(number: u32, mut message: Vec<Segment>) -> Vec<Segment> {
+    let mut head = Vec::new();
+    put_field_head(&mut head, number, length_of(&message));
+    message.insert(0, Segment::Encoded(head));
+    message
+}
+
+/// A message that can lack pairs.
+pub trait Segmented: Message + Default {
+    /// Divides the message, with its fields in the order of their numbers. `deferred` gives the pairs of each position.
+    fn into_segments(self, deferred: &mut dyn FnMut() -> Option<Pairs>) -> Vec<Segment>;
+}
+
+impl Segmented for RangeResponse {
+    fn into_segments(self, deferred: &mut dyn FnMut() -> Option<Pairs>) -> Vec<Segment> {
+        let Some(pairs) = deferred() else {
+            return vec![encoded(&self)];
+        };
+        let before = RangeResponse {
+            header: self.header,
+            ..RangeResponse::default()
+        };
+        let after = RangeResponse {
+            header: None,
+            ..self
+        };
+        vec![encoded(&before), Segment::Pairs(2, pairs), encoded(&after)]
+    }
+}
+
+impl Segmented for DeleteRangeResponse {
+    fn into_segments(self, deferred: &mut dyn FnMut() -> Option<Pairs>) -> Vec<Segment> {
+        let mut segments = vec![encoded(&self)];
+        segments.extend(deferred().map(|pairs| Segment::Pairs(3, pairs)));
+        segments
+    }
+}
+
+impl Segmented for TxnResponse {
+    fn into_segments(mut self, deferred: &mut dyn FnMut() -> Option<Pairs>) -> Vec<Segment> {
+        let operations = std::mem::take(&mut self.responses);
+        let mut segments = vec![encoded(&self)];
+        for operation in operations {
+            let operation = match operation.response {
+                Some(Operation::ResponseRange(range)) => nested(1, range.into_segments(deferred)),
+                Some(Operation::ResponseDeleteRange(delete)) => {
+                    nested(3, delete.into_segments(deferred))
+                }
+                Some(Operation::ResponseTxn(txn)) => nested(4, txn.into_segments(deferred)),
+                response => vec![encoded(&ResponseOp { response })],
+            };
+            segments.extend(nested(3, operation));
+        }
+        segments
+    }
+}
+
+/// A response, and the pairs that its message lacks.
+pub struct PartialResponse<M> {
+    /// The message without the deferred pairs.
+    pub message: M,
+    /// The pairs; none for most responses.
+    pub deferred: Deferred,
+}
+
+impl<M: Segmented> PartialResponse<M> {
+    /// Creates the response.
+    pub fn new(message: M, deferred: Deferred) -> Self {
+        PartialResponse { message, deferred }
+    }
+
+    /// The size of the whole message in bytes, apart from the longer length prefixes of nested messages.
+    pub fn size(&self) -> usize {
+        self.message.encoded_len() + self.deferred.bytes()
+    }
+
+    /// Reads all pairs into the message.
+    ///
+    /// # Errors
+    /// Returns the status for the client.
+    pub async fn into_whole(self, store: &Store) -> Result<M, Status> {
+        if self.deferred.is_empty() {
+            return Ok(self.message);
+        }
+        let mut whole = Vec::with_capacity(self.size());
+        for segment in self.into_segments() {
+            match segment {
+                Segment::Encoded(bytes) => whole.extend(bytes),
+                Segment::Pairs(number, mut pairs) => {
+                    while pairs.count() > 0 {
+                        put_page(&mut whole, number, &mut pairs, store)?;
+                        next_turn().await;
+                    }
+                }
+            }
+        }
+        let decoded = M::decode(Bytes::from(whole));
+        decoded.map_err(|error| status::request(&RequestError::Damaged(error.to_string())))
+    }
+
+    /// Creates the response for the client. The gRPC library compresses only whole messages, so a large one is not compressed.
+    ///
+    /// # Errors
+    /// Returns the status for the client.
+    pub async fn into_response(
+        self,
+        store: &Arc<Store>,
+        budget: CallBudget,
+        compressed: bool,
+    ) -> Result<Response<M>, Status> {
+        let compresses = compressed && self.size() <= COMPRESSED_MAX;
+        if self.deferred.is_empty() || (compresses && budget.has_room()) {
+            let mut response = Response::new(self.into_whole(store).await?);
+            if compressed && !compresses {
+                response.disable_compression();
+            }
+            return Ok(response);
+        }
+        let body = self.into_body(Arc::clone(store), budget)?;
+        Ok(OwnBody::response(body, M::default()))
+    }
+
+    fn into_segments(self) -> Vec<Segment> {
+        self.message
+            .into_segments(&mut self.deferred.into_positions())
+    }
+
+    fn into_body(self, store: Arc<Store>, mut budget: CallBudget) -> Result<Body, Status> {
+        // A long list of sorted keys is this call's share of the budget. Waiting for more could block the call behind itself.
+        let list_bytes = self.deferred.memory();
+        let for_list = budget.0.take_if(|_| list_bytes >= TRACKED_MIN_BYTES);
+        let reservation = for_list.map(|budget| budget.reserve(list_bytes));
+        let segments = self.into_segments();
+        let length = response_length(length_of(&segments))?;
+        let frames = ResponseStream::new(|mut frames| async move {
+            let outcome = send(segments, length, &store, &budget, &mut frames).await;
+            drop(reservation);
+            frames.send(trailers(outcome)?).await;
+            Ok(())
+        });
+        Ok(Body::new(StreamBody::new(frames)))
+    }
+}
+
+/// Sends the message in pieces that have at most one page of pairs each.
+async fn send(
+    segments: Vec<Segment>,
+    length: u32,
+    store: &Store,
+    budget: &CallBudget,
+    frames: &mut ResponseSender<Frame<Bytes>>,
+) -> Result<(), Status> {
+    // The prefix of a gRPC message: not compressed, and its length.
+    let mut piece = vec![0];
+    piece.put_u32(length);
+    let mut has_page = false;
+    for segment in segments {
+        match segment {
+            Segment::Encoded(bytes) => piece.extend(bytes),
+            Segment::Pairs(number, mut pairs) => {
+                while pairs.count() > 0 {
+                    if std::mem::replace(&mut has_page, true) && !piece.is_empty() {
+                        let piece = std::mem::take(&mut piece);
+                        frames.send(Frame::data(piece.into())).await;
+                    }
+                    budget.wait_for_turn().await;
+                    put_page(&mut piece, number, &mut pairs, store)?;
+                }
+            }
+        }
+    }
+    frames.send(Frame::data(piece.into())).await;
+    Ok(())
+}
+
+fn put_page(
+    out: &mut Vec<u8>,
+    number: u32,
+    pairs: &mut Pairs,
+    store: &Store,
+) -> Result<(), Status> {
+    /// Most bytes for a field's number and length.
+    const HEAD_MAX: usize = 6;
+    /// Room for the fields after the pairs, so that they do not double the buffer.
+    const TAIL_MAX: usize = 16;
+    let page = pairs.next_page(store);
+    let page = page.map_err(|error| status::request(&error.into()))?;
+    out.reserve(page.iter().map(|pair| HEAD_MAX + pair.len()).sum::<usize>() + TAIL_MAX);
+    for pair in page {
+        put_field_head(out, number, pair.len());
+        out.extend_from_slice(&pair);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,187 @@
+//! What is sent in pieces must equal the message that one read produces.
+
+use ferrite_mvcc::{Backend, CompactionProgress, MemFile, NoLeases, RestoreOptions, kv};
+use ferrite_proto::etcdserverpb::request_op::Request;
+use ferrite_proto::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+use http_body_util::BodyExt as _;
+
+use super::*;
+use crate::grpc::request_body::PREFIX_BYTES;
+use crate::grpc::services::reads;
+
+const KEYS: usize = 1_200;
+
+/// Creates a store in which every sort order differs from the key order, and some values are larger than a page.
+fn store() -> Arc<Store> {
+    let backend = Backend::new(Arc::new(MemFile::new()));
+    let store = Store::restore(backend, &mut NoLeases, RestoreOptions::default());
+    let store = store.expect("an empty file");
+    for number in 0..KEYS {
+        let mut txn = store.write();
+        let key = format!("k{:05}", number * 7 % KEYS);
+        let size = if number % 400 == 0 { 300 << 10 } else { 10 };
+        let value = format!("{:05}{}", number * 11 % KEYS, "v".repeat(size));
+        txn.put(key.as_bytes(), value.as_bytes(), 0, &mut NoLeases);
+        txn.end();
+    }
+    Arc::new(store)
+}
+
+fn everything() -> RangeRequest {
+    RangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        ..RangeRequest::default()
+    }
+}
+
+async fn select(store: &Arc<Store>, request: &RangeRequest) -> PartialResponse<RangeResponse> {
+    let found = reads::range(store, request, &CallBudget::default(), None).await;
+    found.expect("a range")
+}
+
+/// Returns the encoded message and the status code that a client receives.
+async fn sent<M: Segmented>(store: &Arc<Store>, response: PartialResponse<M>) -> (Bytes, String) {
+    let body = response.into_body(Arc::clone(store), CallBudget::default());
+    let all = body.expect("a body").collect().await.expect("no error");
+    let code = all.trailers().expect("trailers")["grpc-status"].clone();
+    let code = code.to_str().expect("a number").to_owned();
+    let mut prefix = all.to_bytes();
+    let message = prefix.split_off(PREFIX_BYTES);
+    let length = u32::try_from(message.len()).expect("a short message");
+    assert_eq!(prefix[1..] == length.to_be_bytes(), code == "0");
+    (message, code)
+}
+
+#[tokio::test]
+async fn the_pieces_of_a_range_are_what_one_read_finds() {
+    let store = store();
+    for limit in [0, 5, 1_000, 1_199, 1_200] {
+        for (sort_order, sort_target) in [(0, 0), (1, 0), (2, 0), (0, 3), (1, 4), (2, 2)] {
+            for (keys_only, min_mod_revision, revision) in [
+                (false, 0, 0),
+                (true, 0, 0),
+                (false, 600, 0),
+                (false, 0, 900),
+            ] {
+                let request = RangeRequest {
+                    limit,
+                    revision,
+                    sort_order,
+                    sort_target,
+                    keys_only,
+                    min_mod_revision,
+                    ..everything()
+                };
+                let whole = kv::range(&store, &request).expect("one read");
+                let (pieces, _) = sent(&store, select(&store, &request).await).await;
+                assert!(pieces == whole.encode_to_vec(), "{request:?}");
+                let filled = select(&store, &request).await.into_whole(&store).await;
+                assert!(filled.expect("pairs") == whole, "{request:?}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_pieces_of_a_transaction_show_each_range_at_its_turn() {
+    let store = store();
+    let operations = |requests: Vec<Request>| TxnRequest {
+        success: (requests.into_iter())
+            .map(|request| RequestOp {
+                request: Some(request),
+            })
+            .collect(),
+        ..TxnRequest::default()
+    };
+    let delete = DeleteRangeRequest {
+        key: "k".into(),
+        range_end: "k00600".into(),
+        prev_kv: true,
+    };
+    let put = PutRequest {
+        key: "kz".into(),
+        ..PutRequest::default()
+    };
+    let range = Request::RequestRange(everything());
+    let inner = operations(vec![Request::RequestDeleteRange(delete), range.clone()]);
+    let request = operations(vec![
+        range.clone(),
+        Request::RequestTxn(inner),
+        Request::RequestPut(put),
+        range,
+    ]);
+    let before = kv::range(&store, &everything()).expect("a range").kvs;
+    let mut deferred = Deferred::default();
+    let applied = kv::apply_txn(&store, &request, &mut NoLeases, Some(&mut deferred));
+    let (message, _) = applied.expect("a transaction");
+    assert!(message.encoded_len() < 1_000);
+    let after = kv::range(&store, &everything()).expect("a range").kvs;
+    let (pieces, _) = sent(&store, PartialResponse::new(message, deferred)).await;
+    let received = TxnResponse::decode(pieces.clone()).expect("a message");
+    assert!(received.encode_to_vec() == pieces);
+    fn pairs_of(txn: TxnResponse) -> Vec<Vec<ferrite_proto::mvccpb::KeyValue>> {
+        let each = txn
+            .responses
+            .into_iter()
+            .map(|operation| match operation.response {
+                Some(Operation::ResponseRange(range)) => vec![range.kvs],
+                Some(Operation::ResponseDeleteRange(delete)) => vec![delete.prev_kvs],
+                Some(Operation::ResponseTxn(txn)) => pairs_of(txn),
+                _ => Vec::new(),
+            });
+        each.flatten().collect()
+    }
+    assert!(pairs_of(received) == [&before[..], &before[..600], &before[600..], &after[..]]);
+}
+
+#[tokio::test]
+async fn a_compaction_waits_for_a_response_until_it_is_told_to_end_it() {
+    for ends_reads in [false, true] {
+        let store = store();
+        let whole = kv::range(&store, &everything()).expect("one read");
+        let response = select(&store, &everything()).await;
+        for _ in 0..2 {
+            let mut txn = store.write();
+            txn.put(b"k01199", b"new", 0, &mut NoLeases);
+            txn.end();
+        }
+        store.compact(store.current_revision()).expect("compacted");
+        let waits = || loop {
+            match store.compaction_step(1_000).expect("a step") {
+                CompactionProgress::Working => {}
+                progress => return progress == CompactionProgress::AwaitingReaders,
+            }
+        };
+        assert!(waits());
+        if ends_reads {
+            store.end_old_reads();
+            assert!(!waits());
+            assert_eq!(sent(&store, response).await.1, "11");
+        } else {
+            assert!(sent(&store, response).await.0 == whole.encode_to_vec());
+            assert!(!waits());
+        }
+    }
+}
+
+#[tokio::test]
+async fn other_calls_run_between_the_pieces() {
+    let store = store();
+    let mut turns = 0;
+    let others = async {
+        loop {
+            turns += 1;
+            tokio::task::yield_now().await;
+        }
+    };
+    let response = select(&store, &everything()).await;
+    tokio::select! {
+        biased;
+        _ = sent(&store, response) => {}
+        () = others => {}
+    }
+    assert!(turns >= 5, "{turns}");
+}

@@ -1,0 +1,116 @@
+//! Executes ranges and read-only transactions without blocking the other calls of the thread.
+//!
+//! A short range is read at once. The pairs of a long one are only selected here, and read while the response is sent.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use ferrite_mvcc::kv::{self, Deferred, INLINE_BYTES, Selection};
+use ferrite_mvcc::{RequestError, Store};
+use ferrite_node::Error;
+use ferrite_proto::etcdserverpb::request_op::Request as Operation;
+use ferrite_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use tokio::sync::Semaphore;
+use tonic::Status;
+
+use super::CallBudget;
+use super::partial_response::PartialResponse;
+use crate::grpc::status;
+use crate::net::send_budget::TRACKED_MIN_BYTES;
+
+/// Limits the sorts and long transactions that run at the same time. Each takes a thread, and memory for a list of its keys.
+static LONG_READS: Semaphore = Semaphore::const_new(4);
+
+/// Executes a range. Fails if the caller's deadline passes first.
+///
+/// # Errors
+/// Returns the status for the client.
+pub async fn range(
+    store: &Arc<Store>,
+    request: &RangeRequest,
+    budget: &CallBudget,
+    deadline: Option<Instant>,
+) -> Result<PartialResponse<RangeResponse>, Status> {
+    let refused = |error| status::request(&error);
+    let short = kv::range_if_short(store, request, inline_bytes(budget)).map_err(refused)?;
+    if let Some(message) = short {
+        return Ok(PartialResponse::new(message, Deferred::default()));
+    }
+    let mut selection = Selection::begin(store, request).map_err(refused)?;
+    let (message, pairs) = if selection.needs_list() {
+        on_own_thread(store, budget, |store| selection.run(store)).await?
+    } else {
+        while selection.step(store).map_err(refused)? {
+            budget.wait_for_turn().await;
+            if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+                return Err(status::range_deadline_exceeded());
+            }
+        }
+        selection.finish(store).map_err(refused)?
+    };
+    Ok(PartialResponse::new(message, Deferred::of_range(pairs)))
+}
+
+/// Executes a read-only transaction.
+///
+/// # Errors
+/// Returns the status for the client.
+pub async fn txn(
+    store: &Arc<Store>,
+    request: &TxnRequest,
+    budget: &CallBudget,
+) -> Result<PartialResponse<TxnResponse>, Status> {
+    let inline_bytes = inline_bytes(budget);
+    let execute = move |store: &Store, request: &TxnRequest| {
+        let mut deferred = Deferred::above(inline_bytes);
+        let message = kv::range_txn(store, request, &mut deferred)?;
+        Ok(PartialResponse::new(message, deferred))
+    };
+    if may_read_many(request) {
+        let request = request.clone();
+        on_own_thread(store, budget, move |store| execute(store, &request)).await
+    } else {
+        execute(store, request).map_err(|error| status::request(&error))
+    }
+}
+
+/// The most bytes that a response may hold without waiting for the send budget.
+fn inline_bytes(budget: &CallBudget) -> usize {
+    match budget.has_room() {
+        true => INLINE_BYTES,
+        false => TRACKED_MIN_BYTES,
+    }
+}
+
+fn may_read_many(txn: &TxnRequest) -> bool {
+    let mut operations = txn.success.iter().chain(&txn.failure);
+    txn.compare
+        .iter()
+        .any(|compare| !compare.range_end.is_empty())
+        || operations.any(|operation| match &operation.request {
+            Some(Operation::RequestRange(range)) => {
+                !range.range_end.is_empty() && !range.count_only
+            }
+            _ => false,
+        })
+}
+
+async fn on_own_thread<T: Send + 'static>(
+    store: &Arc<Store>,
+    budget: &CallBudget,
+    read: impl FnOnce(&Store) -> Result<T, RequestError> + Send + 'static,
+) -> Result<T, Status> {
+    // A call does not hold a permit while it waits for room, so that it does not delay other connections.
+    let permit = loop {
+        budget.wait_for_room().await;
+        let permit = LONG_READS.acquire().await.ok();
+        if budget.has_room() {
+            break permit;
+        }
+    };
+    let store = Arc::clone(store);
+    // The thread holds the permit, because it continues if the client cancels the call.
+    let reading = tokio::task::spawn_blocking(move || (read(&store), permit));
+    let (found, _permit) = reading.await.map_err(|_| status::status(&Error::Stopped))?;
+    found.map_err(|error| status::request(&error))
+}

@@ -1,0 +1,124 @@
+//! One connection floods a member with writes. The tests check order and shares, not time.
+
+use std::time::Duration;
+
+use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, eventually, pb};
+use tokio::task::JoinSet;
+use tonic::Status;
+
+use crate::{beside_others, http_get, put};
+
+const MIB: usize = 1 << 20;
+
+/// Returns a sample of a member's metrics; 0 if it is absent.
+pub async fn sample(cluster: &Cluster, index: usize, name: &str) -> f64 {
+    let page = http_get(cluster.member(index).endpoint(), "/metrics").await;
+    let mut values = page.lines().filter_map(|line| line.strip_prefix(name));
+    values
+        .find_map(|rest| rest.trim().parse().ok())
+        .unwrap_or(0.0)
+}
+
+/// Returns a client with its own connection, whose calls wait long enough for a loaded machine.
+pub fn patient(cluster: &Cluster, index: usize) -> Client {
+    let mut config = ferrite_client::Config::new([cluster.member(index).endpoint()]);
+    config.call_timeout = Some(WAIT_TIMEOUT);
+    Client::new(config).expect("a loopback endpoint")
+}
+
+/// Starts `count` puts at once. Each returns its revision.
+fn flood(client: &Client, count: usize, bytes: usize) -> JoinSet<Result<i64, Status>> {
+    let value = bytes::Bytes::from(vec![b'v'; bytes]);
+    let puts = (0..count).map(|_| {
+        let (mut kv, value) = (client.kv(), value.clone());
+        async move {
+            let request = pb::PutRequest {
+                key: "flood".into(),
+                value,
+                ..Default::default()
+            };
+            let header = kv.put(request).await?.into_inner().header;
+            Ok(header.expect("a header").revision)
+        }
+    });
+    puts.collect()
+}
+
+async fn wait_until_waiting(cluster: &Cluster, index: usize, bytes: usize) {
+    eventually("the flood waits", WAIT_TIMEOUT, async || {
+        let waiting = sample(cluster, index, "ferrite_pacing_waiting_bytes").await;
+        (waiting >= bytes as f64).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_overtakes_a_flood_on_a_follower_and_none_is_refused() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().members(3).election_ms(3_000);
+    let cluster = builder.start().await;
+    let leader = cluster.leader().await;
+    let follower = (leader + 1) % 3;
+    let (flooding, other) = (patient(&cluster, follower), patient(&cluster, follower));
+    put(&other, "before", "v").await;
+    // Without a quorum nothing leaves raft.
+    let others = [leader, (leader + 2) % 3].map(|index| cluster.member(index));
+    others.iter().for_each(|member| member.pause());
+    let puts = flood(&flooding, 48, MIB);
+    wait_until_waiting(&cluster, follower, 32 * MIB).await;
+    let in_raft = sample(&cluster, follower, "ferrite_pacing_in_raft_bytes").await;
+    assert!(in_raft <= (17 * MIB) as f64, "{in_raft} bytes in raft");
+    let late = flood(&other, 1, 100);
+    others.iter().for_each(|member| member.resume());
+    let late = late.join_all().await.remove(0).expect("the late write");
+    let revisions = puts.join_all().await.into_iter();
+    let revisions: Vec<i64> = revisions.map(|put| put.expect("it waits")).collect();
+    let overtaken = revisions.iter().filter(|at| **at > late).count();
+    assert!(overtaken >= 16, "it overtook {overtaken} writes");
+    assert!(sample(&cluster, follower, "ferrite_pacing_waits_total").await >= 32.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_health_check_overtakes_a_flood_on_its_own_connection() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().sync_time(Duration::from_millis(1));
+    let cluster = builder.election_ms(3_000).start().await;
+    let client = patient(&cluster, 0);
+    cluster.member(0).set_sync_time(Duration::from_millis(700));
+    let puts = flood(&client, 80, MIB);
+    wait_until_waiting(&cluster, 0, 32 * MIB).await;
+    let alarms = client
+        .maintenance()
+        .alarm(pb::AlarmRequest::default())
+        .await;
+    let checked = alarms.expect("the alarms").into_inner().header;
+    cluster.member(0).set_sync_time(Duration::ZERO);
+    let checked = checked.expect("a header").revision;
+    let revisions = puts.join_all().await.into_iter();
+    let last = revisions.map(|put| put.expect("it waits")).max();
+    assert!(Some(checked) < last, "{checked} and {last:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_that_wait_stay_within_a_quarter_of_the_memory_limit() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder()
+        .sync_time(Duration::from_millis(1))
+        .extra_args(&["--memory-limit-bytes", &(64 * MIB).to_string()])
+        .start()
+        .await;
+    cluster.member(0).set_sync_time(Duration::from_secs(2));
+    let mut puts = flood(&patient(&cluster, 0), 80, MIB);
+    let refused = loop {
+        let put = puts.join_next().await.expect("a refusal");
+        if let Err(status) = put.expect("no panic") {
+            break status;
+        }
+    };
+    assert_eq!(refused.message(), "etcdserver: too many requests");
+    let waiting = sample(&cluster, 0, "ferrite_pacing_waiting_bytes").await;
+    assert!(waiting <= (16 * MIB) as f64, "{waiting} bytes wait");
+    cluster.member(0).set_sync_time(Duration::ZERO);
+    put(&patient(&cluster, 0), "other", "v").await;
+    assert!(sample(&cluster, 0, "ferrite_pacing_refusals_total").await >= 1.0);
+}
