@@ -372,9 +372,9 @@ pub fn help(flags: &[&Flag]) -> String {
                 Kind::Repeated => " stringArray",
             };
             let default = match (flag.kind, flag.default) {
-                (Kind::Bool, "false") | (Kind::Text | Kind::Repeated, "") | (Kind::Int | Kind::Uint, "0") => {
-                    String::new()
-                }
+                (Kind::Bool, "false")
+                | (Kind::Text | Kind::Repeated, "")
+                | (Kind::Int | Kind::Uint, "0") => String::new(),
                 (Kind::Text, default) => format!(" (default \"{default}\")"),
                 (Kind::List, default) => format!(" (default [{default}])"),
                 (_, default) => format!(" (default {default})"),

@@ -64,13 +64,23 @@ async fn an_idle_member_returns_the_memory_of_a_large_response() {
     member.ready(WAIT_TIMEOUT).await;
     let before = own_bytes(member);
 
-    let everything = pb::RangeRequest {
-        key: "key/".into(),
-        range_end: "key0".into(),
+    // The previous values of puts are whole in memory, unlike those of a range.
+    let puts = (0..VALUES).map(|n| pb::RequestOp {
+        request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
+            key: format!("key/{n}").into(),
+            prev_kv: true,
+            ..Default::default()
+        })),
+    });
+    let replace_all = pb::TxnRequest {
+        success: puts.collect(),
         ..Default::default()
     };
-    let found = cluster.client(0).kv().range(everything).await;
-    assert_eq!(found.expect("a range").get_ref().kvs.len() as u64, VALUES);
+    let replaced = cluster.client(0).kv().txn(replace_all).await;
+    assert_eq!(
+        replaced.expect("a transaction").get_ref().responses.len() as u64,
+        VALUES
+    );
     assert!(member.peak_bytes() > before + KEPT_BYTES_MAX);
     eventually("the memory is returned", WAIT_TIMEOUT, || async {
         (own_bytes(member) < before + KEPT_BYTES_MAX).then_some(())

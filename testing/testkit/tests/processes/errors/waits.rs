@@ -298,7 +298,9 @@ async fn behind(kind: ServerKind) {
     let mut flood = tokio::task::JoinSet::new();
     for _ in 0..FLOOD {
         let client = client.clone();
-        flood.spawn(async move { client.kv().put(put_request("k")).await });
+        // Puts would wait for their turn instead of filling the backlog.
+        let alarms = pb::AlarmRequest::default();
+        flood.spawn(async move { client.maintenance().alarm(alarms).await });
     }
     eventually("the member is far behind", WAIT_TIMEOUT, async || {
         (lag().await > LAG_MAX).then_some(())

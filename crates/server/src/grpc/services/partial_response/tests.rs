@@ -48,10 +48,13 @@ async fn sent<M: Segmented>(store: &Arc<Store>, response: PartialResponse<M>) ->
     let all = body.expect("a body").collect().await.expect("no error");
     let code = all.trailers().expect("trailers")["grpc-status"].clone();
     let code = code.to_str().expect("a number").to_owned();
+    if code != "0" {
+        return (Bytes::new(), code);
+    }
     let mut prefix = all.to_bytes();
     let message = prefix.split_off(PREFIX_BYTES);
     let length = u32::try_from(message.len()).expect("a short message");
-    assert_eq!(prefix[1..] == length.to_be_bytes(), code == "0");
+    assert_eq!(prefix[1..], length.to_be_bytes());
     (message, code)
 }
 
