@@ -1,8 +1,8 @@
 //! Sizes the window that heavy writers share while a lighter one writes.
 //!
 //! A fixed size would be too small for a distant quorum or too large for a slow machine. A probe measures how long
-//! proposals take with the smallest window. The window then grows while they take no longer, and shrinks when they
-//! take much longer. Heavy writers so get the throughput that costs the others little.
+//! proposals take with the smallest window. The window then grows while their duration stays the same, and shrinks
+//! when it rises. So heavy writers get as much throughput as they can have without delaying the others.
 
 use std::time::{Duration, Instant};
 

@@ -45,7 +45,7 @@ impl RequestBody {
 }
 
 /// Writes the prefix of an uncompressed message.
-pub fn put_prefix(buffer: &mut BytesMut, length: u32) {
+pub fn put_prefix(buffer: &mut impl BufMut, length: u32) {
     buffer.put_u8(0);
     buffer.put_u32(length);
 }

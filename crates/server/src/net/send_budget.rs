@@ -206,10 +206,15 @@ impl ConnectionBudget {
         }
     }
 
+    /// Waits for the connection's next turn on the thread, whatever the state of the budget.
+    pub async fn wait_for_thread(&self) {
+        self.turns.next().await;
+    }
+
     /// Waits until a call may produce the next piece of a large response: for its turn on the thread, and for room.
     pub async fn wait_for_turn(self: &Arc<Self>) {
         loop {
-            self.turns.next().await;
+            self.wait_for_thread().await;
             if self.has_room() {
                 return;
             }

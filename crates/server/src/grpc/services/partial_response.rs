@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use bytes::{BufMut as _, Bytes};
+use bytes::Bytes;
 use ferrite_http2::next_turn;
 use ferrite_mvcc::kv::Deferred;
 use ferrite_mvcc::{Pairs, RequestError, Store};
@@ -21,6 +21,7 @@ use tonic::{Response, Status};
 use super::CallBudget;
 use super::response_stream::{ResponseSender, ResponseStream};
 use crate::grpc::own_body::{OwnBody, trailers};
+use crate::grpc::request_body::put_prefix;
 use crate::grpc::status;
 use crate::grpc::unary::response_length;
 use crate::net::send_budget::TRACKED_MIN_BYTES;
@@ -181,15 +182,25 @@ impl<M: Segmented> PartialResponse<M> {
             .into_segments(&mut self.deferred.into_positions())
     }
 
-    fn into_body(self, store: Arc<Store>, mut budget: CallBudget) -> Result<Body, Status> {
+    fn into_body(self, store: Arc<Store>, budget: CallBudget) -> Result<Body, Status> {
         // A long list of sorted keys is this call's share of the budget. Waiting for more could block the call behind itself.
         let list_bytes = self.deferred.memory();
-        let for_list = budget.0.take_if(|_| list_bytes >= TRACKED_MIN_BYTES);
+        let for_list = budget
+            .0
+            .as_ref()
+            .filter(|_| list_bytes >= TRACKED_MIN_BYTES);
         let reservation = for_list.map(|budget| budget.reserve(list_bytes));
         let segments = self.into_segments();
         let length = response_length(length_of(&segments))?;
         let frames = ResponseStream::new(|mut frames| async move {
-            let outcome = send(segments, length, &store, &budget, &mut frames).await;
+            let has_share = reservation.is_some();
+            let turn = || async {
+                match budget.0.as_ref().filter(|_| has_share) {
+                    Some(budget) => budget.wait_for_thread().await,
+                    None => budget.wait_for_turn().await,
+                }
+            };
+            let outcome = send(segments, length, &store, turn, &mut frames).await;
             drop(reservation);
             frames.send(trailers(outcome)?).await;
             Ok(())
@@ -198,17 +209,16 @@ impl<M: Segmented> PartialResponse<M> {
     }
 }
 
-/// Sends the message in pieces that have at most one page of pairs each.
-async fn send(
+/// Sends the message in pieces that have at most one page of pairs each. It waits for `turn` before each page.
+async fn send<F: Future<Output = ()>>(
     segments: Vec<Segment>,
     length: u32,
     store: &Store,
-    budget: &CallBudget,
+    turn: impl Fn() -> F,
     frames: &mut ResponseSender<Frame<Bytes>>,
 ) -> Result<(), Status> {
-    // The prefix of a gRPC message: not compressed, and its length.
-    let mut piece = vec![0];
-    piece.put_u32(length);
+    let mut piece = Vec::new();
+    put_prefix(&mut piece, length);
     let mut has_page = false;
     for segment in segments {
         match segment {
@@ -219,7 +229,7 @@ async fn send(
                         let piece = std::mem::take(&mut piece);
                         frames.send(Frame::data(piece.into())).await;
                     }
-                    budget.wait_for_turn().await;
+                    turn().await;
                     put_page(&mut piece, number, &mut pairs, store)?;
                 }
             }
