@@ -121,7 +121,10 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         from: "self.raw.is_leader() && self.raw.basic_status().hard_state.term == term;",
         to: "self.raw.is_leader() && term > 0;",
         package: "ferrite-node",
-        test: ("in_term", "a_leader_takes_a_proposal_of_its_own_term_only"),
+        test: (
+            "term_bound_proposals",
+            "a_leader_takes_a_proposal_of_its_own_term_only",
+        ),
     },
     InjectedBug {
         row: "KB-21",
@@ -186,7 +189,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         package: WITH_PROCESSES,
         test: (
             "processes",
-            "pause::a_paused_leader_serves_nothing_stale_when_it_goes_on",
+            "replication::suspended_members::a_paused_leader_serves_nothing_stale_when_it_goes_on",
         ),
     },
     InjectedBug {
@@ -196,7 +199,10 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         from: "state.is_range_permitted(who, key, &request.range_end)",
         to: "state.is_range_permitted(who, key, if request.range_end[..] == [0] { &[] } else { &request.range_end })",
         package: WITH_PROCESSES,
-        test: ("processes", "auth::callers_are_asked_what_3_7_asks_of_them"),
+        test: (
+            "processes",
+            "security::auth::callers_are_asked_what_3_7_asks_of_them",
+        ),
     },
     InjectedBug {
         row: "KB-19",
@@ -207,7 +213,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         package: WITH_PROCESSES,
         test: (
             "processes",
-            "known_bugs::kb19_a_transaction_that_asks_for_the_locks_key_is_fenced",
+            "api::known_bugs::kb19_a_transaction_that_asks_for_the_locks_key_is_fenced",
         ),
     },
     InjectedBug {
@@ -219,7 +225,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         package: WITH_PROCESSES,
         test: (
             "processes",
-            "known_bugs::kb20_a_watch_from_now_is_resumed_without_a_gap",
+            "api::known_bugs::kb20_a_watch_from_now_is_resumed_without_a_gap",
         ),
     },
     InjectedBug {

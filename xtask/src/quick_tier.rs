@@ -6,13 +6,13 @@ use std::path::Path;
 const SELECTED: [(&str, &[&str]); 1] = [(
     "testing/testkit/tests/processes/main.rs",
     &[
-        "auth::users_survive_kill_9",
-        "crash::kill_9_of_one_two_and_all_under_load",
-        "json_gateway::every_route_leads_to_its_call",
-        "leases::followers_pass_renewals_and_questions_on",
-        "maintenance::a_snapshot_comes_in_pieces",
-        "membership_changes::a_learner_that_serves_clients",
-        "one_member::acknowledged_writes_survive_kill_9",
+        "security::auth::users_survive_kill_9",
+        "durability::crash::kill_9_of_one_two_and_all_under_load",
+        "api::json_gateway::every_route_leads_to_its_call",
+        "api::leases::followers_pass_renewals_and_questions_on",
+        "maintenance::calls::a_snapshot_comes_in_pieces",
+        "membership::joining::a_learner_that_serves_clients",
+        "durability::one_member::acknowledged_writes_survive_kill_9",
     ],
 )];
 
@@ -52,7 +52,8 @@ mod tests {
         }
         for (source, words) in SELECTED {
             for word in words {
-                let (module, test) = word.split_once("::").expect("a module and a test");
+                let (module, test) = word.rsplit_once("::").expect("a module and a test");
+                let module = module.replace("::", "/");
                 let file = root().join(source).with_file_name(format!("{module}.rs"));
                 let text = std::fs::read_to_string(file).expect("the module exists");
                 assert!(text.contains(&format!("fn {test}")), "{word}");

@@ -311,7 +311,7 @@ impl Suite {
         simulations
             .args(["test", "--locked", "--profile", "sim"])
             .args(["-p", "ferrite-sim", "--features", "mutations"])
-            .args(["--test", "seeds", "--test", "mutations"])
+            .args(["--test", "seeds", "--test", "injected_bugs"])
             .args(["--no-fail-fast", "--", "--show-output"])
             .env("FERRITE_SIM_SEEDS", SIMULATIONS);
         self.start_in_background(&simulations, LOWEST_PRIORITY, "simulations.log")

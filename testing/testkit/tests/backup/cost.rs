@@ -11,7 +11,7 @@ use s3s::Body;
 
 use crate::bucket::Server;
 use crate::health::{metric, observed};
-use crate::machines::noise;
+use crate::restore_support::noise;
 use crate::tool::{Backup, one_member, put};
 
 #[tokio::test(flavor = "multi_thread")]

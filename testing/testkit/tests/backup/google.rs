@@ -34,7 +34,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
 use crate::bucket::serve;
-use crate::moments::{compare, witness};
+use crate::point_in_time::{compare, witness};
 use crate::tool::{Backup, one_member, put};
 
 const EMAIL: &str = "backup@project.iam.gserviceaccount.com";

@@ -9,7 +9,7 @@ use ferrite_proto::authpb::Permission;
 use ferrite_testkit::{Cluster, Ports, WAIT_TIMEOUT, eventually, pb, run};
 use serde_json::Value;
 
-use crate::machines::{
+use crate::restore_support::{
     CHEAP_PASSWORDS, ROOT, add_user, attach, both_kinds, enable_auth, grant, restored,
 };
 use crate::tool::{Backup, one_member, put};

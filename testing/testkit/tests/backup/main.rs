@@ -2,17 +2,17 @@
 
 mod bucket;
 mod cost;
+mod directory_permissions;
 mod faults;
 mod google;
 mod health;
 mod kubernetes;
-mod machines;
-mod moments;
-mod places;
-mod restored;
+mod point_in_time;
+mod recovery_commands;
+mod restore_support;
+mod restored_clusters;
 mod secrets;
 mod settings;
-mod times;
+mod time_formats;
 mod tool;
 mod undo;
-mod ways_back;

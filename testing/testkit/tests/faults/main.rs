@@ -6,7 +6,7 @@
 
 mod history;
 mod net;
-mod place;
+mod sandbox;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use ferrite_testkit::{Client, ClientConfig, Random, ServerKind, WAIT_TIMEOUT, eventually, pb};
 use history::{Call, Event, What};
 use net::{Link, Switch};
-use place::Place;
+use sandbox::Place;
 
 const MEMBERS: usize = 3;
 /// The index of the clients in the switch, after those of the members.
@@ -92,7 +92,7 @@ impl Member {
 
     fn signal(&self, signal: &str) {
         if let Some(child) = &self.child {
-            let _sent = place::here("kill", &[signal, &child.id().to_string()]);
+            let _sent = sandbox::here("kill", &[signal, &child.id().to_string()]);
         }
     }
 
@@ -172,7 +172,7 @@ impl Cluster {
         let device = net::tunnel(&own).map_err(|error| format!("no tunnel device: {error}"))?;
         tunnels.push(device);
         let address = format!("{subnet}.{}/24", CLIENTS + 10);
-        place::link(|arguments| place::here("ip", arguments), &own, &address)?;
+        sandbox::link(|arguments| sandbox::here("ip", arguments), &own, &address)?;
         Ok(Cluster {
             members,
             switch: Switch::start(tunnels, seed),

@@ -1,75 +1,23 @@
 //! Tests with real server processes: kills, stops, pauses, upgrades, wrong settings. All are in one program, which
-//! is linked once; select an area by its module: `cargo test -p ferrite-testkit crash::`.
+//! is linked once; select an area by its module: `cargo test -p ferrite-testkit durability::`.
 
-mod addresses;
-mod auth;
-mod bad_input;
-mod big_numbers;
-mod compaction;
+mod api;
 mod configuration;
-mod crash;
-mod discovery;
-mod empty_range_end;
-mod errors;
-mod every_kind;
-mod failover;
-mod failpoints;
-mod fairness;
-mod flag_effects;
-mod floods;
-mod folders;
-mod formats;
-mod founded_by_dns;
-mod free_space;
-mod gateway;
-mod grpc_proxy;
-mod handover;
-mod hashes;
-mod held;
-mod http_proxy;
-mod json_gateway;
-mod known_bugs;
-mod large_responses;
-mod large_watches;
-mod leases;
-mod leasing;
-mod left;
-mod limits_file;
-mod listeners;
-mod log_files;
-mod logs;
-mod lost_log;
+mod durability;
+mod limits;
 mod maintenance;
-mod membership_changes;
-mod memory;
-mod metrics;
-mod mixed;
-mod networks;
-mod no_leader;
-mod one_member;
-mod overload;
-mod pause;
-mod peer_port;
-mod received_databases;
-mod reconfigure;
-mod rejecting_networks;
-mod resolv_conf;
-mod slow;
-mod slow_disks;
-mod soak;
-mod space;
-mod starts;
-mod strangers;
-mod takeover;
-mod tls;
-mod trust;
-mod turns;
-mod watch_guarantees;
-mod wire;
+mod membership;
+mod migration;
+mod network;
+mod observability;
+mod proxies;
+mod replication;
+mod security;
+mod support;
 
 use ferrite_testkit::{Client, pb};
 
-use turns::{beside_others, measuring};
+use support::exclusive::{beside_others, measuring};
 
 /// Sends a plain HTTP request; returns the body, or an empty text without an answer.
 async fn http_get(endpoint: &str, path: &str) -> String {

@@ -1,0 +1,8 @@
+//! The client API: errors, leases, watches and the JSON gateway.
+
+mod empty_range_end;
+pub mod errors;
+mod json_gateway;
+mod known_bugs;
+mod leases;
+mod watch_guarantees;

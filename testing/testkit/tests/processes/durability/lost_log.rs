@@ -1,0 +1,306 @@
+//! Data directories without everything that their member has acknowledged: an older copy, an empty one, another
+//! member's, one that is in use. No acknowledged write may be lost, and the solution in the log message must work.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use ferrite_testkit::{
+    Client, Cluster, DirSnapshot, Member, ServerKind, WAIT_TIMEOUT, eventually, oracle,
+    our_program, pb, run,
+};
+
+use crate::{beside_others, get, put};
+use ServerKind::{Etcd, Ferrite};
+
+const KEY: &str = "acknowledged";
+const EXISTING: &str = "--initial-cluster-state=existing";
+/// Long enough for the leader to stay while a member restarts.
+const ELECTION_MS: u64 = 4_000;
+
+/// Waits until the member exits with this status; returns the only log line with this text.
+async fn ends_with(member: &Member, code: i32, text: &str) -> String {
+    let status = member.exit(WAIT_TIMEOUT).await;
+    let log = member.log();
+    assert_eq!(status.code(), Some(code), "{log}");
+    let lines: Vec<&str> = log.lines().filter(|line| line.contains(text)).collect();
+    assert_eq!(lines.len(), 1, "{text:?} in {log}");
+    lines[0].to_owned()
+}
+
+/// Replaces a data directory by an older copy.
+fn go_back(member: &Member, copy: &Path) {
+    std::fs::remove_dir_all(member.data_dir()).expect("the data directory can be removed");
+    std::fs::rename(copy, member.data_dir()).expect("the copy can be moved");
+}
+
+/// The answer of a linearizable read; `None` if there is none within two seconds.
+async fn read(client: &Client) -> Option<Option<String>> {
+    let request = pb::RangeRequest {
+        key: KEY.into(),
+        ..Default::default()
+    };
+    let asked = tokio::time::timeout(Duration::from_secs(2), client.kv().range(request)).await;
+    let found = asked.ok()?.ok()?.into_inner().kvs.into_iter().next();
+    Some(found.map(|pair| String::from_utf8_lossy(&pair.value).into_owned()))
+}
+
+async fn id_of(client: &Client, member: &Member) -> u64 {
+    let request = pb::MemberListRequest::default();
+    let listed = client.cluster().member_list(request).await.expect("a list");
+    let url = member.peer_url();
+    let found = listed.into_inner().members.into_iter();
+    let found = found.filter(|found| found.peer_urls.iter().any(|own| own == url));
+    found.map(|found| found.id).next().expect("it is listed")
+}
+
+/// Removes a member and adds it again with a new ID, as soon as the cluster allows it.
+async fn replace(client: &Client, member: &Member) {
+    let id = id_of(client, member).await;
+    eventually("the member is removed", WAIT_TIMEOUT, async || {
+        let request = pb::MemberRemoveRequest { id };
+        client.cluster().member_remove(request).await.ok()
+    })
+    .await;
+    eventually("the member is added", WAIT_TIMEOUT, async || {
+        let request = pb::MemberAddRequest {
+            peer_urls: vec![member.peer_url().to_owned()],
+            is_learner: false,
+        };
+        client.cluster().member_add(request).await.ok()
+    })
+    .await;
+}
+
+/// One member is down, the two others acknowledge a write, and one of these restarts from an older copy. Then the
+/// leader dies and the first member returns.
+async fn a_directory_that_went_back(kinds: &[ServerKind]) {
+    let cluster = Cluster::builder()
+        .kinds(kinds)
+        .election_ms(ELECTION_MS)
+        .start()
+        .await;
+    let (leader, absent, victim) = (0, 1, 2);
+    cluster.move_leader(leader).await;
+    put(&cluster.client(leader), "before", "1").await;
+    let [leader, absent, victim] = [leader, absent, victim].map(|index| cluster.member(index));
+    victim.terminate().await;
+    let copy = cluster.scratch().join("copy");
+    DirSnapshot::copy(victim.data_dir(), &copy);
+    victim.start();
+    victim.ready(WAIT_TIMEOUT).await;
+    absent.kill9();
+    let client = cluster.client(leader.index());
+    for n in 0..20 {
+        put(&client, "filler", &n.to_string()).await;
+    }
+    put(&client, KEY, "yes").await;
+
+    victim.kill9();
+    go_back(victim, &copy);
+    victim.start();
+    // The leader's messages show the member that entries are missing. (A version without this check keeps running.)
+    let since = Instant::now();
+    let mut ended = None;
+    while ended.is_none() && since.elapsed() < Duration::from_secs(15) {
+        ended = victim.exited();
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    leader.kill9();
+    absent.start();
+    // No member without the write may become the leader, so every answer must contain it.
+    let reader = cluster.client(absent.index());
+    let since = Instant::now();
+    while since.elapsed() < Duration::from_millis(3 * ELECTION_MS) {
+        let answer = read(&reader).await;
+        assert_ne!(answer, Some(None), "the acknowledged write is gone");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    leader.start();
+    leader.ready(WAIT_TIMEOUT).await;
+    absent.ready(WAIT_TIMEOUT).await;
+    assert_eq!(get(&client, KEY).await.as_deref(), Some("yes"));
+
+    // The log says why the member ended and what to do, also after every further start.
+    assert_eq!(ended.and_then(|status| status.code()), Some(1));
+    let id = format!("etcdctl member remove {:x}", id_of(&client, victim).await);
+    assert!(victim.log_contains(&id), "{}", victim.log());
+    victim.start();
+    let line = ends_with(victim, 78, "it has acknowledged entries up to").await;
+    assert!(line.contains(&id), "{line}");
+    // The marker file must not disturb tools that read the directory.
+    assert!(victim.data_dir().join("member/log-fault").is_file());
+    replace(&client, victim).await;
+    std::fs::remove_dir_all(victim.data_dir()).expect("the data directory can be removed");
+    victim.start_once_with(&[EXISTING.to_owned()]);
+    victim.ready(WAIT_TIMEOUT).await;
+    let restored = cluster.client(victim.index());
+    assert_eq!(get(&restored, KEY).await.as_deref(), Some("yes"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_older_copy_costs_no_acknowledged_write() {
+    let _turn = beside_others().await;
+    a_directory_that_went_back(&[Ferrite; 3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_older_copy_costs_no_acknowledged_write_in_a_mixed_cluster() {
+    if oracle().is_none() {
+        return;
+    }
+    let _turn = beside_others().await;
+    a_directory_that_went_back(&[Etcd, Etcd, Ferrite]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_emptied_directory_is_refused_until_the_member_is_replaced() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().members(3).start().await;
+    let client = cluster.client(0);
+    put(&client, KEY, "yes").await;
+    let victim = cluster.member(2);
+    victim.kill9();
+    std::fs::remove_dir_all(victim.data_dir()).expect("the data directory can be removed");
+    victim.start_once_with(&[EXISTING.to_owned()]);
+    ends_with(victim, 1, "has been started before").await;
+    assert!(!victim.data_dir().exists(), "something was written");
+    // A member that was just added starts normally, even if it was killed before it received any data.
+    replace(&client, victim).await;
+    let log = victim.data_dir().join("member/wal");
+    victim.start_once_with(&[EXISTING.to_owned()]);
+    eventually("it has a log", WAIT_TIMEOUT, async || {
+        log.is_dir().then_some(())
+    })
+    .await;
+    victim.kill9();
+    victim.start_once_with(&[EXISTING.to_owned()]);
+    victim.ready(WAIT_TIMEOUT).await;
+    assert_eq!(get(&cluster.client(2), KEY).await.as_deref(), Some("yes"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_of_another_member_is_refused() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().members(3).start().await;
+    put(&cluster.client(0), KEY, "yes").await;
+    let [source, victim] = [0, 1].map(|index| cluster.member(index));
+    victim.kill9();
+    source.terminate().await;
+    let kept = cluster.scratch().join("kept");
+    std::fs::rename(victim.data_dir(), &kept).expect("the data directory can be moved");
+    DirSnapshot::copy(source.data_dir(), victim.data_dir());
+    source.start();
+    victim.start();
+    ends_with(victim, 1, "it was copied from there").await;
+    go_back(victim, &kept);
+    victim.start();
+    victim.ready(WAIT_TIMEOUT).await;
+    assert_eq!(get(&cluster.client(1), KEY).await.as_deref(), Some("yes"));
+}
+
+/// Like etcd's, the second process waits for the first one to end, and does not take part in the cluster meanwhile.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_that_another_process_uses_is_waited_for() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().members(2).build();
+    let [first, second] = [0, 1].map(|index| cluster.member(index));
+    let alone = format!("--initial-cluster=m0={}", first.peer_url());
+    first.start_once_with(std::slice::from_ref(&alone));
+    first.ready(WAIT_TIMEOUT).await;
+    put(&cluster.client(0), KEY, "yes").await;
+    let same: Vec<String> = vec![
+        format!("--data-dir={}", first.data_dir().display()),
+        "--name=m0".to_owned(),
+        format!("--initial-advertise-peer-urls={}", first.peer_url()),
+        alone,
+    ];
+    second.start_once_with(&same);
+    second
+        .wait_for_log("flocked by another process", WAIT_TIMEOUT)
+        .await;
+    put(&cluster.client(0), KEY, "still").await;
+    assert!(!second.log_contains("ready to serve client requests"));
+    first.terminate().await;
+    second.ready(WAIT_TIMEOUT).await;
+    assert_eq!(get(&cluster.client(1), KEY).await.as_deref(), Some("still"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_learner_cannot_become_a_cluster_of_its_own() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().members(2).build();
+    let [voter, learner] = [0, 1].map(|index| cluster.member(index));
+    voter.start_once_with(&[format!("--initial-cluster=m0={}", voter.peer_url())]);
+    voter.ready(WAIT_TIMEOUT).await;
+    let client = cluster.client(0);
+    put(&client, KEY, "yes").await;
+    let request = pb::MemberAddRequest {
+        peer_urls: vec![learner.peer_url().to_owned()],
+        is_learner: true,
+    };
+    client.cluster().member_add(request).await.expect("added");
+    learner.start_once_with(&[EXISTING.to_owned()]);
+    learner.ready(WAIT_TIMEOUT).await;
+    learner.kill9();
+    voter.kill9();
+    let force = ["--force-new-cluster".to_owned()];
+    learner.start_once_with(&force);
+    ends_with(learner, 1, "is a learner and cannot form a cluster").await;
+    // The failed attempt changed nothing: without the flag the member starts normally.
+    voter.start();
+    learner.start();
+    voter.ready(WAIT_TIMEOUT).await;
+    learner.ready(WAIT_TIMEOUT).await;
+    learner.kill9();
+    voter.kill9();
+    voter.start_once_with(&force);
+    voter.ready(WAIT_TIMEOUT).await;
+    assert_eq!(get(&client, KEY).await.as_deref(), Some("yes"));
+}
+
+/// All members are restored from a snapshot with the old token, and the first starts while the old leader runs.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_member_that_meets_the_old_cluster_names_that_case_and_its_way_out() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().members(3).election_ms(ELECTION_MS);
+    let cluster = builder.start().await;
+    cluster.move_leader(0).await;
+    put(&cluster.client(2), KEY, "yes").await;
+    let snapshot = cluster.scratch().join("snapshot.db");
+    let database = crate::maintenance::slow_disks::save_snapshot(&cluster.client(2)).await;
+    std::fs::write(&snapshot, database).expect("a file");
+    let restore = |member: &Member| {
+        member.kill9();
+        std::fs::remove_dir_all(member.data_dir()).expect("the data directory can be removed");
+        let flags = [
+            "--name",
+            "--data-dir",
+            "--initial-advertise",
+            "--initial-cluster=",
+            "--initial-cluster-token",
+        ];
+        let mut arguments = member.command(Ferrite);
+        arguments.retain(|argument| flags.iter().any(|flag| argument.starts_with(flag)));
+        let command = [
+            "snapshot",
+            "restore",
+            "--skip-hash-check",
+            &snapshot.to_string_lossy(),
+        ];
+        arguments.splice(..0, command.map(str::to_owned));
+        let outcome = run(&our_program("etcdutl"), &arguments, WAIT_TIMEOUT);
+        assert_eq!(outcome.code(), Some(0), "{}", outcome.text());
+    };
+
+    let first = cluster.member(2);
+    restore(first);
+    first.start();
+    first.exit(WAIT_TIMEOUT).await;
+    first.start();
+    let line = ends_with(first, 78, "a member of the old cluster still runs").await;
+    assert!(line.contains("restore this member again"), "{line}");
+
+    cluster.members().iter().for_each(restore);
+    cluster.start_all().await;
+    assert_eq!(get(&cluster.client(2), KEY).await.as_deref(), Some("yes"));
+}

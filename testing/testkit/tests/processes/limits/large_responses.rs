@@ -1,0 +1,275 @@
+//! Responses that are larger together than the member's memory limit. All arrive, and the member stays within the limit.
+
+use ferrite_testkit::{Client, ClientConfig, Cluster, WAIT_TIMEOUT, pb};
+use pb::range_request::{SortOrder, SortTarget};
+use pb::request_op::Request;
+use pb::response_op::Response;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::task::JoinSet;
+
+use crate::{beside_others, put};
+
+const LIMIT_BYTES: u64 = 256 << 20;
+const KEYS: usize = 4_000;
+const VALUE_BYTES: usize = 10_000;
+/// Number of concurrent calls. Their responses take 320 MB.
+const CALLS: usize = 8;
+
+/// The values sort in the opposite order of their keys.
+fn value(number: usize) -> Vec<u8> {
+    format!("{:05}", KEYS - number)
+        .repeat(VALUE_BYTES / 5)
+        .into()
+}
+
+fn key(number: usize) -> String {
+    format!("k{number:05}")
+}
+
+fn everything() -> pb::RangeRequest {
+    pb::RangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        ..Default::default()
+    }
+}
+
+fn txn(requests: impl IntoIterator<Item = Request>) -> pb::TxnRequest {
+    let operations = requests.into_iter().map(|request| pb::RequestOp {
+        request: Some(request),
+    });
+    pb::TxnRequest {
+        success: operations.collect(),
+        ..Default::default()
+    }
+}
+
+/// Returns a client whose calls have time for a large response on a busy machine.
+fn connect(cluster: &Cluster) -> Client {
+    let mut config = ClientConfig::new(cluster.endpoints());
+    config.call_timeout = Some(2 * WAIT_TIMEOUT);
+    Client::new(config).expect("a client")
+}
+
+async fn filled_member() -> Cluster {
+    let limit = format!("--memory-limit-bytes={LIMIT_BYTES}");
+    let cluster = Cluster::builder().extra_args(&[&limit]).start().await;
+    for first in (0..KEYS).step_by(50) {
+        let puts = (first..first + 50).map(|number| {
+            Request::RequestPut(pb::PutRequest {
+                key: key(number).into(),
+                value: value(number).into(),
+                ..Default::default()
+            })
+        });
+        connect(&cluster).kv().txn(txn(puts)).await.expect("puts");
+    }
+    cluster
+}
+
+fn assert_pairs(pairs: &[ferrite_proto::mvccpb::KeyValue], numbers: impl Iterator<Item = usize>) {
+    assert_eq!(pairs.len(), KEYS);
+    for (pair, number) in pairs.iter().zip(numbers) {
+        assert!(
+            pair.key == key(number) && pair.value == value(number),
+            "{number}"
+        );
+    }
+}
+
+fn assert_within_limit(cluster: &Cluster) {
+    let member = cluster.member(0);
+    assert!(
+        member.peak_bytes() < LIMIT_BYTES,
+        "{} bytes",
+        member.peak_bytes()
+    );
+    assert!(!member.log_contains("closing a client connection"));
+}
+
+/// Runs the call several times at once, half of them on a shared connection.
+async fn at_once<F>(cluster: &Cluster, call: impl Fn(Client) -> F)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let shared = connect(cluster);
+    let clients = (0..CALLS / 2).flat_map(|_| [shared.clone(), connect(cluster)]);
+    clients.map(call).collect::<JoinSet<_>>().join_all().await;
+    assert_within_limit(cluster);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ranges_transactions_and_deletes_of_any_size_are_answered() {
+    let _turn = beside_others().await;
+    let cluster = filled_member().await;
+    at_once(&cluster, async |client| {
+        let found = client.kv().range(everything()).await.expect("a range");
+        assert_pairs(&found.get_ref().kvs, 0..);
+    })
+    .await;
+    for (order, target) in [
+        (SortOrder::Descend, SortTarget::Key),
+        (SortOrder::Ascend, SortTarget::Value),
+    ] {
+        at_once(&cluster, |client| async move {
+            let sorted = pb::RangeRequest {
+                sort_order: order.into(),
+                sort_target: target.into(),
+                ..everything()
+            };
+            let found = client.kv().range(sorted).await.expect("a sorted range");
+            assert_pairs(&found.get_ref().kvs, (0..KEYS).rev());
+        })
+        .await;
+    }
+    for writes in [0, 1] {
+        at_once(&cluster, |client| async move {
+            let put = Request::RequestPut(pb::PutRequest {
+                key: "other".into(),
+                ..Default::default()
+            });
+            let requests = [Request::RequestRange(everything()), put];
+            let request = txn(requests.into_iter().take(1 + writes));
+            let found = client.kv().txn(request).await.expect("a transaction");
+            let Some(Response::ResponseRange(range)) = &found.get_ref().responses[0].response
+            else {
+                panic!("the response is no range");
+            };
+            assert_pairs(&range.kvs, 0..);
+        })
+        .await;
+    }
+    let delete = pb::DeleteRangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        prev_kv: true,
+    };
+    let deleted = connect(&cluster).kv().delete_range(delete).await;
+    assert_pairs(&deleted.expect("a delete").get_ref().prev_kvs, 0..);
+    assert_within_limit(&cluster);
+}
+
+/// Asks the gateway for all keys. With HTTP/1.0, the body is not chunked.
+async fn ask_for_json(endpoint: &str) -> tokio::net::TcpStream {
+    let body = r#"{"key":"aw==","range_end":"bA=="}"#;
+    let request = format!(
+        "POST /v3/kv/range HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let mut stream = crate::support::wire::connect(endpoint).await;
+    stream
+        .write_all(request.as_bytes())
+        .await
+        .expect("a request");
+    stream
+}
+
+async fn assert_json(mut stream: tokio::net::TcpStream) {
+    let mut response = String::new();
+    stream
+        .read_to_string(&mut response)
+        .await
+        .expect("a response");
+    let (_, body) = response.split_once("\r\n\r\n").expect("a body");
+    let json: serde_json::Value = serde_json::from_str(body).expect("JSON");
+    assert_eq!(json["count"], KEYS.to_string());
+    let pairs = json["kvs"].as_array().expect("pairs");
+    let is_whole = |pair: &&serde_json::Value| {
+        pair["value"].as_str().map(str::len) == Some(VALUE_BYTES.div_ceil(3) * 4)
+    };
+    assert_eq!(pairs.iter().filter(is_whole).count(), KEYS);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_gateway_and_watches_from_history_stay_within_the_limit() {
+    const WATCH_STREAMS: usize = 150;
+    let _turn = beside_others().await;
+    let cluster = filled_member().await;
+    let mut requests = Vec::new();
+    for _ in 0..CALLS {
+        requests.push(ask_for_json(cluster.member(0).endpoint()).await);
+    }
+    requests
+        .into_iter()
+        .map(assert_json)
+        .collect::<JoinSet<_>>()
+        .join_all()
+        .await;
+    assert_within_limit(&cluster);
+
+    let client = connect(&cluster);
+    let mut watches = JoinSet::new();
+    for _ in 0..WATCH_STREAMS {
+        let create = pb::watch_request::RequestUnion::CreateRequest(pb::WatchCreateRequest {
+            key: "k".into(),
+            range_end: key(300).into(),
+            start_revision: 1,
+            ..Default::default()
+        });
+        let request = pb::WatchRequest {
+            request_union: Some(create),
+        };
+        let mut watch = client.watch();
+        watches.spawn(async move {
+            let responses = watch.watch(tokio_stream::once(request)).await;
+            let mut responses = responses.expect("a stream").into_inner();
+            let mut events = 0;
+            while events < 300 {
+                let response = responses.message().await.expect("no error");
+                events += response.expect("a response").events.len();
+            }
+        });
+    }
+    watches.join_all().await;
+    assert_within_limit(&cluster);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_reader_gets_its_revision_although_it_is_compacted() {
+    let _turn = beside_others().await;
+    let cluster = filled_member().await;
+    let (member, client) = (cluster.member(0), connect(&cluster));
+    let slow = ask_for_json(member.endpoint()).await;
+    slow.readable().await.expect("the response begins");
+    let delete = pb::DeleteRangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        ..Default::default()
+    };
+    client.kv().delete_range(delete).await.expect("a delete");
+    let compaction = pb::CompactionRequest {
+        revision: put(&client, "other", "v").await,
+        physical: true,
+    };
+    let mut kv = client.kv();
+    let compacting = tokio::spawn(async move { kv.compact(compaction).await });
+    let old = pb::RangeRequest {
+        revision: 2,
+        limit: 1,
+        ..everything()
+    };
+    ferrite_testkit::eventually("new reads see the compaction", WAIT_TIMEOUT, async || {
+        client.kv().range(old.clone()).await.err()
+    })
+    .await;
+    assert!(!compacting.is_finished());
+    assert_json(slow).await;
+    compacting.await.expect("a task").expect("a compaction");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_database_file_has_little_padding() {
+    let _turn = beside_others().await;
+    let cluster = filled_member().await;
+    let mut maintenance = connect(&cluster).maintenance();
+    maintenance
+        .defragment(pb::DefragmentRequest {})
+        .await
+        .expect("a defragmentation");
+    let status = maintenance
+        .status(pb::StatusRequest {})
+        .await
+        .expect("a status");
+    let size = usize::try_from(status.get_ref().db_size).expect("a size");
+    assert!(size * 100 <= KEYS * VALUE_BYTES * 110, "{size} bytes");
+}

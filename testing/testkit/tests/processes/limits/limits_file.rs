@@ -1,0 +1,269 @@
+//! `--limits-file`: rates, stored bytes, and reloads.
+
+use std::time::{Duration, Instant};
+
+use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, eventually, pb};
+use pb::request_op::Request as Op;
+use tempfile::NamedTempFile;
+use tokio::task::{JoinHandle, JoinSet};
+use tonic::{Code, Status};
+
+use crate::limits::fairness::{patient, sample};
+use crate::{beside_others, get, put};
+
+const STORED: &str = "ferrite_limit_stored_bytes{prefix=\"/events/\"}";
+
+async fn limited(members: usize, rules: &str) -> (Cluster, NamedTempFile) {
+    let file = NamedTempFile::new().expect("a file");
+    std::fs::write(&file, format!("rules: [{rules}]")).expect("written");
+    let flag = format!("--limits-file={}", file.path().display());
+    let builder = Cluster::builder().members(members).extra_args(&[&flag]);
+    let builder = builder.snapshot_count(10).catchup_entries(1);
+    (builder.start().await, file)
+}
+
+fn reload(cluster: &Cluster, file: &NamedTempFile, text: &str) {
+    std::fs::write(file, text).expect("written");
+    cluster.member(0).signal(libc::SIGHUP);
+}
+
+async fn reaches(cluster: &Cluster, index: usize, name: &str, wanted: f64) {
+    eventually(name, WAIT_TIMEOUT, async || {
+        (sample(cluster, index, name).await == wanted).then_some(())
+    })
+    .await;
+}
+
+fn put_of(key: &str, bytes: usize) -> pb::PutRequest {
+    pb::PutRequest {
+        key: key.to_owned().into(),
+        value: vec![b'v'; bytes].into(),
+        ..Default::default()
+    }
+}
+
+fn write(client: &Client, key: &str, bytes: usize) -> JoinHandle<Result<(), Status>> {
+    let (mut kv, request) = (client.kv(), put_of(key, bytes));
+    tokio::spawn(async move { kv.put(request).await.map(drop) })
+}
+
+async fn written(client: &Client, key: &str, bytes: usize) -> Result<(), Status> {
+    write(client, key, bytes).await.expect("no panic")
+}
+
+fn txn_of(success: Op, failure: Op) -> pb::TxnRequest {
+    let [success, failure] = [success, failure].map(|op| vec![pb::RequestOp { request: Some(op) }]);
+    pb::TxnRequest {
+        success,
+        failure,
+        ..Default::default()
+    }
+}
+
+/// Deletes a key as Kubernetes does.
+async fn delete(client: &Client, key: &'static str) {
+    let delete = Op::RequestDeleteRange(pb::DeleteRangeRequest {
+        key: key.into(),
+        ..Default::default()
+    });
+    let read = Op::RequestRange(pb::RangeRequest {
+        key: key.into(),
+        ..Default::default()
+    });
+    let deleted = client.kv().txn(txn_of(delete, read)).await;
+    deleted.expect("deletes always pass");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_prefix_refuses_only_what_would_grow_it() {
+    let _turn = beside_others().await;
+    let (cluster, _file) = limited(1, "{name: ev, prefix: /events/, stored-bytes: 10kB}").await;
+    let client = patient(&cluster, 0);
+    written(&client, "/events/first", 3_000)
+        .await
+        .expect("room");
+    let racing: Vec<_> = (0..20)
+        .map(|n| write(&client, &format!("/events/{n}"), 3_000))
+        .collect();
+    let mut passed = 0;
+    for write in racing {
+        passed += usize::from(write.await.expect("no panic").is_ok());
+    }
+    assert!((1..=2).contains(&passed), "{passed} passed");
+    let room = 10_000.0 - sample(&cluster, 0, STORED).await;
+    written(&client, "/events/rest", room as usize - 30)
+        .await
+        .expect("room");
+
+    let refused = written(&client, "/events/new", 100)
+        .await
+        .expect_err("full");
+    assert_eq!(refused.code(), Code::ResourceExhausted);
+    assert!(
+        refused.message().contains("limit \"ev\" exceeded"),
+        "{refused}"
+    );
+    written(&client, "/events/first", 3_100)
+        .await
+        .expect_err("it grows");
+    let outside = || Op::RequestPut(put_of("/pods/a", 50_000));
+    let nested = txn_of(outside(), Op::RequestPut(put_of("/events/new", 100)));
+    let nested = txn_of(Op::RequestTxn(nested), outside());
+    let refused = client
+        .kv()
+        .txn(nested)
+        .await
+        .expect_err("a branch grows it");
+    assert_eq!(refused.code(), Code::ResourceExhausted);
+    let refusals = "ferrite_limit_refusals_total{mode=\"enforce\",rule=\"ev\"}";
+    assert_eq!(sample(&cluster, 0, refusals).await, (23 - passed) as f64);
+
+    written(&client, "/events/first", 3_000)
+        .await
+        .expect("the same size");
+    written(&client, "/events0", 50_000)
+        .await
+        .expect("another prefix");
+    delete(&client, "/events/first").await;
+    written(&client, "/events/new", 2_900)
+        .await
+        .expect("room again");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stored_bytes_are_equal_after_writes_a_received_database_and_a_restart() {
+    let _turn = beside_others().await;
+    let (cluster, _file) = limited(3, "{name: ev, prefix: /events/, stored-bytes: 1GiB}").await;
+    cluster.move_leader(0).await;
+    cluster.member(2).kill9();
+    let client = patient(&cluster, 0);
+    // More keys than one slice of the count.
+    for round in 0..30 {
+        let puts = (0..100).map(|n| put_of(&format!("/events/{}/{n}", round % 25), round));
+        let puts = puts.map(|put| pb::RequestOp {
+            request: Some(Op::RequestPut(put)),
+        });
+        let txn = pb::TxnRequest {
+            success: puts.collect(),
+            ..Default::default()
+        };
+        client.kv().txn(txn).await.expect("room");
+    }
+    delete(&client, "/events/7/7").await;
+    put(&client, "/events0", "outside").await;
+    let all = pb::RangeRequest {
+        key: "/events/".into(),
+        range_end: "/events0".into(),
+        ..Default::default()
+    };
+    let pairs = client
+        .kv()
+        .range(all)
+        .await
+        .expect("a range")
+        .into_inner()
+        .kvs;
+    let wanted = pairs.iter().map(prost::Message::encoded_len).sum::<usize>() as f64;
+    cluster.member(1).kill9();
+    for index in [1, 2] {
+        cluster.member(index).start();
+    }
+    cluster.wait_healthy().await;
+    for index in 0..3 {
+        reaches(&cluster, index, STORED, wanted).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rates_make_callers_wait() {
+    let _turn = beside_others().await;
+    let rules = "{name: calls, prefix: /a/, requests-per-second: 20}, \
+        {name: bytes, prefix: /b/, bytes-per-second: 20kB}";
+    let (cluster, _file) = limited(1, rules).await;
+    for (key, reads) in [("/a/k", false), ("/a/k", true), ("/b/k", false)] {
+        let started = Instant::now();
+        let calls = (0..40).map(|_| {
+            let client = patient(&cluster, 0);
+            async move {
+                match reads {
+                    true => drop(get(&client, key).await),
+                    false => written(&client, key, 996).await.expect("it waits"),
+                }
+            }
+        });
+        calls.collect::<JoinSet<()>>().join_all().await;
+        assert!(started.elapsed() > Duration::from_millis(990), "{key}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mistake_keeps_the_rules_and_a_reload_releases_those_that_wait() {
+    let _turn = beside_others().await;
+    let (cluster, file) = limited(1, "{name: slow, prefix: /a/, requests-per-second: 0.001}").await;
+    let (client, member) = (patient(&cluster, 0), cluster.member(0));
+    put(&client, "/a/1", "v").await;
+    reload(&cluster, &file, "rules:\n  - name: slow\n    prefx: /a/\n");
+    member.wait_for_log("line 3: ", WAIT_TIMEOUT).await;
+    assert_eq!(sample(&cluster, 0, "ferrite_limits_file_valid").await, 0.0);
+    let waiting = write(&client, "/a/2", 1);
+    let waits = "ferrite_limit_waits_total{mode=\"enforce\",rule=\"slow\"}";
+    reaches(&cluster, 0, waits, 1.0).await;
+    put(&client, "/other", "v").await;
+    delete(&client, "/a/1").await;
+    assert!(!waiting.is_finished());
+
+    let watching = "rules: [{name: watch, prefix: /a/, requests-per-second: 0.001, \
+        stored-bytes: 0, log-only: true}]";
+    reload(&cluster, &file, watching);
+    waiting.await.expect("no panic").expect("released");
+    put(&client, "/a/3", "v").await;
+    for (family, count) in [("waits", 1.0), ("refusals", 2.0)] {
+        let name = format!("ferrite_limit_{family}_total{{mode=\"log-only\",rule=\"watch\"}}");
+        assert_eq!(sample(&cluster, 0, &name).await, count, "{name}");
+    }
+    member
+        .wait_for_log("\"mode\":\"log-only\"", WAIT_TIMEOUT)
+        .await;
+    reaches(&cluster, 0, "ferrite_limits_file_valid", 1.0).await;
+
+    std::fs::write(&file, "rules:\n  - name: slow\n").expect("written");
+    member.kill9();
+    member.start();
+    assert!(!member.exit(WAIT_TIMEOUT).await.success());
+    assert!(member.log_contains("line 2: the rule"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rule_for_a_user_spares_others_and_refused_callers_use_no_rate() {
+    let _turn = beside_others().await;
+    let rules = "{name: batch, user: 007, requests-per-second: 0.001}, \
+        {name: once, prefix: /once/, requests-per-second: 0.001}";
+    let (cluster, _file) = limited(1, rules).await;
+    let mut auth = patient(&cluster, 0).auth();
+    for name in ["root", "007"] {
+        let user = pb::AuthUserAddRequest {
+            name: name.into(),
+            password: "secret".into(),
+            ..Default::default()
+        };
+        auth.user_add(user).await.expect("a user");
+        let (user, role) = (name.into(), "root".into());
+        let grant = pb::AuthUserGrantRoleRequest { user, role };
+        auth.user_grant_role(grant).await.expect("a role");
+    }
+    let enabled = auth.auth_enable(pb::AuthEnableRequest {}).await;
+    enabled.expect("authentication");
+    let [root, batch, anonymous] = [0; 3].map(|index| patient(&cluster, index));
+    root.login("root", "secret").await.expect("a token");
+    batch.login("007", "secret").await.expect("a token");
+    written(&anonymous, "/once/k", 1)
+        .await
+        .expect_err("no user");
+    put(&root, "/once/k", "v").await;
+    put(&batch, "k", "v").await;
+    let waiting = write(&batch, "k", 1);
+    let waits = "ferrite_limit_waits_total{mode=\"enforce\",rule=\"batch\"}";
+    reaches(&cluster, 0, waits, 1.0).await;
+    put(&root, "k", "v").await;
+    assert!(!waiting.is_finished());
+}

@@ -1,0 +1,8 @@
+//! Compaction, defragmentation, quotas and hashes.
+
+mod automatic_defrag;
+mod calls;
+mod compaction;
+mod database_size;
+mod hashes;
+pub mod slow_disks;

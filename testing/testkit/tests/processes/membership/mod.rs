@@ -1,0 +1,6 @@
+//! Bootstrap and membership changes.
+
+mod discovery_service;
+mod dns_bootstrap;
+mod joining;
+mod reconfiguration;

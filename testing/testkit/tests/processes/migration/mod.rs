@@ -1,0 +1,9 @@
+//! Moving between etcd and Ferrite: mixed clusters and shared data directories.
+
+mod data_directory_takeover;
+mod formats;
+mod held_cluster_version;
+pub mod mixed_cluster_faults;
+mod mixed_clusters;
+mod old_data_directories;
+mod takeover_command;

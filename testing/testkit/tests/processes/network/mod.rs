@@ -1,0 +1,9 @@
+//! Addresses, listeners, name resolution and firewalls.
+
+mod address_families;
+mod addresses;
+mod firewalls;
+mod http_proxy;
+mod listeners;
+mod peer_port;
+mod resolv_conf;

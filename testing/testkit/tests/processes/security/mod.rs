@@ -1,0 +1,6 @@
+//! Authentication, TLS, and untrusted input from peers.
+
+pub mod auth;
+mod certificate_validation;
+mod invalid_peer_messages;
+mod tls;
