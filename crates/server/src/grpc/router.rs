@@ -4,12 +4,14 @@
 use crate::grpc::request_body::RequestBody;
 use std::convert::Infallible;
 use std::pin::pin;
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use ::http::header::CONTENT_TYPE;
 use ::http::uri::PathAndQuery;
 use ::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use bytes::Bytes;
+use ferrite_metrics::Metrics;
 use ferrite_proto::etcdserverpb::auth_server::AuthServer;
 use ferrite_proto::etcdserverpb::cluster_server::ClusterServer;
 use ferrite_proto::etcdserverpb::kv_server::{Kv as _, KvServer};
@@ -28,24 +30,25 @@ use tower_service::Service;
 use crate::grpc::credentials::{Deadline, connection_of};
 use crate::grpc::headers::{GRPC_ACCEPT_ENCODING, GRPC_ENCODING, GRPC_MESSAGE, GRPC_STATUS};
 use crate::grpc::own_body::OwnBody;
-use crate::grpc::request_memory::{Exhausted, RequestShare};
-use crate::grpc::services::Context;
+use crate::grpc::request_memory::{Exhausted, RequestMemory, RequestShare};
 use crate::grpc::services::auth::AuthService;
 use crate::grpc::services::cluster::ClusterService;
 use crate::grpc::services::election::ElectionService;
 use crate::grpc::services::health::HealthService;
 use crate::grpc::services::kv::KvService;
+use crate::grpc::services::leader::LeaderLost;
 use crate::grpc::services::lease::LeaseService;
 use crate::grpc::services::lock::LockService;
 use crate::grpc::services::maintenance::MaintenanceService;
 use crate::grpc::services::traced::Traced;
 use crate::grpc::services::watch::WatchService;
+use crate::grpc::services::{HealthStatus, LocalMember};
 use crate::grpc::unary::{self, Resumed};
 use crate::grpc::{deadline, status};
 use crate::net::authority_rewrite::malformed_path;
 use crate::telemetry::metrics::calls::{self, CountedRequestBody, CountedResponseBody};
 use crate::telemetry::slow_requests::{self, RemoteAddr, RequestStats};
-use crate::telemetry::spans::SpanBody;
+use crate::telemetry::spans::{SpanBody, Tracer};
 
 /// A message may exceed the limit for requests by this many bytes before it is rejected unread.
 const RECEIVE_OVERHEAD: usize = 512 << 10;
@@ -82,9 +85,30 @@ type TracedServices = (
 /// The request of a call, as the services get it.
 type CallRequest = Request<Resumed<CountedRequestBody<RequestBody>>>;
 
+/// What the services of all serving threads are built from.
+pub struct ServiceParts {
+    /// The member that serves the calls.
+    pub member: LocalMember,
+    /// Bounds the memory of large writes.
+    pub request_memory: Arc<RequestMemory>,
+    /// Idle time after which watchers that ask for progress notifications get one.
+    pub progress_interval: Duration,
+    /// Duration from which unary calls are logged as slow.
+    pub warn_unary: Duration,
+    /// The status that the health service reports.
+    pub serving: HealthStatus,
+    /// Ends streams that require a leader.
+    pub leader_lost: LeaderLost,
+    /// Traces requests; `None` if tracing is disabled.
+    pub tracer: Option<Arc<Tracer>>,
+}
+
 /// The gRPC services of one serving thread.
 pub struct Services {
-    context: Context,
+    metrics: Arc<Metrics>,
+    request_memory: Arc<RequestMemory>,
+    tracer: Option<Arc<Tracer>>,
+    warn_unary: Duration,
     kv: KvServer<KvService>,
     /// The same service, for calls that do not need the gRPC library.
     kv_service: KvService,
@@ -113,34 +137,68 @@ macro_rules! server {
 }
 
 impl Services {
-    /// Creates the services for one thread.
-    pub fn new(context: Context) -> Self {
-        let max = context.node.config().max_request_bytes + RECEIVE_OVERHEAD;
+    /// Creates the services for one thread. Each gets the parts that it uses.
+    pub fn new(parts: &ServiceParts) -> Self {
+        let member = || parts.member.clone();
+        let leader_lost = || parts.leader_lost.clone();
+        let kv = KvService {
+            member: member(),
+            warn_unary: parts.warn_unary,
+            leader_lost: leader_lost(),
+        };
+        let lease = LeaseService {
+            member: member(),
+            leader_lost: leader_lost(),
+        };
+        let watch = WatchService {
+            member: member(),
+            progress_interval: parts.progress_interval,
+            leader_lost: leader_lost(),
+        };
+        let maintenance = MaintenanceService {
+            member: member(),
+            serving: parts.serving.clone(),
+        };
+        let health = HealthService {
+            member: member(),
+            serving: parts.serving.clone(),
+            leader_lost: leader_lost(),
+        };
+        let lock = LockService {
+            member: member(),
+            kv: kv.clone(),
+            lease: lease.clone(),
+        };
+        let election = ElectionService {
+            member: member(),
+            kv: kv.clone(),
+            lease: lease.clone(),
+            leader_lost: leader_lost(),
+        };
+        let max = parts.member.node.config().max_request_bytes + RECEIVE_OVERHEAD;
         Services {
-            kv: server!(KvServer, KvService(context.clone()), max),
-            kv_service: KvService(context.clone()),
-            lease: server!(LeaseServer, LeaseService(context.clone()), max),
-            watch: server!(WatchServer, WatchService(context.clone()), max),
-            cluster: server!(ClusterServer, ClusterService(context.clone()), max),
-            maintenance: server!(MaintenanceServer, MaintenanceService(context.clone()), max),
-            auth: server!(AuthServer, AuthService(context.clone()), max),
-            health: server!(HealthServer, HealthService(context.clone()), max),
-            lock: server!(LockServer, LockService(context.clone()), max),
-            election: server!(ElectionServer, ElectionService(context.clone()), max),
-            traced: context.tracer.as_ref().map(|_| {
+            kv: server!(KvServer, kv.clone(), max),
+            lease: server!(LeaseServer, lease.clone(), max),
+            watch: server!(WatchServer, watch, max),
+            cluster: server!(ClusterServer, ClusterService { member: member() }, max),
+            maintenance: server!(MaintenanceServer, maintenance, max),
+            auth: server!(AuthServer, AuthService { member: member() }, max),
+            health: server!(HealthServer, health, max),
+            lock: server!(LockServer, lock, max),
+            election: server!(ElectionServer, election, max),
+            traced: parts.tracer.as_ref().map(|_| {
                 (
-                    server!(KvServer, Traced(KvService(context.clone())), max),
-                    server!(LeaseServer, Traced(LeaseService(context.clone())), max),
+                    server!(KvServer, Traced(kv.clone()), max),
+                    server!(LeaseServer, Traced(lease), max),
                 )
             }),
-            context,
+            kv_service: kv,
+            metrics: Arc::clone(parts.member.node.metrics()),
+            request_memory: Arc::clone(&parts.request_memory),
+            tracer: parts.tracer.clone(),
+            warn_unary: parts.warn_unary,
             receive_max: max,
         }
-    }
-
-    /// Returns the context that all services share.
-    pub fn context(&self) -> &Context {
-        &self.context
     }
 
     /// Returns the maximum size of a request message in bytes.
@@ -154,7 +212,7 @@ impl Services {
         request: Request<RequestBody>,
         remote: &'a RemoteAddr,
     ) -> impl Future<Output = Response<CountedResponseBody<Body>>> + 'a {
-        let (request, call) = calls::begin(self.context.node.metrics(), request);
+        let (request, call) = calls::begin(&self.metrics, request);
         // The other futures of the call borrow the request. An `async fn` that took it by value would hold two copies.
         let mut request = request.map(Resumed::unread);
         async move { call.wrap_response(self.handle_call(&mut request, &remote.0).await) }
@@ -168,7 +226,7 @@ impl Services {
         let started = (!STREAMING_METHODS.contains(&path)
             && !slow_requests::SELF_LOGGED_METHODS.contains(&path))
         .then(Instant::now);
-        let tracer = self.context.tracer.as_ref();
+        let tracer = self.tracer.as_ref();
         let span = tracer.and_then(|tracer| tracer.start_request(request.headers(), path));
         if let Some(span) = &span {
             request.extensions_mut().insert(span.context());
@@ -189,7 +247,7 @@ impl Services {
             response = SpanBody::wrap(response, span);
         }
         if let Some(started) = started {
-            let (took, limit) = (started.elapsed(), self.context.warn_unary);
+            let (took, limit) = (started.elapsed(), self.warn_unary);
             slow_requests::log_request_stats(path, remote, took, limit, || RequestStats::UNCOUNTED);
         }
         if let Some(kind) = kind {
@@ -252,7 +310,7 @@ impl Services {
         // The library refuses a message above the maximum unread.
         let bytes = announced.filter(|bytes| *bytes as usize <= self.receive_max);
         let connection = connection_of(request.extensions());
-        (self.context.request_memory).reserve(connection, bytes.map_or(0, u64::from))
+        (self.request_memory).reserve(connection, bytes.map_or(0, u64::from))
     }
 
     async fn call(&self, path: &str, request: &mut CallRequest, traced: bool) -> Response<Body> {
@@ -272,7 +330,7 @@ impl Services {
             response
         } else {
             let Ok(_share) = self.reserve_memory(path, request).await else {
-                self.context.node.metrics().pacing_refusals.inc();
+                self.metrics.pacing_refusals.inc();
                 return status::status(&ferrite_node::Error::TooManyRequests).into_http();
             };
             let Some(call) = self.call_library(service, request, traced) else {

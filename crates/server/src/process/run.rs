@@ -18,9 +18,9 @@ use crate::config::listeners::GrpcLimits;
 use crate::grpc::credentials::Authenticator;
 use crate::grpc::limits::Limiter;
 use crate::grpc::request_memory::RequestMemory;
-use crate::grpc::router::{Services, peer_body};
+use crate::grpc::router::{ServiceParts, Services, peer_body};
 use crate::grpc::services::leader::LeaderLost;
-use crate::grpc::services::{Context, HealthStatus};
+use crate::grpc::services::{HealthStatus, LocalMember};
 use crate::http::Handler;
 use crate::http::gateway::Gateway;
 use crate::http::{HttpContext, endpoints};
@@ -204,7 +204,7 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
         "listen-metrics-urls" = ?urls(&config.listen.metrics),
         "now serving peer/client/metrics"
     );
-    let context = Context {
+    let member = LocalMember {
         node: node.clone(),
         authenticator: Arc::new(Authenticator::new(
             Arc::clone(&config.tokens),
@@ -212,6 +212,9 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
         )),
         limiter: (config.limits.as_ref())
             .map(|file| subjects.set_limiter(Limiter::new(&node, file))),
+    };
+    let services = ServiceParts {
+        member,
         request_memory: Arc::new(RequestMemory::new(config.node.memory_limit)),
         progress_interval: config.watch_progress_interval,
         warn_unary: config.warn_unary,
@@ -220,7 +223,7 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
         serving: HealthStatus::new(config.features.enabled(Feature::StopGRPCServiceOnDefrag)),
     };
     let frontend = Frontend {
-        services: context,
+        services,
         http: HttpContext {
             node: node.clone(),
             settings: Arc::clone(&config.http_settings),
@@ -450,7 +453,7 @@ fn descriptor_budget() -> Result<DescriptorBudget, RunError> {
 
 /// State that the client listeners share.
 struct Frontend {
-    services: Context,
+    services: ServiceParts,
     http: HttpContext,
     limits: GrpcLimits,
 }
@@ -473,7 +476,7 @@ impl Frontend {
             send_budget: send_budget::budget_bytes(memory),
         };
         ClientServer::start(listeners, &options, || Handler {
-            services: Services::new(self.services.clone()),
+            services: Services::new(&self.services),
             http: self.http.clone(),
         })
     }

@@ -6,7 +6,7 @@ use ferrite_node::Error;
 use ferrite_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use tonic::Status;
 
-use super::Context;
+use super::LocalMember;
 use crate::grpc::credentials::Caller;
 use crate::grpc::limits::{Demand, Reservation};
 use crate::grpc::status;
@@ -27,15 +27,15 @@ impl ReadPermission {
     ///
     /// # Errors
     /// Fails if users or roles changed since the check.
-    pub fn still_holds(&self, context: &Context) -> Result<(), Status> {
-        if self.revision != 0 && self.revision != context.node.auth().revision() {
+    pub fn still_holds(&self, member: &LocalMember) -> Result<(), Status> {
+        if self.revision != 0 && self.revision != member.node.auth().revision() {
             return Err(status::auth(AuthError::OldRevision));
         }
         Ok(())
     }
 }
 
-impl Context {
+impl LocalMember {
     async fn auth_info(&self, caller: &Caller) -> Result<Option<AuthInfo>, Error> {
         self.authenticator.auth_info(&self.node, caller).await
     }

@@ -18,19 +18,21 @@ use ferrite_proto::etcdserverpb::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Context, unexpected_response};
+use super::{LocalMember, unexpected_response};
 use crate::grpc::credentials::{AuthenticatorError, Caller};
 use crate::grpc::status;
 
 /// Implements `etcdserverpb.Auth`.
 #[derive(Clone)]
-pub struct AuthService(pub Context);
+pub struct AuthService {
+    pub(crate) member: LocalMember,
+}
 
 impl AuthService {
     /// Runs the checks common to all calls, and returns the caller and its message.
     fn admit<T>(&self, request: Request<T>) -> Result<(Caller, T), Status> {
-        self.0.require_capability()?;
-        self.0.admit(request.metadata(), false)?;
+        self.member.require_capability()?;
+        self.member.admit(request.metadata(), false)?;
         let caller = Caller::of(&request);
         Ok((caller, request.into_inner()))
     }
@@ -40,8 +42,8 @@ impl AuthService {
         caller: &Caller,
         request: InternalRaftRequest,
     ) -> Result<(Option<ResponseHeader>, AuthResponse), Status> {
-        match self.0.propose(caller, request).await? {
-            Applied::Auth { revision, answer } => Ok((Some(self.0.header(revision)), answer)),
+        match self.member.propose(caller, request).await? {
+            Applied::Auth { revision, answer } => Ok((Some(self.member.header(revision)), answer)),
             _ => Err(unexpected_response()),
         }
     }
@@ -60,9 +62,9 @@ impl AuthService {
 
     /// Checks a password and returns the auth revision of the check.
     async fn check_password(&self, name: &str, plain: &str) -> Result<u64, AuthenticatorError> {
-        let known = self.0.node.auth().state().credentials(name)?;
+        let known = self.member.node.auth().state().credentials(name)?;
         if self
-            .0
+            .member
             .authenticator
             .verify_password(known.hashed, plain)
             .await?
@@ -129,7 +131,7 @@ impl Auth for AuthService {
         request: Request<AuthenticateRequest>,
     ) -> Result<Response<AuthenticateResponse>, Status> {
         let (_, AuthenticateRequest { name, password }) = self.admit(request)?;
-        let node = &self.0.node;
+        let node = &self.member.node;
         let read = node.linearizable().await;
         read.map_err(|error| status::status(&error))?;
         loop {
@@ -140,7 +142,7 @@ impl Auth for AuthService {
                 }
                 status::authenticator(&error)
             })?;
-            let prefix = self.0.authenticator.generate_token_prefix();
+            let prefix = self.member.authenticator.generate_token_prefix();
             let request = InternalRaftRequest {
                 authenticate: Some(InternalAuthenticateRequest {
                     name: name.clone(),
@@ -167,11 +169,11 @@ impl Auth for AuthService {
             // If users changed since the check, try again: the password may have changed too.
             if revision == node.auth().revision() {
                 let token = self
-                    .0
+                    .member
                     .authenticator
                     .issue_token(&user, given_at, &prefix, index);
                 return Ok(Response::new(AuthenticateResponse {
-                    header: Some(self.0.header(store_revision)),
+                    header: Some(self.member.header(store_revision)),
                     token: token.map_err(|error| status::authenticator(&error))?,
                 }));
             }
@@ -186,7 +188,7 @@ impl Auth for AuthService {
         let (caller, mut asked) = self.admit(request)?;
         if !asked.options.is_some_and(|options| options.no_password) {
             let hashed = self
-                .0
+                .member
                 .authenticator
                 .hash_password(std::mem::take(&mut asked.password))
                 .await;
@@ -255,7 +257,7 @@ impl Auth for AuthService {
         let (caller, mut asked) = self.admit(request)?;
         if !asked.password.is_empty() {
             let hashed = self
-                .0
+                .member
                 .authenticator
                 .hash_password(std::mem::take(&mut asked.password))
                 .await;

@@ -13,7 +13,7 @@ use ferrite_proto::etcdserverpb::{
 };
 use tonic::{Request, Response, Status};
 
-use super::Context;
+use super::LocalMember;
 use crate::config::urls::parse_url_list;
 use crate::grpc::credentials::Caller;
 use crate::grpc::status;
@@ -23,7 +23,9 @@ const PROMOTE_ANSWER_MAX: usize = 1 << 20;
 
 /// Implements `etcdserverpb.Cluster`.
 #[derive(Clone)]
-pub struct ClusterService(pub Context);
+pub struct ClusterService {
+    pub(crate) member: LocalMember,
+}
 
 /// Converts a member to its client API message.
 pub fn to_proto(member: &ClusterMember) -> Member {
@@ -58,7 +60,7 @@ fn refused(error: &Error) -> Status {
 impl ClusterService {
     /// Promotes a learner on this member if it is the leader, otherwise asks the leader.
     async fn promote(&self, id: u64) -> Result<Vec<Member>, Status> {
-        let node = &self.0.node;
+        let node = &self.member.node;
         let deadline = tokio::time::Instant::now() + node.config().request_timeout();
         while tokio::time::Instant::now() < deadline {
             match node.promote_member(id).await {
@@ -84,18 +86,18 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
-        self.0.admit(request.metadata(), false)?;
+        self.member.admit(request.metadata(), false)?;
         if request.get_ref().linearizable {
-            self.0
+            self.member
                 .node
                 .linearizable()
                 .await
                 .map_err(|error| status::status(&error))?;
         }
-        self.0.require_user(&Caller::of(&request)).await?;
-        let cluster = self.0.node.published().cluster();
+        self.member.require_user(&Caller::of(&request)).await?;
+        let cluster = self.member.node.published().cluster();
         Ok(Response::new(MemberListResponse {
-            header: Some(self.0.header(0)),
+            header: Some(self.member.header(0)),
             members: cluster.members.values().map(to_proto).collect(),
         }))
     }
@@ -104,11 +106,11 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberAddRequest>,
     ) -> Result<Response<MemberAddResponse>, Status> {
-        self.0.admit(request.metadata(), false)?;
+        self.member.admit(request.metadata(), false)?;
         let caller = Caller::of(&request);
         let request = request.into_inner();
         let peer_urls = peer_urls(&request.peer_urls)?;
-        self.0.require_admin(&caller).await?;
+        self.member.require_admin(&caller).await?;
         let id = member_id(&peer_urls, "", Some(unix_seconds()));
         let member = ClusterMember {
             id,
@@ -118,13 +120,13 @@ impl Cluster for ClusterService {
         };
         let shown = to_proto(&member);
         let members = self
-            .0
+            .member
             .node
             .add_member(member)
             .await
             .map_err(|error| refused(&error))?;
         Ok(Response::new(MemberAddResponse {
-            header: Some(self.0.header(0)),
+            header: Some(self.member.header(0)),
             member: Some(shown),
             members,
         }))
@@ -134,16 +136,16 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
-        self.0.admit(request.metadata(), false)?;
-        self.0.require_admin(&Caller::of(&request)).await?;
+        self.member.admit(request.metadata(), false)?;
+        self.member.require_admin(&Caller::of(&request)).await?;
         let members = self
-            .0
+            .member
             .node
             .remove_member(request.get_ref().id)
             .await
             .map_err(|error| refused(&error))?;
         Ok(Response::new(MemberRemoveResponse {
-            header: Some(self.0.header(0)),
+            header: Some(self.member.header(0)),
             members,
         }))
     }
@@ -152,17 +154,17 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
-        self.0.admit(request.metadata(), false)?;
-        self.0.require_admin(&Caller::of(&request)).await?;
+        self.member.admit(request.metadata(), false)?;
+        self.member.require_admin(&Caller::of(&request)).await?;
         let request = request.into_inner();
         let members = self
-            .0
+            .member
             .node
             .update_member(request.id, request.peer_urls)
             .await
             .map_err(|error| refused(&error))?;
         Ok(Response::new(MemberUpdateResponse {
-            header: Some(self.0.header(0)),
+            header: Some(self.member.header(0)),
             members,
         }))
     }
@@ -171,11 +173,11 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
-        self.0.admit(request.metadata(), false)?;
-        self.0.require_admin(&Caller::of(&request)).await?;
+        self.member.admit(request.metadata(), false)?;
+        self.member.require_admin(&Caller::of(&request)).await?;
         let members = self.promote(request.get_ref().id).await?;
         Ok(Response::new(MemberPromoteResponse {
-            header: Some(self.0.header(0)),
+            header: Some(self.member.header(0)),
             members,
         }))
     }

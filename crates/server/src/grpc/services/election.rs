@@ -17,12 +17,20 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::internal_client::{Disconnect, InternalClient, WatchUpdate, run_to_completion};
-use super::{Context, lock_queue, requires_leader, unexpected_response};
+use super::kv::KvService;
+use super::leader::LeaderLost;
+use super::lease::LeaseService;
+use super::{LocalMember, lock_queue, requires_leader, unexpected_response};
 use crate::grpc::status;
 
 /// Implements `v3electionpb.Election`.
 #[derive(Clone)]
-pub struct ElectionService(pub Context);
+pub struct ElectionService {
+    pub(crate) member: LocalMember,
+    pub(crate) kv: KvService,
+    pub(crate) lease: LeaseService,
+    pub(crate) leader_lost: LeaderLost,
+}
 
 /// The leader of an election, or a candidate.
 struct Candidate {
@@ -78,9 +86,9 @@ impl Election for ElectionService {
         &self,
         request: Request<CampaignRequest>,
     ) -> Result<Response<CampaignResponse>, Status> {
-        self.0.require_capability()?;
-        self.0.admit(request.metadata(), false)?;
-        let client = InternalClient::of(&self.0, &request);
+        self.member.require_capability()?;
+        self.member.admit(request.metadata(), false)?;
+        let client = InternalClient::of(&self.kv, &self.lease, &request);
         let request = request.into_inner();
         run_to_completion(|gone| campaign(client, request, gone))
             .await
@@ -91,9 +99,9 @@ impl Election for ElectionService {
         &self,
         request: Request<ProclaimRequest>,
     ) -> Result<Response<ProclaimResponse>, Status> {
-        self.0.require_capability()?;
-        self.0.admit(request.metadata(), false)?;
-        let client = InternalClient::of(&self.0, &request);
+        self.member.require_capability()?;
+        self.member.admit(request.metadata(), false)?;
+        let client = InternalClient::of(&self.kv, &self.lease, &request);
         let ProclaimRequest { leader, value } = request.into_inner();
         let leader = leader.ok_or_else(status::missing_leader_key)?;
         let candidate = Candidate {
@@ -109,9 +117,9 @@ impl Election for ElectionService {
         &self,
         request: Request<LeaderRequest>,
     ) -> Result<Response<LeaderResponse>, Status> {
-        self.0.require_capability()?;
-        self.0.admit(request.metadata(), false)?;
-        let client = InternalClient::of(&self.0, &request);
+        self.member.require_capability()?;
+        self.member.admit(request.metadata(), false)?;
+        let client = InternalClient::of(&self.kv, &self.lease, &request);
         let prefix = lock_queue::prefix(&request.get_ref().name);
         let found = client.range(lock_queue::holder(&prefix)).await?;
         let Some(kv) = found.kvs.into_iter().next() else {
@@ -130,12 +138,12 @@ impl Election for ElectionService {
         &self,
         request: Request<LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
-        self.0.require_capability()?;
-        self.0.admit_stream(request.metadata(), false)?;
+        self.member.require_capability()?;
+        self.member.admit_stream(request.metadata(), false)?;
         let needs_leader = requires_leader(request.metadata());
-        let client = InternalClient::of(&self.0, &request);
+        let client = InternalClient::of(&self.kv, &self.lease, &request);
         let prefix = lock_queue::prefix(&request.get_ref().name);
-        let mut leader_lost = self.0.leader_lost.subscribe();
+        let mut leader_lost = self.leader_lost.subscribe();
         let (answers, stream) = mpsc::channel(1);
         tokio::spawn(async move {
             tokio::select! {
@@ -153,9 +161,9 @@ impl Election for ElectionService {
         &self,
         request: Request<ResignRequest>,
     ) -> Result<Response<ResignResponse>, Status> {
-        self.0.require_capability()?;
-        self.0.admit(request.metadata(), false)?;
-        let client = InternalClient::of(&self.0, &request);
+        self.member.require_capability()?;
+        self.member.admit(request.metadata(), false)?;
+        let client = InternalClient::of(&self.kv, &self.lease, &request);
         let leader = request
             .into_inner()
             .leader

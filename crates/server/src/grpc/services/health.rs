@@ -8,12 +8,17 @@ use ferrite_proto::grpc_health_v1::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Context, requires_leader};
+use super::leader::LeaderLost;
+use super::{HealthStatus, LocalMember, requires_leader};
 use crate::grpc::status;
 
 /// Implements `grpc.health.v1.Health`.
 #[derive(Clone)]
-pub struct HealthService(pub Context);
+pub struct HealthService {
+    pub(crate) member: LocalMember,
+    pub(crate) serving: HealthStatus,
+    pub(crate) leader_lost: LeaderLost,
+}
 
 #[tonic::async_trait]
 impl Health for HealthService {
@@ -21,12 +26,12 @@ impl Health for HealthService {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
-        self.0.admit(request.metadata(), false)?;
+        self.member.admit(request.metadata(), false)?;
         if !request.get_ref().service.is_empty() {
             return Err(Status::not_found("unknown service"));
         }
         Ok(Response::new(HealthCheckResponse {
-            status: status_of(*self.0.serving.subscribe().borrow()),
+            status: status_of(*self.serving.subscribe().borrow()),
         }))
     }
 
@@ -34,8 +39,8 @@ impl Health for HealthService {
         &self,
         request: Request<HealthListRequest>,
     ) -> Result<Response<HealthListResponse>, Status> {
-        self.0.admit(request.metadata(), false)?;
-        let status = status_of(*self.0.serving.subscribe().borrow());
+        self.member.admit(request.metadata(), false)?;
+        let status = status_of(*self.serving.subscribe().borrow());
         // Only the whole server has a status.
         let server = (String::new(), HealthCheckResponse { status });
         Ok(Response::new(HealthListResponse {
@@ -51,11 +56,11 @@ impl Health for HealthService {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        self.0.admit_stream(request.metadata(), false)?;
+        self.member.admit_stream(request.metadata(), false)?;
         let known = request.get_ref().service.is_empty();
         let needs_leader = requires_leader(request.metadata());
-        let mut leader_lost = self.0.leader_lost.subscribe();
-        let mut serving = self.0.serving.subscribe();
+        let mut leader_lost = self.leader_lost.subscribe();
+        let mut serving = self.serving.subscribe();
         let (sender, receiver) = tokio::sync::mpsc::channel(1);
         tokio::spawn(async move {
             loop {

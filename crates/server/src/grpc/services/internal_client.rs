@@ -19,7 +19,6 @@ use tokio::sync::mpsc;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Status};
 
-use super::Context;
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::partial_response::{PartialResponse, Segmented};
@@ -34,19 +33,21 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Makes calls within this member with a client's credentials.
 pub struct InternalClient {
-    context: Context,
+    kv: KvService,
+    lease: LeaseService,
     metadata: MetadataMap,
     extensions: Extensions,
 }
 
 impl InternalClient {
     /// Creates a client with the credentials of this request.
-    pub fn of<T>(context: &Context, request: &Request<T>) -> Self {
+    pub fn of<T>(kv: &KvService, lease: &LeaseService, request: &Request<T>) -> Self {
         let mut metadata = request.metadata().clone();
         // The outer call has already met this requirement.
         metadata.remove("hasleader");
         InternalClient {
-            context: context.clone(),
+            kv: kv.clone(),
+            lease: lease.clone(),
             metadata,
             extensions: request.extensions().clone(),
         }
@@ -60,7 +61,7 @@ impl InternalClient {
         &self,
         answer: Result<PartialResponse<M>, Status>,
     ) -> Result<M, Status> {
-        let whole = async { answer?.into_whole(self.context.node.store()).await };
+        let whole = async { answer?.into_whole(self.kv.member.node.store()).await };
         whole.await.map_err(status::from_internal_client)
     }
 
@@ -69,9 +70,7 @@ impl InternalClient {
     /// # Errors
     /// Returns the service's error with code Unknown.
     pub async fn range(&self, range: RangeRequest) -> Result<RangeResponse, Status> {
-        let answer = KvService(self.context.clone())
-            .answer_range(self.request(range))
-            .await;
+        let answer = self.kv.answer_range(self.request(range)).await;
         self.whole(answer).await
     }
 
@@ -83,9 +82,7 @@ impl InternalClient {
     pub async fn range_with_retry(&self, range: RangeRequest) -> Result<RangeResponse, Status> {
         let stopped = status::status(&ferrite_node::Error::Stopped);
         loop {
-            let answer = KvService(self.context.clone())
-                .answer_range(self.request(range.clone()))
-                .await;
+            let answer = self.kv.answer_range(self.request(range.clone())).await;
             match answer {
                 Err(status)
                     if status.code() == Code::Unavailable
@@ -103,9 +100,7 @@ impl InternalClient {
     /// # Errors
     /// Returns the service's error with code Unknown.
     pub async fn txn(&self, txn: TxnRequest) -> Result<TxnResponse, Status> {
-        let answer = KvService(self.context.clone())
-            .answer_txn(self.request(txn))
-            .await;
+        let answer = self.kv.answer_txn(self.request(txn)).await;
         self.whole(answer).await
     }
 
@@ -118,9 +113,7 @@ impl InternalClient {
             key,
             ..DeleteRangeRequest::default()
         };
-        let answer = KvService(self.context.clone())
-            .answer_delete_range(self.request(delete))
-            .await;
+        let answer = self.kv.answer_delete_range(self.request(delete)).await;
         self.whole(answer).await
     }
 
@@ -137,9 +130,7 @@ impl InternalClient {
             ttl: SESSION_TTL_SECONDS,
             id: 0,
         };
-        let answer = LeaseService(self.context.clone())
-            .lease_grant(self.request(grant))
-            .await;
+        let answer = self.lease.lease_grant(self.request(grant)).await;
         Ok(answer
             .map_err(status::from_internal_client)?
             .into_inner()
@@ -158,12 +149,12 @@ impl InternalClient {
         start_revision: i64,
     ) -> Result<Watcher, Status> {
         let caller = Caller::of(&self.request(()));
-        let permission = self.context.authorize_read(&caller, |state, auth_info| {
+        let permission = self.kv.member.authorize_read(&caller, |state, auth_info| {
             state.is_range_permitted(auth_info, key, range_end)
         });
         // Nothing was read yet, so there is no result to withhold if permissions change.
         let _right = permission.await.map_err(status::from_internal_client)?;
-        let stream = self.context.node.watch_hub().open();
+        let stream = self.kv.member.node.watch_hub().open();
         // Creation only fails for empty ranges and negative revisions, which are never passed here.
         let (_id, _revision) = stream.create(&WatcherRequest {
             key: key.to_vec(),
@@ -176,7 +167,7 @@ impl InternalClient {
 
     /// Returns a header with this revision.
     pub fn header(&self, revision: i64) -> ferrite_proto::etcdserverpb::ResponseHeader {
-        self.context.header(revision)
+        self.kv.member.header(revision)
     }
 }
 

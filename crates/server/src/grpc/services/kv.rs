@@ -18,9 +18,10 @@ use ferrite_proto::loggable;
 use tonic::{Request, Response, Status};
 
 use super::access::ReadPermission;
+use super::leader::LeaderLost;
 use super::partial_response::{PartialResponse, Segmented};
 use super::range_stream::RangeChunks;
-use super::{CallBudget, Context, is_compressed, reads, requires_leader, unexpected_response};
+use super::{CallBudget, LocalMember, is_compressed, reads, requires_leader, unexpected_response};
 use crate::grpc::credentials::Caller;
 use crate::grpc::limits::Demand;
 use crate::grpc::status;
@@ -29,11 +30,15 @@ use crate::telemetry::slow_requests::{LoggedCall, LoggedRequest};
 
 /// Implements `etcdserverpb.KV`.
 #[derive(Clone)]
-pub struct KvService(pub Context);
+pub struct KvService {
+    pub(crate) member: LocalMember,
+    pub(crate) warn_unary: Duration,
+    pub(crate) leader_lost: LeaderLost,
+}
 
 impl KvService {
     async fn linearizable(&self) -> Result<(), Status> {
-        self.0
+        self.member
             .node
             .linearizable()
             .await
@@ -46,11 +51,11 @@ impl KvService {
         caller: &Caller,
         request: &RangeRequest,
     ) -> Result<ReadPermission, Status> {
-        self.0.limit(caller, Demand::Range(request)).await?;
+        self.member.limit(caller, Demand::Range(request)).await?;
         if !request.serializable {
             self.linearizable().await?;
         }
-        self.0
+        self.member
             .authorize_read(caller, |state, auth_info| {
                 state.is_range_permitted(auth_info, &request.key, &request.range_end)
             })
@@ -62,14 +67,14 @@ impl KvService {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<PartialResponse<RangeResponse>, Status> {
-        self.0.require_capability()?;
-        self.0
+        self.member.require_capability()?;
+        self.member
             .admit(request.metadata(), request.get_ref().serializable)?;
         let caller = Caller::of(&request);
         let budget = CallBudget::of(&request);
         let request = request.into_inner();
         kv::check_range(&request).map_err(|error| status::request(&error))?;
-        let reading = ReadTimer::begin(&self.0.node, Operation::Range);
+        let reading = ReadTimer::begin(&self.member.node, Operation::Range);
         let found = self.find(&caller, &request, &budget).await;
         let took = reading.end(found.is_ok());
         self.warn_if_slow(took, &found, "read-only range ", || {
@@ -80,7 +85,7 @@ impl KvService {
             (loggable::range(&request), found.unwrap_or_default())
         });
         let mut response = found?;
-        response.message.header = self.0.complete_header(response.message.header);
+        response.message.header = self.member.complete_header(response.message.header);
         Ok(response)
     }
 
@@ -90,13 +95,13 @@ impl KvService {
         request: &RangeRequest,
         budget: &CallBudget,
     ) -> Result<PartialResponse<RangeResponse>, Status> {
-        let node = &self.0.node;
+        let node = &self.member.node;
         let permission = self.begin_range(caller, request).await?;
         let started = Instant::now();
         let found = reads::range(node.store(), request, budget, caller.deadline()).await;
         let metrics = node.metrics();
         metrics.observe_range(found.is_ok(), started.elapsed());
-        permission.still_holds(&self.0)?;
+        permission.still_holds(&self.member)?;
         found
     }
 
@@ -107,17 +112,17 @@ impl KvService {
         request: &TxnRequest,
         budget: &CallBudget,
     ) -> Result<PartialResponse<TxnResponse>, Status> {
-        self.0.limit(caller, Demand::Txn(request)).await?;
+        self.member.limit(caller, Demand::Txn(request)).await?;
         if !kv::is_txn_serializable(request) {
             self.linearizable().await?;
         }
-        let reading = ReadTimer::begin(&self.0.node, Operation::ReadonlyTxn);
-        let permission = self.0.authorize_read(caller, |state, auth_info| {
+        let reading = ReadTimer::begin(&self.member.node, Operation::ReadonlyTxn);
+        let permission = self.member.authorize_read(caller, |state, auth_info| {
             Checker::new(state, auth_info, |_| None).txn(request)
         });
         let permission = permission.await?;
-        let found = reads::txn(self.0.node.store(), request, budget).await;
-        permission.still_holds(&self.0)?;
+        let found = reads::txn(self.member.node.store(), request, budget).await;
+        permission.still_holds(&self.member)?;
         let found = found?;
         reading.end(true);
         Ok(found)
@@ -131,7 +136,7 @@ impl KvService {
         prefix: &str,
         words: impl FnOnce() -> (String, String),
     ) {
-        let limit = self.0.node.config().warn_apply;
+        let limit = self.member.node.config().warn_apply;
         if took > limit {
             let (request, response) = words();
             let error = outcome.as_ref().err().map(Status::message);
@@ -144,21 +149,21 @@ impl KvService {
         &self,
         request: Request<PutRequest>,
     ) -> Result<Response<PutResponse>, Status> {
-        self.0.require_capability()?;
-        self.0.admit(request.metadata(), false)?;
+        self.member.require_capability()?;
+        self.member.admit(request.metadata(), false)?;
         let caller = Caller::of(&request);
         let request = request.into_inner();
-        self.0.check_quota(kv::put_cost(&request))?;
+        self.member.check_quota(kv::put_cost(&request))?;
         kv::check_put(&request).map_err(|error| status::request(&error))?;
         let request = InternalRaftRequest {
             put: Some(request),
             ..InternalRaftRequest::default()
         };
-        let applied = self.0.propose(&caller, request).await?;
+        let applied = self.member.propose(&caller, request).await?;
         let Applied::Put(mut response) = applied else {
             return Err(unexpected_response());
         };
-        response.header = self.0.complete_header(response.header);
+        response.header = self.member.complete_header(response.header);
         Ok(Response::new(response))
     }
 
@@ -167,8 +172,8 @@ impl KvService {
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<PartialResponse<DeleteRangeResponse>, Status> {
-        self.0.require_capability()?;
-        self.0.admit(request.metadata(), false)?;
+        self.member.require_capability()?;
+        self.member.admit(request.metadata(), false)?;
         let caller = Caller::of(&request);
         let request = request.into_inner();
         kv::check_delete(&request).map_err(|error| status::request(&error))?;
@@ -176,11 +181,11 @@ impl KvService {
             delete_range: Some(request),
             ..InternalRaftRequest::default()
         };
-        let applied = self.0.propose(&caller, request).await?;
+        let applied = self.member.propose(&caller, request).await?;
         let (Applied::DeleteRange(mut response), deferred) = applied.into_parts() else {
             return Err(unexpected_response());
         };
-        response.header = self.0.complete_header(response.header);
+        response.header = self.member.complete_header(response.header);
         Ok(PartialResponse::new(response, deferred))
     }
 
@@ -189,13 +194,13 @@ impl KvService {
         &self,
         request: Request<TxnRequest>,
     ) -> Result<PartialResponse<TxnResponse>, Status> {
-        self.0.require_capability()?;
-        self.0.admit(request.metadata(), false)?;
+        self.member.require_capability()?;
+        self.member.admit(request.metadata(), false)?;
         let caller = Caller::of(&request);
         let budget = CallBudget::of(&request);
         let request = request.into_inner();
-        self.0.check_quota(kv::txn_cost(&request))?;
-        kv::check_txn(&request, self.0.node.config().max_txn_ops)
+        self.member.check_quota(kv::txn_cost(&request))?;
+        kv::check_txn(&request, self.member.node.config().max_txn_ops)
             .map_err(|error| status::request(&error))?;
         let mut response = if kv::is_txn_readonly(&request) {
             let started = Instant::now();
@@ -210,12 +215,12 @@ impl KvService {
                 txn: Some(request),
                 ..InternalRaftRequest::default()
             };
-            match self.0.propose(&caller, request).await?.into_parts() {
+            match self.member.propose(&caller, request).await?.into_parts() {
                 (Applied::Txn(response), deferred) => PartialResponse::new(response, deferred),
                 _ => return Err(unexpected_response()),
             }
         };
-        response.message.header = self.0.complete_header(response.message.header);
+        response.message.header = self.member.complete_header(response.message.header);
         debug_assert!(response.message.responses.iter().all(|op| !matches!(
             &op.response,
             Some(OpResponse::ResponsePut(put)) if put.header.is_none()
@@ -233,14 +238,14 @@ impl KvService {
         M: LoggedRequest<Answer: Segmented>,
         F: Future<Output = Result<PartialResponse<M::Answer>, Status>>,
     {
-        let call = LoggedCall::begin(self.0.warn_unary, &request);
+        let call = LoggedCall::begin(self.warn_unary, &request);
         let (budget, compressed) = (CallBudget::of(&request), is_compressed(request.metadata()));
         let answer = answer(request).await;
         let found = answer.as_ref().ok();
         let deferred_bytes = found.map_or(0, |found| found.deferred.bytes());
         call.end_in_parts(found.map(|found| &found.message), deferred_bytes);
         answer?
-            .into_response(self.0.node.store(), budget, compressed)
+            .into_response(self.member.node.store(), budget, compressed)
             .await
     }
 }
@@ -276,10 +281,10 @@ impl Kv for KvService {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        self.0.require_capability()?;
-        self.0.admit_stream(request.metadata(), false)?;
+        self.member.require_capability()?;
+        self.member.admit_stream(request.metadata(), false)?;
         let leader_lost = requires_leader(request.metadata()).then(|| {
-            let mut lost = self.0.leader_lost.subscribe();
+            let mut lost = self.leader_lost.subscribe();
             Box::pin(async move { lost.wait().await }) as _
         });
         let caller = Caller::of(&request);
@@ -288,7 +293,7 @@ impl Kv for KvService {
         kv::check_range_stream(&request).map_err(|error| status::request(&error))?;
         let permission = self.begin_range(&caller, &request).await?;
         Ok(Response::new(RangeChunks::new(
-            self.0.clone(),
+            self.member.clone(),
             request,
             permission,
             leader_lost,
@@ -297,7 +302,7 @@ impl Kv for KvService {
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        let call = LoggedCall::begin(self.0.warn_unary, &request);
+        let call = LoggedCall::begin(self.warn_unary, &request);
         let answer = self.answer_put(request).await;
         call.end(&answer);
         answer
@@ -320,19 +325,19 @@ impl Kv for KvService {
         &self,
         request: Request<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
-        self.0.require_capability()?;
-        self.0.admit(request.metadata(), false)?;
+        self.member.require_capability()?;
+        self.member.admit(request.metadata(), false)?;
         let caller = Caller::of(&request);
-        self.0.require_admin(&caller).await?;
+        self.member.require_admin(&caller).await?;
         let request = InternalRaftRequest {
             compaction: Some(request.into_inner()),
             ..InternalRaftRequest::default()
         };
-        let applied = self.0.propose(&caller, request).await?;
+        let applied = self.member.propose(&caller, request).await?;
         let Applied::Compaction(mut response, _) = applied else {
             return Err(unexpected_response());
         };
-        response.header = self.0.complete_header(response.header);
+        response.header = self.member.complete_header(response.header);
         Ok(Response::new(response))
     }
 }

@@ -17,8 +17,9 @@ use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::access::LeaseChecker;
+use super::leader::LeaderLost;
 use super::response_stream::{ResponseSender, ResponseStream};
-use super::{Context, is_failure, requires_leader, unexpected_response};
+use super::{LocalMember, is_failure, requires_leader, unexpected_response};
 use crate::grpc::credentials::Caller;
 use crate::grpc::status;
 use crate::telemetry::spans::{SpanContext, number};
@@ -28,17 +29,20 @@ const RENEWALS_PER_TURN: usize = 256;
 
 /// Implements `etcdserverpb.Lease`.
 #[derive(Clone)]
-pub struct LeaseService(pub Context);
+pub struct LeaseService {
+    pub(crate) member: LocalMember,
+    pub(crate) leader_lost: LeaderLost,
+}
 
 impl LeaseService {
     /// Returns a new lease ID.
     pub fn new_id(&self) -> i64 {
-        chosen_id(|| self.0.node.next_id())
+        chosen_id(|| self.member.node.next_id())
     }
 
     /// Checks permission on this member, because a renewal forwarded to the leader carries no user.
     async fn authorize_renewal(&self, caller: &Caller, id: i64) -> Result<(), Status> {
-        let node = &self.0.node;
+        let node = &self.member.node;
         if !node.auth().enabled() {
             return Ok(());
         }
@@ -47,15 +51,17 @@ impl LeaseService {
             let applied = node.wait_applied().await;
             applied.map_err(|error| status::status(&error))?;
         }
-        let permission = self.0.authorize_leases(caller, |checker| checker.lease(id));
-        permission.await?.still_holds(&self.0)
+        let permission = self
+            .member
+            .authorize_leases(caller, |checker| checker.lease(id));
+        permission.await?.still_holds(&self.member)
     }
 
     async fn keep_alive(&self, caller: &Caller, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
         // Read the revision before the renewal, so that the lease still existed at it.
-        let header = Some(self.0.header_now());
+        let header = Some(self.member.header_now());
         self.authorize_renewal(caller, id).await?;
-        let ttl = match self.0.node.renew_lease(id).await {
+        let ttl = match self.member.node.renew_lease(id).await {
             Ok(ttl) => ttl,
             Err(Error::Apply(ApplyError::LeaseNotFound)) => 0,
             Err(error) => return Err(status::status(&error)),
@@ -73,7 +79,7 @@ impl LeaseService {
     ) -> Result<(), Status> {
         let count_failure = |status: &Status| {
             if is_failure(status) {
-                let metrics = self.0.node.metrics();
+                let metrics = self.member.node.metrics();
                 metrics.stream_failed("receive", "lease-keepalive");
             }
         };
@@ -118,11 +124,11 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseGrantRequest>,
     ) -> Result<Response<LeaseGrantResponse>, Status> {
-        self.0.require_capability()?;
-        self.0.admit(request.metadata(), false)?;
-        self.0.check_quota(LEASE_GRANT_COST)?;
+        self.member.require_capability()?;
+        self.member.admit(request.metadata(), false)?;
+        self.member.check_quota(LEASE_GRANT_COST)?;
         let caller = Caller::of(&request);
-        self.0.require_user(&caller).await?;
+        self.member.require_user(&caller).await?;
         let mut request = request.into_inner();
         if request.id == 0 {
             request.id = self.new_id();
@@ -131,11 +137,11 @@ impl Lease for LeaseService {
             lease_grant: Some(request),
             ..InternalRaftRequest::default()
         };
-        let applied = self.0.propose(&caller, request).await?;
+        let applied = self.member.propose(&caller, request).await?;
         let Applied::LeaseGrant(mut response) = applied else {
             return Err(unexpected_response());
         };
-        response.header = self.0.complete_header(response.header);
+        response.header = self.member.complete_header(response.header);
         Ok(Response::new(response))
     }
 
@@ -143,19 +149,19 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
-        self.0.require_capability()?;
-        self.0.admit(request.metadata(), false)?;
+        self.member.require_capability()?;
+        self.member.admit(request.metadata(), false)?;
         let caller = Caller::of(&request);
-        self.0.require_user(&caller).await?;
+        self.member.require_user(&caller).await?;
         let request = InternalRaftRequest {
             lease_revoke: Some(request.into_inner()),
             ..InternalRaftRequest::default()
         };
-        let applied = self.0.propose(&caller, request).await?;
+        let applied = self.member.propose(&caller, request).await?;
         let Applied::LeaseRevoke(mut response) = applied else {
             return Err(unexpected_response());
         };
-        response.header = self.0.complete_header(response.header);
+        response.header = self.member.complete_header(response.header);
         Ok(Response::new(response))
     }
 
@@ -166,14 +172,14 @@ impl Lease for LeaseService {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        self.0.require_capability()?;
-        self.0.admit_stream(request.metadata(), false)?;
+        self.member.require_capability()?;
+        self.member.admit_stream(request.metadata(), false)?;
         let needs_leader = requires_leader(request.metadata());
         let caller = Caller::of(&request);
         let span = request.extensions().get::<SpanContext>().cloned();
         let requests = request.into_inner();
         let service = self.clone();
-        let mut leader_lost = self.0.leader_lost.subscribe();
+        let mut leader_lost = self.leader_lost.subscribe();
         Ok(Response::new(ResponseStream::new(|responses| async move {
             tokio::select! {
                 ended = service.serve_keep_alives(requests, responses, &caller, span.as_ref()) => ended,
@@ -186,20 +192,20 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
-        self.0.require_capability()?;
-        self.0.admit(request.metadata(), false)?;
+        self.member.require_capability()?;
+        self.member.admit(request.metadata(), false)?;
         let caller = Caller::of(&request);
         let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         // Any authenticated user may read a lease's TTL; listing its keys needs read permission on each.
         let check = |checker: &LeaseChecker<'_>| if keys { checker.lease_keys(id) } else { Ok(()) };
-        let permission = self.0.authorize_leases(&caller, check).await?;
-        let found = self.0.node.lease_time_to_live(id, keys).await;
+        let permission = self.member.authorize_leases(&caller, check).await?;
+        let found = self.member.node.lease_time_to_live(id, keys).await;
         if keys && found.is_ok() {
-            permission.still_holds(&self.0)?;
+            permission.still_holds(&self.member)?;
         }
         let found = found.map_err(|error| status::status(&error))?;
         let mut response = LeaseTimeToLiveResponse {
-            header: Some(self.0.header_now()),
+            header: Some(self.member.header_now()),
             id,
             ttl: -1,
             ..LeaseTimeToLiveResponse::default()
@@ -216,16 +222,16 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        self.0.require_capability()?;
-        self.0.admit(request.metadata(), false)?;
-        let leases = self.0.node.leases().ids();
+        self.member.require_capability()?;
+        self.member.admit(request.metadata(), false)?;
+        let leases = self.member.node.leases().ids();
         let check =
             |checker: &LeaseChecker<'_>| leases.iter().try_for_each(|id| checker.lease_keys(*id));
         let caller = Caller::of(&request);
-        let permission = self.0.authorize_leases(&caller, check);
-        permission.await?.still_holds(&self.0)?;
+        let permission = self.member.authorize_leases(&caller, check);
+        permission.await?.still_holds(&self.member)?;
         Ok(Response::new(LeaseLeasesResponse {
-            header: Some(self.0.header_now()),
+            header: Some(self.member.header_now()),
             leases: leases.into_iter().map(|id| LeaseStatus { id }).collect(),
         }))
     }

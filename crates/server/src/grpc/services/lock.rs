@@ -11,19 +11,25 @@ use ferrite_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockRe
 use tonic::{Request, Response, Status};
 
 use super::internal_client::{Disconnect, InternalClient, run_to_completion};
-use super::{Context, lock_queue, unexpected_response};
+use super::kv::KvService;
+use super::lease::LeaseService;
+use super::{LocalMember, lock_queue, unexpected_response};
 use crate::grpc::status;
 
 /// Implements `v3lockpb.Lock`.
 #[derive(Clone)]
-pub struct LockService(pub Context);
+pub struct LockService {
+    pub(crate) member: LocalMember,
+    pub(crate) kv: KvService,
+    pub(crate) lease: LeaseService,
+}
 
 #[tonic::async_trait]
 impl Lock for LockService {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        self.0.require_capability()?;
-        self.0.admit(request.metadata(), false)?;
-        let client = InternalClient::of(&self.0, &request);
+        self.member.require_capability()?;
+        self.member.admit(request.metadata(), false)?;
+        let client = InternalClient::of(&self.kv, &self.lease, &request);
         let request = request.into_inner();
         run_to_completion(|gone| lock(client, request, gone))
             .await
@@ -34,9 +40,9 @@ impl Lock for LockService {
         &self,
         request: Request<UnlockRequest>,
     ) -> Result<Response<UnlockResponse>, Status> {
-        self.0.require_capability()?;
-        self.0.admit(request.metadata(), false)?;
-        let client = InternalClient::of(&self.0, &request);
+        self.member.require_capability()?;
+        self.member.admit(request.metadata(), false)?;
+        let client = InternalClient::of(&self.kv, &self.lease, &request);
         let deleted = client.delete(request.into_inner().key).await?;
         Ok(Response::new(UnlockResponse {
             header: deleted.header,

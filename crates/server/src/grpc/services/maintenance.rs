@@ -19,13 +19,16 @@ use ferrite_proto::etcdserverpb::{
 use sha2::{Digest, Sha256};
 use tonic::{Code, Request, Response, Status};
 
-use super::{Context, unexpected_response};
+use super::{HealthStatus, LocalMember, unexpected_response};
 use crate::grpc::credentials::Caller;
 use crate::grpc::status;
 
 /// Implements `etcdserverpb.Maintenance`.
 #[derive(Clone)]
-pub struct MaintenanceService(pub Context);
+pub struct MaintenanceService {
+    pub(crate) member: LocalMember,
+    pub(crate) serving: HealthStatus,
+}
 
 /// Value shown when there is no quota: etcd shows the negative number that was configured.
 const NO_QUOTA: i64 = -1;
@@ -50,24 +53,24 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<AlarmRequest>,
     ) -> Result<Response<AlarmResponse>, Status> {
-        self.0.admit(request.metadata(), false)?;
+        self.member.admit(request.metadata(), false)?;
         let caller = Caller::of(&request);
         let request = request.into_inner();
         match request.action() {
-            AlarmAction::Get => self.0.require_user(&caller).await?,
+            AlarmAction::Get => self.member.require_user(&caller).await?,
             AlarmAction::Activate | AlarmAction::Deactivate => {
-                self.0.require_admin(&caller).await?;
+                self.member.require_admin(&caller).await?;
             }
         }
         let request = InternalRaftRequest {
             alarm: Some(request),
             ..InternalRaftRequest::default()
         };
-        let applied = self.0.propose(&caller, request).await?;
+        let applied = self.member.propose(&caller, request).await?;
         let Applied::Alarm(mut response) = applied else {
             return Err(unexpected_response());
         };
-        response.header = Some(self.0.header_now());
+        response.header = Some(self.member.header_now());
         Ok(Response::new(response))
     }
 
@@ -75,9 +78,9 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
-        self.0.admit(request.metadata(), true)?;
-        self.0.require_user(&Caller::of(&request)).await?;
-        let node = &self.0.node;
+        self.member.admit(request.metadata(), true)?;
+        self.member.require_user(&Caller::of(&request)).await?;
+        let node = &self.member.node;
         let cluster = node.published().cluster();
         let backend = node.store().backend();
         let mut problems = Vec::new();
@@ -93,7 +96,7 @@ impl Maintenance for MaintenanceService {
         }
         let downgrade = cluster.downgrade.clone().unwrap_or_default();
         Ok(Response::new(StatusResponse {
-            header: Some(self.0.header_now()),
+            header: Some(self.member.header_now()),
             version: ETCD_VERSION.into(),
             db_size: i64::try_from(backend.size()).unwrap_or(i64::MAX),
             leader: node.status().leader(),
@@ -102,7 +105,7 @@ impl Maintenance for MaintenanceService {
             raft_applied_index: node.applied_index(),
             errors: problems,
             db_size_in_use: i64::try_from(backend.size_in_use()).unwrap_or(i64::MAX),
-            is_learner: self.0.is_learner(),
+            is_learner: self.member.is_learner(),
             storage_version: node
                 .storage_version()
                 .map_or_else(String::new, |version| version.to_string()),
@@ -118,9 +121,9 @@ impl Maintenance for MaintenanceService {
     }
 
     async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
-        self.0.admit(request.metadata(), false)?;
-        self.0.require_admin(&Caller::of(&request)).await?;
-        let node = self.0.node.clone();
+        self.member.admit(request.metadata(), false)?;
+        self.member.require_admin(&Caller::of(&request)).await?;
+        let node = self.member.node.clone();
         let started = Instant::now();
         let hash = run_blocking(move || {
             // This hash includes what a compaction has yet to delete, and the members delete at different times.
@@ -130,11 +133,11 @@ impl Maintenance for MaintenanceService {
             node.store().hash()
         })
         .await;
-        self.0.node.metrics().hash.observe(started.elapsed());
+        self.member.node.metrics().hash.observe(started.elapsed());
         let (hash, revision) =
             hash?.map_err(|error| status::request(&RequestError::from(error)))?;
         Ok(Response::new(HashResponse {
-            header: Some(self.0.header(revision)),
+            header: Some(self.member.header(revision)),
             hash,
         }))
     }
@@ -143,16 +146,20 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<HashKvRequest>,
     ) -> Result<Response<HashKvResponse>, Status> {
-        self.0.admit(request.metadata(), false)?;
-        self.0.require_admin(&Caller::of(&request)).await?;
-        let store = self.0.node.store().clone();
+        self.member.admit(request.metadata(), false)?;
+        self.member.require_admin(&Caller::of(&request)).await?;
+        let store = self.member.node.store().clone();
         let revision = request.get_ref().revision;
         let started = Instant::now();
         let found = run_blocking(move || store.hash_kv(revision)).await;
-        self.0.node.metrics().hash_rev.observe(started.elapsed());
+        self.member
+            .node
+            .metrics()
+            .hash_rev
+            .observe(started.elapsed());
         let found = found?.map_err(|error| status::request(&RequestError::from(error)))?;
         Ok(Response::new(HashKvResponse {
-            header: Some(self.0.header(found.current_revision)),
+            header: Some(self.member.header(found.current_revision)),
             hash: found.hash,
             compact_revision: found.compact_revision,
             hash_revision: found.hash_revision,
@@ -163,10 +170,10 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
-        self.0.admit(request.metadata(), false)?;
-        self.0.require_admin(&Caller::of(&request)).await?;
+        self.member.admit(request.metadata(), false)?;
+        self.member.require_admin(&Caller::of(&request)).await?;
         let caller = Caller::of(&request);
-        self.0
+        self.member
             .node
             .move_leader(request.get_ref().target_id, caller.deadline())
             .await
@@ -178,12 +185,12 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
-        self.0.admit(request.metadata(), false)?;
-        self.0.require_admin(&Caller::of(&request)).await?;
+        self.member.admit(request.metadata(), false)?;
+        self.member.require_admin(&Caller::of(&request)).await?;
         tracing::info!("starting defragment");
         let started = Instant::now();
-        let defragmenting = self.0.serving.defragmenting();
-        let done = self.0.node.defragment().await;
+        let defragmenting = self.serving.defragmenting();
+        let done = self.member.node.defragment().await;
         drop(defragmenting);
         if let Err(error) = done {
             tracing::warn!(error, "failed to defragment");
@@ -199,9 +206,9 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        self.0.admit_stream(request.metadata(), true)?;
-        self.0.require_admin(&Caller::of(&request)).await?;
-        let node = self.0.node.clone();
+        self.member.admit_stream(request.metadata(), true)?;
+        self.member.require_admin(&Caller::of(&request)).await?;
+        let node = self.member.node.clone();
         let version = node
             .storage_version()
             .map_or_else(String::new, |version| version.to_string());
@@ -213,7 +220,7 @@ impl Maintenance for MaintenanceService {
         .await?
         .map_err(|error| Status::internal(format!("etcdserver: {error}")))?;
         let (sender, receiver) = tokio::sync::mpsc::channel(SNAPSHOT_CHUNKS_MAX);
-        let (metrics, started) = (Arc::clone(self.0.node.metrics()), Instant::now());
+        let (metrics, started) = (Arc::clone(self.member.node.metrics()), Instant::now());
         tokio::task::spawn_blocking(move || {
             let mut stream = SnapshotStream {
                 remaining: view.tx().size(),
@@ -246,9 +253,9 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<DowngradeRequest>,
     ) -> Result<Response<DowngradeResponse>, Status> {
-        self.0.admit(request.metadata(), false)?;
-        self.0.require_admin(&Caller::of(&request)).await?;
-        let node = &self.0.node;
+        self.member.admit(request.metadata(), false)?;
+        self.member.require_admin(&Caller::of(&request)).await?;
+        let node = &self.member.node;
         let asked = request.get_ref();
         let version = match DowngradeAction::try_from(asked.action) {
             Ok(DowngradeAction::Validate) => node.check_downgrade(&asked.version).await,
@@ -264,7 +271,7 @@ impl Maintenance for MaintenanceService {
         }
         .map_err(|error| status::status(&error))?;
         Ok(Response::new(DowngradeResponse {
-            header: Some(self.0.header_now()),
+            header: Some(self.member.header_now()),
             version: versions::major_minor(version),
         }))
     }

@@ -33,33 +33,18 @@ use tonic::{Code, Request, Status};
 use crate::grpc::credentials::Authenticator;
 use crate::grpc::headers;
 use crate::grpc::limits::Limiter;
-use crate::grpc::request_memory::RequestMemory;
 use crate::grpc::status;
 use crate::net::send_budget::ConnectionBudget;
-use crate::telemetry::spans::Tracer;
-use leader::LeaderLost;
 
-/// The state that all services share.
+/// This member as every service uses it: the checks of a call, permissions, proposals and response headers.
 #[derive(Clone)]
-pub struct Context {
-    /// The member.
+pub struct LocalMember {
+    /// The running member.
     pub node: Node,
     /// Authenticates callers.
     pub authenticator: Arc<Authenticator>,
     /// Enforces `--limits-file`; `None` without it.
     pub limiter: Option<Arc<Limiter>>,
-    /// Bounds the memory of large writes.
-    pub request_memory: Arc<RequestMemory>,
-    /// Idle time after which watchers that ask for progress notifications get one.
-    pub progress_interval: std::time::Duration,
-    /// Duration from which unary calls are logged as slow.
-    pub warn_unary: std::time::Duration,
-    /// The status that the health service reports.
-    pub serving: HealthStatus,
-    /// Ends streams that require a leader.
-    pub leader_lost: LeaderLost,
-    /// Traces requests; `None` if tracing is disabled.
-    pub tracer: Option<Arc<Tracer>>,
 }
 
 /// The serving status that the health service reports.
@@ -119,7 +104,7 @@ impl Drop for DefragmentGuard {
     }
 }
 
-impl Context {
+impl LocalMember {
     /// Returns a header with this revision.
     pub fn header(&self, revision: i64) -> ResponseHeader {
         ResponseHeader {
@@ -160,7 +145,7 @@ impl Context {
         self.check_call(metadata, served_by_learner, false)
     }
 
-    /// Like [`Context::admit`], for streaming calls.
+    /// Like [`LocalMember::admit`], for streaming calls.
     ///
     /// # Errors
     /// Returns the status for the client.

@@ -17,7 +17,7 @@ use tokio_stream::Stream;
 use tonic::Status;
 
 use super::access::ReadPermission;
-use super::{CallBudget, Context};
+use super::{CallBudget, LocalMember};
 use crate::grpc::status;
 
 /// Number of keys in the first message, when the size of the values is not known yet.
@@ -37,7 +37,7 @@ fn turn(budget: CallBudget) -> Turn {
 
 /// The stream of responses to one call.
 pub struct RangeChunks {
-    context: Context,
+    member: LocalMember,
     request: RangeRequest,
     /// Confirmed at the end of the stream; `None` afterwards.
     permission: Option<ReadPermission>,
@@ -58,7 +58,7 @@ pub struct RangeChunks {
 impl RangeChunks {
     /// Creates the responses to a validated request. `leader_lost` is set for a client that requires a leader.
     pub fn new(
-        context: Context,
+        member: LocalMember,
         request: RangeRequest,
         permission: ReadPermission,
         leader_lost: Option<LeaderLostFuture>,
@@ -68,13 +68,13 @@ impl RangeChunks {
             limit if limit > 0 => limit,
             _ => i64::MAX,
         };
-        let target = context.node.config().max_request_bytes;
+        let target = member.node.config().max_request_bytes;
         RangeChunks {
             request: RangeRequest {
                 limit: FIRST_LIMIT.min(wanted),
                 ..request
             },
-            context,
+            member,
             permission: Some(permission),
             wanted,
             returned: 0,
@@ -89,9 +89,9 @@ impl RangeChunks {
 
     fn count(&mut self) -> Result<RangeResponse, RequestError> {
         self.done = true;
-        let counted = kv::range_chunk(self.context.node.store(), &self.request, 0)?;
+        let counted = kv::range_chunk(self.member.node.store(), &self.request, 0)?;
         Ok(RangeResponse {
-            header: self.context.complete_header(counted.header),
+            header: self.member.complete_header(counted.header),
             count: counted.count,
             ..RangeResponse::default()
         })
@@ -99,7 +99,7 @@ impl RangeChunks {
 
     fn piece(&mut self) -> Result<RangeResponse, RequestError> {
         failpoint("beforeRangeStreamChunk");
-        let store = self.context.node.store();
+        let store = self.member.node.store();
         let bytes_max = self.target.saturating_mul(SIZE_SPREAD);
         let found = kv::range_chunk(store, &self.request, bytes_max)?;
         let size = found.encoded_len();
@@ -123,7 +123,7 @@ impl RangeChunks {
             }
             next => {
                 self.done = true;
-                piece.header = Some(self.context.header(revision));
+                piece.header = Some(self.member.header(revision));
                 piece.count = self.returned;
                 if let Some(next) = next {
                     let revision = self.request.revision;
@@ -168,7 +168,7 @@ impl Stream for RangeChunks {
             let kept = self
                 .permission
                 .take()
-                .map(|permission| permission.still_holds(&self.context));
+                .map(|permission| permission.still_holds(&self.member));
             return Poll::Ready(kept.and_then(Result::err).map(Err));
         }
         if let Some(lost) = &mut self.leader_lost
@@ -186,7 +186,7 @@ impl Stream for RangeChunks {
         } else {
             self.piece()
         };
-        let metrics = self.context.node.metrics();
+        let metrics = self.member.node.metrics();
         metrics.observe_range(piece.is_ok(), started.elapsed());
         Poll::Ready(Some(match piece {
             Ok(piece) => Ok(RangeStreamResponse {
@@ -197,7 +197,7 @@ impl Stream for RangeChunks {
                 let kept = self
                     .permission
                     .take()
-                    .map(|permission| permission.still_holds(&self.context));
+                    .map(|permission| permission.still_holds(&self.member));
                 Err(kept
                     .and_then(Result::err)
                     .unwrap_or_else(|| status::request(&error)))

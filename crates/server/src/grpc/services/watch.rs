@@ -19,9 +19,10 @@ use ferrite_watch::{
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use super::leader::LeaderLost;
 use super::response_stream::{ResponseSender, ResponseStream};
 use super::traced::WatchSpans;
-use super::{CallBudget, Context, is_compressed, is_failure, requires_leader};
+use super::{CallBudget, LocalMember, is_compressed, is_failure, requires_leader};
 use crate::grpc::credentials::Caller;
 use crate::grpc::own_body::{self, OwnBody};
 use crate::grpc::status;
@@ -36,7 +37,11 @@ const DELIVERIES_PER_TURN: usize = 16;
 
 /// Implements `etcdserverpb.Watch`.
 #[derive(Clone)]
-pub struct WatchService(pub Context);
+pub struct WatchService {
+    pub(crate) member: LocalMember,
+    pub(crate) progress_interval: Duration,
+    pub(crate) leader_lost: LeaderLost,
+}
 
 async fn send(responses: &mut ResponseSender<WatchResponse>, response: WatchResponse) {
     failpoint_in_call("beforeSendWatchResponse").await;
@@ -51,8 +56,8 @@ impl Watch for WatchService {
         &self,
         request: Request<Streaming<WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        self.0.require_capability()?;
-        self.0.admit_stream(request.metadata(), false)?;
+        self.member.require_capability()?;
+        self.member.admit_stream(request.metadata(), false)?;
         let needs_leader = requires_leader(request.metadata());
         let caller = Caller::of(&request);
         let budget = CallBudget::of(&request);
@@ -111,12 +116,12 @@ impl WatchService {
         mut spans: WatchSpans,
         budget: &CallBudget,
     ) -> Result<(), Status> {
-        let metrics = self.0.node.metrics();
-        let mut stream = self.0.node.watch_hub().open();
+        let metrics = self.member.node.metrics();
+        let mut stream = self.member.node.watch_hub().open();
         let mut progress = every(with_jitter(
-            self.0.progress_interval.max(PROGRESS_INTERVAL_MIN),
+            self.progress_interval.max(PROGRESS_INTERVAL_MIN),
         ));
-        let mut leader_lost = self.0.leader_lost.subscribe();
+        let mut leader_lost = self.leader_lost.subscribe();
         // A client that closed its side of the stream still receives events.
         let mut half_open = true;
         loop {
@@ -184,7 +189,7 @@ impl WatchService {
             }
             Some(RequestUnion::CancelRequest(request)) => {
                 stream.cancel(request.watch_id).then(|| WatchResponse {
-                    header: Some(self.0.header_now()),
+                    header: Some(self.member.header_now()),
                     watch_id: request.watch_id,
                     canceled: true,
                     ..WatchResponse::default()
@@ -216,7 +221,7 @@ impl WatchService {
             [] => &[0],
             key => key,
         };
-        let judged = self.0.authorize_read(caller, |state, who| {
+        let judged = self.member.authorize_read(caller, |state, who| {
             state.is_range_permitted(who, key, &request.range_end)
         });
         // Nothing was read yet, so there is no result to withhold if permissions change.
@@ -225,7 +230,7 @@ impl WatchService {
 
     fn refuse(&self, refused: &Status) -> WatchResponse {
         WatchResponse {
-            header: Some(self.0.header_now()),
+            header: Some(self.member.header_now()),
             watch_id: INVALID_WATCH_ID,
             created: true,
             canceled: true,
@@ -251,7 +256,7 @@ impl WatchService {
             Err(refusal) => (INVALID_WATCH_ID, Some(refusal.to_string())),
         };
         WatchResponse {
-            header: Some(self.0.header(revision)),
+            header: Some(self.member.header(revision)),
             watch_id,
             created: true,
             canceled: reason.is_some(),
@@ -289,13 +294,13 @@ impl WatchService {
                     false => batch.to_proto(&selection),
                 };
                 let response = WatchResponse {
-                    header: Some(self.0.header(revision)),
+                    header: Some(self.member.header(revision)),
                     watch_id,
                     events,
                     ..WatchResponse::default()
                 };
                 if fragment {
-                    let limit = self.0.node.config().max_request_bytes + FRAGMENT_OVERHEAD;
+                    let limit = self.member.node.config().max_request_bytes + FRAGMENT_OVERHEAD;
                     let events = self.count(&response);
                     for piece in fragments(response, limit.min(MESSAGE_BYTES_MAX)) {
                         send(responses, piece).await;
@@ -305,7 +310,7 @@ impl WatchService {
                 response
             }
             Delivery::Progress { watch_id, revision } => WatchResponse {
-                header: Some(self.0.header(revision)),
+                header: Some(self.member.header(revision)),
                 watch_id,
                 ..WatchResponse::default()
             },
@@ -314,7 +319,7 @@ impl WatchService {
                 compact_revision,
             } => WatchResponse {
                 // As in etcd, without a revision and a reason.
-                header: Some(self.0.header(0)),
+                header: Some(self.member.header(0)),
                 watch_id,
                 canceled: true,
                 compact_revision,
@@ -330,7 +335,7 @@ impl WatchService {
 
     fn count(&self, response: &WatchResponse) -> u32 {
         let events = response.events.len();
-        self.0.node.metrics().events.add(events as u64);
+        self.member.node.metrics().events.add(events as u64);
         u32::try_from(events).unwrap_or(u32::MAX)
     }
 }
