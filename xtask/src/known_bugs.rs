@@ -40,7 +40,10 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         from: "out.sync()?;\n    out.write(slot",
         to: "out.write(slot",
         package: "ferrite-bolt",
-        test: ("faults", "every_operation_may_fail_or_tear"),
+        test: (
+            "faults",
+            "a_failed_or_torn_io_operation_leaves_a_consistent_file",
+        ),
     },
     InjectedBug {
         row: "KB-05",
@@ -51,7 +54,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         package: "ferrite-watch",
         test: (
             "rules",
-            "progress_stands_behind_the_events_it_covers_and_waits_for_what_readers_see",
+            "progress_follows_its_events_and_waits_for_the_published_revision",
         ),
     },
     InjectedBug {
@@ -85,7 +88,10 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         from: "let _installing = shared.installing.lock().await;",
         to: "",
         package: "ferrite-peer",
-        test: ("snapshots", "two_at_once_are_handed_on_one_after_the_other"),
+        test: (
+            "snapshots",
+            "concurrent_snapshots_are_delivered_one_at_a_time",
+        ),
     },
     InjectedBug {
         row: "KB-13",
@@ -94,7 +100,10 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         from: "PlannedOp::Range(range) => check_revision(range, compacted, current)?,",
         to: "PlannedOp::Range(_) => {}",
         package: "ferrite-mvcc",
-        test: ("kv_rows", "kv23_kb13_revisions_in_a_txn"),
+        test: (
+            "kv_rows",
+            "kv23_kb13_explicit_revisions_in_a_transaction_are_checked",
+        ),
     },
     InjectedBug {
         row: "KB-14",
@@ -112,7 +121,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         from: "if start < table as u64 || end > buf.len() as u64 {",
         to: "if start < table as u64 && end > buf.len() as u64 {",
         package: "ferrite-bolt",
-        test: ("corrupt", "random_damage_is_named_or_harmless"),
+        test: ("corrupt", "random_damage_is_reported_or_harmless"),
     },
     InjectedBug {
         row: "KB-18",
@@ -123,7 +132,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         package: "ferrite-node",
         test: (
             "term_bound_proposals",
-            "a_leader_takes_a_proposal_of_its_own_term_only",
+            "a_leader_accepts_a_term_bound_proposal_only_in_that_term",
         ),
     },
     InjectedBug {
@@ -147,7 +156,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         package: "ferrite-lease",
         test: (
             "expiry",
-            "the_longest_due_go_first_and_a_pass_takes_no_more_than_it_may",
+            "oldest_expirations_go_first_and_a_pass_is_limited",
         ),
     },
     InjectedBug {
@@ -177,7 +186,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         package: "ferrite-shuttle-tests",
         test: (
             "orders",
-            "group_commit::what_is_acknowledged_survives_the_power_going_at_any_moment",
+            "group_commit::acknowledged_entries_survive_a_power_failure_at_any_moment",
         ),
     },
     InjectedBug {
@@ -189,7 +198,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         package: WITH_PROCESSES,
         test: (
             "processes",
-            "replication::suspended_members::a_paused_leader_serves_nothing_stale_when_it_goes_on",
+            "replication::suspended_members::a_resumed_leader_serves_no_stale_read",
         ),
     },
     InjectedBug {
@@ -201,7 +210,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         package: WITH_PROCESSES,
         test: (
             "processes",
-            "security::auth::callers_are_asked_what_3_7_asks_of_them",
+            "security::auth::permission_checks_added_after_etcd_3_5_are_enforced",
         ),
     },
     InjectedBug {
@@ -213,7 +222,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         package: WITH_PROCESSES,
         test: (
             "processes",
-            "api::known_bugs::kb19_a_transaction_that_asks_for_the_locks_key_is_fenced",
+            "api::known_bugs::kb19_a_transaction_that_compares_the_lock_key_is_fenced",
         ),
     },
     InjectedBug {
@@ -244,7 +253,10 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         from: "        let mut pending = self.pending.lock();\n        // Check again under the lock, because `advance` publishes the index before it takes the lock.\n        if self.get() >= index {",
         to: "        let mut pending = self.pending.lock();\n        if false {",
         package: "ferrite-shuttle-tests",
-        test: ("orders", "waiters::no_reader_sleeps_over_its_index"),
+        test: (
+            "orders",
+            "waiters::no_reader_misses_the_wake_up_for_its_index",
+        ),
     },
     InjectedBug {
         row: "orders-2",
@@ -255,7 +267,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         package: "ferrite-shuttle-tests",
         test: (
             "orders",
-            "store::what_was_seen_stays_in_sight_while_it_is_committed",
+            "store::visible_changes_stay_visible_during_a_commit",
         ),
     },
 ];

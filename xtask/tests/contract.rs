@@ -205,7 +205,7 @@ fn switches() -> BTreeSet<String> {
 }
 
 #[test]
-fn injected_bugs_fit_the_source() {
+fn injected_bug_patches_match_the_source() {
     report(
         "the code that `cargo xtask broken` replaces occurs exactly once",
         &xtask::known_bugs::stale_patches(),

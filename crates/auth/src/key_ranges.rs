@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn overlapping_and_touching_grants_cover_together_and_a_gap_denies() {
+    fn overlapping_and_adjacent_grants_merge_and_a_gap_denies_access() {
         check(
             &[("a", "c"), ("c", "e"), ("g", "i"), ("h", "k")],
             &[("b", "d"), ("a", "e"), ("g", "k"), ("h", ""), ("a", "")],
@@ -157,7 +157,7 @@ mod tests {
 
         /// With an alphabet of two letters, a range is covered exactly if each of its keys is in a permission.
         #[test]
-        fn covered_is_what_every_key_of_the_range_is_granted(
+        fn a_range_is_covered_only_if_every_key_in_it_is_granted(
             grants in prop::collection::vec(("[ab]{1,2}", "[ab]{0,2}"), 0..6),
             key in "[ab]{1,2}",
             end in "[ab]{0,2}",

@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hashes_of_go_match_and_ours_have_gos_form() {
+    fn bcrypt_hashes_are_interchangeable_with_gos() {
         // Test vectors from Go's package and OpenBSD's function.
         for (hashed, password) in [
             (
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn seventy_two_bytes_are_the_limit() {
+    fn passwords_are_limited_to_72_bytes() {
         let longest = [b'x'; LENGTH_MAX];
         let hashed = hash(&longest, 4, [7; SALT_LEN]).expect("at the limit");
         assert!(matches(hashed.as_bytes(), &longest));
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_hash_is_of_no_password() {
+    fn a_malformed_hash_matches_no_password() {
         let good = hash(b"p", 4, [1; SALT_LEN]).expect("short enough");
         for bad in [
             "",
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_carry_base64() {
+    fn hashed_passwords_in_requests_are_base64() {
         assert_eq!(to_request("$2a$04$"), "JDJhJDA0JA==");
         assert_eq!(
             from_request("JDJh\r\nJDA0JA==\n").as_deref(),

@@ -194,7 +194,7 @@ fn root_cannot_be_locked_out_while_authentication_is_on() {
 }
 
 #[test]
-fn grants_are_checked_in_order_kept_sorted_and_replaced() {
+fn permission_grants_are_validated_sorted_and_replaced() {
     let mut f = Fixture::on();
     f.role("r").unwrap();
     let nothing = pb::AuthRoleGrantPermissionRequest {
@@ -232,7 +232,7 @@ fn grants_are_checked_in_order_kept_sorted_and_replaced() {
 }
 
 #[test]
-fn the_role_root_shows_one_permission_and_only_when_it_exists() {
+fn the_root_role_lists_full_access_once_it_exists() {
     let mut f = Fixture::on();
     assert_eq!(
         f.store.role_get("root", &root(&f.store)),
@@ -243,7 +243,7 @@ fn the_role_root_shows_one_permission_and_only_when_it_exists() {
 }
 
 #[test]
-fn one_may_ask_about_oneself() {
+fn users_may_read_their_own_user_and_roles() {
     let mut f = Fixture::on();
     f.add("u").unwrap();
     f.add("v").unwrap();
@@ -323,7 +323,7 @@ fn key_access_depends_on_revision_then_user_then_permissions() {
 }
 
 #[test]
-fn a_transaction_needs_all_that_is_in_it() {
+fn a_transaction_needs_permission_for_every_operation() {
     let mut f = Fixture::on();
     f.add("u").unwrap();
     f.role("r").unwrap();
@@ -420,7 +420,7 @@ fn a_transaction_needs_all_that_is_in_it() {
 }
 
 #[test]
-fn passwords_are_kept_as_sent_and_users_without_one_have_none() {
+fn password_hashes_are_stored_as_sent_and_are_optional() {
     let mut f = Fixture::on();
     let add = |f: &mut Fixture, request: pb::AuthUserAddRequest| {
         f.store.user_add(&request, 77, &f.backend)
@@ -530,7 +530,7 @@ fn records_have_etcds_bytes() {
 }
 
 #[test]
-fn a_snapshot_names_the_users_whose_tokens_end() {
+fn restoring_a_snapshot_reports_the_users_whose_tokens_are_invalid() {
     let mut f = Fixture::on();
     for name in ["gone", "same", "changed"] {
         f.add(name).unwrap();
@@ -557,7 +557,7 @@ fn a_snapshot_names_the_users_whose_tokens_end() {
 }
 
 #[test]
-fn damaged_records_are_named() {
+fn damaged_auth_records_are_reported() {
     for (bucket, key, value) in [
         (Bucket::Auth, &b"authRevision"[..], &[1u8][..]),
         (Bucket::AuthUsers, b"u", b"\xff"),

@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_lease_is_named_and_does_not_end_early() {
+    fn a_lease_with_an_unknown_ttl_is_reported_and_gets_a_long_ttl() {
         assert_eq!(leases(&[(1, 5), (2, 0), (3, 9)]), (vec![5, 60], vec![]));
         assert_eq!(leases(&[(1, 90_000)]), (vec![90_000; 2], vec![2]));
         assert_eq!(leases(&[(1, 5)]), (vec![5, 86_400], vec![2]));

@@ -513,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn files_may_overlap_and_gaps_are_seen() {
+    fn the_catalog_accepts_overlapping_files_and_detects_gaps() {
         let mut files = vec![
             full(10, 100),
             changes(8, 12, 90, 110),
@@ -539,7 +539,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_found_or_refused() {
+    fn a_time_resolves_to_a_revision_or_is_refused() {
         let catalog = Catalog::of(vec![
             full(10, 100),
             changes(11, 12, 100, 200),

@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_a_promise() {
+    fn change_files_keep_their_byte_format() {
         let mut block = Block::new();
         block.time(Moment(1));
         block.event(&event(2));
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn records_return_and_damage_is_found() {
+    fn change_records_round_trip_and_damage_is_detected() {
         let whole = file();
         assert_eq!(read(whole.clone()).ok(), Some(5));
         for length in 1..whole.len() {

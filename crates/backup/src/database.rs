@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_is_that_of_a_member() {
+    fn the_database_hash_equals_a_members_hash() {
         let folder = tempfile::tempdir().expect("a folder");
         for seed in 0..30 {
             let store = store(seed);

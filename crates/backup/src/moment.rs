@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_as_people_write_them() {
+    fn common_time_formats_are_parsed() {
         let now = Moment(1_797_845_820_000);
         let parse = |text: &str| Moment::parse(text, now).map(|at| at.to_string());
         for text in [
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn names_keep_milliseconds() {
+    fn times_in_file_names_keep_milliseconds() {
         let at = Moment(1_797_845_820_123);
         assert_eq!(Moment::from_compact(&at.compact()), Some(at));
         assert_eq!(Moment::from_compact("20261321T000000000Z"), None);
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn spans() {
+    fn time_spans_are_parsed_and_invalid_ones_refused() {
         assert_eq!(
             parse_span("14d").ok(),
             Some(Duration::from_secs(14 * 86_400))

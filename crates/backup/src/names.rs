@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_a_promise() {
+    fn file_names_keep_their_format() {
         let sum = Checksum {
             bytes: 4096,
             crc: 0x00ab_cdef,
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_others_are_no_part_of_a_backup() {
+    fn foreign_files_are_not_part_of_a_backup() {
         for name in [
             "",
             "full.db.gz",

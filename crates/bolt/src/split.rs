@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_is_not_split_and_the_rest_is_filled_as_asked() {
+    fn only_oversized_nodes_are_split_and_to_the_fill_percentage() {
         assert_eq!(split(0, 4096, 0.5, 1, |_| 0), [(0, 0)]);
         assert_eq!(split(40, 4096, 0.5, 1, |_| 100), [(0, 40)]);
         assert_eq!(split(50, 4096, 0.5, 1, |_| 100), [(0, 20), (20, 50)]);
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_element_stands_alone_and_branches_keep_two() {
+    fn a_large_element_gets_its_own_leaf_and_branches_keep_two_children() {
         let sizes = [10_000, 50, 60, 20_000];
         assert_eq!(
             split(4, 4096, 0.5, 1, |i| sizes[i]),

@@ -97,7 +97,7 @@ fn a_freed_page_waits_for_older_readers_only() {
 }
 
 #[test]
-fn readers_on_threads_see_whole_commits_while_the_writer_goes_on() {
+fn concurrent_readers_see_only_complete_commits() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options {
         cache_bytes: 256 << 10,
@@ -151,7 +151,7 @@ fn readers_on_threads_see_whole_commits_while_the_writer_goes_on() {
 }
 
 #[test]
-fn writers_take_turns() {
+fn concurrent_write_transactions_are_serialized() {
     let file = Arc::new(MemFile::new());
     let db = open(&file, Options::default());
     std::thread::scope(|s| {
@@ -170,7 +170,7 @@ fn writers_take_turns() {
 }
 
 #[test]
-fn a_copy_stands_alone_and_goes_on() {
+fn a_database_copy_is_independent_and_writable() {
     let file = Arc::new(MemFile::new());
     let db = open(&file, Options::default());
     for round in 0..6 {
@@ -259,7 +259,7 @@ fn the_lock_is_exclusive_for_writers_and_shared_for_readers() {
 }
 
 #[test]
-fn limits_and_mix_ups_are_named_and_leave_the_database_working() {
+fn limit_and_type_errors_leave_the_database_usable() {
     let file = Arc::new(MemFile::new());
     let db = open(&file, Options::default());
     let mut tx = db.begin_write().unwrap();

@@ -87,7 +87,7 @@ fn named(error: &Error) -> bool {
 }
 
 #[test]
-fn random_damage_is_named_or_harmless() {
+fn random_damage_is_reported_or_harmless() {
     for store_freelist in [false, true] {
         let good = sample(store_freelist);
         exercise(good.clone()).expect("sound to begin with");
@@ -122,7 +122,7 @@ fn random_damage_is_named_or_harmless() {
 
 /// Flips three bits of every byte in both meta pages and in every page header.
 #[test]
-fn every_byte_of_metas_and_headers() {
+fn bit_flips_in_meta_pages_and_page_headers_are_reported_or_harmless() {
     let good = sample(false);
     let pages = good.len() / PAGE;
     for page in 0..pages {
@@ -140,7 +140,7 @@ fn every_byte_of_metas_and_headers() {
 }
 
 #[test]
-fn truncation_at_any_page_is_named() {
+fn truncation_at_any_page_is_reported() {
     let good = sample(false);
     for pages in 0..good.len() / PAGE {
         for extra in [0, 1, 700] {
@@ -177,7 +177,7 @@ fn refusal(bytes: Vec<u8>) -> String {
 }
 
 #[test]
-fn the_message_names_the_page_and_the_reason() {
+fn a_corruption_error_names_the_page_and_the_reason() {
     let good = sample(false);
     let root = root_page(&good);
     let at = root * PAGE;

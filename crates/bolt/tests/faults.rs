@@ -66,7 +66,7 @@ fn survives(file: Arc<MemFile>, options: &Options, states: &[Model], what: &str)
 }
 
 #[test]
-fn every_operation_may_fail_or_tear() {
+fn a_failed_or_torn_io_operation_leaves_a_consistent_file() {
     for store_freelist in [false, true] {
         let options = options(store_freelist);
         let whole = Arc::new(MemFile::new());

@@ -57,7 +57,7 @@ fn a_file_of_etcd_is_read() {
 }
 
 #[test]
-fn the_same_content_becomes_the_same_bytes() {
+fn the_same_content_gives_the_same_bytes_as_in_etcd() {
     let original = original();
     let from = open(
         &Arc::new(MemFile::with_content(original.clone())),
@@ -116,7 +116,7 @@ fn example() -> Vec<u8> {
 }
 
 #[test]
-fn the_documented_example_is_what_is_written() {
+fn written_bytes_match_the_documented_example() {
     let bytes = example();
     if let Some(path) = std::env::var_os("FERRITE_WRITE_EXAMPLE") {
         std::fs::write(path, &bytes).unwrap();

@@ -186,7 +186,7 @@ fn random_changes_equal_the_model() {
 }
 
 #[test]
-fn random_changes_with_small_pages_no_cache_and_a_stored_free_list() {
+fn random_changes_equal_the_model_with_small_pages_no_cache_and_a_stored_free_list() {
     for seed in 100..105 {
         let options = Options {
             page_size: Some(1024),
@@ -199,7 +199,7 @@ fn random_changes_with_small_pages_no_cache_and_a_stored_free_list() {
 }
 
 #[test]
-fn what_is_deleted_becomes_free_the_tree_shrinks_and_the_file_is_cut() {
+fn deletions_free_pages_and_shrink_the_tree_and_the_file() {
     let file = Arc::new(MemFile::new());
     let db = open(&file, Options::default());
     let mut tx = db.begin_write().unwrap();

@@ -140,7 +140,7 @@ fn revision_key(main: u64) -> Vec<u8> {
 }
 
 #[test]
-fn both_ways_with_etcd_3_5_1() {
+fn database_files_are_interchangeable_with_etcd() {
     let Some(oracle) = oracle() else { return };
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
@@ -255,7 +255,7 @@ fn pair(revision: u64, len: usize) -> Vec<u8> {
 }
 
 #[test]
-fn etcdutl_accepts_a_database_made_by_us() {
+fn etcds_etcdutl_accepts_a_ferrite_database() {
     let Some(oracle) = oracle() else { return };
     let dir = tempfile::tempdir().unwrap();
     for (n, store_freelist) in [false, true].into_iter().enumerate() {

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 #[test]
 #[ignore = "writes 400 MB; prints times"]
-fn a_million_revisions() {
+fn a_database_of_a_million_revisions_is_opened_checked_and_read() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("db");
     let options = Options {

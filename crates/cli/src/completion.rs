@@ -268,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_have_cobras_format() {
+    fn completions_have_cobras_format() {
         let candidates = [
             Candidate {
                 word: "get".into(),
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn every_shell_has_a_script() {
+    fn every_shell_has_a_completion_script() {
         for shell in ["bash", "zsh", "fish", "powershell"] {
             let script = script("my-tool", shell.as_bytes()).unwrap_or_default();
             assert!(

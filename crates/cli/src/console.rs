@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates() {
+    fn timestamps_are_formatted_as_rfc_3339() {
         let at = |millis| Timestamp(UNIX_EPOCH + Duration::from_millis(millis));
         assert_eq!(at(0).millis(), "1970-01-01T00:00:00.000Z");
         assert_eq!(at(951_782_400_123).millis(), "2000-02-29T00:00:00.123Z");

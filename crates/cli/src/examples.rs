@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_read_as_by_a_shell() {
+    fn example_lines_are_split_like_shell_words() {
         let read = |line| {
             let words = arguments(line, "etcdctl")?;
             let texts = words.into_iter().map(|w| String::from_utf8(w).unwrap());

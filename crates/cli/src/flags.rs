@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form() {
+    fn every_flag_syntax_is_parsed() {
         let (values, rest) =
             parse(&["a", "-w", "json", "--hex", "false", "--", "--hex=x"]).unwrap();
         assert_eq!(values.text("write-out"), "json");
@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_worded_like_the_originals() {
+    fn flag_errors_match_etcds() {
         assert_eq!(error(&["--foo"]), "unknown flag: --foo");
         assert_eq!(error(&["-x"]), "unknown shorthand flag: 'x' in -x");
         assert_eq!(error(&["-ix"]), "unknown shorthand flag: 'x' in -x");

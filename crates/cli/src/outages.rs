@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn the_gap_counts_from_the_last_success_before_the_mark() {
+    fn an_outage_starts_at_the_last_success_before_the_fault() {
         let start = Instant::now();
         let moment = |ms| start + Duration::from_millis(ms);
         let acks = at(start, &[50, 100, 950, 150, 900]);
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_succeeds_again_counts_to_the_end() {
+    fn an_outage_without_recovery_lasts_until_the_end() {
         let start = Instant::now();
         let moment = |ms| start + Duration::from_millis(ms);
         let span = (start, moment(5000));

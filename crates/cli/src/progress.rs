@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines() {
+    fn progress_lines_show_percentage_size_and_time() {
         let mut progress = Progress::new("restoring", Unit::Bytes, Some(2000));
         progress.done = 1000;
         assert_eq!(

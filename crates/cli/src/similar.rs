@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slips_and_beginnings() {
+    fn typos_and_prefixes_get_suggestions() {
         let names = ["snapshot", "defrag", "hashkv"];
         let of = |typed| similar(names.into_iter(), typed);
         assert_eq!(of("snapshto"), ["snapshot"]);
@@ -38,7 +38,7 @@ mod tests {
     }
 
     #[test]
-    fn the_closest_name_is_close() {
+    fn only_a_similar_name_is_suggested() {
         let names = ["name", "data-dir", "max-wals"];
         let of = |typed| closest(names.into_iter(), typed);
         assert_eq!(of("datadir"), Some("data-dir"));

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn header_is_centred_and_cells_stand_right() {
+    fn table_headers_are_centred_and_cells_right_aligned() {
         let rows = [
             vec!["127.0.0.1:2379".into(), "1084519789".into(), "3".into()],
             vec!["é:1".into(), "7".into(), String::new()],

@@ -746,7 +746,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeouts_survive_the_header() {
+    fn timeouts_round_trip_through_the_grpc_header() {
         for timeout in [
             Duration::from_nanos(1),
             Duration::from_millis(4999),

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_forms_users_write() {
+    fn every_endpoint_syntax_is_parsed() {
         assert_eq!(parsed("127.0.0.1:2379"), "127.0.0.1:2379");
         assert_eq!(parsed("http://etcd-00:2379"), "etcd-00:2379");
         assert_eq!(parsed("http://etcd-00:2379/"), "etcd-00:2379");
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_must_be_for_the_host_or_the_sockets_name() {
+    fn the_tls_server_name_is_the_host_or_the_socket_name() {
         let name = |text: &str| Endpoint::parse(text).server_name();
         for (text, wanted) in [
             ("https://etcd-00:2379", "etcd-00"),
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_reached_says_why() {
+    fn invalid_endpoints_are_refused_with_a_reason() {
         assert!(parsed("h").contains("port is missing"));
         assert!(parsed("").contains("address is missing"));
         assert!(parsed("ftp://h:1").contains("unknown scheme"));

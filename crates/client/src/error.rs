@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wording_follows_the_original() {
+    fn client_error_messages_match_etcds() {
         assert_eq!(
             describe(&Status::unavailable("etcdserver: no leader")),
             "etcdserver: no leader"

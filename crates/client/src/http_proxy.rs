@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_are_excepted_as_go_excepts_them() {
+    fn no_proxy_rules_match_hosts_as_in_go() {
         for (exceptions, target, through) in [
             ("", "m1.example:2379", true),
             ("", "localhost:2379", false),

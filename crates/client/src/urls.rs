@@ -156,7 +156,7 @@ mod tests {
     use super::check_peer_urls;
 
     #[test]
-    fn what_is_no_peer_url_is_named_in_gos_words() {
+    fn invalid_peer_urls_get_gos_error_messages() {
         for (url, wanted) in [
             (
                 "127.0.0.1:38390",
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_urls_pass() {
+    fn valid_peer_urls_are_accepted() {
         for url in [
             "http://10.0.0.1:2380",
             " HTTPS://etcd-00:2380 ",

@@ -243,7 +243,7 @@ fn range() -> pb::RangeRequest {
 }
 
 #[tokio::test]
-async fn endpoints_that_do_not_answer_are_passed_over_for_writes_too() {
+async fn writes_skip_unresponsive_endpoints() {
     let (_deaf, deaf) = deaf();
     let (live, address) = member(Behaviour::Serve).await;
     let client = client(&[&closed(), &deaf, &address], LONG);
@@ -305,7 +305,7 @@ async fn a_write_that_may_have_happened_is_not_repeated() {
 }
 
 #[tokio::test]
-async fn a_write_refused_for_want_of_a_leader_is_repeated() {
+async fn a_write_refused_without_a_leader_is_retried() {
     let refusal = Status::unavailable("etcdserver: no leader");
     let (fake, address) = member(Behaviour::Refuse(refusal)).await;
     let client = client(&[&address], LONG);
@@ -319,7 +319,7 @@ async fn a_write_refused_for_want_of_a_leader_is_repeated() {
 }
 
 #[tokio::test]
-async fn a_connection_cut_under_a_call_fails_a_write_and_repeats_a_read() {
+async fn a_lost_connection_fails_a_write_and_retries_a_read() {
     let (fake, address) = member(Behaviour::Cut).await;
     let client = client(&[&address], LONG);
     let status = client.kv().put(put()).await.unwrap_err();
@@ -337,7 +337,7 @@ async fn a_connection_cut_under_a_call_fails_a_write_and_repeats_a_read() {
 }
 
 #[tokio::test]
-async fn a_reset_stream_has_grpcs_code_and_leaves_the_connection() {
+async fn a_stream_reset_has_grpcs_code_and_keeps_the_connection() {
     let (calls, address) = resetting(h2::Reason::CANCEL, Duration::ZERO).await;
     let client = client(&[&address], LONG);
     for call in 1..=3 {
@@ -349,7 +349,7 @@ async fn a_reset_stream_has_grpcs_code_and_leaves_the_connection() {
 }
 
 #[tokio::test]
-async fn a_stream_reset_at_the_callers_deadline_is_out_of_time() {
+async fn a_stream_reset_at_the_deadline_is_deadline_exceeded() {
     // The server measures the deadline itself, so it may end the call before the client does.
     let (_, address) = resetting(h2::Reason::CANCEL, SHORT - Duration::from_millis(30)).await;
     let status = client(&[&address], SHORT).kv().put(put()).await;
@@ -359,7 +359,7 @@ async fn a_stream_reset_at_the_callers_deadline_is_out_of_time() {
 }
 
 #[tokio::test]
-async fn the_last_error_is_told_although_the_server_ends_the_call_at_its_deadline() {
+async fn the_last_error_is_reported_when_the_server_ends_the_call_at_its_deadline() {
     // The second attempt gets the remaining time, and the server notices first that it has passed.
     let (fake, address) = member(Behaviour::Refuse(Status::unavailable("first"))).await;
     let client = client(&[&address], SHORT);
@@ -378,7 +378,7 @@ async fn the_last_error_is_told_although_the_server_ends_the_call_at_its_deadlin
 }
 
 #[tokio::test]
-async fn time_runs_out_with_the_clients_own_error() {
+async fn a_timeout_returns_the_clients_deadline_error() {
     let (_fake, address) = member(Behaviour::Hang).await;
     let start = Instant::now();
     let status = client(&[&address], SHORT)
@@ -410,7 +410,7 @@ async fn time_runs_out_with_the_clients_own_error() {
 }
 
 #[tokio::test]
-async fn calls_carry_version_token_leader_and_timeout() {
+async fn calls_carry_version_token_require_leader_and_timeout_metadata() {
     let (fake, address) = member(Behaviour::Serve).await;
     let mut config = Config::new([address]);
     config.require_leader = true;
@@ -432,7 +432,7 @@ async fn calls_carry_version_token_leader_and_timeout() {
 }
 
 #[tokio::test]
-async fn sizes_are_limited_both_ways() {
+async fn request_and_response_sizes_are_limited() {
     let (fake, address) = member(Behaviour::Serve).await;
     let mut config = Config::new([address]);
     config.max_send_bytes = 1000;
@@ -463,7 +463,7 @@ async fn sizes_are_limited_both_ways() {
 }
 
 #[tokio::test]
-async fn a_balancer_without_a_server_is_asked_again() {
+async fn a_load_balancer_without_a_backend_is_retried() {
     for status in [502, 503, 504] {
         let replies: &[Reply] = match status {
             502 => &[Reply::Http(502), Reply::Success],
@@ -555,7 +555,7 @@ async fn a_wrong_configuration_fails_at_once() {
 }
 
 #[tokio::test]
-async fn a_server_that_speaks_something_else_is_named() {
+async fn a_server_with_another_protocol_is_reported() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {

@@ -78,7 +78,7 @@ fn put(key: &str, value: &str) -> pb::PutRequest {
 }
 
 #[tokio::test]
-async fn streams_and_users() {
+async fn watches_leases_and_authentication_work_against_etcd() {
     let Some(member) = start() else { return };
     let client = client(&member.endpoint);
     // Waits until the member serves.

@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn other_sites_and_names_get_no_answer() {
+    fn requests_with_a_foreign_origin_or_host_are_refused() {
         let access = access(OWN);
         let own = format!("/{}/v3/kv/range", access.path);
         for (headers, refusal) in [
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_is_reached_through_the_users_machine() {
+    fn a_published_container_port_is_accepted_as_host() {
         let names = |listening: &str| access(listening).hosts;
         assert_eq!(names("0.0.0.0:2388"), ["127.0.0.1:2388", "localhost:2388"]);
         assert_eq!(names("192.0.2.1:2388"), ["192.0.2.1:2388"]);

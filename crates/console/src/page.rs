@@ -60,7 +60,7 @@ mod tests {
     const SIZE_MAX: usize = 150_000;
 
     #[test]
-    fn the_page_is_small_and_complete() {
+    fn the_page_is_small_and_self_contained() {
         let size: usize = FILES.iter().map(|file| file.text.len()).sum();
         assert!(size < SIZE_MAX, "{size} bytes");
         for file in FILES {

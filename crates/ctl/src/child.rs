@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ends_are_worded_as_go_does() {
+    fn exit_statuses_are_formatted_as_in_go() {
         for (raw, text) in [
             (3 << 8, "exit status 3"),
             (9, "signal: killed"),

@@ -1279,7 +1279,7 @@ mod tests {
     use ferrite_cli::flags::ParsedFlags;
 
     #[test]
-    fn unique_beginnings_stand_for_a_command() {
+    fn a_unique_prefix_selects_a_command() {
         let name = |typed| find(&COMMANDS, typed).map(|c| c.name);
         assert_eq!(name("compact"), Some("compaction"));
         assert_eq!(name("snap"), Some("snapshot"));
@@ -1292,7 +1292,7 @@ mod tests {
     }
 
     #[test]
-    fn every_default_can_be_read() {
+    fn every_flag_default_parses() {
         fn walk(commands: &'static [Command]) {
             for command in commands {
                 for flag in command.flags.iter().chain(command.inherited_flags) {

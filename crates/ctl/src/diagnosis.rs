@@ -155,12 +155,12 @@ mod tests {
     }
 
     #[test]
-    fn of_a_healthy_cluster_there_is_nothing_to_say() {
+    fn a_healthy_cluster_gets_no_diagnosis() {
         assert!(diagnose(3, &[member("a"), member("b"), member("c")]).is_empty());
     }
 
     #[test]
-    fn each_trouble_has_its_sentence() {
+    fn each_cluster_problem_gets_a_diagnosis() {
         let says = |asked, answers: &[EndpointResponse<pb::StatusResponse>], words: &str| {
             let found = diagnose(asked, answers);
             assert!(found.len() == 1 && found[0].contains(words), "{found:?}");

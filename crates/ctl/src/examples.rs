@@ -503,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_has_examples_that_can_be_typed() {
+    fn every_command_has_valid_examples() {
         let mut seen = 0;
         each("", &COMMANDS, &mut |path| {
             let examples = of(EXAMPLES, path);

@@ -140,7 +140,7 @@ mod tests {
         fsync_bucket{le=\"0.001\"} 90\nfsync_bucket{le=\"0.002\"} 99\nfsync_bucket{le=\"+Inf\"} 100\n";
 
     #[test]
-    fn figures_out_of_a_page() {
+    fn sums_and_quantiles_are_read_from_a_metrics_page() {
         assert_eq!(sum(PAGE, "requests_total"), Some(7.0));
         assert_eq!(sum(PAGE, "plain"), Some(2.5e7));
         assert_eq!(sum(PAGE, "request"), None);

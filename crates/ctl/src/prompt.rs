@@ -131,7 +131,7 @@ mod tests {
     use super::line;
 
     #[test]
-    fn lines_as_typed_and_as_piped() {
+    fn prompts_read_typed_and_piped_lines() {
         let read = |text: &str, keys| line(&mut text.as_bytes(), keys).ok();
         assert_eq!(
             read("pass word\r\nnext", false).as_deref(),

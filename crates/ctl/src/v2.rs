@@ -485,7 +485,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_of_members() {
+    fn v2_member_lines_are_formatted() {
         let mut m = pb::Member {
             id: 0x9772_fa93_5aee_2fcb,
             name: "etcd-02".into(),
@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn global_flags_with_one_dash_or_two() {
+    fn global_flags_take_one_dash_or_two() {
         let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
         let line = "-C h:1,h:2 --timeout=3s -no-sync --total-timeout 9s -o json member list";
         let Ok(Start::Command(options, rest)) = parse(&words(line)) else {

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn terms_are_translated() {
+    fn gofail_terms_are_translated() {
         for (gofail, fail) in [
             ("panic", "panic"),
             ("panic()", "panic"),

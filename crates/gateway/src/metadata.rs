@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn some_headers_reach_the_call() {
+    fn selected_http_headers_become_grpc_metadata() {
         let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
         assert_eq!(
             of(&[
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn time_limits_are_read_as_go_reads_them() {
+    fn timeout_headers_are_parsed_as_in_go() {
         for (text, wanted) in [
             ("1S", Some(1_000_000_000)),
             ("250m", Some(250_000_000)),

@@ -68,7 +68,7 @@ mod tests {
     use super::normalize_integer;
 
     #[test]
-    fn numbers_are_whole_if_they_come_out_whole() {
+    fn json_numbers_with_an_integer_value_are_integers() {
         for (text, wanted) in [
             ("0", Some("0")),
             ("-0", Some("0")),

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_path_leads_to_a_call_of_the_schema() {
+    fn every_route_maps_to_a_method_of_the_schema() {
         assert_eq!(routes().count(), PATHS.len());
         let streams: Vec<&str> = routes()
             .filter(|route| route.method.server_streaming)

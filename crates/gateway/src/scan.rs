@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_cut_out_however_they_arrive() {
+    fn json_values_are_split_at_any_chunk_boundary() {
         for (text, wanted) in [
             ("", &[][..]),
             (" \n\t", &[]),
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_told_in_gos_words() {
+    fn invalid_json_gets_gos_error_messages() {
         for (text, wanted) in [
             ("x", "invalid character 'x' looking for beginning of value"),
             ("{", "unexpected EOF"),
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_has_a_limit_and_space_has_none() {
+    fn the_size_limit_counts_values_but_not_whitespace() {
         let mut values = ValueDecoder::new(10);
         values.push(&[b' '; 100]);
         assert_eq!(values.next_value(), Ok(None));

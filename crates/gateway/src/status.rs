@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_has_its_code_in_http() {
+    fn every_grpc_code_maps_to_an_http_status() {
         let codes: Vec<u16> = (0..=17).map(http_status).collect();
         assert_eq!(
             codes,
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_told_in_json() {
+    fn errors_are_rendered_as_json() {
         assert_eq!(
             error_body(5, "a \"b\" <c>"),
             br#"{"code":5,"message":"a \"b\" <c>"}"#

@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_put_together_however_they_are_cut() {
+    fn fragmented_websocket_messages_are_reassembled() {
         let long = vec![7; 70_000];
         let bytes = [
             sent(0x81, b"one"),
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_client_says_ends_it() {
+    fn invalid_client_frames_close_the_websocket() {
         for (bytes, wanted) in [
             (vec![0x81, 0x01, b'x'], FrameError::Protocol),
             (sent(0xc1, b"x"), FrameError::Protocol),
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_has_its_length_in_front() {
+    fn outgoing_frames_have_a_length_prefix() {
         assert_eq!(text_frame(b"ab"), [0x81, 2, b'a', b'b']);
         assert_eq!(
             text_frame(&[0; 126]).get(..4),

@@ -28,7 +28,7 @@ fn written(path: &str, message: &impl prost::Message, form: JsonTarget) -> Strin
 }
 
 #[test]
-fn fields_are_read_by_both_names_and_in_every_form() {
+fn fields_are_parsed_by_both_names_and_in_every_json_form() {
     for json in [
         r#"{"key":"YQ==","range_end":"_-8","limit":"10","sort_order":"DESCEND","sort_target":3,"keys_only":true}"#,
         r#"{"key":"YQ","rangeEnd":"/+8=","limit":1e1,"sortOrder":2,"sortTarget":"MOD","keysOnly":true,
@@ -80,7 +80,7 @@ fn fields_are_read_by_both_names_and_in_every_form() {
 }
 
 #[test]
-fn what_does_not_fit_is_named_in_protobufs_words() {
+fn type_mismatches_get_protobufs_error_messages() {
     for (path, json, wanted) in [
         (
             "kv/range",
@@ -144,7 +144,7 @@ fn what_does_not_fit_is_named_in_protobufs_words() {
 }
 
 #[test]
-fn answers_say_what_is_there_and_nothing_else() {
+fn responses_omit_default_values() {
     let header = Some(pb::ResponseHeader {
         cluster_id: u64::MAX,
         member_id: 1,
@@ -270,7 +270,7 @@ fn operation() -> impl Strategy<Value = pb::RequestOp> {
 proptest! {
     /// A request that is converted to JSON and back stays the same.
     #[test]
-    fn requests_survive_the_way_there_and_back(
+    fn requests_round_trip_through_json(
         success in prop::collection::vec(operation(), 0..4),
         failure in prop::collection::vec(operation(), 0..4),
     ) {
@@ -296,7 +296,7 @@ proptest! {
 
     /// Random input returns an error or a value, for every message type.
     #[test]
-    fn garbage_is_refused(
+    fn invalid_json_is_refused(
         pieces in prop::collection::vec(prop_oneof![
             any::<Vec<u8>>(),
             "[\\[\\]{}\":,0-9eE+.\\\\unltrfas -]{0,12}".prop_map(String::into_bytes),

@@ -388,7 +388,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strings_are_safe_in_html() {
+    fn json_strings_escape_html_characters() {
         assert_eq!(
             json_string("a<b>&\"\\\n\u{1}\u{2028}é"),
             r#""a\u003cb\u003e\u0026\"\\\n\u0001\u2028é""#
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn the_systems_words() {
+    fn os_errors_have_gos_messages() {
         let of = |number| system(&std::io::Error::from_raw_os_error(number));
         assert_eq!(of(2), "no such file or directory");
         assert_eq!(of(21), "is a directory");
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn quoting() {
+    fn strings_are_quoted_as_in_go() {
         assert_eq!(quote(b"a\"b\\c"), r#""a\"b\\c""#);
         assert_eq!(
             quote(b"\x07\x08\x0c\n\r\t\x0b\x00\x7f"),
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn unquoting() {
+    fn strings_are_unquoted_as_in_go() {
         assert_eq!(unquote(r#""a\"b""#), Some(b"a\"b".to_vec()));
         assert_eq!(
             unquote(r#""\x00\377\u00e9\n""#),
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn durations() {
+    fn durations_have_gos_format() {
         for (nanos, text) in [
             (0, "0s"),
             (1, "1ns"),
@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers() {
+    fn integers_are_parsed_as_in_go() {
         assert_eq!(parse_int("-12", 10), Ok(-12));
         assert_eq!(parse_int("0x10", 0), Ok(16));
         assert_eq!(parse_int("-9223372036854775808", 10), Ok(i64::MIN));
@@ -516,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes() {
+    fn byte_sizes_are_formatted_with_si_units() {
         for (bytes, text) in [
             (0, "0 B"),
             (9, "9 B"),

@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn requests_that_are_made_together_leave_together() {
+    async fn concurrent_requests_share_one_write() {
         const CALLS: usize = 50;
         let (ours, theirs) = tokio::io::duplex(1 << 20);
         let echo = service_fn(async |request: Request<Incoming>| {

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn further_polls_do_not_end_the_wait() {
+    async fn extra_polls_do_not_end_the_wait_for_the_next_turn() {
         let stream = tokio::spawn(async {
             let other = tokio::spawn(async {});
             let mut turn = pin!(next_turn());

@@ -9,7 +9,7 @@ fn s(seconds: u64) -> Duration {
 }
 
 #[test]
-fn only_long_leases_are_noted_and_each_once_an_interval() {
+fn only_long_leases_are_checkpointed_once_per_interval() {
     let mut expiry = Expiry::with_checkpoints(s(300));
     expiry.promote(1, s(0), s(0), &[(1, 1_000), (2, 300)]);
     assert_eq!(expiry.next_checkpoint(), Some(s(300)));
@@ -30,7 +30,7 @@ fn only_long_leases_are_noted_and_each_once_an_interval() {
 }
 
 #[test]
-fn seconds_are_rounded_up_and_a_batch_has_a_limit() {
+fn checkpoints_round_seconds_up_and_batches_are_limited() {
     let mut expiry = Expiry::with_checkpoints(s(300));
     let leases: Vec<(i64, i64)> = (1..=5).map(|id| (id, 400)).collect();
     expiry.promote(1, s(0), s(1), &leases);

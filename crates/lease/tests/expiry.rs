@@ -26,7 +26,7 @@ fn a_follower_expires_no_lease() {
 }
 
 #[test]
-fn a_new_leader_restarts_every_lease_with_an_election_timeout_on_top() {
+fn a_new_leader_extends_every_lease_by_an_election_timeout() {
     let mut expiry = Expiry::default();
     expiry.promote(1, s(100), s(1), &[(7, 10), (8, 3)]);
     assert_eq!(expiry.by_deadline(), [8, 7]);
@@ -40,7 +40,7 @@ fn a_new_leader_restarts_every_lease_with_an_election_timeout_on_top() {
 }
 
 #[test]
-fn what_is_over_is_never_renewed_and_is_tried_again() {
+fn an_expired_lease_is_not_renewed_and_its_revocation_is_retried() {
     let mut expiry = Expiry::default();
     expiry.promote(1, s(0), s(0), &[]);
     assert!(expiry.granted(1, 2, s(0)));
@@ -64,7 +64,7 @@ fn what_is_over_is_never_renewed_and_is_tried_again() {
 }
 
 #[test]
-fn the_longest_due_go_first_and_a_pass_takes_no_more_than_it_may() {
+fn oldest_expirations_go_first_and_a_pass_is_limited() {
     let mut expiry = Expiry::default();
     expiry.promote(1, s(0), s(0), &[]);
     for id in 0..20 {
@@ -88,7 +88,7 @@ fn a_retry_in_the_past_does_not_hold_up_a_pass() {
 }
 
 #[test]
-fn leases_that_pile_up_are_spread_and_none_ends_early() {
+fn simultaneous_expirations_are_spread_and_none_ends_early() {
     for count in [SPREAD_FROM - 1, SPREAD_FROM, 5_000] {
         let leases: Vec<(i64, i64)> = (0..count as i64).map(|id| (id, 10 + id % 2)).collect();
         let mut expiry = Expiry::default();
@@ -129,7 +129,7 @@ fn leases_that_pile_up_are_spread_and_none_ends_early() {
 }
 
 #[test]
-fn the_longest_lease_of_all_does_not_overflow() {
+fn the_maximum_ttl_does_not_overflow() {
     let mut expiry = Expiry::default();
     expiry.promote(1, Duration::MAX - s(1), s(1), &[(1, i64::MAX), (2, -5)]);
     assert!(expiry.remaining_seconds(1, s(0)).is_some());
@@ -164,7 +164,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     /// Compares the deadlines with a model that checks every lease at every step.
     #[test]
-    fn it_does_what_a_plain_model_does(steps in proptest::collection::vec(step(), 1..200)) {
+    fn lease_expiry_equals_a_simple_model(steps in proptest::collection::vec(step(), 1..200)) {
         let mut expiry = Expiry::default();
         // The replicated TTL of each lease, and the leader's deadline and next revocation attempt.
         let mut granted: BTreeMap<i64, i64> = BTreeMap::new();

@@ -24,7 +24,7 @@ fn stored(backend: &Backend) -> Vec<i64> {
 }
 
 #[test]
-fn a_view_follows_every_change_and_survives_a_replacement() {
+fn a_lease_view_follows_changes_and_survives_a_restore() {
     let backend = backend();
     let mut lessor = Lessor::load(&backend, 2).unwrap();
     let view = lessor.view();
@@ -55,7 +55,7 @@ fn a_view_follows_every_change_and_survives_a_replacement() {
 }
 
 #[test]
-fn a_key_hangs_on_one_lease_and_never_on_one_that_is_gone() {
+fn a_key_is_attached_to_one_existing_lease() {
     let backend = backend();
     let mut lessor = Lessor::default();
     lessor.grant(1, 10, &backend);

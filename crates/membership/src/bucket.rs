@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buckets_hold_gos_bytes_and_read_back() {
+    fn membership_buckets_have_etcds_bytes_and_round_trip() {
         let member = Member {
             id: 0xabc,
             peer_urls: vec!["http://a:1".into()],
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_named_and_changes_nothing() {
+    fn damaged_membership_records_are_reported_and_change_nothing() {
         let mut cluster = Cluster {
             id: 9,
             ..Cluster::default()

@@ -27,7 +27,7 @@ pub(crate) fn to_string(value: &impl Serialize) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn escapes_as_go_does() {
+    fn json_is_escaped_as_in_go() {
         assert_eq!(
             super::to_string(&"a<b>&\u{2028}\"\n\u{1}é"),
             r#""a\u003cb\u003e\u0026\u2028\"\n\u0001é""#

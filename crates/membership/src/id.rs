@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_walkthroughs_three_ids() {
+    fn member_ids_equal_those_of_the_walkthrough() {
         let ids: Vec<u64> = (0..3)
             .map(|n| member_id(&[format!("http://etcd-0{n}:2380")], "etcd-cluster-1", None))
             .collect();
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_are_sorted_first_and_time_is_decimal_text() {
+    fn member_ids_hash_sorted_urls_and_a_decimal_time() {
         let urls = |list: [&str; 2]| list.map(str::to_owned);
         let one = member_id(&urls(["http://a:1", "http://b:2"]), "t", None);
         assert_eq!(

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_is_gos() {
+    fn member_json_has_etcds_bytes() {
         let mut member = Member {
             id: 7_383_792_418_829_112_008,
             peer_urls: vec!["http://10.0.0.1:2380".into()],
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn contexts_are_gos() {
+    fn conf_change_contexts_have_etcds_bytes() {
         assert_eq!(
             ConfChangeContext::for_promotion(5),
             r#"{"id":5,"peerURLs":null,"isPromote":true}"#

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn targets_are_read_as_etcd_reads_them() {
+    fn downgrade_targets_are_parsed_as_in_etcd() {
         assert_eq!(parse_target("3.6"), Ok(v(6)));
         assert_eq!(parse_target("3.6.9"), Ok(v(6)));
         assert_eq!(parse_target("3.6.0-rc.1"), Ok(v(6)));
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_held_version_is_given_until_the_cluster_is_above_it() {
+    fn a_held_version_is_reported_until_the_cluster_is_above_it() {
         let own = Version::new(3, 7, 4);
         assert_eq!(advertised_version(own, None, Some(v(5))), own);
         assert_eq!(advertised_version(own, Some(v(5)), None), v(5));
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_join_what_they_understand() {
+    fn a_server_joins_only_compatible_cluster_versions() {
         let own = Version::new(3, 7, 4);
         assert!(is_compatible_with_cluster(own, false, &[v(5), v(7)]));
         assert!(!is_compatible_with_cluster(own, false, &[v(7), v(8)]));
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn the_databases_layout_follows_the_cluster() {
+    fn the_storage_version_follows_the_cluster_version() {
         let next = |stored, cluster| next_storage_version(v(7), v(stored), v(cluster));
         assert_eq!(next(5, 7), Ok(Some(v(7))));
         assert_eq!(next(7, 7), Ok(None));

@@ -47,7 +47,7 @@ fn the_v2_document_has_etcds_bytes() {
 
 /// ME-35: the write counts for the metrics equal those in the version-2 store's document.
 #[test]
-fn what_is_counted_is_what_the_document_says() {
+fn write_counts_equal_those_in_the_v2_document() {
     let mut cluster = one_member(Version::new(3, 7, 0));
     let silent = Member {
         id: 5,
@@ -69,7 +69,7 @@ fn what_is_counted_is_what_the_document_says() {
 }
 
 #[test]
-fn a_document_reads_back_whatever_is_in_it() {
+fn any_v2_document_round_trips() {
     let mut cluster = one_member(Version::new(3, 7, 0));
     for id in 1..=3 {
         let peer_urls = vec![
@@ -177,7 +177,7 @@ const ATTRIBUTES: &[u8] = b"\x08\x81\x98\xba\xa8\xc0\xc0\xa8\xf7\x9e\x01\x12\x03
 const VERSION: &[u8] = b"\x08\x84\x98\xba\xa8\xc0\xc0\xa8\xf7\x9e\x01\x12\x03PUT\x1a\n/0/version\"\x053.5.0(\x002\x008\x00H\x00P\x00X\x00`\x00h\x00p\x00x\x00\x80\x01\x00";
 
 #[test]
-fn old_entries_are_understood_bare_and_wrapped() {
+fn v2_requests_are_decoded_bare_and_wrapped() {
     let attributes = V2Request::SetAttributes {
         id: 0x9e73_7feb_b6b9_9eee,
         name: "n1".into(),
@@ -197,7 +197,7 @@ fn old_entries_are_understood_bare_and_wrapped() {
 }
 
 #[test]
-fn other_entries_are_no_old_requests_or_are_passed_over() {
+fn other_entries_are_not_decoded_as_v2_requests() {
     // A put of etcd 3.5.1.
     let put = b"\"\x08\n\x02k1\x12\x02v1\xa2\x06\x0b\x08\x85\x98\xba\xa8\xc0\xc0\xa8\xf7\x9e\x01";
     assert_eq!(decode_v2_request(put), None);

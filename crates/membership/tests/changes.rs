@@ -58,7 +58,7 @@ fn update(member: &Member) -> ConfChange {
 }
 
 #[test]
-fn a_members_life() {
+fn conf_changes_add_promote_update_and_remove_a_member() {
     let mut cluster = three();
     let learner = Member {
         is_learner: true,
@@ -116,7 +116,7 @@ fn a_members_life() {
 }
 
 #[test]
-fn refusals_change_nothing() {
+fn refused_conf_changes_change_nothing() {
     let mut cluster = three();
     let learner = |id| Member {
         is_learner: true,
@@ -227,7 +227,7 @@ fn initial_clusters_are_parsed_with_etcds_texts() {
 }
 
 #[test]
-fn a_founder_checks_its_place_in_the_list() {
+fn bootstrap_checks_the_local_member_against_the_initial_cluster() {
     let verify = |name: &str, flag: &str, advertised: &[&str]| {
         let pairs = parse_initial_cluster(flag).expect("parses");
         let advertised: Vec<String> = advertised.iter().map(|url| (*url).to_owned()).collect();
@@ -253,7 +253,7 @@ fn a_founder_checks_its_place_in_the_list() {
 }
 
 #[test]
-fn a_joiner_takes_over_the_running_clusters_ids() {
+fn a_joining_member_adopts_the_ids_of_the_running_cluster() {
     let running = three();
     let flag = "x=http://m3:2380,y=http://m1:2380,z=http://m2:2380";
     let mut local =
@@ -286,7 +286,7 @@ fn a_joiner_takes_over_the_running_clusters_ids() {
 }
 
 #[test]
-fn version_and_downgrade_are_kept() {
+fn cluster_version_and_downgrade_state_are_stored() {
     let mut cluster = three();
     cluster.set_version(Version::new(3, 7, 0));
     let downgrade = DowngradeInfo {
@@ -303,7 +303,7 @@ fn version_and_downgrade_are_kept() {
 /// Two removals may be requested on members that do not know of each other's request, and both may be committed. In
 /// etcd, the members then panic at every start.
 #[test]
-fn the_last_voter_stays() {
+fn the_last_voter_cannot_be_removed() {
     let mut cluster = three();
     let ids: Vec<u64> = cluster.members.keys().copied().collect();
     for id in &ids[..2] {

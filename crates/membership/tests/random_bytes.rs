@@ -11,7 +11,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn random_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in -1..6i32, id in 0..3u64) {
+    fn decoding_random_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200), kind in -1..6i32, id in 0..3u64) {
         // The results do not matter.
         let _ = decode_v2_request(&bytes);
         let _ = v2store::decode(&bytes);
@@ -27,7 +27,7 @@ proptest! {
     }
 
     #[test]
-    fn random_text(text in "[a-c0-9=,:/.@\\[\\] é]{0,40}") {
+    fn parsing_random_text_never_panics(text in "[a-c0-9=,:/.@\\[\\] é]{0,40}") {
         let _ = text.parse::<Version>();
         if let Ok(pairs) = parse_initial_cluster(&text) {
             let _ = Cluster::from_initial_cluster("t", &pairs);
@@ -35,7 +35,7 @@ proptest! {
     }
 
     #[test]
-    fn members_read_back(id in any::<u64>(), peer_urls in proptest::collection::vec(".{0,12}", 0..3),
+    fn random_members_round_trip(id in any::<u64>(), peer_urls in proptest::collection::vec(".{0,12}", 0..3),
                          is_learner in any::<bool>(), name in ".{0,12}", client_urls in proptest::collection::vec(".{0,12}", 0..3)) {
         let member = Member { id, peer_urls, is_learner, name, client_urls };
         let json = member.to_json();

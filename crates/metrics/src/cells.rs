@@ -385,7 +385,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_on_a_bound_belongs_below_it() {
+    fn a_value_equal_to_a_bucket_bound_counts_in_that_bucket() {
         let histogram = Histogram::seconds(1_000, 14);
         for micros in [0, 999, 1_000, 1_001, 2_000, 2_001, 8_192_000, 8_192_001] {
             histogram.observe(Duration::from_micros(micros));
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_are_those_of_the_original_to_the_last_digit() {
+    fn histogram_bounds_equal_etcds_exactly() {
         // Go computes the bounds by repeatedly doubling the first one.
         for (histogram, first, count) in [
             (Histogram::seconds(100, 20), 0.0001, 20),
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_bounds_are_a_list() {
+    fn default_histogram_bounds_are_those_of_prometheus() {
         let histogram = Histogram::default_seconds();
         for millis in [5, 6, 10_000, 10_001] {
             histogram.observe(Duration::from_millis(millis));
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn milliseconds_are_whole() {
+    fn millisecond_histograms_truncate_to_whole_milliseconds() {
         let histogram = Histogram::milliseconds(500, 14);
         histogram.observe(Duration::from_micros(900));
         histogram.observe(Duration::from_micros(1_900));
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn a_label_that_clients_choose_has_a_limit() {
+    fn client_supplied_label_values_are_limited() {
         let labelled: LabelMap<ShardedCounter> = LabelMap::new(2);
         for value in ["3.7", "3.5", "3.7", "x", "y"] {
             labelled.get_or_create(value).inc();

@@ -296,7 +296,7 @@ mod tests {
     };
 
     #[test]
-    fn families_come_by_name_and_samples_by_their_labels() {
+    fn families_are_sorted_by_name_and_samples_by_labels() {
         let mut page = MetricFamilies::new();
         let histogram = Histogram::seconds(1_000, 2);
         histogram.observe(Duration::from_micros(1_500));

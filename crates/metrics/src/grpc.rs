@@ -339,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_method_is_found_by_its_path_and_by_no_other() {
+    fn a_method_is_found_only_by_its_exact_path() {
         let calls = GrpcMetrics::default();
         for path in ["/etcdserverpb.KV/Put", "/v3electionpb.Election/Observe"] {
             let found = calls.find(path).and_then(|number| calls.get(number));
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_added_last_is_shown_once_it_is_used() {
+    fn a_late_service_appears_after_its_first_call() {
         let calls = GrpcMetrics::default();
         let text = |calls: &GrpcMetrics| {
             let mut page = MetricFamilies::new();

@@ -158,7 +158,7 @@ mod tests {
     use crate::exposition::Family;
 
     #[test]
-    fn a_family_is_a_message_after_its_length() {
+    fn a_protobuf_family_is_length_delimited() {
         let family = Family {
             name: "n",
             help: "h",

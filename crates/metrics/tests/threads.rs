@@ -5,7 +5,7 @@ use std::time::Duration;
 use ferrite_metrics::{Histogram, LabelMap, ShardedCounter};
 
 #[test]
-fn what_many_threads_count_adds_up() {
+fn counts_from_many_threads_add_up() {
     let sharded = ShardedCounter::default();
     let histogram = Histogram::sharded_seconds(1_000, 14);
     let labelled: LabelMap<ShardedCounter> = LabelMap::new(3);

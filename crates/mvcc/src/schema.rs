@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn buckets_stand_in_file_order() {
+    fn buckets_are_listed_in_file_order() {
         let names: Vec<_> = Bucket::ALL.iter().map(|b| b.name()).collect();
         assert!(names.is_sorted());
         let mut slots: Vec<_> = Bucket::ALL.iter().map(|b| b.slot()).collect();

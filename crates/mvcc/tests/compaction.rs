@@ -27,7 +27,7 @@ fn stored(member: &Member) -> Vec<(i64, i64, bool)> {
 
 /// KV-26: the revisions at which a compaction is allowed.
 #[test]
-fn compaction_bounds() {
+fn compacted_and_future_revisions_cannot_be_compacted() {
     let mut m = Member::new();
     m.put("a", "1");
     assert_eq!(m.store.compact_revision(), -1);
@@ -305,7 +305,7 @@ fn large_values_are_hashed_in_several_steps() {
 
 /// The first compaction may be at revision 0. HashKV(0) then returns the hash of an empty store.
 #[test]
-fn a_compaction_at_zero_keeps_a_hash_of_nothing() {
+fn a_compaction_at_revision_zero_keeps_the_empty_hash() {
     let mut m = Member::new();
     m.put("a", "1");
     m.store.compact(0).unwrap();
@@ -317,7 +317,7 @@ fn a_compaction_at_zero_keeps_a_hash_of_nothing() {
 
 /// A raft snapshot replaces everything in one step.
 #[test]
-fn a_snapshot_is_installed() {
+fn an_installed_snapshot_replaces_the_store() {
     let mut other = Member::new();
     for i in 0..50 {
         other.put(&format!("k{}", i % 7), &i.to_string());
@@ -357,7 +357,7 @@ fn a_snapshot_is_installed() {
 
 /// Damage is reported and never causes a panic.
 #[test]
-fn damage_is_named() {
+fn damaged_records_are_reported_on_restore() {
     let mut m = Member::new();
     m.put("a", "1");
     m.put("b", "1");
@@ -424,7 +424,7 @@ fn an_abandoned_transaction_is_never_committed() {
 
 /// History is returned in batches that never split a revision.
 #[test]
-fn history_is_cut_between_revisions() {
+fn history_batches_end_between_revisions() {
     let mut m = Member::new();
     for i in 0..5 {
         let mut txn = m.store.write();

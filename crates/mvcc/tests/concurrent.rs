@@ -89,7 +89,7 @@ fn readers_see_whole_transactions() {
 }
 
 #[test]
-fn a_hash_belongs_to_its_revision() {
+fn a_hash_during_writes_matches_its_revision() {
     let mut leases = TestLeases::default();
     let backend = Backend::new(Arc::new(MemFile::new()));
     let store = Store::restore(backend, &mut leases, RestoreOptions::default()).expect("empty");
@@ -208,7 +208,7 @@ fn two_ranges(store: &Store) {
 
 /// Changes stay visible to readers while they are committed.
 #[test]
-fn commits_hide_nothing() {
+fn changes_stay_visible_during_a_commit() {
     let mut leases = TestLeases::default();
     let mut file = MemFile::new();
     let backend = Backend::new(Arc::new(file.clone()));
@@ -287,7 +287,7 @@ impl FileView for Meddling {
 /// A compaction may overtake a read between two slices. The read is then refused or, for the current revision,
 /// started again. It never returns a mixture.
 #[test]
-fn a_read_overtaken_by_a_compaction_never_mixes() {
+fn a_read_during_a_compaction_is_consistent_or_refused() {
     let mut m = common::Member::new();
     let set_all = |store: &Store, value: &[u8]| {
         let mut leases = TestLeases::default();

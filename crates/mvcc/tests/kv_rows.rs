@@ -93,7 +93,7 @@ fn apply(m: &mut Member, request: &TxnRequest) -> Result<TxnResponse, RequestErr
 }
 
 #[test]
-fn kv01_ranges() {
+fn kv01_ranges_select_the_keys_of_their_interval() {
     let m = member();
     for (key, end, expected) in [
         ("a", "", "a"),
@@ -111,7 +111,7 @@ fn kv01_ranges() {
 }
 
 #[test]
-fn kv01_02_14_18_checks() {
+fn kv01_02_14_18_invalid_requests_are_refused() {
     use RequestError::*;
     assert_eq!(kv::check_range(&range("", "")), Err(EmptyKey));
     let sorted = |sort_order, sort_target| RangeRequest {
@@ -154,7 +154,7 @@ fn kv01_02_14_18_checks() {
 
 /// KV-17, KB-24: nested transactions may use what their parent leaves of the limit.
 #[test]
-fn kv17_limits() {
+fn kv17_transaction_operations_are_limited() {
     let flat = |n: usize| {
         txn(
             (0..n)
@@ -190,7 +190,7 @@ fn kv17_limits() {
 
 /// KV-19: duplicate keys, including those that etcd does not detect.
 #[test]
-fn kv19_duplicates() {
+fn kv19_duplicate_keys_in_a_transaction_are_refused() {
     let refused = [
         vec![put_op("a"), put_op("a")],
         vec![put_op("b"), delete_op("a", "c")],
@@ -248,7 +248,7 @@ fn kv19_duplicates() {
 }
 
 #[test]
-fn kv03_04_05_06_39_limits_filters_orders() {
+fn kv03_04_05_06_39_ranges_are_limited_filtered_and_sorted() {
     let m = member(); // a: mod 7, create 2, version 2; b: 3; c: 4
     let all = range("\0", "\0");
     let table = [
@@ -386,7 +386,7 @@ fn kv03_04_05_06_39_limits_filters_orders() {
 }
 
 #[test]
-fn kv07_08_revisions() {
+fn kv07_08_ranges_read_past_revisions() {
     let m = member();
     let at = |revision| RangeRequest {
         revision,
@@ -430,7 +430,7 @@ fn kv09_keys_only_comes_from_the_index() {
 }
 
 #[test]
-fn kv14_15_puts_and_leases() {
+fn kv14_15_puts_keep_or_change_values_and_leases() {
     let mut m = Member::new();
     m.leases.granted.extend([1, 2]);
     let apply = |m: &mut Member, request: &PutRequest| {
@@ -533,7 +533,7 @@ fn kb23_restart_attaches_to_existing_leases_only() {
 }
 
 #[test]
-fn kv16_deletions() {
+fn kv16_deletes_remove_and_return_their_keys() {
     let mut m = member();
     let (nothing, changes) = kv::apply_delete_range(
         &m.store,
@@ -571,7 +571,7 @@ fn kv16_deletions() {
 
 /// KV-20, KV-38.
 #[test]
-fn kv20_38_compares() {
+fn kv20_38_compares_evaluate_every_target() {
     let mut m = member(); // a: value 4, version 2, create 2, mod 7; d gone
     type Row = (
         &'static str,
@@ -632,7 +632,7 @@ fn kv20_38_compares() {
 
 /// KV-21, KV-36: all compares and checks use the state before the transaction.
 #[test]
-fn kv21_36_checks_see_the_state_before() {
+fn kv21_36_compares_see_the_state_before_the_transaction() {
     let mut m = member();
     let ignore = PutRequest {
         ignore_value: true,
@@ -693,7 +693,7 @@ fn kv21_36_checks_see_the_state_before() {
 
 /// KV-22: revisions in headers and events.
 #[test]
-fn kv22_revisions() {
+fn kv22_a_transaction_takes_at_most_one_revision() {
     let mut m = member();
     let request = txn(
         vec![
@@ -733,7 +733,7 @@ fn kv22_revisions() {
 
 /// KV-23, KB-13: explicit revisions in a txn.
 #[test]
-fn kv23_kb13_revisions_in_a_txn() {
+fn kv23_kb13_explicit_revisions_in_a_transaction_are_checked() {
     let at = |revision| {
         op(Request::RequestRange(RangeRequest {
             revision,
@@ -792,7 +792,7 @@ fn kv23_kb13_revisions_in_a_txn() {
 
 /// KV-24.
 #[test]
-fn kv24_what_needs_no_log() {
+fn kv24_read_only_transactions_need_no_log_entry() {
     let get = |serializable| {
         op(Request::RequestRange(RangeRequest {
             serializable,
@@ -822,7 +822,7 @@ fn kv24_what_needs_no_log() {
 
 /// KV-25: the response to a skipped range contains only a header.
 #[test]
-fn kv25_skipped_ranges() {
+fn kv25_a_skipped_range_returns_only_a_header() {
     let mut m = member();
     let request = txn(
         vec![put_op("p"), op(Request::RequestRange(range("a", "z")))],
@@ -838,7 +838,7 @@ fn kv25_skipped_ranges() {
 
 /// KV-29, KB-24: the size includes nested transactions.
 #[test]
-fn kv29_costs() {
+fn kv29_quota_costs_include_nested_transactions() {
     assert_eq!(kv::put_cost(&put("ab", "cde")), 261);
     assert_eq!(kv::LEASE_GRANT_COST, 64);
     let request = txn(
@@ -854,7 +854,7 @@ fn kv29_costs() {
 
 /// KV-12: a chunk of a streamed range indicates whether there are more keys, without counting them.
 #[test]
-fn kv12_chunks() {
+fn kv12_a_chunk_reports_more_keys_without_counting_them() {
     let m = member();
     let request = RangeRequest {
         limit: 1,
@@ -882,7 +882,7 @@ fn kv12_chunks() {
 
 /// DK-13: the stored bytes.
 #[test]
-fn dk13_stored_bytes() {
+fn dk13_stored_records_have_etcds_bytes() {
     use ferrite_mvcc::schema::{Bucket, BucketKey, Revision};
     let mut m = Member::new();
     m.leases.granted.insert(300);

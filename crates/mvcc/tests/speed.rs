@@ -22,7 +22,7 @@ fn resident() -> u64 {
 
 #[test]
 #[ignore = "figures only, takes a while"]
-fn figures() {
+fn print_store_throughput() {
     let mut report = String::new();
     let value = [b'v'; 256];
     let mut m = Member::with(RestoreOptions {

@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_and_ports_are_taken_apart_as_go_does_it() {
+    fn host_and_port_are_split_as_in_go() {
         assert_eq!(split_host_port("a:1"), Some(("a", "1")));
         assert_eq!(split_host_port("[::1]:1"), Some(("::1", "1")));
         assert_eq!(split_host_port(":1"), Some(("", "1")));

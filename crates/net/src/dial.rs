@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn families_take_turns() {
+    fn address_families_are_dialled_alternately() {
         let parse = |text: &str| -> Vec<SocketAddr> {
             text.split(' ').map(|one| one.parse().unwrap()).collect()
         };

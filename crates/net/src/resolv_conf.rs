@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn without_servers_those_of_this_machine_are_queried() {
+    fn without_name_servers_localhost_is_queried() {
         for text in ["", "search a.example\n", "nameserver\n"] {
             assert_eq!(servers(text), ["127.0.0.1:53", "[::1]:53"], "{text:?}");
         }

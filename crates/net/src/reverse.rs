@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_in_the_file_of_hosts_counts() {
+    fn every_name_in_the_hosts_file_is_returned() {
         let hosts =
             "127.0.0.1 localhost\n10.0.0.1 m1.example m1 # first\n#10.0.0.1 old\n10.0.0.1\tetcd\n";
         let names = |address: &str| listed(hosts, address.parse().expect("an address"));
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_asked_for_backwards() {
+    fn reverse_lookups_use_arpa_names() {
         let name = |address: &str| pointer(address.parse().expect("an address"));
         assert_eq!(name("10.1.2.3"), "3.2.1.10.in-addr.arpa");
         assert_eq!(

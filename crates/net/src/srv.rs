@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lower_priorities_come_first_and_heavier_ones_more_often() {
+    fn srv_records_are_ordered_by_priority_and_weight() {
         let record = |target: &str, priority, weight| Record {
             target: target.to_owned(),
             port: 1,

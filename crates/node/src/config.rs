@@ -281,7 +281,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn buffers_shrink_with_the_limit_and_leave_most_of_it() {
+    fn buffer_sizes_shrink_with_the_memory_limit() {
         let roomy = Budget::of(None);
         assert_eq!(roomy.cache_bytes, Budget::CACHE_MAX);
         for limit in [64_u64 << 20, 256 << 20, 1 << 30] {

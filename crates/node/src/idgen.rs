@@ -98,7 +98,7 @@ mod tests {
     use ferrite_proto::etcdserverpb::InternalRaftRequest;
 
     #[test]
-    fn ids_carry_member_and_time_and_never_repeat() {
+    fn request_ids_contain_member_and_time_and_never_repeat() {
         let ids = IdGenerator::new(0x9772_fa93_5aee_2fcb, 0x12_3456_789a, None, 7);
         let first = ids.next();
         assert_eq!(first >> 48, 0x2fcb);
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_set_back_gives_no_id_out_again() {
+    fn request_ids_do_not_repeat_after_the_clock_is_set_back() {
         const MEMBER: u64 = 0x2fcb;
         const MS: u64 = 1_000_000;
         let before = IdGenerator::new(MEMBER, MS, None, 0);

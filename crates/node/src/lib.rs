@@ -1021,7 +1021,7 @@ mod tests {
 
     /// BG-07.
     #[test]
-    fn members_are_dialled_for_a_second_and_an_election_timeout() {
+    fn the_peer_dial_timeout_is_a_second_plus_an_election_timeout() {
         let mut config = config::tests::alone(std::path::Path::new("/nonexistent"));
         let limit = |config: &Config| peer_config(config, &1, 2).dial_timeout;
         assert_eq!(limit(&config), Duration::from_secs(2));

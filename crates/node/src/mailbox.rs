@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_calls_submit_together_arrives_together_and_what_does_not_fit_is_refused() {
+    fn submissions_are_batched_and_overflow_is_refused() {
         served(async |queue, refused| {
             for item in [1, 2, 3] {
                 assert_eq!(submit(queue, item), Ok(()));
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_of_another_thread_reach_their_calls() {
+    fn replies_from_another_thread_reach_their_calls() {
         served(async |_, _| {
             let (replies, calls): (Vec<_>, Vec<_>) = (0..10).map(|_| Reply::channel()).unzip();
             let thread = std::thread::spawn(move || {
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_counter_everything_goes_at_once() {
+    fn without_a_mailbox_submissions_and_replies_are_immediate() {
         let queue = Queue::new(1);
         assert_eq!(submit(&queue, 1), Ok(()));
         assert_eq!(submit(&queue, 2), Err(2));

@@ -269,7 +269,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_full_queue_hands_the_item_back_and_a_completion_still_fits() {
+    fn a_full_queue_returns_the_item_and_still_accepts_completions() {
         let queue = Queue::new(2);
         assert_eq!(queue.try_push(1), Ok(()));
         assert_eq!(queue.try_push(2), Ok(()));
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_queue_delivers_what_waited_and_then_says_so() {
+    fn a_closed_queue_drains_and_then_reports_the_close() {
         let queue = Queue::new(8);
         queue.push(1);
         queue.close();
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_on_can_be_seen() {
+    fn a_queue_reports_its_load() {
         let queue = Queue::new(8);
         let mut out = VecDeque::new();
         queue.push_all([1, 2]);
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_ends_the_wait_and_a_push_ends_it_sooner() {
+    fn a_receive_ends_at_its_deadline_or_on_a_push() {
         let queue: Queue<u32> = Queue::new(8);
         let mut out = VecDeque::new();
         let soon = Instant::now() + Duration::from_millis(20);

@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_learner_of_whom_nothing_is_known_is_not_ready() {
+    fn a_learner_without_progress_is_not_ready() {
         assert!(is_ready(Some(&9), Some(&10)));
         assert!(!is_ready(Some(&8), Some(&10)));
         assert!(!is_ready(None, Some(&10)));

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_held_back_only_if_no_leader_was_known_all_the_while() {
+    fn leaderless_time_restarts_when_a_leader_is_known() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let status = Status::default();

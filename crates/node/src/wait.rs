@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reader_is_freed_exactly_when_its_index_is_applied() {
+    fn a_reader_wakes_exactly_when_its_index_is_applied() {
         let applied = AppliedIndex::new(5);
         assert_eq!(applied.wait(5, 'a'), Some('a'));
         assert_eq!(applied.wait(7, 'b'), None);
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_reaches_only_its_waiter() {
+    fn a_result_reaches_only_its_waiter() {
         let waiters: Waiters<u32> = Waiters::default();
         let mut one = waiters.register(1);
         let mut two = waiters.register(2);

@@ -110,7 +110,7 @@ async fn left_after_a_change(checkpoints: bool) -> i64 {
 
 /// LE-10: only with the feature gate do checkpoints preserve the remaining TTL.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_remaining_time_of_a_lease_survives_its_leader_only_with_the_gate() {
+async fn remaining_lease_time_survives_a_leader_change_only_with_checkpoints() {
     let (with, without) = tokio::join!(left_after_a_change(true), left_after_a_change(false));
     // There are at most two seconds between two checkpoints. The tolerance is for slow machines.
     assert!(with <= TTL - 2, "{with} s are left with checkpoints");
@@ -118,7 +118,7 @@ async fn the_remaining_time_of_a_lease_survives_its_leader_only_with_the_gate() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn storage_follows_and_a_defragmentation_of_nothing_is_harmless() {
+async fn the_storage_version_is_set_and_an_empty_database_can_be_defragmented() {
     let folder = tempfile::tempdir().expect("a folder");
     let running = start(&config(folder.path(), false)).await;
     let deadline = Instant::now() + Duration::from_secs(30);
@@ -183,7 +183,7 @@ async fn a_data_directory_of_a_newer_version_is_refused_by_name() {
 /// LE-08: checks for expired leases are half a second apart, revoke at most 500 leases each, and at most 16 at
 /// once.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_over_is_revoked_in_passes_with_a_limit() {
+async fn expired_leases_are_revoked_in_limited_passes() {
     const LEASES: i64 = 1_300;
     const AT_ONCE: usize = 100;
     let folder = tempfile::tempdir().expect("a folder");
@@ -232,7 +232,7 @@ async fn what_is_over_is_revoked_in_passes_with_a_limit() {
 
 /// DK-18: a `.snap` file is written when more entries than `--snapshot-count` were applied since the last one.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_is_taken_when_more_than_its_number_of_entries_was_applied() {
+async fn a_snapshot_is_taken_after_snapshot_count_entries() {
     const COUNT: u64 = 40;
     let folder = tempfile::tempdir().expect("a folder");
     let mut config = config(folder.path(), false);
@@ -305,7 +305,7 @@ async fn a_snapshot_is_taken_when_more_than_its_number_of_entries_was_applied() 
 /// FL-072: a downgrade ends at the first check after every member has the target version. The flag sets the
 /// interval.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_downgrade_is_looked_at_as_often_as_the_flag_says() {
+async fn the_downgrade_check_follows_its_interval_flag() {
     const INTERVAL: Duration = Duration::from_millis(600);
     let folder = tempfile::tempdir().expect("a folder");
     let mut config = config(folder.path(), false);
@@ -341,7 +341,7 @@ async fn a_downgrade_is_looked_at_as_often_as_the_flag_says() {
 
 /// BG-01: the storage version is checked every four seconds.
 #[tokio::test(flavor = "multi_thread")]
-async fn versions_are_looked_at_every_four_seconds() {
+async fn versions_are_checked_every_four_seconds() {
     let folder = tempfile::tempdir().expect("a folder");
     let running = start(&config(folder.path(), false)).await;
     let node = &running.node;

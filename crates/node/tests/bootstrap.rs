@@ -43,7 +43,7 @@ fn empty(seed: u64) -> MemFs {
 /// After a power failure at any operation, the next start knows all members: from the log or, without one, from the
 /// discovery service.
 #[test]
-fn members_that_met_elsewhere_are_in_the_log_as_soon_as_there_is_one() {
+fn discovered_members_are_in_the_log_from_its_creation() {
     let wal_dir = config(MET).wal_dir();
     let (mut without, mut with) = (0, 0);
     for seed in 1..=8 {

@@ -64,7 +64,7 @@ fn filled_on(disk: &Disk, path: &Path) -> Engine {
 }
 
 #[test]
-fn what_is_written_meanwhile_is_in_both_files() {
+fn writes_during_a_defragmentation_reach_both_files() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("db");
     let disk = Disk::real();
@@ -217,7 +217,7 @@ fn an_abandoned_copy_is_deleted_and_one_left_by_a_crash_does_no_harm() {
 
 /// If the newer meta page is damaged, the older one applies. It must not describe an incomplete copy.
 #[test]
-fn either_header_of_a_new_file_names_all_of_it() {
+fn both_meta_pages_of_a_new_file_describe_the_complete_copy() {
     const PAGE_BYTES: u64 = 4096;
     for header in 0..2 {
         let folder = tempfile::tempdir().expect("a folder");

@@ -119,7 +119,7 @@ fn a_member_joins_with_an_empty_directory_only_if_it_has_not_been_started() {
 
 /// Logs of etcd up to 3.5 contain requests of the version-2 API. Two kinds are applied, the others are ignored.
 #[test]
-fn old_requests_are_taken_and_unreadable_entries_are_damage() {
+fn v2_requests_are_accepted_and_unreadable_entries_refuse_the_start() {
     let disk = disk();
     let recovered = recover_on(&disk, &config(), None).expect("a new member");
     let mut applier = recovered.applier;

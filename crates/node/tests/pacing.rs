@@ -145,7 +145,7 @@ fn tiny(waiting_max: u64, now: Instant) -> (FairQueue<&'static str>, Slot) {
 }
 
 #[test]
-fn too_much_waiting_refuses_the_flood_and_not_the_newcomer() {
+fn a_full_queue_refuses_the_flooding_client_and_not_a_new_one() {
     let now = Instant::now();
     let (mut queue, _slot) = tiny(200, now);
     for (connection, caller) in [(1, "second"), (1, "third"), (2, "newcomer")] {

@@ -187,7 +187,7 @@ fn is_there(fs: &MemFs, path: &Path) -> bool {
 /// DK-29, LG-07: the log has a record of a received database that is not installed yet. A start installs the file,
 /// or names it in an error if it is missing.
 #[test]
-fn the_database_that_a_record_names_takes_its_place_or_is_missed_by_name() {
+fn a_start_installs_the_recorded_snapshot_database_or_reports_it_missing() {
     let (fs, disk) = disk(1);
     let config = config();
     let founded = recover_on(&disk, &config, None).expect("a member");
@@ -231,7 +231,7 @@ fn the_database_that_a_record_names_takes_its_place_or_is_missed_by_name() {
 
 /// ME-05: the state that the metric for a snapshot installation shows.
 #[test]
-fn a_member_is_installing_from_the_snapshot_until_the_state_is_read_from_it() {
+fn a_member_reports_installing_until_the_snapshot_is_loaded() {
     let (_fs, disk) = disk(1);
     let config = config();
     let recovered = recover_on(&disk, &config, None).expect("a member");

@@ -71,7 +71,7 @@ fn applied(effects: &Effects<()>) -> Vec<Bytes> {
 }
 
 #[test]
-fn a_leader_takes_a_proposal_of_its_own_term_only() {
+fn a_leader_accepts_a_term_bound_proposal_only_in_that_term() {
     let mut stage = stage(vec![1]);
     let early = settle(&mut stage, propose(0, 1));
     assert_eq!(early.dropped, [1], "nobody leads");
@@ -96,7 +96,7 @@ fn a_leader_takes_a_proposal_of_its_own_term_only() {
 }
 
 #[test]
-fn without_a_leader_it_is_neither_held_nor_forwarded() {
+fn a_term_bound_proposal_is_dropped_without_a_leader() {
     let mut stage = stage(vec![1, 2, 3]);
     let effects = settle(&mut stage, propose(0, 1));
     assert_eq!(effects.dropped, [1]);

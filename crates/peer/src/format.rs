@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spelled_as_go_spells_them() {
+    fn values_are_formatted_as_in_go() {
         let t = UNIX_EPOCH + Duration::new(1_709_210_096, 120_000_000);
         assert_eq!(rfc3339(t), "2024-02-29T12:34:56.12Z");
         assert_eq!(parse_hex("8e9E05"), Some(0x8e9e05));

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_hold_in_count_and_bytes_and_heartbeats_overtake() {
+    fn the_queue_limits_count_and_bytes_and_sends_heartbeats_first() {
         let mut lanes = Lanes::new(3, 1000);
         assert!(
             lanes.push(message(MessageType::MsgApp, 5000)).is_ok(),

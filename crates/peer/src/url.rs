@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn rotates_once_per_failed_url() {
+    fn the_url_picker_rotates_once_per_failed_url() {
         let urls = parse_all(&[
             "http://a:1".into(),
             "ftp://x".into(),

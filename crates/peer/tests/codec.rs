@@ -84,7 +84,7 @@ fn an_empty_snapshot_field_is_none() {
 }
 
 #[test]
-fn msgapp_literal_bytes_full_then_short() {
+fn msgapp_frames_have_etcds_full_and_short_encodings() {
     let mut encoder = MsgAppEncoder::default();
     let mut out = BytesMut::new();
     encoder.encode(&append(5, 4, 7, &[b"ab"], 6), &mut out);
@@ -117,7 +117,7 @@ fn msgapp_literal_bytes_full_then_short() {
 }
 
 #[test]
-fn large_entries_are_sent_from_where_they_are() {
+fn large_entries_are_sent_without_a_copy() {
     let large = vec![7; 1 << 20];
     let msgs = [
         append(5, 5, 7, &[b"a"], 7),
@@ -139,7 +139,7 @@ fn large_entries_are_sent_from_where_they_are() {
 }
 
 #[test]
-fn the_long_form_always_is_read_too() {
+fn a_stream_of_only_full_msgapp_frames_is_decoded() {
     let msgs = [
         append(3, 3, 1, &[b"x"], 1),
         append(3, 3, 2, &[b"y"], 2),
@@ -200,7 +200,7 @@ fn random_messages(rng: &mut Rng) -> Vec<Message> {
 }
 
 #[test]
-fn round_trips_in_any_pieces() {
+fn messages_round_trip_at_any_chunk_boundary() {
     for seed in 0..300 {
         let mut rng = Rng(seed);
         let msgs = random_messages(&mut rng);
@@ -313,7 +313,7 @@ fn announced_lengths_are_limited_and_reserve_nothing() {
 }
 
 #[test]
-fn a_snapshot_head_leaves_the_database_behind() {
+fn decoding_a_snapshot_header_does_not_consume_the_database() {
     let msg = Message {
         msg_type: MessageType::MsgSnap as i32,
         snapshot: Some(Snapshot {

@@ -59,7 +59,7 @@ fn framed(msg: &Message) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn statuses_and_bodies() {
+async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
     let a = Member::start(0xab).await;
     a.node.removed.lock().push(0xdead);
     let refused = ["incompatible version\n", "cluster ID mismatch\n"];
@@ -351,7 +351,7 @@ async fn idle_and_slow_connections_are_closed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_that_takes_nothing_loses_its_stream() {
+async fn a_stalled_reader_loses_its_stream() {
     use tokio::io::AsyncWriteExt;
     record_logs();
     let options = Options {

@@ -112,7 +112,7 @@ fn three_members_exchange_messages_over_streams() {
 }
 
 #[test]
-fn a_lost_peer_is_named_at_once_and_again_until_it_returns() {
+fn a_lost_peer_is_logged_at_once_and_repeatedly_until_it_returns() {
     multi().block_on(async {
         let (a, b) = (Member::start(0xb1).await, Member::start(0xb2).await);
         a.knows(&b);
@@ -283,7 +283,7 @@ fn big_appends_do_not_starve_heartbeats() {
 }
 
 #[test]
-fn a_full_queue_drops_and_reports() {
+fn a_full_queue_drops_messages_and_reports_the_peer_unreachable() {
     multi().block_on(async {
         let a = Member::start(0xe1).await;
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
@@ -312,7 +312,7 @@ fn a_full_queue_drops_and_reports() {
 }
 
 #[test]
-fn a_removed_member_is_told_and_its_messages_are_dropped() {
+fn a_removed_member_is_notified_and_its_messages_are_dropped() {
     multi().block_on(async {
         let (a, b) = (Member::start(0xf1).await, Member::start(0xf2).await);
         a.node.removed.lock().push(0xf2);
@@ -340,7 +340,7 @@ fn a_removed_member_is_told_and_its_messages_are_dropped() {
 
 /// A wrong member may answer at a URL of the cluster. Its refusal does not mean that the sender was removed.
 #[test]
-fn a_member_that_reaches_the_wrong_one_is_not_removed() {
+fn a_member_that_reaches_the_wrong_peer_is_not_treated_as_removed() {
     multi().block_on(async {
         let (a, b) = (Member::start(0xf3).await, Member::start(0xf4).await);
         let told = |member: &Member| {

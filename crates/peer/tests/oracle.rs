@@ -162,7 +162,7 @@ fn follower(me: u64) -> impl Fn(&Message) -> Vec<Message> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn go_etcd_and_our_transport_form_a_cluster() {
+async fn etcd_and_ferrites_transport_form_a_cluster() {
     let Some(dir) = oracle() else { return };
     let pair = Pair::start(dir, &[]).await;
     let (member, their_id, our_id) = (&pair.ours, pair.their_id, pair.ours.id);
@@ -267,7 +267,7 @@ async fn go_etcd_and_our_transport_form_a_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn databases_travel_in_both_directions() {
+async fn snapshots_are_exchanged_with_etcd_in_both_directions() {
     let Some(dir) = oracle() else { return };
     let pair = Pair::start(dir, &["--snapshot-count", "5"]).await;
     let (node, our_id) = (&pair.ours.node, pair.ours.id);

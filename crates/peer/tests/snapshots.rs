@@ -56,7 +56,7 @@ fn read(member: &Member, name: &str) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn several_megabytes_both_ways() {
+async fn large_snapshots_are_transferred_in_both_directions() {
     let (a, b) = (Member::start(1).await, Member::start(2).await);
     a.knows(&b);
     b.knows(&a);
@@ -104,7 +104,7 @@ async fn several_megabytes_both_ways() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_cut_off_or_refused_is_reported_and_leaves_nothing() {
+async fn a_truncated_or_refused_snapshot_is_reported_and_leaves_no_file() {
     record_logs();
     let a = Member::start(1).await;
     let b = Member::start(2).await;
@@ -225,7 +225,7 @@ async fn what_is_cut_off_or_refused_is_reported_and_leaves_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sender_that_dies_or_stalls_leaves_nothing() {
+async fn a_dead_or_stalled_sender_leaves_no_file() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let options = Options {
         read_timeout: Duration::from_millis(500),
@@ -280,7 +280,7 @@ async fn a_sender_that_dies_or_stalls_leaves_nothing() {
 
 /// KB-12: two members send a database to the same member at the same time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_at_once_are_handed_on_one_after_the_other() {
+async fn concurrent_snapshots_are_delivered_one_at_a_time() {
     let (a, c, b) = (
         Member::start(1).await,
         Member::start(3).await,

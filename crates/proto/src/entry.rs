@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_parts_are_the_encoded_entry() {
+    fn header_and_payload_together_equal_the_encoded_entry() {
         for (term, index, bytes) in [(0, 0, 1), (3, 500, 70_000), (u64::MAX, 1, 127)] {
             let entry = Entry {
                 entry_type: i32::from(term == 3),

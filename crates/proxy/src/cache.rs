@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_forgets_what_it_concerns_and_nothing_else() {
+    fn a_write_invalidates_only_overlapping_cache_entries() {
         let ranges = [
             range("a", ""),
             range("b", ""),
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_true_at_a_revision_stays_until_that_is_compacted() {
+    fn a_response_for_a_past_revision_is_cached_until_compaction() {
         let mut cache = Cache::default();
         let at = |revision| pb::RangeRequest {
             revision,
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_a_write_overtook_is_not_kept() {
+    fn a_response_overtaken_by_a_write_is_not_cached() {
         let mut cache = Cache::default();
         let at = |revision| pb::RangeResponse {
             header: Some(pb::ResponseHeader {
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_unused_goes_first() {
+    fn the_least_recently_used_entry_is_evicted_first() {
         let mut cache = Cache::default();
         let at = |revision| pb::RangeRequest {
             revision,

@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_end_with_the_namespace() {
+    fn open_ranges_end_at_the_end_of_the_namespace() {
         let end = |prefix: &[u8], end: &'static [u8]| Namespace(prefix.into()).range_end(end);
         assert_eq!(end(b"a/", b"k")[..], *b"a/k");
         assert_eq!(end(b"a/", b"")[..], *b"");
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_lose_the_prefix_and_others_are_not_shown() {
+    fn responses_strip_the_prefix_and_hide_foreign_keys() {
         let names = Namespace::new("a/");
         assert_eq!(names.key(b"k")[..], *b"a/k");
         assert_eq!(names.strip(&Bytes::from_static(b"a/k"))[..], *b"k");

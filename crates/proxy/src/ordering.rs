@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_older_than_seen_before_is_asked_for_again() {
+    fn a_response_with_an_older_revision_is_retried() {
         assert_eq!(seen(&[5, 3, 4, 6]), [Ok(5), Ok(6)]);
         assert_eq!(seen(&[5, 5]), [Ok(5), Ok(5)]);
         let never = "etcdclient: no cluster members have a revision higher than the previously received revision";

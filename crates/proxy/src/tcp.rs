@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_without_weight_take_turns_and_those_that_are_down_are_left_out() {
+    fn unweighted_endpoints_rotate_and_skip_those_that_are_down() {
         let all = remotes(&[("a:1", 0, 0), ("b:1", 0, 0), ("c:1", 0, 0)]);
         let counts = picked(&all);
         assert!(
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn the_best_priority_goes_first_and_weight_gives_the_share() {
+    fn endpoints_are_chosen_by_priority_and_weight() {
         let all = remotes(&[
             ("a:1", 1, 30),
             ("b:1", 1, 10),

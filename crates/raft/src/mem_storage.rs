@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn range_and_terms_stay_known_around_the_compaction() {
+    fn index_range_and_terms_stay_known_after_a_compaction() {
         let s = storage();
         assert_eq!((s.first_index(), s.last_index(), s.bytes()), (3, 5, 15));
         assert_eq!(s.term(1), Err(StorageError::Compacted));

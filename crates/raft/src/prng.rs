@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_of_one_seed_draw_apart() {
+    fn members_with_one_seed_get_different_random_sequences() {
         for seed in 0..50 {
             let draws = |id| {
                 let mut rng = Prng::new(seed, id);

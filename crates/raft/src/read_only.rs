@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn made_up_contexts_confirm_nothing() {
+    fn unknown_read_contexts_confirm_nothing() {
         let mut reads = ReadOnly::new(ReadOnlyOption::Safe);
         reads.add(7, Message::default());
         reads.receive_ack(1, &[1, 0, 0]);

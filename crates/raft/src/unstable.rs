@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_handed_out_is_not_handed_out_again() {
+    fn unstable_entries_are_handed_out_once() {
         let mut u = unstable();
         assert_eq!(u.next_entries().len(), 3);
         u.accept_in_progress();
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_was_overtaken_does_not_count() {
+    fn a_superseded_write_does_not_mark_entries_stable() {
         let mut u = unstable();
         u.accept_in_progress();
         u.truncate_and_append(entries(6..8, 2));
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn replacing_from_before_the_offset_moves_it() {
+    fn replacing_entries_before_the_offset_moves_the_offset() {
         let mut u = unstable();
         u.accept_in_progress();
         u.truncate_and_append(entries(3..5, 2));

@@ -105,7 +105,7 @@ fn is_silent(raw: &mut RawNode<MemStorage>) {
 
 /// The leader's commit index is one that this member has acknowledged, but the member's log is shorter.
 #[test]
-fn a_member_that_lost_acknowledged_entries_is_silent_from_then_on() {
+fn a_member_that_lost_acknowledged_entries_stops_responding() {
     let mut raw = member(Config::default());
     work(&mut raw);
     // A vote response that waits for its write is withheld too.
@@ -125,7 +125,7 @@ fn a_member_that_lost_acknowledged_entries_is_silent_from_then_on() {
 }
 
 #[test]
-fn a_member_whose_committed_entries_a_leader_contradicts_is_silent_from_then_on() {
+fn a_member_whose_committed_entries_conflict_with_the_leader_stops_responding() {
     let mut raw = member(Config::default());
     work(&mut raw);
     let mut m = message(MessageType::MsgApp, 4);
@@ -187,7 +187,7 @@ fn malformed_appends_are_refused() {
 }
 
 #[test]
-fn snapshots_without_sense_are_refused_or_passed_over() {
+fn invalid_snapshots_are_refused_or_ignored() {
     let snap = |index, term, conf_state| {
         let mut m = message(MessageType::MsgSnap, 2);
         m.snapshot = Some(Snapshot {
@@ -222,7 +222,7 @@ fn snapshots_without_sense_are_refused_or_passed_over() {
 }
 
 #[test]
-fn a_leader_is_not_led_astray_by_answers() {
+fn a_leader_ignores_invalid_responses() {
     let mut raw = member(Config::default());
     elect(&mut raw);
     let mut m = message(MessageType::MsgAppResp, 2);
@@ -243,7 +243,7 @@ fn a_leader_is_not_led_astray_by_answers() {
 }
 
 #[test]
-fn undecodable_conf_changes_are_not_let_into_the_log() {
+fn undecodable_conf_changes_are_not_appended() {
     let mut raw = member(Config::default());
     elect(&mut raw);
     let last = raw.last_index();
@@ -268,7 +268,7 @@ fn undecodable_conf_changes_are_not_let_into_the_log() {
 }
 
 #[test]
-fn local_and_unknown_messages_do_not_come_from_peers() {
+fn local_and_unknown_message_types_from_peers_are_refused() {
     let mut raw = member(Config::default());
     for kind in [
         MessageType::MsgHup,
@@ -291,7 +291,7 @@ fn local_and_unknown_messages_do_not_come_from_peers() {
 }
 
 #[test]
-fn stored_state_that_does_not_fit_is_an_error() {
+fn inconsistent_stored_state_is_an_error() {
     let start = |change: fn(&mut Config, &mut MemStorage)| {
         let mut storage = MemStorage::with_conf_state(conf(&[1, 2, 3]));
         storage.append(&[entry(1, 1), entry(2, 1)]).unwrap();

@@ -20,7 +20,7 @@ fn check(paths: &[PathBuf]) {
 }
 
 #[test]
-fn our_scripts() {
+fn protocol_scripts_give_their_expected_output() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     let paths = script::scripts(&folder);
     assert!(!paths.is_empty(), "no scripts in {}", folder.display());
@@ -39,7 +39,7 @@ fn reference() -> PathBuf {
 }
 
 #[test]
-fn reference_scripts() {
+fn etcd_raft_scripts_give_their_expected_output() {
     let paths = script::scripts(&reference());
     if paths.is_empty() {
         let named = std::env::var_os("FERRITE_RAFT_SCRIPTS");
@@ -60,7 +60,7 @@ fn reference_scripts() {
 
 /// `scripts/README.md` has a row for every script of etcd-io/raft. The scripts of Ferrite in each row must exist.
 #[test]
-fn our_scripts_cover_the_ground_of_the_reference() {
+fn protocol_scripts_cover_every_etcd_raft_script() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     let table = std::fs::read_to_string(folder.join("README.md")).expect("the table is there");
     let mut theirs = Vec::new();
@@ -87,7 +87,7 @@ fn our_scripts_cover_the_ground_of_the_reference() {
 
 /// A wrong expected output must be reported.
 #[test]
-fn the_runner_notices_differences() {
+fn the_script_runner_detects_wrong_output() {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("wrong.txt");
     let text = "add-nodes 1 voters=(1) index=5\n----\nok\n\n\
                 campaign 1\n----\nINFO a log line is passed over\n\n\

@@ -361,7 +361,7 @@ async fn elections(kind: ServerKind) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn locks_are_those_of_etcd() {
+async fn locks_behave_as_in_etcd() {
     let ours = locks(ServerKind::Ferrite).await;
     if oracle().is_some() {
         assert_eq!(ours, locks(ServerKind::Etcd).await);
@@ -369,7 +369,7 @@ async fn locks_are_those_of_etcd() {
 }
 
 #[tokio::test]
-async fn elections_are_those_of_etcd() {
+async fn elections_behave_as_in_etcd() {
     let ours = elections(ServerKind::Ferrite).await;
     if oracle().is_some() {
         assert_eq!(ours, elections(ServerKind::Etcd).await);
@@ -414,7 +414,7 @@ fn keep_alive(client: &Client, id: i64, stop: Arc<AtomicBool>) -> JoinHandle<()>
 /// Fifty clients request the same lock through three members. They get it in the order of their requests, even if a
 /// holder's lease expires or a member is killed.
 #[tokio::test]
-async fn fifty_contenders_have_their_turns_in_order() {
+async fn fifty_contenders_get_the_lock_in_order() {
     const CONTENDERS: usize = 50;
     // These holders let their lease expire before the member is killed, because no lease can be renewed without a
     // leader.

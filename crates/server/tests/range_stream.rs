@@ -92,7 +92,7 @@ async fn refused(client: &Client, request: RangeRequest) -> (Code, String) {
 }
 
 #[tokio::test]
-async fn all_pieces_together_are_the_range() {
+async fn the_chunks_together_equal_the_range() {
     let cluster = Cluster::builder().start().await;
     let client = cluster.client(0);
     // Values of very different sizes. Some keys are then changed or deleted.
@@ -223,7 +223,7 @@ async fn all_pieces_together_are_the_range() {
 }
 
 #[tokio::test]
-async fn every_piece_is_of_the_revision_of_the_first() {
+async fn all_chunks_have_the_same_revision() {
     let cluster = Cluster::builder().start().await;
     let client = cluster.client(0);
     put_all(
@@ -252,7 +252,7 @@ async fn every_piece_is_of_the_revision_of_the_first() {
 }
 
 #[tokio::test]
-async fn a_compaction_ends_a_stream_whose_revision_it_takes() {
+async fn compacting_its_revision_ends_a_range_stream() {
     let cluster = Cluster::builder().start().await;
     let client = cluster.client(0);
     // Much more than the buffers between the server and a client that does not read.
@@ -292,7 +292,7 @@ async fn a_compaction_ends_a_stream_whose_revision_it_takes() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_streamed_is_refused() {
+async fn unsupported_stream_options_are_refused() {
     let cluster = Cluster::builder().start().await;
     let client = cluster.client(0);
     put_all(
@@ -441,7 +441,7 @@ impl Drop for Killed {
 }
 
 #[tokio::test]
-async fn learners_refuse_it_and_json_does_not_know_it() {
+async fn learners_and_the_json_gateway_refuse_range_streams() {
     let cluster = Cluster::builder().start().await;
     let client = cluster.client(0);
     let mut ports = Ports::default();

@@ -416,7 +416,7 @@ async fn every_kind_of_request_has_its_spans() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn spans_without_a_parents_decision_are_sampled_at_the_rate() {
+async fn root_spans_are_sampled_at_the_configured_rate() {
     let collector = Collector::default();
     let address = collector.start().await;
     let cluster = cluster(&address, 500_000).await;

@@ -366,7 +366,7 @@ async fn conversation(kind: ServerKind) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn responses_are_those_of_etcd() {
+async fn watch_responses_match_etcds() {
     let ours = conversation(ServerKind::Ferrite).await;
     assert!(ours.len() > 30, "{}", ours.len());
     if oracle().is_none() {
@@ -418,7 +418,7 @@ async fn a_deletion_at_the_compacted_revision_is_seen() {
 
 /// WA-05, WA-16, WA-17, WA-18: the behaviour of etcd 3.7.
 #[tokio::test]
-async fn progress_is_told_behind_the_events_it_covers() {
+async fn a_progress_notification_follows_the_events_it_covers() {
     let cluster = Cluster::builder()
         .members(1)
         .extra_args(&["--watch-progress-notify-interval=100ms"])
@@ -702,7 +702,7 @@ async fn ends_with_its_server(kind: ServerKind) -> Option<Code> {
 }
 
 #[tokio::test]
-async fn a_stream_ends_with_its_server_and_does_not_hold_it_up() {
+async fn open_watch_streams_do_not_delay_a_shutdown() {
     let ours = ends_with_its_server(ServerKind::Ferrite).await;
     assert_eq!(ours, Some(Code::Unavailable));
     if oracle().is_some() {
@@ -764,7 +764,7 @@ async fn etcdctl_prints(kind: ServerKind, dir: &Path) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcdctl_of_etcd_watches_our_server() {
+async fn etcds_etcdctl_watches_ferrite() {
     let Some(dir) = oracle() else { return };
     let ours = etcdctl_prints(ServerKind::Ferrite, &dir).await;
     assert_eq!(ours, etcdctl_prints(ServerKind::Etcd, &dir).await);

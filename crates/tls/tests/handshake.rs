@@ -95,7 +95,7 @@ fn why(result: Result<Option<String>, Rejected>) -> String {
 }
 
 #[tokio::test]
-async fn a_client_is_known_by_the_name_in_its_certificate() {
+async fn a_client_is_identified_by_its_certificate_name() {
     let tls_files = tls_files();
     let client = tls_files
         .pki
@@ -209,7 +209,7 @@ async fn a_refused_client_gets_etcds_reason() {
 }
 
 #[tokio::test]
-async fn only_allowed_names_get_in() {
+async fn only_allowed_names_are_accepted() {
     let tls_files = tls_files();
     let alice = tls_files
         .pki
@@ -247,7 +247,7 @@ async fn only_allowed_names_get_in() {
 }
 
 #[tokio::test]
-async fn a_members_certificate_belongs_to_its_address() {
+async fn a_peer_certificate_must_match_the_peer_address() {
     let tls_files = tls_files();
     let server = tls(&tls_files.asking());
     let home: IpAddr = "127.0.0.1".parse().expect("an address");
@@ -312,7 +312,7 @@ async fn a_members_certificate_belongs_to_its_address() {
 }
 
 #[tokio::test]
-async fn every_file_is_read_again() {
+async fn changed_certificate_files_are_reloaded() {
     let tls_files = tls_files();
     let client = tls_files.pki.issue("client", &CertParams::common_name("c"));
     let crl = tls_files.pki.revoke("crl.der", &[]);
@@ -396,7 +396,7 @@ async fn a_certificate_that_is_trusted_itself_needs_no_ca() {
 }
 
 #[tokio::test]
-async fn versions_and_suites_are_kept_to() {
+async fn configured_versions_and_cipher_suites_are_enforced() {
     let tls_files = tls_files();
     let old = TlsInfo {
         max_version: Some(Version::Tls12),
@@ -434,7 +434,7 @@ async fn versions_and_suites_are_kept_to() {
 }
 
 #[tokio::test]
-async fn what_is_no_handshake_is_named() {
+async fn invalid_handshakes_are_reported() {
     let tls_files = tls_files();
     let server = tls(&tls_files.server());
     for (bytes, wanted, silent) in [
@@ -457,7 +457,7 @@ async fn what_is_no_handshake_is_named() {
 }
 
 #[test]
-fn files_that_cannot_be_are_named_in_etcds_words() {
+fn invalid_tls_files_get_etcds_errors() {
     let tls_files = tls_files();
     let other = tls_files.pki.issue("other", &CertParams::hosts(&["x"]));
     let said = |cert: &str, key: &str| {
@@ -511,7 +511,7 @@ fn files_that_cannot_be_are_named_in_etcds_words() {
 }
 
 #[test]
-fn what_others_will_refuse_is_told_beforehand() {
+fn certificates_that_peers_would_refuse_cause_a_warning() {
     let tls_files = tls_files();
     let peer = |cert_files: &CertFiles, ca: String, hosts: &[&str]| {
         let info = TlsInfo {
@@ -620,7 +620,7 @@ async fn after_a_word(broken: bool) -> std::io::Result<usize> {
 }
 
 #[tokio::test]
-async fn a_dropped_connection_ends_and_a_broken_one_is_told_in_gos_words() {
+async fn closed_and_broken_connections_get_gos_errors() {
     assert_eq!(after_a_word(false).await.expect("an end"), 0);
     let broken = after_a_word(true).await.expect_err("a break");
     assert_eq!(broken.to_string(), "unexpected EOF");

@@ -7,7 +7,7 @@ use ferrite_tls::{ClientTls, ServerTls, TlsInfo};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 #[tokio::test]
-async fn clients_are_let_in_by_gos_rules() {
+async fn client_certificates_are_validated_as_in_go() {
     let dir = tempfile::tempdir().expect("a directory");
     let (trusted, cases) = cases::all(dir.path());
     let pki = Pki::new(dir.path(), "server-ca");

@@ -63,7 +63,7 @@ fn every_method_signs_what_it_and_its_public_key_accept() {
 }
 
 #[test]
-fn tokens_that_the_original_signed_are_accepted() {
+fn tokens_signed_by_etcd_are_accepted() {
     let text = include_str!("tokens.txt");
     let mut seen = Vec::new();
     for line in text.lines() {
@@ -82,7 +82,7 @@ fn tokens_that_the_original_signed_are_accepted() {
 }
 
 #[test]
-fn header_and_claims_are_written_as_the_original_writes_them() {
+fn header_and_claims_are_encoded_as_in_etcd() {
     let captured = include_str!("tokens.txt");
     for line in captured.lines() {
         let (method, token) = line.split_once(' ').expect("a method and its token");
@@ -106,7 +106,7 @@ fn header_and_claims_are_written_as_the_original_writes_them() {
 }
 
 #[test]
-fn a_token_is_good_until_its_time_is_up() {
+fn a_token_is_valid_until_it_expires() {
     let (private, _) = files("ES256");
     for (ttl, seconds) in [("", 300), (",ttl=1h30m", 5_400), (",ttl=1.5s", 1)] {
         let jwt = jwt(&format!("priv-key={private},sign-method=ES256{ttl}"));
@@ -159,7 +159,7 @@ fn a_changed_token_is_refused() {
 }
 
 #[test]
-fn a_token_does_not_choose_how_it_is_checked() {
+fn a_token_cannot_choose_its_algorithm() {
     let claims = BASE64.encode(r#"{"exp":1900000000,"revision":7,"username":"root"}"#);
     let rsa = both("RS256");
     for alg in ["none", "None", "", "HS256", "RS384", "PS256"] {
@@ -199,7 +199,7 @@ fn with_claims(claims: &str) -> Option<(String, u64)> {
 }
 
 #[test]
-fn claims_are_read_as_the_original_reads_them() {
+fn claims_are_parsed_as_in_etcd() {
     let ann = |revision| Some(("ann".to_owned(), revision));
     for (claims, expected) in [
         // Without an expiry time, or with zero, which means none.
@@ -272,7 +272,7 @@ fn every_form_of_a_key_file_is_read() {
 }
 
 #[test]
-fn options_are_refused_in_the_originals_words() {
+fn invalid_options_get_etcds_errors() {
     let invalid = "auth: invalid auth options";
     let rsa = key("rsa.pem");
     let public = key("rsa.pub.pem");
@@ -392,7 +392,7 @@ fn a_key_of_another_curve_signs_nothing() {
 }
 
 #[test]
-fn options_that_mean_nothing_are_named() {
+fn unknown_options_are_reported() {
     let (private, _) = files("EdDSA");
     let jwt = jwt(&format!(
         "priv-key={private},colour=red,sign-method=EdDSA,size=9"
@@ -401,7 +401,7 @@ fn options_that_mean_nothing_are_named() {
 }
 
 #[test]
-fn keys_are_not_shown() {
+fn debug_output_hides_keys() {
     let shown = format!("{:?}", both("HS256"));
     assert!(!shown.contains("secret"), "{shown}");
 }

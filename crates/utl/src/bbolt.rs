@@ -464,7 +464,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_shown_in_each_form() {
+    fn bytes_are_printed_in_each_output_format() {
         let show = |name: &str, bytes: &[u8]| {
             String::from_utf8(Format::parse(name).unwrap().show(bytes)).unwrap()
         };
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_read_in_both_forms() {
+    fn keys_are_parsed_as_text_and_hex() {
         let key = |text: &str, form: &str| parse_key(text.as_bytes(), form).map_err(|f| f.message);
         assert_eq!(key("666F6f", "hex").unwrap(), b"foo");
         assert_eq!(key("foo", "ascii-encoded").unwrap(), b"foo");

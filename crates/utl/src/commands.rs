@@ -699,7 +699,7 @@ mod tests {
     }
 
     #[test]
-    fn unique_beginnings_stand_for_a_command() {
+    fn a_unique_prefix_selects_a_command() {
         let name = |typed| find(&COMMANDS, typed).map(|c| c.name);
         assert_eq!(name("snap"), Some("snapshot"));
         assert_eq!(name("h"), None);

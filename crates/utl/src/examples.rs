@@ -187,7 +187,7 @@ mod tests {
     use crate::commands::{self, Action, COMMANDS, Command, GLOBAL};
 
     #[test]
-    fn every_example_can_be_typed() {
+    fn every_example_is_a_valid_command_line() {
         fn each(path: &str, commands: &'static [Command], seen: &mut usize) {
             for command in commands {
                 let path = format!("{path} {}", command.name);

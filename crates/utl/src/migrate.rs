@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn targets() {
+    fn target_versions_are_parsed_and_validated() {
         assert_eq!(parse_target("3.7").ok(), Some(Version::new(3, 7, 0)));
         assert_eq!(
             message("3.a"),
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn ways_up_and_down() {
+    fn migration_plans_step_through_each_minor_version() {
         let to = |minor| Migration {
             data_dir: PathBuf::new(),
             target: Version::new(3, minor, 0),

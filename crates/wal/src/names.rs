@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_etcds_and_foreign_ones_are_passed_over() {
+    fn file_names_match_etcds_and_foreign_files_are_ignored() {
         assert_eq!(wal_name(1, 0x2a), "0000000000000001-000000000000002a.wal");
         assert_eq!(parse_wal_name(&wal_name(7, u64::MAX)), Some((7, u64::MAX)));
         assert_eq!(snap_name(2, 255), "0000000000000002-00000000000000ff.snap");

@@ -162,14 +162,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_first_segment_starts_with_these_bytes() {
+    fn a_first_segment_starts_with_the_expected_bytes() {
         let mut out = Vec::new();
         assert_eq!(append(&mut out, CRC, &[], 0), 0);
         assert_eq!(out, [4, 0, 0, 0, 0, 0, 0, 0x84, 8, 4, 0x10, 0, 0, 0, 0, 0]);
     }
 
     #[test]
-    fn length_fields_split_as_they_are_joined() {
+    fn length_fields_round_trip() {
         for len in [1usize, 7, 8, 9, 31, 1 << 20] {
             let (field, padding) = encode_frame_size(len);
             assert_eq!(decode_frame_size(field), (len as u64, padding as u64));

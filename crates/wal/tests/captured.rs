@@ -70,7 +70,7 @@ fn logs_of_both_versions_are_read() {
 }
 
 #[test]
-fn a_bootstrap_of_three_is_read() {
+fn the_bootstrap_log_of_three_members_is_read() {
     let dir = in_a_directory("etcd-3.4.23-three-members.wal");
     let read = Wal::read(dir.path(), &start()).expect("reads");
     assert_eq!(read.metadata.node_id, 0xf9bb_7dc3_2e44_29fd);

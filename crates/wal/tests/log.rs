@@ -68,7 +68,7 @@ fn large_entries_have_the_same_records() {
 }
 
 #[test]
-fn what_was_saved_is_read_again_and_appended_to() {
+fn a_reopened_log_returns_its_entries_and_accepts_appends() {
     let fs = written(&[(entries(1..=3, 10), state(1, 11, 2))]);
     let (mut wal, read, hard_state) = open(&fs).expect("opens");
     assert_eq!((read, hard_state), (entries(1..=3, 10), state(1, 11, 2)));
@@ -92,7 +92,7 @@ fn what_was_saved_is_read_again_and_appended_to() {
 }
 
 #[test]
-fn a_directory_holds_one_log() {
+fn a_second_log_cannot_be_created_in_a_directory() {
     let fs = written(&[]);
     assert!(matches!(
         Wal::create(Path::new(DIR), &metadata(), options(&fs, 99)),
@@ -107,7 +107,7 @@ fn a_directory_holds_one_log() {
 
 /// If an unreadable directory counted as empty, a member would bootstrap a new cluster over existing data.
 #[test]
-fn a_directory_that_cannot_be_read_is_not_one_without_a_log() {
+fn an_unreadable_directory_is_an_error_and_not_an_empty_log() {
     let fs = written(&[]);
     fs.fail_reads(Some((0, 1)));
     let asked = Wal::exists_on(&fs, Path::new(DIR));
@@ -185,7 +185,7 @@ fn segments_are_cut_named_and_chained_as_etcds() {
 }
 
 #[test]
-fn old_segments_go_when_released_and_the_rest_opens_from_the_snapshot() {
+fn released_segments_are_purged_and_the_log_opens_from_the_snapshot() {
     let fs = disk(1);
     let mut wal = Wal::create(Path::new(DIR), &metadata(), options(&fs, 1000)).expect("creates");
     for entry in entries(1..=30, 100) {
@@ -249,7 +249,7 @@ fn old_segments_go_when_released_and_the_rest_opens_from_the_snapshot() {
 }
 
 #[test]
-fn a_snapshot_not_yet_committed_is_no_start() {
+fn an_uncommitted_snapshot_is_not_a_starting_point() {
     let fs = written(&[(entries(1..=3, 1), state(1, 11, 2))]);
     let (mut wal, ..) = open(&fs).expect("opens");
     wal.save_snapshot(&snapshot(9, 1)).expect("saves");
@@ -281,7 +281,7 @@ fn a_snapshot_not_yet_committed_is_no_start() {
 }
 
 #[test]
-fn a_torn_tail_costs_only_what_was_torn_at_every_byte() {
+fn a_tail_torn_at_any_byte_loses_only_the_torn_records() {
     let kept = entries(1..=2, 30);
     let whole = written(&[(kept.clone(), state(1, 11, 2))])
         .content(&first())
@@ -353,7 +353,7 @@ fn a_torn_tail_costs_only_what_was_torn_at_every_byte() {
 }
 
 #[test]
-fn remnants_behind_a_hole_never_come_back() {
+fn records_after_a_hole_are_never_read_again() {
     // The end of the batch reached the disk, but its middle did not.
     let fs = written(&[
         (entries(1..=1, 8), state(1, 11, 1)),
@@ -414,7 +414,7 @@ fn a_flipped_bit_is_never_read_as_data() {
 }
 
 #[test]
-fn damage_is_named() {
+fn damaged_segments_are_reported() {
     let two = |names: [(u64, u64); 2], fs: &MemFs| {
         let bytes = fs.content(&first()).expect("a file");
         let both = disk(1);
@@ -520,7 +520,7 @@ fn only_entries_terms_and_votes_need_a_sync() {
 }
 
 #[test]
-fn on_a_real_disk_zeros_are_ready_and_the_next_segment_too() {
+fn segments_are_preallocated_on_a_real_disk() {
     use std::os::unix::fs::PermissionsExt;
     let parent = tempfile::tempdir().expect("a temporary directory");
     let dir = parent.path().join("wal");

@@ -127,7 +127,7 @@ fn put(id: u64, key: &str, value: &str) -> Vec<u8> {
 }
 
 #[test]
-fn etcd_starts_from_our_log_and_we_from_etcds() {
+fn logs_are_interchangeable_with_etcd() {
     let Some(oracle) = oracle() else { return };
     let directory = tempfile::tempdir().expect("a temporary directory");
     let data = directory.path().join("data");

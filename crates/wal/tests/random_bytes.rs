@@ -25,7 +25,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn random_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..200), len in 0u8..64) {
+    fn reading_random_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200), len in 0u8..64) {
         read(&bytes);
         // The same after a valid length field.
         let mut framed = vec![len, 0, 0, 0, 0, 0, 0, 0];
@@ -34,7 +34,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_captures(damage in proptest::collection::vec((0usize..1944, any::<u8>()), 1..6), len in 0usize..=1944) {
+    fn reading_damaged_etcd_files_never_panics(damage in proptest::collection::vec((0usize..1944, any::<u8>()), 1..6), len in 0usize..=1944) {
         let mut bytes = fixture("etcd-3.5.1-one-member.wal");
         for (at, byte) in damage {
             bytes[at] = byte;

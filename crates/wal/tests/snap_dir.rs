@@ -39,7 +39,7 @@ fn put(fs: &MemFs, name: &str, bytes: &[u8]) {
 }
 
 #[test]
-fn the_newest_one_that_reads_and_is_known_to_the_log_wins() {
+fn the_newest_readable_snapshot_known_to_the_log_is_chosen() {
     let fs = disk(1);
     let snaps = dir(&fs);
     for (term, index) in [(1, 10), (2, 20), (2, 30), (3, 25)] {
@@ -82,7 +82,7 @@ fn the_newest_one_that_reads_and_is_known_to_the_log_wins() {
 }
 
 #[test]
-fn old_and_orphaned_files_go() {
+fn old_and_orphaned_snapshot_files_are_deleted() {
     let fs = disk(1);
     let snaps = dir(&fs);
     for index in 1..=7 {
@@ -120,7 +120,7 @@ fn old_and_orphaned_files_go() {
 
 /// Only damaged files are renamed. A file that cannot be read now may be valid.
 #[test]
-fn a_file_that_cannot_be_read_stays_where_it_is() {
+fn an_unreadable_snapshot_file_is_not_renamed() {
     let fs = disk(1);
     let snaps = dir(&fs);
     for index in [5, 6] {

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_stay_below_the_limit_and_keep_every_event() {
+    fn fragments_stay_below_the_limit_and_keep_every_event() {
         let whole = response(&[400; 10]);
         let pieces = fragments(whole.clone(), 1000);
         assert_eq!(pieces.len(), 5);
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn small_ones_and_single_events_go_whole() {
+    fn small_responses_and_single_events_are_not_fragmented() {
         assert_eq!(fragments(response(&[10, 10]), 1000).len(), 1);
         assert_eq!(fragments(response(&[5000]), 1000).len(), 1);
         let pieces = fragments(response(&[5000, 5000, 1]), 1000);

@@ -223,7 +223,7 @@ mod tests {
 
     /// Adds and removes random ranges, and compares each lookup with a linear search.
     #[test]
-    fn finds_what_a_walk_over_all_spans_finds() {
+    fn the_matcher_equals_a_linear_search() {
         let mut seed = 7u64;
         let mut draw = |below: u64| {
             seed += 1;
@@ -271,7 +271,7 @@ mod tests {
 
     /// A range with an open end is a type of its own. etcd has treated another form as open by mistake.
     #[test]
-    fn the_open_end_is_no_key() {
+    fn only_a_single_zero_byte_means_an_open_range_end() {
         assert_eq!(
             KeyRange::new(b"k", b"\0"),
             Some(KeyRange::From(Bytes::from_static(b"k")))

@@ -75,7 +75,7 @@ fn only_later_events_and_unread_history_are_a_backlog() {
 }
 
 #[test]
-fn ids_count_from_zero_and_skip_those_taken() {
+fn watch_ids_start_at_zero_and_skip_used_ones() {
     let mut registry = Registry::new(Limits::default(), 1);
     let stream = registry.open();
     let chosen = |id| WatcherRequest {
@@ -146,7 +146,7 @@ fn nothing_reaches_a_watcher_before_its_start() {
 
 /// KB-05: a progress notification follows the events that it covers.
 #[test]
-fn progress_stands_behind_the_events_it_covers_and_waits_for_what_readers_see() {
+fn progress_follows_its_events_and_waits_for_the_published_revision() {
     let mut registry = Registry::new(Limits::default(), 5);
     let stream = registry.open();
     registry.create(stream, &create("k", 0), 5).unwrap();
@@ -162,7 +162,7 @@ fn progress_stands_behind_the_events_it_covers_and_waits_for_what_readers_see() 
 
 /// KB-05: a queued progress notification must not apply to a watcher that was created later.
 #[test]
-fn an_answer_does_not_speak_for_those_it_was_not_asked_for() {
+fn a_queued_progress_response_does_not_cover_later_watchers() {
     for (start, answer) in [(0, "-1@5"), (2, "0@5"), (9, "0@5")] {
         let mut registry = Registry::new(Limits::default(), 5);
         let stream = registry.open();
@@ -222,7 +222,7 @@ fn a_progress_request_is_answered_for_the_watchers_that_are_synced() {
 }
 
 #[test]
-fn notices_come_only_to_the_quiet() {
+fn periodic_progress_goes_only_to_idle_watchers() {
     let mut registry = Registry::new(Limits::default(), 5);
     let stream = registry.open();
     let quiet = WatcherRequest {
@@ -249,7 +249,7 @@ fn notices_come_only_to_the_quiet() {
 }
 
 #[test]
-fn nothing_follows_a_cancel() {
+fn no_event_follows_a_cancel() {
     let mut registry = Registry::new(Limits::default(), 5);
     let stream = registry.open();
     registry.create(stream, &create("k", 0), 5).unwrap();
@@ -266,7 +266,7 @@ fn nothing_follows_a_cancel() {
 /// KB-08: if an event does not fit into the queue, the watcher reads history. The queue and history then take
 /// turns.
 #[test]
-fn a_full_queue_sends_to_history_and_neither_starves_the_other() {
+fn a_watcher_with_a_full_queue_reads_history_and_starves_no_other() {
     let limits = Limits {
         responses: 2,
         ..Limits::default()
@@ -295,7 +295,7 @@ fn a_full_queue_sends_to_history_and_neither_starves_the_other() {
 
 /// WA-22: after a snapshot, all watchers read history, except those with a future start revision.
 #[test]
-fn an_installed_snapshot_sends_everybody_but_the_future_to_history() {
+fn after_a_snapshot_all_but_future_watchers_read_history() {
     let mut registry = Registry::new(Limits::default(), 5);
     let stream = registry.open();
     registry.create(stream, &create("k", 0), 5).unwrap();
@@ -318,7 +318,7 @@ fn an_installed_snapshot_sends_everybody_but_the_future_to_history() {
 }
 
 #[test]
-fn a_closed_stream_leaves_nothing_behind() {
+fn a_closed_stream_leaves_no_watcher() {
     let mut registry = Registry::new(Limits::default(), 5);
     let stream = registry.open();
     registry.create(stream, &create("k", 0), 5).unwrap();

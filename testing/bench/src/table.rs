@@ -254,14 +254,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn medians() {
+    fn the_median_of_runs_is_computed() {
         assert_eq!(median(&[]), 0.0);
         assert_eq!(median(&[3.0, 1.0, 2.0]), 2.0);
         assert_eq!(median(&[4.0, 1.0, 2.0, 3.0]), 2.5);
     }
 
     #[test]
-    fn only_what_stands_between_the_markers_is_replaced() {
+    fn only_the_text_between_the_markers_is_replaced() {
         const BEGIN: &str = "<!-- idle: begin -->";
         const END: &str = "<!-- idle: end -->";
         let document = format!("# Title\n{BEGIN}\nold\n{END}\nother text\n");

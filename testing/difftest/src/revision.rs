@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn anchors_become_numbers_and_numbers_stay() {
+    fn relative_revisions_resolve_and_absolute_ones_stay() {
         let bases = RevisionAnchors {
             now: 100,
             start: 90,

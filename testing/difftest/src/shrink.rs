@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_simpler_call_is_another_one_and_simplifying_ends() {
+    fn shrinking_changes_a_call_and_terminates() {
         let put = pb::PutRequest {
             key: "k".into(),
             value: "v".into(),

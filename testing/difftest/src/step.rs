@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scripts_leave_out_what_is_not_set() {
+    fn scripts_omit_default_fields() {
         let step = Step {
             client: 1,
             call: Call::Range(pb::RangeRequest {

@@ -37,7 +37,7 @@ fn settings(seed: u64, sequences: u64) -> Settings {
 }
 
 #[test]
-fn every_answer_is_the_originals() {
+fn random_requests_get_the_same_responses_as_from_etcd() {
     if oracle().is_none() {
         return;
     }
@@ -66,7 +66,7 @@ fn every_answer_is_the_originals() {
 const UNSEEN_MAX: u64 = 300;
 
 #[tokio::test]
-async fn a_lie_about_any_kind_of_answer_is_found() {
+async fn an_injected_error_in_any_response_type_is_detected() {
     if oracle().is_none() {
         return;
     }
@@ -94,7 +94,7 @@ async fn a_lie_about_any_kind_of_answer_is_found() {
 }
 
 #[test]
-fn what_is_answered_differently_becomes_a_short_script() {
+fn a_difference_is_shrunk_to_a_short_script() {
     if oracle().is_none() {
         return;
     }

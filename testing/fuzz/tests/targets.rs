@@ -87,7 +87,7 @@ fn every_target_is_tested_and_has_a_file_for_cargo_fuzz() {
 
 /// The runner must find a panic and an excessive allocation, and must shorten both inputs.
 #[test]
-fn the_runner_finds_a_panic_a_hoard_and_keeps_the_input_short() {
+fn the_runner_finds_and_shrinks_a_panic_and_an_excessive_allocation() {
     fn panics(input: &[u8]) {
         if input.len() > 3 && input[0] == b'a' {
             ferrite_fuzz::feature("a");

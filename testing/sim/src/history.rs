@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_may_see_either_of_two_writes_at_once_and_no_old_one() {
+    fn a_read_may_see_either_concurrent_write_but_no_stale_one() {
         let both = |value, version| {
             history(&[
                 (put(1), 0, 1, done()),
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_without_an_answer_may_come_at_any_time_or_never() {
+    fn an_unacknowledged_write_may_apply_at_any_time_or_never() {
         let after = |found: &[&[(usize, u64, i64)]]| {
             let mut ops = vec![(put(1), 0, 1, done()), (put(9), 2, 0, None)];
             for (at, found) in (0..).zip(found) {
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn transactions_of_several_keys_are_one() {
+    fn multi_key_transactions_are_atomic() {
         let move_one = Op {
             compare: vec![Compare::Value(0, 1)],
             success: vec![KeyOperation::Delete(0, 1), KeyOperation::Put(1, 1)],

@@ -54,56 +54,56 @@ fn every_injected_bug_in_a_production_crate_is_found() {
 }
 
 #[test]
-fn a_log_that_acknowledges_before_it_syncs() {
+fn checkers_find_an_acknowledgement_before_the_log_sync() {
     is_found(InjectedBug::LogSyncLies);
 }
 
 #[test]
-fn a_database_that_is_not_synced() {
+fn checkers_find_an_unsynced_database() {
     is_found(InjectedBug::DatabaseSyncLies);
 }
 
 #[test]
-fn a_member_that_counts_entries_it_has_not_written() {
+fn checkers_find_a_member_that_counts_unwritten_entries() {
     is_found(InjectedBug::PersistedTooEarly);
 }
 
 #[test]
-fn a_member_that_forgets_its_vote() {
+fn checkers_find_a_forgotten_vote() {
     is_found(InjectedBug::ForgetVote);
 }
 
 #[test]
-fn an_applied_index_that_stays_behind_its_data() {
+fn checkers_find_an_applied_index_behind_its_data() {
     is_found(InjectedBug::LoseAppliedIndex);
 }
 
 #[test]
-fn a_read_that_asks_no_quorum() {
+fn checkers_find_a_read_without_a_quorum() {
     is_found(InjectedBug::ReadWithoutQuorum);
 }
 
 #[test]
-fn a_read_that_does_not_wait_to_be_applied() {
+fn checkers_find_a_read_that_does_not_wait_for_apply() {
     is_found(InjectedBug::ReadBeforeApplied);
 }
 
 #[test]
-fn a_request_that_is_proposed_twice() {
+fn checkers_find_a_request_proposed_twice() {
     is_found(InjectedBug::ProposeTwice);
 }
 
 #[test]
-fn a_message_that_is_sent_again_after_a_lost_response() {
+fn checkers_find_a_message_resent_after_a_lost_response() {
     is_found(InjectedBug::ResendUnanswered);
 }
 
 #[test]
-fn a_member_that_passes_over_an_entry() {
+fn checkers_find_a_skipped_entry() {
     is_found(InjectedBug::SkipEntry);
 }
 
 #[test]
-fn entries_applied_before_they_are_committed() {
+fn checkers_find_entries_applied_before_their_commit() {
     is_found(InjectedBug::ApplyUncommitted);
 }

@@ -43,7 +43,7 @@ fn start(member: &mut Member, plan: &Plan) -> u64 {
 }
 
 #[test]
-fn what_a_start_has_found_stays() {
+fn entries_read_at_a_restart_survive_a_later_power_failure() {
     let mut grown = 0;
     for operations in 0..60 {
         for seed in 0..8 {

@@ -238,7 +238,7 @@ fn roles(group: &mut Group) -> [usize; 3] {
 }
 
 #[test]
-fn a_member_on_an_older_copy_ends_and_stays_out() {
+fn a_member_restored_from_an_older_copy_exits_and_does_not_rejoin() {
     let mut group = Group::start();
     let [leader, absent, victim] = roles(&mut group);
     group.write(10);

@@ -125,7 +125,7 @@ impl Two {
 }
 
 #[test]
-fn it_tells_the_one_that_is_left_before_it_stops() {
+fn a_removed_leader_sends_the_commit_to_the_last_member_before_it_stops() {
     let mut two = Two::start();
     let leader = loop {
         two.tick();

@@ -78,7 +78,7 @@ const MUST_HAPPEN: [&str; 66] = [
 ];
 
 #[test]
-fn clusters_keep_their_promises_whatever_fails() {
+fn no_checker_finds_a_violation_under_random_faults() {
     let seeds: u64 = std::env::var("FERRITE_SIM_SEEDS")
         .ok()
         .and_then(|text| text.parse().ok())

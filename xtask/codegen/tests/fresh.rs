@@ -1,7 +1,7 @@
 //! The committed code matches the schema.
 
 #[test]
-fn committed_code_is_what_the_schema_generates() {
+fn committed_code_matches_the_schema() {
     let scratch = std::env::temp_dir().join(format!("ferrite-codegen-test-{}", std::process::id()));
     let files = ferrite_codegen::generate(&scratch).expect("the schema compiles");
     std::fs::remove_dir_all(&scratch).expect("the scratch folder goes away");
@@ -27,7 +27,7 @@ fn committed_code_is_what_the_schema_generates() {
 }
 
 #[test]
-fn committed_tables_are_what_the_schema_generates() {
+fn committed_tables_match_the_schema() {
     let tables = ferrite_codegen::generate_tables().expect("the schema compiles");
     let found = std::fs::read_to_string(ferrite_codegen::tables_file()).unwrap_or_default();
     assert!(

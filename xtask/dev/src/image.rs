@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mirrors_of_both_forms() {
+    fn the_debian_mirror_is_read_from_both_source_formats() {
         let new = "Types: deb\n# URIs: http://old.example/debian\nURIs: http://a.example/debian\nSuites: bookworm\n";
         assert_eq!(
             debian_mirror(new).as_deref(),

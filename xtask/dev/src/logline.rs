@@ -98,7 +98,7 @@ mod tests {
     };
 
     #[test]
-    fn a_json_line_becomes_short() {
+    fn a_json_log_line_is_shortened() {
         assert_eq!(
             show(PLAIN, 0, "etcd-00", LINE),
             "etcd-00 | 03:04:05.678 WARN  prober detected unhealthy status  \
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn other_lines_and_raw_stay() {
+    fn other_lines_and_raw_mode_are_unchanged() {
         assert_eq!(show(PLAIN, 0, "etcd-00", "panic: x"), "etcd-00 | panic: x");
         assert_eq!(show(PLAIN, 0, "etcd-00", "[1]"), "etcd-00 | [1]");
         let raw = Style {
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_times_do_no_harm() {
+    fn malformed_timestamps_are_tolerated() {
         for ts in [
             "",
             "T",
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_found_exactly() {
+    fn a_log_message_is_matched_exactly() {
         assert!(says(
             LINE,
             "prober detected unhealthy status",

@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_users_document_names_these_lines() {
+    fn member_ids_equal_those_in_the_walkthrough() {
         let text = "\
 9772fa935aee2fcb: name=etcd-02 peerURLs=http://etcd-02:2380 clientURLs=http://etcd-02:2379 isLeader=false
 dc6856a29b285c1c: name=etcd-01 peerURLs=http://etcd-01:2380 clientURLs=http://etcd-01:2379 isLeader=false

@@ -747,7 +747,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_probes_are_one_report() {
+    fn close_probes_count_as_one_report() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         assert_eq!(
@@ -758,7 +758,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_come_on_alternate_lines() {
+    fn keys_and_values_are_read_from_alternate_lines() {
         let got = pairs("a\n1\nb\n2\n");
         assert_eq!(got.get("b"), Some(&"2"));
         assert_eq!(got.len(), 2);

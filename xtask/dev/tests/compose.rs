@@ -69,7 +69,7 @@ fn keys(map: &BTreeMap<String, Entry>) -> Vec<&str> {
 }
 
 #[test]
-fn the_keys_are_those_that_both_versions_take() {
+fn the_compose_file_uses_keys_of_both_compose_versions() {
     let text = read("docker-compose.yml");
     assert!(!text.contains('\t'), "YAML has no tabs");
     let file = mapping(text.lines());
@@ -112,7 +112,7 @@ fn the_keys_are_those_that_both_versions_take() {
 }
 
 #[test]
-fn the_members_are_those_of_the_document() {
+fn compose_members_match_the_walkthrough() {
     let text = read("docker-compose.yml");
     let file = mapping(text.lines());
     let services = file["services"].mapping();
@@ -161,7 +161,7 @@ fn the_members_are_those_of_the_document() {
 }
 
 #[test]
-fn the_project_has_its_name_whatever_the_folder() {
+fn the_compose_project_name_is_fixed() {
     assert!(
         read(".env")
             .lines()
@@ -170,7 +170,7 @@ fn the_project_has_its_name_whatever_the_folder() {
 }
 
 #[test]
-fn the_dockerfile_is_one_for_the_older_builder() {
+fn the_dockerfile_works_with_the_legacy_builder() {
     let text = read("Dockerfile");
     for (newer, why) in [
         ("# syntax", "a BuildKit front end"),

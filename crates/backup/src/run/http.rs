@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn answers_while_the_thread_of_the_run_is_blocked() {
+    async fn http_is_served_while_the_backup_thread_is_blocked() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("its address");
         let status = Status::new(Duration::from_secs(10), Box::new(|_, _| {}));

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_the_kept_time_can_still_be_restored() {
+    fn revisions_within_the_retention_period_stay_restorable() {
         // 44 is the latest revision. Twelve hours before, it was 32, which needs the snapshot at 30.
         let (kept, catalog) = clean(vec![series(FIRST, 10..45)], 12, &[]);
         assert_eq!(kept, [30, 40]);
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_without_changes_grow_old_but_not_in_an_outage() {
+    fn snapshots_of_an_idle_cluster_expire_except_during_an_outage() {
         let idle = |hours: &[i64]| Series {
             name: FIRST.to_owned(),
             fulls: hours.iter().map(|time| full(FIRST, 5, *time)).collect(),
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_whole_file_replaces_small_ones() {
+    fn only_an_intact_merged_file_replaces_small_files() {
         let mut series = series(FIRST, 1..5);
         let merged = changes(FIRST, 1, 3);
         let small: Vec<String> = series.changes.iter().map(|one| one.path.clone()).collect();

@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn parts_of_a_file_are_complete_and_in_order() {
+    async fn multipart_uploads_are_complete_and_in_order() {
         let cloud = Cloud {
             store: Arc::new(InMemory::new()),
             bucket: "etcd".to_owned(),

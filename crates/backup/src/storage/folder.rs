@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_place_is_not_created() {
+    fn a_missing_backup_directory_is_not_created() {
         let dir = tempfile::tempdir().expect("a folder");
         let folder = Folder::new(dir.path().join("not-mounted"));
         let written = folder.put("00000001-r/f", &Content::Bytes("x".into()));

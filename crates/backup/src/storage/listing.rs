@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_invalid_names_are_removed() {
+    fn listings_drop_only_invalid_object_names() {
         for dialect in DIALECTS {
             let ([open, close], [before, after]) = (dialect.object, dialect.name);
             let listing = |names: &[&str]| {

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sections_of_an_ini_file() {
+    fn ini_sections_are_parsed() {
         let text = "\u{feff}[default]\r\naws_access_key_id = A\r\n\r\n# [b]\r\n[b] ; second\r\nAWS_ACCESS_KEY_ID=B=\r\n";
         let key = |name: &str| section(text, name).remove("aws_access_key_id");
         assert_eq!(key("default").as_deref(), Some("A"));

@@ -245,7 +245,7 @@ async fn users_see_what_their_roles_permit() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn invalid_console_arguments_are_reported() {
     for (flag, message) in [
         (
             "--listen=nowhere",

@@ -305,7 +305,7 @@ mod tests {
     use super::prefix_end;
 
     #[test]
-    fn ends_of_prefixes() {
+    fn prefix_end_is_the_first_key_after_the_prefix() {
         assert_eq!(&prefix_end(b"a")[..], b"b");
         assert_eq!(&prefix_end(b"a\xff")[..], b"b");
         assert_eq!(&prefix_end(b"\xff\xff")[..], b"\0");

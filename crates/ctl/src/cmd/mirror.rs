@@ -248,7 +248,7 @@ mod tests {
     use ferrite_proto::mvccpb::KeyValue;
 
     #[test]
-    fn a_transaction_holds_one_revision_and_no_more_than_it_may() {
+    fn a_mirror_transaction_holds_one_revision_and_respects_the_operation_limit() {
         let at = |mod_revision| Event {
             kv: Some(KeyValue {
                 mod_revision,
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_running_count_is_told_again_and_again() {
+    async fn the_mirrored_count_is_reported_periodically() {
         let total = AtomicU64::new(5);
         let (sender, mut counts) = tokio::sync::mpsc::unbounded_channel();
         let counting = count(&total, Duration::from_millis(1), |n| {

@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn comparisons() {
+    fn comparisons_are_parsed() {
         let c = compare(r#"mod("k") > "0""#).unwrap();
         assert_eq!((c.result, c.target), (1, 2));
         assert_eq!(c.target_union, Some(TargetUnion::ModRevision(0)));
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_comparisons() {
+    fn malformed_comparisons_are_refused() {
         for (line, message) in [
             ("x", "malformed comparison: x"),
             (
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn words_of_a_line() {
+    fn a_line_is_split_into_quoted_words() {
         let words = |line: &str| {
             split(line.as_bytes()).map(|w| {
                 w.into_iter()
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn requests() {
+    fn txn_requests_are_parsed() {
         let parse = |line: &str| {
             parse_request(line.as_bytes()).map_err(|f| (f.code, f.message.unwrap_or_default()))
         };
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_person_can_enter_an_invalid_line_again() {
+    fn interactive_input_asks_again_after_an_invalid_line() {
         let typed = "mod(k) > 0\nmod(\"k\") > \"0\"\n\nputt a b\nput a b\n\n\n";
         let request = read(&mut typed.as_bytes(), Mode::Dialogue).unwrap();
         assert_eq!((request.compare.len(), request.success.len()), (1, 1));
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn an_input_cut_short_is_refused() {
+    fn truncated_input_is_refused() {
         let parse =
             |text: &str| read(&mut text.as_bytes(), Mode::Silent).map_err(|f| (f.code, f.message));
         assert_eq!(parse("").unwrap_err(), (3, Some("EOF".into())));

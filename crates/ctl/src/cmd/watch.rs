@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_come_from_words_or_the_environment() {
+    fn watch_keys_come_from_arguments_or_the_environment() {
         let ok = |key: &str, end: &str, n| Ok((key.to_owned(), end.to_owned(), n));
         assert_eq!(given("", "", "foo"), ok("foo", "", 0));
         assert_eq!(given("", "", "foo --rev 1 fop"), ok("foo", "fop", 0));

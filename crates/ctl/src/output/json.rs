@@ -424,7 +424,7 @@ mod tests {
     use crate::output::OutputFormat;
 
     #[test]
-    fn base64_pads() {
+    fn base64_output_is_padded() {
         for (bytes, text) in [
             (&b""[..], ""),
             (b"f", "Zg=="),
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_stand_in_the_messages_order() {
+    fn json_keys_follow_the_field_order_of_the_message() {
         let h = pb::ResponseHeader {
             cluster_id: 1,
             member_id: 2,

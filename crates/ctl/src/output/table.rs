@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_database_divides_nothing_by_zero() {
+    fn the_status_of_an_empty_database_does_not_divide_by_zero() {
         let rows = status(&[EndpointResponse {
             endpoint: "e".into(),
             response: pb::StatusResponse::default(),

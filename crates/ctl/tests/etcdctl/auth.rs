@@ -75,7 +75,7 @@ impl Pair<'_> {
 }
 
 #[test]
-fn users_and_roles_are_managed_as_with_the_originals() {
+fn user_and_role_commands_match_etcds_etcdctl() {
     let Some(dir) = oracle() else { return };
     for etcd in servers(&dir) {
         users_and_roles(&dir, &etcd);
@@ -298,7 +298,7 @@ fn logins(dir: &Path, etcd: &Path) {
 }
 
 #[test]
-fn a_token_that_ran_out_is_fetched_anew() {
+fn an_expired_token_is_renewed() {
     let Some(dir) = oracle() else { return };
     at_each(&servers(&dir), a_long_command);
 }

@@ -116,7 +116,7 @@ fn missing_permissions_are_named() {
 }
 
 #[tokio::test]
-async fn certificates_that_do_not_count_are_named() {
+async fn untrusted_certificates_are_reported() {
     if oracle().is_none() {
         return;
     }
@@ -239,7 +239,7 @@ async fn certificates_that_do_not_count_are_named() {
 }
 
 #[test]
-fn what_is_no_snapshot_is_not_saved_as_one() {
+fn an_invalid_snapshot_is_not_saved() {
     let Some(dir) = oracle() else { return };
     let (data, members) = cluster(&dir, 1);
     let folder = data.path().join("a-folder");

@@ -3,7 +3,7 @@
 use crate::common::{cluster, oracle, ours, run};
 
 #[test]
-fn loads_pass_or_fail_and_are_cleaned_up() {
+fn check_perf_and_datascale_report_a_result_and_delete_their_keys() {
     let Some(dir) = oracle() else { return };
     let (_data, members) = cluster(&dir, 1);
     let endpoint = members[0].endpoint.as_str();
@@ -93,7 +93,7 @@ fn loads_pass_or_fail_and_are_cleaned_up() {
 }
 
 #[test]
-fn downgrades_are_asked_for() {
+fn downgrade_commands_reach_the_server() {
     let Some(dir) = oracle() else { return };
     let (_data, members) = cluster(&dir, 1);
     for words in [

@@ -24,7 +24,7 @@ fn debians() -> Option<PathBuf> {
 const FORMS: [&str; 5] = ["simple", "json", "fields", "protobuf", "table"];
 
 #[test]
-fn what_3_4_printed_is_printed_still() {
+fn output_matches_etcdctl_3_4() {
     let (Some(dir), Some(theirs)) = (oracle(), debians()) else {
         return;
     };

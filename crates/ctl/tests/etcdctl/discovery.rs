@@ -51,7 +51,7 @@ fn found_by(etcd: &Path) {
 }
 
 #[test]
-fn what_dns_does_not_know_is_said() {
+fn missing_srv_records_are_reported() {
     let server = NameServer::start(&[("_etcd-client._tcp.a.test.", &[("localhost", 1)])], false);
     let none = ctl(&server, &["-d", "b.test", "get", "k"]);
     let lookup = |service: &str| {

@@ -59,7 +59,7 @@ fn is_whole(members: &[Member]) {
 }
 
 #[test]
-fn members_that_are_processes_go_and_come_back() {
+fn a_drill_stops_and_restarts_member_processes() {
     let Some((_data, _sweep, members)) = scene(3) else {
         return;
     };
@@ -199,7 +199,7 @@ esac
 "#;
 
 #[test]
-fn members_in_containers_go_and_come_back() {
+fn a_drill_stops_and_restarts_member_containers() {
     let Some((data, _sweep, members)) = scene(3) else {
         return;
     };
@@ -243,7 +243,7 @@ fn members_in_containers_go_and_come_back() {
 }
 
 #[test]
-fn a_drill_that_cannot_be_is_refused_before_anything_is_stopped() {
+fn an_impossible_drill_is_refused_before_any_member_is_stopped() {
     let Some((_data, _sweep, members)) = scene(1) else {
         return;
     };

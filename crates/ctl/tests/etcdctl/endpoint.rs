@@ -3,7 +3,7 @@
 use crate::common::{cluster, oracle, ours, run, without_causes, without_forms};
 
 #[test]
-fn fields_and_refusals() {
+fn endpoint_commands_print_etcds_fields_and_errors() {
     let Some(dir) = oracle() else { return };
     let (_data, members) = cluster(&dir, 1);
     let endpoint = members[0].endpoint.as_str();
@@ -148,7 +148,7 @@ fn fields_and_refusals() {
 }
 
 #[test]
-fn a_cluster_in_trouble_is_described() {
+fn an_unhealthy_cluster_gets_a_diagnosis() {
     let Some(dir) = oracle() else { return };
     let (_data, mut members) = cluster(&dir, 3);
     let endpoint = members[0].endpoint.clone();
@@ -185,7 +185,7 @@ fn a_cluster_in_trouble_is_described() {
 }
 
 #[test]
-fn leadership_moves() {
+fn move_leader_transfers_leadership() {
     let Some(dir) = oracle() else { return };
     let (_data, members) = cluster(&dir, 3);
     let endpoints: Vec<&str> = members.iter().map(|m| &m.endpoint[..]).collect();

@@ -19,7 +19,7 @@ fn without_lease(text: &str) -> String {
 }
 
 #[test]
-fn a_command_runs_under_the_lock_as_with_the_originals() {
+fn lock_runs_a_command_like_etcds_etcdctl() {
     let Some(dir) = oracle() else { return };
     for etcd in servers(&dir) {
         commands_run_under_the_lock(&dir, &etcd);
@@ -91,7 +91,7 @@ fn commands_run_under_the_lock(dir: &Path, etcd: &Path) {
 }
 
 #[test]
-fn the_line_is_one_for_both_programs() {
+fn both_etcdctl_programs_share_one_lock_queue() {
     let Some(dir) = oracle() else { return };
     for etcd in servers(&dir) {
         they_stand_in_one_line(&dir, &etcd);
@@ -137,7 +137,7 @@ fn they_stand_in_one_line(dir: &Path, etcd: &Path) {
 }
 
 #[test]
-fn elections_are_seen_by_both_programs() {
+fn both_etcdctl_programs_observe_one_election() {
     let Some(dir) = oracle() else { return };
     for etcd in servers(&dir) {
         both_see_the_elections(&dir, &etcd);

@@ -15,7 +15,7 @@ fn our(member: &Member, args: &[&str]) -> Run {
 }
 
 #[test]
-fn a_terminal_shows_how_far_a_snapshot_has_come() {
+fn snapshot_save_shows_progress_on_a_terminal() {
     let Some(dir) = oracle() else { return };
     let (data, members) = cluster(&dir, 1);
     let file = data.path().join("snapshot.db");
@@ -38,7 +38,7 @@ fn a_terminal_shows_how_far_a_snapshot_has_come() {
 }
 
 #[test]
-fn snapshots_say_where_and_of_which_version() {
+fn snapshot_save_prints_the_path_and_the_version() {
     let Some(dir) = oracle() else { return };
     let version = "Server version 3.7.0\n";
     for etcd in &servers(&dir) {
@@ -192,7 +192,7 @@ fn a_defragmentation_that_fails_names_the_member() {
 }
 
 #[test]
-fn a_downgrade_of_our_server_is_checked_begun_and_called_off() {
+fn a_downgrade_is_validated_enabled_and_cancelled() {
     let Some(dir) = oracle() else { return };
     for etcd in servers(&dir).into_iter().skip(1) {
         let (_data, members) = cluster_of(&etcd, 1, &[]);
@@ -224,7 +224,7 @@ fn a_downgrade_of_our_server_is_checked_begun_and_called_off() {
 }
 
 #[test]
-fn a_learner_is_added_catches_up_and_gets_its_vote() {
+fn a_learner_is_added_and_promoted() {
     let Some(dir) = oracle() else { return };
     for etcd in servers(&dir).into_iter().skip(1) {
         let (data, members) = cluster_of(&etcd, 1, &[]);

@@ -19,7 +19,7 @@ fn put(endpoint: &str, args: &[&str]) {
 }
 
 #[test]
-fn keys_and_changes_arrive_under_the_prefix_asked_for() {
+fn keys_and_changes_are_mirrored_to_the_destination_prefix() {
     let Some(dir) = oracle() else { return };
     at_each(&servers(&dir), a_mirror_of_each);
 }

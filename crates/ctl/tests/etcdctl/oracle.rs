@@ -47,7 +47,7 @@ fn without_revisions(text: &str) -> String {
 }
 
 #[test]
-fn what_3_5_printed_is_printed_still() {
+fn output_matches_etcds_etcdctl() {
     let Some(dir) = oracle() else { return };
     let (_data, members) = cluster(&dir, 1);
     let endpoint = &members[0].endpoint;
@@ -290,7 +290,7 @@ fn errors_equal_those_of_etcdctl() {
 }
 
 #[test]
-fn transactions_are_read_as_they_were() {
+fn txn_input_is_parsed_as_by_etcds_etcdctl() {
     let Some(dir) = oracle() else { return };
     let (_data, members) = cluster(&dir, 1);
     let endpoint = &members[0].endpoint;
@@ -441,7 +441,7 @@ fn run_status(dir: &Path, file: &Path) -> String {
 }
 
 #[test]
-fn members_come_and_go() {
+fn member_commands_match_etcds_etcdctl() {
     let Some(dir) = oracle() else { return };
     for etcd in servers(&dir) {
         come_and_go(&dir, &etcd);

@@ -173,7 +173,7 @@ fn keys_stop_start_and_kill_members_and_show_their_log() {
 }
 
 #[test]
-fn no_end_leaves_a_member_behind() {
+fn no_member_outlives_the_playground() {
     for (signal, orderly) in [("TERM", true), ("INT", true), ("KILL", false)] {
         let mut playground = Playground::start();
         let members = ["etcd-00", "etcd-01", "etcd-02"].map(|name| playground.await_start(name));

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::common::{cluster_of, free_port, oracle, ours, run, servers, without_causes};
 
 #[test]
-fn version_says_whose_behaviour_and_which_program() {
+fn version_prints_the_etcd_version_and_ferrites() {
     let expected = format!(
         "etcdctl version: 3.7.5\nAPI version: 3.7\nFerrite version: {}\n",
         env!("CARGO_PKG_VERSION")
@@ -53,7 +53,7 @@ fn help_is_grouped_and_points_to_the_options() {
 }
 
 #[test]
-fn slips_are_answered_with_a_suggestion() {
+fn typos_get_a_suggestion() {
     let slip = run(&ours(), &[], &["pot", "a"], b"");
     assert_eq!(slip.code, Some(1));
     assert_eq!(
@@ -76,7 +76,7 @@ fn slips_are_answered_with_a_suggestion() {
 }
 
 #[test]
-fn what_has_gone_to_etcdutl_is_pointed_to() {
+fn commands_moved_to_etcdutl_point_to_it() {
     for (args, now) in [
         (&["defrag", "--data-dir=d"][..], "etcdutl defrag --data-dir"),
         (
@@ -95,7 +95,7 @@ fn what_has_gone_to_etcdutl_is_pointed_to() {
 }
 
 #[test]
-fn an_unreachable_member_is_a_deadline_with_its_cause() {
+fn an_unreachable_member_gives_a_deadline_error_with_its_cause() {
     let endpoint = format!("127.0.0.1:{}", free_port());
     let start = Instant::now();
     let args = [
@@ -139,7 +139,7 @@ fn an_unreachable_member_is_a_deadline_with_its_cause() {
 }
 
 #[test]
-fn client_logs_are_as_loud_as_asked_for() {
+fn client_logs_follow_the_log_level() {
     let endpoint = format!("127.0.0.1:{}", free_port());
     let args = [
         "--endpoints",
@@ -174,7 +174,7 @@ fn client_logs_are_as_loud_as_asked_for() {
 }
 
 #[test]
-fn variables_stand_for_flags() {
+fn environment_variables_set_flags() {
     let args = ["--command-timeout=100ms", "get", "a"];
     let env = [("ETCDCTL_ENDPOINTS", "127.0.0.1:1"), ("ETCDCTL_FOO", "1")];
     let unknown = run(&ours(), &env, &args, b"");
@@ -236,7 +236,7 @@ fn variables_stand_for_flags() {
 }
 
 #[test]
-fn files_for_tls_that_cannot_be_are_named() {
+fn invalid_tls_files_are_reported() {
     for (args, wanted) in [
         (
             &["--cert=/nowhere/c.pem", "get", "a"][..],
@@ -265,7 +265,7 @@ fn files_for_tls_that_cannot_be_are_named() {
 }
 
 #[test]
-fn a_reader_that_goes_away_is_no_error() {
+fn a_closed_output_pipe_is_no_error() {
     let mut child = Command::new(ours())
         .arg("options")
         .stdout(Stdio::piped())
@@ -373,7 +373,7 @@ fn shells_complete_commands_and_flags() {
 }
 
 #[test]
-fn a_range_in_pieces_prints_like_one_in_one_piece() {
+fn a_streamed_range_prints_like_a_plain_range() {
     let Some(dir) = oracle() else { return };
     // Only Ferrite's server can stream ranges.
     for etcd in servers(&dir).into_iter().skip(1) {
@@ -408,7 +408,7 @@ fn a_range_in_pieces_prints_like_one_in_one_piece() {
 }
 
 #[test]
-fn shells_that_ask_are_answered_as_by_the_original() {
+fn completion_requests_are_answered_as_by_etcds_etcdctl() {
     let ask = |program: &Path, words: &[&str]| {
         let answer = run(program, &[], &[&["__complete"][..], words].concat(), b"");
         assert_eq!(answer.code, Some(0), "{answer:?}");
@@ -510,7 +510,7 @@ fn a_context_stores_how_to_connect() {
 }
 
 #[test]
-fn every_step_of_a_connection_is_told_with_debug() {
+fn debug_logs_every_step_of_a_connection() {
     let port = free_port();
     let endpoint = format!("localhost:{port}");
     let args = [
@@ -534,7 +534,7 @@ fn every_step_of_a_connection_is_told_with_debug() {
 }
 
 #[test]
-fn endpoints_are_understood_as_people_write_them() {
+fn common_endpoint_spellings_are_accepted() {
     let Some(dir) = oracle() else { return };
     let server = servers(&dir).pop().unwrap();
     let (_data, members) = cluster_of(&server, 1, &[]);

@@ -8,7 +8,7 @@ use rustix::termios::{Winsize, tcsetwinsize};
 use crate::common::{Terminal, cluster_of, eventually, oracle, ours, run, servers};
 
 #[test]
-fn a_cluster_is_seen_at_a_glance() {
+fn top_shows_every_member_of_a_cluster() {
     let Some(dir) = oracle() else { return };
     let server = servers(&dir).pop().unwrap();
     let (_data, mut members) = cluster_of(&server, 3, &[]);
@@ -57,7 +57,7 @@ fn a_cluster_is_seen_at_a_glance() {
 }
 
 #[test]
-fn a_terminal_is_drawn_on_and_given_back() {
+fn top_restores_the_terminal_on_exit() {
     let Some(dir) = oracle() else { return };
     let server = servers(&dir).pop().unwrap();
     let (_data, members) = cluster_of(&server, 1, &[]);
@@ -153,7 +153,7 @@ fn tables_fit_the_terminal() {
 }
 
 #[test]
-fn what_top_cannot_do_is_said() {
+fn top_reports_unsupported_options() {
     for (args, code, error) in [
         (&["x"][..], 128, "top command accepts no arguments"),
         (

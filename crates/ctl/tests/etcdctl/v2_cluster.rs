@@ -42,7 +42,7 @@ fn leader(run: &Run, members: usize) -> Option<String> {
 }
 
 #[test]
-fn one_member_leads_and_a_stopped_one_delays_no_command() {
+fn v2_commands_show_the_leader_and_do_not_wait_for_a_stopped_member() {
     let Some(dir) = oracle() else { return };
     let (_data, mut members) = cluster(&dir, 3);
     let first = leader(&v2(&members[0].endpoint, &["member", "list"]), 3).unwrap();
@@ -122,7 +122,7 @@ fn one_member_leads_and_a_stopped_one_delays_no_command() {
 }
 
 #[test]
-fn members_are_changed_in_the_words_of_version_2() {
+fn v2_member_changes_have_etcds_v2_output() {
     let Some(dir) = oracle() else { return };
     let (_data, members) = cluster(&dir, 1);
     let ask = |args: &[&str]| v2(&members[0].endpoint, &[&["member"][..], args].concat());
@@ -157,7 +157,7 @@ fn members_are_changed_in_the_words_of_version_2() {
 }
 
 #[test]
-fn members_go_and_move_in_the_words_of_version_2() {
+fn v2_member_remove_and_update_have_etcds_v2_output() {
     let Some(dir) = oracle() else { return };
     let (_data, members) = cluster(&dir, 3);
     let ask = |args: &[&str]| v2(&members[0].endpoint, &[&["member"][..], args].concat());

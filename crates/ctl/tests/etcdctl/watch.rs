@@ -22,7 +22,7 @@ fn in_3_7(mut theirs: Run, form: &str) -> Run {
 }
 
 #[test]
-fn history_and_refusals_are_printed_as_they_were() {
+fn watch_history_and_errors_match_etcds_etcdctl() {
     let Some(dir) = oracle() else { return };
     for etcd in servers(&dir) {
         both_print_the_same(&dir, &etcd);

@@ -245,7 +245,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3_600);
 
     #[test]
-    fn an_hour_is_sampled_every_six_minutes_and_compacted_every_hour() {
+    fn hourly_retention_samples_every_six_minutes_and_compacts_every_hour() {
         assert_eq!(
             compactions(HOUR, 100, 4 * HOUR),
             // The first compaction only removes what existed at the start. The later ones keep an hour and six
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_day_is_kept_and_compacted_every_hour_and_minutes_every_so_many() {
+    fn the_compaction_interval_is_the_retention_period_up_to_one_hour() {
         let day = compactions(24 * HOUR, 1, 27 * HOUR);
         let hours: Vec<u64> = day.iter().map(|(at, _)| at.as_secs() / 3_600).collect();
         assert_eq!(hours, [24, 25, 26, 27]);
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_new_is_not_compacted_twice_and_a_failure_is_tried_again_at_the_next_look() {
+    fn a_revision_is_compacted_once_and_a_failure_is_retried() {
         assert_eq!(compactions(HOUR, 0, 10 * HOUR), [(HOUR, 1)]);
         let begin = Instant::now();
         let mut window = Window::new(HOUR, begin);
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_is_bounded() {
+    fn the_window_of_sampled_revisions_is_bounded() {
         let mut window = Window::new(24 * HOUR, Instant::now());
         assert_eq!((window.step, window.samples_max), (6 * MINUTE, 241));
         for revision in 0..1_000 {
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_number_of_revisions_is_kept_by_the_leader_alone() {
+    async fn only_the_leader_compacts_by_revision_count() {
         let fake = std::sync::Arc::new(Fake::default());
         let late = Error::Timeout;
         let already = Error::Apply(ApplyError::Request(RequestError::Compacted));
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_period_is_kept_by_the_leader_alone() {
+    async fn only_the_leader_compacts_by_period() {
         let fake = std::sync::Arc::new(Fake::default());
         fake.revision.store(5, Ordering::Relaxed);
         let already = Error::Apply(ApplyError::Request(RequestError::Compacted));

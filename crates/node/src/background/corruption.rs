@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn the_minority_with_another_hash_is_named() {
+    fn the_minority_with_a_different_hash_is_reported() {
         let compare = |reported: &[Option<HashKv>]| {
             compare_compaction_hashes(1, hash(7, 4), &peers(reported))
         };
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_member_that_differs_from_the_leader_is_accused() {
+    fn the_first_member_that_differs_from_the_leader_is_reported() {
         let leader = hash(7, -1);
         let compare = |after, reported: &[Option<HashKv>]| {
             find_corrupt_member(1, leader, after, &peers(reported))

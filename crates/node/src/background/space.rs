@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_of_the_file_and_a_hundred_megabytes_must_be_free() {
+    fn a_file_is_sparse_if_half_of_it_and_100_mb_are_free() {
         const MB: u64 = 1_000_000;
         let is_sparse = |size, in_use| Usage { size, in_use }.is_sparse();
         assert!(is_sparse(640 * MB, MB));

@@ -443,12 +443,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_forms_of_the_own_version_agree() {
+    fn both_forms_of_the_server_version_agree() {
         assert_eq!(SERVER_VERSION.to_string(), ETCD_VERSION);
     }
 
     #[test]
-    fn versions_that_can_be_held() {
+    fn only_versions_3_5_to_3_7_can_be_held() {
         for (text, held) in [("3.5", 5), ("3.6", 6), ("3.7", 7)] {
             assert_eq!(parse_held_version(text), Ok(Version::new(3, held, 0)));
         }

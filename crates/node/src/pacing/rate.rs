@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_passes_at_once_and_the_rest_at_the_rate() {
+    fn the_rate_limiter_allows_a_burst_of_one_second() {
         let start = Instant::now();
         for (amount, last_ms) in [(1, 0), (10, 1_000), (300, 57_000)] {
             let (mut rate, mut now) = (Rate::new(100.0, start), start);

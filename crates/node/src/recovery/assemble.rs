@@ -153,7 +153,7 @@ mod tests {
 
     /// PR-10.
     #[test]
-    fn raft_is_set_as_in_the_original() {
+    fn raft_settings_equal_etcds() {
         let folder = std::path::Path::new("/nonexistent");
         let mut config = crate::config::tests::alone(folder);
         config.election_ticks = 10;

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_and_its_address_are_the_same_place() {
+    fn a_host_name_matches_its_resolved_address() {
         assert_eq!(
             compared(
                 &["http://10.0.0.1:2380", "http://10.0.0.2:2380"],
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn what_differs_is_told_in_the_originals_words() {
+    fn a_url_mismatch_has_etcds_error_message() {
         let differ = |ours: &[&str], theirs: &[&str]| match compared(ours, theirs) {
             Ok(()) => format!("{ours:?} and {theirs:?} are the same"),
             Err(why) => why,

@@ -57,7 +57,7 @@ mod tests {
     };
 
     #[test]
-    fn members_take_turns_in_the_order_of_their_ids() {
+    fn members_compact_in_the_order_of_their_ids() {
         let wait = |own| delay(&[30, 10, 20], own, None, 5_000, PACE).as_millis();
         assert_eq!([wait(10), wait(20), wait(30)], [0, 220, 440]);
         assert_eq!(delay(&[7], 7, None, 5_000, PACE), Duration::ZERO);

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_member_has_its_turn_at_each_tick() {
+    fn one_follower_campaigns_at_each_tick() {
         let voters = [7, 3, 9, 5, 3];
         let mut all: Vec<Succession> = [3, 5, 9]
             .into_iter()

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn only_proposals_of_earlier_terms_are_taken() {
+    fn only_proposals_of_earlier_terms_are_taken_as_unconfirmed() {
         let mut unconfirmed = Unconfirmed::default();
         for (term, id) in [(3, 1), (3, 2), (4, 3), (5, 4)] {
             unconfirmed.push(term, proposal(id, 1));
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_are_forgotten_beyond_either_limit() {
+    fn the_oldest_unconfirmed_proposals_are_dropped_at_either_limit() {
         let mut unconfirmed = Unconfirmed::default();
         for id in 0..40 {
             unconfirmed.push(1, proposal(id, 1 << 20));

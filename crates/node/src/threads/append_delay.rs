@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn short_delays_go_on_and_long_ones_stop_for_a_while() {
+    fn short_append_delays_continue_and_long_ones_are_suspended() {
         let mut delays = AppendDelay::default();
         let mut now = Instant::now();
         for _ in 0..DELAYS_WITHOUT_PAUSE {

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quorum_is_quick_after_some_quick_commits_and_until_one_is_late() {
+    fn a_quorum_counts_as_fast_until_a_commit_is_late() {
         let start = Instant::now();
         let log = |last_index, committed| Leadership {
             is_leader: true,

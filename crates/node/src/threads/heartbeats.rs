@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_heartbeat_is_late_after_two_intervals_and_for_its_member_alone() {
+    fn late_heartbeats_are_detected_per_member_after_two_intervals() {
         let start = Instant::now();
         let at = |millis| start + Duration::from_millis(millis);
         let to = |to| Message {

@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ten_refusals_a_second_are_three_lines_a_minute() {
+    fn repeated_refusals_are_logged_three_times_a_minute() {
         let (mut refusals, start) = (Refusals::default(), Instant::now());
         let lines: Vec<u64> = (0..1_200)
             .filter_map(|n| refusals.next(start + Duration::from_millis(n * 100)))

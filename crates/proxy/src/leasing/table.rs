@@ -601,7 +601,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_acquires_at_a_time_and_only_what_it_will_hear_of() {
+    fn a_key_is_acquired_by_one_call_at_a_time_and_only_while_watched() {
         let mut under = Under::new();
         assert_eq!(under.found("k"), ReadAction::Acquire(LEASE, 1));
         assert_eq!(under.found("k"), ReadAction::Forward);
@@ -642,7 +642,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leasing_key_that_was_never_known_is_given_back_all_the_same() {
+    fn an_unknown_leasing_key_is_released_too() {
         let mut under = Under::new();
         let asked = event(Some(REVOKE), LEASE, 5, 8);
         under.table.event(&key("k"), &asked, under.now);
@@ -651,7 +651,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acquisition_that_was_overtaken_is_none() {
+    fn an_overtaken_acquisition_does_not_own_the_key() {
         for (event, kept) in [
             (event(Some(b""), LEASE, 5, 5), true),
             (event(None, 0, 0, 4), true),
@@ -672,7 +672,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_otherwise_is_not_answered_either() {
+    fn a_key_whose_ownership_is_lost_is_not_served() {
         for event in [event(None, 0, 0, 6), event(Some(b""), 9, 7, 7)] {
             let mut under = Under::owning("v");
             under.table.event(&key("k"), &event, under.now);
@@ -687,7 +687,7 @@ mod tests {
     }
 
     #[test]
-    fn while_something_is_written_a_member_answers() {
+    fn reads_go_to_a_member_during_a_write() {
         for range in [
             (key("k"), Bytes::new()),
             (key("a"), key("z")),
@@ -705,7 +705,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_spoils_an_acquisition_that_it_meets() {
+    fn a_write_invalidates_a_concurrent_acquisition() {
         for (range, kept) in [
             ((key("k"), Bytes::new()), false),
             ((key("j"), Bytes::new()), true),
@@ -729,7 +729,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_writes_the_later_one_counts_in_whatever_order_they_are_told() {
+    fn the_later_of_two_writes_wins_in_any_completion_order() {
         let mut under = Under::owning("v");
         let now = under.now;
         let mut settle = |revision, value| {
@@ -744,7 +744,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_or_may_end_unheard_is_given_up() {
+    fn keys_with_unknown_state_or_a_lease_are_released() {
         let mut under = Under::owning("v");
         under
             .table
@@ -764,7 +764,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_writes_leasing_keys_takes_them_all() {
+    fn a_write_to_leasing_keys_releases_all_keys() {
         for range in [
             (key("A/k"), Bytes::new()),
             (key("A"), key("z")),

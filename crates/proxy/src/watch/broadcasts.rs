@@ -509,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn watchers_of_the_present_share_from_the_first_on() {
+    fn watchers_of_the_current_revision_share_one_broadcast() {
         let (broadcasts, runtime) = table();
         let (mut a, mut b, mut c) = (Client::new(), Client::new(), Client::new());
         assert!(add(&broadcasts, &runtime, a.receiver(0, 0), 5));

@@ -118,7 +118,7 @@ fn joint_changes_keep_both_halves_until_left() {
 }
 
 #[test]
-fn a_learner_to_be_can_be_made_voter_again_or_removed() {
+fn a_pending_learner_can_become_a_voter_or_be_removed() {
     let enter = ["simple v1", "simple v2", "joint l2"];
     assert_eq!(run(&enter), "voters=(1)&&(1 2) learners_next=(2) [1, 2]");
     let simple = ["simple v1", "simple v2", "joint l2 v2"];
@@ -128,7 +128,7 @@ fn a_learner_to_be_can_be_made_voter_again_or_removed() {
 }
 
 #[test]
-fn stored_configurations_come_back() {
+fn stored_configurations_are_restored() {
     let lists: [[&[u64]; 4]; 5] = [
         [&[], &[], &[], &[]],
         [&[1, 2, 3], &[], &[], &[]],
@@ -152,7 +152,7 @@ fn stored_configurations_come_back() {
 }
 
 #[test]
-fn nonsense_from_the_wire_is_refused_or_told_apart() {
+fn invalid_conf_changes_are_refused() {
     let cs = ConfState {
         voters: vec![],
         learners: vec![1],

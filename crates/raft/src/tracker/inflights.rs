@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "past a full window")]
-    fn adding_to_a_full_window_is_a_bug() {
+    fn adding_to_a_full_window_panics() {
         let mut window = Inflights::new(1, 0);
         window.add(1, 1);
         window.add(2, 1);

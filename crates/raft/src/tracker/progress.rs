@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn commit_is_bumped_only_when_it_can_tell_something() {
+    fn a_commit_index_is_sent_only_if_it_advances_the_follower() {
         let mut pr = progress(ProgressState::Replicate, 5, 10);
         assert!(pr.can_bump_commit(6));
         pr.sent_commit(9);

@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_without_an_answer_is_given_up_in_its_time_and_repeated_after_a_pause() {
+    async fn an_unanswered_discovery_request_times_out_and_is_retried() {
         let (listener, address) = listener().await;
         let join = joining(settings(&address, &["--discovery-request-timeout=300ms"]));
         let (mut stream, _) = listener.accept().await.expect("a connection");
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_service_that_falls_silent_is_pinged_and_then_left() {
+    async fn a_silent_discovery_service_is_pinged_and_disconnected() {
         let (listener, address) = listener().await;
         let join = joining(settings(
             &address,
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_time_for_dialling_is_kept_to() {
+    async fn the_discovery_dial_timeout_is_applied() {
         let (listener, address) = listener().await;
         let limit = "--discovery-dial-timeout=300ms";
         let join = joining(settings(&address, &[limit]));
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_only_a_file_says_reaches_the_client() {
+    async fn discovery_settings_from_a_file_reach_the_client() {
         let file = |client: &str| {
             let dir = tempfile::tempdir().expect("a folder");
             let path = dir.path().join("etcd.yml");

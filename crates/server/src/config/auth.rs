@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_flag_is_read_as_etcd_reads_it() {
+    fn the_auth_token_flag_is_parsed_as_in_etcd() {
         assert!(matches!(
             TokenProvider::from_flag("simple"),
             Ok(TokenProvider::Simple)

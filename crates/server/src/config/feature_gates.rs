@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn gates_are_on_by_name_by_stage_and_by_default() {
+    fn feature_gates_are_enabled_by_name_stage_and_default() {
         let beta = ["FastLeaseKeepAlive", "TxnModeWriteWithSharedBuffer"];
         assert_eq!(on(""), beta);
         assert_eq!(on("AllBeta=false"), [""; 0]);
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_in_order_and_the_help_is_etcds() {
+    fn feature_gates_are_sorted_and_their_help_matches_etcds() {
         assert!(GATES.is_sorted_by_key(|spec| spec.name));
         assert!(
             known().contains(&"InitialCorruptCheck=true|false (ALPHA - default=false)".to_owned())

@@ -691,7 +691,7 @@ enable-v2: false
     }
 
     #[test]
-    fn keys_that_set_nothing_are_named_with_what_was_meant() {
+    fn unknown_keys_are_reported_with_a_suggestion() {
         let text = "
 name: m0
 cert-file: c
@@ -920,7 +920,7 @@ auto-compaction-retention: 5m
     }
 
     #[test]
-    fn whole_numbers_may_be_written_as_others_are() {
+    fn integers_may_be_written_as_floats() {
         for (text, number) in [("1e2", "100"), ("100.0", "100"), ("1_000", "1000")] {
             assert_eq!(
                 settings(&format!("heartbeat-interval: {text}")),
@@ -930,7 +930,7 @@ auto-compaction-retention: 5m
     }
 
     #[test]
-    fn what_is_listed_here_is_in_the_table() {
+    fn every_listed_file_key_has_a_flag() {
         let known = |name: &str| FLAGS.iter().any(|flag| flag.name == name);
         for name in LISTS.iter().chain(NOT_IN_FILES) {
             assert!(known(name), "{name}");

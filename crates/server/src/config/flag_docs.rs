@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_of_the_flags_is_the_table() {
+    fn the_flag_documentation_matches_the_flag_table() {
         let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/flags.md");
         if std::env::var_os("FERRITE_WRITE_PAGE").is_some() {
             std::fs::write(&path, markdown()).expect("the page can be written");
@@ -117,7 +117,7 @@ mod tests {
         let written = std::fs::read_to_string(&path).unwrap_or_default();
         assert!(
             written == markdown(),
-            "docs/flags.md is not what the table says: FERRITE_WRITE_PAGE=1 cargo test -p ferrite-server --lib page writes it"
+            "docs/flags.md is not what the table says: FERRITE_WRITE_PAGE=1 cargo test -p ferrite-server --lib flag_docs writes it"
         );
     }
 }

@@ -312,7 +312,7 @@ mod tests {
         requests-per-second: 0.5\n    bytes-per-second: 500kB\n    stored-bytes: 1.5GiB\n    log-only: true\n";
 
     #[test]
-    fn a_file_means_the_same_however_it_was_saved() {
+    fn a_limits_file_parses_in_any_encoding_and_line_ending() {
         let wanted = [Rule {
             name: "événements".into(),
             user: Some("007".into()),
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_named_with_its_line() {
+    fn a_limits_file_error_names_its_line() {
         let twice = format!("true\n{}", CLEAN.trim_start_matches("rules:\n"));
         for (old, new, line, reason) in [
             (CLEAN, "", 1, "must begin with `rules:`"),

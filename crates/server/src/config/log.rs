@@ -318,7 +318,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wrong_settings_of_the_log_are_refused_in_etcds_words() {
+    fn invalid_log_settings_get_etcds_errors() {
         let logged = |arguments: &[&str]| {
             let arguments: Vec<String> = arguments.iter().map(|a| (*a).to_owned()).collect();
             let values = Values::parse(&arguments, []).expect("flags");
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_lumberjacks() {
+    fn rotation_settings_are_parsed_as_by_lumberjack() {
         let default = Rotation::parse(
             r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#,
         );

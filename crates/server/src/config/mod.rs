@@ -641,7 +641,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_is_the_default_none_or_as_given_and_only_warned_of() {
+    fn the_quota_flag_selects_the_default_no_limit_or_a_size() {
         let quota = |bytes: &str| {
             let config = config(&[&format!("--quota-backend-bytes={bytes}")]).expect("valid");
             let warned = config.warnings.iter().any(|line| line.contains("8 GiB"));
@@ -655,7 +655,7 @@ mod tests {
     }
 
     #[test]
-    fn what_automatic_compaction_keeps_is_read_as_by_etcd() {
+    fn compaction_retention_is_parsed_as_in_etcd() {
         let kept = |mode: &str, retention: &str| {
             let mode = format!("--auto-compaction-mode={mode}");
             let retention = format!("--auto-compaction-retention={retention}");
@@ -733,7 +733,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_server_can_be_made_of_is_told_apart_from_flags_that_do_not_do() {
+    fn startup_errors_are_distinguished_from_flag_errors() {
         for (argument, starts) in [
             ("--auth-token=jwt", true),
             ("--auth-token=simple,foo", true),
@@ -761,7 +761,7 @@ mod tests {
     }
 
     #[test]
-    fn combinations_that_cannot_be_are_refused_in_etcds_words() {
+    fn invalid_flag_combinations_get_etcds_errors() {
         assert_eq!(
             refused(&["--listen-client-urls", "http://127.0.0.1:2379"]),
             "--advertise-client-urls is required when --listen-client-urls is set explicitly"

@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_etcd_takes_is_taken_and_written_as_it_writes_it() {
+    fn valid_urls_are_normalized_as_in_etcd() {
         for (text, written, address, port) in [
             ("http://a:1", "http://a:1", "a:1", Some(("a", 1))),
             (" HTTP://a:1 ", "http://a:1", "a:1", Some(("a", 1))),
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn what_etcd_refuses_is_refused_in_its_words() {
+    fn invalid_urls_get_etcds_errors() {
         let form = "URL address does not have the form \"host:port\": ";
         let scheme = "URL scheme must be http, https, unix, or unixs: ";
         for (text, why) in [

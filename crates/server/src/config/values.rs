@@ -545,7 +545,7 @@ mod tests {
     use crate::config::feature_gates::Feature;
 
     #[test]
-    fn a_file_takes_the_place_of_flags_and_variables() {
+    fn a_config_file_overrides_flags_and_variables() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("etcd.yml");
         std::fs::write(&path, "name: filed\nmax-wals: 3\n").expect("a file");
@@ -781,7 +781,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_text_in_a_list_is_a_part_of_it() {
+    fn list_values_keep_empty_items_and_spaces() {
         let values = parse(&["--peer-cert-allowed-cn=", "--cipher-suites=a, b"], &[]);
         let values = values.expect("valid");
         assert_eq!(values.list("peer-cert-allowed-cn"), [""]);
@@ -790,7 +790,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_gos() {
+    fn numbers_are_parsed_as_in_go() {
         let values = parse(
             &[
                 "--snapshot-count=1_000",
@@ -839,7 +839,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_gos() {
+    fn durations_are_parsed_as_in_go() {
         use std::time::Duration;
         assert_eq!(parse_duration("1m30s"), Some(Duration::from_secs(90)));
         assert_eq!(parse_duration("1.5h"), Some(Duration::from_secs(5400)));

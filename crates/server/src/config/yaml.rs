@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_words_are_read_as_go_reads_them() {
+    fn plain_scalars_are_typed_as_in_go() {
         for (text, value) in [
             ("", Yaml::Null),
             ("~", Yaml::Null),
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_merged_gives_way_to_what_is_said() {
+    fn explicit_keys_override_merged_keys() {
         let one = |key: &str, value| (key.to_owned(), Yaml::Int(value));
         let base = Yaml::Map(vec![one("x", 1), one("w", 2)]);
         let text = "a: &a {x: 1, w: 2}\nb: {<<: *a, x: 3}\nc: {x: 3, <<: [{z: 4, w: 5}, *a]}\nd: {'<<': 1}";
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_yaml_is_refused_with_its_line_and_what_is_too_large_too() {
+    fn invalid_and_oversized_yaml_is_refused() {
         for text in [
             "a: [1\n",
             "a: 'b\n",

@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_come_under_two_names_with_and_without_a_word_before() {
+    fn tokens_are_read_from_both_headers_with_or_without_bearer() {
         assert_eq!(caller(&[], None).token(), None);
         assert_eq!(caller(&[("token", "a.1")], None).token(), Some("a.1"));
         assert_eq!(
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_counts_unless_the_gateway_calls() {
+    fn a_client_certificate_is_ignored_for_gateway_calls() {
         let name = |caller: Caller| caller.certificate.map(|name| name.0.to_string());
         assert_eq!(name(caller(&[], Some("alice"))).as_deref(), Some("alice"));
         assert_eq!(
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn simple_tokens_have_one_form() {
+    fn malformed_simple_tokens_are_refused() {
         assert_eq!(split_simple("abc.12"), Some(("abc", 12)));
         assert_eq!(split_simple(".12"), Some(("", 12)));
         for bad in [
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn letters_are_drawn_anew_each_time() {
+    fn token_prefixes_are_random() {
         let gate = Authenticator::new(Arc::new(TokenProvider::Simple), 4);
         let (one, two) = (
             gate.generate_token_prefix().unwrap(),
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn passwords_are_hashed_with_the_cost_asked_for() {
+    async fn passwords_are_hashed_with_the_configured_cost() {
         let gate = Authenticator::new(Arc::new(TokenProvider::Simple), 4);
         let hashed = gate.hash_password("secret".into()).await.unwrap();
         assert!(

@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_is_refused_in_the_words_of_gos_status() {
+    fn watch_cancel_reasons_have_gos_status_format() {
         for (error, text) in [
             (
                 AuthError::InvalidToken,
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_have_etcds_codes_and_words() {
+    fn errors_have_etcds_codes_and_messages() {
         use Code::*;
         let request = |error: RequestError| Error::Apply(ApplyError::Request(error));
         check(
@@ -548,7 +548,7 @@ mod tests {
 
     /// Errors that clients rarely receive.
     #[test]
-    fn rare_errors_have_etcds_codes_and_words() {
+    fn rare_errors_have_etcds_codes_and_messages() {
         for (status, code, text) in [
             (
                 watch_canceled(),

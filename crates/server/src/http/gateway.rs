@@ -374,7 +374,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_limits_have_few_digits() {
+    fn grpc_timeouts_have_at_most_eight_digits() {
         for (nanoseconds, wanted) in [
             (1, "1n"),
             (99_999_999, "99999999n"),
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_calls_has_a_limit_where_one_is_set() {
+    fn concurrent_gateway_calls_respect_the_stream_limit() {
         for (max, limited) in [(0, false), (1, true), (u64::from(u32::MAX), false)] {
             assert_eq!(Gateway::new(max).call_slots.is_some(), limited, "{max}");
         }

@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_becomes_an_authority_and_all_else_stays() {
+    fn a_socket_path_in_the_authority_is_rewritten_and_other_headers_stay() {
         let mut encoder = Encoder::new();
         let list: &[(&[u8], &[u8])] = &[
             (b":method", b"POST"),
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_is_no_authority() {
+    fn a_url_in_the_authority_is_rewritten() {
         let mut encoder = Encoder::new();
         let url = encoder.encode([(&b":authority"[..], &b"http://127.0.0.1:2379"[..])]);
         let input = [PREFACE.to_vec(), framed(HEADERS, END_HEADERS, &url)].concat();
@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_http_2_or_is_broken_passes_untouched() {
+    fn other_protocols_and_broken_frames_pass_unchanged() {
         let request = b"GET /health HTTP/1.1\r\n\r\n";
         assert_eq!(passed(request, 1).expect("passes"), request);
         let broken = [
@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn long_headers_are_cut_into_frames_and_endless_ones_refused() {
+    fn long_headers_are_split_into_frames_and_oversized_ones_refused() {
         let mut encoder = Encoder::new();
         let long = vec![b'v'; 5_000];
         let mut list: Vec<(&[u8], &[u8])> = vec![(b":authority", b"/run/etcd.sock")];
@@ -543,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_without_end_is_not_gathered_without_end() {
+    fn endless_continuation_frames_are_refused() {
         let empty = framed(CONTINUATION, 0, &[]);
         let many = 2 * BLOCK_MAX / empty.len();
         let begun = [PREFACE.to_vec(), framed(HEADERS, 0, &[])].concat();

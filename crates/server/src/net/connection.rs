@@ -359,7 +359,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_bytes_tell_what_is_spoken() {
+    fn the_protocol_is_detected_from_the_first_bytes() {
         use Beginning::{Foreign, Known, TooShort};
         let long = [&b"GET /"[..], &[b'a'; LINE_MAX]].concat();
         for (head, says) in [

@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn descriptors_are_dealt_out_and_some_are_kept() {
+    fn file_descriptors_are_divided_among_listeners_with_a_reserve() {
         assert_eq!(split_descriptors(150), None);
         let of = |limit| split_descriptors(limit).map(|shares| (shares.clients, shares.peers));
         assert_eq!(of(151), Some((1, 100)));

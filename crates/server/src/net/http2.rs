@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn calls_may_be_cancelled_by_the_thousand_and_no_more() {
+    async fn excessive_stream_resets_close_the_connection() {
         // `:method: POST`, `:scheme: http` and `:path: /`, all from the static table.
         const SHORTEST: &[u8] = &[0x83, 0x86, 0x84];
         for (calls, end) in [(2_000, None), (40_000, Some("too_many_resets"))] {

@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_seen_however_the_bytes_are_cut() {
+    fn frames_are_parsed_at_any_chunk_boundary() {
         let input = [
             PREFACE.to_vec(),
             frame(4, 0, 0, &[0; 6]),
@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn strikes_are_counted_as_grpc_counts_them() {
+    fn ping_strikes_are_counted_as_in_grpc() {
         let start = Instant::now();
         let activity = Arc::new(Activity::new(start));
         let min = Duration::from_secs(5);

@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_is_a_part_of_the_memory() {
+    fn the_send_budget_is_a_fraction_of_the_memory_limit() {
         assert_eq!(budget_bytes(None), 1 << 30);
         assert_eq!(budget_bytes(Some(512 << 20)), 64 << 20);
         assert_eq!(budget_bytes(Some(1)), 32 << 20);
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_share_waits_before_the_others_do() {
+    fn connections_with_large_reservations_wait_first() {
         let all = SendBudget::new(LIMIT);
         let (large, small) = (connection(&all), connection(&all));
         let first = large.reserve(LIMIT / 2);
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_stay_the_same_and_small_ones_are_not_counted() {
+    fn the_send_budget_keeps_bytes_unchanged_and_ignores_small_ones() {
         let all = SendBudget::new(usize::MAX);
         let one = connection(&all);
         let small = one.track(Bytes::from_static(b"abc"));

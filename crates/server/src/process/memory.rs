@@ -186,7 +186,7 @@ Anonymous:             0 kB
 ";
 
     #[test]
-    fn only_what_equals_the_programs_file_is_unloaded() {
+    fn only_pages_equal_to_the_executable_file_are_unloaded() {
         assert_eq!(
             clean_mappings(SMAPS, "/usr/bin/etcd"),
             [(0x55d0, 0x55e0), (0x55e0, 0x55f0)]
@@ -196,7 +196,7 @@ Anonymous:             0 kB
     /// Removes code and constants repeatedly while other threads use them.
     #[test]
     #[cfg(target_os = "linux")]
-    fn code_that_is_unloaded_is_there_when_it_is_used() {
+    fn unloaded_code_is_paged_in_on_use() {
         use std::sync::atomic::{AtomicBool, Ordering};
         let smaps = std::fs::read_to_string("/proc/self/smaps").expect("Linux tells");
         let program = std::fs::read_link("/proc/self/exe").expect("Linux tells");
@@ -246,7 +246,7 @@ Anonymous:             0 kB
     }
 
     #[test]
-    fn both_versions_of_control_groups_are_looked_at() {
+    fn memory_limits_are_read_from_cgroup_v1_and_v2() {
         assert_eq!(
             candidates("12:memory:/docker/abc\n5:cpu,cpuacct:/\n0::/user.slice\n"),
             [

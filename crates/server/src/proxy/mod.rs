@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_default_can_be_read() {
+    fn every_proxy_flag_has_a_default() {
         for program in PROGRAMS {
             let values = ParsedFlags::new(program.flags.iter().collect());
             for flag in program.flags {

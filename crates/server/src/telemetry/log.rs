@@ -484,7 +484,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_has_microseconds_and_says_its_zone() {
+    fn timestamps_have_microseconds_and_a_zone() {
         let at = UNIX_EPOCH + Duration::new(1_795_363_197, 892_000_000);
         assert_eq!(timestamp(at, 0), "2026-11-22T15:59:57.892000Z");
         assert_eq!(
@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn the_console_form_has_blanks_where_zap_has_them() {
+    fn the_console_format_has_zaps_separators() {
         assert_eq!(
             spaced(r#""a":"b:c,\"d","e":[1,2]"#),
             r#""a": "b:c,\"d", "e": [1, 2]"#
@@ -513,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_gos() {
+    fn durations_are_formatted_as_in_go() {
         assert_eq!(rust_duration("90s"), Some(Duration::from_secs(90)));
         assert_eq!(rust_duration("1.5ms"), Some(Duration::from_micros(1500)));
         assert_eq!(rust_duration("abcs"), None);
@@ -521,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_are_zaps() {
+    fn level_names_match_zaps() {
         assert_eq!(Severity::parse("DEBUG"), Some(Severity::Debug));
         assert_eq!(Severity::parse(""), Some(Severity::Info));
         assert_eq!(Severity::parse("dpanic"), Some(Severity::Panic));

@@ -231,7 +231,7 @@ mod tests {
     use ferrite_proto::etcdserverpb::request_op::Request as Op;
 
     #[test]
-    fn of_a_transaction_the_branch_that_was_taken_counts() {
+    fn a_slow_transaction_logs_its_executed_branch() {
         let op = |key: &'static str| RequestOp {
             request: Some(Op::RequestDeleteRange(DeleteRangeRequest {
                 key: key.into(),

@@ -384,7 +384,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_parent_is_taken_only_whole() {
+    fn only_a_valid_traceparent_is_accepted() {
         let good = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         let parent = parse_parent(good.as_bytes()).expect("good");
         assert!(parent.sampled);
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_have_the_names_that_were_chosen() {
+    fn span_attributes_follow_the_selected_naming_convention() {
         let keys = |names| -> Vec<(String, String)> {
             let attributes = call_attributes(names, "etcdserverpb.KV/Put").into_iter();
             attributes
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_shares_of_all_traces() {
+    fn the_sampling_rate_is_a_fraction_of_all_traces() {
         assert_eq!(bound(0), 0);
         assert_eq!(bound(500_000), 1 << 62);
         assert_eq!(bound(1_000_000), 1 << 63);

@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sound_cluster_has_nothing_against_it_and_each_fault_is_named() {
+    fn a_healthy_cluster_has_no_blocker_and_each_fault_is_reported() {
         let sound = observed((1..4).map(|id| member(id, V351, V351)).collect());
         assert_eq!(health(&sound), []);
         assert_eq!(check_quorum_without(&sound, 2), []);
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_one_or_two_voters_cannot_be_spared() {
+    fn a_takeover_needs_at_least_three_voters() {
         for (voters, spared) in [(1, false), (2, false), (3, true), (4, true), (5, true)] {
             let cluster = observed((0..voters).map(|id| member(id, V351, V351)).collect());
             assert_eq!(
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_one_goes_only_if_the_version_is_held_or_may_rise() {
+    fn the_last_takeover_needs_a_held_version_or_permission_to_raise_it() {
         let rising = observed(vec![
             member(1, V374, V374),
             member(2, V374, V374),
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn the_way_back_ends_where_the_version_has_risen() {
+    fn a_raised_cluster_version_blocks_the_return_to_etcd() {
         let held = observed(vec![member(1, V374, OLDEST), member(2, V374, V374)]);
         assert_eq!(check_return(&held, &held.members[0], OLDEST), []);
         let mut risen = held.clone();
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_port_that_cannot_be_asked_is_named_where_it_matters() {
+    fn an_unreachable_peer_port_is_a_blocker_where_it_is_needed() {
         let mut held = observed(vec![
             member(1, V374, OLDEST),
             member(2, V374, V374),
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_that_must_not_be_killed() {
+    fn etcd_3_5_0_to_3_5_2_are_not_killed() {
         let loses = |patch| loses_when_killed(Some(Version::new(3, 5, patch)));
         assert!(loses(0) && loses(1) && loses(2));
         assert!(!loses(3) && !loses_when_killed(Some(V374)) && !loses_when_killed(None));

@@ -13,7 +13,7 @@ fn figure(stats: &str, heading: &str) -> u64 {
 }
 
 #[test]
-fn a_file_is_looked_into() {
+fn bbolt_commands_inspect_a_database() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("db");
     make_database(&file, 500, 100);
@@ -115,7 +115,7 @@ fn a_file_is_looked_into() {
 }
 
 #[test]
-fn what_is_not_there_is_named() {
+fn missing_buckets_and_keys_are_reported() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("db");
     make_database(&path, 3, 10);
@@ -165,7 +165,7 @@ fn what_is_not_there_is_named() {
 }
 
 #[test]
-fn etcds_files_are_looked_into() {
+fn bbolt_commands_inspect_etcds_databases() {
     let Some(oracle) = oracle() else { return };
     let folder = tempfile::tempdir().expect("a folder");
     let data = folder.path().join("data");

@@ -32,7 +32,7 @@ impl Folder {
 }
 
 #[test]
-fn status_in_every_form_changes_nothing() {
+fn snapshot_status_prints_every_format_and_changes_nothing() {
     let folder = Folder::new();
     let snapshot = folder.snapshot();
     let before = std::fs::read(&snapshot).unwrap();
@@ -81,7 +81,7 @@ fn status_in_every_form_changes_nothing() {
 }
 
 #[test]
-fn hashkv_at_revisions() {
+fn hashkv_hashes_the_given_revision() {
     let folder = Folder::new();
     let snapshot = folder.snapshot();
     let latest = utl(&["hashkv", &snapshot, "-w", "json"]).ok();
@@ -98,7 +98,7 @@ fn hashkv_at_revisions() {
 }
 
 #[test]
-fn a_restored_data_directory_is_the_new_clusters() {
+fn a_restored_data_directory_has_the_new_cluster_identity() {
     let folder = Folder::new();
     let snapshot = folder.snapshot();
     let data = folder.path("data");
@@ -155,7 +155,7 @@ fn a_restored_data_directory_is_the_new_clusters() {
 }
 
 #[test]
-fn a_bump_leaves_a_gap_and_marks_it_compacted() {
+fn a_revision_bump_leaves_a_gap_and_marks_it_compacted() {
     let folder = Folder::new();
     let snapshot = folder.snapshot();
     let data = folder.path("data");
@@ -348,7 +348,7 @@ fn defrag_gives_space_back_and_keeps_everything() {
 }
 
 #[test]
-fn killed_at_any_moment_defrag_leaves_a_whole_database_and_restore_no_half_member() {
+fn a_killed_defrag_or_restore_leaves_no_partial_result() {
     let folder = Folder::new();
     let (data, database) = sparse(&folder);
     let before = pairs(Path::new(&database));

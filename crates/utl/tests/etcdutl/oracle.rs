@@ -182,7 +182,7 @@ fn status_and_hashkv_equal_etcds() {
 }
 
 #[test]
-fn restored_directories_hold_what_etcds_tool_writes() {
+fn restored_directories_equal_those_of_etcds_etcdutl() {
     let Some(saved) = Saved::make() else { return };
     let flags = [
         "--name",
@@ -253,7 +253,7 @@ fn restored_directories_hold_what_etcds_tool_writes() {
 }
 
 #[test]
-fn what_we_restore_starts_in_etcd() {
+fn etcd_starts_on_a_restored_directory() {
     let Some(saved) = Saved::make() else { return };
     let peer = peer();
     let data = saved.restore(ours(), &saved.snapshot, "restored", &peer, &[]);
@@ -278,7 +278,7 @@ fn a_bumped_revision_is_compacted_in_etcd() {
 }
 
 #[test]
-fn what_we_restore_starts_in_our_server() {
+fn ferrite_starts_on_a_restored_directory() {
     let Some(saved) = Saved::make() else { return };
     let Some(etcd) = our_etcd() else { return };
     let peer = peer();
@@ -293,7 +293,7 @@ fn what_we_restore_starts_in_our_server() {
 }
 
 #[test]
-fn etcds_tool_restores_our_servers_database() {
+fn etcds_etcdutl_restores_a_ferrite_database() {
     let Some(oracle) = oracle() else { return };
     let Some(etcd) = our_etcd() else { return };
     let saved = Saved::by(&etcd, oracle);

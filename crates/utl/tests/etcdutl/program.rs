@@ -3,7 +3,7 @@
 use crate::common::utl;
 
 #[test]
-fn version_has_etcds_lines_and_our_own() {
+fn version_prints_etcds_lines_and_ferrites_version() {
     let out = utl(&["version"]).ok();
     assert_eq!(
         out.lines().collect::<Vec<_>>(),
@@ -16,7 +16,7 @@ fn version_has_etcds_lines_and_our_own() {
 }
 
 #[test]
-fn what_is_not_understood_is_said_in_cobras_words() {
+fn invalid_arguments_get_cobras_errors() {
     for (arguments, code, message) in [
         (
             &["archive"][..],
@@ -117,7 +117,7 @@ fn help_succeeds() {
 }
 
 #[test]
-fn shells_are_told_which_words_can_follow() {
+fn shell_completion_lists_commands_and_flags() {
     for shell in ["bash", "zsh", "fish", "powershell"] {
         let script = utl(&["completion", shell]).ok();
         assert!(script.contains("__complete"), "{shell}");

@@ -128,6 +128,6 @@ fn run() {
 }
 
 #[test]
-fn every_batch_and_every_defragmentation_is_done_and_told_in_order() {
+fn batches_and_defragmentations_complete_in_order() {
     orders(100, run);
 }

@@ -249,11 +249,11 @@ fn ids(entries: &[ferrite_proto::raftpb::Entry]) -> Vec<u64> {
 }
 
 #[test]
-fn every_client_is_answered_and_all_is_on_the_disk() {
+fn every_client_is_answered_and_every_entry_is_synced() {
     orders(300, || run(false));
 }
 
 #[test]
-fn what_is_acknowledged_survives_the_power_going_at_any_moment() {
+fn acknowledged_entries_survive_a_power_failure_at_any_moment() {
     orders(300, || run(true));
 }

@@ -122,7 +122,7 @@ fn every_stream_sees_every_event_once_and_in_order() {
 }
 
 #[test]
-fn a_stream_that_waits_hears_that_the_member_stops() {
+fn a_waiting_stream_wakes_when_the_member_stops() {
     orders(1_000, || {
         let hub = WatchHub::new(store());
         let watchers: Vec<_> = (0..2)

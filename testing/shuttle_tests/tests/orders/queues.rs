@@ -11,7 +11,7 @@ use shuttle::thread;
 use crate::orders;
 
 #[test]
-fn what_is_sent_arrives_once_and_in_each_senders_order() {
+fn items_arrive_once_and_in_each_senders_order() {
     orders(1_000, || {
         let queue = Queue::new(3);
         let senders: Vec<_> = (0..3u32)

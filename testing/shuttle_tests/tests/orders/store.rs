@@ -70,7 +70,7 @@ fn number(value: Option<Bytes>) -> u8 {
 }
 
 #[test]
-fn what_was_seen_stays_in_sight_while_it_is_committed() {
+fn visible_changes_stay_visible_during_a_commit() {
     orders(1_000, || {
         let backend = Backend::new(Arc::new(File::default()));
         let batches: Queue<Arc<Batch>> = Queue::new(10);

@@ -9,7 +9,7 @@ use shuttle::thread;
 use crate::orders;
 
 #[test]
-fn a_waiter_is_answered_once_or_learns_that_nobody_will() {
+fn a_waiter_gets_one_result_or_a_cancellation() {
     orders(1_000, || {
         let waiters: Arc<Waiters<u64>> = Arc::default();
         // IDs in the same shard and in different shards.
@@ -41,7 +41,7 @@ fn a_waiter_is_answered_once_or_learns_that_nobody_will() {
 }
 
 #[test]
-fn no_reader_sleeps_over_its_index() {
+fn no_reader_misses_the_wake_up_for_its_index() {
     orders(1_500, || {
         let applied: Arc<AppliedIndex<u64>> = Arc::new(AppliedIndex::new(0));
         let readers: Vec<_> = [1u64, 2, 3, 3]

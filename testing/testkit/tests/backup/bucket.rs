@@ -146,7 +146,7 @@ impl Server {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bucket_is_as_good_as_a_folder() {
+async fn a_backup_in_s3_can_be_restored() {
     let (cluster, client) = one_member().await;
     let mut server = Server::start(&cluster).await;
     let backup = Backup::of(&cluster).at("s3://etcd/clusters/one", server.variables());
@@ -241,7 +241,7 @@ async fn foreign_objects_with_odd_names_are_ignored() {
 /// ```
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs FERRITE_BACKUP_PLACE, an empty path in a bucket"]
-async fn a_place_by_name() {
+async fn a_backup_in_the_location_from_the_environment_can_be_restored() {
     let place = std::env::var("FERRITE_BACKUP_PLACE").expect("FERRITE_BACKUP_PLACE is set");
     let (cluster, client) = one_member().await;
     let backup = Backup::of(&cluster).at(&place, Vec::new());

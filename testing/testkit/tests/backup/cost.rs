@@ -15,7 +15,7 @@ use crate::restore_support::noise;
 use crate::tool::{Backup, one_member, put};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_that_refuses_gets_few_attempts_and_the_cluster_sends_one_snapshot() {
+async fn a_failing_store_gets_few_retries_and_the_cluster_sends_one_snapshot() {
     let (cluster, client) = one_member().await;
     let is_full = Arc::new(AtomicBool::new(true));
     let attempts = Arc::new([AtomicU64::new(0), AtomicU64::new(0)]);

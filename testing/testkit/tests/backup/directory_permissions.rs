@@ -71,7 +71,7 @@ for dir in /tmp /var/tmp; do mount --rbind $dir $dir; mount -o remount,bind,ro $
 exec "$@""#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_way_back_works_with_a_read_only_root() {
+async fn every_recovery_command_works_with_a_read_only_root() {
     let (cluster, client) = one_member().await;
     let scratch = cluster.scratch().to_str().expect("UTF-8");
     let pod = [

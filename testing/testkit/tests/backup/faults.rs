@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use crate::tool::{Backup, compact, one_member, put};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_that_was_away_has_everything_afterwards() {
+async fn a_store_outage_loses_no_change() {
     let (cluster, client) = one_member().await;
     let backup = Backup::of(&cluster);
     let running = backup.start().await;
@@ -50,7 +50,7 @@ async fn nothing_is_written_while_the_disk_is_not_mounted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_compacted_unseen_is_a_gap_with_a_reason() {
+async fn revisions_compacted_before_they_were_saved_are_a_reported_gap() {
     let (cluster, client) = one_member().await;
     let backup = Backup::of(&cluster);
     let running = backup.start().await;
@@ -176,7 +176,7 @@ async fn a_clock_that_jumps_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cut_file_is_named_and_replaced() {
+async fn a_truncated_file_is_reported_and_replaced() {
     let (cluster, client) = one_member().await;
     let backup = Backup::of(&cluster);
     let running = backup.start().await;
@@ -225,7 +225,7 @@ async fn a_restored_cluster_is_not_mixed_with_the_old_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_quorum_it_waits() {
+async fn the_backup_waits_for_a_quorum() {
     let cluster = Cluster::builder()
         .kinds(&[ServerKind::Ferrite; 3])
         .start()

@@ -211,7 +211,7 @@ fn refusal(status: StatusCode, code: &str, message: &str) -> Response<Body> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bucket_of_google_is_as_good_as_a_folder() {
+async fn a_backup_in_google_cloud_storage_can_be_restored() {
     let (cluster, client) = one_member().await;
     let google = Google::start(&cluster).await;
     let variables = google.variables(&google.storage.key);

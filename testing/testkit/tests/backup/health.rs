@@ -165,7 +165,7 @@ async fn damaged_snapshots_do_not_replace_whole_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stopped_backup_and_a_time_in_its_outage_are_named() {
+async fn a_stopped_backup_and_a_time_in_its_outage_are_reported() {
     let (cluster, client) = one_member().await;
     let backup = Backup::of(&cluster);
     let running = backup.start().await;

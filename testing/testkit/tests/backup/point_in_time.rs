@@ -293,19 +293,19 @@ async fn exact(kinds: &[ServerKind]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_three_members_while_tool_store_and_leader_are_killed() {
+async fn every_revision_is_restored_after_kills_of_backup_store_and_leader() {
     exact(&[ServerKind::Ferrite; 3]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_etcd() {
+async fn every_revision_of_an_etcd_cluster_is_restored() {
     if oracle().is_some() {
         exact(&[ServerKind::Etcd]).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_etcd_3_4() {
+async fn every_revision_of_an_etcd_3_4_cluster_is_restored() {
     if etcd34().is_some() {
         exact(&[ServerKind::Etcd34]).await;
     }

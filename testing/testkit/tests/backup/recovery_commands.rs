@@ -12,7 +12,7 @@ use crate::restore_support::noise;
 use crate::tool::{Backup, delete, get, one_member, put};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deleted_prefix_returns_and_nothing_newer_is_lost() {
+async fn undo_restores_a_deleted_prefix_and_keeps_newer_writes() {
     let (cluster, client) = one_member().await;
     put(&client, "app/a", "1").await;
     put(&client, "app/b", "ä \"quoted\"").await;
@@ -96,7 +96,7 @@ async fn a_file_that_is_replaced_during_a_read_is_found_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn etcd_and_ferrite_start_on_what_was_restored() {
+async fn etcd_and_ferrite_start_on_a_restored_directory() {
     let (cluster, client) = one_member().await;
     let backup = Backup::of(&cluster);
     let run_process = backup.start().await;
@@ -192,7 +192,7 @@ async fn the_backup_is_compared_with_the_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_the_key_reads_an_encrypted_backup() {
+async fn an_encrypted_backup_is_readable_only_with_its_key() {
     // A key pair for tests only.
     const PUBLIC: &str = "age1zvkyg2lqzraa2lnjvqej32nkuu0ues2s82hzrye869xeexvn73equnujwj";
     const SECRET: &str = "# made for a test\r\nAGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX\r\n";

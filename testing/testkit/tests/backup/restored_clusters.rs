@@ -196,7 +196,7 @@ async fn a_revision_gives_the_same_member_whatever_is_saved_later() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revision_of_two_series_is_refused() {
+async fn a_revision_that_is_in_two_series_is_refused() {
     let (cluster, client) = one_member().await;
     let backup = Backup::of(&cluster);
     let running = backup.start().await;

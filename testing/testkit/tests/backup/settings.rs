@@ -91,7 +91,7 @@ fn fails(outcome: &Outcome, cause: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_variable_works_or_is_named() {
+async fn each_storage_variable_is_used_or_reported() {
     let bucket = Bucket::start().await;
     let (url, access, secret) = (
         bucket.url(),

@@ -104,7 +104,7 @@ async fn prefixes_and_patterns_select_keys_and_the_preview_hides_values() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_question_names_the_moment_and_its_zone() {
+async fn the_confirmation_names_the_time_and_its_zone() {
     let (cluster, client) = one_member().await;
     let then = put(&client, "k", "v").await;
     let backup = Backup::of(&cluster);
@@ -184,7 +184,7 @@ async fn another_cluster_is_refused_even_with_the_same_id() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_large_value_returns_or_is_named_and_stops_no_other_key() {
+async fn a_large_value_is_restored_or_reported_and_blocks_no_other_key() {
     let cluster = Cluster::builder().members(1).build();
     let member = cluster.member(0);
     let restart = async |limit: &str| {
@@ -226,7 +226,7 @@ async fn a_large_value_returns_or_is_named_and_stops_no_other_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_return_in_the_order_of_their_creation() {
+async fn keys_are_restored_in_creation_order() {
     let (cluster, client) = one_member().await;
     let keys = ["k/z-owner", "k/m-child", "k/a-grandchild"];
     // The owner is the first key to be created, and the last to be changed.

@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_store_could_have_answered_passes() {
+    fn linearizable_histories_pass() {
         let history = [event(2, "k", "a"), event(3, "k", "b"), event(4, "k", "c")];
         let calls = [
             put(0, Some(10), "k", "a", Some(2)),
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_store_could_have_answered_is_named() {
+    fn non_linearizable_histories_are_reported() {
         let history = [event(2, "k", "a"), event(3, "k", "b")];
         let first = put(0, Some(10), "k", "a", Some(2));
         let second = put(20, Some(30), "k", "b", Some(3));

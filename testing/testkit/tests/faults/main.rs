@@ -572,7 +572,7 @@ fn must_run() -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn members_keep_their_promises_on_a_bad_network_and_bad_disks() {
+async fn histories_stay_linearizable_under_network_and_disk_faults() {
     let mut random = Random::announced("everything goes wrong");
     let mut cluster = match Cluster::new(random.number()) {
         Ok(cluster) => cluster,

@@ -30,13 +30,13 @@ enum Transport {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "compiles Kubernetes, which takes minutes"]
-async fn in_plain_text() {
+async fn kubernetes_survives_leader_kills_in_plain_text() {
     passes(Transport::Plain).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "compiles Kubernetes, which takes minutes"]
-async fn over_tls() {
+async fn kubernetes_survives_leader_kills_over_tls() {
     passes(Transport::Tls).await;
 }
 

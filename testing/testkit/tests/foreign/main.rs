@@ -28,7 +28,7 @@ struct Script {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rust_etcd_client() {
+async fn the_rust_etcd_client_works_as_with_etcd() {
     let Some(program) = client("with-etcd-client") else {
         return;
     };
@@ -55,7 +55,7 @@ async fn rust_etcd_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn python_etcd3() {
+async fn python_etcd3_works_as_with_etcd() {
     let Some(library) = client("etcd3") else {
         return;
     };
@@ -71,7 +71,7 @@ async fn python_etcd3() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn python_aetcd() {
+async fn python_aetcd_works_as_with_etcd() {
     let Some(library) = client("aetcd") else {
         return;
     };
@@ -83,7 +83,7 @@ async fn python_aetcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn python_etcd3gw() {
+async fn python_etcd3gw_works_as_with_etcd() {
     let Some(library) = client("etcd3gw") else {
         return;
     };
@@ -96,7 +96,7 @@ async fn python_etcd3gw() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn etcdctl_of_the_distribution() {
+async fn debians_etcdctl_works_as_with_etcd() {
     let Some(program) = client("etcdctl") else {
         return;
     };

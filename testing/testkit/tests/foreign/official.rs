@@ -21,27 +21,27 @@ enum Transport {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn go_in_plain_text() {
+async fn the_go_client_works_in_plain_text() {
     passes("go-client", Transport::Plain, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn go_over_tls() {
+async fn the_go_client_works_over_tls() {
     passes("go-client", Transport::Tls, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn go_through_grpc_proxy() {
+async fn the_go_client_works_through_the_grpc_proxy() {
     passes("go-client", Transport::Plain, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn jetcd_in_plain_text() {
+async fn jetcd_works_in_plain_text() {
     passes("jetcd-client", Transport::Plain, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn jetcd_over_tls() {
+async fn jetcd_works_over_tls() {
     passes("jetcd-client", Transport::Tls, false).await;
 }
 

@@ -428,7 +428,7 @@ fn tools() -> bool {
 }
 
 #[test]
-fn operations_as_the_guide_says() {
+fn the_commands_of_the_operations_guide_work() {
     if !tools() {
         return;
     }
@@ -440,7 +440,7 @@ fn operations_as_the_guide_says() {
 
 /// Uses the cluster of the other guide, then replaces one of its members.
 #[test]
-fn disasters_as_the_guide_says() {
+fn the_commands_of_the_disaster_recovery_guide_work() {
     if !tools() {
         return;
     }
@@ -459,7 +459,7 @@ fn disasters_as_the_guide_says() {
 
 /// Uses the cluster of the other guide, with members of etcd 3.5.
 #[test]
-fn an_upgrade_and_back_as_the_guide_says() {
+fn the_commands_of_the_upgrade_guide_work() {
     if !tools() || etcd35().is_none() {
         return;
     }
@@ -483,7 +483,7 @@ fn an_upgrade_and_back_as_the_guide_says() {
 }
 
 #[test]
-fn guides_are_read_as_they_are_meant() {
+fn command_blocks_and_expected_output_are_parsed_from_a_guide() {
     let text = "## One\n\n```sh retry\necho a\n```\n\nwords\n\n```text\na…\n```\n## Two\n<!-- test\nhidden\n-->\n\n    not typed\n";
     let found = blocks(text);
     assert_eq!(found.len(), 2);

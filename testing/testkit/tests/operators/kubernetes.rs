@@ -237,14 +237,14 @@ fn is_sound(name: &str, scheme: &str) {
 }
 
 #[test]
-fn names_flags_and_probes_fit_each_other() {
+fn manifest_names_flags_and_probes_are_consistent() {
     is_sound("etcd.yaml", "http");
     is_sound("etcd-tls.yaml", "https");
 }
 
 /// The backup job must use the members' image and user, and a secret and volume from the examples.
 #[test]
-fn the_backup_fits_the_members() {
+fn the_backup_manifest_matches_the_members_manifest() {
     let all = read("backup.yaml");
     let pod =
         &object(&all, "CronJob", "etcd-backup")["spec"]["jobTemplate"]["spec"]["template"]["spec"];

@@ -48,7 +48,7 @@ fn texts(dir: &Path, found: &mut Vec<(PathBuf, String)>) {
 }
 
 #[test]
-fn the_debian_package_has_what_it_should_and_is_the_same_each_time() {
+fn the_debian_package_is_complete_and_reproducible() {
     if !has("dpkg-deb") {
         return;
     }
@@ -203,7 +203,7 @@ fn units_are_good(data: &Path) {
 }
 
 #[test]
-fn the_tar_unpacks_into_one_directory_that_says_how_to_install_it() {
+fn the_tarball_unpacks_into_one_directory_with_install_instructions() {
     let dir = tempfile::tempdir().expect("a folder");
     let file = make(Kind::Tar, dir.path());
     output(
@@ -242,7 +242,7 @@ eval "exec setpriv --reuid=etcd --regid=etcd --init-groups --no-new-privs $(sed 
 "#;
 
 #[test]
-fn a_debian_installs_it_runs_a_member_and_keeps_its_data() {
+fn the_debian_package_installs_runs_a_member_and_keeps_its_data() {
     let Some(debian) = Debian::start(&["--network=none"], &["sleep", "600"]) else {
         return;
     };
@@ -293,7 +293,7 @@ fn a_debian_installs_it_runs_a_member_and_keeps_its_data() {
 /// Saves an image of the container engine as a file. Every part must match its hash, and the file must contain
 /// exactly the parts that the image lists.
 #[test]
-fn an_image_becomes_a_file_whose_parts_bear_their_hashes() {
+fn an_oci_archive_names_its_blobs_by_their_hashes() {
     if let Err(why) = docker::engine() {
         eprintln!("SKIPPED: an image as a file: {why}");
         return;

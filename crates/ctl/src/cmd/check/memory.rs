@@ -31,7 +31,7 @@ mod tests {
     use super::find;
 
     #[test]
-    fn the_metric_among_others() {
+    fn resident_memory_is_found_on_a_metrics_page() {
         let page = "# HELP process_resident_memory_bytes Resident memory\n\
                     process_open_fds 7\nprocess_resident_memory_bytes 2.5e+07\n";
         assert_eq!(find(page), Ok(2.5e7));

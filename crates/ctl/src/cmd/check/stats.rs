@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures() {
+    fn throughput_and_latency_statistics_are_computed() {
         let mut stats = Stats::default();
         for millis in [1000, 2000, 3000, 4000] {
             stats.succeeded(Duration::from_millis(millis));

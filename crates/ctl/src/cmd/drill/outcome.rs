@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_good_one() {
+    fn a_drill_report_lists_faults_and_leaders() {
         let outcome = outcome();
         let text = outcome.text();
         assert!(
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_is_said_aloud() {
+    fn a_drill_report_lists_lost_writes() {
         let mut outcome = outcome();
         outcome.lost[1].1.push("k1".to_owned());
         let text = outcome.text();

@@ -335,7 +335,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_are_found_in_every_form() {
+    fn member_settings_are_found_in_every_flag_syntax() {
         let all = |words: &[&str]| words.iter().map(|w| (*w).to_owned()).collect::<Vec<_>>();
         let name = |words: &[&str]| flag(&all(words), "name");
         assert_eq!(name(&["--name=a"]).as_deref(), Some("a"));
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_process_is_stopped_and_started_as_it_was() {
+    async fn a_process_is_restarted_with_its_command_line() {
         let folder = tempfile::tempdir().unwrap();
         let log = folder.path().join("log");
         let mut first = Command::new("/bin/sh")

@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_json_line_becomes_short_and_another_one_stays() {
+    fn json_log_lines_are_shortened_and_other_lines_kept() {
         let line = r#"{"level":"warn","ts":"2026-01-02T03:04:05.678901Z","caller":"a.rs:1","msg":"slow","took":"1s","n":3}"#;
         assert_eq!(
             brief(line).as_deref(),

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_keeps_its_ports_and_a_used_port_is_named() {
+    fn a_playground_reuses_its_ports_and_reports_a_port_in_use() {
         let dir = tempfile::tempdir().expect("a directory");
         // Another process may take a free port at any moment. The test then begins again with other ports.
         let attempt = |_| {

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_state_is_what_the_process_and_the_member_say() {
+    fn member_state_combines_process_state_and_status() {
         let status = MemberStatus {
             leads: false,
             has_leader: true,

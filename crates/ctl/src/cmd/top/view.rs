@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn people_read_a_table() {
+    fn top_prints_a_table() {
         let (before, mut now) = looks();
         assert_eq!(
             text(&before, &now, None),
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn scripts_read_one_object() {
+    fn top_prints_one_json_object() {
         let (before, mut now) = looks();
         now.members[1].answer = Err("gone \"away\"".to_owned());
         let json: String = json(&before, &now);

@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_of_members_are_those_that_a_flag_takes_each_by_itself() {
+    fn each_member_url_is_validated_like_a_flag_value() {
         let read = |urls: &[&str]| {
             let urls: Vec<String> = urls.iter().map(|url| (*url).to_owned()).collect();
             peer_urls(&urls).ok()

@@ -242,7 +242,7 @@ mod tests {
     use super::chosen_id;
 
     #[test]
-    fn no_chosen_id_is_zero_or_negative() {
+    fn generated_lease_ids_are_positive() {
         let mut drawn = [0, 1 << 63, (1 << 63) + 7, 9].into_iter();
         assert_eq!(chosen_id(|| drawn.next().unwrap_or(1)), 7);
         assert_eq!(chosen_id(|| drawn.next().unwrap_or(1)), 9);

@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_etcds() {
+    fn lock_keys_have_etcds_format() {
         assert_eq!(prefix(b"a/b"), &b"a/b/"[..]);
         assert_eq!(prefix_end(b"a/b/"), &b"a/b0"[..]);
         assert_eq!(

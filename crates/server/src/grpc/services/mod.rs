@@ -288,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_of_version_2_has_no_data_calls() {
+    fn cluster_version_2_refuses_v3_calls() {
         let told = |text: &str| capable_at(Some(text.parse().expect("a version")));
         for version in ["2.0.0", "2.3.8"] {
             let refused = told(version).expect_err("refused");

@@ -211,7 +211,7 @@ mod tests {
     use super::next_limit;
 
     #[test]
-    fn pieces_grow_and_shrink_towards_the_target() {
+    fn chunk_sizes_adapt_to_the_target_size() {
         assert_eq!(next_limit(10, 499, 1_000), 20);
         assert_eq!(next_limit(10, 500, 1_000), 10);
         assert_eq!(next_limit(10, 2_000, 1_000), 10);

@@ -71,7 +71,7 @@ mod tests {
     use super::wrong;
 
     #[test]
-    fn forms_are_read_as_go_reads_them() {
+    fn forms_are_parsed_as_in_go() {
         for (text, message) in [
             ("", None),
             ("a=b&c=%20+", None),

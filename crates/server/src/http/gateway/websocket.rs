@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_comes_by_protocol_or_cookie() {
+    fn a_token_is_read_from_the_subprotocol_or_a_cookie() {
         for (pairs, wanted) in [
             (&[][..], None),
             (
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn upgrades_are_asked_for_in_two_headers() {
+    fn an_upgrade_needs_both_headers() {
         let asks = |pairs| is_upgrade_request(&headers(pairs));
         assert!(asks(&[
             ("connection", "keep-alive, Upgrade"),

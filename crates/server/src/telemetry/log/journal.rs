@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_arrives_with_priority_package_and_name() {
+    fn journal_entries_have_priority_package_and_identifier() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("socket");
         let error = Journal::connect(&path).expect_err("nobody listens");

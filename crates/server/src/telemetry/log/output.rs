@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_may_be_a_url_of_a_file_and_of_nothing_else() {
+    fn only_file_urls_are_accepted_as_log_outputs() {
         let dir = tempfile::tempdir().expect("a folder");
         let file = dir.path().join("a.log");
         let told = |output: &str| {

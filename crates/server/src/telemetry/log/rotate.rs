@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_gets_a_stamp_and_old_ones_go() {
+    fn a_full_log_file_is_rotated_and_old_ones_are_deleted() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("sub/etcd.log");
         let mut settings =
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn files_go_by_age_and_those_of_others_stay() {
+    fn rotation_deletes_by_age_and_keeps_foreign_files() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("etcd.log");
         for name in [

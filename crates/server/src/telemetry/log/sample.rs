@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_hundred_of_a_second_and_then_every_hundredth() {
+    fn sampling_keeps_a_hundred_lines_a_second_and_then_every_hundredth() {
         let sampler = Sampler::default();
         let written = |level, message, now, lines: usize| {
             (0..lines)

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn colours_are_the_servers_and_never_the_clients() {
+    fn client_text_cannot_inject_terminal_colours() {
         let line = entry("key \u{1b}[2J", r#""a":"\u001b[2J\u009b""#).format(true);
         let ours = line.matches('\u{1b}').count();
         assert_eq!(ours, 6, "{line:?}");

@@ -318,7 +318,7 @@ mod tests {
     use ::http::HeaderValue;
 
     #[test]
-    fn messages_are_found_however_they_are_cut() {
+    fn grpc_messages_are_counted_at_any_chunk_boundary() {
         let mut bytes = Vec::new();
         let lengths = [3u64, 0, 300];
         for length in lengths {
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_says_how_long_it_waits() {
+    fn the_client_timeout_is_read_from_its_header() {
         let patience_of = |text: &'static str| {
             let value = HeaderValue::from_static(text);
             grpc_timeout(&HeaderMap::from_iter([(

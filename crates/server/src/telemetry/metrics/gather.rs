@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failures_between_members_are_shown_once_there_are_some() {
+    fn peer_failure_metrics_appear_after_the_first_failure() {
         let shown = |seen: &PeerStats| {
             let mut page = MetricFamilies::new();
             peer(&mut page, "1", seen);

@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_may_be_called_anything() {
+    fn proc_stat_is_parsed_whatever_the_program_name() {
         let stat = "7 (a ) b) S 1 2 3 4 5 6 7 8 9 10 250 50 0 0 20 0 9 0 12345 1000 20";
         assert_eq!(cpu_seconds(stat), Some(3.0));
         assert_eq!(started(stat), Some(123.45));
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_are_read_by_name() {
+    fn proc_tables_are_read_by_row_name() {
         let limits = "Limit                     Soft Limit           Hard Limit           Units     \n\
                       Max open files            1024                 4096                 files     \n\
                       Max address space         unlimited            unlimited            bytes     \n";

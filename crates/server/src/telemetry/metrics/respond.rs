@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn the_form_is_the_most_wanted_that_there_is() {
+    fn the_metrics_format_follows_the_accept_header() {
         use Format::{Binary, Text};
         const BINARY: &str = "application/vnd.google.protobuf;proto=io.prometheus.client.MetricFamily;encoding=delimited;q=0.6, application/openmetrics-text;version=1.0.0;q=0.5, text/plain;version=0.0.4;q=0.2, */*;q=0.1";
         for (accept, expected) in [

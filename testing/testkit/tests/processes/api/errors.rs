@@ -750,7 +750,7 @@ async fn one_member(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_one_member_refuses() {
+async fn errors_of_a_single_member_match_etcds() {
     let _turn = beside_others().await;
     one_member(ServerKind::Ferrite).await;
     if oracle().is_some() {
@@ -1000,13 +1000,13 @@ async fn several_members(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_members_of_a_cluster_refuse() {
+async fn errors_of_a_ferrite_cluster_match_the_table() {
     let _turn = beside_others().await;
     several_members(ServerKind::Ferrite).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_members_of_the_originals_cluster_refuse() {
+async fn errors_of_an_etcd_cluster_match_the_table() {
     let _turn = beside_others().await;
     if oracle().is_some() {
         several_members(ServerKind::Etcd).await;
@@ -1033,7 +1033,7 @@ async fn membership_changes_may_follow_each_other_at_once() {
 
 /// GR-12: the header of every answer, and which answers have none or no revision.
 #[tokio::test(flavor = "multi_thread")]
-async fn headers_are_those_of_etcd() {
+async fn response_headers_match_etcds() {
     let _turn = beside_others().await;
     for kind in [ServerKind::Ferrite, ServerKind::Etcd] {
         if kind == ServerKind::Etcd && oracle().is_none() {

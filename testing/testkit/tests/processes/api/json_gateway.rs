@@ -160,7 +160,7 @@ impl Talk {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn json_is_answered_as_the_original_answers_it() {
+async fn json_responses_match_etcds() {
     let _turn = beside_others().await;
     let mut transcripts = Vec::new();
     for kind in kinds() {
@@ -178,7 +178,7 @@ async fn json_is_answered_as_the_original_answers_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_route_leads_to_its_call() {
+async fn every_route_reaches_its_grpc_method() {
     let _turn = beside_others().await;
     let cluster = one(ServerKind::Ferrite, &[]).await;
     let endpoint = cluster.member(0).endpoint();
@@ -213,7 +213,7 @@ async fn every_route_leads_to_its_call() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn streams_are_lines_of_json() {
+async fn streams_are_newline_delimited_json() {
     let _turn = beside_others().await;
     for kind in kinds() {
         let cluster = one(kind, &[]).await;
@@ -274,7 +274,7 @@ async fn streams_are_lines_of_json() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn streams_end_with_their_errors_and_their_callers() {
+async fn streams_end_on_an_error_or_a_client_disconnect() {
     let _turn = beside_others().await;
     let cluster = one(ServerKind::Ferrite, &[]).await;
     let endpoint = cluster.member(0).endpoint();
@@ -322,7 +322,7 @@ async fn streams_end_with_their_errors_and_their_callers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_flag_turns_it_off_and_listeners_have_it_where_http_is() {
+async fn the_gateway_follows_its_flag_and_is_served_on_http_listeners() {
     let _turn = beside_others().await;
     for kind in kinds() {
         let cluster = one(kind, &["--enable-grpc-gateway=false"]).await;
@@ -410,7 +410,7 @@ async fn the_flag_turns_it_off_and_listeners_have_it_where_http_is() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn its_calls_have_limits() {
+async fn gateway_calls_respect_the_request_limits() {
     let _turn = beside_others().await;
     let mut transcripts = Vec::new();
     for kind in kinds() {

@@ -199,7 +199,7 @@ async fn fenced(client: &Client, key: &bytes::Bytes, created: i64, value: &str) 
 /// KB-19: a client that sleeps past the end of its lease still believes that it holds the lock. The lock alone does
 /// not stop its writes; a transaction that compares the lock's key does. docs/locks.md explains this to users.
 #[tokio::test(flavor = "multi_thread")]
-async fn kb19_a_transaction_that_asks_for_the_locks_key_is_fenced() {
+async fn kb19_a_transaction_that_compares_the_lock_key_is_fenced() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;
     let client = cluster.client(0);

@@ -89,7 +89,7 @@ async fn thousands_of_renewals_sent_at_once_are_answered_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_goes_within_a_second_of_its_leases_end_and_not_before() {
+async fn a_key_is_deleted_after_its_lease_expires_and_not_before() {
     let _turn = measuring().await;
     let cluster = Cluster::builder().start().await;
     let client = cluster.client(0);
@@ -150,7 +150,7 @@ async fn a_key_goes_within_a_second_of_its_leases_end_and_not_before() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn refusals_and_revocation_are_etcds() {
+async fn lease_errors_and_revocation_match_etcds() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;
     let client = cluster.client(0);
@@ -223,7 +223,7 @@ async fn refusals_and_revocation_are_etcds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn followers_pass_renewals_and_questions_on() {
+async fn followers_forward_keepalives_and_ttl_requests() {
     let _turn = measuring().await;
     let cluster = Cluster::builder().members(3).in_cloud().start().await;
     let leader = cluster.leader().await;
@@ -272,7 +272,7 @@ async fn followers_pass_renewals_and_questions_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_leader_restarts_what_is_left() {
+async fn a_new_leader_restarts_lease_ttls() {
     let _turn = measuring().await;
     let cluster = Cluster::builder().members(3).in_cloud().start().await;
     let old = cluster.leader().await;
@@ -303,7 +303,7 @@ async fn a_new_leader_restarts_what_is_left() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_slept_revokes_nothing_that_its_successor_keeps_alive() {
+async fn a_resumed_leader_revokes_no_lease_that_its_successor_renews() {
     let _turn = measuring().await;
     let cluster = Cluster::builder().members(3).in_cloud().start().await;
     let old = cluster.leader().await;
@@ -343,7 +343,7 @@ async fn a_leader_that_slept_revokes_nothing_that_its_successor_keeps_alive() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn thousands_that_end_together_do_not_block_writes() {
+async fn mass_lease_expiry_does_not_block_writes() {
     let _turn = measuring().await;
     let cluster = Cluster::builder().start().await;
     let client = cluster.client(0);
@@ -382,7 +382,7 @@ async fn thousands_that_end_together_do_not_block_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_survive_a_restart_and_start_anew() {
+async fn leases_survive_a_restart_with_a_full_ttl() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;
     let client = cluster.client(0);
@@ -400,7 +400,7 @@ async fn leases_survive_a_restart_and_start_anew() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_originals_leases_live_on_with_us_and_its_etcdctl_works_with_ours() {
+async fn leases_of_etcd_survive_a_takeover_and_work_with_etcds_etcdctl() {
     let _turn = beside_others().await;
     let Some(dir) = oracle() else { return };
     let cluster = Cluster::builder().kinds(&[ServerKind::Etcd]).start().await;
@@ -542,7 +542,7 @@ async fn the_peer_port_answers_renewals_as_etcd_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_of_both_kinds_pass_renewals_to_each_other() {
+async fn a_mixed_cluster_forwards_keepalives() {
     let _turn = measuring().await;
     if oracle().is_none() {
         return;
@@ -572,7 +572,7 @@ async fn members_of_both_kinds_pass_renewals_to_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn our_etcdctl_says_of_leases_what_the_originals_says() {
+async fn lease_commands_match_etcds_etcdctl() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;
     let endpoint = format!("--endpoints={}", cluster.member(0).endpoint());
@@ -669,7 +669,7 @@ async fn renew_all(client: &Client, ids: std::ops::RangeInclusive<i64>) {
 /// LE-03: fifteen hundred leases expire together, more than the server revokes at once. Renewing a lease that has
 /// expired but still exists waits until the lease is revoked.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_renews_what_is_over_waits_until_it_is_gone() {
+async fn renewing_an_expired_lease_waits_for_its_revocation() {
     let _turn = measuring().await;
     const COUNT: i64 = 1_500;
     let cluster = Cluster::builder().start().await;

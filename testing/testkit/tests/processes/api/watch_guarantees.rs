@@ -294,7 +294,7 @@ fn told_by_all(mirrors: &[Shared]) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_rebuilt_from_events_is_the_store() {
+async fn a_store_rebuilt_from_watch_events_equals_the_real_store() {
     let _turn = beside_others().await;
     let mut random = Random::announced("watch guarantees");
     let cluster = Cluster::builder()

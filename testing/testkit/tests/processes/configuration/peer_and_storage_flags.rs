@@ -11,7 +11,7 @@ const PURGED: Duration = Duration::from_secs(120);
 
 /// FL-005: a follower comes back and lacks more entries than the log keeps, or fewer.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_entries_that_are_kept_decide_how_a_follower_catches_up() {
+async fn catchup_entries_decide_between_log_and_snapshot_catch_up() {
     let _turn = beside_others().await;
     for (kept, by_snapshot) in [(20, true), (100_000, false)] {
         let cluster = Cluster::builder()
@@ -44,7 +44,7 @@ async fn the_entries_that_are_kept_decide_how_a_follower_catches_up() {
 
 /// FL-034: a member comes back after a network partition.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_partitioned_member_disturbs_only_without_pre_vote() {
+async fn a_partitioned_member_disrupts_the_leader_only_without_pre_vote() {
     let _turn = beside_others().await;
     for pre_vote in [true, false] {
         let flag = format!("--pre-vote={pre_vote}");
@@ -85,7 +85,7 @@ async fn a_partitioned_member_disturbs_only_without_pre_vote() {
 
 /// FL-007, DK-10: how many log segments are kept.
 #[tokio::test(flavor = "multi_thread")]
-async fn old_segments_go_unless_all_are_to_stay() {
+async fn old_wal_segments_are_purged_unless_max_wals_is_zero() {
     const SEGMENTS: usize = 4;
     let _turn = beside_others().await;
     let cluster = |most: &'static str| {
@@ -132,7 +132,7 @@ async fn old_segments_go_unless_all_are_to_stay() {
 
 /// FL-076: with this flag the server never calls fsync, like etcd.
 #[tokio::test(flavor = "multi_thread")]
-async fn without_fsync_none_is_made() {
+async fn unsafe_no_fsync_makes_no_sync_calls() {
     let _turn = beside_others().await;
     const PUTS: u64 = 20;
     // etcd 3.5.1 may answer before the sync ends, so the test waits for the expected count.

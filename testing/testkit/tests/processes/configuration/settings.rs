@@ -74,7 +74,7 @@ watch-progress-notify-interval: 600000000000
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_configures_ours_and_the_original_alike() {
+async fn a_config_file_has_the_same_effect_as_in_etcd() {
     let _turn = beside_others().await;
     let mut kinds = vec![Ferrite];
     if oracle().is_some() {
@@ -132,7 +132,7 @@ fn refusal(program: &Path, arguments: &[String]) -> (Option<i32>, String) {
 }
 
 #[test]
-fn bad_files_are_refused_in_the_originals_words() {
+fn invalid_config_files_get_etcds_errors() {
     let dir = folder();
     let path = dir.path().join("etcd.yml");
     let arguments = vec![format!("--config-file={}", path.display())];
@@ -246,7 +246,7 @@ fn with_variables(arguments: &[&str], variables: &[(&str, &str)]) -> (Option<i32
 }
 
 #[test]
-fn variables_are_told_of_and_do_not_contradict_flags() {
+fn environment_variables_are_logged_and_must_not_conflict_with_flags() {
     // This flag makes the server exit soon, whatever the variables say.
     let end = "--heartbeat-interval=0";
     let (code, text) = with_variables(
@@ -281,7 +281,7 @@ fn variables_are_told_of_and_do_not_contradict_flags() {
 }
 
 #[test]
-fn the_version_old_flags_and_those_that_are_gone() {
+fn version_is_printed_and_old_and_removed_flags_are_handled() {
     let (code, text) = with_variables(&["--version"], &[]);
     assert_eq!(code, Some(0));
     let lines: Vec<&str> = text.lines().collect();
@@ -377,7 +377,7 @@ async fn deprecated_flags_warn() {
 }
 
 #[test]
-fn a_place_in_the_cluster_that_cannot_be_is_refused_in_the_originals_words() {
+fn invalid_initial_cluster_settings_get_etcds_errors() {
     let dir = folder();
     let ports = &mut Ports::default();
     let urls: Vec<String> = (0..3)
@@ -441,7 +441,7 @@ fn a_place_in_the_cluster_that_cannot_be_is_refused_in_the_originals_words() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_lies_where_it_is_told_to() {
+async fn wal_dir_sets_the_log_directory() {
     let _turn = beside_others().await;
     let dir = folder();
     let wal = dir.path().join("wal");
@@ -474,7 +474,7 @@ async fn the_log_lies_where_it_is_told_to() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn limits_of_requests_and_learners_are_those_given() {
+async fn request_and_learner_limits_follow_their_flags() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .extra_args(&[
@@ -538,7 +538,7 @@ fn in_database(member: &Member, text: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_database_is_committed_as_often_as_asked_for() {
+async fn database_commits_follow_the_batch_flags() {
     let _turn = beside_others().await;
     for (interval, limit, soon) in [
         ("1h", "10000", false),
@@ -578,7 +578,7 @@ async fn the_database_is_committed_as_often_as_asked_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn as_many_snapshots_are_kept_as_asked_for() {
+async fn max_snapshots_limits_the_snapshot_files() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .snapshot_count(20)
@@ -619,7 +619,7 @@ async fn as_many_snapshots_are_kept_as_asked_for() {
 
 /// Followers start an election only after they have heard nothing for the configured time.
 #[tokio::test(flavor = "multi_thread")]
-async fn elections_take_as_long_as_the_timeout_says() {
+async fn no_election_starts_before_the_election_timeout() {
     let _turn = measuring().await;
     for (heartbeat, election) in [(20, 200), (300, 3000)] {
         let cluster = Cluster::builder()
@@ -657,7 +657,7 @@ async fn elections_take_as_long_as_the_timeout_says() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_more_may_be_refused_for_the_quorums_sake() {
+async fn strict_reconfig_check_refuses_a_member_that_endangers_the_quorum() {
     let _turn = beside_others().await;
     for strict in [true, false] {
         let cluster = Cluster::builder()
@@ -696,7 +696,7 @@ async fn a_member_more_may_be_refused_for_the_quorums_sake() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn locked_memory_is_locked_or_the_start_refused() {
+async fn memory_mlock_locks_memory_or_refuses_the_start() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().extra_args(&["--memory-mlock"]).build();
     let member = cluster.member(0);

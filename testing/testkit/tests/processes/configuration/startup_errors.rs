@@ -61,7 +61,7 @@ fn refused(outcome: &Outcome, code: Option<i32>, names: &[&str]) {
 }
 
 #[test]
-fn bad_flags() {
+fn invalid_flags_are_reported() {
     let ports = &mut Ports::default();
     let dir = tempfile_dir();
     let data = dir.path().join("data");
@@ -152,7 +152,7 @@ fn tempfile_dir() -> tempfile::TempDir {
 }
 
 #[test]
-fn a_port_in_use_and_a_file_in_place_of_the_data_directory() {
+fn a_port_in_use_and_a_file_as_data_directory_are_reported() {
     let ports = &mut Ports::default();
     let dir = tempfile_dir();
     let etcd = our_program("etcd");
@@ -230,7 +230,7 @@ fn first_segment(dir: &Path) -> std::path::PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_data_is_named_and_left_as_it_is() {
+async fn damaged_data_is_reported_and_left_unchanged() {
     let _turn = beside_others().await;
     // The snapshot matters: without one, the server could rebuild an empty database from the log.
     let cluster = Cluster::builder()
@@ -293,7 +293,7 @@ async fn damaged_data_is_named_and_left_as_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_damaged_meta_of_two_is_survived() {
+async fn a_member_starts_with_one_damaged_meta_page() {
     let _turn = beside_others().await;
     for meta in 0..2 {
         let cluster = Cluster::builder().start().await;
@@ -419,7 +419,7 @@ async fn random_damage_is_refused_or_survived() {
 
 /// A log that is cut off, or ends in garbage, looks like one after a crash: the server repairs it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_torn_end_of_the_log_is_mended() {
+async fn a_torn_log_tail_is_repaired() {
     let _turn = beside_others().await;
     // A log that ends before the data of the database file is refused, so the file must not contain the last write.
     let late_commits = ["--backend-batch-interval=1m"];

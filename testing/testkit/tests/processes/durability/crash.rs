@@ -7,7 +7,7 @@ use ferrite_testkit::{Cluster, Random, WAIT_TIMEOUT, Workload, soak};
 use crate::beside_others;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn kill_9_of_one_two_and_all_under_load() {
+async fn kill_9_of_one_two_or_all_members_under_load_loses_no_write() {
     let _turn = beside_others().await;
     let mut random = Random::announced("three members killed at random");
     let cluster = Cluster::builder()
@@ -45,7 +45,7 @@ async fn kill_9_of_one_two_and_all_under_load() {
 
 /// Kills members again and again while they recover, but never a majority.
 #[tokio::test(flavor = "multi_thread")]
-async fn kill_9_while_catching_up() {
+async fn kill_9_during_catch_up_loses_no_write() {
     let _turn = beside_others().await;
     let mut random = Random::announced("killed while catching up");
     let cluster = Cluster::builder().in_cloud().members(3).start().await;
@@ -67,7 +67,7 @@ async fn kill_9_while_catching_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn kill_9_around_a_change_of_log_segment() {
+async fn kill_9_around_a_segment_change_loses_no_write() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().in_cloud().members(3).start().await;
     let load = Workload::new()

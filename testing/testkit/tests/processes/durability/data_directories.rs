@@ -44,7 +44,7 @@ fn refused(dir: &Path, flags: &[&str]) -> String {
 }
 
 #[test]
-fn flags_and_directories_that_cannot_be_are_refused() {
+fn invalid_flags_and_directories_are_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     let said = refused(dir.path(), &["--max-learners=-1"]);
     assert!(

@@ -192,7 +192,7 @@ async fn dies_and_returns(member: &Member, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_alone_dies_at_every_point_and_loses_nothing() {
+async fn a_single_member_killed_at_every_failpoint_loses_no_write() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .snapshot_count(50)
@@ -235,7 +235,7 @@ async fn a_member_alone_dies_at_every_point_and_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_of_three_members_dies_at_points_between_members_and_loses_nothing() {
+async fn a_cluster_member_killed_at_replication_failpoints_loses_no_write() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .members(3)
@@ -305,7 +305,7 @@ async fn replace(cluster: &Cluster, member: &Member) {
 /// A new member always needs a snapshot. A member that was only down does not: the leader keeps its log for 30 s after
 /// each transfer.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_member_dies_at_every_point_of_a_received_snapshot_and_catches_up() {
+async fn a_new_member_killed_at_every_snapshot_failpoint_catches_up() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .members(3)
@@ -344,7 +344,7 @@ async fn busy_seconds(member: &Member, stage: &str) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_held_up_stage_is_named_by_health_checks_and_metrics() {
+async fn a_stalled_stage_shows_in_health_checks_and_metrics() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .heartbeat_ms(20)

@@ -138,13 +138,13 @@ async fn a_directory_that_went_back(kinds: &[ServerKind]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_copy_costs_no_acknowledged_write() {
+async fn restoring_an_older_data_directory_loses_no_acknowledged_write() {
     let _turn = beside_others().await;
     a_directory_that_went_back(&[Ferrite; 3]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_copy_costs_no_acknowledged_write_in_a_mixed_cluster() {
+async fn restoring_an_older_data_directory_in_a_mixed_cluster_loses_no_acknowledged_write() {
     if oracle().is_none() {
         return;
     }
@@ -260,7 +260,7 @@ async fn a_learner_cannot_become_a_cluster_of_its_own() {
 
 /// All members are restored from a snapshot with the old token, and the first starts while the old leader runs.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restored_member_that_meets_the_old_cluster_names_that_case_and_its_way_out() {
+async fn a_restored_member_that_meets_the_old_cluster_logs_the_cause_and_the_remedy() {
     let _turn = beside_others().await;
     let builder = Cluster::builder().members(3).election_ms(ELECTION_MS);
     let cluster = builder.start().await;

@@ -95,7 +95,7 @@ async fn kill_9_around_a_change_of_segment_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn kill_9_during_first_boot_leaves_a_folder_that_starts() {
+async fn kill_9_during_bootstrap_leaves_a_data_directory_that_starts() {
     let _turn = beside_others().await;
     let mut random = Random::announced("first boot");
     let mut early = 0;
@@ -122,7 +122,7 @@ async fn kill_9_during_first_boot_leaves_a_folder_that_starts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sigterm_and_sigint_end_as_by_the_signal_and_lose_nothing() {
+async fn sigterm_and_sigint_exit_with_the_signal_and_lose_nothing() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;
     let client = cluster.client(0);

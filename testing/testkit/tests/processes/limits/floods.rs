@@ -36,7 +36,7 @@ async fn served(client: &Client, what: &str, times: usize) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn connections_by_the_hundred_cost_those_that_ask_nothing() {
+async fn a_connection_flood_evicts_only_idle_connections() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().descriptors(DESCRIPTORS).start().await;
     let member = cluster.member(0);
@@ -141,7 +141,7 @@ async fn too_few_descriptors_are_refused_at_start() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn half_a_handshake_lasts_ten_seconds() {
+async fn an_incomplete_handshake_is_closed_after_ten_seconds() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let pki = Pki::new(dir.path(), "ca");
@@ -185,7 +185,7 @@ async fn half_a_handshake_lasts_ten_seconds() {
 
 /// A flag limits how long a connection on the peer port may be silent; its minimum is five seconds.
 #[tokio::test(flavor = "multi_thread")]
-async fn silence_between_members_ends_when_the_flag_says_so() {
+async fn an_idle_peer_connection_is_closed_after_the_read_timeout() {
     let _turn = beside_others().await;
     let lasts = async |flag: &str| {
         let cluster = Cluster::builder().extra_args(&[flag]).start().await;
@@ -208,7 +208,7 @@ async fn silence_between_members_ends_when_the_flag_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn connections_of_members_are_limited_too() {
+async fn peer_connections_are_limited() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .members(3)
@@ -228,7 +228,7 @@ async fn connections_of_members_are_limited_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_bytes_end_their_connection_and_no_other() {
+async fn malformed_input_closes_only_its_own_connection() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;
     let member = cluster.member(0);

@@ -117,7 +117,7 @@ async fn count(client: &Client, text: &str) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ten_thousand_leases_that_end_in_the_same_second() {
+async fn ten_thousand_leases_expire_together_within_the_memory_limit() {
     const LEASES: u64 = 10_000;
     const GRANTERS: u64 = 50;
     let _turn = beside_others().await;
@@ -185,7 +185,7 @@ async fn ten_thousand_leases_that_end_in_the_same_second() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ten_thousand_watchers_of_one_prefix() {
+async fn ten_thousand_watchers_of_one_prefix_stay_within_the_memory_limit() {
     const STREAMS: usize = 20;
     const WATCHERS_EACH: usize = 500;
     const PUTS: usize = 10;
@@ -262,7 +262,7 @@ async fn ten_thousand_watchers_of_one_prefix() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_range_of_a_hundred_thousand_keys() {
+async fn a_range_of_a_hundred_thousand_keys_stays_within_the_memory_limit() {
     const KEYS: usize = 100_000;
     const READERS: usize = 4;
     let _turn = beside_others().await;
@@ -324,7 +324,7 @@ async fn a_range_of_a_hundred_thousand_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn transactions_and_values_at_their_limits() {
+async fn maximum_size_transactions_and_values_stay_within_the_memory_limit() {
     const OPS_MAX: usize = 128;
     const REQUEST_BYTES_MAX: usize = 1_572_864;
     const ROUNDS: usize = 20;

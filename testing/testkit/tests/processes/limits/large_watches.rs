@@ -63,7 +63,7 @@ async fn history_arrives_in_messages_below_the_default_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_proxy_cuts_the_large_messages_of_etcd() {
+async fn the_proxy_splits_large_watch_messages_of_etcd() {
     if oracle().is_none() {
         return;
     }

@@ -175,7 +175,7 @@ async fn stored_bytes_are_equal_after_writes_a_received_database_and_a_restart()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rates_make_callers_wait() {
+async fn rate_limits_delay_callers() {
     let _turn = beside_others().await;
     let rules = "{name: calls, prefix: /a/, requests-per-second: 20}, \
         {name: bytes, prefix: /b/, bytes-per-second: 20kB}";
@@ -197,7 +197,7 @@ async fn rates_make_callers_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mistake_keeps_the_rules_and_a_reload_releases_those_that_wait() {
+async fn an_invalid_file_keeps_the_rules_and_a_reload_releases_waiting_callers() {
     let _turn = beside_others().await;
     let (cluster, file) = limited(1, "{name: slow, prefix: /a/, requests-per-second: 0.001}").await;
     let (client, member) = (patient(&cluster, 0), cluster.member(0));

@@ -238,7 +238,7 @@ async fn revoked_in_overload(gates: &str) -> Result<(), Status> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn revocations_go_first_in_overload_with_the_gate_only() {
+async fn revocations_have_priority_in_overload_only_with_the_gate() {
     let _turn = measuring().await;
     let outcome = revoked_in_overload("--feature-gates=PriorityRequest=true").await;
     outcome.expect("it is taken");

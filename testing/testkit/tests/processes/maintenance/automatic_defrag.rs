@@ -7,7 +7,7 @@ use crate::beside_others;
 const QUOTA_BYTES: i64 = 120_000_000;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deleted_data_leave_the_file_and_end_the_alarm() {
+async fn automatic_defrag_shrinks_the_file_and_clears_the_alarm() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .extra_args(&[
@@ -60,7 +60,7 @@ async fn deleted_data_leave_the_file_and_end_the_alarm() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_alarm_of_a_removed_member_ends() {
+async fn the_alarm_of_a_removed_member_is_cleared() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .members(3)

@@ -78,7 +78,7 @@ async fn fill_and_free(client: &Client) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_defragmentation_gives_space_back_while_everything_goes_on() {
+async fn a_defragmentation_frees_space_while_requests_are_served() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().in_cloud().start().await;
     let client = cluster.client(0);
@@ -172,7 +172,7 @@ async fn kill_9_in_a_defragmentation_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn health_says_so_when_a_defragmentation_is_to_stop_it() {
+async fn health_is_not_serving_during_a_defragmentation_with_the_gate() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .in_cloud()
@@ -217,7 +217,7 @@ async fn health_says_so_when_a_defragmentation_is_to_stop_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_start_defragments_when_the_flag_says_so() {
+async fn the_bootstrap_threshold_flag_defragments_at_start() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .in_cloud()
@@ -313,7 +313,7 @@ async fn runs_out_of_space_and_gets_out(kind: ServerKind) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_database_refuses_writes_until_there_is_room_and_the_alarm_is_off() {
+async fn a_full_database_refuses_writes_until_space_is_freed_and_the_alarm_disarmed() {
     let _turn = beside_others().await;
     let ours = runs_out_of_space_and_gets_out(ServerKind::Ferrite).await;
     let full = "ResourceExhausted etcdserver: mvcc: database space exceeded";
@@ -450,7 +450,7 @@ async fn version_becomes(member: &Member, cluster: &str, storage: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_downgrade_is_checked_begun_followed_and_cancelled() {
+async fn a_downgrade_is_validated_enabled_and_cancelled() {
     use DowngradeAction::{Cancel, Enable, Validate};
     let _turn = beside_others().await;
     let cluster = Cluster::builder().in_cloud().start().await;
@@ -644,7 +644,7 @@ async fn accused(cluster: &Cluster, asked: usize) -> Vec<(u64, pb::AlarmType)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_whose_data_differs_does_not_start_when_it_is_to_be_checked() {
+async fn the_initial_corruption_check_stops_a_member_with_different_data() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .in_cloud()
@@ -674,7 +674,7 @@ async fn a_member_whose_data_differs_does_not_start_when_it_is_to_be_checked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_whose_data_differs_is_named_by_the_periodic_check() {
+async fn the_periodic_corruption_check_reports_a_member_with_different_data() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .in_cloud()
@@ -702,7 +702,7 @@ async fn a_member_whose_data_differs_is_named_by_the_periodic_check() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_whose_data_differs_is_named_by_the_check_of_compactions() {
+async fn the_compaction_hash_check_reports_a_member_with_different_data() {
     let _turn = beside_others().await;
     for guilty_leads in [false, true] {
         let cluster = Cluster::builder()
@@ -727,7 +727,7 @@ async fn a_member_whose_data_differs_is_named_by_the_check_of_compactions() {
 
 /// Members of Ferrite and etcd detect wrong data in each other.
 #[tokio::test(flavor = "multi_thread")]
-async fn both_kinds_accuse_each_other_of_what_differs() {
+async fn a_mixed_cluster_detects_corruption_in_both_directions() {
     if oracle().is_none() {
         return;
     }
@@ -812,7 +812,7 @@ async fn snapshot_of(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_comes_in_pieces_that_count_down_and_ends_with_its_digest() {
+async fn a_snapshot_streams_in_chunks_and_ends_with_its_digest() {
     let _turn = beside_others().await;
     snapshot_of(ServerKind::Ferrite).await;
     if oracle().is_some() {
@@ -855,7 +855,7 @@ fn hash_of_file(member: &Member) -> u32 {
 /// MN-04: the hash is computed from the data on disk, in Ferrite and etcd. Ferrite's members return equal hashes.
 /// (etcd 3.5.1 stores members as they were when added, without their client URLs, so its hash differs.)
 #[tokio::test(flavor = "multi_thread")]
-async fn the_hash_is_that_of_the_file() {
+async fn hash_covers_the_database_and_is_equal_on_all_members() {
     let _turn = beside_others().await;
     let kinds = match oracle() {
         Some(_) => [ServerKind::Ferrite, ServerKind::Etcd, ServerKind::Ferrite],
@@ -981,7 +981,7 @@ async fn leadership_moves(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_goes_to_voters_only_and_is_there_when_the_answer_comes() {
+async fn move_leader_accepts_only_voters_and_returns_after_the_transfer() {
     let _turn = beside_others().await;
     match oracle() {
         Some(_) => drop(tokio::join!(
@@ -994,7 +994,7 @@ async fn leadership_goes_to_voters_only_and_is_there_when_the_answer_comes() {
 
 /// MN-01, KV-29: the status contains the effective quota, or that there is none.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_status_tells_the_quota() {
+async fn status_reports_the_quota() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().in_cloud().build();
     let member = cluster.member(0);

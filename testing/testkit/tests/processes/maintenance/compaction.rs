@@ -79,7 +79,7 @@ async fn every_period(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_period_is_kept_and_what_is_older_goes() {
+async fn periodic_compaction_keeps_the_retention_period() {
     let _turn = beside_others().await;
     match oracle() {
         Some(_) => drop(tokio::join!(
@@ -91,7 +91,7 @@ async fn a_period_is_kept_and_what_is_older_goes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_the_leader_compacts_and_its_successor_goes_on() {
+async fn only_the_leader_compacts_and_its_successor_continues() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .members(3)
@@ -125,7 +125,7 @@ async fn only_the_leader_compacts_and_its_successor_goes_on() {
 /// KV-28: a member is killed in the middle of a compaction that pauses often and long; the compaction continues
 /// after the restart.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_compaction_goes_on_after_a_kill() {
+async fn a_slow_compaction_resumes_after_a_kill() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .extra_args(&[

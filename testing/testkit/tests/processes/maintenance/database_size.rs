@@ -21,7 +21,7 @@ async fn in_use(client: &Client) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn compacted_pages_are_not_in_use() {
+async fn compacted_pages_do_not_count_as_in_use() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;
     let client = cluster.client(0);

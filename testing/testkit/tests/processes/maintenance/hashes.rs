@@ -72,7 +72,7 @@ async fn compact_at_each_delete(kinds: &[ServerKind]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hashes_do_not_depend_on_how_far_a_member_has_deleted() {
+async fn hashes_do_not_depend_on_compaction_progress() {
     let _turn = beside_others().await;
     compact_at_each_delete(&[Ferrite; 3]).await;
 }

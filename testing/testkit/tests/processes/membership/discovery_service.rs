@@ -163,13 +163,13 @@ async fn meet(service: ServerKind, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_meet_in_a_cluster_of_ours() {
+async fn members_bootstrap_through_a_ferrite_discovery_service() {
     let _turn = beside_others().await;
     meet(Ferrite, 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_meet_in_a_cluster_of_the_originals() {
+async fn members_bootstrap_through_an_etcd_discovery_service() {
     let _turn = beside_others().await;
     if oracle().is_some() {
         meet(Etcd, 2).await;
@@ -205,7 +205,7 @@ async fn an_unknown_discovery_token_ends_the_start_at_once() {
 
 /// The service is not running yet. The waiting member still ends on a signal, and joins once the service runs.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_that_comes_later_is_waited_for() {
+async fn members_wait_for_a_late_discovery_service() {
     let _turn = beside_others().await;
     let mut discovery = DiscoveryService::new(Ferrite).await;
     discovery.size("t", "1").await;
@@ -337,7 +337,7 @@ async fn meet_by_invitation(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_may_ask_for_certificates_and_a_user() {
+async fn a_discovery_service_may_require_certificates_and_a_user() {
     let _turn = beside_others().await;
     meet_by_invitation(Ferrite).await;
     if oracle().is_some() {

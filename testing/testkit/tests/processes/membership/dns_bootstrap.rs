@@ -126,7 +126,7 @@ async fn found(service: &str, more: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_that_dns_lists_found_a_cluster() {
+async fn members_bootstrap_from_srv_records() {
     let _turn = beside_others().await;
     found("_etcd-server._tcp.a.test.", &[]).await;
 }
@@ -142,7 +142,7 @@ async fn a_domain_may_list_several_clusters() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_whose_peer_port_is_encrypted_have_records_of_their_own() {
+async fn tls_peers_use_the_ssl_srv_records() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let pki = Pki::new(dir.path(), "ca");
@@ -198,7 +198,7 @@ fn said(log: &str, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_dns_says_and_cannot_be_is_refused_in_the_originals_words() {
+async fn invalid_srv_records_get_etcds_errors() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let mut ports = Ports::default();

@@ -236,7 +236,7 @@ async fn five_seconds(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_comes_only_when_the_others_are_connected_for_five_seconds() {
+async fn adding_a_member_needs_peers_connected_for_five_seconds() {
     let _turn = beside_others().await;
     match oracle() {
         Some(_) => drop(tokio::join!(
@@ -303,7 +303,7 @@ async fn a_learner_is_promoted_through_a_follower() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_learner_is_promoted_through_a_follower_of_the_other_kind() {
+async fn a_learner_is_promoted_through_a_follower_in_a_mixed_cluster() {
     let _turn = beside_others().await;
     if oracle().is_none() {
         return;
@@ -389,7 +389,7 @@ async fn updated(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_server_takes_urls_it_cannot_read_and_names_no_revision() {
+async fn member_update_accepts_invalid_urls_and_returns_no_revision() {
     let _turn = beside_others().await;
     updated(ServerKind::Ferrite).await;
     if oracle().is_some() {
@@ -400,7 +400,7 @@ async fn the_server_takes_urls_it_cannot_read_and_names_no_revision() {
 /// When a member gets an invalid peer URL, the other members of an etcd cluster end at once. Ferrite's continue,
 /// and reach the member again after the URL is corrected.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_with_an_unreadable_url_is_the_only_one_concerned() {
+async fn an_invalid_peer_url_affects_only_its_member() {
     let _turn = measuring().await;
     let cluster = Cluster::builder().members(3).start().await;
     let leader = cluster.leader().await;

@@ -157,7 +157,7 @@ async fn takeover(end: End, snapshot_count: Option<u64>) {
     match end {
         End::Term => drop(member.terminate().await),
         End::Kill => {
-            // Waits longer than etcd 3.5.1's commit interval. `a_data_directory_of_a_killed_etcd_serves_the_same`
+            // Waits longer than etcd 3.5.1's commit interval. `ferrite_serves_the_data_directory_of_a_killed_etcd`
             // covers the writes that etcd's own bug can lose within it.
             tokio::time::sleep(Duration::from_millis(400)).await;
             member.kill9();
@@ -204,7 +204,7 @@ async fn takeover(end: End, snapshot_count: Option<u64>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_data_directory_of_etcd_serves_the_same() {
+async fn ferrite_serves_the_data_directory_of_etcd() {
     if etcd35().is_none() {
         return;
     }
@@ -214,7 +214,7 @@ async fn a_data_directory_of_etcd_serves_the_same() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_data_directory_of_etcd_with_snapshots_serves_the_same() {
+async fn ferrite_serves_a_data_directory_of_etcd_with_snapshots() {
     if etcd35().is_none() {
         return;
     }
@@ -227,7 +227,7 @@ async fn a_data_directory_of_etcd_with_snapshots_serves_the_same() {
 /// the one that most often triggers etcd's own bug (etcd issue 13766), which leaves a database that counts an entry
 /// as applied without having its data. Then both have lost that write, and only then.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_data_directory_of_a_killed_etcd_serves_the_same() {
+async fn ferrite_serves_the_data_directory_of_a_killed_etcd() {
     if etcd35().is_none() {
         return;
     }
@@ -274,7 +274,7 @@ fn ok(outcome: &Outcome) {
 
 /// etcd's tools and server can use the database file of a Ferrite member that was killed.
 #[tokio::test(flavor = "multi_thread")]
-async fn our_database_file_opens_in_the_originals_tools_and_server() {
+async fn etcd_and_its_tools_open_a_ferrite_database() {
     let Some(etcd35) = etcd35() else { return };
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;
@@ -346,7 +346,7 @@ async fn our_database_file_opens_in_the_originals_tools_and_server() {
 
 /// After a clean stop of Ferrite, etcd's tools read the database file in place.
 #[tokio::test(flavor = "multi_thread")]
-async fn our_file_after_a_clean_stop_is_complete_for_the_originals_tools() {
+async fn a_database_is_complete_for_etcds_tools_after_a_clean_stop() {
     let Some(etcd35) = etcd35() else { return };
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;

@@ -140,7 +140,7 @@ fn pairs(file: &Path) -> BTreeMap<(String, Vec<u8>), Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn both_kinds_write_the_examples_of_the_store() {
+async fn ferrite_and_etcd_write_the_documented_store_examples() {
     if etcd35().is_none() {
         return;
     }
@@ -192,7 +192,7 @@ fn requests(dir: &Path) -> Vec<Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn both_kinds_log_the_examples_of_entries() {
+async fn ferrite_and_etcd_log_the_documented_entry_examples() {
     if etcd35().is_none() {
         return;
     }

@@ -32,7 +32,7 @@ async fn at(cluster: &Cluster, version: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_member_holds_the_version_under_any_leader() {
+async fn one_member_holds_the_cluster_version_under_any_leader() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .members(3)
@@ -63,7 +63,7 @@ async fn one_member_holds_the_version_under_any_leader() {
 
 /// Two downgrades, from 3.7 to 3.5, where the version is held; then etcd starts on the data directories.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_way_back_from_3_7_to_the_original() {
+async fn a_downgrade_from_3_7_lets_etcd_3_5_rejoin() {
     if etcd35().is_none() {
         return;
     }

@@ -387,7 +387,7 @@ async fn one_member_of_etcd_and_two_of_ferrite_stay_equal() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a soak, run by hand"]
-async fn for_as_long_as_one_likes() {
+async fn a_mixed_cluster_stays_equal_in_a_long_run() {
     let _turn = measuring().await;
     let mut random = Random::announced("every kind of request");
     let pause = std::env::var("FERRITE_SOAK_PAUSE").ok();

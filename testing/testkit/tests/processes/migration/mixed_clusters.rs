@@ -72,7 +72,7 @@ async fn both_kinds_lead_and_fall(kinds: &[ServerKind]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_of_theirs_and_one_of_ours() {
+async fn two_etcd_members_and_one_ferrite_member_replicate_under_kills() {
     if oracle().is_none() {
         return;
     }
@@ -81,7 +81,7 @@ async fn two_of_theirs_and_one_of_ours() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_of_theirs_and_two_of_ours() {
+async fn one_etcd_member_and_two_ferrite_members_replicate_under_kills() {
     if etcd35().is_none() {
         return;
     }
@@ -91,7 +91,7 @@ async fn one_of_theirs_and_two_of_ours() {
 
 /// Moves leadership from member to member across kinds, and kills two members at a time under load.
 #[tokio::test(flavor = "multi_thread")]
-async fn five_members_of_both_kinds() {
+async fn a_mixed_cluster_of_five_replicates_under_kills() {
     if oracle().is_none() {
         return;
     }
@@ -178,7 +178,7 @@ async fn snapshot_between(leader_kind: ServerKind, follower_kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn theirs_installs_our_snapshot() {
+async fn etcd_installs_a_snapshot_from_ferrite() {
     if oracle().is_none() || etcd35().is_none() {
         return;
     }
@@ -189,7 +189,7 @@ async fn theirs_installs_our_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ours_installs_their_snapshot() {
+async fn ferrite_installs_a_snapshot_from_etcd() {
     if oracle().is_none() || etcd35().is_none() {
         return;
     }
@@ -237,7 +237,7 @@ async fn a_running_cluster_is_taken_over_member_by_member() {
 
 /// Followers forward requests to a leader of the other kind.
 #[tokio::test(flavor = "multi_thread")]
-async fn followers_of_one_kind_hand_on_to_leaders_of_the_other() {
+async fn followers_forward_requests_to_the_leader_in_a_mixed_cluster() {
     if oracle().is_none() {
         return;
     }

@@ -191,7 +191,7 @@ async fn one(builder: Builder, hands: Hands) -> (Cluster, i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_leases_users_roles_and_alarms() {
+async fn a_3_5_directory_with_leases_users_roles_and_alarms_is_served() {
     if etcd35().is_none() {
         return;
     }
@@ -202,7 +202,7 @@ async fn with_leases_users_roles_and_alarms() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_3_4_with_leases_users_roles_and_alarms() {
+async fn a_3_4_directory_with_leases_users_roles_and_alarms_is_served() {
     if etcd35().is_none() || etcd34().is_none() {
         return;
     }
@@ -242,7 +242,7 @@ async fn leases_users_roles_and_alarms(hands: Hands) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_authentication_on() {
+async fn a_3_5_directory_with_authentication_is_served() {
     if etcd35().is_none() {
         return;
     }
@@ -253,7 +253,7 @@ async fn with_authentication_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_3_4_with_authentication_on() {
+async fn a_3_4_directory_with_authentication_is_served() {
     if etcd35().is_none() || etcd34().is_none() {
         return;
     }
@@ -278,7 +278,7 @@ async fn authentication_on(hands: Hands) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_snapshots_the_log_elsewhere_and_after_a_defragmentation() {
+async fn a_defragmented_3_5_directory_with_snapshots_and_a_wal_dir_is_served() {
     if etcd35().is_none() {
         return;
     }
@@ -289,7 +289,7 @@ async fn with_snapshots_the_log_elsewhere_and_after_a_defragmentation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_3_4_with_snapshots_the_log_elsewhere_and_after_a_defragmentation() {
+async fn a_defragmented_3_4_directory_with_snapshots_and_a_wal_dir_is_served() {
     if etcd35().is_none() || etcd34().is_none() {
         return;
     }
@@ -319,7 +319,7 @@ async fn snapshots_the_log_elsewhere_and_after_a_defragmentation(hands: Hands) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_several_segments_of_log() {
+async fn a_3_5_directory_with_several_log_segments_is_served() {
     if etcd35().is_none() {
         return;
     }
@@ -330,7 +330,7 @@ async fn with_several_segments_of_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_3_4_with_several_segments_of_log() {
+async fn a_3_4_directory_with_several_log_segments_is_served() {
     if etcd35().is_none() || etcd34().is_none() {
         return;
     }
@@ -370,7 +370,7 @@ async fn several_segments_of_log(hands: Hands) {
 
 /// The data directories of a learner, and of the voter beside it.
 #[tokio::test(flavor = "multi_thread")]
-async fn with_a_learner() {
+async fn a_3_5_directory_with_a_learner_is_served() {
     if etcd35().is_none() {
         return;
     }
@@ -381,7 +381,7 @@ async fn with_a_learner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_3_4_with_a_learner() {
+async fn a_3_4_directory_with_a_learner_is_served() {
     if etcd35().is_none() || etcd34().is_none() {
         return;
     }
@@ -420,7 +420,7 @@ async fn a_learner(hands: Hands) {
 /// A follower is killed while it receives a snapshot from a leader of either kind; then the other kind starts on
 /// its data directory.
 #[tokio::test(flavor = "multi_thread")]
-async fn in_the_middle_of_receiving_a_snapshot() {
+async fn a_directory_with_a_partly_received_snapshot_is_served() {
     if etcd35().is_none() {
         return;
     }

@@ -126,7 +126,7 @@ fn load(cluster: &Cluster) -> Load {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_members_change_hands_and_back_under_load() {
+async fn three_members_switch_to_ferrite_and_back_under_load() {
     if ferrite_testkit::etcd35().is_none() {
         return;
     }
@@ -174,7 +174,7 @@ async fn three_members_change_hands_and_back_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_safe_is_refused_and_nothing_done() {
+async fn an_unsafe_takeover_is_refused_and_changes_nothing() {
     if ferrite_testkit::etcd35().is_none() {
         return;
     }
@@ -273,7 +273,7 @@ fn tls_flags(prefix: &str, names: [&str; 3], pki: &Pki, cert_files: &CertFiles) 
 
 /// Clients and members use different certificate authorities, and both ports require client certificates.
 #[tokio::test(flavor = "multi_thread")]
-async fn members_that_speak_tls_change_hands_and_back() {
+async fn tls_members_switch_to_ferrite_and_back() {
     const SERVER: [&str; 3] = ["trusted-ca-file", "cert-file", "key-file"];
     const TOOL: [&str; 3] = ["cacert", "cert", "key"];
     if ferrite_testkit::etcd35().is_none() {
@@ -370,7 +370,7 @@ async fn members_that_speak_tls_change_hands_and_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_risen_version_closes_the_way_back() {
+async fn a_raised_cluster_version_prevents_the_return_to_etcd() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().members(3).start().await;
     let manager = Manager::of(&cluster);
@@ -486,7 +486,7 @@ async fn replaced(old: ServerKind, new: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_member_comes_for_an_old_one_of_the_other_kind() {
+async fn a_new_member_replaces_one_of_the_other_implementation() {
     if ferrite_testkit::etcd35().is_none() {
         return;
     }
@@ -497,7 +497,7 @@ async fn a_new_member_comes_for_an_old_one_of_the_other_kind() {
 
 /// The same with client certificates on both ports, in both directions.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_member_comes_for_an_old_one_where_all_speak_tls() {
+async fn a_new_member_replaces_an_old_one_in_a_tls_cluster() {
     const SERVER: [&str; 3] = ["trusted-ca-file", "cert-file", "key-file"];
     const TOOL: [&str; 3] = ["cacert", "cert", "key"];
     if ferrite_testkit::etcd35().is_none() {

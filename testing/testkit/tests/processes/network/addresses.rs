@@ -40,7 +40,7 @@ fn client(endpoint: &str) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_interfaces_of_either_version_can_be_listened_on() {
+async fn ipv4_and_ipv6_wildcard_addresses_can_be_listened_on() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     for host in ["0.0.0.0", "[::]"] {
@@ -60,7 +60,7 @@ async fn all_interfaces_of_either_version_can_be_listened_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_port_that_the_system_chooses_is_told() {
+async fn a_port_chosen_by_the_system_is_logged() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let arguments = [
@@ -83,7 +83,7 @@ async fn a_port_that_the_system_chooses_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_listens_everywhere_is_advertised_as_by_the_original() {
+async fn a_wildcard_listener_is_advertised_as_in_etcd() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let mut ports = Ports::default();
@@ -126,7 +126,7 @@ async fn who_listens_everywhere_is_advertised_as_by_the_original() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_behind_sockets_is_met_and_spoken_to() {
+async fn members_and_clients_connect_over_unix_sockets() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let socket = format!("unix://{}", dir.path().join("localhost:2379").display());
@@ -185,7 +185,7 @@ fn refused(program: &Path, dir: &TempDir, arguments: &[String]) -> (Option<i32>,
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn addresses_that_cannot_be_are_refused_in_the_originals_words() {
+async fn invalid_addresses_get_etcds_errors() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let mut ports = Ports::default();
@@ -251,7 +251,7 @@ async fn addresses_that_cannot_be_are_refused_in_the_originals_words() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_place_that_is_taken_or_does_not_fit_is_refused_in_the_originals_words() {
+async fn unusable_listen_addresses_get_etcds_errors() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::builder().members(2).start().await;
@@ -314,7 +314,7 @@ async fn a_place_that_is_taken_or_does_not_fit_is_refused_in_the_originals_words
 
 /// etcd checks itself only when told to; Ferrite always does, and accepts the setting.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_is_to_verify_itself_serves() {
+async fn the_etcd_verify_setting_is_accepted() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let mut ports = Ports::default();

@@ -185,7 +185,7 @@ async fn a_lease_outlives_its_last_renewal(leader_kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lease_lasts_as_long_as_a_rejected_leader_has_promised() {
+async fn a_lease_lasts_for_the_ttl_that_an_isolated_leader_granted() {
     let _turn = measuring().await;
     let with_etcd = async {
         if oracle().is_some() {

@@ -36,7 +36,7 @@ fn kinds() -> Vec<ServerKind> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn plain_http_is_answered_as_the_original_does() {
+async fn plain_http_responses_match_etcds() {
     let _turn = beside_others().await;
     let flags = [
         "--host-whitelist=good,localhost,::1",
@@ -124,7 +124,7 @@ async fn plain_http_is_answered_as_the_original_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn checks_of_health_say_which_and_why() {
+async fn health_endpoints_name_failed_checks_and_reasons() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().members(2).start().await;
     let endpoint = cluster.member(0).endpoint();
@@ -203,7 +203,7 @@ async fn checks_of_health_say_which_and_why() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn alarms_and_learners_are_seen_by_checks() {
+async fn health_checks_report_alarms_and_learners() {
     let _turn = beside_others().await;
     let cluster = one(&[]).await;
     let endpoint = cluster.member(0).endpoint();
@@ -252,7 +252,7 @@ async fn alarms_and_learners_are_seen_by_checks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn calls_are_refused_in_grpcs_words() {
+async fn invalid_calls_get_grpcs_error_messages() {
     let _turn = beside_others().await;
     let cluster = one(&[]).await;
     let endpoint = cluster.member(0).endpoint();
@@ -500,7 +500,7 @@ async fn clients_that_ping_too_often_get_goaway() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_that_do_not_answer_pings_are_let_go() {
+async fn clients_that_do_not_answer_pings_are_disconnected() {
     let _turn = beside_others().await;
     let flags = [
         "--grpc-keepalive-interval=1s",
@@ -534,7 +534,7 @@ async fn clients_that_do_not_answer_pings_are_let_go() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn http_and_grpc_have_addresses_of_their_own() {
+async fn http_and_grpc_can_have_separate_addresses() {
     let _turn = beside_others().await;
     let mut ports = Ports::default();
     let http = format!("http://127.0.0.1:{}", ports.take());
@@ -640,7 +640,7 @@ async fn over_tls_every_path_speaks_http_2() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn metrics_have_addresses_of_their_own() {
+async fn metrics_can_have_a_separate_address() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let pki = Pki::new(dir.path(), "ca");
@@ -744,7 +744,7 @@ async fn metrics_have_addresses_of_their_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn debug_pages_tell_much_and_no_password() {
+async fn debug_pages_show_state_and_no_password() {
     let _turn = beside_others().await;
     let cluster = one(&["--enable-pprof", "--log-level=debug"]).await;
     let member = cluster.member(0);
@@ -854,7 +854,7 @@ async fn debug_pages_tell_much_and_no_password() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn signals_tell_and_reload_without_an_end() {
+async fn signals_dump_state_and_reload_without_an_exit() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let pki = Pki::new(dir.path(), "ca");
@@ -898,7 +898,7 @@ async fn signals_tell_and_reload_without_an_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stop_is_told_to_streams_and_lets_calls_finish() {
+async fn a_shutdown_ends_streams_and_lets_calls_finish() {
     let _turn = beside_others().await;
     let cluster = one(&[]).await;
     let member = cluster.member(0);
@@ -921,7 +921,7 @@ async fn a_stop_is_told_to_streams_and_lets_calls_finish() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn systemd_is_told_when_the_member_serves() {
+async fn systemd_is_notified_when_the_member_serves() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let path = dir.path().join("notify");
@@ -951,7 +951,7 @@ async fn systemd_is_told_when_the_member_serves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_address_is_shared_only_if_told_so() {
+async fn a_port_is_shared_only_with_reuse_port() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().build();
     let address = wire::address(cluster.member(0).endpoint()).to_owned();
@@ -983,7 +983,7 @@ async fn an_address_is_shared_only_if_told_so() {
 
 /// Linux reports the timer of every connection.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_system_asks_whether_clients_are_there() {
+async fn client_connections_have_tcp_keepalive() {
     let _turn = beside_others().await;
     let cluster = one(&[]).await;
     let member = cluster.member(0);
@@ -1018,7 +1018,7 @@ fn outside_address() -> Option<IpAddr> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_are_called_from_the_advertised_address() {
+async fn peer_connections_use_the_advertised_address_as_source() {
     let _turn = beside_others().await;
     let mut ports = Ports::default();
     let other = TcpListener::bind("0.0.0.0:0").await.expect("a socket");
@@ -1081,7 +1081,7 @@ impl Drop for Killed {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn health_by_grpc_knows_one_name() {
+async fn grpc_health_knows_only_the_empty_service_name() {
     let _turn = beside_others().await;
     for kind in kinds() {
         let cluster = Cluster::builder().kinds(&[kind]).start().await;

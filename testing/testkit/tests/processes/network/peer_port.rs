@@ -162,7 +162,7 @@ async fn answers(kind: ServerKind) -> Vec<(String, Answer)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_answers_as_the_originals_does() {
+async fn peer_port_responses_match_etcds() {
     let _turn = beside_others().await;
     let ours = answers(ServerKind::Ferrite).await;
     let of = |case: &str| {
@@ -200,7 +200,7 @@ async fn it_answers_as_the_originals_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_tells_its_version_and_lets_a_learner_be_promoted() {
+async fn the_peer_port_serves_the_version_and_learner_promotion() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;
     let peer = cluster.member(0).peer_url();

@@ -5,7 +5,7 @@ use std::path::Path;
 use ferrite_testkit::{NameServer, Ports, WAIT_TIMEOUT, our_program, run};
 
 #[test]
-fn the_system_s_file_names_the_servers_and_domains() {
+fn resolv_conf_selects_name_servers_and_search_domains() {
     let allowed = run(Path::new("unshare"), &["--mount", "true"], WAIT_TIMEOUT);
     if allowed.code() != Some(0) {
         assert!(std::env::var_os("CI").is_none(), "{}", allowed.text());

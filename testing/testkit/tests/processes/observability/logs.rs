@@ -40,7 +40,7 @@ fn is_caller(caller: &str) -> bool {
 
 /// Runs a cluster at debug level and uses most features.
 #[tokio::test(flavor = "multi_thread")]
-async fn every_line_has_its_keys_and_a_quiet_life_has_no_error() {
+async fn every_line_has_the_standard_keys_and_a_normal_run_logs_no_error() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .members(3)
@@ -144,7 +144,7 @@ const BANNER: &[&str] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_banner_tells_every_setting() {
+async fn the_startup_banner_lists_every_setting() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .extra_args(&[
@@ -210,7 +210,7 @@ async fn the_banner_tells_every_setting() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn values_are_in_no_line() {
+async fn values_never_appear_in_the_log() {
     let _turn = beside_others().await;
     const SECRET: &str = "fuchsia-marmalade";
     let cluster = Cluster::builder()
@@ -253,7 +253,7 @@ async fn values_are_in_no_line() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lines_go_where_they_are_sent_in_the_form_asked_for() {
+async fn log_outputs_and_format_follow_their_flags() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let [one, two] = ["one.log", "two.log"].map(|name| dir.path().join(name));
@@ -288,7 +288,7 @@ async fn lines_go_where_they_are_sent_in_the_form_asked_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_log_file_makes_room_for_a_new_one() {
+async fn a_full_log_file_is_rotated() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let path = dir.path().join("etcd.log");
@@ -371,7 +371,7 @@ fn server(arguments: &[&str]) -> Command {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hangup_opens_the_file_again_and_takes_the_level_anew() {
+async fn sighup_reopens_the_log_file_and_reloads_the_level() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let ports = &mut Ports::default();
@@ -416,7 +416,7 @@ async fn a_hangup_opens_the_file_again_and_takes_the_level_anew() {
 /// SIGHUP makes the server read its configuration again, if it has a file. Closing the terminal does not end the
 /// server.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hangup_ends_nothing() {
+async fn sighup_does_not_stop_the_member() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;
     let member = cluster.member(0);
@@ -432,7 +432,7 @@ async fn a_hangup_ends_nothing() {
 
 /// A pipe holds 64 KiB. Further lines wait, but the server does not.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_output_that_nobody_reads_holds_up_nothing() {
+async fn a_blocked_log_output_does_not_block_requests() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let ports = &mut Ports::default();

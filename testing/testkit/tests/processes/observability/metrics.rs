@@ -425,7 +425,7 @@ fn differences(before: [&Page; 2], after: [&Page; 2]) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_same_requests_show_the_same_as_in_the_original() {
+async fn the_same_requests_give_the_same_metrics_as_in_etcd() {
     let _turn = beside_others().await;
     if oracle().is_none() {
         return;
@@ -539,7 +539,7 @@ fn watch_request(key: &str, start_revision: i64) -> pb::WatchRequest {
 
 /// A watch whose client disconnects counts as a cancelled call, and its watchers and events are counted.
 #[tokio::test(flavor = "multi_thread")]
-async fn watches_are_counted_while_they_live_and_when_they_are_closed() {
+async fn watch_metrics_follow_open_and_closed_watches() {
     let _turn = beside_others().await;
     let cluster = one(ServerKind::Ferrite, &[]).await;
     let (client, member) = (cluster.client(0), cluster.member(0));
@@ -666,7 +666,7 @@ async fn calls_are_counted_by_the_version_that_clients_name() {
 
 /// In a cluster of three, one member is down so long that it needs a snapshot, and then becomes the leader.
 #[tokio::test(flavor = "multi_thread")]
-async fn members_count_each_other_and_what_passes_between_them() {
+async fn peer_metrics_count_members_traffic_and_failures() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .members(3)
@@ -802,7 +802,7 @@ async fn members_count_each_other_and_what_passes_between_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lease_that_is_over_is_counted_where_it_was_judged() {
+async fn an_expired_lease_is_counted() {
     let _turn = beside_others().await;
     let cluster = one(ServerKind::Ferrite, &[]).await;
     let grant = pb::LeaseGrantRequest { id: 7, ttl: 1 };
@@ -967,7 +967,7 @@ fn every_name_is_found(cluster: &Cluster) {
 
 /// Prometheus requests the formats that it supports, and compression.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_scrape_has_the_form_that_was_asked_for() {
+async fn a_scrape_has_the_requested_format() {
     let _turn = beside_others().await;
     let cluster = one(ServerKind::Ferrite, &[]).await;
     let member = cluster.member(0);
@@ -1087,7 +1087,7 @@ async fn health_alarms_and_refused_promotions_are_counted() {
 
 /// ME-11, ME-13, ME-26, ME-31: metrics of one member that change with its work.
 #[tokio::test(flavor = "multi_thread")]
-async fn figures_move_with_what_they_count() {
+async fn storage_and_apply_metrics_follow_the_workload() {
     let _turn = beside_others().await;
     let cluster = one(ServerKind::Ferrite, &["--warning-apply-duration=1us"]).await;
     let (client, member) = (cluster.client(0), cluster.member(0));
@@ -1171,7 +1171,7 @@ async fn a_learner_is_shown_as_one_until_it_is_promoted() {
 
 /// ME-11, LG-08: linearizable reads without a leader.
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_that_find_no_leader_are_counted_and_told_of() {
+async fn reads_without_a_leader_are_counted_and_logged() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().members(3).start().await;
     let leader = cluster.leader().await;
@@ -1214,7 +1214,7 @@ async fn reads_that_find_no_leader_are_counted_and_told_of() {
 
 /// ME-16: the previous cluster version has the value 0.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_that_rises_shows_its_new_version_only() {
+async fn only_the_new_cluster_version_is_exported_after_an_upgrade() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().build();
     let member = cluster.member(0);

@@ -137,7 +137,7 @@ async fn a_large_range_is_logged_with_all_its_keys_and_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_takes_long_is_told_with_what_it_was_about() {
+async fn slow_requests_are_logged_with_their_description() {
     let _turn = beside_others().await;
     let flags = [
         "--warning-apply-duration=1ns",
@@ -252,7 +252,7 @@ async fn what_takes_long_is_told_with_what_it_was_about() {
 
 /// Fast calls are logged only at debug level.
 #[tokio::test(flavor = "multi_thread")]
-async fn fast_calls_are_told_of_at_debug_level_only() {
+async fn fast_calls_are_logged_at_debug_level_only() {
     let _turn = beside_others().await;
     for (kind, level) in [
         (ServerKind::Ferrite, "debug"),

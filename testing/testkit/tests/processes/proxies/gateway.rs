@@ -119,7 +119,7 @@ async fn clients_reach_a_cluster_that_loses_members() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_down_is_left_out_until_it_is_back() {
+async fn a_down_endpoint_is_skipped_until_it_returns() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let mut ports = Ports::default();
@@ -199,7 +199,7 @@ fn words(outcome: &Outcome) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_is_refused_in_the_originals_words() {
+async fn invalid_gateway_flags_get_etcds_errors() {
     let _turn = beside_others().await;
     let ours = Ferrite.server();
     for (arguments, says) in [

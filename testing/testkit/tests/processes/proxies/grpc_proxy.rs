@@ -486,26 +486,26 @@ async fn compared(cluster: ServerKind, arguments: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_through_ours_and_the_originals_proxy_are_answered_alike() {
+async fn proxied_responses_match_those_of_etcds_proxy() {
     let _turn = beside_others().await;
     compared(Ferrite, &[]).await;
     compared(Etcd, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_namespace_changes_none_of_the_answers() {
+async fn namespaced_responses_match_those_of_etcds_proxy() {
     let _turn = beside_others().await;
     compared(Ferrite, &["--namespace=deep/er/"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_that_never_go_back_are_answered_alike() {
+async fn ordered_reads_match_those_of_etcds_proxy() {
     let _turn = beside_others().await;
     compared(Ferrite, &["--experimental-serializable-ordering"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hundred_watchers_of_a_range_are_one_at_the_member() {
+async fn a_hundred_watchers_of_a_range_share_one_upstream_watcher() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::builder().start().await;
@@ -666,7 +666,7 @@ async fn reads_from_the_cache_are_no_older_than_the_proxys_own_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_go_on_when_a_member_dies() {
+async fn clients_continue_when_a_member_dies() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::builder().members(3).start().await;
@@ -715,7 +715,7 @@ async fn clients_go_on_when_a_member_dies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fifty_clients_that_keep_a_lease_alive_are_one_stream_at_the_member() {
+async fn fifty_keepalive_clients_share_one_upstream_stream() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::builder().start().await;
@@ -753,7 +753,7 @@ async fn fifty_clients_that_keep_a_lease_alive_are_one_stream_at_the_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_proxy_finds_members_that_it_was_not_told_of() {
+async fn a_proxy_discovers_further_members() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::builder().members(3).start().await;
@@ -915,7 +915,7 @@ async fn members_check_users_and_no_client_reads_anothers_responses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn proxies_that_register_tell_of_each_other() {
+async fn registered_proxies_list_each_other() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::builder().start().await;
@@ -955,7 +955,7 @@ async fn proxies_that_register_tell_of_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pages_tell_of_the_cluster_and_of_the_proxy() {
+async fn http_endpoints_report_the_cluster_and_the_proxy() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::builder().start().await;
@@ -1001,7 +1001,7 @@ async fn pages_tell_of_the_cluster_and_of_the_proxy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn both_sides_speak_tls() {
+async fn the_proxy_uses_tls_to_clients_and_members() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let pki = Pki::new(dir.path(), "ca");
@@ -1067,7 +1067,7 @@ async fn both_sides_speak_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_of_its_own_and_members_from_dns() {
+async fn the_proxy_uses_auto_tls_and_srv_discovery() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::builder().start().await;
@@ -1110,7 +1110,7 @@ async fn a_certificate_of_its_own_and_members_from_dns() {
 
 /// `etcdctl` works through the proxies of Ferrite and of etcd 3.5.1.
 #[tokio::test(flavor = "multi_thread")]
-async fn etcdctl_works_through_it() {
+async fn etcdctl_works_through_the_proxy() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::builder().start().await;
@@ -1151,7 +1151,7 @@ fn words(program: &Path, arguments: &[&str]) -> (Option<i32>, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_is_refused_in_the_originals_words() {
+async fn invalid_proxy_flags_get_etcds_errors() {
     let _turn = beside_others().await;
     let ours = Ferrite.server();
     let start = ["grpc-proxy", "start"];
@@ -1226,7 +1226,7 @@ async fn what_cannot_be_is_refused_in_the_originals_words() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_range_is_not_streamed() {
+async fn the_proxy_refuses_range_streams() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::builder().start().await;

@@ -113,7 +113,7 @@ fn shown(answer: pb::RangeResponse) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_proxy_owns_it_answers_while_no_member_does() {
+async fn a_proxy_serves_owned_keys_while_the_members_are_down() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     for kind in kinds().into_iter().skip(1) {
@@ -212,7 +212,7 @@ async fn what_a_proxy_owns_it_answers_while_no_member_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_writes_takes_the_key_from_its_owner() {
+async fn a_write_revokes_the_ownership_of_its_key() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::builder().start().await;
@@ -342,7 +342,7 @@ async fn whoever_writes_takes_the_key_from_its_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_older_than_what_was_acknowledged_is_read_through_any_proxy() {
+async fn no_proxy_returns_a_value_older_than_an_acknowledged_write() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::builder().start().await;
@@ -444,7 +444,7 @@ async fn reads_that_acquire_a_key_together_do_not_hide_a_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_owner_that_stands_still_is_waited_for_and_one_that_leaves_is_not() {
+async fn a_write_waits_for_a_paused_owner_but_not_for_a_stopped_one() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::builder().start().await;

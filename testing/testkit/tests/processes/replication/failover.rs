@@ -79,7 +79,7 @@ async fn a_leader_that_stops_hands_over_and_returns_without_an_election() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_leader_is_replaced_within_seconds_and_returns_without_an_election() {
+async fn a_killed_leader_is_replaced_and_returns_without_an_election() {
     let _turn = measuring().await;
     let cluster = Cluster::builder().members(3).start().await;
     let mut figures = Vec::new();
@@ -111,7 +111,7 @@ async fn a_killed_leader_is_replaced_within_seconds_and_returns_without_an_elect
 /// The followers notice the leader's end by its closed connections. Otherwise, with this election timeout, they
 /// would elect a new leader only after ten seconds, and requests sent to the old one would be lost.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_leader_is_replaced_at_once_and_takes_no_request_with_it() {
+async fn a_killed_leader_is_replaced_before_the_election_timeout_and_no_request_fails() {
     let _turn = measuring().await;
     let builder = Cluster::builder().members(3).election_ms(10_000);
     let cluster = builder.start().await;
@@ -277,7 +277,7 @@ async fn without_a_quorum_nothing_is_acknowledged_and_service_returns_with_it() 
 /// Disaster recovery after a lost quorum: a new cluster from one data directory. It has every write acknowledged
 /// through that member, even if all members were killed right after the answer.
 #[tokio::test(flavor = "multi_thread")]
-async fn force_new_cluster_keeps_what_was_acknowledged() {
+async fn force_new_cluster_keeps_acknowledged_writes() {
     let _turn = measuring().await;
     let cluster = Cluster::builder().members(3).start().await;
     let client = cluster.client(0);
@@ -320,7 +320,7 @@ async fn force_new_cluster_keeps_what_was_acknowledged() {
 /// BG-04: a single member does not wait for an election timeout. Several members wait for most of it only if a flag
 /// says so.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_first_election_comes_sooner_unless_told_otherwise() {
+async fn initial_tick_advance_speeds_up_the_first_election() {
     let _turn = measuring().await;
     let forward = "started as single-node; fast-forwarding election ticks";
     let single = Cluster::builder()

@@ -166,7 +166,7 @@ async fn alone_and_asked(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_left_alone_tells_what_it_knows_and_changes_nothing() {
+async fn a_member_without_a_leader_serves_local_reads_and_refuses_writes() {
     let _turn = measuring().await;
     match oracle() {
         Some(_) => drop(tokio::join!(

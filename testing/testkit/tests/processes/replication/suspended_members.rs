@@ -10,7 +10,7 @@ use crate::{get, measuring, put};
 const PAUSE: Duration = Duration::from_secs(3);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_paused_leader_serves_nothing_stale_when_it_goes_on() {
+async fn a_resumed_leader_serves_no_stale_read() {
     let _turn = measuring().await;
     let cluster = Cluster::builder().members(3).start().await;
     for round in 0..3 {
@@ -72,7 +72,7 @@ async fn a_paused_leader_serves_nothing_stale_when_it_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_paused_follower_disturbs_nobody_and_comes_back() {
+async fn a_paused_follower_causes_no_election_and_catches_up() {
     let _turn = measuring().await;
     let cluster = Cluster::builder().members(3).start().await;
     let (leader, term) = cluster.leader_and_term().await;
@@ -101,7 +101,7 @@ async fn a_paused_follower_disturbs_nobody_and_comes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_paused_as_a_whole_serves_again_within_seconds() {
+async fn a_cluster_paused_as_a_whole_serves_again() {
     let _turn = measuring().await;
     let cluster = Cluster::builder().members(3).start().await;
     let client = cluster.client_all();
@@ -131,7 +131,7 @@ async fn a_cluster_paused_as_a_whole_serves_again_within_seconds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_member_paused_goes_on_where_it_was() {
+async fn a_paused_single_member_resumes_with_its_data() {
     let _turn = measuring().await;
     let cluster = Cluster::builder().start().await;
     let client = cluster.client(0);

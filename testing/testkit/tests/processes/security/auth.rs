@@ -672,7 +672,7 @@ async fn conversation(cluster: &Cluster) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_same_requests_are_answered_alike_by_the_original_and_ours() {
+async fn auth_responses_match_etcds() {
     if oracle().is_none() {
         return;
     }
@@ -693,7 +693,7 @@ async fn the_same_requests_are_answered_alike_by_the_original_and_ours() {
 
 /// What versions of etcd later than 3.5.1 added or changed.
 #[tokio::test(flavor = "multi_thread")]
-async fn callers_are_asked_what_3_7_asks_of_them() {
+async fn permission_checks_added_after_etcd_3_5_are_enforced() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().extra_args(&[CHEAP]).start().await;
     let free = cluster.client(0);
@@ -962,7 +962,7 @@ async fn get(endpoint: &str, path: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokens_end_when_they_are_not_used() {
+async fn unused_tokens_expire() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .extra_args(&[CHEAP, "--auth-token-ttl=1"])
@@ -983,7 +983,7 @@ async fn tokens_end_when_they_are_not_used() {
 /// Both kinds of member accept the signed tokens of the other. Such a token contains the revision of the users and
 /// roles: after a change it is refused for keys, but still accepted for administration.
 #[tokio::test(flavor = "multi_thread")]
-async fn signed_tokens_are_good_at_members_of_both_kinds_until_roles_change() {
+async fn jwts_are_valid_across_a_mixed_cluster_until_roles_change() {
     if oracle().is_none() {
         return;
     }
@@ -1396,7 +1396,7 @@ async fn a_mixed_cluster_keeps_the_same_users_byte_by_byte() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_data_directory_of_etcd_with_users_serves_the_same() {
+async fn ferrite_serves_a_data_directory_of_etcd_with_users() {
     if oracle().is_none() {
         return;
     }
@@ -1515,7 +1515,7 @@ async fn urls_before_callers(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_urls_of_a_member_are_told_to_anybody() {
+async fn invalid_member_urls_are_reported_before_permissions_are_checked() {
     let _turn = beside_others().await;
     urls_before_callers(Ferrite).await;
     if oracle().is_some() {
@@ -1684,14 +1684,14 @@ async fn switched_under_load(kinds: [ServerKind; 3], kills: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn authentication_switched_under_load_leaves_no_two_members_apart() {
+async fn switching_authentication_under_load_keeps_members_equal() {
     let _turn = beside_others().await;
     switched_under_load([Ferrite; 3], true).await;
 }
 
 /// Kills no member: etcd 3.5.1 itself loses writes that it has not committed to its database yet (KB-01).
 #[tokio::test(flavor = "multi_thread")]
-async fn authentication_switched_under_load_leaves_members_of_both_kinds_alike() {
+async fn switching_authentication_under_load_keeps_a_mixed_cluster_equal() {
     let _turn = beside_others().await;
     if oracle().is_some() {
         switched_under_load([Etcd, Ferrite, Etcd], false).await;

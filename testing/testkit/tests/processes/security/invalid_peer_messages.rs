@@ -94,7 +94,7 @@ fn id(status: &pb::StatusResponse) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_should_not_come_is_named_and_changes_nothing() {
+async fn invalid_peer_messages_are_logged_and_change_nothing() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().members(3).start().await;
     for n in 0..20 {

@@ -195,7 +195,7 @@ async fn turned_away(member: &Member, why: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_no_good_certificate_is_turned_away() {
+async fn clients_without_a_valid_certificate_are_refused() {
     let _turn = beside_others().await;
     let tls_files = tls_files();
     let strangers = Pki::new(tls_files.dir.path(), "strangers");
@@ -283,7 +283,7 @@ async fn who_has_no_good_certificate_is_turned_away() {
 /// Without any other setting, a list of common names restricts the clients. The separate metrics port also requires
 /// that a certificate is valid for the client's address.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_names_clients_and_metrics_ask_where_they_come_from() {
+async fn allowed_common_names_restrict_clients_and_metrics_check_the_client_address() {
     let _turn = beside_others().await;
     let tls_files = tls_files();
     let issue = |file: &str, wanted: &CertParams| tls_files.pki.issue(file, wanted);
@@ -555,7 +555,7 @@ async fn members_speak_tls(kinds: &[ServerKind], flags: &[String]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_of_both_kinds_speak_tls() {
+async fn a_mixed_cluster_uses_peer_tls() {
     if oracle().is_none() {
         return;
     }
@@ -572,7 +572,7 @@ async fn members_of_both_kinds_speak_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_of_both_kinds_make_their_own_certificates() {
+async fn a_mixed_cluster_uses_peer_auto_tls() {
     if oracle().is_none() {
         return;
     }
@@ -582,7 +582,7 @@ async fn members_of_both_kinds_make_their_own_certificates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_with_a_wrong_name_stays_outside() {
+async fn a_peer_with_a_wrong_certificate_name_is_refused() {
     let _turn = beside_others().await;
     let tls_files = tls_files();
     let here = CertParams::hosts(&["127.0.0.1"]);
@@ -729,7 +729,7 @@ async fn paths_come_before_content_types(endpoint: &str, tls: &ClientTls) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_makes_its_own_certificate_and_takes_over_the_originals() {
+async fn auto_tls_creates_a_certificate_and_reuses_etcds() {
     let _turn = beside_others().await;
     let blind = TlsInfo {
         insecure_skip_verify: true,
@@ -799,7 +799,7 @@ fn complaint(program: &Path, flags: &[String]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn flags_that_cannot_be_are_refused_as_the_original_does() {
+async fn invalid_tls_flags_get_etcds_errors() {
     let _turn = beside_others().await;
     let tls_files = tls_files();
     let mut ports = Ports::default();

@@ -59,7 +59,7 @@ async fn sent<M: Segmented>(store: &Arc<Store>, response: PartialResponse<M>) ->
 }
 
 #[tokio::test]
-async fn the_pieces_of_a_range_are_what_one_read_finds() {
+async fn the_pieces_of_a_range_equal_a_single_read() {
     let store = store();
     for limit in [0, 5, 1_000, 1_199, 1_200] {
         for (sort_order, sort_target) in [(0, 0), (1, 0), (2, 0), (0, 3), (1, 4), (2, 2)] {
@@ -89,7 +89,7 @@ async fn the_pieces_of_a_range_are_what_one_read_finds() {
 }
 
 #[tokio::test]
-async fn the_pieces_of_a_transaction_show_each_range_at_its_turn() {
+async fn each_range_of_a_partial_transaction_sees_the_state_at_its_step() {
     let store = store();
     let operations = |requests: Vec<Request>| TxnRequest {
         success: (requests.into_iter())
@@ -141,7 +141,7 @@ async fn the_pieces_of_a_transaction_show_each_range_at_its_turn() {
 }
 
 #[tokio::test]
-async fn a_compaction_waits_for_a_response_until_it_is_told_to_end_it() {
+async fn a_compaction_waits_for_a_partial_response_until_it_is_forced() {
     for ends_reads in [false, true] {
         let store = store();
         let whole = kv::range(&store, &everything()).expect("one read");

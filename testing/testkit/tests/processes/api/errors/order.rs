@@ -197,7 +197,7 @@ async fn with_users(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_two_errors_the_same_is_returned() {
+async fn a_request_with_two_errors_gets_the_same_one_as_in_etcd() {
     let _turn = beside_others().await;
     for kind in [ServerKind::Ferrite, ServerKind::Etcd] {
         if kind == ServerKind::Ferrite || oracle().is_some() {
@@ -249,7 +249,7 @@ async fn refused_and_there(kind: ServerKind) -> i64 {
 /// The server checks the quota again when it applies a write. If the quota is exceeded by then, it executes the
 /// write and still returns an error.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_that_outgrew_the_quota_on_its_way_is_executed_and_refused() {
+async fn a_write_that_exceeds_the_quota_at_apply_is_executed_and_returns_an_error() {
     const TRIES: usize = 5;
     let _turn = beside_others().await;
     for kind in [ServerKind::Ferrite, ServerKind::Etcd] {

@@ -371,7 +371,7 @@ async fn users(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_refused_about_users() {
+async fn auth_errors_match_etcds() {
     let _turn = beside_others().await;
     users(ServerKind::Ferrite).await;
     if oracle().is_some() {
@@ -381,7 +381,7 @@ async fn what_is_refused_about_users() {
 
 /// A member that can only verify tokens cannot issue any.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_verifier_signs_nothing() {
+async fn a_member_with_only_a_public_key_issues_no_token() {
     let _turn = beside_others().await;
     for kind in [ServerKind::Ferrite, ServerKind::Etcd] {
         if kind == ServerKind::Etcd && oracle().is_none() {

@@ -149,13 +149,13 @@ async fn time_outs(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_time_out_names_its_cause() {
+async fn a_timeout_error_names_its_cause() {
     let _turn = beside_others().await;
     time_outs(ServerKind::Ferrite).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_time_out_of_the_originals_names_its_cause() {
+async fn a_timeout_error_of_etcd_names_its_cause() {
     let _turn = beside_others().await;
     if oracle().is_some() {
         time_outs(ServerKind::Etcd).await;
@@ -226,7 +226,7 @@ fn check_transfer(status: (u32, String), kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn requests_during_a_leader_transfer() {
+async fn requests_during_a_leader_transfer_fail_as_in_etcd() {
     let _turn = beside_others().await;
     for kind in [ServerKind::Ferrite, ServerKind::Etcd] {
         if kind == ServerKind::Ferrite || oracle().is_some() {
@@ -313,7 +313,7 @@ async fn behind(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_lags_refuses_more() {
+async fn a_member_with_an_apply_backlog_refuses_requests() {
     let _turn = beside_others().await;
     for kind in [ServerKind::Ferrite, ServerKind::Etcd] {
         if kind == ServerKind::Ferrite || oracle().is_some() {
@@ -398,7 +398,7 @@ async fn looks(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn streams_that_require_a_leader_end_at_the_third_look() {
+async fn streams_that_require_a_leader_end_after_three_leaderless_checks() {
     let _turn = beside_others().await;
     for kind in [ServerKind::Ferrite, ServerKind::Etcd] {
         if kind == ServerKind::Ferrite || oracle().is_some() {
@@ -410,7 +410,7 @@ async fn streams_that_require_a_leader_end_at_the_third_look() {
 /// A restarted member serves no client before it has contact with the cluster. Then even a serializable read
 /// returns every write that was acknowledged before the restart.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_without_a_quorum_answers_no_client_yet() {
+async fn a_restarted_member_serves_no_client_before_it_has_a_quorum() {
     let _turn = beside_others().await;
     for kind in [ServerKind::Ferrite, ServerKind::Etcd] {
         if kind == ServerKind::Etcd && oracle().is_none() {

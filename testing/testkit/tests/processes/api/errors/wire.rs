@@ -102,7 +102,7 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 const GRPC: &str = "application/grpc";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unknown_methods_are_named_and_any_subtype_is_protobuf() {
+async fn unknown_methods_are_reported_and_any_content_subtype_is_protobuf() {
     let _turn = beside_others().await;
     for kind in [ServerKind::Ferrite, ServerKind::Etcd] {
         if kind == ServerKind::Etcd && oracle().is_none() {

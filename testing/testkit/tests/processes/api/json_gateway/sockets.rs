@@ -148,7 +148,7 @@ async fn websockets_carry_streams() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn websockets_bring_tokens_and_break_no_rules() {
+async fn websockets_carry_tokens_and_enforce_the_protocol() {
     let _turn = beside_others().await;
     let cluster = one(ServerKind::Ferrite, &[]).await;
     let endpoint = cluster.member(0).endpoint();
