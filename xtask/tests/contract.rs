@@ -151,11 +151,11 @@ fn the_contract_has_every_row_of_the_reference() {
         eprintln!("SKIPPED: the reference is not beside this clone");
         return;
     };
-    let ours: BTreeSet<String> = contract().into_iter().map(|row| row.id).collect();
+    let listed: BTreeSet<String> = contract().into_iter().map(|row| row.id).collect();
     let missing: Vec<String> = text
         .lines()
         .filter_map(|line| line.strip_prefix("| ")?.split(" |").next())
-        .filter(|id| is_id(id) && !ours.contains(*id))
+        .filter(|id| is_id(id) && !listed.contains(*id))
         .map(str::to_owned)
         .collect();
     report("every row of the reference is in the contract", &missing);

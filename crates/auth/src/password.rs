@@ -138,11 +138,11 @@ mod tests {
             assert!(matches(hashed.as_bytes(), password.as_bytes()), "{hashed}");
             assert!(!matches(hashed.as_bytes(), b"other"), "{hashed}");
         }
-        let ours = hash(b"secret", 4, *b"0123456789abcdef").expect("short enough");
-        assert_eq!((ours.len(), &ours[..7]), (60, "$2a$04$"));
-        assert!(matches(ours.as_bytes(), b"secret"));
-        assert!(!matches(ours.as_bytes(), b"secret\0"));
-        assert!(!matches(ours.as_bytes(), b""));
+        let salted = hash(b"secret", 4, *b"0123456789abcdef").expect("short enough");
+        assert_eq!((salted.len(), &salted[..7]), (60, "$2a$04$"));
+        assert!(matches(salted.as_bytes(), b"secret"));
+        assert!(!matches(salted.as_bytes(), b"secret\0"));
+        assert!(!matches(salted.as_bytes(), b""));
     }
 
     #[test]

@@ -18,7 +18,7 @@ fn hex(text: &str) -> Vec<u8> {
 }
 
 /// The file that etcd 3.5.1 has written after its first start.
-fn original() -> Vec<u8> {
+fn etcd_file() -> Vec<u8> {
     let mut bytes = vec![0; 5 * PAGE];
     let lines = include_str!("data/etcd-3.5.1-first-start.hex")
         .lines()
@@ -35,7 +35,7 @@ fn original() -> Vec<u8> {
 #[test]
 fn a_file_of_etcd_is_read() {
     let db = open(
-        &Arc::new(MemFile::with_content(original())),
+        &Arc::new(MemFile::with_content(etcd_file())),
         Options::default(),
     );
     clean(&db);
@@ -58,29 +58,29 @@ fn a_file_of_etcd_is_read() {
 
 #[test]
 fn the_same_content_gives_the_same_bytes_as_in_etcd() {
-    let original = original();
+    let etcd_bytes = etcd_file();
     let from = open(
-        &Arc::new(MemFile::with_content(original.clone())),
+        &Arc::new(MemFile::with_content(etcd_bytes.clone())),
         Options::default(),
     );
     let file = Arc::new(MemFile::new());
     let db = open(&file, Options::default());
     let mut tx = db.begin_write().unwrap();
     for (name, bucket) in common::content(&from).buckets {
-        let mut ours = tx.create_bucket_if_missing(&name).unwrap();
+        let mut target = tx.create_bucket_if_missing(&name).unwrap();
         for (k, v) in bucket.keys {
-            ours.put(&k, &v).unwrap();
+            target.put(&k, &v).unwrap();
         }
     }
     tx.commit().unwrap();
     let bytes = file.content();
     // The root leaf moved to page 4. Except for its page number it equals page 2 of etcd's file.
     assert_eq!(bytes[4 * PAGE..4 * PAGE + 8], 4u64.to_le_bytes());
-    assert!(bytes[4 * PAGE + 8..5 * PAGE] == original[2 * PAGE + 8..3 * PAGE]);
+    assert!(bytes[4 * PAGE + 8..5 * PAGE] == etcd_bytes[2 * PAGE + 8..3 * PAGE]);
     // Ferrite encodes the meta pages of a copy. The first one must equal etcd's, including the checksum. The commit
     // to etcd's own file has transaction ID 9, so it does not overwrite that page.
     drop(tx_of(&from));
-    let again = Arc::new(MemFile::with_content(original));
+    let again = Arc::new(MemFile::with_content(etcd_bytes));
     let db = open(&again, Options::default());
     let mut tx = db.begin_write().unwrap();
     tx.bucket_mut(b"alarm").unwrap().set_sequence(1);

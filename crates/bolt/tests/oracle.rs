@@ -204,9 +204,10 @@ fn database_files_are_interchangeable_with_etcd() {
     let before = content(&db);
     for round in 0..20u64 {
         let mut tx = db.begin_write().unwrap();
-        let mut ours = tx.create_bucket_if_missing(b"ferrite").unwrap();
+        let mut ferrite_bucket = tx.create_bucket_if_missing(b"ferrite").unwrap();
         for i in 0..200u64 {
-            ours.put(&(i * 7919 % 1000).to_be_bytes(), &[round as u8; 150])
+            ferrite_bucket
+                .put(&(i * 7919 % 1000).to_be_bytes(), &[round as u8; 150])
                 .unwrap();
         }
         tx.commit().unwrap();

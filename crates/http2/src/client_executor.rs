@@ -66,17 +66,17 @@ mod tests {
     #[tokio::test]
     async fn concurrent_requests_share_one_write() {
         const CALLS: usize = 50;
-        let (ours, theirs) = tokio::io::duplex(1 << 20);
+        let (local, remote) = tokio::io::duplex(1 << 20);
         let echo = service_fn(async |request: Request<Incoming>| {
             let body = request.into_body().collect().await?.to_bytes();
             Ok::<_, hyper::Error>(Response::new(Full::new(body)))
         });
         let server = server::conn::http2::Builder::new(TokioExecutor::new());
-        tokio::spawn(server.serve_connection(TokioIo::new(theirs), echo));
+        tokio::spawn(server.serve_connection(TokioIo::new(remote), echo));
 
         let writes = Arc::new(AtomicU64::new(0));
         let count = Arc::clone(&writes);
-        let stream = GatheredWrites::new(InspectWriter::new(ours, move |_: &[u8]| {
+        let stream = GatheredWrites::new(InspectWriter::new(local, move |_: &[u8]| {
             count.fetch_add(1, Ordering::Relaxed);
         }));
         let (sender, connection) =

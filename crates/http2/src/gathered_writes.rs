@@ -175,8 +175,8 @@ mod tests {
     use super::*;
 
     fn pair(bytes: usize) -> (GatheredWrites<DuplexStream>, DuplexStream) {
-        let (ours, client) = tokio::io::duplex(bytes);
-        (GatheredWrites::new(ours), client)
+        let (local, client) = tokio::io::duplex(bytes);
+        (GatheredWrites::new(local), client)
     }
 
     async fn send(stream: &GatheredWrites<DuplexStream>) {

@@ -93,15 +93,15 @@ fn has_port(host: &str) -> bool {
 }
 
 /// Whether two lists contain the same URLs as text, in any order.
-pub fn same_urls(ours: &[String], theirs: &[String]) -> Result<(), String> {
+pub fn same_urls(first: &[String], second: &[String]) -> Result<(), String> {
     let quoted = |urls: &[String]| {
         let quoted: Vec<String> = urls.iter().map(|url| format!("{url:?}")).collect();
         format!("[{}]", quoted.join(" "))
     };
-    if ours.len() != theirs.len() {
-        return Err(format!("len({}) != len({})", quoted(ours), quoted(theirs)));
+    if first.len() != second.len() {
+        return Err(format!("len({}) != len({})", quoted(first), quoted(second)));
     }
-    let (mut left, mut right) = (ours.to_vec(), theirs.to_vec());
+    let (mut left, mut right) = (first.to_vec(), second.to_vec());
     left.sort_unstable();
     right.sort_unstable();
     match left.iter().zip(&right).find(|(a, b)| a != b) {

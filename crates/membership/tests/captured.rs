@@ -38,9 +38,9 @@ fn v2_documents_of_both_versions_are_read() {
 
 #[test]
 fn the_v2_document_has_etcds_bytes() {
-    let ours = v2store::encode(&one_member(Version::new(3, 5, 0)));
+    let encoded = v2store::encode(&one_member(Version::new(3, 5, 0)));
     assert_eq!(
-        String::from_utf8_lossy(&ours),
+        String::from_utf8_lossy(&encoded),
         String::from_utf8_lossy(SNAP_351)
     );
 }

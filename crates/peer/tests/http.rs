@@ -8,7 +8,7 @@ use common::*;
 use ferrite_proto::raftpb::{Message, MessageType};
 use prost::Message as _;
 
-const OURS: &str =
+const PEER_HEADERS: &str =
     "X-Server-Version: 3.7.5\r\nX-Min-Cluster-Version: 3.0.0\r\nX-Etcd-Cluster-ID: cafe\r\n";
 const OTHER_CLUSTER: &str =
     "X-Server-Version: 3.7.5\r\nX-Min-Cluster-Version: 3.0.0\r\nX-Etcd-Cluster-ID: CAFE\r\n";
@@ -87,7 +87,7 @@ async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
         term: 1,
         ..Default::default()
     };
-    let post = |bytes: Vec<u8>| ("POST", "/raft", OURS, bytes);
+    let post = |bytes: Vec<u8>| ("POST", "/raft", PEER_HEADERS, bytes);
     let cases = [
         (
             post(vec![0xff; 5]),
@@ -119,7 +119,7 @@ async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
     let body = msg(1, 0xab).encode_to_vec();
     check(
         &a,
-        ("POST", "/raft", OURS, &body),
+        ("POST", "/raft", PEER_HEADERS, &body),
         (500, "error processing raft message\n", true),
     )
     .await;
@@ -130,13 +130,13 @@ async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
     let wrong_type = framed(&msg(1, 0xab));
     check(
         &a,
-        ("POST", "/raft/snapshot", OURS, &wrong_type),
+        ("POST", "/raft/snapshot", PEER_HEADERS, &wrong_type),
         (400, "wrong raft message type\n", true),
     )
     .await;
     check(
         &a,
-        ("POST", "/raft/snapshot", OURS, b"abc"),
+        ("POST", "/raft/snapshot", PEER_HEADERS, b"abc"),
         (
             400,
             "failed to decode raft message (unexpected EOF)\n",
@@ -145,7 +145,7 @@ async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
     )
     .await;
     let long = (65u64 << 20).to_be_bytes();
-    let answer = ask(&a, "POST", "/raft/snapshot", OURS, &long).await;
+    let answer = ask(&a, "POST", "/raft/snapshot", PEER_HEADERS, &long).await;
     assert!(
         answer.contains(" 400 ")
             && answer.contains("failed to decode raft message (rafthttp: error limit exceeded"),
@@ -153,7 +153,7 @@ async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
     );
 
     let stream = "/raft/stream/message/";
-    let to = |id: &str| format!("{OURS}X-Raft-To: {id}\r\n");
+    let to = |id: &str| format!("{PEER_HEADERS}X-Raft-To: {id}\r\n");
     check(
         &a,
         ("POST", "/raft/stream/message/1", "", b""),
@@ -174,25 +174,25 @@ async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
     .await;
     check(
         &a,
-        ("GET", "/raft/stream/msgappv2/1", OURS, b""),
+        ("GET", "/raft/stream/msgappv2/1", PEER_HEADERS, b""),
         (404, "invalid path\n", true),
     )
     .await;
     check(
         &a,
-        ("GET", "/raft/stream/message", OURS, b""),
+        ("GET", "/raft/stream/message", PEER_HEADERS, b""),
         (404, "invalid path\n", true),
     )
     .await;
     check(
         &a,
-        ("GET", "/raft/stream/message/zz", OURS, b""),
+        ("GET", "/raft/stream/message/zz", PEER_HEADERS, b""),
         (404, "invalid from\n", true),
     )
     .await;
     check(
         &a,
-        ("GET", "/raft/stream/message/dead", OURS, b""),
+        ("GET", "/raft/stream/message/dead", PEER_HEADERS, b""),
         (410, "removed member\n", true),
     )
     .await;
@@ -207,7 +207,7 @@ async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
     let path = format!("{stream}78");
     check(
         &a,
-        ("GET", &path, OURS, b""),
+        ("GET", &path, PEER_HEADERS, b""),
         (412, "to field mismatch\n", true),
     )
     .await;
@@ -252,8 +252,9 @@ async fn a_stream_sends_headers_and_heartbeats_and_is_replaced_by_a_newer_one() 
     let a = Member::start_with(0xab, options).await;
     a.transport
         .add_peer(0x78, &["http://127.0.0.1:1".to_owned()]);
-    let request =
-        format!("GET /raft/stream/message/78 HTTP/1.1\r\nHost: x\r\n{OURS}X-Raft-To: ab\r\n\r\n");
+    let request = format!(
+        "GET /raft/stream/message/78 HTTP/1.1\r\nHost: x\r\n{PEER_HEADERS}X-Raft-To: ab\r\n\r\n"
+    );
     let mut first = tokio::net::TcpStream::connect(a.addr)
         .await
         .expect("connect");
@@ -316,7 +317,8 @@ async fn idle_and_slow_connections_are_closed() {
     let mut body = tokio::net::TcpStream::connect(a.addr)
         .await
         .expect("connect");
-    let head = format!("POST /raft HTTP/1.1\r\nHost: x\r\n{OURS}Content-Length: 10\r\n\r\n1234");
+    let head =
+        format!("POST /raft HTTP/1.1\r\nHost: x\r\n{PEER_HEADERS}Content-Length: 10\r\n\r\n1234");
     body.write_all(head.as_bytes()).await.expect("written");
     let begun = Instant::now();
     let mut answer = Vec::new();
@@ -361,8 +363,9 @@ async fn a_stalled_reader_loses_its_stream() {
     let a = Member::start_with(0xab, options).await;
     a.transport
         .add_peer(0x79, &["http://127.0.0.1:1".to_owned()]);
-    let request =
-        format!("GET /raft/stream/msgapp/79 HTTP/1.1\r\nHost: x\r\n{OURS}X-Raft-To: ab\r\n\r\n");
+    let request = format!(
+        "GET /raft/stream/msgapp/79 HTTP/1.1\r\nHost: x\r\n{PEER_HEADERS}X-Raft-To: ab\r\n\r\n"
+    );
     let mut stream = tokio::net::TcpStream::connect(a.addr)
         .await
         .expect("connect");

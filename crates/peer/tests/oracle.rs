@@ -45,31 +45,32 @@ struct Pair {
     data: tempfile::TempDir,
     args: Vec<String>,
     client: String,
-    ours: Member,
-    their_id: u64,
+    ferrite: Member,
+    etcd_id: u64,
 }
 
 impl Pair {
     async fn start(dir: PathBuf, more: &[&str]) -> Pair {
         record_logs();
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let our_url = format!("http://{}", listener.local_addr().expect("an address"));
+        let ferrite_url = format!("http://{}", listener.local_addr().expect("an address"));
         let (peer, client) = (free_url().await, free_url().await);
         let member_id = |url: &str| first_eight(format!("{url}t").as_bytes());
-        let (our_id, their_id) = (member_id(&our_url), member_id(&peer));
-        let mut ids = [our_id, their_id];
+        let (ferrite_id, etcd_id) = (member_id(&ferrite_url), member_id(&peer));
+        let mut ids = [ferrite_id, etcd_id];
         ids.sort_unstable();
         let cluster_id = first_eight(&ids.map(u64::to_be_bytes).concat());
         let options = Options {
             cluster_id,
             ..Options::default()
         };
-        let ours = Member::on(our_id, listener, options).await;
-        ours.transport
-            .add_peer(their_id, std::slice::from_ref(&peer));
+        let ferrite = Member::on(ferrite_id, listener, options).await;
+        ferrite
+            .transport
+            .add_peer(etcd_id, std::slice::from_ref(&peer));
 
         let data = tempfile::tempdir().expect("a directory");
-        let cluster = format!("m1={peer},m2={our_url}");
+        let cluster = format!("m1={peer},m2={ferrite_url}");
         let data_dir = data.path().join("d").display().to_string();
         let args = [
             ["--name", "m1"],
@@ -92,8 +93,8 @@ impl Pair {
             data,
             args,
             client,
-            ours,
-            their_id,
+            ferrite,
+            etcd_id,
         }
     }
 
@@ -165,11 +166,11 @@ fn follower(me: u64) -> impl Fn(&Message) -> Vec<Message> {
 async fn etcd_and_ferrites_transport_form_a_cluster() {
     let Some(dir) = oracle() else { return };
     let pair = Pair::start(dir, &[]).await;
-    let (member, their_id, our_id) = (&pair.ours, pair.their_id, pair.ours.id);
+    let (member, etcd_id, ferrite_id) = (&pair.ferrite, pair.etcd_id, pair.ferrite.id);
     member
         .node
         .answer
-        .set(Box::new(follower(our_id)))
+        .set(Box::new(follower(ferrite_id)))
         .ok()
         .expect("set once");
     let etcd = pair.etcd();
@@ -186,7 +187,7 @@ async fn etcd_and_ferrites_transport_form_a_cluster() {
         member.node.of_type(MessageType::MsgHeartbeat).len() > 3
     })
     .await;
-    let remote = format!("{their_id:x}");
+    let remote = format!("{etcd_id:x}");
     for side in ["stream-reader-type", "stream-writer-type"] {
         for kind in ["stream MsgApp v2", "stream Message"] {
             let fields = [("remote-peer-id", remote.as_str()), (side, kind)];
@@ -225,7 +226,7 @@ async fn etcd_and_ferrites_transport_form_a_cluster() {
             .node
             .of_type(MessageType::MsgApp)
             .iter()
-            .all(|m| m.snapshot.is_none() && m.to == our_id)
+            .all(|m| m.snapshot.is_none() && m.to == ferrite_id)
     );
 
     let text = pair.log();
@@ -263,23 +264,23 @@ async fn etcd_and_ferrites_transport_form_a_cluster() {
         member.node.of_type(MessageType::MsgHeartbeat).len() > beats + 3
     })
     .await;
-    pair.ours.transport.stop();
+    pair.ferrite.transport.stop();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_are_exchanged_with_etcd_in_both_directions() {
     let Some(dir) = oracle() else { return };
     let pair = Pair::start(dir, &["--snapshot-count", "5"]).await;
-    let (node, our_id) = (&pair.ours.node, pair.ours.id);
+    let (node, ferrite_id) = (&pair.ferrite.node, pair.ferrite.id);
     // While this is set, the follower rejects all appends as if its log were empty, until it receives a database.
     let empty = Arc::new(AtomicBool::new(false));
     let state = empty.clone();
-    let ack = follower(our_id);
+    let ack = follower(ferrite_id);
     let answer = move |msg: &Message| {
         let answers = ack(msg);
         let resp = |index, reject| Message {
             msg_type: MessageType::MsgAppResp as i32,
-            from: our_id,
+            from: ferrite_id,
             to: msg.from,
             term: msg.term,
             index,
@@ -320,7 +321,7 @@ async fn snapshots_are_exchanged_with_etcd_in_both_directions() {
         "membership is in it"
     );
     let index = snapshot.metadata.expect("metadata").index;
-    let snap_dir = pair.ours.snap_dir.as_ref().expect("a directory").path();
+    let snap_dir = pair.ferrite.snap_dir.as_ref().expect("a directory").path();
     let db = std::fs::read(snap_dir.join(format!("{index:016x}.snap.db"))).expect("the file");
     assert!(
         db.len() % 4096 == 0 && db.len() >= 16 * 1024,
@@ -343,8 +344,8 @@ async fn snapshots_are_exchanged_with_etcd_in_both_directions() {
     *node.source.lock() = Some((db.clone(), db.len() as u64));
     let old = Message {
         msg_type: MessageType::MsgSnap as i32,
-        from: our_id,
-        to: pair.their_id,
+        from: ferrite_id,
+        to: pair.etcd_id,
         term: 1,
         snapshot: Some(Snapshot {
             metadata: Some(SnapshotMetadata {
@@ -356,16 +357,16 @@ async fn snapshots_are_exchanged_with_etcd_in_both_directions() {
         }),
         ..Default::default()
     };
-    pair.ours.transport.send(vec![old]);
-    eventually("204", || *node.snapshots.lock() == [(pair.their_id, true)]).await;
-    let theirs = pair
+    pair.ferrite.transport.send(vec![old]);
+    eventually("204", || *node.snapshots.lock() == [(pair.etcd_id, true)]).await;
+    let from_etcd = pair
         .data
         .path()
         .join("d/member/snap/0000000000000001.snap.db");
     assert!(
-        std::fs::read(theirs).expect("saved") == db,
+        std::fs::read(from_etcd).expect("saved") == db,
         "the same bytes arrived"
     );
     pair.put("still there".to_owned()).await;
-    pair.ours.transport.stop();
+    pair.ferrite.transport.stop();
 }

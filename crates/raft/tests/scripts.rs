@@ -63,22 +63,22 @@ fn etcd_raft_scripts_give_their_expected_output() {
 fn protocol_scripts_cover_every_etcd_raft_script() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     let table = std::fs::read_to_string(folder.join("README.md")).expect("the table is there");
-    let mut theirs = Vec::new();
+    let mut etcd_scripts = Vec::new();
     for row in table.lines().filter(|line| line.starts_with("| `")) {
         let mut names = row.split('`').skip(1).step_by(2);
-        theirs.extend(names.next());
-        let ours: Vec<&str> = names.collect();
-        assert!(!ours.is_empty(), "nothing of ours in {row}");
-        for name in ours {
+        etcd_scripts.extend(names.next());
+        let ferrite_scripts: Vec<&str> = names.collect();
+        assert!(!ferrite_scripts.is_empty(), "no Ferrite script in {row}");
+        for name in ferrite_scripts {
             let script = folder.join(format!("{name}.txt"));
             assert!(script.exists(), "{} is not there", script.display());
         }
     }
-    assert!(theirs.len() >= 28, "only {} rows", theirs.len());
+    assert!(etcd_scripts.len() >= 28, "only {} rows", etcd_scripts.len());
     for script in script::scripts(&reference()) {
         let name = script.file_stem().and_then(|name| name.to_str());
         assert!(
-            name.is_some_and(|name| theirs.contains(&name)),
+            name.is_some_and(|name| etcd_scripts.contains(&name)),
             "no row for {}",
             script.display()
         );

@@ -362,17 +362,17 @@ async fn elections(kind: ServerKind) -> Vec<String> {
 
 #[tokio::test]
 async fn locks_behave_as_in_etcd() {
-    let ours = locks(ServerKind::Ferrite).await;
+    let ferrite = locks(ServerKind::Ferrite).await;
     if oracle().is_some() {
-        assert_eq!(ours, locks(ServerKind::Etcd).await);
+        assert_eq!(ferrite, locks(ServerKind::Etcd).await);
     }
 }
 
 #[tokio::test]
 async fn elections_behave_as_in_etcd() {
-    let ours = elections(ServerKind::Ferrite).await;
+    let ferrite = elections(ServerKind::Ferrite).await;
     if oracle().is_some() {
-        assert_eq!(ours, elections(ServerKind::Etcd).await);
+        assert_eq!(ferrite, elections(ServerKind::Etcd).await);
     }
 }
 

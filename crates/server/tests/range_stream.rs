@@ -11,7 +11,7 @@ use ferrite_client::pb::{
     RangeStreamResponse, RequestOp, TxnRequest,
 };
 use ferrite_client::{Client, Code, Config, Status, Streaming};
-use ferrite_testkit::{Cluster, Ports, WAIT_TIMEOUT, eventually, our_program};
+use ferrite_testkit::{Cluster, Ports, WAIT_TIMEOUT, eventually, ferrite_program};
 
 fn put(key: String, value: Vec<u8>) -> PutRequest {
     PutRequest {
@@ -456,7 +456,7 @@ async fn learners_and_the_json_gateway_refuse_range_streams() {
     };
     client.cluster().member_add(add).await.unwrap();
     let member = cluster.member(0);
-    let learner = Command::new(our_program("etcd"))
+    let learner = Command::new(ferrite_program("etcd"))
         .args(["--name=new", "--initial-cluster-state=existing"])
         .arg(format!(
             "--data-dir={}",

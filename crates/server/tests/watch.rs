@@ -165,7 +165,7 @@ fn plain(mut response: WatchResponse) -> String {
     format!("{response:?}")
 }
 
-/// Collects the next responses. Watchers of the same event get theirs in any order, so sort them by watcher.
+/// Collects the next responses. Watchers of the same event get it in any order, so sort them by watcher.
 async fn collect(watch: &mut Watch, told: &mut Vec<String>, count: usize) {
     let mut part = Vec::new();
     for _ in 0..count {
@@ -367,16 +367,16 @@ async fn conversation(kind: ServerKind) -> Vec<String> {
 
 #[tokio::test]
 async fn watch_responses_match_etcds() {
-    let ours = conversation(ServerKind::Ferrite).await;
-    assert!(ours.len() > 30, "{}", ours.len());
+    let ferrite = conversation(ServerKind::Ferrite).await;
+    assert!(ferrite.len() > 30, "{}", ferrite.len());
     if oracle().is_none() {
         return;
     }
-    let theirs = conversation(ServerKind::Etcd).await;
-    for (at, (ours, theirs)) in ours.iter().zip(&theirs).enumerate() {
-        assert_eq!(ours, theirs, "response {at}");
+    let etcd = conversation(ServerKind::Etcd).await;
+    for (at, (ferrite, etcd)) in ferrite.iter().zip(&etcd).enumerate() {
+        assert_eq!(ferrite, etcd, "response {at}");
     }
-    assert_eq!(ours.len(), theirs.len());
+    assert_eq!(ferrite.len(), etcd.len());
 }
 
 /// Waits until this member knows the cluster version. Before that, it refuses data calls.
@@ -703,15 +703,12 @@ async fn ends_with_its_server(kind: ServerKind) -> Option<Code> {
 
 #[tokio::test]
 async fn open_watch_streams_do_not_delay_a_shutdown() {
-    let ours = ends_with_its_server(ServerKind::Ferrite).await;
-    assert_eq!(ours, Some(Code::Unavailable));
+    let ferrite = ends_with_its_server(ServerKind::Ferrite).await;
+    assert_eq!(ferrite, Some(Code::Unavailable));
     if oracle().is_some() {
-        let theirs = ends_with_its_server(ServerKind::Etcd).await;
+        let etcd = ends_with_its_server(ServerKind::Etcd).await;
         // etcd sometimes closes the connection before it has sent the status.
-        assert!(
-            theirs == ours || theirs == Some(Code::Unknown),
-            "{theirs:?}"
-        );
+        assert!(etcd == ferrite || etcd == Some(Code::Unknown), "{etcd:?}");
     }
 }
 
@@ -766,6 +763,6 @@ async fn etcdctl_prints(kind: ServerKind, dir: &Path) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcds_etcdctl_watches_ferrite() {
     let Some(dir) = oracle() else { return };
-    let ours = etcdctl_prints(ServerKind::Ferrite, &dir).await;
-    assert_eq!(ours, etcdctl_prints(ServerKind::Etcd, &dir).await);
+    let ferrite = etcdctl_prints(ServerKind::Ferrite, &dir).await;
+    assert_eq!(ferrite, etcdctl_prints(ServerKind::Etcd, &dir).await);
 }

@@ -58,11 +58,11 @@ async fn shake(
     from: Option<IpAddr>,
 ) -> (Result<Option<String>, Rejected>, Option<String>) {
     let client = ClientTls::new(client, &["h2"]).expect("a client");
-    let (ours, theirs) = tokio::io::duplex(64 << 10);
+    let (client_end, server_end) = tokio::io::duplex(64 << 10);
     let serving = async {
         let accepted = match from {
-            Some(address) => server.accept_with_san_check(theirs, address).await?,
-            None => server.accept(theirs).await?,
+            Some(address) => server.accept_with_san_check(server_end, address).await?,
+            None => server.accept(server_end).await?,
         };
         let mut stream = accepted.stream;
         let _gone = stream.write_all(b"hello").await;
@@ -70,7 +70,7 @@ async fn shake(
         Ok(accepted.common_name)
     };
     let dialling = async {
-        let mut stream = match client.connect(host, ours).await {
+        let mut stream = match client.connect(host, client_end).await {
             Ok(stream) => stream,
             Err(error) => return Some(error.to_string()),
         };
@@ -445,10 +445,10 @@ async fn invalid_handshakes_are_reported() {
         ),
         (b"", "EOF", true),
     ] {
-        let (mut ours, theirs) = tokio::io::duplex(1024);
-        ours.write_all(bytes).await.expect("room");
-        ours.shutdown().await.expect("closed");
-        let rejected = server.accept(theirs).await.expect_err("no handshake");
+        let (mut client_end, server_end) = tokio::io::duplex(1024);
+        client_end.write_all(bytes).await.expect("room");
+        client_end.shutdown().await.expect("closed");
+        let rejected = server.accept(server_end).await.expect_err("no handshake");
         assert_eq!(
             (rejected.error.as_str(), rejected.is_silent()),
             (wanted, silent)
@@ -586,8 +586,8 @@ async fn after_a_word(broken: bool) -> std::io::Result<usize> {
     let tls_files = tls_files();
     let server = ServerTls::new(&tls_files.server(), &[]).expect("a server");
     let client = ClientTls::new(&tls_files.client(None), &[]).expect("a client");
-    let (ours, mut near) = tokio::io::duplex(64 << 10);
-    let (mut far, theirs) = tokio::io::duplex(64 << 10);
+    let (client_end, mut near) = tokio::io::duplex(64 << 10);
+    let (mut far, server_end) = tokio::io::duplex(64 << 10);
     let (cut, done) = (tokio::sync::Notify::new(), tokio::sync::Notify::new());
     let between = async {
         tokio::select! {
@@ -597,7 +597,7 @@ async fn after_a_word(broken: bool) -> std::io::Result<usize> {
         drop((near, far));
     };
     let serving = async {
-        let accepted = server.accept(theirs).await.expect("accepted");
+        let accepted = server.accept(server_end).await.expect("accepted");
         let mut stream = MemberStream::from(accepted.stream);
         let mut word = [0; 4];
         stream.read_exact(&mut word).await.expect("a word");
@@ -611,7 +611,10 @@ async fn after_a_word(broken: bool) -> std::io::Result<usize> {
         read
     };
     let dialing = async {
-        let mut stream = client.connect("localhost", ours).await.expect("connected");
+        let mut stream = client
+            .connect("localhost", client_end)
+            .await
+            .expect("connected");
         stream.write_all(b"word").await.expect("written");
         stream.flush().await.expect("flushed");
         done.notified().await;

@@ -29,15 +29,15 @@ async fn client_certificates_are_validated_as_in_go() {
             ..TlsInfo::default()
         };
         let client = ClientTls::new(&client, &[]).expect(case.name);
-        let (ours, theirs) = tokio::io::duplex(64 << 10);
+        let (client_end, server_end) = tokio::io::duplex(64 << 10);
         let serving = async {
-            let mut stream = server.accept(theirs).await?.stream;
+            let mut stream = server.accept(server_end).await?.stream;
             stream.write_all(b"hello").await.expect("sent");
             stream.shutdown().await.expect("closed");
             Ok::<_, ferrite_tls::Rejected>(())
         };
         let dialing = async {
-            let mut stream = client.connect("localhost", ours).await?;
+            let mut stream = client.connect("localhost", client_end).await?;
             let mut text = String::new();
             stream.read_to_string(&mut text).await.map(|_| text)
         };

@@ -86,21 +86,21 @@ fn header_and_claims_are_encoded_as_in_etcd() {
     let captured = include_str!("tokens.txt");
     for line in captured.lines() {
         let (method, token) = line.split_once(' ').expect("a method and its token");
-        let theirs: Vec<&str> = token.split('.').collect();
+        let etcd: Vec<&str> = token.split('.').collect();
         let claims: serde_json::Value =
-            serde_json::from_slice(&BASE64.decode(theirs[1]).expect("base64")).expect("JSON");
+            serde_json::from_slice(&BASE64.decode(etcd[1]).expect("base64")).expect("JSON");
         let until = claims["exp"].as_u64().expect("a number");
         let (private, _) = files(method);
         let jwt = jwt(&format!(
             "priv-key={private},sign-method={method},ttl=876000h"
         ));
-        let ours = jwt
+        let ferrite = jwt
             .sign("root", 3, until - 876_000 * 3_600)
             .expect("it signs");
-        let ours: Vec<&str> = ours.split('.').collect();
-        assert_eq!(ours[..2], theirs[..2], "{method}");
+        let ferrite: Vec<&str> = ferrite.split('.').collect();
+        assert_eq!(ferrite[..2], etcd[..2], "{method}");
         if ["RS", "HS", "Ed"].contains(&&method[..2]) {
-            assert_eq!(ours[2], theirs[2], "{method} draws nothing");
+            assert_eq!(ferrite[2], etcd[2], "{method} draws nothing");
         }
     }
 }

@@ -91,15 +91,15 @@ fn records_written_again_have_the_same_bytes() {
         "etcd-3.4.23-one-member.wal",
         "etcd-3.4.23-three-members.wal",
     ] {
-        let theirs = fixture(name);
-        let (mut ours, mut crc) = (Vec::new(), 0);
-        for (at, _, data) in frames(&theirs) {
-            let field = u64::from_le_bytes(theirs[at..at + 8].try_into().expect("8 bytes"));
-            let body = &theirs[at + 8..at + 8 + record::decode_frame_size(field).0 as usize];
+        let etcd = fixture(name);
+        let (mut ferrite, mut crc) = (Vec::new(), 0);
+        for (at, _, data) in frames(&etcd) {
+            let field = u64::from_le_bytes(etcd[at..at + 8].try_into().expect("8 bytes"));
+            let body = &etcd[at + 8..at + 8 + record::decode_frame_size(field).0 as usize];
             let kind = record::decode(body).expect("decodes").kind;
-            crc = record::append(&mut ours, kind, &theirs[data], crc);
+            crc = record::append(&mut ferrite, kind, &etcd[data], crc);
         }
-        assert_eq!(ours, theirs, "{name}");
+        assert_eq!(ferrite, etcd, "{name}");
     }
 }
 
@@ -107,7 +107,7 @@ fn records_written_again_have_the_same_bytes() {
 fn a_new_log_starts_with_etcds_bytes() {
     let parent = tempfile::tempdir().expect("a temporary directory");
     let dir = parent.path().join("wal");
-    let theirs = fixture("etcd-3.5.1-one-member.wal");
+    let etcd = fixture("etcd-3.5.1-one-member.wal");
     let metadata = ferrite_proto::etcdserverpb::Metadata {
         node_id: 0x9e73_7feb_b6b9_9eee,
         cluster_id: 0xc873_0d66_636f_f140,
@@ -124,9 +124,9 @@ fn a_new_log_starts_with_etcds_bytes() {
     wal.save(Some(&state), &first.entries[..1], true)
         .expect("saves");
     wal.close().expect("closes");
-    let ours = std::fs::read(dir.join("0000000000000000-0000000000000000.wal")).expect("reads");
-    assert_eq!(ours[..224], theirs[..224]);
-    assert!(ours[224..].iter().all(|b| *b == 0), "only zeros follow");
+    let ferrite = std::fs::read(dir.join("0000000000000000-0000000000000000.wal")).expect("reads");
+    assert_eq!(ferrite[..224], etcd[..224]);
+    assert!(ferrite[224..].iter().all(|b| *b == 0), "only zeros follow");
 }
 
 #[test]

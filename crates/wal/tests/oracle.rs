@@ -139,7 +139,7 @@ fn logs_are_interchangeable_with_etcd() {
 
     let mut etcd = Etcd::start(&oracle, &data, &peer);
     for number in 0..25 {
-        etcd.ask(&["put", &format!("theirs{number}"), "v"]);
+        etcd.ask(&["put", &format!("etcd{number}"), "v"]);
     }
     etcd.kill();
 
@@ -159,7 +159,7 @@ fn logs_are_interchangeable_with_etcd() {
     assert!(
         read.entries
             .iter()
-            .any(|e| e.data.windows(8).any(|w| w == b"theirs24"))
+            .any(|e| e.data.windows(8).any(|w| w == b"etcd24"))
     );
     let append = |wal: &mut Wal, key: &str| {
         let index = wal.last_index() + 1;
@@ -170,13 +170,13 @@ fn logs_are_interchangeable_with_etcd() {
         let entry = entry(index, state.term, &put(index, key, "from ferrite"));
         wal.save(Some(&state), &[entry], true).expect("saves");
     };
-    append(&mut wal, "ours");
+    append(&mut wal, "ferrite");
     assert_eq!(wal.last_index(), index);
     wal.close().expect("closes");
 
     let mut etcd = Etcd::start(&oracle, &data, &peer);
-    assert_eq!(etcd.ask(&["get", "ours"]), "ours\nfrom ferrite\n");
-    assert_eq!(etcd.ask(&["get", "theirs24"]), "theirs24\nv\n");
+    assert_eq!(etcd.ask(&["get", "ferrite"]), "ferrite\nfrom ferrite\n");
+    assert_eq!(etcd.ask(&["get", "etcd24"]), "etcd24\nv\n");
     etcd.ask(&["put", "again", "v"]);
     etcd.kill();
 
@@ -207,12 +207,15 @@ fn logs_are_interchangeable_with_etcd() {
             wal.save_snapshot(snapshot).expect("saves");
         }
     }
-    append(&mut wal, "ours too");
+    append(&mut wal, "ferrite too");
     assert!(wal.segment() > 2, "several segments");
     wal.close().expect("closes");
 
     let mut etcd = Etcd::start(&oracle, &data, &peer);
-    assert_eq!(etcd.ask(&["get", "ours too"]), "ours too\nfrom ferrite\n");
+    assert_eq!(
+        etcd.ask(&["get", "ferrite too"]),
+        "ferrite too\nfrom ferrite\n"
+    );
     assert_eq!(etcd.ask(&["get", "again"]), "again\nv\n");
     etcd.ask(&["put", "last", "v"]);
     etcd.kill();

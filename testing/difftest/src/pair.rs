@@ -56,8 +56,8 @@ impl fmt::Display for Difference {
             "  step {} is answered differently: {}",
             self.at, self.step
         )?;
-        writeln!(f, "    ours:   {}", self.ferrite)?;
-        write!(f, "    theirs: {}", self.etcd)
+        writeln!(f, "    Ferrite: {}", self.ferrite)?;
+        write!(f, "    etcd:    {}", self.etcd)
     }
 }
 
@@ -189,7 +189,7 @@ impl Pair {
     #[must_use]
     pub fn logs(&self) -> String {
         format!(
-            "ours:\n{}\ntheirs:\n{}",
+            "Ferrite:\n{}\netcd:\n{}",
             self.ferrite.log_tail(),
             self.etcd.log_tail()
         )

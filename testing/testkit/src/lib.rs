@@ -1,4 +1,4 @@
-//! Clusters of real processes for tests: Ferrite's server and the original's, over real sockets and
+//! Clusters of real processes for tests: Ferrite's server and etcd's, over real sockets and
 //! disks, alone or mixed.
 //!
 //! The kit owns starting, killing and pausing members, a load that remembers what was acknowledged,
@@ -7,7 +7,7 @@
 //! is a test; when a test panics, the end of each member's log is printed, and with `FERRITE_KEEP` set
 //! data and logs stay on disk.
 //!
-//! Other variables: `FERRITE_BIN_DIR` (our programs), `ETCD_ORACLE_DIR` (the original's),
+//! Other variables: `FERRITE_BIN_DIR` (Ferrite's programs), `ETCD_ORACLE_DIR` (etcd's),
 //! `FERRITE_SOAK_SECONDS` (length of the kill loops), `FERRITE_SEED` (their randomness).
 //!
 //! ```no_run
@@ -49,7 +49,7 @@ pub use mixed_load::{MixedLoad, RequestCounts};
 pub use name_server::NameServer;
 pub use pki::{CertFiles, CertParams, Pki};
 pub use ports::Ports;
-pub use programs::{ServerKind, etcd34, etcd35, oracle, our_program};
+pub use programs::{ServerKind, etcd34, etcd35, ferrite_program, oracle};
 pub use random::Random;
 pub use run::{Outcome, run};
 pub use test_process::TestProcess;

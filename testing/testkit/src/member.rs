@@ -380,7 +380,7 @@ impl Drop for Member {
 pub(crate) fn send(child: &Child, signal: i32) {
     let pid = libc::pid_t::try_from(child.id()).expect("a process id fits");
     // SAFETY: kill takes two integers and accesses no memory of this process. The ID belongs to a child that has
-    // not been waited for (both callers drop theirs when they do), so it cannot belong to another process.
+    // not been waited for (both callers drop the handle when they do), so it cannot belong to another process.
     let sent = unsafe { libc::kill(pid, signal) };
     assert_eq!(sent, 0, "process {pid} cannot be signalled");
 }

@@ -27,7 +27,7 @@ impl ServerKind {
             PathBuf::from(dir).join("etcd")
         };
         match self {
-            Self::Ferrite => our_program("etcd"),
+            Self::Ferrite => ferrite_program("etcd"),
             Self::Etcd => named(ORACLE),
             Self::Etcd35 => named(ETCD_35),
             Self::Etcd34 => std::env::var_os("ETCD_34")
@@ -86,7 +86,7 @@ pub fn etcd34() -> Option<PathBuf> {
 /// # Panics
 /// If the program has not been built.
 #[must_use]
-pub fn our_program(name: &str) -> PathBuf {
+pub fn ferrite_program(name: &str) -> PathBuf {
     let dir = match std::env::var_os("FERRITE_BIN_DIR") {
         Some(dir) => PathBuf::from(dir),
         None => {

@@ -33,7 +33,7 @@ impl Loopback {
     ///
     /// # Errors
     /// There are no free ports, or the temporary directory cannot be created.
-    pub fn new(programs: &Path, original: bool) -> Result<Self> {
+    pub fn new(programs: &Path, etcd: bool) -> Result<Self> {
         let dir = std::env::temp_dir().join(format!("ferrite-walkthrough-{}", std::process::id()));
         std::fs::create_dir_all(&dir).map_err(Error::io(dir.display()))?;
         Ok(Self {
@@ -42,7 +42,7 @@ impl Loopback {
             specs: MemberSpec::loopback(&free_ports()?),
             members: Default::default(),
             journals: Default::default(),
-            etcd: original,
+            etcd,
         })
     }
 

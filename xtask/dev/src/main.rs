@@ -95,7 +95,7 @@ struct WalkthroughArgs {
     follower_limit: u64,
     /// The programs are those of etcd 3.5: print results that only Ferrite guarantees without checking them
     #[arg(long)]
-    original: bool,
+    etcd: bool,
 }
 
 #[derive(Args)]
@@ -157,7 +157,7 @@ fn run_walkthrough(args: WalkthroughArgs) -> Result<ExitCode> {
         leader_stop_limit: Duration::from_millis(args.leader_stop_limit),
         leader_kill_limit: Duration::from_millis(args.leader_kill_limit),
         follower_limit: Duration::from_millis(args.follower_limit),
-        etcd: args.original,
+        etcd: args.etcd,
         log_dir: binaries::root()
             .map(|root| binaries::target_dir(&root))
             .unwrap_or_else(|_| std::env::temp_dir())
@@ -181,7 +181,7 @@ fn run_walkthrough(args: WalkthroughArgs) -> Result<ExitCode> {
     } else {
         Box::new(Loopback::new(
             &binaries::locate(args.programs.bin_dir.as_deref(), Profile::Release)?,
-            args.original,
+            args.etcd,
         )?)
     };
     let report = walkthrough::run(testbed.as_mut(), options);

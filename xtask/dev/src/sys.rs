@@ -40,7 +40,7 @@ pub fn prepare_child(command: &mut Command) {
 #[cfg(target_os = "linux")]
 fn die_with(parent: u32) -> io::Result<()> {
     // SAFETY: prctl(PR_SET_PDEATHSIG) and getppid are bare system calls: they take no lock, allocate nothing and touch
-    // no memory of ours, so they are sound between fork and exec. The argument is a signal number passed by value.
+    // no memory of this process, so they are sound between fork and exec. The argument is a signal number passed by value.
     let (set, now) = unsafe {
         let signal = libc::SIGKILL as libc::c_ulong;
         (libc::prctl(libc::PR_SET_PDEATHSIG, signal), libc::getppid())

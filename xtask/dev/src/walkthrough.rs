@@ -645,7 +645,7 @@ impl Walk<'_> {
     fn check_ferrite_only(&mut self, holds: bool, what: &str, figure: &str) {
         if self.options.etcd && !holds {
             self.report
-                .note(&format!("(not asked of the original) {what}: {figure}"));
+                .note(&format!("(not required of etcd) {what}: {figure}"));
         } else {
             self.report.check(holds, what, figure);
         }

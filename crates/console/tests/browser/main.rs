@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use chromium::Browser;
-use ferrite_testkit::{Cluster, our_program};
+use ferrite_testkit::{Cluster, ferrite_program};
 use support::{
     Console, fill, get, load_for_a_minute, put, put_all, queue_for_lock, request, three_members,
 };
@@ -120,15 +120,18 @@ async fn keys_are_browsed_edited_and_watched() {
         .await;
     browser.eval("document.activeElement.select()").await;
     browser.press(&["mine"]).await;
-    put(&client, "/app/config", "theirs").await;
+    put(&client, "/app/config", "concurrent").await;
     browser.click("Save").await;
     browser
         .shows("Not saved: the key was changed at revision")
         .await;
     browser
-        .until("document.querySelector('.editor del').textContent.includes('theirs')")
+        .until("document.querySelector('.editor del').textContent.includes('concurrent')")
         .await;
-    assert_eq!(get(&client, "/app/config").await.as_deref(), Some("theirs"));
+    assert_eq!(
+        get(&client, "/app/config").await.as_deref(),
+        Some("concurrent")
+    );
     let replace = "[...document.querySelectorAll('button')].find((one) => one.textContent.startsWith('Replace revision'))";
     browser.eval(&format!("{replace}.click()")).await;
     browser
@@ -187,7 +190,7 @@ async fn users_see_what_their_roles_permit() {
         let endpoint = &cluster.endpoints()[0];
         let all = [&["--endpoints", endpoint], arguments].concat();
         let limit = Duration::from_secs(30);
-        let outcome = ferrite_testkit::run(&our_program("etcdctl"), &all, limit);
+        let outcome = ferrite_testkit::run(&ferrite_program("etcdctl"), &all, limit);
         assert_eq!(outcome.code(), Some(0), "{arguments:?}: {}", outcome.text());
     };
     for line in [
@@ -255,7 +258,7 @@ fn invalid_console_arguments_are_reported() {
         ("more", "console command accepts no arguments"),
     ] {
         let limit = Duration::from_secs(30);
-        let outcome = ferrite_testkit::run(&our_program("etcdctl"), &["console", flag], limit);
+        let outcome = ferrite_testkit::run(&ferrite_program("etcdctl"), &["console", flag], limit);
         assert!(outcome.text().contains(message), "{}", outcome.text());
         assert_ne!(outcome.code(), Some(0), "{flag}");
     }

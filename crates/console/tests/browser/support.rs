@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{Client, Cluster, ServerKind, oracle, our_program, pb};
+use ferrite_testkit::{Client, Cluster, ServerKind, ferrite_program, oracle, pb};
 
 /// A running `etcdctl console`. It stops when this is dropped.
 pub struct Console {
@@ -22,7 +22,7 @@ impl Drop for Console {
 
 impl Console {
     pub fn start(endpoints: &[String], more: &[&str]) -> Self {
-        let mut command = Command::new(our_program("etcdctl"));
+        let mut command = Command::new(ferrite_program("etcdctl"));
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("ETCDCTL_") {
                 command.env_remove(name);

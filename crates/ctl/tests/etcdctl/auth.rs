@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::common::{
-    Member, Run, Running, Terminal, at_each, cluster, cluster_of, cluster_with, oracle, ours, run,
-    servers,
+    Member, Run, Running, Terminal, at_each, cluster, cluster_of, cluster_with, ferrite_etcdctl,
+    oracle, run, servers,
 };
 
 /// Removes the IDs of members, clusters and leases, which differ between the two servers.
@@ -30,8 +30,8 @@ fn without_ids(text: &str) -> String {
 
 struct Pair<'a> {
     dir: &'a Path,
-    theirs: &'a Member,
-    ours: &'a Member,
+    etcd: &'a Member,
+    ferrite: &'a Member,
 }
 
 impl Pair<'_> {
@@ -42,14 +42,14 @@ impl Pair<'_> {
             run(program, &[], &all, stdin.as_bytes())
         };
         // Runs both at the same time, because starting the programs takes most of the test.
-        let (theirs, ours) = std::thread::scope(|scope| {
-            let (program, endpoint) = (self.dir.join("etcdctl"), &self.theirs.endpoint[..]);
-            let theirs = scope.spawn(move || on(&program, endpoint));
-            let ours = on(&ours(), &self.ours.endpoint);
-            (theirs.join().unwrap(), ours)
+        let (etcd, ferrite) = std::thread::scope(|scope| {
+            let (program, endpoint) = (self.dir.join("etcdctl"), &self.etcd.endpoint[..]);
+            let etcd = scope.spawn(move || on(&program, endpoint));
+            let ferrite = on(&ferrite_etcdctl(), &self.ferrite.endpoint);
+            (etcd.join().unwrap(), ferrite)
         });
-        let mut expected = without_ids(&theirs.stdout);
-        let mut shown = without_ids(&ours.stdout);
+        let mut expected = without_ids(&etcd.stdout);
+        let mut shown = without_ids(&ferrite.stdout);
         if args.contains(&"fields") {
             // etcd 3.7 omits a revision of zero.
             expected = expected.replace("\"Revision\" : 0\n", "");
@@ -59,18 +59,18 @@ impl Pair<'_> {
             (expected, shown) = (String::new(), String::new());
         }
         // etcd's program runs stty, which reports an error without a terminal.
-        let errors: String = theirs
+        let errors: String = etcd
             .stderr
             .lines()
             .filter(|l| !l.starts_with("stty"))
             .map(|l| format!("{l}\n"))
             .collect();
         assert_eq!(
-            (ours.code, &shown, &ours.stderr),
-            (theirs.code, &expected, &errors),
+            (ferrite.code, &shown, &ferrite.stderr),
+            (etcd.code, &expected, &errors),
             "{args:?}"
         );
-        ours
+        ferrite
     }
 }
 
@@ -88,8 +88,8 @@ fn users_and_roles(dir: &Path, etcd: &Path) {
     let (_b, two) = cluster_of(etcd, 1, &flags);
     let pair = Pair {
         dir,
-        theirs: &one[0],
-        ours: &two[0],
+        etcd: &one[0],
+        ferrite: &two[0],
     };
     // The output formats depend only on the program, so one server is enough to test them all.
     let forms: &[&str] = if etcd.starts_with(dir) {
@@ -236,8 +236,8 @@ fn logins(dir: &Path, etcd: &Path) {
     let (_b, two) = cluster_of(etcd, 1, &flags);
     let pair = Pair {
         dir,
-        theirs: &one[0],
-        ours: &two[0],
+        etcd: &one[0],
+        ferrite: &two[0],
     };
     let root = "--user=root:pw";
     let user = ["--user", "u", "--password", "a:b"];
@@ -286,7 +286,7 @@ fn logins(dir: &Path, etcd: &Path) {
     // Since 3.6 the permissions of the role root are printed, also for servers that do not send them.
     let args = ["--endpoints", &two[0].endpoint, root, "role", "get", "root"];
     assert_eq!(
-        run(&ours(), &[], &args, b"").stdout,
+        run(&ferrite_etcdctl(), &[], &args, b"").stdout,
         "Role root\nKV Read:\n\t[, <open ended>\nKV Write:\n\t[, <open ended>\n"
     );
     pair.step(&["--user=root", "get", "k"], "pw\n");
@@ -306,22 +306,25 @@ fn an_expired_token_is_renewed() {
 fn a_long_command(etcd: &Path) {
     let (_data, members) = cluster_of(etcd, 1, &["--bcrypt-cost=4", "--auth-token-ttl=1"]);
     let endpoint = members[0].endpoint.as_str();
-    let our = |args: &[&str]| {
+    let run_ferrite = |args: &[&str]| {
         let all = [&["--endpoints", endpoint][..], args].concat();
-        let run = run(&ours(), &[], &all, b"");
+        let run = run(&ferrite_etcdctl(), &[], &all, b"");
         assert_eq!(run.code, Some(0), "{args:?} {run:?}");
         run.stdout
     };
-    our(&["user", "add", "root:pw"]);
-    our(&["auth", "enable"]);
+    run_ferrite(&["user", "add", "root:pw"]);
+    run_ferrite(&["auth", "enable"]);
     let user = "--user=root:pw";
     let args = ["--endpoints", endpoint, user, "lock", "l", "--ttl=60", "--"];
     // The command runs for longer than a token is valid, so the key is deleted with a new token.
     let sleep = ["sh", "-c", "echo held; sleep 3"];
-    let mut lock = Running::start(&ours(), &[&args[..], &sleep].concat());
+    let mut lock = Running::start(&ferrite_etcdctl(), &[&args[..], &sleep].concat());
     assert_eq!(lock.line(), "held");
     assert_eq!(lock.end(), Some(0));
-    assert_eq!(our(&[user, "get", "l/", "--prefix", "--keys-only"]), "");
+    assert_eq!(
+        run_ferrite(&[user, "get", "l/", "--prefix", "--keys-only"]),
+        ""
+    );
 }
 
 #[test]
@@ -331,7 +334,7 @@ fn a_terminal_does_not_show_passwords() {
     let endpoint = members[0].endpoint.as_str();
     let mut terminal = Terminal::open();
     let spawn = |terminal: &Terminal, args: &[&str]| {
-        Command::new(ours())
+        Command::new(ferrite_etcdctl())
             .args(["--endpoints", endpoint])
             .args(args)
             .stdin(terminal.slave())

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use ferrite_testkit::{CertParams, Cluster, Pki, ServerKind};
 
 use crate::common::{
-    Run, cluster, cluster_of, free_port, oracle, ours, run, servers, without_causes,
+    Run, cluster, cluster_of, ferrite_etcdctl, free_port, oracle, run, servers, without_causes,
 };
 
 /// Asserts that the program wrote exactly one error line with this text, and its exit code.
@@ -50,17 +50,17 @@ fn unreachable_and_invalid_endpoints_are_named() {
                 command,
             ]
             .concat();
-            let ours = run(&ours(), &[], &args, b"");
+            let ferrite = run(&ferrite_etcdctl(), &[], &args, b"");
             // etcd reports every error of a lease command as a connection error.
             let code = if command[0] == "lease" { 2 } else { 1 };
-            let (cause, _) = ours.stderr.split_once('\n').unwrap();
+            let (cause, _) = ferrite.stderr.split_once('\n').unwrap();
             let address = endpoint.trim_start_matches("http://");
-            assert!(cause.contains(address), "{ours:?}");
-            let ours = Run {
-                stderr: without_causes(&ours.stderr),
-                ..ours
+            assert!(cause.contains(address), "{ferrite:?}");
+            let ferrite = Run {
+                stderr: without_causes(&ferrite.stderr),
+                ..ferrite
             };
-            one_line(&ours, code, "context deadline exceeded");
+            one_line(&ferrite, code, "context deadline exceeded");
         }
     }
     // An invalid address counts as unreachable.
@@ -72,9 +72,13 @@ fn unreachable_and_invalid_endpoints_are_named() {
             "get",
             "a",
         ];
-        let ours = run(&ours(), &[], &args, b"");
-        assert!(matches!(ours.code, Some(1 | 2)), "{ours:?}");
-        assert_eq!(without_causes(&ours.stderr).lines().count(), 1, "{ours:?}");
+        let ferrite = run(&ferrite_etcdctl(), &[], &args, b"");
+        assert!(matches!(ferrite.code, Some(1 | 2)), "{ferrite:?}");
+        assert_eq!(
+            without_causes(&ferrite.stderr).lines().count(),
+            1,
+            "{ferrite:?}"
+        );
     }
 }
 
@@ -92,7 +96,7 @@ fn missing_permissions_are_named() {
         &["user", "add", "u:pw"],
         &["auth", "enable"],
     ] {
-        assert_eq!(on(&ours(), args).code, Some(0), "{args:?}");
+        assert_eq!(on(&ferrite_etcdctl(), args).code, Some(0), "{args:?}");
     }
     for args in [
         &["--user=u:pw", "put", "k", "v"][..],
@@ -104,13 +108,13 @@ fn missing_permissions_are_named() {
         &["get", "k"],
         &["--user=u:pw", "defrag"],
     ] {
-        let theirs = on(&dir.join("etcdctl"), args);
-        let ours = on(&ours(), args);
-        assert_eq!(ours.code, theirs.code, "{args:?} {ours:?} {theirs:?}");
-        assert_eq!(ours.stderr.lines().count(), 1, "{args:?} {ours:?}");
-        assert_eq!(ours.stdout, "");
+        let etcd = on(&dir.join("etcdctl"), args);
+        let ferrite = on(&ferrite_etcdctl(), args);
+        assert_eq!(ferrite.code, etcd.code, "{args:?} {ferrite:?} {etcd:?}");
+        assert_eq!(ferrite.stderr.lines().count(), 1, "{args:?} {ferrite:?}");
+        assert_eq!(ferrite.stdout, "");
         if !args.contains(&"defrag") {
-            assert_eq!(ours.stderr, theirs.stderr, "{args:?}");
+            assert_eq!(ferrite.stderr, etcd.stderr, "{args:?}");
         }
     }
 }
@@ -152,7 +156,7 @@ async fn untrusted_certificates_are_reported() {
             "k".to_owned(),
         ];
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
-        run(&ours(), &[], &args, b"")
+        run(&ferrite_etcdctl(), &[], &args, b"")
     };
     let good = get(&pki.ca(), &client, "60s");
     assert_eq!(good.code, Some(0), "{good:?}");
@@ -198,7 +202,7 @@ async fn untrusted_certificates_are_reported() {
         ),
     ] {
         let args = [&flags[..], &["--command-timeout=60s", "get", "k"]].concat();
-        says(&run(&ours(), &[], &args, b""), &advice, port);
+        says(&run(&ferrite_etcdctl(), &[], &args, b""), &advice, port);
     }
     // Waiting cannot help, so the program fails at once.
     assert!(
@@ -208,7 +212,7 @@ async fn untrusted_certificates_are_reported() {
     );
     // After an error of the client, `top` gives no advice about the cluster.
     let top = ["--endpoints", &plain, "top", "--once", "--interval=100ms"];
-    let top = run(&ours(), &[], &top, b"");
+    let top = run(&ferrite_etcdctl(), &[], &top, b"");
     assert!(top.stdout.contains("speaks TLS: use https://"), "{top:?}");
     assert!(
         !top.stdout.contains("quorum") && !top.stdout.contains("snapshot"),
@@ -230,10 +234,10 @@ async fn untrusted_certificates_are_reported() {
         &["top", "--once", "--interval=100ms", "-w", "json"],
     ]
     .concat();
-    let top = run(&ours(), &[], &top, b"");
+    let top = run(&ferrite_etcdctl(), &[], &top, b"");
     assert!(!top.stdout.contains("\"memoryBytes\":null"), "{top:?}");
     let scale = [&secure[..], &["check", "datascale"]].concat();
-    let scale = run(&ours(), &[], &scale, b"");
+    let scale = run(&ferrite_etcdctl(), &[], &scale, b"");
     let passed = "PASS: Approximate system memory used : ";
     assert!(scale.stdout.contains(passed), "{scale:?}");
 }
@@ -252,7 +256,7 @@ fn an_invalid_snapshot_is_not_saved() {
         "save",
         path,
     ];
-    let saved = run(&ours(), &[], &args, b"");
+    let saved = run(&ferrite_etcdctl(), &[], &args, b"");
     one_line(&saved, 5, "could not rename");
     assert!(folder.is_dir(), "what was there stays");
     assert!(!data.path().join("a-folder.part").exists());

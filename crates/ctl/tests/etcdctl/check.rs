@@ -1,17 +1,17 @@
 //! `check …` and `downgrade`.
 
-use crate::common::{cluster, oracle, ours, run};
+use crate::common::{cluster, ferrite_etcdctl, oracle, run};
 
 #[test]
 fn check_perf_and_datascale_report_a_result_and_delete_their_keys() {
     let Some(dir) = oracle() else { return };
     let (_data, members) = cluster(&dir, 1);
     let endpoint = members[0].endpoint.as_str();
-    let our = |args: &[&str]| {
+    let run_ferrite = |args: &[&str]| {
         let all = [&["--endpoints", endpoint][..], args].concat();
-        run(&ours(), &[], &all, b"")
+        run(&ferrite_etcdctl(), &[], &all, b"")
     };
-    let perf = our(&[
+    let perf = run_ferrite(&[
         "check",
         "perf",
         "--duration=1s",
@@ -58,9 +58,9 @@ fn check_perf_and_datascale_report_a_result_and_delete_their_keys() {
     assert_eq!(lines[7..], [if passed { "PASS" } else { "FAIL" }]);
     assert_eq!(perf.code, Some(i32::from(!passed)));
     let left = ["get", "/etcdctl-check-", "--prefix", "--keys-only"];
-    assert_eq!(our(&left).stdout, "");
+    assert_eq!(run_ferrite(&left).stdout, "");
 
-    let scale = our(&["check", "datascale"]);
+    let scale = run_ferrite(&["check", "datascale"]);
     let lines: Vec<&str> = scale.stdout.lines().collect();
     assert_eq!(
         lines[0],
@@ -71,10 +71,10 @@ fn check_perf_and_datascale_report_a_result_and_delete_their_keys() {
             && lines[1].ends_with(" MB."),
         "{scale:?}"
     );
-    assert_eq!(our(&left).stdout, "");
+    assert_eq!(run_ferrite(&left).stdout, "");
 
-    our(&["put", "/etcdctl-check-perf/x", "y"]);
-    our(&["put", "/etcdctl-check-datascale/x", "y"]);
+    run_ferrite(&["put", "/etcdctl-check-perf/x", "y"]);
+    run_ferrite(&["put", "/etcdctl-check-datascale/x", "y"]);
     for args in [
         &["check", "perf"][..],
         &["check", "datascale"],
@@ -82,11 +82,11 @@ fn check_perf_and_datascale_report_a_result_and_delete_their_keys() {
         &["check", "datascale", "--load=z"],
     ] {
         let all = [&["--endpoints", endpoint][..], args].concat();
-        let theirs = run(&dir.join("etcdctl"), &[], &all, b"");
-        let ours = our(args);
+        let etcd = run(&dir.join("etcdctl"), &[], &all, b"");
+        let ferrite = run_ferrite(args);
         assert_eq!(
-            (ours.code, ours.stdout, ours.stderr),
-            (theirs.code, theirs.stdout, theirs.stderr),
+            (ferrite.code, ferrite.stdout, ferrite.stderr),
+            (etcd.code, etcd.stdout, etcd.stderr),
             "{args:?}"
         );
     }
@@ -108,10 +108,10 @@ fn downgrade_commands_reach_the_server() {
     ] {
         let mut args = vec!["--endpoints", &members[0].endpoint, "downgrade"];
         args.extend(words.split(' '));
-        let [theirs, ours] = [dir.join("etcdctl"), ours()].map(|program| {
+        let [etcd, ferrite] = [dir.join("etcdctl"), ferrite_etcdctl()].map(|program| {
             let run = run(&program, &[], &args, b"");
             (run.code, run.stdout, run.stderr)
         });
-        assert_eq!(ours, theirs, "{words}");
+        assert_eq!(ferrite, etcd, "{words}");
     }
 }

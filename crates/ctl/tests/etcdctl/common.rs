@@ -54,7 +54,7 @@ pub fn run(program: &Path, env: &[(&str, &str)], args: &[&str], stdin: &[u8]) ->
 }
 
 /// The path of Ferrite's `etcdctl`.
-pub fn ours() -> PathBuf {
+pub fn ferrite_etcdctl() -> PathBuf {
     env!("CARGO_BIN_EXE_etcdctl").into()
 }
 
@@ -78,7 +78,7 @@ pub fn servers(oracle: &Path) -> Vec<PathBuf> {
     let mut servers = vec![oracle.join("etcd")];
     let dir = match std::env::var_os("FERRITE_BIN_DIR") {
         Some(dir) => PathBuf::from(dir),
-        None => ours().parent().unwrap().to_owned(),
+        None => ferrite_etcdctl().parent().unwrap().to_owned(),
     };
     let etcd = dir.join("etcd");
     if etcd.is_file() {
@@ -284,7 +284,7 @@ pub fn cluster_of(etcd: &Path, size: usize, flags: &[&str]) -> (tempfile::TempDi
     for member in &members {
         let start = Instant::now();
         let args = ["--endpoints", &member.endpoint, "endpoint", "health"];
-        while run(&ours(), &[], &args, b"").code != Some(0) {
+        while run(&ferrite_etcdctl(), &[], &args, b"").code != Some(0) {
             assert!(
                 start.elapsed() < Duration::from_secs(60),
                 "etcd did not start"

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::common::{cluster_of, oracle, ours, run, servers};
+use crate::common::{cluster_of, ferrite_etcdctl, oracle, run, servers};
 
 /// The path of Debian's etcdctl, or `None` if it is not installed.
 fn debians() -> Option<PathBuf> {
@@ -25,15 +25,15 @@ const FORMS: [&str; 5] = ["simple", "json", "fields", "protobuf", "table"];
 
 #[test]
 fn output_matches_etcdctl_3_4() {
-    let (Some(dir), Some(theirs)) = (oracle(), debians()) else {
+    let (Some(dir), Some(debian)) = (oracle(), debians()) else {
         return;
     };
     for etcd in servers(&dir) {
-        printed_alike(&etcd, &theirs);
+        printed_alike(&etcd, &debian);
     }
 }
 
-fn printed_alike(etcd: &Path, theirs: &Path) {
+fn printed_alike(etcd: &Path, debian: &Path) {
     let (_data, members) = cluster_of(etcd, 1, &["--bcrypt-cost=4"]);
     let on = |program: &Path, args: &[&str]| {
         let all = [&["--endpoints", &members[0].endpoint][..], args].concat();
@@ -51,12 +51,15 @@ fn printed_alike(etcd: &Path, theirs: &Path) {
         &["role", "grant-permission", "r", "readwrite", "a", "b"],
         &["user", "grant-role", "u", "r"],
     ] {
-        let done = on(&ours(), args);
+        let done = on(&ferrite_etcdctl(), args);
         assert_eq!(done.code, Some(0), "{args:?} {done:?}");
         if args[0] == "lease" {
             let id = done.stdout.split(' ').nth(1).unwrap();
             let with = format!("--lease={id}");
-            assert_eq!(on(&ours(), &["put", "leased", "x", &with]).code, Some(0));
+            assert_eq!(
+                on(&ferrite_etcdctl(), &["put", "leased", "x", &with]).code,
+                Some(0)
+            );
         }
     }
     for read in [
@@ -96,15 +99,15 @@ fn printed_alike(etcd: &Path, theirs: &Path) {
                 _ => false,
             };
             let args = [read, &["-w", form]].concat();
-            let (theirs, ours) = (on(theirs, &args), on(&ours(), &args));
+            let (debian, ferrite) = (on(debian, &args), on(&ferrite_etcdctl(), &args));
             if !changed {
                 assert_eq!(
-                    (ours.code, &ours.stdout, &ours.stderr),
-                    (theirs.code, &theirs.stdout, &theirs.stderr),
+                    (ferrite.code, &ferrite.stdout, &ferrite.stderr),
+                    (debian.code, &debian.stdout, &debian.stderr),
                     "{args:?}"
                 );
             } else {
-                assert_eq!(ours.code, theirs.code, "{args:?} {ours:?}");
+                assert_eq!(ferrite.code, debian.code, "{args:?} {ferrite:?}");
             }
         }
     }

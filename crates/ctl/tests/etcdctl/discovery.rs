@@ -4,10 +4,15 @@ use std::path::Path;
 
 use ferrite_testkit::NameServer;
 
-use crate::common::{cluster_of, free_port, oracle, ours, run, servers, without_causes};
+use crate::common::{cluster_of, ferrite_etcdctl, free_port, oracle, run, servers, without_causes};
 
 fn ctl(server: &NameServer, args: &[&str]) -> crate::common::Run {
-    run(&ours(), &[("FERRITE_DNS", server.address())], args, b"")
+    run(
+        &ferrite_etcdctl(),
+        &[("FERRITE_DNS", server.address())],
+        args,
+        b"",
+    )
 }
 
 #[test]
@@ -41,7 +46,7 @@ fn found_by(etcd: &Path) {
         let health = ctl(&server, &cluster);
         assert!(health.stdout.contains("is healthy"), "{health:?}");
         let run = run(
-            &ours(),
+            &ferrite_etcdctl(),
             &[("FERRITE_DNS", server.address()), ("ETCDCTL_API", "2")],
             &["--discovery-srv", "a.test", "member", "list"],
             b"",

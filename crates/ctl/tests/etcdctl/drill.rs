@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::common::{
-    Member, Run, cluster_of, eventually, free_port, oracle, ours, run, servers, without_causes,
+    Member, Run, cluster_of, eventually, ferrite_etcdctl, free_port, oracle, run, servers,
+    without_causes,
 };
 
 /// Kills the processes that a drill has started, which are not children of the test.
@@ -38,7 +39,7 @@ fn drill(members: &[Member], env: &[(&str, &str)], args: &[&str]) -> Run {
     let endpoints: Vec<&str> = members.iter().map(|m| &m.endpoint[..]).collect();
     let endpoints = endpoints.join(",");
     let all = [&["--endpoints", &endpoints, "drill", "--yes"][..], args].concat();
-    run(&ours(), env, &all, b"")
+    run(&ferrite_etcdctl(), env, &all, b"")
 }
 
 /// Asserts that all members run again and that the drill has deleted its keys.
@@ -51,11 +52,11 @@ fn is_whole(members: &[Member]) {
             "health",
             "--cluster",
         ];
-        let health = run(&ours(), &[], &args, b"");
+        let health = run(&ferrite_etcdctl(), &[], &args, b"");
         health.stdout.matches("is healthy").count() == 3
     });
     let args = ["--endpoints", &members[0].endpoint, "get", "", "--prefix"];
-    assert_eq!(run(&ours(), &[], &args, b"").stdout, "");
+    assert_eq!(run(&ferrite_etcdctl(), &[], &args, b"").stdout, "");
 }
 
 #[test]
@@ -119,7 +120,7 @@ fn an_interrupted_drill_restarts_every_member() {
     let Some((_data, _sweep, members)) = scene(3) else {
         return;
     };
-    let mut drill = Command::new(ours())
+    let mut drill = Command::new(ferrite_etcdctl())
         .args(["--endpoints", &members[0].endpoint])
         .args([
             "drill",
@@ -154,7 +155,7 @@ fn an_interrupted_drill_restarts_every_member() {
             "health",
             "--cluster",
         ];
-        let health = run(&ours(), &[], &args, b"");
+        let health = run(&ferrite_etcdctl(), &[], &args, b"");
         health.stdout.matches("is healthy").count() == 3
     });
 }
@@ -286,7 +287,7 @@ fn an_impossible_drill_is_refused_before_any_member_is_stopped() {
         } else {
             [&["--endpoints", endpoint][..], args].concat()
         };
-        let run = run(&ours(), &[], &all, b"");
+        let run = run(&ferrite_etcdctl(), &[], &all, b"");
         assert_eq!(
             (run.code, &run.stdout[..]),
             (Some(code), ""),

@@ -1,15 +1,15 @@
 //! `endpoint …` and `move-leader` compared with etcd's, and the advice about an unhealthy cluster.
 
-use crate::common::{cluster, oracle, ours, run, without_causes, without_forms};
+use crate::common::{cluster, ferrite_etcdctl, oracle, run, without_causes, without_forms};
 
 #[test]
 fn endpoint_commands_print_etcds_fields_and_errors() {
     let Some(dir) = oracle() else { return };
     let (_data, members) = cluster(&dir, 1);
     let endpoint = members[0].endpoint.as_str();
-    let our = |args: &[&str]| {
+    let run_ferrite = |args: &[&str]| {
         let all = [&["--endpoints", endpoint][..], args].concat();
-        run(&ours(), &[], &all, b"")
+        run(&ferrite_etcdctl(), &[], &all, b"")
     };
     // The order of the fields. etcd 3.5.1 prints fewer, but in the same order.
     let names = |text: &str| -> Vec<String> {
@@ -18,7 +18,7 @@ fn endpoint_commands_print_etcds_fields_and_errors() {
             .map(|l| l.split(" : ").next().unwrap().to_owned())
             .collect()
     };
-    let status = our(&["endpoint", "status", "-w", "fields"]).stdout;
+    let status = run_ferrite(&["endpoint", "status", "-w", "fields"]).stdout;
     let expected = [
         "ClusterID",
         "MemberID",
@@ -41,15 +41,15 @@ fn endpoint_commands_print_etcds_fields_and_errors() {
     let expected = expected.iter().map(|name| format!("\"{name}\""));
     let expected: Vec<String> = expected.chain([String::new()]).collect();
     assert_eq!(names(&status), expected);
-    let hash = our(&["endpoint", "hashkv", "-w", "fields"]).stdout;
+    let hash = run_ferrite(&["endpoint", "hashkv", "-w", "fields"]).stdout;
     let tail = names(&hash).split_off(4);
     assert_eq!(tail, ["\"Endpoint\"", "\"Hash\"", "\"HashRevision\"", ""]);
-    let health = our(&["endpoint", "health", "-w", "fields"]).stdout;
+    let health = run_ferrite(&["endpoint", "health", "-w", "fields"]).stdout;
     let start = format!("\"Endpoint\" : \"{endpoint}\"\n\"Health\" : true\n\"Took\" : ");
     assert!(health.starts_with(&start), "{health}");
     assert!(health.ends_with("\n\"Error\" : \n\n"), "{health}");
 
-    let id = our(&["member", "list"]).stdout;
+    let id = run_ferrite(&["member", "list"]).stdout;
     let id = id.split(',').next().unwrap();
     // Lists of endpoints with empty items, blanks and unreachable addresses, and an invalid URL.
     let lists = [
@@ -78,23 +78,23 @@ fn endpoint_commands_print_etcds_fields_and_errors() {
         args
     });
     for args in lists.chain(alone) {
-        let [mut theirs, mut ours] =
-            [dir.join("etcdctl"), ours()].map(|p| run(&p, &[], &args, b""));
-        ours.stderr = without_causes(&without_forms(&ours.stderr));
+        let [mut etcd, mut ferrite] =
+            [dir.join("etcdctl"), ferrite_etcdctl()].map(|p| run(&p, &[], &args, b""));
+        ferrite.stderr = without_causes(&without_forms(&ferrite.stderr));
         if args[0] == "help" {
             // The list of commands that follows differs.
-            let end = theirs.stderr.find('\n').map_or(0, |at| at + 1);
-            theirs.stderr.truncate(end);
+            let end = etcd.stderr.find('\n').map_or(0, |at| at + 1);
+            etcd.stderr.truncate(end);
         }
         assert_eq!(
-            (ours.code, &ours.stderr),
-            (theirs.code, &theirs.stderr),
+            (ferrite.code, &ferrite.stderr),
+            (etcd.code, &etcd.stderr),
             "{args:?}"
         );
         // The format of the help differs.
         assert!(
-            args[0] == "help" || ours.stdout == theirs.stdout,
-            "{args:?} {ours:?}"
+            args[0] == "help" || ferrite.stdout == etcd.stdout,
+            "{args:?} {ferrite:?}"
         );
     }
     let args = [
@@ -103,7 +103,7 @@ fn endpoint_commands_print_etcds_fields_and_errors() {
         "endpoint",
         "health",
     ];
-    let health = run(&ours(), &[], &args, b"");
+    let health = run(&ferrite_etcdctl(), &[], &args, b"");
     assert_eq!(health.code, Some(1));
     assert!(
         health.stdout.contains("foo is unhealthy: ")
@@ -137,11 +137,11 @@ fn endpoint_commands_print_etcds_fields_and_errors() {
                 return answer;
             }
         };
-        let theirs = answered(dir.join("etcdctl"));
-        let ours = answered(ours());
+        let etcd = answered(dir.join("etcdctl"));
+        let ferrite = answered(ferrite_etcdctl());
         assert_eq!(
-            (ours.code, &ours.stdout, &ours.stderr),
-            (theirs.code, &theirs.stdout, &theirs.stderr),
+            (ferrite.code, &ferrite.stdout, &ferrite.stderr),
+            (etcd.code, &etcd.stdout, &etcd.stderr),
             "{args:?}"
         );
     }
@@ -160,7 +160,7 @@ fn an_unhealthy_cluster_gets_a_diagnosis() {
             "endpoint",
             "status",
         ];
-        run(&ours(), &[], &[&args[..], flags].concat(), b"")
+        run(&ferrite_etcdctl(), &[], &[&args[..], flags].concat(), b"")
     };
     let well = status(&["--cluster"]);
     assert_eq!((well.code, well.stderr.as_str()), (Some(0), ""), "{well:?}");
@@ -192,14 +192,14 @@ fn move_leader_transfers_leadership() {
     let endpoints = endpoints.join(",");
     let leader = || {
         let args = ["--endpoints", &endpoints, "endpoint", "status"];
-        let status = run(&ours(), &[], &args, b"").stdout;
+        let status = run(&ferrite_etcdctl(), &[], &args, b"").stdout;
         let rows = status.lines().map(|l| l.split(", ").collect::<Vec<_>>());
         let mut ids: Vec<(bool, String)> =
             rows.map(|r| (r[8] == "true", r[1].to_owned())).collect();
         ids.sort();
         ids
     };
-    for program in [dir.join("etcdctl"), ours()] {
+    for program in [dir.join("etcdctl"), ferrite_etcdctl()] {
         let before = leader();
         let (from, to) = (&before[2].1, &before[0].1);
         assert!(before[2].0, "{before:?}");

@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::common::{Running, cluster, cluster_of, eventually, oracle, ours, run, servers};
+use crate::common::{
+    Running, cluster, cluster_of, eventually, ferrite_etcdctl, oracle, run, servers,
+};
 
 /// Removes the lease ID at the end of a lock's key, or of every path.
 fn without_lease(text: &str) -> String {
@@ -43,22 +45,23 @@ fn commands_run_under_the_lock(dir: &Path, etcd: &Path) {
         &["elect", "e", "p", "x"],
     ] {
         let all = [&["--endpoints", endpoint][..], args].concat();
-        let [theirs, ours] = [dir.join("etcdctl"), ours()].map(|p| run(&p, &[], &all, b""));
+        let [from_etcd, ferrite] =
+            [dir.join("etcdctl"), ferrite_etcdctl()].map(|p| run(&p, &[], &all, b""));
         assert_eq!(
-            (ours.code, without_lease(&ours.stdout)),
-            (theirs.code, without_lease(&theirs.stdout)),
-            "{args:?} {ours:?}"
+            (ferrite.code, without_lease(&ferrite.stdout)),
+            (from_etcd.code, without_lease(&from_etcd.stdout)),
+            "{args:?} {ferrite:?}"
         );
         let first = |text: &str| text.lines().next().unwrap_or_default().to_owned();
-        assert_eq!(first(&ours.stderr), first(&theirs.stderr), "{args:?}");
+        assert_eq!(first(&ferrite.stderr), first(&from_etcd.stderr), "{args:?}");
     }
     let args = ["lock", "l", "sh", "-c", "exit"];
     assert_eq!(
-        run(&ours(), &[], &args, b"").stderr,
+        run(&ferrite_etcdctl(), &[], &args, b"").stderr,
         "Error: unknown shorthand flag: 'c' in -c\nRun 'etcdctl lock --help' for usage.\n"
     );
     // With two nested locks, the command gets the key of the outer one.
-    for program in [dir.join("etcdctl"), self::ours()] {
+    for program in [dir.join("etcdctl"), self::ferrite_etcdctl()] {
         let outer = [
             "--endpoints",
             endpoint,
@@ -85,9 +88,9 @@ fn commands_run_under_the_lock(dir: &Path, etcd: &Path) {
     let all = [&["--endpoints", endpoint][..], &revision].concat();
     let of =
         |program: &Path| -> i64 { run(program, &[], &all, b"").stdout.trim().parse().unwrap() };
-    let theirs = of(&dir.join("etcdctl"));
+    let from_etcd = of(&dir.join("etcdctl"));
     // Between the two revisions, etcd's key was deleted and Ferrite's was written.
-    assert_eq!(of(&ours()), theirs + 2);
+    assert_eq!(of(&ferrite_etcdctl()), from_etcd + 2);
 }
 
 #[test]
@@ -105,19 +108,19 @@ fn they_stand_in_one_line(dir: &Path, etcd: &Path) {
     let waiting = |count: usize| {
         let args = [&base[..], &["get", "l/", "--prefix", "--keys-only"]].concat();
         eventually("their places in the line", || {
-            let keys = run(&ours(), &[], &args, b"").stdout;
+            let keys = run(&ferrite_etcdctl(), &[], &args, b"").stdout;
             keys.lines().filter(|l| !l.is_empty()).count() == count
         });
     };
     let lock = |program: &PathBuf| Running::start(program, &[&base[..], &["lock", "l"]].concat());
-    let (theirs, ours) = (dir.join("etcdctl"), ours());
-    let mut first = lock(&theirs);
+    let (from_etcd, ferrite) = (dir.join("etcdctl"), ferrite_etcdctl());
+    let mut first = lock(&from_etcd);
     assert!(first.line().starts_with("l/"));
-    let mut second = lock(&ours);
+    let mut second = lock(&ferrite);
     waiting(2);
-    let mut third = lock(&theirs);
+    let mut third = lock(&from_etcd);
     waiting(3);
-    let mut fourth = lock(&ours);
+    let mut fourth = lock(&ferrite);
     waiting(4);
     // A client that stops waiting leaves the queue.
     fourth.signal("INT");
@@ -148,7 +151,7 @@ fn both_see_the_elections(dir: &Path, etcd: &Path) {
     let (_data, members) = cluster_of(etcd, 1, &[]);
     let endpoint = members[0].endpoint.as_str();
     let base = ["--endpoints", endpoint];
-    let programs = [dir.join("etcdctl"), ours()];
+    let programs = [dir.join("etcdctl"), ferrite_etcdctl()];
     let start =
         |at: usize, args: &[&str]| Running::start(&programs[at], &[&base[..], args].concat());
     let mut observers = [0, 1].map(|at| start(at, &["elect", "-l", "e"]));
@@ -157,11 +160,11 @@ fn both_see_the_elections(dir: &Path, etcd: &Path) {
         assert_eq!(a, b);
         assert_eq!(b[1], value);
     };
-    let mut ours = start(1, &["elect", "e", "ours"]);
-    assert!(ours.line().starts_with("e/"));
-    assert_eq!(ours.line(), "ours");
-    led_by(&observers, "ours");
-    let mut theirs = start(0, &["elect", "e", "theirs"]);
+    let mut ferrite = start(1, &["elect", "e", "ferrite"]);
+    assert!(ferrite.line().starts_with("e/"));
+    assert_eq!(ferrite.line(), "ferrite");
+    led_by(&observers, "ferrite");
+    let mut from_etcd = start(0, &["elect", "e", "from_etcd"]);
     let args = [&base[..], &["get", "e/", "--prefix", "--keys-only"]].concat();
     eventually("a second candidate", || {
         let keys = run(&programs[1], &[], &args, b"").stdout;
@@ -186,17 +189,17 @@ fn both_see_the_elections(dir: &Path, etcd: &Path) {
     let put = [&base[..], &["put", key, "changed", "--ignore-lease"]].concat();
     assert_eq!(run(&programs[1], &[], &put, b"").code, Some(0));
     led_by(&observers, "changed");
-    ours.signal("INT");
-    assert_eq!(ours.end(), Some(0));
-    assert!(theirs.line().starts_with("e/"));
-    led_by(&observers, "theirs");
+    ferrite.signal("INT");
+    assert_eq!(ferrite.end(), Some(0));
+    assert!(from_etcd.line().starts_with("e/"));
+    led_by(&observers, "from_etcd");
     let mut next = start(1, &["elect", "e", "next", "-w", "fields"]);
     eventually("another candidate", || {
         let keys = run(&programs[1], &[], &args, b"").stdout;
         keys.lines().filter(|l| !l.is_empty()).count() == 2
     });
-    theirs.signal("INT");
-    assert_eq!(theirs.end(), Some(0));
+    from_etcd.signal("INT");
+    assert_eq!(from_etcd.end(), Some(0));
     let fields: Vec<String> = (0..12).map(|_| next.line()).collect();
     assert_eq!(fields[8], "\"Value\" : \"next\"", "{fields:?}");
     assert_eq!(fields[10..], ["\"More\" : false", "\"Count\" : 1"]);
@@ -217,7 +220,7 @@ fn a_lock_ends_when_its_only_member_is_gone() {
     let (_data, mut members) = cluster_of(&server, 1, &[]);
     let endpoint = members[0].endpoint.clone();
     // Redirects standard error to standard output, to read both in order.
-    let program = ours();
+    let program = ferrite_etcdctl();
     let program = program.to_str().unwrap();
     let lock = |name: &str, command: &[&str]| {
         let merged = ["-c", "exec \"$0\" \"$@\" 2>&1", program];
@@ -273,7 +276,7 @@ fn candidates_give_up_when_their_leases_end() {
     let Some(dir) = oracle() else { return };
     let (_data, members) = cluster(&dir, 1);
     let endpoint = members[0].endpoint.as_str();
-    let program = ours();
+    let program = ferrite_etcdctl();
     let elect = |value: &str| {
         let merged = ["-c", "exec \"$0\" \"$@\" 2>&1", program.to_str().unwrap()];
         let args = ["--endpoints", endpoint, "elect", "e", value];

@@ -5,13 +5,13 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use crate::common::{
-    LONG, Member, Run, Running, Terminal, cluster, cluster_of, free_port, oracle, ours, run,
-    servers, without_causes,
+    LONG, Member, Run, Running, Terminal, cluster, cluster_of, ferrite_etcdctl, free_port, oracle,
+    run, servers, without_causes,
 };
 
-fn our(member: &Member, args: &[&str]) -> Run {
+fn run_ferrite(member: &Member, args: &[&str]) -> Run {
     let all = [&["--endpoints", &member.endpoint][..], args].concat();
-    run(&ours(), &[], &all, b"")
+    run(&ferrite_etcdctl(), &[], &all, b"")
 }
 
 #[test]
@@ -21,7 +21,7 @@ fn snapshot_save_shows_progress_on_a_terminal() {
     let file = data.path().join("snapshot.db");
     let path = file.to_str().unwrap();
     let mut terminal = Terminal::open();
-    let mut child = Command::new(ours())
+    let mut child = Command::new(ferrite_etcdctl())
         .args(["--endpoints", &members[0].endpoint])
         .args(["snapshot", "save", path])
         .stdin(Stdio::null())
@@ -44,10 +44,10 @@ fn snapshot_save_prints_the_path_and_the_version() {
     for etcd in &servers(&dir) {
         let (data, members) = cluster_of(etcd, 1, &[]);
         let member = &members[0];
-        our(member, &["put", "k", "v"]);
+        run_ferrite(member, &["put", "k", "v"]);
         let file = data.path().join("snapshot.db");
         let path = file.to_str().unwrap();
-        let saved = our(member, &["snapshot", "save", path]);
+        let saved = run_ferrite(member, &["snapshot", "save", path]);
         assert_eq!(
             (saved.code, saved.stdout, &saved.stderr[..]),
             (Some(0), format!("Snapshot saved at {path}\n{version}"), "")
@@ -70,14 +70,18 @@ fn snapshot_save_prints_the_path_and_the_version() {
             let all = [&["--endpoints", &member.endpoint][..], args].concat();
             // A second `--endpoints` adds to the first, so here there is only one.
             let all = if args[0] == "--endpoints" { args } else { &all };
-            let [theirs, ours] =
-                [dir.join("etcdctl"), ours()].map(|program| run(&program, &[], all, b""));
-            assert_eq!(ours.code, theirs.code, "{ours:?} {theirs:?}");
-            assert_eq!(ours.stdout, theirs.stdout);
+            let [from_etcd, ferrite] = [dir.join("etcdctl"), ferrite_etcdctl()]
+                .map(|program| run(&program, &[], all, b""));
+            assert_eq!(ferrite.code, from_etcd.code, "{ferrite:?} {from_etcd:?}");
+            assert_eq!(ferrite.stdout, from_etcd.stdout);
             if args == ["--endpoints", &two, "snapshot", "save", path] {
-                assert_eq!(ours.stderr, theirs.stderr);
+                assert_eq!(ferrite.stderr, from_etcd.stderr);
             }
-            assert_eq!(without_causes(&ours.stderr).lines().count(), 1, "{ours:?}");
+            assert_eq!(
+                without_causes(&ferrite.stderr).lines().count(),
+                1,
+                "{ferrite:?}"
+            );
         }
         assert!(!Path::new(&part).exists());
     }
@@ -98,7 +102,7 @@ fn a_snapshot_can_go_into_a_pipe() {
             .success()
     );
     let mut reader = Command::new("cp").args([&pipe, &copy]).spawn().unwrap();
-    let saved = our(&members[0], &["snapshot", "save", &pipe]);
+    let saved = run_ferrite(&members[0], &["snapshot", "save", &pipe]);
     assert_eq!(saved.code, Some(0), "{saved:?}");
     assert!(
         saved
@@ -113,7 +117,7 @@ fn a_snapshot_can_go_into_a_pipe() {
         .args([
             "-c",
             script,
-            ours().to_str().unwrap(),
+            ferrite_etcdctl().to_str().unwrap(),
             &members[0].endpoint,
             &direct,
         ])
@@ -139,7 +143,7 @@ fn commands_wait_for_a_member_that_restarts() {
     let file = data.path().join("snapshot.db");
     let start = |args: &[&str]| {
         let args = [&["--endpoints", &endpoint, "--dial-timeout=0s"][..], args].concat();
-        Running::start(&ours(), &args)
+        Running::start(&ferrite_etcdctl(), &args)
     };
     let mut waiting = [
         start(&["user", "list"]),
@@ -154,7 +158,7 @@ fn commands_wait_for_a_member_that_restarts() {
     let limit = ("ETCDCTL_COMMAND_TIMEOUT", "5500ms");
     let args = ["--endpoints", &endpoint, "snapshot", "save", "/dev/null"];
     let begun = Instant::now();
-    let limited = run(&ours(), &[limit], &args, b"");
+    let limited = run(&ferrite_etcdctl(), &[limit], &args, b"");
     assert_eq!(limited.code, Some(5), "{limited:?}");
     assert!(
         limited
@@ -180,7 +184,7 @@ fn a_defragmentation_that_fails_names_the_member() {
         "--command-timeout=200ms",
         "defrag",
     ];
-    for program in [dir.join("etcdctl"), ours()] {
+    for program in [dir.join("etcdctl"), ferrite_etcdctl()] {
         let run = run(&program, &[], &args, b"");
         assert_eq!((run.code, &run.stdout[..]), (Some(1), ""), "{run:?}");
         let line = without_causes(&run.stderr);
@@ -197,19 +201,19 @@ fn a_downgrade_is_validated_enabled_and_cancelled() {
     for etcd in servers(&dir).into_iter().skip(1) {
         let (_data, members) = cluster_of(&etcd, 1, &[]);
         let out = |args: &[&str]| {
-            let run = our(&members[0], &[&["downgrade"], args].concat());
+            let run = run_ferrite(&members[0], &[&["downgrade"], args].concat());
             assert_eq!((run.code, &run.stderr[..]), (Some(0), ""), "{run:?}");
             run.stdout
         };
         let says = |step: &str| format!("Downgrade {step} success, cluster version 3.7\n");
         crate::common::eventually("the cluster's version", || {
-            our(&members[0], &["downgrade", "validate", "3.6"]).code == Some(0)
+            run_ferrite(&members[0], &["downgrade", "validate", "3.6"]).code == Some(0)
         });
         assert_eq!(out(&["validate", "3.6"]), says("validate"));
         assert_eq!(out(&["enable", "3.6"]), says("enable"));
-        let status = our(&members[0], &["endpoint", "status"]).stdout;
+        let status = run_ferrite(&members[0], &["endpoint", "status"]).stdout;
         assert!(status.trim_end().ends_with(", 3.6.0, true"), "{status}");
-        let again = our(&members[0], &["downgrade", "enable", "3.6"]);
+        let again = run_ferrite(&members[0], &["downgrade", "enable", "3.6"]);
         assert_eq!(
             (again.code, &again.stderr[..]),
             (
@@ -231,7 +235,7 @@ fn a_learner_is_added_and_promoted() {
         let (client, peer) = (free_port(), free_port());
         let url = format!("http://127.0.0.1:{peer}");
         let urls = format!("--peer-urls={url}");
-        let added = our(&members[0], &["member", "add", "two", "--learner", &urls]);
+        let added = run_ferrite(&members[0], &["member", "add", "two", "--learner", &urls]);
         assert_eq!(added.code, Some(0), "{added:?}");
         let setting = |name: &str| {
             let line = added.stdout.lines().find_map(|l| l.strip_prefix(name));
@@ -252,7 +256,7 @@ fn a_learner_is_added_and_promoted() {
             .spawn()
             .unwrap();
         let id = added.stdout.split_whitespace().nth(1).unwrap();
-        let mut promoted = our(&members[0], &["member", "promote", id]);
+        let mut promoted = run_ferrite(&members[0], &["member", "promote", id]);
         crate::common::eventually("the learner in step", || {
             if promoted.code == Some(0) {
                 return true;
@@ -261,10 +265,10 @@ fn a_learner_is_added_and_promoted() {
                 promoted.stderr.contains("in sync with leader"),
                 "{promoted:?}"
             );
-            promoted = our(&members[0], &["member", "promote", id]);
+            promoted = run_ferrite(&members[0], &["member", "promote", id]);
             false
         });
-        let list = our(&members[0], &["member", "list"]).stdout;
+        let list = run_ferrite(&members[0], &["member", "list"]).stdout;
         // Killed here, so that no failed assertion leaves it running.
         let _ = child.kill();
         let _ = child.wait();

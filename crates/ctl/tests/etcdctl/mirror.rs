@@ -5,17 +5,19 @@ use std::path::Path;
 use ferrite_testkit::{CertParams, Cluster, Pki, ServerKind};
 
 use crate::common::{
-    Running, at_each, cluster, cluster_of, eventually, oracle, ours, run, servers,
+    Running, at_each, cluster, cluster_of, eventually, ferrite_etcdctl, oracle, run, servers,
 };
 
 fn keys(endpoint: &str) -> String {
     let args = ["--endpoints", endpoint, "get", "", "--prefix"];
-    run(&ours(), &[], &args, b"").stdout
+    run(&ferrite_etcdctl(), &[], &args, b"").stdout
 }
 
 fn put(endpoint: &str, args: &[&str]) {
     let all = [&["--endpoints", endpoint][..], args].concat();
-    eventually("a write", || run(&ours(), &[], &all, b"").code == Some(0));
+    eventually("a write", || {
+        run(&ferrite_etcdctl(), &[], &all, b"").code == Some(0)
+    });
 }
 
 #[test]
@@ -31,7 +33,7 @@ fn a_mirror_of_each(etcd: &Path) {
     let to = target[0].endpoint.clone();
     let mirror = |args: &[&str]| {
         let all = [&["--endpoints", from, "make-mirror"][..], args, &[&to]].concat();
-        Running::start(&ours(), &all)
+        Running::start(&ferrite_etcdctl(), &all)
     };
     put(from, &["put", "a/1", "one"]);
     put(from, &["put", "a/2", "two"]);
@@ -67,7 +69,7 @@ fn a_mirror_of_each(etcd: &Path) {
     // With `--rev`: earlier keys are not copied, and the prefix is kept.
     put(&to, &["del", "", "--prefix"]);
     let args = ["--endpoints", from, "put", "a/7", "seven", "-w", "fields"];
-    let shown = run(&ours(), &[], &args, b"").stdout;
+    let shown = run(&ferrite_etcdctl(), &[], &args, b"").stdout;
     let revision = shown
         .lines()
         .find_map(|l| l.strip_prefix("\"Revision\" : "));
@@ -78,7 +80,7 @@ fn a_mirror_of_each(etcd: &Path) {
 
     put(from, &["compaction", revision.trim_start_matches("--rev=")]);
     let args = ["--endpoints", from, "make-mirror", "--rev=2", &to];
-    let run = run(&ours(), &[], &args, b"");
+    let run = run(&ferrite_etcdctl(), &[], &args, b"");
     assert_eq!(
         (run.code, run.stderr.as_str()),
         (
@@ -104,10 +106,11 @@ fn errors_equal_those_of_etcds_make_mirror() {
         ],
     ] {
         let all = [&["--endpoints", endpoint][..], args].concat();
-        let [theirs, ours] = [dir.join("etcdctl"), ours()].map(|p| run(&p, &[], &all, b""));
+        let [etcd, ferrite] =
+            [dir.join("etcdctl"), ferrite_etcdctl()].map(|p| run(&p, &[], &all, b""));
         assert_eq!(
-            (ours.code, ours.stdout, ours.stderr),
-            (theirs.code, theirs.stdout, theirs.stderr),
+            (ferrite.code, ferrite.stdout, ferrite.stderr),
+            (etcd.code, etcd.stdout, etcd.stderr),
             "{args:?}"
         );
     }
@@ -144,7 +147,7 @@ async fn a_destination_with_tls_and_users_is_written_to() {
         let mut all = vec!["--endpoints", to];
         all.extend(papers.iter().map(String::as_str));
         all.extend(args);
-        run(&ours(), &[], &all, b"")
+        run(&ferrite_etcdctl(), &[], &all, b"")
     };
     for args in [
         &["user", "add", "root:secret"][..],
@@ -172,7 +175,7 @@ async fn a_destination_with_tls_and_users_is_written_to() {
     };
     let refused = |args: &[String]| {
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
-        run(&ours(), &[], &args, b"")
+        run(&ferrite_etcdctl(), &[], &args, b"")
     };
     // With a wrong password, or without a user, nothing is written.
     let wrong = refused(&mirror(&["--dest-user=root:wrong"]));
@@ -188,7 +191,7 @@ async fn a_destination_with_tls_and_users_is_written_to() {
 
     let args = mirror(&["--dest-user=root", "--dest-password=secret"]);
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    let running = Running::start(&ours(), &args);
+    let running = Running::start(&ferrite_etcdctl(), &args);
     let keys = || there(&["--user=root:secret", "get", "", "--prefix"]).stdout;
     eventually("the first key", || keys() == "a\none\n");
     put(from, &["put", "b", "two"]);

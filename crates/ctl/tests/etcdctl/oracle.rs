@@ -3,7 +3,9 @@
 
 use std::path::Path;
 
-use crate::common::{Run, cluster, cluster_of, oracle, ours, run, servers, without_forms};
+use crate::common::{
+    Run, cluster, cluster_of, ferrite_etcdctl, oracle, run, servers, without_forms,
+};
 
 /// Runs one command with both programs.
 fn both(dir: &Path, endpoint: &str, args: &[&str], stdin: &[u8]) -> (Run, Run) {
@@ -16,7 +18,7 @@ fn both(dir: &Path, endpoint: &str, args: &[&str], stdin: &[u8]) -> (Run, Run) {
         }
         run(program, &[], &all, stdin)
     };
-    (run_one(&dir.join("etcdctl")), run_one(&ours()))
+    (run_one(&dir.join("etcdctl")), run_one(&ferrite_etcdctl()))
 }
 
 /// Waits until etcd 3.5.1 accepts another membership change. Its raft silently drops a change while the previous one is
@@ -51,17 +53,17 @@ fn output_matches_etcds_etcdctl() {
     let Some(dir) = oracle() else { return };
     let (_data, members) = cluster(&dir, 1);
     let endpoint = &members[0].endpoint;
-    let our = |args: &[&str], stdin: &[u8]| {
+    let run_ferrite = |args: &[&str], stdin: &[u8]| {
         let mut all = vec!["--endpoints", endpoint];
         all.extend(args);
-        let run = run(&ours(), &[], &all, stdin);
+        let run = run(&ferrite_etcdctl(), &[], &all, stdin);
         assert_eq!(run.code, Some(0), "{args:?} {run:?}");
     };
-    our(&["put", "foo", "bar"], b"");
-    our(&["put", "foo", "<&\"é\u{301}>"], b"");
-    our(&["put", "foo2"], b"a\nb\x00\xff\\\"");
-    our(&["put", "--", "-dash", "-w"], b"");
-    our(&["put", "empty", ""], b"");
+    run_ferrite(&["put", "foo", "bar"], b"");
+    run_ferrite(&["put", "foo", "<&\"é\u{301}>"], b"");
+    run_ferrite(&["put", "foo2"], b"a\nb\x00\xff\\\"");
+    run_ferrite(&["put", "--", "-dash", "-w"], b"");
+    run_ferrite(&["put", "empty", ""], b"");
 
     let forms = ["simple", "json", "fields", "protobuf"];
     let reads: &[&[&str]] = &[
@@ -93,16 +95,16 @@ fn output_matches_etcds_etcdctl() {
         for form in forms {
             let mut args = read.to_vec();
             args.extend(["-w", form]);
-            let (theirs, ours) = both(&dir, endpoint, &args, b"");
+            let (etcd, ferrite) = both(&dir, endpoint, &args, b"");
             if form == "fields" && read[0] == "member" {
                 // etcd 3.7 omits a revision of zero.
-                let theirs = theirs.stdout.replace("\"Revision\" : 0\n", "");
-                assert_eq!(ours.stdout, theirs, "{args:?}");
+                let etcd = etcd.stdout.replace("\"Revision\" : 0\n", "");
+                assert_eq!(ferrite.stdout, etcd, "{args:?}");
                 continue;
             }
             assert_eq!(
-                (ours.code, &ours.stdout, &ours.stderr),
-                (theirs.code, &theirs.stdout, &theirs.stderr),
+                (ferrite.code, &ferrite.stdout, &ferrite.stderr),
+                (etcd.code, &etcd.stdout, &etcd.stderr),
                 "{args:?}"
             );
         }
@@ -117,10 +119,10 @@ fn output_matches_etcds_etcdctl() {
         &["alarm", "disarm", "-w", "json"],
     ];
     for args in plain {
-        let (theirs, ours) = both(&dir, endpoint, args, b"");
+        let (etcd, ferrite) = both(&dir, endpoint, args, b"");
         assert_eq!(
-            (ours.code, ours.stdout),
-            (theirs.code, theirs.stdout),
+            (ferrite.code, ferrite.stdout),
+            (etcd.code, etcd.stdout),
             "{args:?}"
         );
     }
@@ -143,14 +145,14 @@ fn output_matches_etcds_etcdctl() {
     ];
     for (write, stdin) in writes {
         // An additional run before, so that both find the same data.
-        our(write, stdin);
+        run_ferrite(write, stdin);
         for form in ["simple", "json", "fields"] {
             let mut args = write.to_vec();
             args.extend(["-w", form]);
-            let (theirs, ours) = both(&dir, endpoint, &args, stdin);
+            let (etcd, ferrite) = both(&dir, endpoint, &args, stdin);
             assert_eq!(
-                (ours.code, without_revisions(&ours.stdout)),
-                (theirs.code, without_revisions(&theirs.stdout)),
+                (ferrite.code, without_revisions(&ferrite.stdout)),
+                (etcd.code, without_revisions(&etcd.stdout)),
                 "{args:?}"
             );
         }
@@ -159,38 +161,38 @@ fn output_matches_etcds_etcdctl() {
         &["del", "w", "--prev-kv"][..],
         &["del", "d", "--prefix", "-w", "json"],
     ] {
-        our(&["put", "w", "x"], b"");
-        our(&["put", "d", "x"], b"");
-        our(&["put", "d2", "x"], b"");
+        run_ferrite(&["put", "w", "x"], b"");
+        run_ferrite(&["put", "d", "x"], b"");
+        run_ferrite(&["put", "d2", "x"], b"");
         let mut all = vec!["--endpoints", endpoint];
         all.extend(args);
-        let theirs = run(&dir.join("etcdctl"), &[], &all, b"");
-        our(&["put", "w", "x"], b"");
-        our(&["put", "d", "x"], b"");
-        our(&["put", "d2", "x"], b"");
-        let ours = run(&ours(), &[], &all, b"");
+        let etcd = run(&dir.join("etcdctl"), &[], &all, b"");
+        run_ferrite(&["put", "w", "x"], b"");
+        run_ferrite(&["put", "d", "x"], b"");
+        run_ferrite(&["put", "d2", "x"], b"");
+        let ferrite = run(&ferrite_etcdctl(), &[], &all, b"");
         assert_eq!(
-            without_revisions(&ours.stdout),
-            without_revisions(&theirs.stdout)
+            without_revisions(&ferrite.stdout),
+            without_revisions(&etcd.stdout)
         );
     }
-    let (theirs, mine) = both(&dir, endpoint, &["compaction", "3"], b"");
-    assert_eq!(theirs.stdout, "compacted revision 3\n");
+    let (etcd, ferrite) = both(&dir, endpoint, &["compaction", "3"], b"");
+    assert_eq!(etcd.stdout, "compacted revision 3\n");
     assert_eq!(
-        (mine.code, mine.stderr.as_str()),
+        (ferrite.code, ferrite.stderr.as_str()),
         (
             Some(1),
             "Error: etcdserver: mvcc: required revision has been compacted\n"
         )
     );
-    let mine = run(
-        &ours(),
+    let ferrite = run(
+        &ferrite_etcdctl(),
         &[],
         &["--endpoints", endpoint, "compact", "4", "--physical"],
         b"",
     );
     assert_eq!(
-        (mine.code, mine.stdout.as_str()),
+        (ferrite.code, ferrite.stdout.as_str()),
         (Some(0), "compacted revision 4\n")
     );
 }
@@ -245,23 +247,23 @@ fn errors_equal_those_of_etcdctl() {
         &["--cert=", "get", "a"],
     ];
     for args in mistakes {
-        let (theirs, mut ours) = both(&dir, endpoint, args, b"");
+        let (etcd, mut ferrite) = both(&dir, endpoint, args, b"");
         if args.contains(&"--consistency=x") {
             // The message must contain the invalid value.
-            assert!(ours.stderr.contains("unknown consistency flag \"x\""));
+            assert!(ferrite.stderr.contains("unknown consistency flag \"x\""));
         }
-        ours.logs.clear();
-        ours.stderr = without_forms(&ours.stderr);
+        ferrite.logs.clear();
+        ferrite.stderr = without_forms(&ferrite.stderr);
         assert_eq!(
-            (ours.code, &ours.stdout, &ours.stderr),
-            (theirs.code, &theirs.stdout, &theirs.stderr),
+            (ferrite.code, &ferrite.stdout, &ferrite.stderr),
+            (etcd.code, &etcd.stdout, &etcd.stderr),
             "{args:?}"
         );
     }
     let args = ["--endpoints=", "get", "a"];
-    let theirs = run(&dir.join("etcdctl"), &[], &args, b"");
-    let mine = run(&ours(), &[], &args, b"");
-    assert_eq!((mine.code, &mine.stderr), (theirs.code, &theirs.stderr));
+    let etcd = run(&dir.join("etcdctl"), &[], &args, b"");
+    let ferrite = run(&ferrite_etcdctl(), &[], &args, b"");
+    assert_eq!((ferrite.code, &ferrite.stderr), (etcd.code, &etcd.stderr));
     // etcd's program prints these errors twice, with its help.
     for args in [
         &["pot"][..],
@@ -277,15 +279,15 @@ fn errors_equal_those_of_etcdctl() {
         &["---x", "get"],
         &["--nonsense", "get", "foo"],
     ] {
-        let theirs = run(&dir.join("etcdctl"), &[], args, b"");
-        let ours = run(&ours(), &[], args, b"");
+        let etcd = run(&dir.join("etcdctl"), &[], args, b"");
+        let ferrite = run(&ferrite_etcdctl(), &[], args, b"");
         let first = |text: &str| text.lines().next().unwrap_or_default().to_owned();
         assert_eq!(
-            (ours.code, first(&ours.stderr)),
-            (theirs.code, first(&theirs.stderr)),
+            (ferrite.code, first(&ferrite.stderr)),
+            (etcd.code, first(&etcd.stderr)),
             "{args:?}"
         );
-        assert_eq!(ours.stdout, "");
+        assert_eq!(ferrite.stdout, "");
     }
 }
 
@@ -327,10 +329,10 @@ fn txn_input_is_parsed_as_by_etcds_etcdctl() {
         "\nput a b\nput a c\n\n\n",
     ];
     for input in inputs {
-        let (theirs, ours) = both(&dir, endpoint, &["txn"], input.as_bytes());
+        let (etcd, ferrite) = both(&dir, endpoint, &["txn"], input.as_bytes());
         assert_eq!(
-            (ours.code, &ours.stdout, &ours.stderr),
-            (theirs.code, &theirs.stdout, &theirs.stderr),
+            (ferrite.code, &ferrite.stdout, &ferrite.stderr),
+            (etcd.code, &etcd.stdout, &etcd.stderr),
             "{input:?}"
         );
     }
@@ -341,12 +343,12 @@ fn status_and_hashes_are_printed_as_by_etcdctl() {
     let Some(dir) = oracle() else { return };
     let (_data, members) = cluster(&dir, 1);
     let endpoint = members[0].endpoint.as_str();
-    let our = |args: &[&str]| {
+    let run_ferrite = |args: &[&str]| {
         let mut all = vec!["--endpoints", endpoint];
         all.extend(args);
-        run(&ours(), &[], &all, b"")
+        run(&ferrite_etcdctl(), &[], &all, b"")
     };
-    let ids = our(&["member", "list"]).stdout;
+    let ids = run_ferrite(&["member", "list"]).stdout;
     let id = ids.split(',').next().unwrap().to_owned();
 
     for words in [
@@ -359,16 +361,16 @@ fn status_and_hashes_are_printed_as_by_etcdctl() {
         let mut args = vec!["--endpoints", endpoint];
         args.extend(words.split(' '));
         // A new member still commits to its database, which changes the sizes. Compare while the status stays the same.
-        let theirs = || run(&dir.join("etcdctl"), &[], &args, b"").stdout;
+        let etcd = || run(&dir.join("etcdctl"), &[], &args, b"").stdout;
         let unchanged = (0..10).find_map(|_| {
-            let (before, printed) = (theirs(), run(&ours(), &[], &args, b"").stdout);
-            (theirs() == before).then_some((printed, before))
+            let (before, printed) = (etcd(), run(&ferrite_etcdctl(), &[], &args, b"").stdout);
+            (etcd() == before).then_some((printed, before))
         });
         let (printed, expected) = unchanged.expect("the status stops changing");
         assert_eq!(printed, expected, "{words}");
     }
 
-    let health = our(&["endpoint", "health"]);
+    let health = run_ferrite(&["endpoint", "health"]);
     assert_eq!(health.code, Some(0));
     assert!(
         health.stdout.starts_with(&format!(
@@ -376,7 +378,7 @@ fn status_and_hashes_are_printed_as_by_etcdctl() {
         )),
         "{health:?}"
     );
-    let cluster = our(&["endpoint", "health", "--cluster", "-w", "json"]).stdout;
+    let cluster = run_ferrite(&["endpoint", "health", "--cluster", "-w", "json"]).stdout;
     assert!(
         cluster.starts_with(&format!(
             "[{{\"endpoint\":\"http://{endpoint}\",\"health\":true,\"took\":\""
@@ -390,30 +392,33 @@ fn status_and_hashes_are_printed_as_by_etcdctl() {
     ] {
         let mut all = args.to_vec();
         all.extend(["-w", "protobuf"]);
-        let run = our(&all);
+        let run = run_ferrite(&all);
         assert_eq!(
             (run.code, run.stderr.as_str()),
             (Some(4), "Error: protobuf not supported as output format\n")
         );
     }
-    assert_eq!(our(&["member", "list", "--consistency=s"]).stdout, ids);
-    let members = our(&["member", "list", "-w", "fields", "--hex"]).stdout;
+    assert_eq!(
+        run_ferrite(&["member", "list", "--consistency=s"]).stdout,
+        ids
+    );
+    let members = run_ferrite(&["member", "list", "-w", "fields", "--hex"]).stdout;
     assert!(members.contains(&format!("\"ID\" : {id}\n")) && !members.contains("Revision"));
 
     // A deletion with a key and a range end warns and waits; `--range` starts it at once.
-    our(&["put", "r1", "x"]);
+    run_ferrite(&["put", "r1", "x"]);
     let start = std::time::Instant::now();
-    let run = our(&["del", "r", "s"]);
+    let run = run_ferrite(&["del", "r", "s"]);
     assert_eq!(run.stdout, "1\n");
     assert!(start.elapsed().as_secs() >= 2);
     assert_eq!(
         run.stderr,
         "Warning: Keys between \"r\" and \"s\" will be deleted. Please interrupt the command within next 2 seconds to cancel. You can provide `--range` flag to avoid the delay.\n"
     );
-    let run = our(&["del", "r", "s", "--range"]);
+    let run = run_ferrite(&["del", "r", "s", "--range"]);
     assert_eq!((run.stdout.as_str(), run.stderr.as_str()), ("0\n", ""));
 
-    let defrag = our(&["defrag"]).stdout;
+    let defrag = run_ferrite(&["defrag"]).stdout;
     assert!(
         defrag.starts_with(&format!(
             "Finished defragmenting etcd member[{endpoint}]. took "
@@ -422,7 +427,7 @@ fn status_and_hashes_are_printed_as_by_etcdctl() {
     );
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("s.db");
-    let saved = our(&["snapshot", "save", file.to_str().unwrap()]);
+    let saved = run_ferrite(&["snapshot", "save", file.to_str().unwrap()]);
     assert_eq!(
         saved.stdout,
         format!(
@@ -451,15 +456,15 @@ fn member_commands_match_etcds_etcdctl() {
 fn come_and_go(dir: &Path, etcd: &Path) {
     let (_data, members) = cluster_of(etcd, 1, &[]);
     let endpoint = members[0].endpoint.as_str();
-    let our = |args: &[&str]| {
+    let run_ferrite = |args: &[&str]| {
         changes_have_settled(dir, endpoint);
         let mut all = vec!["--endpoints", endpoint];
         all.extend(args);
-        run(&ours(), &[], &all, b"")
+        run(&ferrite_etcdctl(), &[], &all, b"")
     };
     let peer = crate::common::free_port();
     let urls = format!("--peer-urls=http://127.0.0.1:{peer}");
-    let added = our(&["member", "add", "new", &urls, "--learner"]).stdout;
+    let added = run_ferrite(&["member", "add", "new", &urls, "--learner"]).stdout;
     let id = added.split_whitespace().nth(1).unwrap().to_owned();
     assert!(
         added.starts_with(&format!("Member {id:>16} added as learner to cluster ")),
@@ -475,7 +480,7 @@ fn come_and_go(dir: &Path, etcd: &Path) {
         )),
         "{added}"
     );
-    let list = our(&["member", "list"]).stdout;
+    let list = run_ferrite(&["member", "list"]).stdout;
     assert!(
         list.contains(&format!(
             "{id}, unstarted, , http://127.0.0.1:{peer}, , true\n"
@@ -483,7 +488,7 @@ fn come_and_go(dir: &Path, etcd: &Path) {
         "{list}"
     );
     let v2 = run(
-        &ours(),
+        &ferrite_etcdctl(),
         &[("ETCDCTL_API", "2")],
         &["--endpoints", endpoint, "member", "list"],
         b"",
@@ -494,7 +499,7 @@ fn come_and_go(dir: &Path, etcd: &Path) {
         )),
         "{v2:?}"
     );
-    let promoted = our(&["member", "promote", &id]);
+    let promoted = run_ferrite(&["member", "promote", &id]);
     assert_eq!(
         (promoted.code, promoted.stderr.as_str()),
         (
@@ -502,12 +507,12 @@ fn come_and_go(dir: &Path, etcd: &Path) {
             "Error: etcdserver: can only promote a learner member which is in sync with leader\n"
         )
     );
-    let updated = our(&["member", "update", &id, "--peer-urls=http://127.0.0.1:1"]).stdout;
+    let updated = run_ferrite(&["member", "update", &id, "--peer-urls=http://127.0.0.1:1"]).stdout;
     assert!(
         updated.starts_with(&format!("Member {id:>16} updated in cluster ")),
         "{updated}"
     );
-    let removed = our(&["member", "remove", &id]);
+    let removed = run_ferrite(&["member", "remove", &id]);
     assert!(
         removed
             .stdout

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use ferrite_testkit::Ports;
 
-use crate::common::{Terminal, eventually, ours, run};
+use crate::common::{Terminal, eventually, ferrite_etcdctl, run};
 
 const LIMIT: Duration = Duration::from_secs(20);
 const SERVER: &str = r#"#!/bin/sh
@@ -39,7 +39,7 @@ fn playground(dir: &std::path::Path, ports: &mut Ports) -> Command {
     std::fs::create_dir(&data).expect("a directory");
     let ports: Vec<String> = (0..6).map(|_| ports.take().to_string()).collect();
     std::fs::write(data.join("ports"), ports.join(" ")).expect("a file");
-    let mut command = Command::new(ours());
+    let mut command = Command::new(ferrite_etcdctl());
     command
         .arg("playground")
         .arg(format!("--program={}", server.display()))
@@ -236,7 +236,12 @@ fn a_terminal_shows_a_status_that_is_updated_in_place() {
 
 #[test]
 fn a_missing_server_is_named() {
-    let outcome = run(&ours(), &[], &["playground", "--program=/nonexistent"], b"");
+    let outcome = run(
+        &ferrite_etcdctl(),
+        &[],
+        &["playground", "--program=/nonexistent"],
+        b"",
+    );
     assert_eq!(outcome.code, Some(128), "{outcome:?}");
     assert!(
         outcome

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::common::{cluster_of, free_port, oracle, ours, run, servers, without_causes};
+use crate::common::{cluster_of, ferrite_etcdctl, free_port, oracle, run, servers, without_causes};
 
 #[test]
 fn version_prints_the_etcd_version_and_ferrites() {
@@ -14,18 +14,23 @@ fn version_prints_the_etcd_version_and_ferrites() {
         "etcdctl version: 3.7.5\nAPI version: 3.7\nFerrite version: {}\n",
         env!("CARGO_PKG_VERSION")
     );
-    let three = run(&ours(), &[], &["version"], b"");
+    let three = run(&ferrite_etcdctl(), &[], &["version"], b"");
     assert_eq!(
         (three.stdout.as_str(), three.code),
         (expected.as_str(), Some(0))
     );
-    let two = run(&ours(), &[("ETCDCTL_API", "2")], &["--version"], b"");
+    let two = run(
+        &ferrite_etcdctl(),
+        &[("ETCDCTL_API", "2")],
+        &["--version"],
+        b"",
+    );
     assert_eq!(two.stdout, expected);
 }
 
 #[test]
 fn help_is_grouped_and_points_to_the_options() {
-    let help = run(&ours(), &[], &[], b"").stdout;
+    let help = run(&ferrite_etcdctl(), &[], &[], b"").stdout;
     let mut last = 0;
     for heading in [
         "Key-value commands",
@@ -43,30 +48,38 @@ fn help_is_grouped_and_points_to_the_options() {
     ));
     assert!(!help.contains("--dial-timeout"));
     for args in [&["--help"][..], &["-h"], &["help"]] {
-        assert_eq!(run(&ours(), &[], args, b"").stdout, help);
+        assert_eq!(run(&ferrite_etcdctl(), &[], args, b"").stdout, help);
     }
-    let options = run(&ours(), &[], &["options"], b"").stdout;
+    let options = run(&ferrite_etcdctl(), &[], &["options"], b"").stdout;
     assert!(options.contains("--dial-timeout duration"));
-    let put = run(&ours(), &[], &["put", "--help"], b"").stdout;
+    let put = run(&ferrite_etcdctl(), &[], &["put", "--help"], b"").stdout;
     assert!(put.contains("--prev-kv"));
-    assert_eq!(run(&ours(), &[], &["help", "put"], b"").stdout, put);
+    assert_eq!(
+        run(&ferrite_etcdctl(), &[], &["help", "put"], b"").stdout,
+        put
+    );
 }
 
 #[test]
 fn typos_get_a_suggestion() {
-    let slip = run(&ours(), &[], &["pot", "a"], b"");
+    let slip = run(&ferrite_etcdctl(), &[], &["pot", "a"], b"");
     assert_eq!(slip.code, Some(1));
     assert_eq!(
         slip.stderr,
         "Error: unknown command \"pot\" for \"etcdctl\"\n\nDid you mean this?\n\tget\n\tput\n\ttop\n\nRun 'etcdctl --help' for usage.\n"
     );
-    let slip = run(&ours(), &[], &["put", "--perv-kv", "a", "b"], b"");
+    let slip = run(
+        &ferrite_etcdctl(),
+        &[],
+        &["put", "--perv-kv", "a", "b"],
+        b"",
+    );
     assert_eq!(
         slip.stderr,
         "Error: unknown flag: --perv-kv\nDid you mean --prev-kv?\nRun 'etcdctl put --help' for usage.\n"
     );
     // etcd's program prints help here and returns 0, too.
-    let slip = run(&ours(), &[], &["member", "lst"], b"");
+    let slip = run(&ferrite_etcdctl(), &[], &["member", "lst"], b"");
     assert_eq!(slip.code, Some(0));
     assert!(
         slip.stderr
@@ -87,7 +100,7 @@ fn commands_moved_to_etcdutl_point_to_it() {
         (&["snapshot", "status", "f"], "etcdutl snapshot status"),
         (&["migrate"], "etcdutl migrate"),
     ] {
-        let run = run(&ours(), &[], args, b"");
+        let run = run(&ferrite_etcdctl(), &[], args, b"");
         assert!(run.stderr.contains(now), "{args:?} {run:?}");
         // `etcdctl snapshot restore … && systemctl start etcd` must not start the server.
         assert_eq!(run.code, Some(1), "{args:?}");
@@ -105,7 +118,7 @@ fn an_unreachable_member_gives_a_deadline_error_with_its_cause() {
         "get",
         "a",
     ];
-    let dead = run(&ours(), &[("ETCDCTL_API", "3")], &args, b"");
+    let dead = run(&ferrite_etcdctl(), &[("ETCDCTL_API", "3")], &args, b"");
     assert_eq!(dead.code, Some(1));
     let cause = format!(
         "nothing listens at {endpoint}: check --endpoints, and that the member is running\n"
@@ -118,7 +131,7 @@ fn an_unreachable_member_gives_a_deadline_error_with_its_cause() {
     assert!(dead.logs.contains("refused"), "{}", dead.logs);
     assert!(start.elapsed() < Duration::from_secs(10));
     let health = run(
-        &ours(),
+        &ferrite_etcdctl(),
         &[],
         &[
             "--endpoints",
@@ -149,7 +162,12 @@ fn client_logs_follow_the_log_level() {
         "a",
     ];
     let logs = |level: &str| {
-        let dead = run(&ours(), &[("ETCD_CLIENT_DEBUG", level)], &args, b"");
+        let dead = run(
+            &ferrite_etcdctl(),
+            &[("ETCD_CLIENT_DEBUG", level)],
+            &args,
+            b"",
+        );
         assert!(
             dead.stderr.ends_with("Error: context deadline exceeded\n"),
             "{dead:?}"
@@ -177,7 +195,7 @@ fn client_logs_follow_the_log_level() {
 fn environment_variables_set_flags() {
     let args = ["--command-timeout=100ms", "get", "a"];
     let env = [("ETCDCTL_ENDPOINTS", "127.0.0.1:1"), ("ETCDCTL_FOO", "1")];
-    let unknown = run(&ours(), &env, &args, b"");
+    let unknown = run(&ferrite_etcdctl(), &env, &args, b"");
     let error = without_causes(&unknown.stderr);
     assert_eq!(error, "Error: context deadline exceeded\n");
     assert!(unknown.logs.contains("127.0.0.1:1"), "{}", unknown.logs);
@@ -189,7 +207,7 @@ fn environment_variables_set_flags() {
         unknown.logs
     );
     let args = ["--endpoints=127.0.0.1:1", "get", "a"];
-    let both = run(&ours(), &env, &args, b"");
+    let both = run(&ferrite_etcdctl(), &env, &args, b"");
     assert_eq!(both.code, Some(1));
     assert!(
         both.logs.contains("\"level\":\"fatal\"")
@@ -198,7 +216,7 @@ fn environment_variables_set_flags() {
         both.logs
     );
     let silent = run(
-        &ours(),
+        &ferrite_etcdctl(),
         &[("ETCDCTL_API", "3")],
         &[
             "--endpoints=127.0.0.1:1",
@@ -212,7 +230,7 @@ fn environment_variables_set_flags() {
     // An invalid value is ignored, and the default applies.
     let bad = [("ETCDCTL_DIAL_TIMEOUT", "x"), ("ETCDCTL_HEX", "perhaps")];
     let passed = run(
-        &ours(),
+        &ferrite_etcdctl(),
         &bad,
         &[
             "--command-timeout=100ms",
@@ -255,7 +273,7 @@ fn invalid_tls_files_are_reported() {
             "empty string is passed to --cacert option",
         ),
     ] {
-        let run = run(&ours(), &[], args, b"");
+        let run = run(&ferrite_etcdctl(), &[], args, b"");
         assert_eq!(run.code, Some(128));
         assert!(
             run.stderr.starts_with(&format!("Error: {wanted}")) && run.stderr.lines().count() == 1,
@@ -266,7 +284,7 @@ fn invalid_tls_files_are_reported() {
 
 #[test]
 fn a_closed_output_pipe_is_no_error() {
-    let mut child = Command::new(ours())
+    let mut child = Command::new(ferrite_etcdctl())
         .arg("options")
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -300,14 +318,14 @@ fn version_2_commands_are_pointed_to_version_3() {
         (&["role", "grant", "r", "--path", "/a", "--rw"], "role"),
         (&["--bogus", "cluster-health"], "not defined"),
     ] {
-        let run = run(&ours(), &[("ETCDCTL_API", "2")], args, b"");
+        let run = run(&ferrite_etcdctl(), &[("ETCDCTL_API", "2")], args, b"");
         assert_eq!((run.code, run.stdout.as_str()), (Some(1), ""), "{args:?}");
         assert_eq!(run.stderr.lines().count(), 1, "{run:?}");
         assert!(run.stderr.contains(words), "{run:?}");
     }
     let endpoint = format!("http://127.0.0.1:{}", free_port());
     let args = ["--endpoint", &endpoint, "member", "list"];
-    let dead = run(&ours(), &[("ETCDCTL_API", "2")], &args, b"");
+    let dead = run(&ferrite_etcdctl(), &[("ETCDCTL_API", "2")], &args, b"");
     assert_eq!((dead.code, dead.stdout.as_str()), (Some(2), ""));
     assert!(
         dead.stderr.starts_with(
@@ -316,7 +334,7 @@ fn version_2_commands_are_pointed_to_version_3() {
         "{dead:?}"
     );
     let args = ["--endpoints", &endpoint, "cluster-health"];
-    let dead = run(&ours(), &[("ETCDCTL_API", "2")], &args, b"");
+    let dead = run(&ferrite_etcdctl(), &[("ETCDCTL_API", "2")], &args, b"");
     assert_eq!(
         (dead.code, dead.stdout.as_str()),
         (
@@ -328,7 +346,7 @@ fn version_2_commands_are_pointed_to_version_3() {
 
 #[test]
 fn shells_complete_commands_and_flags() {
-    let script = |shell: &str| run(&ours(), &[], &["completion", shell], b"");
+    let script = |shell: &str| run(&ferrite_etcdctl(), &[], &["completion", shell], b"");
     for shell in ["bash", "zsh", "fish", "powershell"] {
         let script = script(shell);
         assert_eq!(script.code, Some(0));
@@ -350,7 +368,7 @@ fn shells_complete_commands_and_flags() {
             script("bash").stdout,
             words
                 .join(" ")
-                .replace("'etcdctl'", ours().to_str().unwrap()),
+                .replace("'etcdctl'", ferrite_etcdctl().to_str().unwrap()),
             typed.len() - 1
         );
         let output = Command::new("bash").args(["-c", &text]).output().unwrap();
@@ -378,13 +396,13 @@ fn a_streamed_range_prints_like_a_plain_range() {
     // Only Ferrite's server can stream ranges.
     for etcd in servers(&dir).into_iter().skip(1) {
         let (_data, members) = cluster_of(&etcd, 1, &[]);
-        let our = |args: &[&str]| {
+        let run_ferrite = |args: &[&str]| {
             let all = [&["--endpoints", &members[0].endpoint][..], args].concat();
-            run(&ours(), &[], &all, b"")
+            run(&ferrite_etcdctl(), &[], &all, b"")
         };
         for n in 0..20 {
             let key = format!("k{n}");
-            assert_eq!(our(&["put", &key, &key.repeat(100)]).code, Some(0));
+            assert_eq!(run_ferrite(&["put", &key, &key.repeat(100)]).code, Some(0));
         }
         for args in [
             &["k", "--prefix"][..],
@@ -398,8 +416,8 @@ fn a_streamed_range_prints_like_a_plain_range() {
             for form in ["simple", "json", "fields"] {
                 let get = [&["get", "-w", form][..], args].concat();
                 assert_eq!(
-                    our(&[&get[..], &["--stream"]].concat()),
-                    our(&get),
+                    run_ferrite(&[&get[..], &["--stream"]].concat()),
+                    run_ferrite(&get),
                     "{get:?}"
                 );
             }
@@ -438,7 +456,7 @@ fn completion_requests_are_answered_as_by_etcds_etcdctl() {
             ],
         ),
     ] {
-        assert_eq!(ask(&ours(), words).0, wanted, "{words:?}");
+        assert_eq!(ask(&ferrite_etcdctl(), words).0, wanted, "{words:?}");
     }
     let Some(dir) = oracle() else { return };
     for words in [
@@ -452,8 +470,8 @@ fn completion_requests_are_answered_as_by_etcds_etcdctl() {
         &["snapshot", "save", "f"],
         &["snapshot", "sa"],
     ] {
-        let theirs = ask(&dir.join("etcdctl"), words);
-        assert_eq!(ask(&ours(), words), theirs, "{words:?}");
+        let etcd = ask(&dir.join("etcdctl"), words);
+        assert_eq!(ask(&ferrite_etcdctl(), words), etcd, "{words:?}");
     }
 }
 
@@ -463,7 +481,7 @@ fn a_context_stores_how_to_connect() {
     let dead = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
     let with = |env: &[(&str, &str)], args: &[&str]| {
         let home = ("XDG_CONFIG_HOME", home.path().to_str().unwrap());
-        run(&ours(), &[&[home][..], env].concat(), args, b"")
+        run(&ferrite_etcdctl(), &[&[home][..], env].concat(), args, b"")
     };
     // The endpoint that a command connects to.
     let target = |env: &[(&str, &str)], args: &[&str]| {
@@ -521,7 +539,7 @@ fn debug_logs_every_step_of_a_connection() {
         "get",
         "k",
     ];
-    let told = run(&ours(), &[], &args, b"");
+    let told = run(&ferrite_etcdctl(), &[], &args, b"");
     let variable = format!("ETCDCTL_ENDPOINTS=[{endpoint}]\n");
     assert!(told.stderr.contains(&variable), "{told:?}");
     for step in ["connecting", "resolved the host", "cannot connect"] {
@@ -548,7 +566,12 @@ fn common_endpoint_spellings_are_accepted() {
         format!("http://{address}?a=b"),
     ] {
         let args = ["--max-recv-bytes=-1", "put", "k", "v"];
-        let put = run(&ours(), &[("ETCDCTL_ENDPOINTS", &written)], &args, b"");
+        let put = run(
+            &ferrite_etcdctl(),
+            &[("ETCDCTL_ENDPOINTS", &written)],
+            &args,
+            b"",
+        );
         assert_eq!(put.stdout, "OK\n", "{written}: {put:?}");
     }
 }

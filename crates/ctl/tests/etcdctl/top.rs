@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use rustix::termios::{Winsize, tcsetwinsize};
 
-use crate::common::{Terminal, cluster_of, eventually, oracle, ours, run, servers};
+use crate::common::{Terminal, cluster_of, eventually, ferrite_etcdctl, oracle, run, servers};
 
 #[test]
 fn top_shows_every_member_of_a_cluster() {
@@ -16,7 +16,7 @@ fn top_shows_every_member_of_a_cluster() {
     let endpoints = endpoints.join(",");
     let top = |more: &[&str]| {
         let args = ["--endpoints", &endpoints, "top", "--interval=100ms"];
-        run(&ours(), &[], &[&args[..], more].concat(), b"")
+        run(&ferrite_etcdctl(), &[], &[&args[..], more].concat(), b"")
     };
     let text = top(&["--once"]);
     assert_eq!((text.code, &text.stderr[..]), (Some(0), ""), "{text:?}");
@@ -64,7 +64,7 @@ fn top_restores_the_terminal_on_exit() {
     let mut terminal = Terminal::open();
     let before = rustix::termios::tcgetattr(terminal.slave()).unwrap();
     for key in [b"q", b"\x03"] {
-        let mut child = Command::new(ours())
+        let mut child = Command::new(ferrite_etcdctl())
             .args([
                 "--endpoints",
                 &members[0].endpoint,
@@ -125,7 +125,7 @@ fn tables_fit_the_terminal() {
         ws_ypixel: 0,
     };
     tcsetwinsize(&terminal.master, size).unwrap();
-    let mut child = Command::new(ours())
+    let mut child = Command::new(ferrite_etcdctl())
         .args(status)
         .stdin(Stdio::null())
         .stdout(terminal.slave())
@@ -144,7 +144,7 @@ fn tables_fit_the_terminal() {
     let width = |line: &str| line.trim().replace('\u{fffd}', "").chars().count();
     assert!(screen.lines().all(|line| width(line) <= 80), "{screen}");
     // In a file, the table may have any width.
-    let table = run(&ours(), &[], &status, b"").stdout;
+    let table = run(&ferrite_etcdctl(), &[], &status, b"").stdout;
     assert_eq!(table.matches("ENDPOINT").count(), 1, "{table}");
     assert!(
         table.lines().any(|line| line.chars().count() > 80),
@@ -172,7 +172,7 @@ fn top_reports_unsupported_options() {
             "no member answers",
         ),
     ] {
-        let run = run(&ours(), &[], &[&["top"][..], args].concat(), b"");
+        let run = run(&ferrite_etcdctl(), &[], &[&["top"][..], args].concat(), b"");
         assert_eq!(
             (run.code, run.stderr),
             (Some(code), format!("Error: {error}\n")),

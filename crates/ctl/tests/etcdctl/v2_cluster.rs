@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use ferrite_testkit::{CertParams, Cluster, Pki};
 
-use crate::common::{Member, Run, cluster, eventually, oracle, ours, run};
+use crate::common::{Member, Run, cluster, eventually, ferrite_etcdctl, oracle, run};
 
 fn v2(endpoints: &str, args: &[&str]) -> Run {
     let mut all = vec!["--endpoints", endpoints];
     all.extend(args);
-    run(&ours(), &[("ETCDCTL_API", "2")], &all, b"")
+    run(&ferrite_etcdctl(), &[("ETCDCTL_API", "2")], &all, b"")
 }
 
 /// Checks the lines; returns the name of the leader.
@@ -236,7 +236,7 @@ async fn other_command_lines_run_as_version_3() {
         let line = format!("--endpoints {} {line}", cluster.member(0).endpoint());
         let words: Vec<&str> = line.split(' ').collect();
         let variables = [variables, &[("ETCDCTL_API", "2")]].concat();
-        let run = run(&ours(), &variables, &words, b"");
+        let run = run(&ferrite_etcdctl(), &variables, &words, b"");
         assert_eq!(run.code, Some(0), "{line}: {run:?}");
         assert!(!run.logs.contains("ETCDCTL_API"), "{line}: {run:?}");
         run.stdout + &run.stderr

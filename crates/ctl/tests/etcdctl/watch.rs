@@ -2,12 +2,14 @@
 
 use std::path::Path;
 
-use crate::common::{Run, Running, cluster, cluster_of, eventually, oracle, ours, run, servers};
+use crate::common::{
+    Run, Running, cluster, cluster_of, eventually, ferrite_etcdctl, oracle, run, servers,
+};
 
 /// Converts the output of etcdctl 3.5.1 to that of 3.7.
-fn in_3_7(mut theirs: Run, form: &str) -> Run {
+fn in_3_7(mut etcd: Run, form: &str) -> Run {
     if form == "json" {
-        theirs.stdout = theirs
+        etcd.stdout = etcd
             .stdout
             .replace(
                 "\"Created\":false}",
@@ -16,9 +18,9 @@ fn in_3_7(mut theirs: Run, form: &str) -> Run {
             .replace("\"Events\":[]", "\"Events\":null");
     }
     if form == "fields" {
-        theirs.stdout = theirs.stdout.replace("\"Revision\" : 0\n", "");
+        etcd.stdout = etcd.stdout.replace("\"Revision\" : 0\n", "");
     }
-    theirs
+    etcd
 }
 
 #[test]
@@ -38,19 +40,23 @@ fn both_print_the_same(dir: &Path, etcd: &Path) {
         run(program, env, &all, stdin.as_bytes())
     };
     let both = |env: &[(&str, &str)], args: &[&str], stdin: &str, form: &str| {
-        let theirs = in_3_7(with(&dir.join("etcdctl"), env, args, stdin), form);
-        let ours = with(&ours(), env, args, stdin);
+        let from_etcd = in_3_7(with(&dir.join("etcdctl"), env, args, stdin), form);
+        let ferrite = with(&ferrite_etcdctl(), env, args, stdin);
         assert_eq!(
-            (ours.code, &ours.stdout, &ours.stderr),
-            (theirs.code, &theirs.stdout, &theirs.stderr),
+            (ferrite.code, &ferrite.stdout, &ferrite.stderr),
+            (from_etcd.code, &from_etcd.stdout, &from_etcd.stderr),
             "{args:?} {stdin:?}"
         );
-        ours
+        ferrite
     };
     let put = |args: &[&str]| {
         let mut all = vec!["--endpoints", endpoint];
         all.extend(args);
-        assert_eq!(run(&ours(), &[], &all, b"").code, Some(0), "{args:?}");
+        assert_eq!(
+            run(&ferrite_etcdctl(), &[], &all, b"").code,
+            Some(0),
+            "{args:?}"
+        );
     };
     put(&["put", "a", "old"]);
     put(&["put", "a", "1"]);
@@ -119,7 +125,10 @@ fn both_print_the_same(dir: &Path, etcd: &Path) {
         both(&[], &["-i"], stdin, "");
     }
     // etcd's program ends with its input, so here the input stays open.
-    let mut lines = Running::start(&ours(), &["--endpoints", endpoint, "watch", "-i"]);
+    let mut lines = Running::start(
+        &ferrite_etcdctl(),
+        &["--endpoints", endpoint, "watch", "-i"],
+    );
     lines.write("watch \"a\" --rev 4 -- sh -c 'echo $ETCD_WATCH_REVISION; exit 3'");
     let shown: Vec<String> = (0..8).map(|_| lines.line()).collect();
     assert_eq!(shown, ["PUT", "a", "\u{e9}\"", "", "DELETE", "a", "", "6"]);
@@ -150,11 +159,11 @@ fn a_watch_survives_a_restart(etcd: &Path) {
     let endpoint = members[0].endpoint.clone();
     let put = |value: &str| {
         let args = ["--endpoints", &endpoint, "put", "k", value];
-        run(&ours(), &[], &args, b"").code == Some(0)
+        run(&ferrite_etcdctl(), &[], &args, b"").code == Some(0)
     };
     assert!(put("before"));
     let args = ["--endpoints", &endpoint, "watch", "-i"];
-    let mut watch = Running::start(&ours(), &args);
+    let mut watch = Running::start(&ferrite_etcdctl(), &args);
     watch.write("watch k");
     watch.write("watch other");
     watch.write("progress");
@@ -173,7 +182,7 @@ fn a_watch_survives_a_restart(etcd: &Path) {
     eventually("a write after the restart", || put("two"));
     // A put that was answered after its timeout may have been applied more than once.
     let args = ["--endpoints", &endpoint, "get", "k", "-w", "fields"];
-    let shown = run(&ours(), &[], &args, b"").stdout;
+    let shown = run(&ferrite_etcdctl(), &[], &args, b"").stdout;
     let version = shown.lines().find_map(|l| l.strip_prefix("\"Version\" : "));
     let version: usize = version.unwrap().parse().unwrap();
     for _ in 2..version {
@@ -190,13 +199,13 @@ fn a_member_without_a_leader_ends_the_watch() {
     let (_data, mut members) = cluster(&dir, 3);
     let endpoint = members[0].endpoint.clone();
     let args = ["--endpoints", &endpoint, "watch", "-i"];
-    let mut watch = Running::start(&ours(), &args);
+    let mut watch = Running::start(&ferrite_etcdctl(), &args);
     watch.write("watch k");
     watch.write("progress");
     assert!(watch.line().starts_with("progress notify: "));
     drop(watch);
     let args = ["--endpoints", &endpoint, "watch", "k"];
-    let pair = [dir.join("etcdctl"), ours()].map(|program| {
+    let pair = [dir.join("etcdctl"), ferrite_etcdctl()].map(|program| {
         let args = args.map(str::to_owned);
         std::thread::spawn(move || {
             let args: Vec<&str> = args.iter().map(String::as_str).collect();
@@ -205,13 +214,13 @@ fn a_member_without_a_leader_ends_the_watch() {
     });
     members[1].kill();
     members[2].kill();
-    let [theirs, ours] = pair.map(|thread| thread.join().unwrap());
+    let [etcd, ferrite] = pair.map(|thread| thread.join().unwrap());
     assert_eq!(
-        (ours.code, &ours.stdout, &ours.stderr),
-        (theirs.code, &theirs.stdout, &theirs.stderr)
+        (ferrite.code, &ferrite.stdout, &ferrite.stderr),
+        (etcd.code, &etcd.stdout, &etcd.stderr)
     );
     assert_eq!(
-        ours.stderr,
+        ferrite.stderr,
         "watch was canceled (etcdserver: no leader)\nError: watch is canceled by the server\n"
     );
 }

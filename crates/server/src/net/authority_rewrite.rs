@@ -58,7 +58,7 @@ struct Block {
     stream: [u8; 4],
     ends_stream: bool,
     encoded: Vec<u8>,
-    /// The original frames, passed on if nothing has to be rewritten.
+    /// The received frames, passed on if nothing has to be rewritten.
     frames: Vec<u8>,
     /// Total size of its frames. The limit also stops endless CONTINUATION frames that carry almost nothing.
     taken: usize,

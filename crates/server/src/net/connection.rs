@@ -387,9 +387,9 @@ mod tests {
     #[tokio::test]
     async fn a_silent_connection_is_closed_in_time() {
         for said in [&b""[..], b"GET /hea", b"PRI * HT"] {
-            let (ours, theirs) = UnixStream::pair().expect("a pair");
-            let mut theirs = theirs;
-            tokio::io::AsyncWriteExt::write_all(&mut theirs, said)
+            let (local, remote) = UnixStream::pair().expect("a pair");
+            let mut remote = remote;
+            tokio::io::AsyncWriteExt::write_all(&mut remote, said)
                 .await
                 .expect("sent");
             let security = TransportSecurity {
@@ -398,7 +398,7 @@ mod tests {
             };
             let limit = Duration::from_millis(50);
             let established = establish(
-                Socket::Unix(ours),
+                Socket::Unix(local),
                 &security,
                 Traffic::GrpcAndHttp,
                 "@",
@@ -407,7 +407,7 @@ mod tests {
             .await;
             assert!(established.is_none());
             let mut rest = Vec::new();
-            assert_eq!(theirs.read_to_end(&mut rest).await.ok(), Some(0));
+            assert_eq!(remote.read_to_end(&mut rest).await.ok(), Some(0));
         }
     }
 }

@@ -496,10 +496,10 @@ mod tests {
         KeepaliveStream<tokio::io::DuplexStream>,
         tokio::io::DuplexStream,
     ) {
-        let (ours, client) = tokio::io::duplex(bytes);
+        let (local, client) = tokio::io::duplex(bytes);
         let activity = Arc::new(Activity::new(Instant::now()));
         let min = Some(Duration::from_secs(5));
-        (KeepaliveStream::new(ours, min, &activity), client)
+        (KeepaliveStream::new(local, min, &activity), client)
     }
 
     #[tokio::test]

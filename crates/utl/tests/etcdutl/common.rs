@@ -81,7 +81,7 @@ pub fn oracle() -> Option<PathBuf> {
 }
 
 /// Returns the path of Ferrite's server. If it has not been built, prints that the test is skipped and returns `None`.
-pub fn our_etcd() -> Option<PathBuf> {
+pub fn ferrite_server() -> Option<PathBuf> {
     let test = std::env::current_exe().expect("a test knows its path");
     let path = test
         .ancestors()

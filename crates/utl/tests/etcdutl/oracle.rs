@@ -9,7 +9,7 @@ use ferrite_wal::{Wal, snap};
 use prost::Message;
 
 use crate::common::{
-    Contents, Server, free_port, number_after, oracle, our_etcd, pairs, run, s, utl,
+    Contents, Server, ferrite_server, free_port, number_after, oracle, pairs, run, s, utl,
 };
 
 /// A snapshot from etcd 3.5.1, and the data of its server at that time.
@@ -150,7 +150,7 @@ fn peer() -> String {
     format!("http://127.0.0.1:{}", free_port())
 }
 
-fn ours() -> &'static Path {
+fn ferrite_etcdutl() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_etcdutl"))
 }
 
@@ -159,17 +159,17 @@ fn status_and_hashkv_equal_etcds() {
     let Some(saved) = Saved::make() else { return };
     let etcdutl = saved.oracle.join("etcdutl");
     for file in [saved.snapshot.clone(), saved.data.join("member/snap/db")] {
-        let theirs = run(&etcdutl, &["snapshot", "status", s(&file), "-w", "json"]).ok();
-        let ours = utl(&["snapshot", "status", s(&file), "-w", "json"]).ok();
+        let etcd = run(&etcdutl, &["snapshot", "status", s(&file), "-w", "json"]).ok();
+        let ferrite = utl(&["snapshot", "status", s(&file), "-w", "json"]).ok();
         // Since 3.6, `totalKey` has another meaning, and `version` is new.
         for field in ["\"hash\":", "\"revision\":", "\"totalSize\":"] {
             assert_eq!(
-                number_after(&ours, field),
-                number_after(&theirs, field),
+                number_after(&ferrite, field),
+                number_after(&etcd, field),
                 "{field}"
             );
         }
-        assert_eq!(number_after(&ours, "\"totalKey\":"), "31");
+        assert_eq!(number_after(&ferrite, "\"totalKey\":"), "31");
     }
     // etcdutl 3.5.1 has no `hashkv`, but its server has.
     let hash = utl(&["hashkv", s(&saved.snapshot), "-w", "json"]).ok();
@@ -194,9 +194,9 @@ fn restored_directories_equal_those_of_etcds_etcdutl() {
         "--initial-advertise-peer-urls",
         "http://127.0.0.2:2390,http://127.0.0.2:2380",
     ];
-    let [theirs, ours] = [
-        ("theirs", saved.oracle.join("etcdutl")),
-        ("ours", ours().into()),
+    let [etcd, ferrite] = [
+        ("etcd", saved.oracle.join("etcdutl")),
+        ("ferrite", ferrite_etcdutl().into()),
     ]
     .map(|(name, tool)| {
         let data = saved.path(name);
@@ -223,7 +223,7 @@ fn restored_directories_equal_those_of_etcds_etcdutl() {
             Wal::valid_snapshots(&member.join("wal")).expect("records"),
         )
     };
-    assert_eq!(log(&ours), log(&theirs));
+    assert_eq!(log(&ferrite), log(&etcd));
     let snapshot = |member: &Path| {
         let dir = member.join("snap");
         let names = snap::names(&dir).expect("names");
@@ -234,14 +234,14 @@ fn restored_directories_equal_those_of_etcds_etcdutl() {
             String::from_utf8_lossy(&loaded.data).into_owned(),
         )
     };
-    let (ours_snap, theirs_snap) = (snapshot(&ours), snapshot(&theirs));
+    let (ferrite_snap, etcd_snap) = (snapshot(&ferrite), snapshot(&etcd));
     assert_eq!(
-        (&ours_snap.0, &ours_snap.1),
-        (&theirs_snap.0, &theirs_snap.1)
+        (&ferrite_snap.0, &ferrite_snap.1),
+        (&etcd_snap.0, &etcd_snap.1)
     );
     assert_eq!(
-        ferrite_membership::v2store::decode(ours_snap.2.as_bytes()).expect("ours"),
-        ferrite_membership::v2store::decode(theirs_snap.2.as_bytes()).expect("theirs"),
+        ferrite_membership::v2store::decode(ferrite_snap.2.as_bytes()).expect("ferrite"),
+        ferrite_membership::v2store::decode(etcd_snap.2.as_bytes()).expect("etcd"),
     );
     let rows = |member: &Path| {
         let mut all = pairs(&member.join("snap/db"));
@@ -249,14 +249,14 @@ fn restored_directories_equal_those_of_etcds_etcdutl() {
         all.retain(|(bucket, key, _)| bucket != "meta" || key != b"confState");
         all
     };
-    assert_eq!(rows(&ours), rows(&theirs));
+    assert_eq!(rows(&ferrite), rows(&etcd));
 }
 
 #[test]
 fn etcd_starts_on_a_restored_directory() {
     let Some(saved) = Saved::make() else { return };
     let peer = peer();
-    let data = saved.restore(ours(), &saved.snapshot, "restored", &peer, &[]);
+    let data = saved.restore(ferrite_etcdutl(), &saved.snapshot, "restored", &peer, &[]);
     saved.serves(&saved.oracle.join("etcd"), &data, &peer);
     // Defragment and start again. The key that was written before must still exist.
     utl(&["defrag", "--data-dir", s(&data)]).ok();
@@ -269,7 +269,7 @@ fn a_bumped_revision_is_compacted_in_etcd() {
     let Some(saved) = Saved::make() else { return };
     let peer = peer();
     let bump = ["--bump-revision", "100000", "--mark-compacted"];
-    let data = saved.restore(ours(), &saved.snapshot, "bumped", &peer, &bump);
+    let data = saved.restore(ferrite_etcdutl(), &saved.snapshot, "bumped", &peer, &bump);
     let server = Server::start(&saved.oracle.join("etcd"), &saved.oracle, &data, &peer);
     let header = server.ctl(&["get", "leased", "-w", "json"]);
     let expected = saved.revision.parse::<i64>().expect("a number") + 100_000;
@@ -280,13 +280,13 @@ fn a_bumped_revision_is_compacted_in_etcd() {
 #[test]
 fn ferrite_starts_on_a_restored_directory() {
     let Some(saved) = Saved::make() else { return };
-    let Some(etcd) = our_etcd() else { return };
+    let Some(etcd) = ferrite_server() else { return };
     let peer = peer();
-    let data = saved.restore(ours(), &saved.snapshot, "restored", &peer, &[]);
+    let data = saved.restore(ferrite_etcdutl(), &saved.snapshot, "restored", &peer, &[]);
     saved.serves(&etcd, &data, &peer);
     let peer = self::peer();
     let bump = ["--bump-revision", "1000", "--mark-compacted"];
-    let data = saved.restore(ours(), &saved.snapshot, "bumped", &peer, &bump);
+    let data = saved.restore(ferrite_etcdutl(), &saved.snapshot, "bumped", &peer, &bump);
     let server = Server::start(&etcd, &saved.oracle, &data, &peer);
     saved.same(&server);
     assert!(!server.log().contains("panicked"), "{}", server.log());
@@ -295,23 +295,23 @@ fn ferrite_starts_on_a_restored_directory() {
 #[test]
 fn etcds_etcdutl_restores_a_ferrite_database() {
     let Some(oracle) = oracle() else { return };
-    let Some(etcd) = our_etcd() else { return };
+    let Some(etcd) = ferrite_server() else { return };
     let saved = Saved::by(&etcd, oracle);
     let etcdutl = saved.oracle.join("etcdutl");
     // Both tools must accept a snapshot from Ferrite's server, including its hash.
     let peer_a = peer();
     let data = saved.restore(&etcdutl, &saved.snapshot, "streamed", &peer_a, &[]);
     drop(Server::start(&etcd, &saved.oracle, &data, &peer_a));
-    let theirs = run(
+    let from_etcd = run(
         &etcdutl,
         &["snapshot", "status", s(&saved.snapshot), "-w", "json"],
     )
     .ok();
-    let ours = utl(&["snapshot", "status", s(&saved.snapshot), "-w", "json"]).ok();
+    let ferrite = utl(&["snapshot", "status", s(&saved.snapshot), "-w", "json"]).ok();
     for field in ["\"hash\":", "\"revision\":", "\"totalSize\":"] {
         assert_eq!(
-            number_after(&ours, field),
-            number_after(&theirs, field),
+            number_after(&ferrite, field),
+            number_after(&from_etcd, field),
             "{field}"
         );
     }

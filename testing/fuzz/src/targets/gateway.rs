@@ -33,10 +33,13 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| routes().collect());
 /// A message that is converted to JSON and back must give the same JSON again.
 fn comes_back(bytes: &[u8], message: &Message) {
     let Ok(text) = to_json(bytes, message, JsonTarget::Body) else {
-        panic!("a message of ours has no JSON: {bytes:?}");
+        panic!("a decoded message has no JSON: {bytes:?}");
     };
     let Ok(again) = to_message(&text, message) else {
-        panic!("our JSON is not read: {}", String::from_utf8_lossy(&text));
+        panic!(
+            "the gateway's own JSON does not parse: {}",
+            String::from_utf8_lossy(&text)
+        );
     };
     let second = to_json(&again, message, JsonTarget::Body);
     assert!(second.is_ok_and(|second| second == text), "{bytes:?}");

@@ -165,11 +165,11 @@ fn msgapp(bytes: &[u8]) {
     // stream.
     let (mut encoder, mut decoder) = (MsgAppEncoder::default(), MsgAppDecoder::new(1, 2));
     for message in all {
-        let ours = message.msg_type == MessageType::MsgApp as i32
+        let fits_stream = message.msg_type == MessageType::MsgApp as i32
             && (message.from, message.to) == (2, 1)
             && message.term != 0
             && follow(&message);
-        if !ours {
+        if !fits_stream {
             continue;
         }
         let mut out = BytesMut::new();

@@ -4,14 +4,14 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
-use ferrite_testkit::{Outcome, WAIT_TIMEOUT, our_program, run};
+use ferrite_testkit::{Outcome, WAIT_TIMEOUT, ferrite_program, run};
 
 use crate::bucket::Server;
 use crate::tool::{Backup, one_member, put};
 
 /// Runs `etcdutl backup` through a command that restricts it.
 fn restricted(wrapper: &[&str], arguments: &[&str]) -> Outcome {
-    let program = our_program("etcdutl");
+    let program = ferrite_program("etcdutl");
     let command = [program.to_str().expect("UTF-8"), "backup"];
     let all = [wrapper, &command, arguments].concat();
     let outcome = run(Path::new("/usr/bin/env"), &all, WAIT_TIMEOUT);
@@ -61,7 +61,7 @@ async fn a_restore_needs_only_the_data_directory() {
         0o600
     );
     let arguments = ["snapshot", "status", database.to_str().expect("UTF-8")];
-    let status = run(&our_program("etcdutl"), &arguments, WAIT_TIMEOUT);
+    let status = run(&ferrite_program("etcdutl"), &arguments, WAIT_TIMEOUT);
     assert_eq!(status.code(), Some(0), "{status:?}");
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ferrite_backup::Moment;
 use ferrite_testkit::{
-    CertParams, Cluster, Pki, Ports, TestProcess, WAIT_TIMEOUT, eventually, our_program, run,
+    CertParams, Cluster, Pki, Ports, TestProcess, WAIT_TIMEOUT, eventually, ferrite_program, run,
 };
 use serde_json::{Value, json};
 
@@ -313,7 +313,10 @@ async fn the_manual_brings_a_deleted_namespace_back() {
             .replace("/etc/kubernetes", plane.dir.to_str().expect("UTF-8"))
             .replace("/var/lib/etcd-backup-run", &backup.place)
             .replace("2026-12-21 09:37 UTC", &moment)
-            .replace("etcdutl", our_program("etcdutl").to_str().expect("UTF-8"));
+            .replace(
+                "etcdutl",
+                ferrite_program("etcdutl").to_str().expect("UTF-8"),
+            );
         let endpoints = format!("ETCDCTL_ENDPOINTS={}", backup.endpoints);
         let outcome = run(
             Path::new("/usr/bin/env"),

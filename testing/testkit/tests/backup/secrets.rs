@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use ferrite_testkit::{TestProcess, WAIT_TIMEOUT, eventually, our_program, run};
+use ferrite_testkit::{TestProcess, WAIT_TIMEOUT, eventually, ferrite_program, run};
 use http::Method;
 
 use crate::bucket::Server;
@@ -31,7 +31,7 @@ fn a_secret_in_the_wrong_argument_is_not_printed() {
         (&["list", "ftp://user:GFPYYSJZ@127.0.0.1/etcd"], "s3://"),
     ] {
         let arguments = [&["backup"], arguments].concat();
-        let outcome = run(&our_program("etcdutl"), &arguments, WAIT_TIMEOUT);
+        let outcome = run(&ferrite_program("etcdutl"), &arguments, WAIT_TIMEOUT);
         assert!(outcome.stderr.contains(advice), "{outcome:?}");
         assert!(!outcome.text().contains("GFPYYSJZ"), "{outcome:?}");
     }
@@ -122,8 +122,14 @@ async fn an_interrupted_command_leaves_no_database() {
             value,
         ];
         let log = cluster.scratch().join(format!("{command}.log"));
-        let process =
-            TestProcess::start(&our_program("etcdutl"), &arguments, &variables, &log, "").await;
+        let process = TestProcess::start(
+            &ferrite_program("etcdutl"),
+            &arguments,
+            &variables,
+            &log,
+            "",
+        )
+        .await;
         eventually("the changes are requested", WAIT_TIMEOUT, async || {
             (stalled.load(Ordering::SeqCst) > before).then_some(())
         })

@@ -5,7 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ferrite_testkit::tls::{ServerTls, TlsInfo};
-use ferrite_testkit::{CertParams, Cluster, Outcome, Pki, Ports, WAIT_TIMEOUT, our_program, run};
+use ferrite_testkit::{
+    CertParams, Cluster, Outcome, Pki, Ports, WAIT_TIMEOUT, ferrite_program, run,
+};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::bucket::{ACCESS, SECRET, Server};
@@ -60,7 +62,7 @@ impl Bucket {
                 .chain(variables)
                 .map(|(name, value)| format!("{name}={value}")),
         );
-        all.push(our_program("etcdutl").display().to_string());
+        all.push(ferrite_program("etcdutl").display().to_string());
         all.extend(["backup", "list", place].map(str::to_owned));
         run(Path::new("/usr/bin/env"), &all, 2 * WAIT_TIMEOUT)
     }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use ferrite_testkit::{
-    Client, Cluster, Outcome, TestProcess, WAIT_TIMEOUT, eventually, our_program, pb, run,
+    Client, Cluster, Outcome, TestProcess, WAIT_TIMEOUT, eventually, ferrite_program, pb, run,
 };
 use serde_json::Value;
 
@@ -69,7 +69,14 @@ impl Backup {
             .iter()
             .map(|(name, value)| (name.as_str(), value.as_str()))
             .collect();
-        TestProcess::start(&our_program("etcdutl"), &arguments, &variables, &log, ready).await
+        TestProcess::start(
+            &ferrite_program("etcdutl"),
+            &arguments,
+            &variables,
+            &log,
+            ready,
+        )
+        .await
     }
 
     /// Starts `backup run` and waits for its first full snapshot.
@@ -84,7 +91,7 @@ impl Backup {
         let mut all: Vec<String> = variables
             .map(|(name, value)| format!("{name}={value}"))
             .collect();
-        all.push(our_program("etcdutl").display().to_string());
+        all.push(ferrite_program("etcdutl").display().to_string());
         all.extend(["backup", command, &self.place].map(str::to_owned));
         all.extend(arguments.iter().map(|one| (*one).to_owned()));
         run(Path::new("/usr/bin/env"), &all, WAIT_TIMEOUT)

@@ -5,7 +5,7 @@ use std::path::Path;
 use ferrite_backup::scope::{Scope, Selector};
 use ferrite_backup::undo;
 use ferrite_client::{Client, Config};
-use ferrite_testkit::{Cluster, Outcome, WAIT_TIMEOUT, eventually, our_program, pb, run};
+use ferrite_testkit::{Cluster, Outcome, WAIT_TIMEOUT, eventually, ferrite_program, pb, run};
 
 use crate::tool::{Backup, compact, delete, get, one_member, put};
 
@@ -127,7 +127,7 @@ async fn the_confirmation_names_the_time_and_its_zone() {
     // `script` gives the command a terminal.
     let command = format!(
         "'{}' backup undo '{}' --prefix k --at '{typed}' --endpoints {} --check-after 0s",
-        our_program("etcdutl").display(),
+        ferrite_program("etcdutl").display(),
         backup.place,
         backup.endpoints
     );

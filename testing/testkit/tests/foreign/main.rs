@@ -166,17 +166,18 @@ fn client(name: &str) -> Option<PathBuf> {
 async fn passes_on_both(script: &Script) {
     let Some(tools) = oracle() else { return };
     let etcdutl = tools.join("etcdutl");
-    let theirs = exercise(script, ServerKind::Etcd, script.areas, &etcdutl);
-    let ours = exercise(script, ServerKind::Ferrite, script.areas, &etcdutl);
-    let (theirs, ours) = tokio::join!(theirs, ours);
-    if let Err(why) = theirs {
-        let ours = ours.map_or_else(|why| format!("fails, too: {why}"), |()| "passes".to_owned());
+    let etcd = exercise(script, ServerKind::Etcd, script.areas, &etcdutl);
+    let ferrite = exercise(script, ServerKind::Ferrite, script.areas, &etcdutl);
+    let (etcd, ferrite) = tokio::join!(etcd, ferrite);
+    if let Err(why) = etcd {
+        let ferrite =
+            ferrite.map_or_else(|why| format!("fails, too: {why}"), |()| "passes".to_owned());
         panic!(
-            "the script proves nothing: against the original it fails: {why}\nagainst ours it {ours}"
+            "the script proves nothing: against etcd it fails: {why}\nagainst Ferrite it {ferrite}"
         );
     }
-    if let Err(why) = ours {
-        panic!("passes against the original, fails against OURS: {why}");
+    if let Err(why) = ferrite {
+        panic!("passes against etcd, fails against Ferrite: {why}");
     }
 }
 

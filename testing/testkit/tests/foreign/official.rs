@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ferrite_testkit::{CertParams, Pki, Ports, TestProcess, oracle, our_program, run};
+use ferrite_testkit::{CertParams, Pki, Ports, TestProcess, ferrite_program, oracle, run};
 use tempfile::TempDir;
 
 use super::client;
@@ -56,7 +56,7 @@ async fn passes(name: &str, transport: Transport, proxied: bool) {
     {
         panic!("the program proves nothing, it fails against etcd:\n{why}");
     }
-    if let Err(why) = exercise(&program, &our_program("etcd"), transport, proxied).await {
+    if let Err(why) = exercise(&program, &ferrite_program("etcd"), transport, proxied).await {
         panic!("passes against etcd, fails against Ferrite:\n{why}");
     }
 }
@@ -82,7 +82,7 @@ async fn exercise(
         None
     };
     arguments.push(format!("-endpoints={endpoint}"));
-    if program.ends_with("go-client") && server == our_program("etcd") {
+    if program.ends_with("go-client") && server == ferrite_program("etcd") {
         arguments.push("-ferrite".to_owned());
     }
     if transport == Transport::Tls {

@@ -190,16 +190,20 @@ impl Desk {
             .expect("a folder");
         let machines = dir.path().join("machines");
         let bin = dir.path().join("bin");
-        let theirs = machines.join("bin");
-        for folder in [&bin, &theirs, &dir.path().join("desk")] {
+        let machine_bin = machines.join("bin");
+        for folder in [&bin, &machine_bin, &dir.path().join("desk")] {
             std::fs::create_dir_all(folder).expect("a folder");
         }
         for (folder, name, text) in [
             (&bin, "ssh", include_str!("machines/ssh")),
             (&bin, "scp", include_str!("machines/scp")),
-            (&theirs, "systemctl", include_str!("machines/systemctl")),
-            (&theirs, "apt-get", include_str!("machines/apt-get")),
-            (&theirs, "chown", include_str!("machines/nothing")),
+            (
+                &machine_bin,
+                "systemctl",
+                include_str!("machines/systemctl"),
+            ),
+            (&machine_bin, "apt-get", include_str!("machines/apt-get")),
+            (&machine_bin, "chown", include_str!("machines/nothing")),
         ] {
             let path = folder.join(name);
             std::fs::write(&path, text).expect("a script");

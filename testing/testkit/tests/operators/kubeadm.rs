@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use ferrite_testkit::{CertParams, Pki, Ports, our_program, run};
+use ferrite_testkit::{CertParams, Pki, Ports, ferrite_program, run};
 
 use crate::kubernetes::{LIMIT, Pod, documents, get, host, list, text, wait};
 
@@ -47,7 +47,7 @@ fn starts(name: &str, warned: &[&str]) {
     };
     assert_eq!(text(program), "etcd");
     let log = dir.path().join("log");
-    let child = Command::new(our_program("etcd"))
+    let child = Command::new(ferrite_program("etcd"))
         .args(
             arguments
                 .iter()
@@ -76,7 +76,7 @@ fn starts(name: &str, warned: &[&str]) {
         assert!(line.contains(successor), "{line}");
     }
     let outcome = run(
-        Path::new(&our_program("etcdctl")),
+        Path::new(&ferrite_program("etcdctl")),
         &[
             &format!("--endpoints=https://{}:{clients}", hosts[1]),
             &format!("--cacert={}", pki.ca()),

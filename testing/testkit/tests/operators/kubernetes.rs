@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{CertParams, Pki, Ports, our_program, run};
+use ferrite_testkit::{CertParams, Pki, Ports, ferrite_program, run};
 use saphyr_parser::{Event, Parser, StrInput};
 use serde_json::{Map, Value};
 
@@ -250,13 +250,16 @@ fn the_backup_manifest_matches_the_members_manifest() {
         &object(&all, "CronJob", "etcd-backup")["spec"]["jobTemplate"]["spec"]["template"]["spec"];
     let members = read("etcd-tls.yaml");
     let member = &object(&members, "StatefulSet", "etcd")["spec"]["template"]["spec"];
-    let (ours, theirs) = (
+    let (backup_container, member_container) = (
         &list(&pod["containers"])[0],
         &list(&member["containers"])[0],
     );
-    assert_eq!(ours["image"], theirs["image"]);
+    assert_eq!(backup_container["image"], member_container["image"]);
     assert_eq!(pod["securityContext"], member["securityContext"]);
-    assert_eq!(ours["securityContext"], theirs["securityContext"]);
+    assert_eq!(
+        backup_container["securityContext"],
+        member_container["securityContext"]
+    );
     let [backups, pki] = list(&pod["volumes"]) else {
         panic!("{}", pod["volumes"]);
     };
@@ -267,15 +270,18 @@ fn the_backup_manifest_matches_the_members_manifest() {
     );
     assert_eq!(pki["secret"], member["volumes"][0]["secret"]);
     // The variables of etcdctl must point to files in the secret.
-    for one in list(&ours["env"]) {
+    for one in list(&backup_container["env"]) {
         let value = text(&one["value"]);
         if one["name"] == "ETCDCTL_ENDPOINTS" {
             assert_eq!(value, "https://etcd:2379");
         } else {
-            assert!(list(&theirs["env"]).contains(one), "{one}");
+            assert!(list(&member_container["env"]).contains(one), "{one}");
         }
     }
-    assert!(list(&ours["volumeMounts"]).contains(&list(&theirs["volumeMounts"])[1]));
+    assert!(
+        list(&backup_container["volumeMounts"])
+            .contains(&list(&member_container["volumeMounts"])[1])
+    );
 }
 
 /// With a read-only root and a backup in a bucket, the commands have no other directory for temporary files.
@@ -375,7 +381,7 @@ fn makes_a_cluster(name: &str, scheme: &str) {
     let start_as = |pod: usize, state: &str| {
         std::fs::create_dir_all(dir.path().join(pod.to_string())).expect("a folder");
         let log = std::fs::File::create(dir.path().join(format!("{pod}.log"))).expect("a file");
-        let mut command = Command::new(our_program("etcd"));
+        let mut command = Command::new(ferrite_program("etcd"));
         for argument in list(&container["args"]) {
             let argument = text(argument).replace("cluster-state=new", state);
             command.arg(here(&argument, pod));
@@ -413,7 +419,7 @@ fn makes_a_cluster(name: &str, scheme: &str) {
             all.extend([cacert.as_str(), cert.as_str(), key.as_str()]);
         }
         all.extend(words);
-        run(Path::new(&our_program("etcdctl")), &all, LIMIT)
+        run(Path::new(&ferrite_program("etcdctl")), &all, LIMIT)
     };
     let etcdctl = |words: &[&str], pod: usize| {
         let outcome = attempt(words, pod);

@@ -11,6 +11,6 @@ use std::path::PathBuf;
 
 /// The directory of the Ferrite programs.
 fn programs() -> PathBuf {
-    let etcd = ferrite_testkit::our_program("etcd");
+    let etcd = ferrite_testkit::ferrite_program("etcd");
     etcd.parent().expect("it lies in a folder").to_owned()
 }

@@ -195,11 +195,11 @@ fn units_are_good(data: &Path) {
     let ended = verify.arg("verify").args(&files).output().expect("it runs");
     let complaints = String::from_utf8_lossy(&ended.stderr);
     // Complaints about other units of this machine do not matter.
-    let ours: Vec<&str> = complaints
+    let relevant: Vec<&str> = complaints
         .lines()
         .filter(|line| line.contains("etcd"))
         .collect();
-    assert!(ours.is_empty(), "{ours:#?}");
+    assert!(relevant.is_empty(), "{relevant:#?}");
 }
 
 #[test]

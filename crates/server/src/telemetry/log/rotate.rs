@@ -288,7 +288,7 @@ fn prune_backups(path: &Path, settings: &Rotation, now: SystemTime) -> io::Resul
     Ok(())
 }
 
-/// Compresses a file. Deletes the original only when the compressed file is complete.
+/// Compresses a file. Deletes the source only when the compressed file is complete.
 fn compress(path: &Path) -> io::Result<()> {
     let mut target = path.as_os_str().to_owned();
     target.push(".gz");

@@ -151,8 +151,8 @@ mod tests {
     #[test]
     fn client_text_cannot_inject_terminal_colours() {
         let line = entry("key \u{1b}[2J", r#""a":"\u001b[2J\u009b""#).format(true);
-        let ours = line.matches('\u{1b}').count();
-        assert_eq!(ours, 6, "{line:?}");
+        let escapes = line.matches('\u{1b}').count();
+        assert_eq!(escapes, 6, "{line:?}");
         assert!(line.contains("key \\u{1b}[2J"), "{line:?}");
         assert!(!line.contains('\u{9b}'), "{line:?}");
     }

@@ -168,12 +168,12 @@ async fn json_responses_match_etcds() {
         let endpoint = cluster.member(0).endpoint();
         transcripts.push(steps::taken(endpoint).await);
     }
-    let ours = transcripts.remove(0);
-    for theirs in transcripts {
-        assert_eq!(ours.len(), theirs.len());
-        let pairs = ours.iter().zip(&theirs);
-        let differ: Vec<_> = pairs.filter(|(ours, theirs)| ours != theirs).collect();
-        assert!(differ.is_empty(), "ours, and theirs: {differ:#?}");
+    let ferrite = transcripts.remove(0);
+    for etcd in transcripts {
+        assert_eq!(ferrite.len(), etcd.len());
+        let pairs = ferrite.iter().zip(&etcd);
+        let differ: Vec<_> = pairs.filter(|(ferrite, etcd)| ferrite != etcd).collect();
+        assert!(differ.is_empty(), "Ferrite, and etcd: {differ:#?}");
     }
 }
 
@@ -426,15 +426,15 @@ async fn gateway_calls_respect_the_request_limits() {
         }
         transcripts.push(answers);
     }
-    let ours = transcripts.remove(0);
-    assert_eq!(ours[0].0, "HTTP/1.1 200 OK");
+    let ferrite = transcripts.remove(0);
+    assert_eq!(ferrite[0].0, "HTTP/1.1 200 OK");
     assert_eq!(
-        ours[1].1,
+        ferrite[1].1,
         r#"{"code":3,"message":"etcdserver: request is too large"}"#
     );
-    assert_eq!(ours[2].0, "HTTP/1.1 429 Too Many Requests");
-    for theirs in transcripts {
-        assert_eq!(ours, theirs);
+    assert_eq!(ferrite[2].0, "HTTP/1.1 429 Too Many Requests");
+    for etcd in transcripts {
+        assert_eq!(ferrite, etcd);
     }
 
     // An endless body is read only up to a limit.

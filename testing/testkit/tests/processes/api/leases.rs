@@ -583,8 +583,9 @@ async fn lease_commands_match_etcds_etcdctl() {
             .collect();
         run(program, &all, WAIT_TIMEOUT)
     };
-    let ours = |arguments: &[&str]| of(&ferrite_testkit::our_program("etcdctl"), arguments);
-    let granted = ours(&["lease", "grant", "600"]).stdout;
+    let ferrite_ctl =
+        |arguments: &[&str]| of(&ferrite_testkit::ferrite_program("etcdctl"), arguments);
+    let granted = ferrite_ctl(&["lease", "grant", "600"]).stdout;
     let id = granted
         .split(' ')
         .nth(1)
@@ -595,11 +596,14 @@ async fn lease_commands_match_etcds_etcdctl() {
         (16, format!("lease {id} granted with TTL(600s)\n"))
     );
     for key in ["a", "b"] {
-        assert_eq!(ours(&["put", key, "v", "--lease", &id]).stdout, "OK\n");
+        assert_eq!(
+            ferrite_ctl(&["put", key, "v", "--lease", &id]).stdout,
+            "OK\n"
+        );
     }
-    let shown = ours(&["lease", "timetolive", &id, "--keys"]).stdout;
+    let shown = ferrite_ctl(&["lease", "timetolive", &id, "--keys"]).stdout;
     assert!(shown.ends_with("s), attached keys([a b])\n"), "{shown}");
-    let once = ours(&["lease", "keep-alive", "--once", &id]).stdout;
+    let once = ferrite_ctl(&["lease", "keep-alive", "--once", &id]).stdout;
     assert_eq!(once, format!("lease {id} keepalived with TTL(600)\n"));
 
     if let Some(dir) = oracle() {
@@ -626,7 +630,7 @@ async fn lease_commands_match_etcds_etcdctl() {
             &["lease", "revoke", "7b"],
             &["lease", "timetolive"],
         ] {
-            let (mine, theirs) = (ours(arguments), of(&dir.join("etcdctl"), arguments));
+            let (ferrite, etcd) = (ferrite_ctl(arguments), of(&dir.join("etcdctl"), arguments));
             let plain = |text: &str| -> String {
                 // etcd's client also writes log lines to standard error.
                 text.lines()
@@ -635,19 +639,23 @@ async fn lease_commands_match_etcds_etcdctl() {
                     .collect()
             };
             assert_eq!(
-                (mine.code(), mine.stdout.as_str(), plain(&mine.stderr)),
-                (theirs.code(), theirs.stdout.as_str(), plain(&theirs.stderr)),
+                (
+                    ferrite.code(),
+                    ferrite.stdout.as_str(),
+                    plain(&ferrite.stderr)
+                ),
+                (etcd.code(), etcd.stdout.as_str(), plain(&etcd.stderr)),
                 "{arguments:?}"
             );
         }
     }
-    let revoked = ours(&["lease", "revoke", &id, "-w", "json"]).stdout;
+    let revoked = ferrite_ctl(&["lease", "revoke", &id, "-w", "json"]).stdout;
     assert!(
         revoked.starts_with("{\"header\":{\"cluster_id\":"),
         "{revoked}"
     );
-    assert_eq!(ours(&["get", "a"]).stdout, "");
-    let short = ours(&["lease", "grant", "2", "-w", "json"]).stdout;
+    assert_eq!(ferrite_ctl(&["get", "a"]).stdout, "");
+    let short = ferrite_ctl(&["lease", "grant", "2", "-w", "json"]).stdout;
     assert!(
         short.contains(",\"ID\":") && short.ends_with(",\"TTL\":2,\"Error\":\"\"}\n"),
         "{short}"

@@ -6,8 +6,8 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use ferrite_testkit::{
-    Cluster, DirSnapshot, Member, Ports, ServerKind, WAIT_TIMEOUT, eventually, oracle, our_program,
-    pb, run,
+    Cluster, DirSnapshot, Member, Ports, ServerKind, WAIT_TIMEOUT, eventually, ferrite_program,
+    oracle, pb, run,
 };
 use serde_json::Value;
 use tempfile::TempDir;
@@ -173,22 +173,23 @@ fn invalid_config_files_get_etcds_errors() {
         })
         .collect()
     };
-    let ours = words(&our_program("etcd"));
+    let ferrite = words(&ferrite_program("etcd"));
     assert!(
-        ours.iter()
+        ferrite
+            .iter()
             .all(|(code, text)| *code == Some(1) && !text.is_empty()),
-        "{ours:#?}"
+        "{ferrite:#?}"
     );
     if let Some(dir) = oracle() {
-        let theirs = words(&dir.join("etcd"));
+        let etcd = words(&dir.join("etcd"));
         // Ferrite also names the file.
         let place = format!(" (in {})", path.display());
-        assert!(ours[0].1.ends_with(&place), "{:?}", ours[0]);
-        let same: Vec<(Option<i32>, String)> = ours
+        assert!(ferrite[0].1.ends_with(&place), "{:?}", ferrite[0]);
+        let same: Vec<(Option<i32>, String)> = ferrite
             .iter()
             .map(|(code, text)| (*code, text.replace(&place, "")))
             .collect();
-        assert_eq!(same, theirs);
+        assert_eq!(same, etcd);
     }
     for (text, words) in [
         ("name: [1\n", "error converting YAML to JSON: yaml: line "),
@@ -211,10 +212,13 @@ fn invalid_config_files_get_etcds_errors() {
         ),
     ] {
         std::fs::write(&path, text).expect("a file");
-        let (code, told) = refusal(&our_program("etcd"), &arguments);
+        let (code, told) = refusal(&ferrite_program("etcd"), &arguments);
         assert!(code == Some(1) && told.starts_with(words), "{text}: {told}");
     }
-    let (code, told) = refusal(&our_program("etcd"), &["--config-file=/no/file".to_owned()]);
+    let (code, told) = refusal(
+        &ferrite_program("etcd"),
+        &["--config-file=/no/file".to_owned()],
+    );
     assert_eq!(code, Some(1));
     assert_eq!(told, "open /no/file: no such file or directory");
     assert_eq!(
@@ -226,7 +230,7 @@ fn invalid_config_files_get_etcds_errors() {
 
 /// Runs the server with these variables and no others of the same prefix.
 fn with_variables(arguments: &[&str], variables: &[(&str, &str)]) -> (Option<i32>, String) {
-    let mut command = Command::new(our_program("etcd"));
+    let mut command = Command::new(ferrite_program("etcd"));
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("ETCD") {
             command.env_remove(name);
@@ -423,8 +427,8 @@ fn invalid_initial_cluster_settings_get_etcds_errors() {
             })
             .collect()
     };
-    let ours = told(&our_program("etcd"));
-    let [alone, elsewhere, twice, nobody] = &ours[..] else {
+    let ferrite = told(&ferrite_program("etcd"));
+    let [alone, elsewhere, twice, nobody] = &ferrite[..] else {
         panic!("four");
     };
     for (told, words) in [
@@ -436,7 +440,7 @@ fn invalid_initial_cluster_settings_get_etcds_errors() {
         assert_eq!(*told, (Some(1), words));
     }
     if let Some(dir) = oracle() {
-        assert_eq!(ours, told(&dir.join("etcd")));
+        assert_eq!(ferrite, told(&dir.join("etcd")));
     }
 }
 

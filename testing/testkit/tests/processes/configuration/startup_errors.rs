@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ferrite_testkit::{
-    Cluster, DirSnapshot, Outcome, Ports, Random, WAIT_TIMEOUT, dump, eventually, our_program, run,
-    soak,
+    Cluster, DirSnapshot, Outcome, Ports, Random, WAIT_TIMEOUT, dump, eventually, ferrite_program,
+    run, soak,
 };
 
 use crate::{beside_others, get, put};
@@ -65,7 +65,7 @@ fn invalid_flags_are_reported() {
     let ports = &mut Ports::default();
     let dir = tempfile_dir();
     let data = dir.path().join("data");
-    let etcd = our_program("etcd");
+    let etcd = ferrite_program("etcd");
     let cases: &[(&str, Option<i32>, &[&str])] = &[
         (
             "--no-such-flag=1",
@@ -155,7 +155,7 @@ fn tempfile_dir() -> tempfile::TempDir {
 fn a_port_in_use_and_a_file_as_data_directory_are_reported() {
     let ports = &mut Ports::default();
     let dir = tempfile_dir();
-    let etcd = our_program("etcd");
+    let etcd = ferrite_program("etcd");
     for flag in ["--listen-client-urls", "--listen-peer-urls"] {
         let port = ports.take();
         let _held = TcpListener::bind(("127.0.0.1", port)).unwrap();
@@ -196,7 +196,7 @@ fn on_damaged(cluster: &Cluster, name: &str, damage: impl FnOnce(&Path)) -> Outc
     damage(&copy);
     let before = DirSnapshot::of(&copy);
     let outcome = run(
-        &our_program("etcd"),
+        &ferrite_program("etcd"),
         &arguments(&copy, &mut Ports::default(), &[]),
         SOON,
     );
@@ -323,7 +323,7 @@ async fn a_locked_data_directory_is_waited_for() {
     put(&client, "k", "v").await;
     let data = cluster.member(0).data_dir();
     let outcome = run(
-        &our_program("etcd"),
+        &ferrite_program("etcd"),
         &arguments(data, &mut Ports::default(), &[]),
         Duration::from_secs(13),
     );

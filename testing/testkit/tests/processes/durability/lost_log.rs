@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ferrite_testkit::{
-    Client, Cluster, DirSnapshot, Member, ServerKind, WAIT_TIMEOUT, eventually, oracle,
-    our_program, pb, run,
+    Client, Cluster, DirSnapshot, Member, ServerKind, WAIT_TIMEOUT, eventually, ferrite_program,
+    oracle, pb, run,
 };
 
 use crate::{beside_others, get, put};
@@ -288,7 +288,7 @@ async fn a_restored_member_that_meets_the_old_cluster_logs_the_cause_and_the_rem
             &snapshot.to_string_lossy(),
         ];
         arguments.splice(..0, command.map(str::to_owned));
-        let outcome = run(&our_program("etcdutl"), &arguments, WAIT_TIMEOUT);
+        let outcome = run(&ferrite_program("etcdutl"), &arguments, WAIT_TIMEOUT);
         assert_eq!(outcome.code(), Some(0), "{}", outcome.text());
     };
 

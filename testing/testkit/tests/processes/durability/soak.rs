@@ -1,7 +1,7 @@
 //! Kills members of a cluster again and again under load, and compares all members each time. `docs/proof.md`
 //! describes runs of several hours; `mixed_clusters` has a few such rounds in the test suite.
 //!
-//! `FERRITE_SOAK_MIX`: the members' kinds, such as `351,ours,351`. `FERRITE_SOAK_KILL`: which kind is killed
+//! `FERRITE_SOAK_MIX`: the members' kinds, such as `351,ferrite,351`. `FERRITE_SOAK_KILL`: which kind is killed
 //! (default: any). `FERRITE_SOAK_OTHERS`: how many clients write with transactions and leases.
 //! `FERRITE_SOAK_SECONDS`: the duration.
 
@@ -19,9 +19,9 @@ const ROUNDS: u64 = 15;
 
 fn kind(name: &str) -> ServerKind {
     match name {
-        "ours" => ServerKind::Ferrite,
+        "ferrite" => ServerKind::Ferrite,
         "351" => ServerKind::Etcd35,
-        _ => panic!("no kind is called {name:?}: ours or 351"),
+        _ => panic!("no kind is called {name:?}: ferrite or 351"),
     }
 }
 
@@ -123,7 +123,7 @@ async fn repeated_kills_under_load_leave_all_members_equal() {
     let _turn = measuring().await;
     let mut random = Random::announced("soak");
     let variable = |name: &str| std::env::var(name).ok();
-    let mix = variable("FERRITE_SOAK_MIX").unwrap_or_else(|| "ours,ours,ours".to_owned());
+    let mix = variable("FERRITE_SOAK_MIX").unwrap_or_else(|| "ferrite,ferrite,ferrite".to_owned());
     let kinds: Vec<ServerKind> = mix.split(',').map(kind).collect();
     let killed = variable("FERRITE_SOAK_KILL").map(|name| kind(&name));
     let others = variable("FERRITE_SOAK_OTHERS").map_or(0, |n| n.parse().expect("a number"));

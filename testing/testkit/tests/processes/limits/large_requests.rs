@@ -239,7 +239,8 @@ async fn ten_thousand_watchers_of_one_prefix_stay_within_the_memory_limit() {
                     let [event] = &response.events[..] else {
                         panic!("one event at a time: {response:?}");
                     };
-                    let watcher = usize::try_from(response.watch_id).expect("a watcher of ours");
+                    let watcher =
+                        usize::try_from(response.watch_id).expect("a watcher of this test");
                     let value = event.kv.clone().expect("a key").value;
                     assert_eq!(value, seen[watcher].to_string(), "each in its turn");
                     seen[watcher] += 1;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use ferrite_testkit::{
-    Client, Cluster, Member, Ports, Random, ServerKind, WAIT_TIMEOUT, Workload, eventually, oracle,
-    our_program, pb, run,
+    Client, Cluster, Member, Ports, Random, ServerKind, WAIT_TIMEOUT, Workload, eventually,
+    ferrite_program, oracle, pb, run,
 };
 use pb::alarm_request::AlarmAction;
 use pb::downgrade_request::DowngradeAction;
@@ -108,7 +108,7 @@ async fn a_defragmentation_frees_space_while_requests_are_served() {
     assert!(leftovers(member).is_empty());
 
     let printed = run(
-        &our_program("etcdctl"),
+        &ferrite_program("etcdctl"),
         &["--endpoints", member.endpoint(), "defrag"],
         WAIT_TIMEOUT,
     );
@@ -123,14 +123,14 @@ async fn a_defragmentation_frees_space_while_requests_are_served() {
     let Some(dir) = oracle() else { return };
     let database = member.data_dir().join("member/snap/db");
     let database = database.to_str().expect("a name");
-    let theirs = run(
+    let etcd = run(
         &dir.join("etcdutl"),
         &["snapshot", "status", database, "-w", "json"],
         WAIT_TIMEOUT,
     );
-    assert_eq!(theirs.code(), Some(0), "{}", theirs.text());
-    let theirs: serde_json::Value = serde_json::from_str(&theirs.stdout).expect("JSON");
-    assert!(theirs["totalKey"].as_u64() > Some(8), "{theirs}");
+    assert_eq!(etcd.code(), Some(0), "{}", etcd.text());
+    let etcd: serde_json::Value = serde_json::from_str(&etcd.stdout).expect("JSON");
+    assert!(etcd["totalKey"].as_u64() > Some(8), "{etcd}");
 }
 
 /// KB-04.
@@ -315,11 +315,14 @@ async fn runs_out_of_space_and_gets_out(kind: ServerKind) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_database_refuses_writes_until_space_is_freed_and_the_alarm_disarmed() {
     let _turn = beside_others().await;
-    let ours = runs_out_of_space_and_gets_out(ServerKind::Ferrite).await;
+    let ferrite = runs_out_of_space_and_gets_out(ServerKind::Ferrite).await;
     let full = "ResourceExhausted etcdserver: mvcc: database space exceeded";
-    assert_eq!(ours, [full, &format!("grant: {full}"), full]);
+    assert_eq!(ferrite, [full, &format!("grant: {full}"), full]);
     if oracle().is_some() {
-        assert_eq!(runs_out_of_space_and_gets_out(ServerKind::Etcd).await, ours);
+        assert_eq!(
+            runs_out_of_space_and_gets_out(ServerKind::Etcd).await,
+            ferrite
+        );
     }
 }
 
@@ -386,16 +389,16 @@ async fn is_corrupt(kind: ServerKind) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_corrupt_cluster_refuses_writes_until_the_alarm_is_off() {
     let _turn = beside_others().await;
-    let ours = is_corrupt(ServerKind::Ferrite).await;
+    let ferrite = is_corrupt(ServerKind::Ferrite).await;
     let refused = "DataLoss etcdserver: corrupt cluster";
     let expected: Vec<String> = ["put", "delete", "txn", "compact", "grant", "revoke"]
         .iter()
         .map(|what| format!("{what}: {refused}"))
         .chain(["range", "range", "put"].map(|what| format!("{what}: served")))
         .collect();
-    assert_eq!(ours, expected);
+    assert_eq!(ferrite, expected);
     if oracle().is_some() {
-        assert_eq!(is_corrupt(ServerKind::Etcd).await, ours);
+        assert_eq!(is_corrupt(ServerKind::Etcd).await, ferrite);
     }
 }
 
@@ -552,7 +555,7 @@ async fn a_downgrade_is_validated_enabled_and_cancelled() {
         .expect("a learner");
     let late = added.into_inner().member.expect("a member").id;
     let joining = run(
-        &our_program("etcd"),
+        &ferrite_program("etcd"),
         &[
             "--name=late",
             &format!("--data-dir={}", cluster.scratch().join("late").display()),
@@ -790,7 +793,7 @@ async fn snapshot_of(kind: ServerKind) {
         let to = format!("--data-dir={}", cluster.scratch().join(to).display());
         let file = file.to_str().expect("a name");
         run(
-            &our_program("etcdutl"),
+            &ferrite_program("etcdutl"),
             &["snapshot", "restore", file, &to],
             WAIT_TIMEOUT,
         )
@@ -869,15 +872,19 @@ async fn hash_covers_the_database_and_is_equal_on_all_members() {
     let lease = pb::LeaseGrantRequest { id: 7, ttl: 600 };
     client.lease().lease_grant(lease).await.expect("a lease");
     let alike = async || {
-        eventually("ours tell the same", WAIT_TIMEOUT, async || {
-            let mut hashes = Vec::new();
-            for index in 0..3 {
-                let request = pb::HashRequest {};
-                let hash = cluster.client(index).maintenance().hash(request).await;
-                hashes.push(hash.ok()?.into_inner().hash);
-            }
-            (hashes[0] == hashes[2]).then_some(hashes)
-        })
+        eventually(
+            "Ferrite's members return the same hash",
+            WAIT_TIMEOUT,
+            async || {
+                let mut hashes = Vec::new();
+                for index in 0..3 {
+                    let request = pb::HashRequest {};
+                    let hash = cluster.client(index).maintenance().hash(request).await;
+                    hashes.push(hash.ok()?.into_inner().hash);
+                }
+                (hashes[0] == hashes[2]).then_some(hashes)
+            },
+        )
         .await
     };
     // The hash includes the cluster version, which is set some time after the start.

@@ -308,10 +308,10 @@ async fn a_learner_is_promoted_through_a_follower_in_a_mixed_cluster() {
     if oracle().is_none() {
         return;
     }
-    let [ours, theirs] = [ServerKind::Ferrite, ServerKind::Etcd];
+    let [ferrite, etcd] = [ServerKind::Ferrite, ServerKind::Etcd];
     tokio::join!(
-        promoted([ours, theirs, ours, ours], 0, 1),
-        promoted([ours, theirs, ours, ours], 1, 0)
+        promoted([ferrite, etcd, ferrite, ferrite], 0, 1),
+        promoted([ferrite, etcd, ferrite, ferrite], 1, 0)
     );
 }
 

@@ -250,9 +250,11 @@ async fn ferrite_serves_the_data_directory_of_a_killed_etcd() {
         member.ready(WAIT_TIMEOUT).await;
         cluster.wait_healthy().await;
         second.wait_healthy().await;
-        let theirs = dump(&second.client(0), 0, false, 64).await.expect("theirs");
-        let ours = dump(&cluster.client(0), 0, false, 64).await.expect("ours");
-        assert_eq!(theirs, ours);
+        let etcd = dump(&second.client(0), 0, false, 64).await.expect("etcd");
+        let ferrite = dump(&cluster.client(0), 0, false, 64)
+            .await
+            .expect("ferrite");
+        assert_eq!(etcd, ferrite);
         assert_eq!(second.hash_kv_all(0).await, cluster.hash_kv_all(0).await);
         let missing = left.missing();
         assert!((0..=1).contains(&missing), "{missing}");
@@ -263,7 +265,7 @@ async fn ferrite_serves_the_data_directory_of_a_killed_etcd() {
             "round {round}: killed at entry {} of {}, {missing} writes short; both serve revision {}",
             left.applied,
             left.entries.len(),
-            ours.revision
+            ferrite.revision
         );
     }
 }
@@ -325,22 +327,22 @@ async fn etcd_and_its_tools_open_a_ferrite_database() {
     ok(&outcome);
     ferrite_testkit::DirSnapshot::copy(&restored, second.member(0).data_dir());
     second.start_all().await;
-    let theirs = dump(&second.client(0), 0, false, 64).await.expect("theirs");
+    let etcd = dump(&second.client(0), 0, false, 64).await.expect("etcd");
 
     cluster.start_all().await;
     history.check(&cluster).await;
     // The database file may be older than the newest acknowledged write, which is in the log. So the comparison
     // uses the file's revision.
-    let mut ours = dump(&client, theirs.revision, false, 64)
+    let mut ferrite = dump(&client, etcd.revision, false, 64)
         .await
-        .expect("ours");
-    let lag = cluster.wait_healthy().await - theirs.revision;
-    ours.revision = theirs.revision;
-    assert_eq!(theirs, ours);
+        .expect("ferrite");
+    let lag = cluster.wait_healthy().await - etcd.revision;
+    ferrite.revision = etcd.revision;
+    assert_eq!(etcd, ferrite);
     eprintln!(
-        "our file after kill -9, {lag} revisions behind the log: {}; {} pairs equal in 3.5.1",
+        "Ferrite's file after kill -9, {lag} revisions behind the log: {}; {} pairs equal in 3.5.1",
         status.stdout.trim(),
-        theirs.pairs.len()
+        etcd.pairs.len()
     );
 }
 

@@ -348,7 +348,7 @@ async fn some_seconds(kinds: &[ServerKind]) {
     let mut random = Random::announced("every kind of request");
     let pause = Duration::from_millis(4);
     let mut under = Under::start(kinds, false, pause, &mut random).await;
-    for (blow, ours) in [
+    for (blow, on_ferrite) in [
         (Blow::MoveLeader, false),
         (Blow::Part, false),
         (Blow::Kill, false),
@@ -356,7 +356,9 @@ async fn some_seconds(kinds: &[ServerKind]) {
         (Blow::Part, true),
         (Blow::Kill, true),
     ] {
-        let index = kinds.iter().position(|kind| (*kind == Ferrite) == ours);
+        let index = kinds
+            .iter()
+            .position(|kind| (*kind == Ferrite) == on_ferrite);
         let index = index.expect("both kinds");
         under.strike(blow, index, &mut random).await;
         if blow != Blow::MoveLeader {

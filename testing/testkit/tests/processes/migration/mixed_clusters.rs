@@ -37,7 +37,11 @@ async fn both_kinds_lead_and_fall(kinds: &[ServerKind]) {
         .others(1)
         .pause(Duration::from_millis(2))
         .start(&cluster);
-    let first = |ours: bool| kinds.iter().position(|kind| (*kind == Ferrite) == ours);
+    let first = |is_ferrite: bool| {
+        kinds
+            .iter()
+            .position(|kind| (*kind == Ferrite) == is_ferrite)
+    };
     for chosen in [first(true), first(false)].map(|index| index.expect("both kinds")) {
         let kind = kinds[chosen];
         cluster.move_leader(chosen).await;
@@ -183,8 +187,8 @@ async fn etcd_installs_a_snapshot_from_ferrite() {
         return;
     }
     let _turn = beside_others().await;
-    for theirs in [Etcd, Etcd35] {
-        snapshot_between(Ferrite, theirs).await;
+    for etcd_kind in [Etcd, Etcd35] {
+        snapshot_between(Ferrite, etcd_kind).await;
     }
 }
 
@@ -194,16 +198,16 @@ async fn ferrite_installs_a_snapshot_from_etcd() {
         return;
     }
     let _turn = beside_others().await;
-    for theirs in [Etcd, Etcd35] {
-        snapshot_between(theirs, Ferrite).await;
+    for etcd_kind in [Etcd, Etcd35] {
+        snapshot_between(etcd_kind, Ferrite).await;
     }
 }
 
 /// Replaces a running etcd cluster member by member, under load.
-async fn taken_over_member_by_member(theirs: ServerKind) {
+async fn taken_over_member_by_member(etcd_kind: ServerKind) {
     let cluster = Cluster::builder()
         .in_cloud()
-        .kinds(&[theirs; 3])
+        .kinds(&[etcd_kind; 3])
         .start()
         .await;
     let load = Workload::new()
@@ -230,8 +234,8 @@ async fn a_running_cluster_is_taken_over_member_by_member() {
         return;
     }
     let _turn = beside_others().await;
-    for theirs in [Etcd, Etcd35] {
-        taken_over_member_by_member(theirs).await;
+    for etcd_kind in [Etcd, Etcd35] {
+        taken_over_member_by_member(etcd_kind).await;
     }
 }
 

@@ -228,15 +228,19 @@ async fn leases_users_roles_and_alarms(hands: Hands) {
     end(&cluster, 0, End::Kill).await;
     cluster.member(0).start_as_with(Ferrite, &[HOLD]);
     cluster.member(0).ready(WAIT_TIMEOUT).await;
-    let ours = cluster.client(0);
-    assert_eq!(before, everything(&ours, newest).await);
+    let ferrite = cluster.client(0);
+    assert_eq!(before, everything(&ferrite, newest).await);
     for member_id in [7, 8] {
         let request = pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Deactivate.into(),
             member_id,
             alarm: pb::AlarmType::Nospace.into(),
         };
-        ours.maintenance().alarm(request).await.expect("disarmed");
+        ferrite
+            .maintenance()
+            .alarm(request)
+            .await
+            .expect("disarmed");
     }
     hand_on(&cluster, newest, hands).await;
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ferrite_testkit::{
     CertFiles, CertParams, Client, ClientConfig, Cluster, Load, Outcome, Pki, Ports, ServerKind,
-    WAIT_TIMEOUT, Workload, dump, our_program, pb, run,
+    WAIT_TIMEOUT, Workload, dump, ferrite_program, pb, run,
 };
 
 use crate::beside_others;
@@ -40,15 +40,15 @@ impl<'a> Manager<'a> {
     async fn serve(&self) {
         loop {
             for member in self.cluster.members() {
-                for order in ["stop", "theirs", "ours", "held"] {
+                for order in ["stop", "etcd", "ferrite", "held"] {
                     let file = self.orders.join(format!("{}.{order}", member.index()));
                     if !file.exists() {
                         continue;
                     }
                     match order {
                         "stop" => drop(member.terminate().await),
-                        "theirs" => member.start_as_with(Etcd35, &[]),
-                        "ours" => member.start_as_with(Ferrite, &[]),
+                        "etcd" => member.start_as_with(Etcd35, &[]),
+                        "ferrite" => member.start_as_with(Ferrite, &[]),
                         _ => member.start_as_with(Ferrite, &[HOLD]),
                     }
                     std::fs::remove_file(file).expect("an order can be removed");
@@ -66,7 +66,8 @@ impl<'a> Manager<'a> {
             format!("--endpoints={}", self.cluster.endpoints().join(",")),
         ];
         all.extend_from_slice(&arguments[1..]);
-        let running = tokio::task::spawn_blocking(move || run(&our_program("etcdutl"), &all, LONG));
+        let running =
+            tokio::task::spawn_blocking(move || run(&ferrite_program("etcdutl"), &all, LONG));
         tokio::select! {
             outcome = running => outcome.expect("the runner does not panic"),
             () = self.serve() => unreachable!("it serves for ever"),
@@ -146,13 +147,13 @@ async fn three_members_switch_to_ferrite_and_back_under_load() {
     assert_eq!(outcome.code(), Some(0), "{}", outcome.text());
     // Two members change without holding the version. If the third did, too, the cluster version would rise.
     for index in [0, 1] {
-        done(&manager.exchange("step", index, "ours", &[]).await);
+        done(&manager.exchange("step", index, "ferrite", &[]).await);
         load.wait_for(30).await;
     }
-    let outcome = manager.exchange("step", 2, "ours", &[]).await;
+    let outcome = manager.exchange("step", 2, "ferrite", &[]).await;
     refused(&outcome, "--hold-cluster-version=3.5");
     assert_eq!(cluster.member(2).kind(), Etcd35);
-    let outcome = manager.exchange("step", 0, "ours", &[]).await;
+    let outcome = manager.exchange("step", 0, "ferrite", &[]).await;
     refused(&outcome, "runs 3.7.5 already");
     cluster.member(0).terminate().await;
     cluster.member(0).start_as_with(Ferrite, &[HOLD]);
@@ -161,7 +162,7 @@ async fn three_members_switch_to_ferrite_and_back_under_load() {
     load.wait_for(30).await;
     // All members run Ferrite, but the version is held, so all can go back.
     for index in [1, 0, 2] {
-        done(&manager.exchange("back", index, "theirs", &[]).await);
+        done(&manager.exchange("back", index, "etcd", &[]).await);
         load.wait_for(30).await;
     }
     assert!(
@@ -195,15 +196,15 @@ async fn an_unsafe_takeover_is_refused_and_changes_nothing() {
     // again.
     let other = cluster.member(1).data_dir().to_owned();
     cluster.member(1).terminate().await;
-    let outcome = manager.exchange("step", 0, "ours", &quick).await;
+    let outcome = manager.exchange("step", 0, "ferrite", &quick).await;
     refused(&outcome, "does not answer");
     assert!(cluster.member(0).serving());
     cluster.start_all().await;
     let copy = cluster.scratch().join("copy");
     ferrite_testkit::DirSnapshot::copy(&other, &copy);
-    let fallback = format!("--fallback={}", manager.line(0, "theirs"));
+    let fallback = format!("--fallback={}", manager.line(0, "etcd"));
     let outcome = manager
-        .exchange_at("step", 0, &copy, "ours", &[&fallback])
+        .exchange_at("step", 0, &copy, "ferrite", &[&fallback])
         .await;
     refused(&outcome, "not of member m0");
     refused(&outcome, "what ran before was started again");
@@ -216,7 +217,7 @@ async fn an_unsafe_takeover_is_refused_and_changes_nothing() {
         given.display()
     );
     let outcome = manager
-        .exchange("step", 0, "ours", &[&fallback, &start])
+        .exchange("step", 0, "ferrite", &[&fallback, &start])
         .await;
     refused(&outcome, "the command given by --start failed");
     refused(&outcome, "what ran before was started again");
@@ -229,7 +230,7 @@ async fn an_unsafe_takeover_is_refused_and_changes_nothing() {
     assert_eq!(cluster.member(0).kind(), Etcd35);
     cluster.wait_healthy().await;
     // The start command starts the same program again.
-    let outcome = manager.exchange("step", 0, "theirs", &[]).await;
+    let outcome = manager.exchange("step", 0, "etcd", &[]).await;
     refused(&outcome, "serves again, but by version 3.5.1");
     // An active alarm.
     let alarm = |action: pb::alarm_request::AlarmAction| pb::AlarmRequest {
@@ -244,7 +245,7 @@ async fn an_unsafe_takeover_is_refused_and_changes_nothing() {
         .alarm(raise)
         .await
         .expect("raised");
-    let outcome = manager.exchange("step", 0, "ours", &quick).await;
+    let outcome = manager.exchange("step", 0, "ferrite", &quick).await;
     refused(&outcome, "an alarm is on: NOSPACE");
     let disarm = alarm(pb::alarm_request::AlarmAction::Deactivate);
     cluster
@@ -254,11 +255,13 @@ async fn an_unsafe_takeover_is_refused_and_changes_nothing() {
         .await
         .expect("disarmed");
     // The member already runs etcd.
-    let outcome = manager.exchange("back", 0, "theirs", &quick).await;
+    let outcome = manager.exchange("back", 0, "etcd", &quick).await;
     refused(&outcome, "runs 3.5.1 already");
     // A cluster of two cannot do without one member.
     let two = Cluster::builder().kinds(&[Etcd35; 2]).start().await;
-    let outcome = Manager::of(&two).exchange("step", 0, "ours", &quick).await;
+    let outcome = Manager::of(&two)
+        .exchange("step", 0, "ferrite", &quick)
+        .await;
     refused(&outcome, "no quorum");
 }
 
@@ -334,7 +337,7 @@ async fn tls_members_switch_to_ferrite_and_back() {
         (&[&odd], 128, &["--peer-key is given without --peer-cert"]),
         (&[&absent], 128, &["--peer-cacert: open ", "nowhere.pem"]),
     ] {
-        let outcome = step("step", 0, "ours", &without, more).await;
+        let outcome = step("step", 0, "ferrite", &without, more).await;
         assert_eq!(outcome.code(), Some(code), "{}", outcome.text());
         let lines: Vec<&str> = outcome.stderr.lines().collect();
         let last = lines.last().expect("it says why");
@@ -357,11 +360,11 @@ async fn tls_members_switch_to_ferrite_and_back() {
     let outcome = manager.takeover(&check).await;
     assert_eq!(outcome.code(), Some(0), "{}", outcome.text());
     // The first member holds the version, which only its peer port reports.
-    for (index, start) in [(0, "held"), (1, "ours"), (2, "ours")] {
+    for (index, start) in [(0, "held"), (1, "ferrite"), (2, "ferrite")] {
         done(&step("step", index, start, &with, &[]).await);
         crate::put(&cluster.client(index), &format!("after {index}"), "v").await;
     }
-    done(&step("back", 2, "theirs", &with, &[]).await);
+    done(&step("back", 2, "etcd", &with, &[]).await);
     assert_eq!(cluster.member(2).kind(), Etcd35);
     for key in ["before", "after 0", "after 1", "after 2"] {
         let seen = crate::get(&cluster.client(2), key).await;
@@ -374,7 +377,7 @@ async fn a_raised_cluster_version_prevents_the_return_to_etcd() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().members(3).start().await;
     let manager = Manager::of(&cluster);
-    let outcome = manager.exchange("back", 0, "theirs", &["--wait=10s"]).await;
+    let outcome = manager.exchange("back", 0, "etcd", &["--wait=10s"]).await;
     refused(&outcome, "a program of 3.5 would refuse to start");
     assert!(cluster.member(0).serving());
 }

@@ -5,7 +5,9 @@ use std::net::UdpSocket;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{NameServer, Outcome, Ports, TestProcess, WAIT_TIMEOUT, our_program, run};
+use ferrite_testkit::{
+    NameServer, Outcome, Ports, TestProcess, WAIT_TIMEOUT, ferrite_program, run,
+};
 use tempfile::TempDir;
 
 use crate::beside_others;
@@ -85,7 +87,7 @@ impl Machine {
 
     /// Runs `etcdctl`, which must succeed; returns its output.
     fn etcdctl(&self, arguments: &str) -> String {
-        let program = our_program("etcdctl").display().to_string();
+        let program = ferrite_program("etcdctl").display().to_string();
         let mut command = vec![program.as_str(), "--command-timeout=20s"];
         command.extend(arguments.split_whitespace());
         let outcome = self.run(&command);
@@ -101,7 +103,7 @@ impl Machine {
         variables: &[(&str, &str)],
         awaited: &str,
     ) -> TestProcess {
-        let program = our_program("etcd").display().to_string();
+        let program = ferrite_program("etcd").display().to_string();
         let mut command = vec![program.as_str()];
         command.extend(arguments.split_whitespace());
         let log = self.dir.path().join(format!("{name}.log"));

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use ferrite_testkit::{
-    CertParams, Client, ClientConfig, Cluster, Pki, Ports, ServerKind, TestProcess, oracle,
-    our_program, pb, run,
+    CertParams, Client, ClientConfig, Cluster, Pki, Ports, ServerKind, TestProcess,
+    ferrite_program, oracle, pb, run,
 };
 use serde_json::Value;
 use tempfile::TempDir;
@@ -145,7 +145,11 @@ async fn members_and_clients_connect_over_unix_sockets() {
     let endpoints = format!("--endpoints={socket}");
     let ctl = |arguments: &[&str]| {
         let arguments = [&[&endpoints[..]], arguments].concat();
-        let outcome = run(&our_program("etcdctl"), &arguments, Duration::from_secs(30));
+        let outcome = run(
+            &ferrite_program("etcdctl"),
+            &arguments,
+            Duration::from_secs(30),
+        );
         assert_eq!(outcome.code(), Some(0), "{}", outcome.text());
         outcome.stdout
     };
@@ -233,9 +237,9 @@ async fn invalid_addresses_get_etcds_errors() {
         let told = refused(&Ferrite.server(), &dir, &arguments);
         assert_eq!(told, (Some(1), words.clone()));
         if in_351 && oracle().is_some() {
-            let theirs = refused(&Etcd.server(), &dir, &arguments);
-            assert_eq!(theirs.0, Some(1));
-            assert!(theirs.1.contains(&words), "{theirs:?}");
+            let etcd = refused(&Etcd.server(), &dir, &arguments);
+            assert_eq!(etcd.0, Some(1));
+            assert!(etcd.1.contains(&words), "{etcd:?}");
         }
     }
     let pki = Pki::new(dir.path(), "ca");

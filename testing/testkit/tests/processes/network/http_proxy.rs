@@ -4,7 +4,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use ferrite_testkit::{Cluster, oracle, our_program};
+use ferrite_testkit::{Cluster, ferrite_program, oracle};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -41,7 +41,7 @@ async fn etcdctl_goes_through_the_proxy() {
     let cluster = Cluster::builder().start().await;
     let to = cluster.member(0).endpoint().trim_start_matches("http://");
     let (address, count) = proxy(to.to_owned()).await;
-    let mut programs = vec![our_program("etcdctl")];
+    let mut programs = vec![ferrite_program("etcdctl")];
     programs.extend(oracle().map(|dir| dir.join("etcdctl")));
     for program in programs {
         let put = |exceptions: &'static str| {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use ferrite_testkit::health::HealthCheckRequest;
 use ferrite_testkit::tls::{ClientTls, TlsInfo};
 use ferrite_testkit::{
-    CertParams, Cluster, Pki, Ports, ServerKind, WAIT_TIMEOUT, eventually, oracle, our_program, pb,
-    run,
+    CertParams, Cluster, Pki, Ports, ServerKind, WAIT_TIMEOUT, eventually, ferrite_program, oracle,
+    pb, run,
 };
 use socket2::{Domain, Socket, Type};
 use tokio::io::AsyncReadExt;
@@ -115,10 +115,10 @@ async fn plain_http_responses_match_etcds() {
         transcripts.push(answers);
     }
     let mut all = transcripts.into_iter();
-    let ours = all.next().expect("ours");
-    for theirs in all {
-        for (ours, theirs) in ours.iter().zip(theirs) {
-            assert_eq!(*ours, theirs);
+    let ferrite = all.next().expect("ferrite");
+    for etcd in all {
+        for (ferrite, etcd) in ferrite.iter().zip(etcd) {
+            assert_eq!(*ferrite, etcd);
         }
     }
 }
@@ -562,7 +562,7 @@ async fn http_and_grpc_can_have_separate_addresses() {
     }
     assert!(!log.contains("Running http and grpc server on single port"));
     let outcome = run(
-        &our_program("etcd"),
+        &ferrite_program("etcd"),
         &[
             format!("--data-dir={}", cluster.scratch().join("none").display()),
             format!("--listen-client-urls={http}"),
@@ -724,7 +724,7 @@ async fn metrics_can_have_a_separate_address() {
     assert!(cluster.member(0).terminate().await.code().is_none());
 
     let outcome = run(
-        &our_program("etcd"),
+        &ferrite_program("etcd"),
         &[
             format!("--data-dir={}", dir.path().join("none").display()),
             format!("--listen-client-urls=http://127.0.0.1:{}", ports.take()),
@@ -988,14 +988,14 @@ async fn client_connections_have_tcp_keepalive() {
     let cluster = one(&[]).await;
     let member = cluster.member(0);
     let stream = connect(member.endpoint()).await;
-    let ours = stream.local_addr().expect("an address").port();
-    let theirs = stream.peer_addr().expect("an address").port();
+    let local_port = stream.local_addr().expect("an address").port();
+    let remote_port = stream.peer_addr().expect("an address").port();
     let (seen, timer) = eventually("the connection is listed", WAIT_TIMEOUT, async || {
         let table = std::fs::read_to_string("/proc/net/tcp").expect("Linux");
         table.lines().find_map(|line| {
             let fields: Vec<&str> = line.split_whitespace().collect();
-            let here = fields.get(1)?.ends_with(&format!(":{theirs:04X}"));
-            let there = fields.get(2)?.ends_with(&format!(":{ours:04X}"));
+            let here = fields.get(1)?.ends_with(&format!(":{remote_port:04X}"));
+            let there = fields.get(2)?.ends_with(&format!(":{local_port:04X}"));
             let (kind, when) = fields.get(5)?.split_once(':')?;
             let when = u64::from_str_radix(when, 16).ok()?;
             // Timer 2 is the keep-alive timer.
@@ -1027,7 +1027,7 @@ async fn peer_connections_use_the_advertised_address_as_source() {
     let gate = "--feature-gates=SetMemberLocalAddr=true".to_owned();
     let mut start = |name: &str, host: &str| {
         let (client, peer) = (ports.take(), ports.take());
-        let mut command = std::process::Command::new(our_program("etcd"));
+        let mut command = std::process::Command::new(ferrite_program("etcd"));
         command
             .args([
                 format!("--name={name}"),

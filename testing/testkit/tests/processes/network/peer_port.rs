@@ -164,9 +164,9 @@ async fn answers(kind: ServerKind) -> Vec<(String, Answer)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_port_responses_match_etcds() {
     let _turn = beside_others().await;
-    let ours = answers(ServerKind::Ferrite).await;
+    let ferrite = answers(ServerKind::Ferrite).await;
     let of = |case: &str| {
-        let found = ours.iter().find(|(name, _)| name == case);
+        let found = ferrite.iter().find(|(name, _)| name == case);
         &found.unwrap_or_else(|| panic!("{case} was not asked")).1
     };
     // PE-01, PE-02, PE-03, PE-04, PE-09, PE-11; these checks do not need etcd.
@@ -189,11 +189,11 @@ async fn peer_port_responses_match_etcds() {
     if oracle().is_none() {
         return;
     }
-    let theirs = answers(ServerKind::Etcd).await;
+    let etcd = answers(ServerKind::Etcd).await;
     let mut differ = Vec::new();
-    for ((case, theirs), (_, ours)) in theirs.iter().zip(&ours) {
-        if theirs != ours {
-            differ.push(format!("{case}\n  theirs {theirs:?}\n  ours   {ours:?}"));
+    for ((case, etcd), (_, ferrite)) in etcd.iter().zip(&ferrite) {
+        if etcd != ferrite {
+            differ.push(format!("{case}\n  etcd    {etcd:?}\n  Ferrite {ferrite:?}"));
         }
     }
     assert!(differ.is_empty(), "{}", differ.join("\n"));

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use ferrite_testkit::{NameServer, Ports, WAIT_TIMEOUT, our_program, run};
+use ferrite_testkit::{NameServer, Ports, WAIT_TIMEOUT, ferrite_program, run};
 
 #[test]
 fn resolv_conf_selects_name_servers_and_search_domains() {
@@ -24,7 +24,7 @@ fn resolv_conf_selects_name_servers_and_search_domains() {
             "mount --bind '{}' /etc/resolv.conf && env -u FERRITE_DNS '{}' --discovery-srv=b \
              --insecure-discovery --insecure-transport --command-timeout=2s --debug get k",
             file.display(),
-            our_program("etcdctl").display()
+            ferrite_program("etcdctl").display()
         );
         let arguments = ["--mount", "--propagation=private", "sh", "-c", &script];
         run(Path::new("unshare"), &arguments, WAIT_TIMEOUT).text()

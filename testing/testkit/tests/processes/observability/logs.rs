@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use ferrite_client::{Client, Config};
-use ferrite_testkit::{Cluster, Ports, WAIT_TIMEOUT, eventually, oracle, our_program, pb, run};
+use ferrite_testkit::{Cluster, Ports, WAIT_TIMEOUT, eventually, ferrite_program, oracle, pb, run};
 use serde_json::Value;
 
 use crate::{beside_others, get, put};
@@ -180,17 +180,17 @@ async fn the_startup_banner_lists_every_setting() {
     .await;
     // Compares with the banner of etcd, where both have the same fields.
     if oracle().is_some() {
-        let theirs = Cluster::builder()
+        let etcd = Cluster::builder()
             .kinds(&[ferrite_testkit::ServerKind::Etcd])
             .variable("GOMAXPROCS", "6")
             .start()
             .await;
-        let log = theirs.member(0).log();
-        let theirs: Vec<Value> = log
+        let log = etcd.member(0).log();
+        let etcd: Vec<Value> = log
             .lines()
             .filter_map(|line| serde_json::from_str(line).ok())
             .collect();
-        let theirs = with_message(&theirs, "starting an etcd server");
+        let etcd = with_message(&etcd, "starting an etcd server");
         for key in [
             "heartbeat-interval",
             "election-timeout",
@@ -204,7 +204,7 @@ async fn the_startup_banner_lists_every_setting() {
             "pre-vote",
             "downgrade-check-interval",
         ] {
-            assert_eq!(banner[key], theirs[key], "{key}");
+            assert_eq!(banner[key], etcd[key], "{key}");
         }
     }
 }
@@ -357,7 +357,7 @@ impl Child {
 }
 
 fn server(arguments: &[&str]) -> Command {
-    let mut command = Command::new(our_program("etcd"));
+    let mut command = Command::new(ferrite_program("etcd"));
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("ETCD") {
             command.env_remove(name);
@@ -492,7 +492,7 @@ async fn a_blocked_log_output_does_not_block_requests() {
 /// `script` gives the server a terminal.
 #[test]
 fn a_terminal_gets_json_unless_the_format_is_console() {
-    let etcd = our_program("etcd");
+    let etcd = ferrite_program("etcd");
     let shown = |environment: &str, flags: &str| {
         // An invalid flag makes the server log a warning and exit before it opens a port or a file.
         let line = format!(

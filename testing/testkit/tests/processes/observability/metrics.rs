@@ -405,9 +405,11 @@ fn differences(before: [&Page; 2], after: [&Page; 2]) -> Vec<String> {
     let grown = |at: usize, sample: &str| after[at].value(sample) - before[at].value(sample);
     let mut found = Vec::new();
     for sample in SAME {
-        let (theirs, ours) = (grown(0, sample), grown(1, sample));
-        if theirs != ours {
-            found.push(format!("{sample}: theirs grew by {theirs}, ours by {ours}"));
+        let (etcd, ferrite) = (grown(0, sample), grown(1, sample));
+        if etcd != ferrite {
+            found.push(format!(
+                "{sample}: etcd grew by {etcd}, ferrite by {ferrite}"
+            ));
         }
     }
     for name in SAME_FAMILIES {
@@ -415,9 +417,11 @@ fn differences(before: [&Page; 2], after: [&Page; 2]) -> Vec<String> {
         let labels: BTreeSet<&String> = labels.flat_map(|family| family.samples.keys()).collect();
         for label in labels {
             let sample = format!("{name}{label}");
-            let (theirs, ours) = (grown(0, &sample), grown(1, &sample));
-            if theirs != ours {
-                found.push(format!("{sample}: theirs grew by {theirs}, ours by {ours}"));
+            let (etcd, ferrite) = (grown(0, &sample), grown(1, &sample));
+            if etcd != ferrite {
+                found.push(format!(
+                    "{sample}: etcd grew by {etcd}, ferrite by {ferrite}"
+                ));
             }
         }
     }
@@ -431,10 +435,10 @@ async fn the_same_requests_give_the_same_metrics_as_in_etcd() {
         return;
     }
     let extensive = &["--metrics=extensive"];
-    let theirs = one(ServerKind::Etcd, extensive).await;
-    let ours = one(ServerKind::Ferrite, extensive).await;
+    let etcd = one(ServerKind::Etcd, extensive).await;
+    let ferrite = one(ServerKind::Ferrite, extensive).await;
     let mut pages = Vec::new();
-    for cluster in [&theirs, &ours] {
+    for cluster in [&etcd, &ferrite] {
         // Waits until the member has published itself, which is a write.
         eventually(
             "the cluster's version is decided",
@@ -453,65 +457,65 @@ async fn the_same_requests_give_the_same_metrics_as_in_etcd() {
         .await;
         pages.push(steps);
     }
-    let [theirs, ours] = &pages[..] else {
+    let [etcd, ferrite] = &pages[..] else {
         panic!("two of them");
     };
     let mut wrong = Vec::new();
-    for ((theirs, ours), step) in theirs.windows(2).zip(ours.windows(2)).zip(1..) {
-        let before = [&theirs[0].1, &ours[0].1];
-        let after = [&theirs[1].1, &ours[1].1];
+    for ((etcd, ferrite), step) in etcd.windows(2).zip(ferrite.windows(2)).zip(1..) {
+        let before = [&etcd[0].1, &ferrite[0].1];
+        let after = [&etcd[1].1, &ferrite[1].1];
         for found in differences(before, after) {
-            wrong.push(format!("step {step}, {}: {found}", ours[1].0));
+            wrong.push(format!("step {step}, {}: {found}", ferrite[1].0));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    let (_, theirs) = theirs.last().expect("steps");
-    let (_, ours) = ours.last().expect("steps");
-    names_kinds_and_bounds(theirs, ours);
+    let (_, etcd) = etcd.last().expect("steps");
+    let (_, ferrite) = ferrite.last().expect("steps");
+    names_kinds_and_bounds(etcd, ferrite);
 }
 
 /// Compares everything except the values.
-fn names_kinds_and_bounds(theirs: &Page, ours: &Page) {
+fn names_kinds_and_bounds(etcd: &Page, ferrite: &Page) {
     let mut wrong = Vec::new();
-    for (name, their) in &theirs.0 {
-        let Some(our) = ours.0.get(name) else {
+    for (name, expected) in &etcd.0 {
+        let Some(actual) = ferrite.0.get(name) else {
             if !GONE.contains(&name.as_str()) && !name.starts_with(SECOND_STORE) {
                 wrong.push(format!("{name} is missing"));
             }
             continue;
         };
         // Ferrite has no Go runtime, and the help of these metrics says so.
-        if our.help != their.help && !name.starts_with("go_") {
+        if actual.help != expected.help && !name.starts_with("go_") {
             wrong.push(format!(
                 "{name}: help {:?} and not {:?}",
-                our.help, their.help
+                actual.help, expected.help
             ));
         }
-        if our.kind != their.kind {
-            wrong.push(format!("{name}: {} and not {}", our.kind, their.kind));
+        if actual.kind != expected.kind {
+            wrong.push(format!("{name}: {} and not {}", actual.kind, expected.kind));
         }
-        if our.bounds() != their.bounds() {
+        if actual.bounds() != expected.bounds() {
             wrong.push(format!(
                 "{name}: bounds {:?} and not {:?}",
-                our.bounds(),
-                their.bounds()
+                actual.bounds(),
+                expected.bounds()
             ));
         }
-        if our.labels() != their.labels() {
+        if actual.labels() != expected.labels() {
             wrong.push(format!(
                 "{name}: labels {:?} and not {:?}",
-                our.labels(),
-                their.labels()
+                actual.labels(),
+                expected.labels()
             ));
         }
     }
-    for name in ours.0.keys() {
-        if !theirs.0.contains_key(name) && !NEW.contains(&name.as_str()) {
-            wrong.push(format!("{name} is not the original's"));
+    for name in ferrite.0.keys() {
+        if !etcd.0.contains_key(name) && !NEW.contains(&name.as_str()) {
+            wrong.push(format!("{name} does not exist in etcd"));
         }
     }
     for name in NEW {
-        if !ours.0.contains_key(*name) {
+        if !ferrite.0.contains_key(*name) {
             wrong.push(format!("{name} of the later releases is missing"));
         }
     }

@@ -201,7 +201,7 @@ fn words(outcome: &Outcome) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_gateway_flags_get_etcds_errors() {
     let _turn = beside_others().await;
-    let ours = Ferrite.server();
+    let ferrite = Ferrite.server();
     for (arguments, says) in [
         (
             &["--listen-addr=bad"][..],
@@ -222,11 +222,11 @@ async fn invalid_gateway_flags_get_etcds_errors() {
         ),
     ] {
         let flags = [&["gateway", "start"], arguments].concat();
-        let outcome = told(&ours, &flags);
+        let outcome = told(&ferrite, &flags);
         assert_eq!((outcome.code(), &words(&outcome)[..]), (Some(1), says));
         if oracle().is_some() {
-            let theirs = told(&Etcd.server(), &flags);
-            assert_eq!((theirs.code(), &words(&theirs)[..]), (Some(1), says));
+            let etcd = told(&Etcd.server(), &flags);
+            assert_eq!((etcd.code(), &words(&etcd)[..]), (Some(1), says));
         }
     }
     for arguments in [
@@ -241,12 +241,12 @@ async fn invalid_gateway_flags_get_etcds_errors() {
         &["gateway", "start", "-h"],
         &["gateway", "start", "ignored", "--listen-addr=bad"],
     ] {
-        let ours = told(&ours, arguments);
+        let ferrite = told(&ferrite, arguments);
         if oracle().is_none() {
             continue;
         }
-        let theirs = told(&Etcd.server(), arguments);
-        assert_eq!(ours.code(), theirs.code(), "{arguments:?}");
+        let etcd = told(&Etcd.server(), arguments);
+        assert_eq!(ferrite.code(), etcd.code(), "{arguments:?}");
         // Both report the same mistake; only the usage text that follows differs.
         let mistake = |outcome: &Outcome| {
             let text = words(outcome);
@@ -256,10 +256,10 @@ async fn invalid_gateway_flags_get_etcds_errors() {
                 .starts_with("Error")
                 .then(|| format!("{first}\n{last}"))
         };
-        assert_eq!(mistake(&ours), mistake(&theirs), "{arguments:?}");
+        assert_eq!(mistake(&ferrite), mistake(&etcd), "{arguments:?}");
         assert_eq!(
-            ours.stdout.is_empty(),
-            theirs.stdout.is_empty(),
+            ferrite.stdout.is_empty(),
+            etcd.stdout.is_empty(),
             "{arguments:?}"
         );
     }

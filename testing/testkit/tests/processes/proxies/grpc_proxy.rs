@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use ferrite_testkit::pb::watch_request::RequestUnion;
 use ferrite_testkit::{
     CertParams, Client, ClientConfig, Cluster, NameServer, Pki, Ports, ServerKind, TestProcess,
-    WAIT_TIMEOUT, eventually, oracle, our_program, pb, run,
+    WAIT_TIMEOUT, eventually, ferrite_program, oracle, pb, run,
 };
 use tempfile::TempDir;
 use tokio::sync::mpsc;
@@ -476,13 +476,13 @@ async fn compared(cluster: ServerKind, arguments: &[&str]) {
         let proxy = Proxy::start(kind, &dir, &[endpoint], arguments).await;
         said.push(conversation(&proxy.client()).await);
     }
-    let [theirs, ours] = &said[..] else {
+    let [etcd, ferrite] = &said[..] else {
         panic!("two conversations");
     };
-    for (theirs, ours) in theirs.iter().zip(ours) {
-        assert_eq!(ours, theirs, "before {cluster:?} with {arguments:?}");
+    for (etcd, ferrite) in etcd.iter().zip(ferrite) {
+        assert_eq!(ferrite, etcd, "before {cluster:?} with {arguments:?}");
     }
-    assert_eq!(ours.len(), theirs.len());
+    assert_eq!(ferrite.len(), etcd.len());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -1116,7 +1116,7 @@ async fn etcdctl_works_through_the_proxy() {
     let cluster = Cluster::builder().start().await;
     let endpoint = cluster.member(0).endpoint();
     let proxy = Proxy::start(Ferrite, &dir, &[endpoint], &[]).await;
-    let mut programs = vec![our_program("etcdctl")];
+    let mut programs = vec![ferrite_program("etcdctl")];
     programs.extend(oracle().map(|dir| dir.join("etcdctl")));
     for program in programs {
         let ctl = |arguments: &[&str]| {
@@ -1153,10 +1153,10 @@ fn words(program: &Path, arguments: &[&str]) -> (Option<i32>, String) {
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_proxy_flags_get_etcds_errors() {
     let _turn = beside_others().await;
-    let ours = Ferrite.server();
+    let ferrite = Ferrite.server();
     let start = ["grpc-proxy", "start"];
     let refused = |arguments: &[&str]| {
-        let (code, text) = words(&ours, &[&start, arguments].concat());
+        let (code, text) = words(&ferrite, &[&start, arguments].concat());
         assert_eq!(code, Some(1), "{arguments:?}: {text}");
         text
     };
@@ -1178,8 +1178,8 @@ async fn invalid_proxy_flags_get_etcds_errors() {
     ] {
         assert_eq!(refused(arguments), says);
         if oracle().is_some() {
-            let theirs = words(&Etcd.server(), &[&start, arguments].concat());
-            assert_eq!(theirs, (Some(1), says.to_owned()), "{arguments:?}");
+            let etcd = words(&Etcd.server(), &[&start, arguments].concat());
+            assert_eq!(etcd, (Some(1), says.to_owned()), "{arguments:?}");
         }
     }
     // Flags that etcd 3.5.1 does not have.
@@ -1211,17 +1211,17 @@ async fn invalid_proxy_flags_get_etcds_errors() {
         &["grpc-proxy", "start", "--debug=x"],
     ];
     for arguments in mistakes {
-        let (code, text) = words(&ours, arguments);
+        let (code, text) = words(&ferrite, arguments);
         if oracle().is_none() {
             continue;
         }
-        let (their_code, theirs) = words(&Etcd.server(), arguments);
-        assert_eq!(code, their_code, "{arguments:?}");
+        let (etcd_code, etcd) = words(&Etcd.server(), arguments);
+        assert_eq!(code, etcd_code, "{arguments:?}");
         let mistake = |text: &str| {
             let first = text.lines().next().unwrap_or_default().to_owned();
             first.starts_with("Error").then_some(first)
         };
-        assert_eq!(mistake(&text), mistake(&theirs), "{arguments:?}");
+        assert_eq!(mistake(&text), mistake(&etcd), "{arguments:?}");
     }
 }
 

@@ -156,9 +156,11 @@ async fn alone_and_asked(kind: ServerKind) {
     );
     for (what, status, took) in [added, removed, updated] {
         // etcd also knows the caller's deadline, and may be the first to report it.
-        let original = kind == ServerKind::Etcd && status.message() == "context deadline exceeded";
+        let etcd_deadline =
+            kind == ServerKind::Etcd && status.message() == "context deadline exceeded";
         assert!(
-            original || status.code() == Code::DeadlineExceeded && last_failure(&status).is_none(),
+            etcd_deadline
+                || status.code() == Code::DeadlineExceeded && last_failure(&status).is_none(),
             "{kind:?} {what}: {status:?}"
         );
         assert!(took >= CALLERS_LIMIT, "{kind:?} {what} after {took:?}");

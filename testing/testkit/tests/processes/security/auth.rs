@@ -686,9 +686,9 @@ async fn auth_responses_match_etcds() {
             .await;
         told.push(conversation(&cluster).await);
     }
-    let (theirs, ours) = (&told[0], &told[1]);
-    assert_eq!(ours, theirs);
-    eprintln!("{} lines alike", ours.len());
+    let (etcd, ferrite) = (&told[0], &told[1]);
+    assert_eq!(ferrite, etcd);
+    eprintln!("{} lines alike", ferrite.len());
 }
 
 /// What versions of etcd later than 3.5.1 added or changed.
@@ -1410,32 +1410,31 @@ async fn ferrite_serves_a_data_directory_of_etcd_with_users() {
     populate(&[cluster.client(0)]).await;
     let before = testimony(&login(&cluster, 0, "root", "rootpw").await).await;
     member.terminate().await;
-    let theirs = buckets(member.data_dir());
+    let etcd = buckets(member.data_dir());
     member.start_as(Ferrite);
     member.ready(WAIT_TIMEOUT).await;
     in_force(&cluster, 0).await;
     let root = login(&cluster, 0, "root", "rootpw").await;
     assert_eq!(testimony(&root).await, before);
-    add_user(&root, "ours", "pw").await.expect("one more");
-    grant_role(&root, "ours", "a").await.expect("a role");
+    add_user(&root, "ferrite", "pw").await.expect("one more");
+    grant_role(&root, "ferrite", "a").await.expect("a role");
     let after = testimony(&root).await;
     member.terminate().await;
     let kept = buckets(member.data_dir());
     assert!(
-        theirs
-            .iter()
+        etcd.iter()
             .filter(|pair| pair.1 != b"authRevision")
             .all(|pair| kept.contains(pair))
     );
-    assert_eq!(kept.len(), theirs.len() + 1);
+    assert_eq!(kept.len(), etcd.len() + 1);
     member.start();
     member.ready(WAIT_TIMEOUT).await;
     in_force(&cluster, 0).await;
     let root = login(&cluster, 0, "root", "rootpw").await;
     assert_eq!(testimony(&root).await, after);
-    put(&login(&cluster, 0, "ours", "pw").await, "a")
+    put(&login(&cluster, 0, "ferrite", "pw").await, "a")
         .await
-        .expect("our user");
+        .expect("the new user");
 }
 
 /// A simple token with an index that no member can have issued is refused at once. If only this member has not

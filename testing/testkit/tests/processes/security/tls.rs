@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ferrite_testkit::tls::{ClientTls, TlsInfo};
 use ferrite_testkit::{
     CertFiles, CertParams, Cluster, Member, Outcome, Pki, Ports, ServerKind, WAIT_TIMEOUT,
-    Workload, eventually, oracle, our_program, run,
+    Workload, eventually, ferrite_program, oracle, run,
 };
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2;
@@ -108,7 +108,7 @@ fn debians() -> Option<PathBuf> {
 }
 
 fn clients() -> Vec<PathBuf> {
-    let mut programs = vec![our_program("etcdctl")];
+    let mut programs = vec![ferrite_program("etcdctl")];
     programs.extend(oracle().map(|dir| dir.join("etcdctl")));
     programs.extend(debians());
     programs
@@ -146,16 +146,20 @@ async fn every_client_speaks_tls_with_every_server() {
         assert_eq!(get(&client, "k").await.as_deref(), Some("v"));
         // With a certificate, an address without a scheme uses TLS; `http://` does not.
         let bare = endpoint.trim_start_matches("https://");
-        let ours = our_program("etcdctl");
+        let ferrite_etcdctl = ferrite_program("etcdctl");
         let outcome = ctl(
-            &ours,
+            &ferrite_etcdctl,
             bare,
             &tls_files.showing(&tls_files.client),
             &["get", "k"],
         );
         assert_eq!(outcome.stdout, "k\nv\n", "{outcome:?}");
         let clear = format!("http://{bare}");
-        let told = refused(&ours, &clear, &tls_files.showing(&tls_files.client));
+        let told = refused(
+            &ferrite_etcdctl,
+            &clear,
+            &tls_files.showing(&tls_files.client),
+        );
         if kind == Ferrite {
             let hint = format!("perhaps it speaks TLS: https://{bare}?");
             assert!(told.contains(&hint), "{told}");
@@ -223,7 +227,7 @@ async fn clients_without_a_valid_certificate_are_refused() {
         .await;
     let member = cluster.member(0);
     put(&cluster.client(0), "k", "v").await;
-    let ours = our_program("etcdctl");
+    let ferrite_etcdctl = ferrite_program("etcdctl");
     let nobody = vec![format!("--cacert={}", tls_files.pki.ca())];
     for (flags, server_says, client_says) in [
         (
@@ -252,7 +256,7 @@ async fn clients_without_a_valid_certificate_are_refused() {
             "x509: certificate signed by unknown authority",
         ),
     ] {
-        let text = refused(&ours, member.endpoint(), &flags);
+        let text = refused(&ferrite_etcdctl, member.endpoint(), &flags);
         assert!(text.contains(client_says), "{client_says}: {text}");
         assert!(text.contains("Error: context deadline exceeded"), "{text}");
         turned_away(member, server_says).await;
@@ -262,19 +266,23 @@ async fn clients_without_a_valid_certificate_are_refused() {
         .pki
         .issue("revoked", &CertParams::hosts(&["one.example"]));
     let shown = tls_files.showing(&revoked);
-    let outcome = ctl(&ours, member.endpoint(), &shown, &["get", "k"]);
+    let outcome = ctl(&ferrite_etcdctl, member.endpoint(), &shown, &["get", "k"]);
     assert_eq!(outcome.stdout, "k\nv\n", "{outcome:?}");
     let _ = tls_files.pki.revoke("crl.der", &[&gone, &revoked]);
-    let text = refused(&ours, member.endpoint(), &shown);
+    let text = refused(&ferrite_etcdctl, member.endpoint(), &shown);
     assert!(
         text.contains("remote error: tls: revoked certificate"),
         "{text}"
     );
     turned_away(member, "transport: certificate serial ").await;
     if let Some(dir) = oracle() {
-        let theirs = dir.join("etcdctl");
+        let etcd_etcdctl = dir.join("etcdctl");
         for cert_files in [&revoked, &stranger, &unlisted] {
-            refused(&theirs, member.endpoint(), &tls_files.showing(cert_files));
+            refused(
+                &etcd_etcdctl,
+                member.endpoint(),
+                &tls_files.showing(cert_files),
+            );
         }
         everybody_speaks(member.endpoint(), &tls_files.showing(&listed));
     }
@@ -323,15 +331,20 @@ client-transport-security:
     member.start();
     member.ready(WAIT_TIMEOUT).await;
     put(&cluster.client(0), "k", "v").await;
-    let ours = our_program("etcdctl");
-    let told = refused(&ours, client, &tls_files.showing(&bob));
+    let ferrite_etcdctl = ferrite_program("etcdctl");
+    let told = refused(&ferrite_etcdctl, client, &tls_files.showing(&bob));
     assert!(
         told.contains("remote error: tls: bad certificate"),
         "{told}"
     );
     turned_away(member, "client certificate authentication failed").await;
     // On the client port the address does not matter.
-    let outcome = ctl(&ours, client, &tls_files.showing(&elsewhere), &["get", "k"]);
+    let outcome = ctl(
+        &ferrite_etcdctl,
+        client,
+        &tls_files.showing(&elsewhere),
+        &["get", "k"],
+    );
     assert_eq!(outcome.stdout, "k\nv\n", "{outcome:?}");
     let probe = async |cert_files: &CertFiles| {
         let info = TlsInfo {
@@ -373,7 +386,7 @@ async fn certificates_change_without_a_restart() {
     let tls_files = tls_files();
     let cluster = tls_files.one(Ferrite, &tls_files.asking()).await;
     let member = cluster.member(0);
-    let ours = our_program("etcdctl");
+    let ferrite_etcdctl = ferrite_program("etcdctl");
     let before = cluster.client(0);
     put(&before, "k", "v").await;
     // Replaces everything by files of a new authority: the certificates of server and client, and the trusted
@@ -386,15 +399,15 @@ async fn certificates_change_without_a_restart() {
         format!("--key={}", client.key),
     ];
     let _ = next.issue("server", &CertParams::hosts(&["127.0.0.1"]));
-    let text = refused(&ours, member.endpoint(), &flags);
+    let text = refused(&ferrite_etcdctl, member.endpoint(), &flags);
     assert!(text.contains("unknown certificate authority"), "{text}");
     std::fs::copy(next.ca(), tls_files.pki.ca()).expect("copied");
-    let outcome = ctl(&ours, member.endpoint(), &flags, &["get", "k"]);
+    let outcome = ctl(&ferrite_etcdctl, member.endpoint(), &flags, &["get", "k"]);
     assert_eq!(outcome.stdout, "k\nv\n", "{outcome:?}");
     // Existing connections continue, and an invalid file has no effect.
     std::fs::write(&tls_files.server.key, "half a key").expect("written");
     assert_eq!(get(&before, "k").await.as_deref(), Some("v"));
-    let outcome = ctl(&ours, member.endpoint(), &flags, &["get", "k"]);
+    let outcome = ctl(&ferrite_etcdctl, member.endpoint(), &flags, &["get", "k"]);
     assert_eq!(outcome.stdout, "k\nv\n", "{outcome:?}");
     assert!(member.log_contains("failed to create peer certificate"));
 }
@@ -483,9 +496,9 @@ async fn unix_sockets_serve_with_and_without_tls() {
         &format!("unixs://{secure}"),
         &tls_files.showing(&tls_files.client),
     );
-    let ours = our_program("etcdctl");
+    let ferrite_etcdctl = ferrite_program("etcdctl");
     let nobody = vec![format!("--cacert={}", tls_files.pki.ca())];
-    let text = refused(&ours, &format!("unixs://{secure}"), &nobody);
+    let text = refused(&ferrite_etcdctl, &format!("unixs://{secure}"), &nobody);
     assert!(text.contains("certificate required"), "{text}");
     // A killed member leaves its socket files behind. The next run reuses them, and removes them at its end.
     cluster.member(0).kill9();
@@ -917,9 +930,9 @@ async fn invalid_tls_flags_get_etcds_errors() {
         ),
     ];
     for (flags, wanted, same) in cases {
-        assert_eq!(complaint(&our_program("etcd"), &flags), wanted);
+        assert_eq!(complaint(&ferrite_program("etcd"), &flags), wanted);
         if same && let Some(dir) = oracle() {
-            assert_eq!(complaint(&dir.join("etcd"), &flags), wanted, "the original");
+            assert_eq!(complaint(&dir.join("etcd"), &flags), wanted, "etcd");
         }
     }
 }
@@ -929,7 +942,7 @@ async fn etcdctl_of_version_2_speaks_tls() {
     let _turn = beside_others().await;
     let tls_files = tls_files();
     let cluster = tls_files.one(Ferrite, &tls_files.asking()).await;
-    let outcome = std::process::Command::new(our_program("etcdctl"))
+    let outcome = std::process::Command::new(ferrite_program("etcdctl"))
         .env("ETCDCTL_API", "2")
         .arg(format!("--endpoints={}", cluster.member(0).endpoint()))
         .arg(format!("--ca-file={}", tls_files.pki.ca()))
@@ -954,9 +967,9 @@ async fn the_name_in_a_certificate_is_the_user() {
         tls_files.showing(&cert_files)
     };
     let (root, alice, nobody) = (named("root"), named("alice"), named("nobody"));
-    let ours = our_program("etcdctl");
+    let ferrite_etcdctl = ferrite_program("etcdctl");
     let done = |flags: &[String], command: &[&str]| {
-        let outcome = ctl(&ours, endpoint, flags, command);
+        let outcome = ctl(&ferrite_etcdctl, endpoint, flags, command);
         assert_eq!(outcome.code(), Some(0), "{command:?}: {outcome:?}");
     };
     for command in [
@@ -974,7 +987,7 @@ async fn the_name_in_a_certificate_is_the_user() {
     done(&alice, &["put", "k", "v"]);
     done(&root, &["put", "other", "v"]);
     for flags in [&alice, &nobody] {
-        let outcome = ctl(&ours, endpoint, flags, &["put", "other", "v"]);
+        let outcome = ctl(&ferrite_etcdctl, endpoint, flags, &["put", "other", "v"]);
         assert!(
             outcome.text().contains("permission denied") || outcome.text().contains("user name"),
             "{outcome:?}"

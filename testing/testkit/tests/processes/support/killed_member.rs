@@ -59,9 +59,9 @@ impl Left {
 
     /// Asserts that the other member's log has every applied entry, unchanged. The other member may be running.
     pub fn agrees_with_log_of(&self, other: &Member) {
-        let theirs = log_of(other.data_dir());
+        let other_log = log_of(other.data_dir());
         let mut compared = 0;
-        for (mine, other) in self.entries.iter().zip(&theirs) {
+        for (mine, other) in self.entries.iter().zip(&other_log) {
             if mine.index > self.applied {
                 break;
             }

@@ -504,8 +504,9 @@ pub fn masked(body: &str) -> String {
                 let length = body[start..].find('"').unwrap_or_default();
                 let old = &body[start..start + length];
                 // Short numbers come from the requests, so they stay.
-                let ours = old.len() < 6 && old.bytes().all(|b| b.is_ascii_digit() || b == b'-');
-                let length = if ours {
+                let is_literal =
+                    old.len() < 6 && old.bytes().all(|b| b.is_ascii_digit() || b == b'-');
+                let length = if is_literal {
                     length
                 } else {
                     body.replace_range(start..start + length, "?");
