@@ -4,12 +4,14 @@
 //! up names through this one. It knows no protocol above TCP except DNS, and leaves time limits to its callers.
 
 mod address;
+mod delegate;
 mod dial;
 mod dns;
 mod listen;
 mod resolv_conf;
 mod resolve;
 pub mod reverse;
+mod socket;
 pub mod srv;
 mod stream;
 
@@ -17,3 +19,4 @@ pub use address::{join_host_port, split_host_port};
 pub use dial::{dial, dial_addresses};
 pub use listen::{ListenError, ListenOptions, accept, listen};
 pub use resolve::{first_of_each_family, resolve, resolve_blocking};
+pub use socket::{Listener, Remote, Socket};

@@ -22,7 +22,6 @@ mod queue;
 mod serve;
 mod snapshot_recv;
 mod snapshot_send;
-mod socket;
 mod stats;
 mod status;
 mod stream_in;
@@ -40,8 +39,8 @@ pub use conn::{
 };
 pub use contact::Contact;
 pub use ferrite_go_text::duration as go_duration;
+pub use ferrite_net::{Listener, Remote, Socket};
 pub use serve::{Fallback, serve, serve_with};
-pub use socket::{Listener, Remote, Socket};
 pub use stats::{HistogramSnapshot, PeerStats, TransportStats};
 pub use transport::Transport;
 pub use url::PeerUrl;

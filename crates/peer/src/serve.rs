@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::{Bytes, BytesMut};
 use ferrite_go_text as go_text;
+use ferrite_net::{Listener, Remote, Socket};
 use ferrite_proto::raftpb::MessageType;
 use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
@@ -31,7 +32,6 @@ use crate::format::{hex, parse_hex, rfc3339, type_name};
 use crate::headers::{self, CLUSTER_ID, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_VERSION};
 use crate::peer::{Rejected, check_receiver, receive};
 use crate::snapshot_recv::Saver;
-use crate::socket::{Listener, Remote, Socket};
 use crate::stats::{Inflight, add};
 use crate::stream_out::StreamBody;
 use crate::stream_slot::StreamKind;

@@ -17,13 +17,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, BytesMut};
+use ferrite_net::delegate_write;
 use http::Uri;
 use http::uri::Authority;
 use loona_hpack::Decoder;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::net::connection::PREFACE;
-use crate::net::delegate::delegate_write;
 
 const FRAME_HEADER: usize = 9;
 /// Maximum size of an incoming frame's payload: the protocol's default, which we never raise.

@@ -9,11 +9,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use ferrite_net::delegate_write;
 use ferrite_tls::{HANDSHAKE_TIMEOUT, Rejected, ServerStream, looks_like_tls};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
-use crate::net::delegate::delegate_write;
 use crate::net::listeners::{Traffic, TransportSecurity};
 
 /// The common name of a verified client certificate. With `--client-cert-auth` it is an extension of every request on

@@ -5,7 +5,6 @@ mod bulk_turns;
 pub mod client_listener;
 pub mod connection;
 pub mod connection_limit;
-pub mod delegate;
 pub mod http2;
 pub mod keepalive;
 pub mod listeners;

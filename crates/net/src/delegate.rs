@@ -1,6 +1,7 @@
 //! Delegates writes to a wrapped stream.
 
 /// Implements `AsyncWrite` for a type that passes writes on unchanged. Each pattern binds the inner stream.
+#[macro_export]
 macro_rules! delegate_write {
     ({$($generics:tt)*} $kind:ty, $($pattern:pat => $inner:ident),+ $(,)?) => {
         impl $($generics)* ::tokio::io::AsyncWrite for $kind {
@@ -50,5 +51,3 @@ macro_rules! delegate_write {
         }
     };
 }
-
-pub(crate) use delegate_write;

@@ -60,7 +60,7 @@ impl Listener {
     pub async fn accept(&self) -> io::Result<(Socket, Remote)> {
         match self {
             Listener::Tcp(listener) => {
-                let (stream, address) = ferrite_net::accept(listener).await?;
+                let (stream, address) = crate::listen::accept(listener).await?;
                 Ok((Socket::Tcp(stream), Remote::Tcp(address)))
             }
             Listener::Unix(listener) => {
