@@ -168,6 +168,12 @@ fn crates_depend_inwards_only() {
                 let stubs = dependency["features"]
                     .as_array()
                     .is_some_and(|list| list.iter().any(|feature| feature == "grpc"));
+                let disks = dependency["features"]
+                    .as_array()
+                    .is_some_and(|list| list.iter().any(|feature| feature == "simulated-disk"));
+                if disks && !NEVER_SHIPPED.contains(&name.as_str()) {
+                    broken.push(format!("{name} ships the simulated disk of {other}"));
+                }
                 if stubs && from < 3 {
                     broken.push(format!(
                         "{name} (ring {from}) switches the gRPC stubs of {other} on"

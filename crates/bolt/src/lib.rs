@@ -17,6 +17,7 @@ mod format;
 mod freelist;
 mod inspect;
 mod leaf_run;
+#[cfg(feature = "simulated-disk")]
 mod mem;
 mod meta;
 mod page;
@@ -36,6 +37,7 @@ pub use db::{Db, OpenReaders, Options};
 pub use error::Error;
 pub use format::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 pub use inspect::{BucketUsage, Element, MetaView, PageContent, PageView, Pages};
+#[cfg(feature = "simulated-disk")]
 pub use mem::{Fault, MemFile};
 pub use read::{Bucket, BucketStats, ReadTx, Visit};
 pub use storage::{DiskFile, PageFile};

@@ -1,6 +1,6 @@
 //! The interface to the database file: an immutable state of it.
 //!
-//! The server implements it with the page engine. [`MemFile`](crate::MemFile) implements it in memory.
+//! The server implements it with the page engine. `MemFile` (feature `simulated-disk`) implements it in memory.
 
 use std::ops::ControlFlow;
 

@@ -18,6 +18,7 @@ mod history;
 mod index;
 mod indexed_fields;
 pub mod kv;
+#[cfg(feature = "simulated-disk")]
 mod memfile;
 mod pairs;
 mod pin;
@@ -41,6 +42,7 @@ pub use hash::HashJob;
 pub use hash_scan::HashKv;
 pub use history::History;
 pub use kv::RequestError;
+#[cfg(feature = "simulated-disk")]
 pub use memfile::MemFile;
 pub use pairs::Pairs;
 pub use range::{RangeOptions, RangeResult};

@@ -8,12 +8,13 @@
 //! to one thread. After a failed write or fsync it refuses every later call, because the contents of the disk are
 //! then unknown: the process must end and read the log again.
 //!
-//! All file operations use [`fs::Fs`], so that a simulator can replace the disk. ([`memfs::MemFs`] loses, tears and
-//! fails writes, depending on a seed.)
+//! All file operations use [`fs::Fs`], so that a simulator can replace the disk. The feature `simulated-disk`
+//! adds `memfs::MemFs`, which loses, tears and fails writes, depending on a seed.
 
 pub mod error;
 pub mod fs;
 mod lock;
+#[cfg(feature = "simulated-disk")]
 pub mod memfs;
 pub mod names;
 mod options;
