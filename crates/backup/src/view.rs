@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use ferrite_client::prefix_end;
 use ferrite_mvcc::schema::{Bucket, BucketKey};
 use ferrite_proto::mvccpb::{KeyValue, event::EventType};
 use prost::Message;
@@ -43,15 +44,7 @@ impl Selection {
         match self {
             Self::Key(key) => (key.clone(), Bytes::new()),
             Self::Prefix(prefix) if prefix.is_empty() => (zero.clone(), zero),
-            Self::Prefix(prefix) => {
-                let last = prefix.iter().rposition(|byte| *byte < u8::MAX);
-                let end = last.map_or(zero, |last| {
-                    let mut end = prefix[..=last].to_vec();
-                    end[last] += 1;
-                    end.into()
-                });
-                (prefix.clone(), end)
-            }
+            Self::Prefix(prefix) => (prefix.clone(), prefix_end(prefix)),
         }
     }
 }

@@ -12,13 +12,13 @@ use ferrite_client::pb::{
     request_op::Request,
     response_op::Response,
 };
-use ferrite_client::{Client, Code, Status, WatchEvent, Watcher};
+use ferrite_client::{Client, Code, Status, WatchEvent, Watcher, prefix_end};
 use ferrite_proto::mvccpb::{KeyValue, event::EventType};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-use crate::cmd::{kv::prefix_end, lease};
+use crate::cmd::lease;
 use crate::exit::{self, Failure};
 
 /// Default TTL of a session's lease, in seconds.

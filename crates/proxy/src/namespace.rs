@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use ferrite_client::pb::{self, RequestOp, ResponseOp, request_op::Request, response_op::Response};
+use ferrite_client::prefix_end;
 use ferrite_proto::mvccpb::{Event, KeyValue};
 use tonic::Status;
 
@@ -55,21 +56,9 @@ impl Namespace {
     pub fn range_end(&self, end: &[u8]) -> Bytes {
         match end {
             b"" => Bytes::new(),
-            b"\0" => self.prefix_end(),
+            b"\0" => prefix_end(&self.0),
             end => self.key(end),
         }
-    }
-
-    /// Returns the first key after the namespace, or the end of the key space if no key can follow.
-    fn prefix_end(&self) -> Bytes {
-        let mut next_prefix = self.0.to_vec();
-        while let Some(last) = next_prefix.pop() {
-            if let Some(next) = last.checked_add(1) {
-                next_prefix.push(next);
-                return next_prefix.into();
-            }
-        }
-        Bytes::from_static(b"\0")
     }
 
     /// Removes the prefix from a key. A key outside the namespace, which no request can return, stays unchanged.

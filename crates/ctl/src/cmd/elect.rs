@@ -1,10 +1,10 @@
 //! `elect`: campaigns in an election, or observes its leaders.
 
 use bytes::Bytes;
-use ferrite_client::{Client, Watcher, pb};
+use ferrite_client::{Client, Watcher, pb, prefix_end};
 use ferrite_proto::mvccpb::{KeyValue, event::EventType};
 
-use super::{Words, kv::prefix_end};
+use super::Words;
 use crate::concurrency::{
     LeaseSession, Signals, TTL_DEFAULT, canceled, next_events, owner_request, withdraw,
 };

@@ -4,8 +4,8 @@ use std::io::Read;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ferrite_client::pb;
 use ferrite_client::pb::range_request::{SortOrder, SortTarget};
+use ferrite_client::{pb, prefix_end};
 
 use super::{Words, serializable, text};
 use crate::console;
@@ -26,19 +26,6 @@ const PREFIX_OR_FROM: &str =
     "`--prefix` and `--from-key` cannot be set at the same time, choose one";
 const TOO_MANY: &str =
     "too many arguments, only accept one argument when `--prefix` or `--from-key` is set";
-
-/// Returns the range end for all keys with a prefix.
-pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < 0xff {
-            end.push(last + 1);
-            return end.into();
-        }
-    }
-    // The prefix has only 0xff bytes, so the range includes every key from there on.
-    Bytes::from_static(b"\0")
-}
 
 /// Builds the range from a key, an optional end, `--prefix` and `--from-key`.
 fn range(
@@ -298,16 +285,4 @@ pub async fn compaction(session: &Session, request: pb::CompactionRequest) -> Re
     client.kv().compact(request).await?;
     console::line(&format!("compacted revision {}", request.revision));
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::prefix_end;
-
-    #[test]
-    fn prefix_end_is_the_first_key_after_the_prefix() {
-        assert_eq!(&prefix_end(b"a")[..], b"b");
-        assert_eq!(&prefix_end(b"a\xff")[..], b"b");
-        assert_eq!(&prefix_end(b"\xff\xff")[..], b"\0");
-    }
 }

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ferrite_client::pb::{self, request_op::Request};
-use ferrite_client::{Client, Code, Status, Watcher, describe};
+use ferrite_client::{Client, Code, Status, Watcher, describe, prefix_end};
 use ferrite_proto::mvccpb::{Event, event::EventType};
 
-use super::{Words, kv::prefix_end, text};
+use super::{Words, text};
 use crate::concurrency::next_events;
 use crate::console;
 use crate::exit::Failure;

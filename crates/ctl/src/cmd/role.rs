@@ -1,10 +1,10 @@
 //! `role …`.
 
 use bytes::Bytes;
-use ferrite_client::pb;
+use ferrite_client::{pb, prefix_end};
 use ferrite_proto::authpb::{Permission, permission};
 
-use super::{Words, kv, text};
+use super::{Words, text};
 use crate::exit::Failure;
 use crate::session::Session;
 use ferrite_cli::flags::ParsedFlags;
@@ -52,7 +52,7 @@ fn range(values: &ParsedFlags, key: &[u8], more: &Words) -> Result<(Bytes, Bytes
     } else if prefix && from_key {
         return wrong(BOTH);
     } else if prefix {
-        kv::prefix_end(key)
+        prefix_end(key)
     } else if from_key {
         Bytes::from_static(ZERO)
     } else {

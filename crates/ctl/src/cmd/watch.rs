@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, IsTerminal};
 
-use ferrite_client::{WatchEvent, Watcher, pb};
+use ferrite_client::{WatchEvent, Watcher, pb, prefix_end};
 use ferrite_proto::mvccpb;
 
-use super::{Words, kv, text, txn};
+use super::{Words, text, txn};
 use crate::child;
 use crate::commands::WATCH;
 use crate::console;
@@ -106,7 +106,7 @@ fn request(values: &ParsedFlags, words: &Words) -> Result<pb::WatchCreateRequest
         // An empty key means the first key, as in a range request.
         _ if prefix && key.is_empty() => (vec![0], vec![0].into()),
         _ if prefix => {
-            let end = kv::prefix_end(&key);
+            let end = prefix_end(&key);
             (key, end)
         }
         _ => (key, bytes::Bytes::new()),

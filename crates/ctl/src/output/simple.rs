@@ -1,11 +1,11 @@
 //! The `simple` format, for people and for scripts that read a single value.
 
 use ferrite_client::pb::{self, response_op::Response};
+use ferrite_client::prefix_end;
 use ferrite_proto::authpb::{Permission, permission};
 use ferrite_proto::mvccpb::{Event, KeyValue};
 
 use super::{Health, Printer, table};
-use crate::cmd::kv::prefix_end;
 use crate::console;
 
 fn bytes(p: Printer, out: &mut Vec<u8>, bytes: &[u8]) {

@@ -12,9 +12,8 @@ pub use perf::perf;
 
 use std::time::Duration;
 
-use ferrite_client::{Client, Status, pb};
+use ferrite_client::{Client, Status, pb, prefix_end};
 
-use super::kv::prefix_end;
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::go_text::quote;

@@ -14,7 +14,7 @@ use std::io::IsTerminal;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use ferrite_client::{Client, describe, pb};
+use ferrite_client::{Client, describe, pb, prefix_end};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cmd::Words;
@@ -482,7 +482,7 @@ impl<'a> Drill<'a> {
     /// Returns the acknowledged keys that are missing or different on this member.
     async fn lost_on(&self, member: &Member) -> Result<Vec<String>, Failure> {
         let mut missing = self.written.clone();
-        let end = super::kv::prefix_end(self.prefix.as_bytes());
+        let end = prefix_end(self.prefix.as_bytes());
         let mut from = bytes::Bytes::from(self.prefix.clone());
         loop {
             let request = pb::RangeRequest {
@@ -518,7 +518,7 @@ impl<'a> Drill<'a> {
     async fn clean_up(&self) -> Result<(), Failure> {
         let request = pb::DeleteRangeRequest {
             key: self.prefix.clone().into(),
-            range_end: super::kv::prefix_end(self.prefix.as_bytes()),
+            range_end: prefix_end(self.prefix.as_bytes()),
             ..Default::default()
         };
         let Some(member) = self.members.first() else {
