@@ -12,10 +12,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use ferrite_http2::{ClientExecutor, GatheredWrites};
+use ferrite_net::{BoxedIo, delegate_write};
 use ferrite_tls::ClientTls;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::Notify;
 use tonic::body::Body;
 
@@ -24,7 +25,7 @@ use crate::connect_error::{ConnectCause, ConnectError};
 use crate::endpoint::{Address, Endpoint, Security};
 use crate::observer::ClientEvent;
 use crate::probe;
-use crate::socket::{self, Failure, Socket};
+use crate::socket::{self, Failure};
 
 /// Servers answer more frequent pings with GOAWAY.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
@@ -77,8 +78,8 @@ async fn secure(
     endpoint: &Endpoint,
     config: &Config,
     tls: &ClientTls,
-    socket: Box<dyn Socket>,
-) -> Result<Box<dyn Socket>, Failure> {
+    socket: BoxedIo,
+) -> Result<BoxedIo, Failure> {
     match tls.connect(&endpoint.server_name(), socket).await {
         Ok(stream) => {
             config.observer.notify(|| ClientEvent::TlsEstablished {
@@ -202,7 +203,7 @@ impl FirstByteSignal {
 
 /// A socket that signals the first received bytes.
 struct FirstByteStream {
-    socket: Box<dyn Socket>,
+    socket: BoxedIo,
     first_byte: Arc<FirstByteSignal>,
 }
 
@@ -225,32 +226,4 @@ impl AsyncRead for FirstByteStream {
     }
 }
 
-impl AsyncWrite for FirstByteStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_write(cx, buf)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_shutdown(cx)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.socket.is_write_vectored()
-    }
-}
+delegate_write!({} FirstByteStream, FirstByteStream { socket, .. } => socket);

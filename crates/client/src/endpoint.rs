@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use ferrite_net::url::UrlParts;
 use http::uri::Authority;
 
 /// The address of a member's client port, and whether it uses TLS.
@@ -75,8 +76,7 @@ impl Endpoint {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (rest, Security::Tls),
             Some(_) => return Err("unknown scheme; use http://, https:// or none"),
         };
-        let host = rest.split(['/', '?', '#']).next().unwrap_or_default();
-        let host = host.rsplit_once('@').map_or(host, |(_user, host)| host);
+        let host = UrlParts::after_scheme(rest).host;
         if host.is_empty() {
             return Err("the address is missing");
         }

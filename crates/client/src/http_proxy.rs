@@ -9,6 +9,7 @@ use std::net::IpAddr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ferrite_net::url::UrlParts;
 use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -55,7 +56,7 @@ fn choose(proxy: &str, exceptions: &str, target: &str) -> Option<HttpProxy> {
     if exceptions.any(|exception| excepts(exception, &host, port, address)) {
         return None;
     }
-    HttpProxy::parse(proxy)
+    Some(HttpProxy::parse(proxy))
 }
 
 /// Whether an entry of `NO_PROXY` matches a host.
@@ -108,13 +109,10 @@ fn contains(network: IpAddr, bits: u32, address: IpAddr) -> bool {
 
 impl HttpProxy {
     /// Parses `http://user:password@host:port/`. Everything except the host is optional.
-    fn parse(text: &str) -> Option<Self> {
+    fn parse(text: &str) -> Self {
         let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
-        let authority = rest.split(['/', '?', '#']).next()?;
-        let (user, address) = match authority.rsplit_once('@') {
-            Some((user, address)) => (Some(user), address),
-            None => (None, authority),
-        };
+        let url = UrlParts::after_scheme(rest);
+        let (user, address) = (url.user.strip_suffix('@'), url.host);
         let has_port = address.rfind(':') > address.rfind(']');
         let address = match has_port {
             true => address.to_owned(),
@@ -126,10 +124,10 @@ impl HttpProxy {
             let pair = format!("{}:{}", decoded(name), decoded(password));
             format!("Basic {}", STANDARD.encode(pair))
         });
-        Some(HttpProxy {
+        HttpProxy {
             address,
             authorization,
-        })
+        }
     }
 
     /// Connects to a host and port through the proxy.
@@ -201,7 +199,7 @@ mod tests {
 
     #[test]
     fn a_proxy_is_an_address_or_a_url() {
-        let read = |text| HttpProxy::parse(text).expect("a proxy");
+        let read = HttpProxy::parse;
         assert_eq!(read("proxy:3128").address, "proxy:3128");
         assert_eq!(read("http://[fd00::1]/").address, "[fd00::1]:443");
         let with_user = read("http://me:p%40ss@proxy:1/");

@@ -20,6 +20,7 @@ mod endpoint;
 mod error;
 mod http_proxy;
 mod method;
+pub mod metrics;
 mod observer;
 mod prefix;
 mod probe;
@@ -35,7 +36,7 @@ pub use error::{
     ConfigError, code_name, connect_errors, describe, is_known_error, is_local_deadline,
     is_misconfigured, last_failure,
 };
-pub use ferrite_net::{dial as connect_tcp, srv};
+pub use ferrite_net::srv;
 pub use ferrite_proto::etcdserverpb as pb;
 pub use ferrite_tls as tls;
 pub use observer::{ClientEvent, Observer};

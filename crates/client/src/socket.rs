@@ -2,7 +2,7 @@
 
 use std::io;
 
-use tokio::io::{AsyncRead, AsyncWrite};
+use ferrite_net::BoxedIo;
 use tokio::net::{TcpStream, UnixStream};
 
 use crate::connect_error::ConnectCause;
@@ -10,18 +10,11 @@ use crate::endpoint::{Address, Endpoint};
 use crate::http_proxy;
 use crate::observer::{ClientEvent, Observer};
 
-/// A connection of any kind.
-pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
-
 /// Why a connection failed, with the reason in words.
 pub(crate) type Failure = (ConnectCause, String);
 
 /// Connects to an endpoint.
-pub(crate) async fn open(
-    endpoint: &Endpoint,
-    observer: &Observer,
-) -> Result<Box<dyn Socket>, Failure> {
+pub(crate) async fn open(endpoint: &Endpoint, observer: &Observer) -> Result<BoxedIo, Failure> {
     match &endpoint.address {
         Address::Tcp(authority) => Ok(Box::new(open_tcp(authority.as_str(), observer).await?)),
         Address::Unix(path) => match UnixStream::connect(path).await {

@@ -18,9 +18,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ferrite_client::Client;
-use hyper::server::conn::http1;
+use ferrite_net::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
@@ -89,17 +88,12 @@ impl Console {
                 accepted = self.listener.accept() => match accepted {
                     Ok((stream, _)) => {
                         let service = Arc::clone(&self.service);
-                        tokio::spawn(async move {
-                            let service = service_fn(move |request| {
-                                let service = Arc::clone(&service);
-                                async move { service.respond(request).await }
-                            });
-                            // An error affects only this connection, and the browser opens another one.
-                            let _ = http1::Builder::new()
-                                .timer(TokioTimer::new())
-                                .serve_connection(TokioIo::new(stream), service)
-                                .await;
+                        let service = service_fn(move |request| {
+                            let service = Arc::clone(&service);
+                            async move { service.respond(request).await }
                         });
+                        // An error affects only this connection, and the browser opens another one.
+                        tokio::spawn(http1::Server::default().serve(stream, service));
                     }
                     Err(error) if is_transient(&error) => {}
                     Err(error) => return Err(error),

@@ -5,19 +5,15 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ferrite_client::{Client, Status, connect_tcp, pb};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::header::HOST;
+use ferrite_client::{Client, Status, metrics, pb};
+use http_body_util::{BodyExt, Limited};
 use hyper::{Request, StatusCode};
-use hyper_util::rt::TokioIo;
 use tokio::task::JoinSet;
 use tonic::body::Body;
 use tower_service::Service as _;
 
 /// Time limit for the first response of a member.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum size of a metrics page in bytes. A typical one has a few hundred kilobytes.
-const METRICS_BYTES_MAX: usize = 64 << 20;
 
 /// The members of the cluster.
 #[derive(Debug)]
@@ -135,46 +131,31 @@ impl Member {
 
     /// Over TLS, a member serves the metrics on the HTTP/2 connection that gRPC uses.
     async fn page_over_tls(&self) -> Result<Bytes, Status> {
-        let request = Request::get("/metrics").body(Body::empty());
+        let request = Request::get(metrics::PATH).body(Body::empty());
         let request = request.map_err(|e| Status::internal(e.to_string()))?;
         let response = self.client.channel().clone().call(request).await?;
-        read(response.status(), response.into_body()).await
+        check_status(response.status())?;
+        let page = Limited::new(response.into_body(), metrics::PAGE_BYTES_MAX);
+        Ok(page.collect().await.map_err(unavailable)?.to_bytes())
     }
 }
 
 /// Without TLS, etcd serves the metrics over HTTP/1 only.
 async fn plain_page(address: &str) -> Result<Bytes, Status> {
-    let unavailable = |e: &dyn std::error::Error| Status::unavailable(e.to_string());
-    let stream = connect_tcp(address).await.map_err(|e| unavailable(&e))?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+    let response = metrics::fetch(address, false, None)
         .await
-        .map_err(|e| unavailable(&e))?;
-    let mut tasks = JoinSet::new();
-    // An error of the connection is also reported by the request.
-    tasks.spawn(async move { drop(connection.await) });
-    let request = Request::get("/metrics")
-        .header(HOST, address)
-        .body(Empty::<Bytes>::new())
-        .map_err(|e| unavailable(&e))?;
-    let response = sender
-        .send_request(request)
-        .await
-        .map_err(|e| unavailable(&e))?;
-    read(response.status(), response.into_body()).await
+        .map_err(unavailable)?;
+    check_status(response.status())?;
+    Ok(response.into_body())
 }
 
-async fn read<B>(status: StatusCode, body: B) -> Result<Bytes, Status>
-where
-    B: hyper::body::Body,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
-    if status != StatusCode::OK {
-        return Err(Status::unavailable(format!(
-            "no metrics: HTTP status {status}"
-        )));
+fn check_status(status: StatusCode) -> Result<(), Status> {
+    match status {
+        StatusCode::OK => Ok(()),
+        _ => Err(unavailable(format!("no metrics: HTTP status {status}"))),
     }
-    let page = Limited::new(body, METRICS_BYTES_MAX).collect().await;
-    Ok(page
-        .map_err(|e| Status::unavailable(e.to_string()))?
-        .to_bytes())
+}
+
+fn unavailable(reason: impl ToString) -> Status {
+    Status::unavailable(reason.to_string())
 }

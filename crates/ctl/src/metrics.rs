@@ -2,17 +2,12 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use ferrite_client::tls::{ClientTls, TlsInfo};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::{Request, header::HOST};
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
+use ferrite_client::metrics::fetch;
+use ferrite_client::tls::ClientTls;
+use ferrite_net::url::UrlParts;
 
 /// Time limit for fetching the page.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum size of the page. A typical one has a few hundred kilobytes.
-const PAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Fetches the metrics page of the member at an endpoint. `tls` is used for `https://`, and for an endpoint without a
 /// scheme.
@@ -21,58 +16,18 @@ const PAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// A one-line description of the failure for the user.
 pub async fn page(endpoint: &str, tls: Option<&ClientTls>) -> Result<String, String> {
     let (scheme, address) = endpoint.split_once("://").unwrap_or(("", endpoint));
-    let address = address.split(['/', '?']).next().unwrap_or_default();
-    let address = address.rsplit_once('@').map_or(address, |(_user, a)| a);
-    let system;
-    let tls = match (&scheme.to_ascii_lowercase()[..], tls) {
-        ("http", _) => None,
-        ("", tls) | ("https", tls @ Some(_)) => tls,
-        ("https", None) => {
-            let tls = ClientTls::new(&TlsInfo::default(), &["http/1.1"]);
-            system = tls.map_err(|error| format!("fetch error: {error}"))?;
-            Some(&system)
-        }
+    let address = UrlParts::after_scheme(address).host;
+    let encrypted = match &scheme.to_ascii_lowercase()[..] {
+        "http" => false,
+        "https" => true,
+        "" => tls.is_some(),
         _ => return Err(format!("fetch error: unsupported scheme {scheme:?}")),
     };
-    let page = tokio::time::timeout(TIMEOUT, fetch(address, tls))
+    let page = tokio::time::timeout(TIMEOUT, fetch(address, encrypted, tls))
         .await
-        .unwrap_or_else(|_| Err("timeout".to_owned()))
+        .map_err(|_| "fetch error: timeout")?
         .map_err(|error| format!("fetch error: {error}"))?;
-    Ok(String::from_utf8_lossy(&page).into_owned())
-}
-
-fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
-}
-
-async fn fetch(address: &str, tls: Option<&ClientTls>) -> Result<Bytes, String> {
-    let stream = ferrite_client::connect_tcp(address).await.map_err(text)?;
-    let Some(tls) = tls else {
-        return get(address, stream).await;
-    };
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    get(address, tls.connect(host, stream).await.map_err(text)?).await
-}
-
-async fn get<S>(address: &str, stream: S) -> Result<Bytes, String>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(text)?;
-    // The task ends with the response. The request reports any connection error too.
-    let connection = tokio::spawn(connection);
-    let request = Request::get("/metrics")
-        .header(HOST, address)
-        .body(Empty::<Bytes>::new())
-        .map_err(text)?;
-    let response = sender.send_request(request).await.map_err(text)?;
-    let body = Limited::new(response.into_body(), PAGE_BYTES_MAX);
-    let page = body.collect().await.map_err(text)?.to_bytes();
-    connection.abort();
-    Ok(page)
+    Ok(String::from_utf8_lossy(page.body()).into_owned())
 }
 
 /// Returns the samples of a metric: its labels as on the page (empty if there are none) and its value.

@@ -1,12 +1,13 @@
-//! TCP and names: how every program listens, dials and resolves.
+//! Sockets, names, URLs and HTTP/1: how every program listens, dials and resolves.
 //!
-//! The rules are those of Go's package `net`, on which etcd's users rely. Other crates open their TCP sockets and look
-//! up names through this one. It knows no protocol above TCP except DNS, and leaves time limits to its callers.
+//! The rules are those of Go's packages `net` and `net/url`, on which etcd's users rely. Other crates open their TCP
+//! sockets and look up names through this one. It knows no TLS and no routes, and leaves time limits to its callers.
 
 mod address;
 mod delegate;
 mod dial;
 mod dns;
+pub mod http1;
 mod listen;
 mod resolv_conf;
 mod resolve;
@@ -14,9 +15,10 @@ pub mod reverse;
 mod socket;
 pub mod srv;
 mod stream;
+pub mod url;
 
 pub use address::{join_host_port, split_host_port};
 pub use dial::{dial, dial_addresses};
 pub use listen::{ListenError, ListenOptions, accept, listen};
 pub use resolve::{first_of_each_family, resolve, resolve_blocking};
-pub use socket::{Listener, Remote, Socket};
+pub use socket::{BoxedIo, Io, Listener, Remote, Socket};

@@ -1,17 +1,13 @@
-//! A small HTTP/1.1 client that sends one request at a time on a connection.
+//! Requests to peers: their time limits and errors.
 
-use std::future::Future;
-use std::pin::Pin;
+use std::io::ErrorKind;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use ferrite_net::http1::{Client, ClientError};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
-use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 
 use crate::body::{Body, full_body};
@@ -79,11 +75,20 @@ pub(crate) fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     text
 }
 
-/// A connection that is driven by the task that uses it, so that packets wake only one task.
-pub(crate) struct Conn {
-    sender: http1::SendRequest<Body>,
-    driver: Option<http1::Connection<TokioIo<DeadlineIo>, Body>>,
+impl From<ClientError> for FetchError {
+    fn from(error: ClientError) -> Self {
+        match error {
+            ClientError::Http(error) => FetchError::Http(error),
+            ClientError::TooLarge(limit) => FetchError::TooLarge(limit),
+            ClientError::Closed => {
+                FetchError::Dial(std::io::Error::new(ErrorKind::UnexpectedEof, error))
+            }
+        }
+    }
 }
+
+/// A connection to a peer, with limits on the time of each read and write.
+pub(crate) struct Conn(Client<DeadlineIo, Body>);
 
 /// The time limits of an outgoing connection.
 #[derive(Clone, Copy)]
@@ -108,105 +113,31 @@ impl Conn {
             limits.read,
             limits.write,
         );
-        let (sender, driver) = http1::handshake(TokioIo::new(io)).await?;
-        Ok(Conn {
-            sender,
-            driver: Some(driver),
-        })
-    }
-
-    /// Runs `work` and the connection together until `work` is done.
-    async fn drive<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
-        drive(&mut self.driver, work).await
+        Ok(Conn(Client::new(io).await?))
     }
 
     pub(crate) async fn send(
         &mut self,
         request: Request<Body>,
     ) -> Result<Response<Incoming>, FetchError> {
-        let work = self.sender.send_request(request);
-        match drive(&mut self.driver, work).await {
-            Some(result) => Ok(result?),
-            None => Err(FetchError::Dial(closed())),
-        }
+        Ok(self.0.send(request).await?)
     }
 
-    /// The next chunk of a body; `None` at its end.
     pub(crate) async fn chunk(&mut self, body: &mut Incoming) -> Result<Option<Bytes>, FetchError> {
-        loop {
-            match self.drive(body.frame()).await {
-                None => return Err(FetchError::Dial(closed())),
-                Some(None) => return Ok(None),
-                Some(Some(Err(e))) => return Err(e.into()),
-                Some(Some(Ok(frame))) => {
-                    if let Ok(data) = frame.into_data() {
-                        return Ok(Some(data));
-                    }
-                }
-            }
-        }
+        Ok(self.0.chunk(body).await?)
     }
 
-    /// Reads a whole body of at most `limit` bytes.
     pub(crate) async fn collect(
         &mut self,
         body: &mut Incoming,
         limit: usize,
     ) -> Result<Bytes, FetchError> {
-        let mut out = BytesMut::new();
-        while let Some(chunk) = self.chunk(body).await? {
-            if out.len() + chunk.len() > limit {
-                return Err(FetchError::TooLarge(limit));
-            }
-            out.extend_from_slice(&chunk);
-        }
-        Ok(out.freeze())
+        Ok(self.0.collect(body, limit).await?)
     }
 
-    /// Returns the connection if it can carry another request. Detects that the peer has closed it.
-    pub(crate) async fn ready(mut self) -> Option<Conn> {
-        // No task drove the connection while it was idle: poll it, so that it notices a close by the peer.
-        let over = std::future::poll_fn(|cx| {
-            let driver = self.driver.as_mut();
-            Poll::Ready(driver.is_none_or(|conn| Pin::new(conn).poll(cx).is_ready()))
-        });
-        if over.await {
-            return None;
-        }
-        let work = self.sender.ready();
-        let ready = matches!(drive(&mut self.driver, work).await, Some(Ok(())));
-        ready.then_some(self)
+    pub(crate) async fn ready(self) -> Option<Conn> {
+        self.0.ready().await.map(Conn)
     }
-}
-
-fn closed() -> std::io::Error {
-    std::io::Error::new(std::io::ErrorKind::UnexpectedEof, "unexpected EOF")
-}
-
-async fn drive<T>(
-    driver: &mut Option<http1::Connection<TokioIo<DeadlineIo>, Body>>,
-    work: impl Future<Output = T>,
-) -> Option<T> {
-    let mut work = std::pin::pin!(work);
-    std::future::poll_fn(|cx| {
-        if let Poll::Ready(done) = work.as_mut().poll(cx) {
-            return Poll::Ready(Some(done));
-        }
-        let Some(conn) = driver.as_mut() else {
-            return Poll::Ready(None);
-        };
-        if Pin::new(conn).poll(cx).is_ready() {
-            *driver = None;
-            // The work also learns that the connection has ended, and why.
-            return match work.as_mut().poll(cx) {
-                Poll::Ready(done) => Poll::Ready(Some(done)),
-                Poll::Pending => Poll::Ready(None),
-            };
-        }
-        // Driving the connection may have completed the work.
-        work.as_mut().poll(cx).map(Some)
-    })
-    .await
 }
 
 /// A completely read response.
@@ -268,8 +199,7 @@ impl HttpClient {
                 write: None,
             };
             let mut conn = Conn::open(&*self.connector, &url, limits).await?;
-            let (parts, mut body) = conn.send(request).await?.into_parts();
-            let body = conn.collect(&mut body, self.body_limit).await?;
+            let (parts, body) = conn.0.fetch(request, self.body_limit).await?.into_parts();
             Ok(HttpReply {
                 status: parts.status,
                 headers: parts.headers,

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use ferrite_net::{Remote, Socket};
+use ferrite_net::{BoxedIo, Remote, Socket};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
@@ -22,13 +22,6 @@ use crate::url::PeerUrl;
 
 /// A boxed future that may move between threads.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-
-/// A byte stream in both directions.
-pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
-
-/// A connection of any kind.
-pub type BoxedIo = Box<dyn Io>;
 
 /// Opens connections to peers.
 pub trait Connector: Send + Sync + 'static {

@@ -34,12 +34,11 @@ pub use body::{Body, BoxError, full_body};
 pub use client::{FetchError, HttpClient, HttpReply, get_json};
 pub use config::{Config, Handler, ReceiveError, SnapshotSource};
 pub use conn::{
-    Acceptor, BoxFuture, BoxedIo, Connector, Dialer, Io, PlainAcceptor, PlainConnector,
-    RejectedConnection,
+    Acceptor, BoxFuture, Connector, Dialer, PlainAcceptor, PlainConnector, RejectedConnection,
 };
 pub use contact::Contact;
 pub use ferrite_go_text::duration as go_duration;
-pub use ferrite_net::{Listener, Remote, Socket};
+pub use ferrite_net::BoxedIo;
 pub use serve::{Fallback, serve, serve_with};
 pub use stats::{HistogramSnapshot, PeerStats, TransportStats};
 pub use transport::Transport;

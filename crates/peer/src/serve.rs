@@ -8,15 +8,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::{Bytes, BytesMut};
 use ferrite_go_text as go_text;
-use ferrite_net::{Listener, Remote, Socket};
+use ferrite_net::{Listener, Remote, Socket, http1};
 use ferrite_proto::raftpb::MessageType;
 use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 use prost::Message as _;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -153,12 +151,11 @@ async fn connection(
         let state = service_state.clone();
         async move { Ok::<_, Infallible>(server.handle(request, state).await) }
     });
-    let conn = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(read_timeout)
-        .keep_alive(true)
-        .serve_connection(TokioIo::new(io), service);
-    let mut conn = std::pin::pin!(conn);
+    let http = http1::Server {
+        header_timeout: Some(read_timeout),
+        title_case_headers: false,
+    };
+    let mut conn = std::pin::pin!(http.serve(io, service));
     let stopping = async { stopped.wait_for(|stop| *stop).await.is_ok() };
     tokio::select! {
         // The code that used the connection reports its end.

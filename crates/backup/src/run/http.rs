@@ -6,12 +6,11 @@ use std::net::TcpListener;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ferrite_net::http1;
 use http::{Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
 
 use super::status::Status;
 
@@ -23,47 +22,13 @@ const CONNECTIONS_MAX: usize = 64;
 /// # Errors
 /// The system has no resources for the thread.
 pub fn serve(listener: TcpListener, status: Arc<Status>) -> io::Result<()> {
-    listener.set_nonblocking(true)?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    let listener = {
-        let _context = runtime.enter();
-        tokio::net::TcpListener::from_std(listener)?
-    };
-    std::thread::Builder::new()
-        .name("metrics".to_owned())
-        .spawn(move || runtime.block_on(accept(listener, status)))?;
-    Ok(())
-}
-
-async fn accept(listener: tokio::net::TcpListener, status: Arc<Status>) {
-    let slots = Arc::new(tokio::sync::Semaphore::new(CONNECTIONS_MAX));
-    loop {
-        let Ok(slot) = Arc::clone(&slots).acquire_owned().await else {
-            return;
-        };
-        let Ok((stream, _)) = listener.accept().await else {
-            // Accepting usually fails because the process has no free file descriptor. Wait until one is closed.
-            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-            continue;
-        };
-        let status = Arc::clone(&status);
-        tokio::spawn(async move {
-            let service = service_fn(|request| answer(request, &status));
-            // The timer closes connections that send no request.
-            let _ = http1::Builder::new()
-                .timer(TokioTimer::new())
-                .serve_connection(TokioIo::new(stream), service)
-                .await;
-            drop(slot);
-        });
-    }
+    let service = service_fn(move |request| answer(request, Arc::clone(&status)));
+    http1::Server::default().spawn("metrics", listener, CONNECTIONS_MAX, service)
 }
 
 async fn answer(
     request: Request<Incoming>,
-    status: &Status,
+    status: Arc<Status>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let (code, kind, text) = match request.uri().path() {
         "/metrics" => (

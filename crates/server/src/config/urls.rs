@@ -1,8 +1,9 @@
-//! Parses the URLs of listeners and members like Go's `net/url`, and validates them like etcd.
+//! The URLs of listeners and members, validated like in etcd.
 
 use std::collections::BTreeSet;
 
 use ferrite_cli::go_text::quote;
+use ferrite_net::url::UrlParts;
 
 /// A URL that a member listens on or advertises.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -114,120 +115,25 @@ impl Origins {
 pub fn parse(text: &str) -> Result<Url, String> {
     let text = text.trim();
     let failed = |why: String| format!("parse {}: {why}", quote(text.as_bytes()));
-    if text.chars().any(|c| c.is_ascii_control()) {
-        return Err(failed("net/url: invalid control character in URL".into()));
-    }
-    let whole = text.split_once('#').map_or(text, |(whole, _)| whole);
-    let (scheme, rest) = scheme(whole).ok_or_else(|| failed("missing protocol scheme".into()))?;
-    let scheme = scheme.to_ascii_lowercase();
-    let (rest, query) = match rest.find('?') {
-        Some(at) => rest.split_at(at),
-        None => (rest, ""),
-    };
-    let first = rest.split('/').next().unwrap_or_default();
-    if scheme.is_empty() && first.contains(':') {
-        return Err(failed(
-            "first path segment in URL cannot contain colon".into(),
-        ));
-    }
-    let (authority, path) = match rest.strip_prefix("//") {
-        Some(rest) => rest.split_at(rest.find('/').unwrap_or(rest.len())),
-        None => ("", rest),
-    };
-    let (user, host) = match authority.rsplit_once('@') {
-        Some((user, host)) => (format!("{user}@"), host),
-        None => (String::new(), authority),
-    };
-    if scheme.starts_with("unix") {
+    let url = UrlParts::split(text).map_err(failed)?;
+    let (user, address) = if url.scheme.starts_with("unix") {
         // A socket's path may contain a colon, followed by anything.
-        let address = format!("{authority}{path}");
-        return match (scheme.as_str(), address.is_empty()) {
-            (_, true) => Err(format!("URL has no path of a socket: {text}")),
-            ("unix" | "unixs", false) => Ok(Url {
-                scheme,
-                user: String::new(),
-                address,
-                query: query.to_owned(),
-            }),
-            _ => Err(bad_scheme(text)),
-        };
-    }
-    check_host(host).map_err(failed)?;
-    if !matches!(scheme.as_str(), "http" | "https") {
-        return Err(bad_scheme(text));
-    }
-    if !has_port(host) {
-        return Err(format!(
-            "URL address does not have the form \"host:port\": {text}"
-        ));
-    }
-    if !path.is_empty() {
-        return Err(format!("URL must not contain a path: {text}"));
-    }
-    Ok(Url {
-        scheme,
-        user,
-        address: host.to_owned(),
-        query: query.to_owned(),
-    })
-}
-
-fn bad_scheme(text: &str) -> String {
-    format!("URL scheme must be http, https, unix, or unixs: {text}")
-}
-
-/// Splits off the scheme before the first colon, if it is valid. `None` if the text starts with a colon.
-fn scheme(text: &str) -> Option<(&str, &str)> {
-    let end = text.find(|c: char| !(c.is_ascii_alphanumeric() || "+-.".contains(c)));
-    let begins_well = text.starts_with(|c: char| c.is_ascii_alphabetic());
-    match end {
-        Some(0) if text.starts_with(':') => None,
-        Some(end) if begins_well && text[end..].starts_with(':') => {
-            Some((&text[..end], &text[end + 1..]))
+        let path = [url.user, url.host, url.path].concat();
+        if path.is_empty() {
+            return Err(format!("URL has no path of a socket: {text}"));
         }
-        _ => Some(("", text)),
-    }
-}
-
-/// Returns Go's error for an invalid host or port.
-fn check_host(host: &str) -> Result<(), String> {
-    let port = if host.starts_with('[') {
-        let end = host.rfind(']').ok_or("missing ']' in host")?;
-        &host[end + 1..]
+        ("", path)
     } else {
-        host.rfind(':').map_or("", |at| &host[at..])
+        url.check_host(" \\^`{|}").map_err(failed)?;
+        (url.user, url.host.to_owned())
     };
-    let digits = port.strip_prefix(':');
-    let well_formed = digits.map_or(port.is_empty(), |digits| {
-        digits.bytes().all(|b| b.is_ascii_digit())
-    });
-    if !well_formed {
-        return Err(format!(
-            "invalid port {} after host",
-            quote(port.as_bytes())
-        ));
-    }
-    match host.chars().find(|c| " \\^`{|}".contains(*c)) {
-        Some(odd) => Err(format!(
-            "invalid character {} in host name",
-            quote(odd.to_string().as_bytes())
-        )),
-        None => Ok(()),
-    }
-}
-
-/// Whether the text is `host:port` or `[host]:port`. Both parts may be empty.
-fn has_port(host: &str) -> bool {
-    let Some((name, _)) = host.rsplit_once(':') else {
-        return false;
-    };
-    let inner = name
-        .strip_prefix('[')
-        .and_then(|name| name.strip_suffix(']'));
-    match inner {
-        Some(inner) => !inner.contains(['[', ']']),
-        None => !name.contains([':', '[', ']']),
-    }
+    url.check_member(text)?;
+    Ok(Url {
+        scheme: url.scheme,
+        user: user.to_owned(),
+        address,
+        query: url.query.to_owned(),
+    })
 }
 
 #[cfg(test)]

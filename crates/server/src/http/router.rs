@@ -200,14 +200,8 @@ fn host_of<B>(request: &Request<B>) -> &str {
 
 /// Returns the host before a port; `None` if there is no port or the text is malformed.
 fn split_host(text: &str) -> Option<&str> {
-    let (host, _) = text.rsplit_once(':')?;
-    match host.strip_prefix('[') {
-        Some(rest) => {
-            let (inner, after) = rest.split_once(']')?;
-            (after.is_empty() && !inner.contains('[')).then_some(inner)
-        }
-        None => (!host.contains([':', '[', ']'])).then_some(host),
-    }
+    let (host, _) = ferrite_net::split_host_port(text)?;
+    (!host.contains(['[', ']'])).then_some(host)
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+pub use ferrite_net::Socket;
 use ferrite_net::delegate_write;
 use ferrite_tls::{HANDSHAKE_TIMEOUT, Rejected, ServerStream, looks_like_tls};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
@@ -37,15 +38,6 @@ pub enum StdSocket {
     Tcp(std::net::TcpStream),
     /// A Unix socket connection.
     Unix(std::os::unix::net::UnixStream),
-}
-
-/// An asynchronous socket.
-#[derive(Debug)]
-pub enum Socket {
-    /// A TCP connection.
-    Tcp(TcpStream),
-    /// A Unix socket connection.
-    Unix(UnixStream),
 }
 
 impl TryFrom<StdSocket> for Socket {
@@ -311,26 +303,19 @@ fn log_rejected(remote: &str, why: &Rejected) {
     }
 }
 
-/// Implements `AsyncRead` by delegating to the active variant.
-macro_rules! read_by_kind {
-    ($kind:ident: $($name:ident),+) => {
-        impl AsyncRead for $kind {
-            fn poll_read(
-                self: Pin<&mut Self>,
-                cx: &mut Context<'_>,
-                buf: &mut ReadBuf<'_>,
-            ) -> Poll<io::Result<()>> {
-                match self.get_mut() {
-                    $($kind::$name(inner) => Pin::new(inner).poll_read(cx, buf),)+
-                }
-            }
+impl AsyncRead for MaybeTlsStream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            MaybeTlsStream::Plain(inner) => Pin::new(inner).poll_read(cx, buf),
+            MaybeTlsStream::Tls(inner) => Pin::new(inner).poll_read(cx, buf),
         }
-    };
+    }
 }
 
-read_by_kind!(Socket: Tcp, Unix);
-read_by_kind!(MaybeTlsStream: Plain, Tls);
-delegate_write!({} Socket, Socket::Tcp(inner) => inner, Socket::Unix(inner) => inner);
 delegate_write!({} MaybeTlsStream, MaybeTlsStream::Plain(inner) => inner, MaybeTlsStream::Tls(inner) => inner);
 delegate_write!({<S: AsyncWrite + Unpin>} Rewind<S>, Rewind { inner, .. } => inner);
 

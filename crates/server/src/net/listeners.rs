@@ -55,6 +55,39 @@ pub enum Listener {
     Unix(UnixListener, SocketFile),
 }
 
+impl Listener {
+    /// Registers a copy of the listener with the current runtime.
+    ///
+    /// # Errors
+    /// Returns the system's error.
+    pub fn clone_for_runtime(&self) -> std::io::Result<ferrite_net::Listener> {
+        Ok(match self {
+            Listener::Tcp(listener) => {
+                let listener = listener.try_clone()?;
+                listener.set_nonblocking(true)?;
+                tokio::net::TcpListener::from_std(listener)?.into()
+            }
+            Listener::Unix(listener, _) => {
+                let listener = listener.try_clone()?;
+                listener.set_nonblocking(true)?;
+                ferrite_net::Listener::Unix(tokio::net::UnixListener::from_std(listener)?)
+            }
+        })
+    }
+
+    /// Registers the listener with the current runtime. For a Unix socket, also returns the guard of its file.
+    ///
+    /// # Errors
+    /// Returns the system's error.
+    pub fn for_runtime(self) -> std::io::Result<(ferrite_net::Listener, Option<SocketFile>)> {
+        let listener = self.clone_for_runtime()?;
+        Ok(match self {
+            Listener::Tcp(_) => (listener, None),
+            Listener::Unix(_, file) => (listener, Some(file)),
+        })
+    }
+}
+
 /// The file of a Unix socket. Dropping it removes the file.
 #[derive(Debug)]
 pub struct SocketFile(PathBuf);

@@ -5,9 +5,10 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use ferrite_net::{Remote, Socket};
 use ferrite_peer::{
     Acceptor, BoxFuture, BoxedIo, Connector, Dialer, PeerUrl, PlainAcceptor, PlainConnector,
-    RejectedConnection, Remote, Socket,
+    RejectedConnection,
 };
 use ferrite_tls::{ClientTls, MemberStream, ServerTls, TlsError, TlsInfo, self_signed};
 

@@ -8,13 +8,11 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use ferrite_failpoints::{NAMES, remove, set, set_all, terms_of};
+use ferrite_net::http1;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
-use tokio::net::TcpListener;
 
 /// Variable with the failpoints to set at start: `NAME=TERMS;NAME=TERMS`.
 const FAILPOINTS: &str = "GOFAIL_FAILPOINTS";
@@ -39,32 +37,12 @@ pub fn start() -> Result<(), String> {
         .map_err(|error| format!("{ADDRESS}={address}: {error}"))?;
     let address = listener.local_addr().map_err(failed)?;
     tracing::warn!(address = %address, "failpoints can be set over HTTP");
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(failed)?;
-    let thread = std::thread::Builder::new().name("failpoints".into());
-    let served = move || runtime.block_on(serve(listener));
-    thread.spawn(served).map(drop).map_err(failed)
-}
-
-async fn serve(listener: std::net::TcpListener) {
-    let listener = match TcpListener::from_std(listener) {
-        Ok(listener) => listener,
-        Err(error) => {
-            tracing::warn!(error = %error, "failpoints are not served over HTTP");
-            return;
-        }
+    let http = http1::Server {
+        header_timeout: None,
+        title_case_headers: false,
     };
-    loop {
-        // Ignore a connection that failed before it was accepted.
-        let Ok((socket, _)) = listener.accept().await else {
-            continue;
-        };
-        let connection =
-            http1::Builder::new().serve_connection(TokioIo::new(socket), service_fn(answer));
-        tokio::spawn(connection);
-    }
+    http.spawn("failpoints", listener, usize::MAX, service_fn(answer))
+        .map_err(failed)
 }
 
 async fn answer(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 use ::http::{HeaderValue, Request, Response};
 use bytes::Bytes;
 use ferrite_metrics::Metrics;
+use ferrite_net::{Socket, http1};
 use ferrite_proxy::services::{RECEIVE_MAX, Services};
 use ferrite_tls::ServerTls;
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tonic::body::Body;
@@ -30,7 +30,7 @@ use crate::grpc::router::{
 };
 use crate::net::authority_rewrite::AuthorityRewrite;
 use crate::net::client_listener::{CountGuard, HEADER_TIMEOUT, ThreadLoad};
-use crate::net::connection::{self, Established, Protocol, establish};
+use crate::net::connection::{Established, Protocol, establish};
 use crate::net::http2;
 use crate::net::keepalive::{Activity, KeepaliveStream};
 use crate::net::listeners::{Traffic, TransportSecurity};
@@ -126,7 +126,7 @@ async fn connection(
     server: Arc<Server>,
 ) {
     let _counted = CountGuard::new(&server.load, |load| &load.connections);
-    let socket = connection::Socket::Tcp(stream);
+    let socket = Socket::Tcp(stream);
     let remote = remote.to_string();
     let established = establish(socket, &security, traffic, &remote, HEADER_TIMEOUT).await;
     let Some(Established {
@@ -144,12 +144,11 @@ async fn connection(
                 let server = Arc::clone(&server);
                 async move { Ok::<_, Infallible>(server.page(&request, encrypted).await) }
             });
-            http1::Builder::new()
-                .timer(TokioTimer::new())
-                .header_read_timeout(HEADER_TIMEOUT)
-                .title_case_headers(true)
-                .serve_connection(TokioIo::new(stream), service)
-                .await
+            let http = http1::Server {
+                header_timeout: Some(HEADER_TIMEOUT),
+                title_case_headers: true,
+            };
+            http.serve(stream, service).await
         }
         Protocol::Http2 => {
             let activity = Arc::new(Activity::new(Instant::now()));

@@ -4,14 +4,15 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ferrite_peer::{Acceptor, Remote, Socket};
+use ferrite_net::{Remote, Socket};
+use ferrite_peer::Acceptor;
 use ferrite_tls::TlsInfo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 
 use crate::config::listeners::SocketOptions;
 use crate::config::urls::Url;
-use crate::net::listeners::{Listener, SocketFile, bind_url};
+use crate::net::listeners::{Listener, bind_url};
 use crate::net::tls;
 
 /// Response to every request while this member has no cluster.
@@ -24,42 +25,10 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 
 /// A socket for other members, and its acceptor.
 pub struct PeerEndpoint {
-    pub listener: PeerListener,
+    pub listener: Listener,
     /// The address shown in the log.
     pub address: String,
     pub acceptor: Arc<dyn Acceptor>,
-}
-
-/// A bound socket. It is registered with the runtime when it starts to accept.
-pub struct PeerListener(Listener);
-
-impl PeerListener {
-    fn clone_for_runtime(&self) -> std::io::Result<ferrite_peer::Listener> {
-        Ok(match &self.0 {
-            Listener::Tcp(listener) => {
-                let listener = listener.try_clone()?;
-                listener.set_nonblocking(true)?;
-                tokio::net::TcpListener::from_std(listener)?.into()
-            }
-            Listener::Unix(listener, _) => {
-                let listener = listener.try_clone()?;
-                listener.set_nonblocking(true)?;
-                ferrite_peer::Listener::Unix(tokio::net::UnixListener::from_std(listener)?)
-            }
-        })
-    }
-
-    /// Returns the listener and, for a Unix socket, a guard that removes the socket's file when it is dropped.
-    ///
-    /// # Errors
-    /// Returns the system's error.
-    pub fn for_runtime(self) -> std::io::Result<(ferrite_peer::Listener, Option<SocketFile>)> {
-        let listener = self.clone_for_runtime()?;
-        Ok(match self.0 {
-            Listener::Tcp(_) => (listener, None),
-            Listener::Unix(_, file) => (listener, Some(file)),
-        })
-    }
 }
 
 /// Binds the sockets for other members.
@@ -75,7 +44,7 @@ pub fn bind_all(
         let (listener, address) = bind_url(url, urls, options)?;
         Ok(PeerEndpoint {
             acceptor: tls::peer_acceptor(url, &address, info)?,
-            listener: PeerListener(listener),
+            listener,
             address,
         })
     };

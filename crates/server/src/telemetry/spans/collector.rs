@@ -4,16 +4,15 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use ferrite_net::{BoxedIo, http1};
 use ferrite_proto::opentelemetry_proto_collector_trace_v1 as otlp;
 use ferrite_tls::ClientTls;
 use http::header::{CONTENT_TYPE, HOST, RETRY_AFTER, TE};
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri, Version};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
-use hyper::client::conn::{http1, http2};
+use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
-use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::config::spans::{Collector, Protocol};
 
@@ -57,7 +56,7 @@ pub struct CollectorClient {
 }
 
 enum Connection {
-    Http1(http1::SendRequest<Full<Bytes>>),
+    Http1(Box<http1::Client<BoxedIo, Full<Bytes>>>),
     Http2(http2::SendRequest<Full<Bytes>>),
 }
 
@@ -94,19 +93,13 @@ impl CollectorClient {
     ) -> Result<otlp::ExportTracePartialSuccess, ExportError> {
         let request = self.request(batch)?;
         // A connection is used again only after a complete response.
-        let mut connection = match self.connection.take().filter(Connection::is_open) {
+        let mut connection = match self.open_connection().await {
             Some(connection) => connection,
             None => self.connect().await.map_err(unavailable)?,
         };
-        let response = connection.send(request).await.map_err(unavailable)?;
-        let (head, body) = response.into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX)
-            .collect()
-            .await
-            .map_err(unavailable)?;
+        let (response, trailers) = connection.fetch(request).await?;
         self.connection = Some(connection);
-        let trailers = body.trailers().cloned().unwrap_or_default();
-        let body = body.to_bytes();
+        let (head, body) = response.into_parts();
         check_status(head.status, &head.headers, &body)?;
         let message = match self.collector.protocol {
             Protocol::Http => body,
@@ -164,66 +157,58 @@ impl CollectorClient {
         request.body(Full::new(body)).map_err(invalid)
     }
 
-    async fn connect(&self) -> Result<Connection, String> {
+    /// Takes the connection of the previous batch, unless it has been closed.
+    async fn open_connection(&mut self) -> Option<Connection> {
+        match self.connection.take()? {
+            Connection::Http1(client) => Some(Connection::Http1(Box::new(client.ready().await?))),
+            Connection::Http2(sender) => (!sender.is_closed()).then_some(Connection::Http2(sender)),
+        }
+    }
+
+    async fn connect(&mut self) -> Result<Connection, String> {
         let address = self.address();
         let failed = |error: &dyn std::fmt::Display| format!("dial {address}: {error}");
-        let protocol = self.collector.protocol;
+        let is_grpc = self.collector.protocol == Protocol::Grpc;
         let socket = ferrite_net::dial(&address).await.map_err(|e| failed(&e))?;
-        let Some(info) = &self.collector.tls else {
-            return open(protocol, socket).await.map_err(|e| failed(&e));
-        };
-        let offered: &[&str] = match protocol {
-            Protocol::Grpc => &["h2"],
-            Protocol::Http => &["http/1.1"],
-        };
-        let tls = ClientTls::new(info, offered).map_err(|e| failed(&e))?;
-        let stream = tls
-            .connect(&self.collector.host, socket)
-            .await
-            .map_err(|e| failed(&e))?;
-        open(protocol, stream).await.map_err(|e| failed(&e))
-    }
-}
-
-async fn open<IO>(protocol: Protocol, stream: IO) -> hyper::Result<Connection>
-where
-    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let io = TokioIo::new(stream);
-    // The result of the connection's task is not needed: if the connection fails, its requests report the error.
-    match protocol {
-        Protocol::Grpc => {
-            let (sender, connection) = http2::handshake(TokioExecutor::new(), io).await?;
-            tokio::spawn(connection);
-            Ok(Connection::Http2(sender))
+        let mut stream: BoxedIo = Box::new(socket);
+        if let Some(info) = &self.collector.tls {
+            let offered = if is_grpc { "h2" } else { "http/1.1" };
+            let tls = ClientTls::new(info, &[offered]).map_err(|e| failed(&e))?;
+            let secured = tls.connect(&self.collector.host, stream).await;
+            stream = Box::new(secured.map_err(|e| failed(&e))?);
         }
-        Protocol::Http => {
-            let (sender, connection) = http1::handshake(io).await?;
-            tokio::spawn(connection);
-            Ok(Connection::Http1(sender))
+        if !is_grpc {
+            let client = http1::Client::new(stream).await.map_err(|e| failed(&e))?;
+            return Ok(Connection::Http1(Box::new(client)));
         }
+        let opened = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
+        let (sender, connection) = opened.map_err(|e| failed(&e))?;
+        // If the connection fails, its requests report the error.
+        tokio::spawn(connection);
+        Ok(Connection::Http2(sender))
     }
 }
 
 impl Connection {
-    fn is_open(&self) -> bool {
-        match self {
-            Connection::Http1(sender) => !sender.is_closed(),
-            Connection::Http2(sender) => !sender.is_closed(),
-        }
-    }
-
-    async fn send(&mut self, request: Request<Full<Bytes>>) -> hyper::Result<Response<Incoming>> {
-        match self {
-            Connection::Http1(sender) => {
-                sender.ready().await?;
-                sender.send_request(request).await
+    /// Returns the whole response, and the trailers of gRPC.
+    async fn fetch(
+        &mut self,
+        request: Request<Full<Bytes>>,
+    ) -> Result<(Response<Bytes>, HeaderMap), ExportError> {
+        let sender = match self {
+            Connection::Http1(client) => {
+                let response = client.fetch(request, RESPONSE_BYTES_MAX).await;
+                return Ok((response.map_err(unavailable)?, HeaderMap::new()));
             }
-            Connection::Http2(sender) => {
-                sender.ready().await?;
-                sender.send_request(request).await
-            }
-        }
+            Connection::Http2(sender) => sender,
+        };
+        sender.ready().await.map_err(unavailable)?;
+        let response = sender.send_request(request).await.map_err(unavailable)?;
+        let (head, body) = response.into_parts();
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
+        let body = body.map_err(unavailable)?;
+        let trailers = body.trailers().cloned().unwrap_or_default();
+        Ok((Response::from_parts(head, body.to_bytes()), trailers))
     }
 }
 
