@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::arguments::{Argument, Arguments, Syntax};
 use crate::go_text;
 
 /// The type of a flag's value.
@@ -98,6 +99,16 @@ fn wrong(message: String) -> ParseError {
     }
 }
 
+fn unknown(name: &str) -> ParseError {
+    if Syntax::PFLAG.is_help(name) {
+        return ParseError::Help;
+    }
+    ParseError::Wrong {
+        message: format!("unknown flag: --{name}"),
+        unknown: Some(name.to_owned()),
+    }
+}
+
 impl ParsedFlags {
     /// Creates an instance that accepts these flags. None of them is set.
     pub fn new(known: Vec<&'static Flag>) -> Self {
@@ -179,64 +190,26 @@ impl ParsedFlags {
     /// # Errors
     /// [`ParseError`].
     pub fn parse(&mut self, arguments: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, ParseError> {
-        let mut rest = Vec::new();
-        let mut arguments = arguments.iter();
+        let mut operands = Vec::new();
+        let mut arguments = Arguments::new(&Syntax::PFLAG, arguments);
         while let Some(argument) = arguments.next() {
-            if argument.len() < 2 || argument[0] != b'-' {
-                rest.push(argument.clone());
-                continue;
-            }
-            if argument == b"--" {
-                rest.extend(arguments.cloned());
-                break;
-            }
-            let text = String::from_utf8_lossy(argument).into_owned();
-            if let Some(name) = text.strip_prefix("--") {
-                self.parse_long(&text, name, &mut arguments)?;
-            } else {
-                self.parse_short(&text[1..], &mut arguments)?;
+            match argument.map_err(wrong)? {
+                Argument::Operand(operand) => operands.push(operand.clone()),
+                Argument::Letters(letters) => self.parse_short(&letters, &mut arguments)?,
+                Argument::Flag(name, value) => {
+                    let flag = self.long(&name).ok_or_else(|| unknown(&name))?;
+                    let value = arguments.value(&name, value, flag.kind == Kind::Bool);
+                    self.set_named(flag, &value.map_err(wrong)?)?;
+                }
             }
         }
-        Ok(rest)
+        Ok(operands)
     }
 
-    fn parse_long<'a>(
+    fn parse_short(
         &mut self,
         text: &str,
-        name: &str,
-        arguments: &mut impl Iterator<Item = &'a Vec<u8>>,
-    ) -> Result<(), ParseError> {
-        if name.starts_with('-') || name.starts_with('=') {
-            return Err(wrong(format!("bad flag syntax: {text}")));
-        }
-        let (name, value) = match name.split_once('=') {
-            Some((name, value)) => (name, Some(value.to_owned())),
-            None => (name, None),
-        };
-        let Some(flag) = self.long(name) else {
-            if name == "help" {
-                return Err(ParseError::Help);
-            }
-            return Err(ParseError::Wrong {
-                message: format!("unknown flag: --{name}"),
-                unknown: Some(name.to_owned()),
-            });
-        };
-        let value = match value {
-            Some(value) => value,
-            None if flag.kind == Kind::Bool => "true".to_owned(),
-            None => match arguments.next() {
-                Some(value) => String::from_utf8_lossy(value).into_owned(),
-                None => return Err(wrong(format!("flag needs an argument: {text}"))),
-            },
-        };
-        self.set_named(flag, &value)
-    }
-
-    fn parse_short<'a>(
-        &mut self,
-        text: &str,
-        arguments: &mut impl Iterator<Item = &'a Vec<u8>>,
+        arguments: &mut Arguments<'_, Vec<u8>>,
     ) -> Result<(), ParseError> {
         let mut text = text;
         while let Some(name) = text.chars().next() {
@@ -257,8 +230,8 @@ impl ParsedFlags {
                 continue;
             } else if !rest.is_empty() {
                 rest.to_owned()
-            } else if let Some(value) = arguments.next() {
-                String::from_utf8_lossy(value).into_owned()
+            } else if let Some(value) = arguments.next_value() {
+                value
             } else {
                 return Err(wrong(format!(
                     "flag needs an argument: '{name}' in -{text}"

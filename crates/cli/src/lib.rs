@@ -3,6 +3,7 @@
 //! This crate contains no commands. A program passes its own table of commands and flags. The arguments are parsed
 //! like in etcd, and the output has the format that scripts expect.
 
+pub mod arguments;
 pub mod completion;
 pub mod console;
 pub mod examples;

@@ -6,16 +6,16 @@ use std::ffi::OsString;
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::go_text::quote;
+use ferrite_cli::arguments;
 use ferrite_cli::flags::{Flag, ParsedFlags};
 
 const PREFIX: &str = "ETCDCTL_";
 /// Environment variable that selects the command set of version 2 or 3. The container image sets it.
 pub const API: &str = "ETCDCTL_API";
-const CONFLICT: &str = "conflicting environment variable is shadowed by corresponding command-line flag (either unset environment variable or disable flag))";
 
 /// Returns the name of a flag's variable.
 pub fn variable(flag: &str) -> String {
-    format!("{PREFIX}{}", flag.to_uppercase().replace('-', "_"))
+    arguments::variable(PREFIX, flag)
 }
 
 /// Sets the flags that are not on the command line from the environment.
@@ -37,7 +37,11 @@ pub fn apply(
         let flag = inherited.iter().copied().find(|f| variable(f.name) == name);
         match flag {
             Some(flag) if values.changed(flag.name) => {
-                console::log("fatal", CONFLICT, &[("environment-variable", &name)]);
+                console::log(
+                    "fatal",
+                    arguments::SHADOWED,
+                    &[("environment-variable", &name)],
+                );
                 return Err(Failure::silent(exit::ERROR));
             }
             Some(flag) if !value.is_empty() => {

@@ -4,11 +4,12 @@ mod disable_thp;
 
 use std::process::ExitCode;
 
+use ferrite_cli::arguments::SHADOWED;
 use ferrite_node::StartError;
 use ferrite_server::config;
 use ferrite_server::config::ConfigError;
 use ferrite_server::config::flag_docs;
-use ferrite_server::config::values::{self, FlagError, Values};
+use ferrite_server::config::values::{FlagError, Values};
 use ferrite_server::process::allocator;
 use ferrite_server::process::lock_memory::lock_memory;
 use ferrite_server::process::memory;
@@ -74,7 +75,7 @@ fn main() -> ExitCode {
         }
         Err(FlagError::Shadowed(variable)) => {
             start_default_log();
-            log::fatal(values::SHADOWED, &[("environment-variable", &variable)]);
+            log::fatal(SHADOWED, &[("environment-variable", &variable)]);
         }
     };
     if values.bool("version") {

@@ -1,6 +1,8 @@
 //! Which command lines belong to version 2. The container image sets `ETCDCTL_API=2` for all its users, so every other
 //! command line must run as version 3.
 
+use ferrite_cli::arguments::Syntax;
+
 use crate::cmd;
 use crate::command_line::CommandMatch;
 use crate::env;
@@ -68,7 +70,7 @@ pub fn split(mut arguments: &[String]) -> Result<CommandLine<'_>, String> {
             arguments = rest;
             break;
         }
-        let Some((name, mut value)) = flag(argument) else {
+        let Some((name, mut value)) = Syntax::GO.split(argument) else {
             break;
         };
         arguments = rest;
@@ -92,16 +94,6 @@ pub fn split(mut arguments: &[String]) -> Result<CommandLine<'_>, String> {
     Ok(CommandLine::Command {
         flags,
         words: arguments,
-    })
-}
-
-/// Returns the name of a flag, and its value if it is attached.
-fn flag(argument: &str) -> Option<(&str, Option<&str>)> {
-    let name = argument.strip_prefix('-').filter(|name| !name.is_empty())?;
-    let name = name.strip_prefix('-').unwrap_or(name);
-    Some(match name.split_once('=') {
-        Some((name, value)) => (name, Some(value)),
-        None => (name, None),
     })
 }
 
@@ -137,7 +129,7 @@ fn is_valid(words: &[&str]) -> bool {
         }
         // Version 3 refuses a wrong number of operands too, so version 2 reports it.
         ["member", "add" | "remove" | "update", rest @ ..] => {
-            return rest.iter().all(|word| flag(word).is_none());
+            return rest.iter().all(|word| Syntax::GO.split(word).is_none());
         }
         ["user", "grant" | "revoke", rest @ ..] => (rest, 1, &[], &["roles"]),
         ["role", "grant" | "revoke", rest @ ..] => {
@@ -155,7 +147,7 @@ fn is_valid(words: &[&str]) -> bool {
     let mut rest = rest.iter();
     let mut found = 0;
     while let Some(word) = rest.next() {
-        match flag(word) {
+        match Syntax::GO.split(word) {
             None => found += 1,
             Some((name, _)) if switches.contains(&name) => {}
             Some((name, value)) if valued.contains(&name) => {

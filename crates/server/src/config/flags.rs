@@ -932,5 +932,5 @@ pub fn find(name: &str) -> Option<&'static Flag> {
 
 /// Returns the name of the variable that sets a flag.
 pub fn env_name(name: &str) -> String {
-    format!("ETCD_{}", name.to_uppercase().replace('-', "_"))
+    ferrite_cli::arguments::variable("ETCD_", name)
 }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use ferrite_cli::arguments::{Argument, Arguments, SHADOWED, Syntax};
 use ferrite_cli::go_text;
 use ferrite_cli::removed_flags::{Replacement, replacement};
 
@@ -33,9 +34,6 @@ pub enum FlagError {
     #[error("{0}")]
     Unlogged(String),
 }
-
-/// etcd's message for [`FlagError::Shadowed`].
-pub const SHADOWED: &str = "conflicting environment variable is shadowed by corresponding command-line flag (either unset environment variable or disable flag))";
 
 /// Something about the source of the settings that should be logged.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -164,86 +162,7 @@ impl Values {
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, FlagError> {
         let mut values = Values::default();
-        let mut rest = arguments.iter();
-        // The previous argument, if it was a flag without a value.
-        let mut bare = None;
-        let mut removed_gates = Vec::new();
-        while let Some(argument) = rest.next() {
-            let stripped = argument
-                .strip_prefix("--")
-                .or_else(|| argument.strip_prefix('-'));
-            let Some(body) = stripped.filter(|body| !body.is_empty()) else {
-                let first = if argument == "--" {
-                    rest.next()
-                } else {
-                    Some(argument)
-                };
-                return match first {
-                    Some(first) => Err(FlagError::Invalid(stray_argument(first, bare))),
-                    None => break,
-                };
-            };
-            if body.starts_with(['-', '=']) {
-                return Err(FlagError::Usage(format!("bad flag syntax: {argument}")));
-            }
-            let (name, value) = match body.split_once('=') {
-                Some((name, value)) => (name, Some(value.to_owned())),
-                None => (body, None),
-            };
-            let (flag, value) = match find(name) {
-                Some(flag) => (flag, value),
-                None if name == "h" || name == "help" => return Err(FlagError::Help),
-                None => {
-                    let successor = Successor::of(name, value.as_deref())
-                        .ok_or_else(|| FlagError::Usage(unknown(name, value.as_deref())))?;
-                    values.note_removed(&format!("--{name}"), &successor);
-                    bare = value.is_none().then_some(name);
-                    match successor {
-                        Successor::Flag(flag, value) => (flag, value),
-                        Successor::Gate(gate) => {
-                            removed_gates.push(gate);
-                            continue;
-                        }
-                        Successor::Off => continue,
-                    }
-                }
-            };
-            bare = (value.is_none() && flag.kind == Kind::Bool).then_some(flag.name);
-            let value = match (value, flag.kind) {
-                (Some(value), _) => value,
-                (None, Kind::Bool | Kind::Ignored) => "true".to_owned(),
-                (None, _) => match rest.next() {
-                    Some(value) => value.clone(),
-                    None => {
-                        return Err(FlagError::Usage(format!("flag needs an argument: -{name}")));
-                    }
-                },
-            };
-            check(flag, &value).map_err(|why| {
-                let what = if flag.kind == Kind::Bool {
-                    "boolean "
-                } else {
-                    ""
-                };
-                let preposition = if flag.kind == Kind::Bool { "" } else { "flag " };
-                FlagError::Usage(format!(
-                    "invalid {what}value {value:?} for {preposition}-{name}: {why}"
-                ))
-            })?;
-            if flag.kind == Kind::Gates {
-                // A repeated flag adds to the gates before it.
-                let gates = values.given.entry(flag.name).or_default();
-                *gates = joined(&[gates, &value]);
-                continue;
-            }
-            if flag.kind == Kind::Urls && value.is_empty() {
-                // An empty value keeps the previous URLs but marks the flag as set.
-                let before = values.text(flag.name).to_owned();
-                values.given.insert(flag.name, before);
-                continue;
-            }
-            values.given.insert(flag.name, value);
-        }
+        let mut removed_gates = values.read_arguments(arguments)?;
         if values.bool("version") {
             return Ok(values);
         }
@@ -261,6 +180,63 @@ impl Values {
         values.read_variables(variables, &mut removed_gates)?;
         values.add_gates(&removed_gates);
         Ok(values)
+    }
+
+    /// Reads the command line. Returns the feature gates that replace removed flags.
+    fn read_arguments(&mut self, arguments: &[String]) -> Result<Vec<String>, FlagError> {
+        let mut arguments = Arguments::new(&Syntax::GO, arguments);
+        // The previous argument, if it was a flag without a value.
+        let mut bare: Option<String> = None;
+        let mut removed_gates = Vec::new();
+        while let Some(argument) = arguments.next() {
+            let (name, value) = match argument.map_err(FlagError::Usage)? {
+                Argument::Flag(name, value) => (name, value),
+                Argument::Letters(letters) => (letters, None),
+                Argument::Operand(word) => {
+                    return Err(FlagError::Invalid(stray_argument(word, bare.as_deref())));
+                }
+            };
+            let (flag, value) = match find(&name) {
+                Some(flag) => (flag, value),
+                None if Syntax::GO.is_help(&name) => return Err(FlagError::Help),
+                None => {
+                    let successor = Successor::of(&name, value.as_deref())
+                        .ok_or_else(|| FlagError::Usage(unknown(&name, value.as_deref())))?;
+                    self.note_removed(&format!("--{name}"), &successor);
+                    bare = value.is_none().then(|| name.clone());
+                    match successor {
+                        Successor::Flag(flag, value) => (flag, value),
+                        Successor::Gate(gate) => {
+                            removed_gates.push(gate);
+                            continue;
+                        }
+                        Successor::Off => continue,
+                    }
+                }
+            };
+            bare = (value.is_none() && flag.kind == Kind::Bool).then(|| flag.name.to_owned());
+            let is_switch = matches!(flag.kind, Kind::Bool | Kind::Ignored);
+            let value = arguments
+                .value(&name, value, is_switch)
+                .map_err(FlagError::Usage)?;
+            check(flag, &value).map_err(|why| {
+                FlagError::Usage(match flag.kind {
+                    Kind::Bool => format!("invalid boolean value {value:?} for -{name}: {why}"),
+                    _ => format!("invalid value {value:?} for flag -{name}: {why}"),
+                })
+            })?;
+            let value = match flag.kind {
+                // A repeated flag adds to the gates before it.
+                Kind::Gates => {
+                    joined(&[self.given.get(flag.name).map_or("", String::as_str), &value])
+                }
+                // An empty value keeps the previous URLs but marks the flag as set.
+                Kind::Urls if value.is_empty() => self.text(flag.name).to_owned(),
+                _ => value,
+            };
+            self.given.insert(flag.name, value);
+        }
+        Ok(removed_gates)
     }
 
     fn note_removed(&mut self, name: &str, successor: &Successor) {
