@@ -145,58 +145,151 @@ pub fn read(
     default_host: impl Fn() -> std::io::Result<IpAddr>,
 ) -> Result<Config, ConfigError> {
     let mut warnings = Vec::new();
-    let name = values.text("name").to_owned();
-    if name.is_empty() {
+    if values.text("name").is_empty() {
         return Err("couldn't find local name \"\" in the initial cluster configuration".into());
     }
     let max_learners = values.signed("max-learners");
     let max_learners = usize::try_from(max_learners)
         .map_err(|_| format!("--max-learners must be 0 or more (set to {max_learners})"))?;
-    let data_dir = match values.text("data-dir") {
-        "" => format!("{name}.etcd"),
-        dir => dir.to_owned(),
+    let mut urls = Addresses::read(values, &mut warnings)?;
+    check_cluster_state(values)?;
+    check_election_timeout(values)?;
+    warn_about_values(values, &mut warnings);
+    let watch_progress_interval = match values.duration("watch-progress-notify-interval") {
+        Duration::ZERO => PROGRESS_INTERVAL_DEFAULT,
+        short if short < PROGRESS_INTERVAL_MIN => {
+            warnings.push("adjusting watch progress notify interval to minimum period".into());
+            PROGRESS_INTERVAL_MIN
+        }
+        other => other,
     };
-    let listen_peer = values.urls("listen-peer-urls");
-    let listen_client = values.urls("listen-client-urls");
-    let listen = listeners::read(values);
-    for url in listen_peer
-        .iter()
-        .chain(&listen_client)
-        .chain(&listen.http)
-        .chain(&listen.metrics)
-    {
-        check_listen(url)?;
+    let features = values.features("feature-gates");
+    check_features(values, &features, &mut warnings)?;
+    let discovery = discovery::Settings::read(values)?;
+    let advertised = advertise_default_host(
+        [
+            (&mut urls.peer, &urls.listen_peer),
+            (&mut urls.client, &urls.listen_client),
+        ],
+        default_host,
+    );
+    match advertised {
+        Ok(Some(host)) => tracing::info!(%host, "detected default host for advertise"),
+        Ok(None) => {}
+        Err(error) => tracing::info!(error = %error, "failed to detect default host"),
     }
-    if listen.http.is_empty() {
+    let srv = dns::Settings::read(values);
+    let initial_cluster = initial_cluster(values, &urls.peer, srv.is_some(), discovery.is_some())?;
+    if values.bool("unsafe-no-fsync") {
         warnings.push(
-            "Running http and grpc server on single port. This is not recommended for production."
-                .into(),
+            "--unsafe-no-fsync: a crash of the machine loses writes that were acknowledged".into(),
         );
     }
-    let mut client_urls = values.urls("advertise-client-urls");
-    // If `--listen-client-urls` is set, the default does not apply, except in a configuration file.
-    if !values.is_from_file()
-        && values.is_set("listen-client-urls")
-        && !values.is_set("advertise-client-urls")
-    {
-        client_urls = Vec::new();
+    let (tokens, bcrypt_cost) = authentication(values, &mut warnings)?;
+    let tls = tls::read(values)?;
+    let tracing = spans::Settings::read(values, &|name| std::env::var(name).ok(), &mut warnings)?;
+    let local_address = features
+        .enabled(Feature::SetMemberLocalAddr)
+        .then(|| local_address(&urls.peer))
+        .flatten();
+    let token = match &discovery {
+        Some(discovery) => &discovery.token,
+        None => values.text("initial-cluster-token"),
+    };
+    let cluster = Membership {
+        members: initial_cluster,
+        token: token.to_owned(),
+        max_learners,
+    };
+    let node = node_config(values, &urls, cluster, &features, memory_limit)?;
+    Ok(Config {
+        node,
+        listen_peer: urls.listen_peer,
+        listen_client: urls.listen_client,
+        listen: urls.listen,
+        http_settings: Arc::new(http::read(values)),
+        local_address,
+        warn_unary: values.duration("warning-unary-request-duration"),
+        metrics: values.text("metrics").to_owned(),
+        watch_progress_interval,
+        tokens: Arc::new(tokens),
+        bcrypt_cost,
+        tls,
+        features,
+        warnings,
+        discovery,
+        srv,
+        limits: limits_file::from_flag(values)?,
+        lock_memory: values.bool("memory-mlock"),
+        tracing,
+        values: values.clone(),
+    })
+}
+
+/// The URLs that a member listens on and advertises.
+struct Addresses {
+    listen_peer: Vec<Url>,
+    listen_client: Vec<Url>,
+    listen: listeners::Settings,
+    /// Advertised to members.
+    peer: Vec<Url>,
+    /// Advertised to clients.
+    client: Vec<Url>,
+}
+
+impl Addresses {
+    fn read(values: &Values, warnings: &mut Vec<String>) -> Result<Self, String> {
+        let listen_peer = values.urls("listen-peer-urls");
+        let listen_client = values.urls("listen-client-urls");
+        let listen = listeners::read(values);
+        for url in listen_peer
+            .iter()
+            .chain(&listen_client)
+            .chain(&listen.http)
+            .chain(&listen.metrics)
+        {
+            check_listen(url)?;
+        }
+        if listen.http.is_empty() {
+            warnings.push(
+                "Running http and grpc server on single port. This is not recommended for production.".into(),
+            );
+        }
+        let mut client_urls = values.urls("advertise-client-urls");
+        // If `--listen-client-urls` is set, the default does not apply, except in a configuration file.
+        if !values.is_from_file()
+            && values.is_set("listen-client-urls")
+            && !values.is_set("advertise-client-urls")
+        {
+            client_urls = Vec::new();
+        }
+        if client_urls.is_empty() && !listen_client.is_empty() {
+            return Err(UNSET_ADVERTISE_CLIENT_URLS.into());
+        }
+        let peer_urls = values.urls("initial-advertise-peer-urls");
+        check_advertised(&peer_urls).map_err(|why| {
+            format!(
+                "--initial-advertise-peer-urls {:?} must be \"host:port\" ({why})",
+                joined(&peer_urls)
+            )
+        })?;
+        check_advertised(&client_urls).map_err(|why| {
+            format!(
+                "--advertise-client-urls {:?} must be in the format \"host:port\", \"unix:/path/to/socket\" or \"unixs:/path/to/socket\" ({why})",
+                joined(&client_urls)
+            )
+        })?;
+        Ok(Addresses {
+            listen_peer,
+            listen_client,
+            listen,
+            peer: peer_urls,
+            client: client_urls,
+        })
     }
-    if client_urls.is_empty() && !listen_client.is_empty() {
-        return Err(UNSET_ADVERTISE_CLIENT_URLS.into());
-    }
-    let mut peer_urls = values.urls("initial-advertise-peer-urls");
-    check_advertised(&peer_urls).map_err(|why| {
-        format!(
-            "--initial-advertise-peer-urls {:?} must be \"host:port\" ({why})",
-            joined(&peer_urls)
-        )
-    })?;
-    check_advertised(&client_urls).map_err(|why| {
-        format!(
-            "--advertise-client-urls {:?} must be in the format \"host:port\", \"unix:/path/to/socket\" or \"unixs:/path/to/socket\" ({why})",
-            joined(&client_urls)
-        )
-    })?;
+}
+
+fn check_cluster_state(values: &Values) -> Result<(), ConfigError> {
     // On the command line, the value was already checked; in a file, it was not.
     let state = values.text("initial-cluster-state");
     if !matches!(state, "new" | "existing" | "") {
@@ -208,6 +301,10 @@ pub fn read(
                 .into(),
         );
     }
+    Ok(())
+}
+
+fn check_election_timeout(values: &Values) -> Result<(), String> {
     let tick_ms = values.unsigned("heartbeat-interval");
     let election_ms = values.unsigned("election-timeout");
     if tick_ms == 0 {
@@ -219,13 +316,18 @@ pub fn read(
     if tick_ms.saturating_mul(5) > election_ms {
         return Err(format!(
             "--election-timeout[{election_ms}ms] should be at least as 5 times as --heartbeat-interval[{tick_ms}ms]"
-        ).into());
+        ));
     }
     if election_ms > ELECTION_MAX_MS {
         return Err(format!(
             "--election-timeout[{election_ms}ms] is too long, and should be set less than {ELECTION_MAX_MS}ms"
-        ).into());
+        ));
     }
+    Ok(())
+}
+
+/// Warns about values that are accepted, but unknown, not advised or deprecated.
+fn warn_about_values(values: &Values, warnings: &mut Vec<String>) {
     let metrics = values.text("metrics");
     if !METRICS.contains(&metrics) {
         warnings.push(format!(
@@ -233,12 +335,7 @@ pub fn read(
             METRICS.join(" or ")
         ));
     }
-    let quota_bytes = match values.signed("quota-backend-bytes") {
-        0 => Some(QUOTA_DEFAULT_BYTES),
-        negative if negative < 0 => None,
-        bytes => u64::try_from(bytes).ok(),
-    };
-    if quota_bytes.is_some_and(|bytes| bytes > QUOTA_ADVISED_BYTES) {
+    if quota_bytes(values).is_some_and(|bytes| bytes > QUOTA_ADVISED_BYTES) {
         warnings.push("quota-backend-bytes is above the advised maximum of 8 GiB".into());
     }
     if values.is_set("max-snapshots") {
@@ -248,45 +345,31 @@ pub fn read(
     if values.is_set("v2-deprecation") {
         warnings.push("--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring user input.".into());
     }
-    let or = |name: &str, default: u64| match values.unsigned(name) {
-        0 => default,
-        value => value,
-    };
-    let watch_progress_interval = match values.duration("watch-progress-notify-interval") {
-        Duration::ZERO => PROGRESS_INTERVAL_DEFAULT,
-        short if short < PROGRESS_INTERVAL_MIN => {
-            warnings.push("adjusting watch progress notify interval to minimum period".into());
-            PROGRESS_INTERVAL_MIN
-        }
-        other => other,
-    };
-    let batch_interval = match values.duration("backend-batch-interval") {
-        Duration::ZERO => Duration::from_millis(100),
-        other => other,
-    };
-    let features = values.features("feature-gates");
-    check_features(values, &features, &mut warnings)?;
-    let discovery = discovery::Settings::read(values)?;
-    let advertised = advertise_default_host(
-        [
-            (&mut peer_urls, &listen_peer),
-            (&mut client_urls, &listen_client),
-        ],
-        default_host,
-    );
-    match advertised {
-        Ok(Some(host)) => tracing::info!(%host, "detected default host for advertise"),
-        Ok(None) => {}
-        Err(error) => tracing::info!(error = %error, "failed to detect default host"),
+}
+
+fn quota_bytes(values: &Values) -> Option<u64> {
+    match values.signed("quota-backend-bytes") {
+        0 => Some(QUOTA_DEFAULT_BYTES),
+        negative if negative < 0 => None,
+        bytes => u64::try_from(bytes).ok(),
     }
-    let srv = dns::Settings::read(values);
+}
+
+/// Returns the list of members for a start without data, as far as the flags determine it.
+fn initial_cluster(
+    values: &Values,
+    peer_urls: &[Url],
+    by_dns: bool,
+    by_discovery: bool,
+) -> Result<String, ConfigError> {
+    let name = values.text("name");
     // As in etcd, a service name without a domain also leaves the list empty.
     let named = !values.text("discovery-srv-name").is_empty() && !values.is_from_file();
-    let unlisted = named && !values.is_set("initial-cluster") && discovery.is_none();
-    let initial_cluster = if srv.is_some() || unlisted {
+    let unlisted = named && !values.is_set("initial-cluster") && !by_discovery;
+    let members = if by_dns || unlisted {
         // The list is only known after the DNS lookup.
         String::new()
-    } else if values.is_set("initial-cluster") && discovery.is_none() {
+    } else if values.is_set("initial-cluster") && !by_discovery {
         values.text("initial-cluster").to_owned()
     } else {
         // The default lists this member with its name and advertised URLs.
@@ -298,14 +381,17 @@ pub fn read(
     };
     // Checked even if it is not used, as in etcd: otherwise a typing error would only show after the data directory
     // was lost.
-    ferrite_membership::parse_initial_cluster(&initial_cluster).map_err(|error| {
+    ferrite_membership::parse_initial_cluster(&members).map_err(|error| {
         ConfigError::Start(format!("error setting up initial cluster: {error}"))
     })?;
-    if values.bool("unsafe-no-fsync") {
-        warnings.push(
-            "--unsafe-no-fsync: a crash of the machine loses writes that were acknowledged".into(),
-        );
-    }
+    Ok(members)
+}
+
+/// Returns the provider of tokens and the bcrypt cost.
+fn authentication(
+    values: &Values,
+    warnings: &mut Vec<String>,
+) -> Result<(TokenProvider, u32), ConfigError> {
     let tokens = TokenProvider::from_flag(values.text("auth-token")).map_err(ConfigError::Start)?;
     match &tokens {
         TokenProvider::Simple => {
@@ -324,33 +410,56 @@ pub fn read(
             password::COST_DEFAULT
         }
     };
-    let tls = tls::read(values)?;
-    let tracing = spans::Settings::read(values, &|name| std::env::var(name).ok(), &mut warnings)?;
-    let local_address = features
-        .enabled(Feature::SetMemberLocalAddr)
-        .then(|| local_address(&peer_urls))
-        .flatten();
+    Ok((tokens, bcrypt_cost))
+}
+
+/// The validated settings of a node that concern the members of its cluster.
+struct Membership {
+    members: String,
+    token: String,
+    max_learners: usize,
+}
+
+fn node_config(
+    values: &Values,
+    urls: &Addresses,
+    cluster: Membership,
+    features: &Features,
+    memory_limit: Option<u64>,
+) -> Result<NodeConfig, ConfigError> {
+    let name = values.text("name").to_owned();
+    let data_dir = match values.text("data-dir") {
+        "" => format!("{name}.etcd"),
+        dir => dir.to_owned(),
+    };
+    let tick_ms = values.unsigned("heartbeat-interval");
+    let election_ms = values.unsigned("election-timeout");
+    let batch_interval = match values.duration("backend-batch-interval") {
+        Duration::ZERO => Duration::from_millis(100),
+        other => other,
+    };
+    let or = |name: &str, default: u64| match values.unsigned(name) {
+        0 => default,
+        value => value,
+    };
     let size = |name: &str| usize::try_from(values.unsigned(name)).unwrap_or(usize::MAX);
-    let node = NodeConfig {
+    Ok(NodeConfig {
         data_dir: PathBuf::from(data_dir),
         wal_dir: Some(values.text("wal-dir"))
             .filter(|dir| !dir.is_empty())
             .map(PathBuf::from),
-        client_urls: client_urls.iter().map(Url::to_string).collect(),
-        peer_urls: peer_urls.iter().map(Url::to_string).collect(),
-        initial_cluster,
-        initial_cluster_token: match &discovery {
-            Some(discovery) => discovery.token.clone(),
-            None => values.text("initial-cluster-token").to_owned(),
-        },
-        new_cluster: state != "existing",
+        client_urls: urls.client.iter().map(Url::to_string).collect(),
+        peer_urls: urls.peer.iter().map(Url::to_string).collect(),
+        initial_cluster: cluster.members,
+        initial_cluster_token: cluster.token,
+        new_cluster: values.text("initial-cluster-state") != "existing",
         tick: Duration::from_millis(tick_ms),
         election_ticks: usize::try_from(election_ms / tick_ms).unwrap_or(usize::MAX),
         advance_election_at_start: values.bool("initial-election-tick-advance"),
         pre_vote: values.bool("pre-vote"),
         snapshot_count: or("snapshot-count", 10_000),
         snapshot_catchup_entries: or("snapshot-catchup-entries", 5_000),
-        quota_bytes,
+        quota_bytes: quota_bytes(values),
         max_request_bytes: size("max-request-bytes"),
         max_txn_ops: size("max-txn-ops"),
         batch_interval,
@@ -361,7 +470,7 @@ pub fn read(
         },
         max_snapshots: size("max-snapshots"),
         max_wals: size("max-wals"),
-        max_learners,
+        max_learners: cluster.max_learners,
         strict_reconfig_check: values.bool("strict-reconfig-check"),
         force_new_cluster: values.bool("force-new-cluster"),
         no_fsync: values.bool("unsafe-no-fsync"),
@@ -373,31 +482,9 @@ pub fn read(
         token_ttl: Duration::from_secs(or("auth-token-ttl", TOKEN_TTL_SECONDS)),
         warn_apply: values.duration("warning-apply-duration"),
         dialer: Dialer::default(),
-        maintenance: maintenance_config(values, &features)?,
+        maintenance: maintenance_config(values, features)?,
         metrics: Default::default(),
         name,
-    };
-    Ok(Config {
-        node,
-        listen_peer,
-        listen_client,
-        listen,
-        http_settings: Arc::new(http::read(values)),
-        local_address,
-        warn_unary: values.duration("warning-unary-request-duration"),
-        metrics: metrics.to_owned(),
-        watch_progress_interval,
-        tokens: Arc::new(tokens),
-        bcrypt_cost,
-        tls,
-        features,
-        warnings,
-        discovery,
-        srv,
-        limits: limits_file::from_flag(values)?,
-        lock_memory: values.bool("memory-mlock"),
-        tracing,
-        values: values.clone(),
     })
 }
 
@@ -798,6 +885,10 @@ mod tests {
             refused(&["--election-timeout", "60000"]),
             "--election-timeout[60000ms] is too long, and should be set less than 50000ms"
         );
+    }
+
+    #[test]
+    fn invalid_auto_compaction_gets_etcds_errors() {
         for (arguments, words) in [
             (
                 &["--auto-compaction-mode="][..],
@@ -830,6 +921,10 @@ mod tests {
         ] {
             assert_eq!(refused(arguments), words);
         }
+    }
+
+    #[test]
+    fn invalid_discovery_tracing_and_features_get_etcds_errors() {
         assert_eq!(
             refused(&["--discovery-fallback", "proxy"]),
             "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\""

@@ -162,19 +162,7 @@ async fn call_method(
         json.drain().await;
         (RequestBody::message(&message), None)
     };
-    let gateway = handler.http.gateway.as_ref();
-    let slot = async {
-        match gateway {
-            Some(gateway) => gateway.acquire_slot().await,
-            None => None,
-        }
-    };
-    let slot = match deadline {
-        Some(deadline) => timeout_at(deadline, slot)
-            .await
-            .map_err(|_| deadline_exceeded())?,
-        None => slot.await,
-    };
+    let slot = acquire_slot(handler, deadline).await?;
     let mut request = Request::new(source);
     *request.method_mut() = Method::POST;
     *request.version_mut() = Version::HTTP_2;
@@ -230,6 +218,26 @@ async fn call_method(
         message: broken.to_string(),
     })?;
     Ok(json_response(Body::new(Full::new(Bytes::from(body)))))
+}
+
+/// Waits until the gateway may make another call. Returns `None` if it has no limit.
+async fn acquire_slot(
+    handler: &Handler,
+    deadline: Option<Instant>,
+) -> Result<Option<OwnedSemaphorePermit>, RpcStatus> {
+    let gateway = handler.http.gateway.as_ref();
+    let slot = async {
+        match gateway {
+            Some(gateway) => gateway.acquire_slot().await,
+            None => None,
+        }
+    };
+    match deadline {
+        Some(deadline) => timeout_at(deadline, slot)
+            .await
+            .map_err(|_| deadline_exceeded()),
+        None => Ok(slot.await),
+    }
 }
 
 fn json_response(body: Body) -> Response<Body> {

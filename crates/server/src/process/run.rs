@@ -107,6 +107,86 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
     tokio::spawn(memory::manage_huge_pages());
     tokio::spawn(allocator::purge_regularly());
     // Bind addresses first: if one is in use, nothing on disk has changed.
+    let ports = bind_ports(config, &subjects)?;
+    let shares = descriptor_budget()?;
+    let connection_limit = ConnectionLimit::new(shares.clients);
+    subjects.set_connection_limit(&connection_limit);
+    let mut node_config = config.node.clone();
+    node_config.peer_connections_max = shares.peers;
+    let dialed_tls = tokio::select! {
+        listed = resolve_srv(config, &mut node_config, &ports.peer_tls) => listed?,
+        number = signals.recv() => return Ok(Outcome::Signal(number)),
+    };
+    node_config.dialer =
+        tls::peer_dialer(&dialed_tls, config.local_address).map_err(RunError::Listen)?;
+    let tracer = config.tracing.as_ref().map(Tracer::start);
+    let tracer = tracer.transpose().map_err(RunError::Runtime)?;
+    if tracer.is_some() {
+        tracing::info!("distributed tracing setup enabled");
+    }
+    startup::log_config(config);
+    startup::log_limits(config);
+    let recovered = tokio::select! {
+        recovered = async {
+            let recovered = bootstrap(config, &node_config, &ports.peer).await?;
+            check_initial_corruption(&node_config, &recovered).await?;
+            Ok::<_, RunError>(recovered)
+        } => recovered?,
+        number = signals.recv() => return Ok(Outcome::Signal(number)),
+    };
+    let on_fatal =
+        OnFatal::new(|reason| log::fatal("the member cannot go on", &[("error", &reason)]));
+    let runtime = tokio::runtime::Handle::current();
+    let (node, events) = Node::start(node_config, recovered, &runtime, on_fatal)?;
+    subjects.set_node(&node);
+    announce_start(config, &node);
+    // The messages of other members arrive on this thread.
+    tokio::spawn(node.clone().serve_mailbox());
+    let peers = serve_peers(&node, ports.peer)?;
+    log_serving(config, &node);
+    let frontend = Frontend::new(config, &node, &subjects, connection_limit, tracer.clone());
+    // Serve metrics now, so that monitoring also sees a member that cannot reach the other members yet.
+    let watched = serve_metrics(ports.metrics, config, &frontend)?;
+    let (removed_sender, mut removed) = oneshot::channel();
+    tokio::spawn(tasks::run_event_loop(node.clone(), events, move || {
+        // The receiver has been dropped if the member is already stopping.
+        let _stopping = removed_sender.send(());
+    }));
+    spawn_background_tasks(&node);
+
+    let mut clients = None;
+    let outcome = tokio::select! {
+        served = publish_and_serve(ports.client, &frontend) => {
+            clients = Some(served?);
+            tokio::select! {
+                number = signals.recv() => Outcome::Signal(number),
+                Ok(()) = &mut removed => Outcome::Removed,
+            }
+        }
+        number = signals.recv() => Outcome::Signal(number),
+        Ok(()) = &mut removed => Outcome::Removed,
+    };
+    if outcome == Outcome::Removed {
+        tracing::warn!(
+            "local-member-id" = %hex(node.member_id()),
+            "the member has been permanently removed from the cluster; where `etcdctl member list` shows that it is, its data folder must be removed"
+        );
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    stop_member(config, &node, [clients, watched], tracer, peers).await;
+    Ok(outcome)
+}
+
+/// The bound sockets of a member.
+struct Ports {
+    peer: Vec<PeerEndpoint>,
+    peer_tls: TlsInfo,
+    client: Vec<BoundListener>,
+    metrics: Vec<BoundListener>,
+}
+
+/// Binds all addresses, and checks their certificates.
+fn bind_ports(config: &Config, subjects: &SignalTargets) -> Result<Ports, RunError> {
     tracing::info!("listen-peer-urls" = ?urls(&config.listen_peer), "configuring peer listeners");
     let own = |what: &'static str| move |error| RunError::SelfSigned { what, error };
     let data_dir = &config.node.data_dir;
@@ -149,52 +229,28 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
             between_members: !peer_tls.self_signed,
         },
     );
-    let shares = descriptor_budget()?;
-    let connection_limit = ConnectionLimit::new(shares.clients);
-    subjects.set_connection_limit(&connection_limit);
-    let mut node_config = config.node.clone();
-    node_config.peer_connections_max = shares.peers;
-    let dialed_tls = tokio::select! {
-        listed = resolve_srv(config, &mut node_config, &peer_tls) => listed?,
-        number = signals.recv() => return Ok(Outcome::Signal(number)),
-    };
-    node_config.dialer =
-        tls::peer_dialer(&dialed_tls, config.local_address).map_err(RunError::Listen)?;
-    let tracer = match &config.tracing {
-        Some(settings) => Some(Tracer::start(settings).map_err(RunError::Runtime)?),
-        None => None,
-    };
-    if tracer.is_some() {
-        tracing::info!("distributed tracing setup enabled");
-    }
-    startup::log_config(config);
-    startup::log_limits(config);
-    let recovered = tokio::select! {
-        recovered = async {
-            let recovered = bootstrap(config, &node_config, &peer_ports).await?;
-            check_initial_corruption(&node_config, &recovered).await?;
-            Ok::<_, RunError>(recovered)
-        } => recovered?,
-        number = signals.recv() => return Ok(Outcome::Signal(number)),
-    };
-    let on_fatal =
-        OnFatal::new(|reason| log::fatal("the member cannot go on", &[("error", &reason)]));
-    let runtime = tokio::runtime::Handle::current();
-    let (node, events) = Node::start(node_config, recovered, &runtime, on_fatal)?;
-    subjects.set_node(&node);
-    metrics::set_startup_metrics(&node, &config.features, &config.metrics);
+    Ok(Ports {
+        peer: peer_ports,
+        peer_tls,
+        client: client_ports,
+        metrics: metrics_ports,
+    })
+}
+
+/// Reports a started node in the metrics and the log.
+fn announce_start(config: &Config, node: &Node) {
+    metrics::set_startup_metrics(node, &config.features, &config.metrics);
     tracing::info!(
         "local-member-id" = %hex(node.member_id()),
         "local-server-version" = ETCD_VERSION,
         "cluster-id" = %hex(node.cluster_id()),
-        "cluster-version" = %version_of(&node),
+        "cluster-version" = %version_of(node),
         "starting etcd server"
     );
     node.log_held_version();
-    // The messages of other members arrive on this thread.
-    tokio::spawn(node.clone().serve_mailbox());
-    let stop_peers = Arc::new(Notify::new());
-    let peers = serve_peers(&node, peer_ports, &stop_peers)?;
+}
+
+fn log_serving(config: &Config, node: &Node) {
     tracing::info!(
         "local-member-id" = %hex(node.member_id()),
         "initial-advertise-peer-urls" = ?config.node.peer_urls,
@@ -204,42 +260,10 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
         "listen-metrics-urls" = ?urls(&config.listen.metrics),
         "now serving peer/client/metrics"
     );
-    let member = LocalMember {
-        node: node.clone(),
-        authenticator: Arc::new(Authenticator::new(
-            Arc::clone(&config.tokens),
-            config.bcrypt_cost,
-        )),
-        limiter: (config.limits.as_ref())
-            .map(|file| subjects.set_limiter(Limiter::new(&node, file))),
-    };
-    let services = ServiceParts {
-        member,
-        request_memory: Arc::new(RequestMemory::new(config.node.memory_limit)),
-        progress_interval: config.watch_progress_interval,
-        warn_unary: config.warn_unary,
-        leader_lost: LeaderLost::monitor(&node),
-        tracer: tracer.clone(),
-        serving: HealthStatus::new(config.features.enabled(Feature::StopGRPCServiceOnDefrag)),
-    };
-    let frontend = Frontend {
-        services,
-        http: HttpContext {
-            node: node.clone(),
-            settings: Arc::clone(&config.http_settings),
-            gateway: config.http_settings.gateway.map(Gateway::new),
-            connection_limit,
-            thread_loads: subjects.loads().clone(),
-        },
-        limits: config.listen.grpc_limits,
-    };
-    // Serve metrics now, so that monitoring also sees a member that cannot reach the other members yet.
-    let watched = serve_metrics(metrics_ports, config, &frontend)?;
-    let (removed_sender, mut removed) = oneshot::channel();
-    tokio::spawn(tasks::run_event_loop(node.clone(), events, move || {
-        // The receiver has been dropped if the member is already stopping.
-        let _stopping = removed_sender.send(());
-    }));
+}
+
+/// Starts what a member does without a request.
+fn spawn_background_tasks(node: &Node) {
     tokio::spawn(tasks::log_missing_leader(node.clone()));
     tokio::spawn(versions::monitor_downgrade(node.clone()));
     tokio::spawn(corruption::run_periodic_check(node.clone()));
@@ -248,26 +272,16 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
     tokio::spawn(space::run(node.clone()));
     let first_election = node.clone();
     tokio::spawn(async move { tasks::advance_first_election(&first_election).await });
+}
 
-    let mut clients = None;
-    let outcome = tokio::select! {
-        served = publish_and_serve(client_ports, &frontend) => {
-            clients = Some(served?);
-            tokio::select! {
-                number = signals.recv() => Outcome::Signal(number),
-                Ok(()) = &mut removed => Outcome::Removed,
-            }
-        }
-        number = signals.recv() => Outcome::Signal(number),
-        Ok(()) = &mut removed => Outcome::Removed,
-    };
-    if outcome == Outcome::Removed {
-        tracing::warn!(
-            "local-member-id" = %hex(node.member_id()),
-            "the member has been permanently removed from the cluster; where `etcdctl member list` shows that it is, its data folder must be removed"
-        );
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
+/// Transfers the leadership, then stops the client servers, the node and the peer servers in this order.
+async fn stop_member(
+    config: &Config,
+    node: &Node,
+    servers: [Option<ClientServer>; 2],
+    tracer: Option<Arc<Tracer>>,
+    peers: PeerServers,
+) {
     let (name, folder) = (&config.node.name, config.node.data_dir.display());
     let (peer_urls, client_urls) = (&config.node.peer_urls, &config.node.client_urls);
     tracing::info!(name, "data-dir" = %folder, "advertise-peer-urls" = ?peer_urls, "advertise-client-urls" = ?client_urls, "closing etcd server");
@@ -276,12 +290,7 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
     let stopped = tokio::task::spawn_blocking(move || {
         // Open watch streams would delay the end of their connections.
         stopping.watch_hub().close();
-        if let Some(clients) = clients {
-            clients.stop();
-        }
-        if let Some(watched) = watched {
-            watched.stop();
-        }
+        servers.into_iter().flatten().for_each(ClientServer::stop);
         if let Some(tracer) = tracer {
             tracer.stop();
         }
@@ -290,12 +299,11 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
     if stopped.await.is_err() {
         tracing::warn!("the member did not stop cleanly");
     }
-    stop_peers.notify_waiters();
-    for task in peers {
+    peers.stop.notify_waiters();
+    for task in peers.tasks {
         task.abort();
     }
     tracing::info!(name, "data-dir" = %folder, "advertise-peer-urls" = ?peer_urls, "advertise-client-urls" = ?client_urls, "closed etcd server");
-    Ok(outcome)
 }
 
 /// Looks up the members in DNS, if configured. This only happens before the member's data exists. Returns the TLS
@@ -459,6 +467,44 @@ struct Frontend {
 }
 
 impl Frontend {
+    fn new(
+        config: &Config,
+        node: &Node,
+        subjects: &SignalTargets,
+        connection_limit: ConnectionLimit,
+        tracer: Option<Arc<Tracer>>,
+    ) -> Self {
+        let member = LocalMember {
+            node: node.clone(),
+            authenticator: Arc::new(Authenticator::new(
+                Arc::clone(&config.tokens),
+                config.bcrypt_cost,
+            )),
+            limiter: (config.limits.as_ref())
+                .map(|file| subjects.set_limiter(Limiter::new(node, file))),
+        };
+        let services = ServiceParts {
+            member,
+            request_memory: Arc::new(RequestMemory::new(config.node.memory_limit)),
+            progress_interval: config.watch_progress_interval,
+            warn_unary: config.warn_unary,
+            leader_lost: LeaderLost::monitor(node),
+            tracer,
+            serving: HealthStatus::new(config.features.enabled(Feature::StopGRPCServiceOnDefrag)),
+        };
+        Frontend {
+            services,
+            http: HttpContext {
+                node: node.clone(),
+                settings: Arc::clone(&config.http_settings),
+                gateway: config.http_settings.gateway.map(Gateway::new),
+                connection_limit,
+                thread_loads: subjects.loads().clone(),
+            },
+            limits: config.listen.grpc_limits,
+        }
+    }
+
     fn serve(
         &self,
         listeners: Vec<BoundListener>,
@@ -534,11 +580,14 @@ async fn publish_and_serve(
     Ok(server)
 }
 
-fn serve_peers(
-    node: &Node,
-    ports: Vec<PeerEndpoint>,
-    stop: &Arc<Notify>,
-) -> Result<Vec<tokio::task::JoinHandle<()>>, RunError> {
+/// The tasks that serve other members, one for each address.
+struct PeerServers {
+    stop: Arc<Notify>,
+    tasks: Vec<tokio::task::JoinHandle<()>>,
+}
+
+fn serve_peers(node: &Node, ports: Vec<PeerEndpoint>) -> Result<PeerServers, RunError> {
+    let stop = Arc::new(Notify::new());
     let mut tasks = Vec::new();
     for port in ports {
         let address = port.address;
@@ -550,7 +599,7 @@ fn serve_peers(
             Box::pin(async move { endpoints::serve_peer(&node, request).await.map(peer_body) })
         });
         let transport = node.transport().clone();
-        let stop = Arc::clone(stop);
+        let stop = Arc::clone(&stop);
         let acceptor = port.acceptor;
         tasks.push(tokio::spawn(async move {
             ferrite_peer::serve_with(listener, transport, fallback, acceptor, stop.notified())
@@ -558,7 +607,7 @@ fn serve_peers(
             drop(file);
         }));
     }
-    Ok(tasks)
+    Ok(PeerServers { stop, tasks })
 }
 
 fn urls(urls: &[crate::config::urls::Url]) -> Vec<String> {

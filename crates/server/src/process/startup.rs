@@ -173,12 +173,39 @@ fn retention(mode: &str, text: &str) -> Duration {
     }
 }
 
+/// Fields of a log line, in etcd's order.
+type Fields = Vec<(&'static str, Value)>;
+
 /// Logs all settings in one line.
 pub fn log_config(config: &Config) {
+    let fields = [
+        program_fields(),
+        member_fields(config),
+        feature_fields(config),
+    ];
+    log::info_with_fields("starting an etcd server", &fields.concat());
+}
+
+fn program_fields() -> Fields {
+    vec![
+        ("etcd-version", ETCD_VERSION.into()),
+        ("ferrite-version", env!("CARGO_PKG_VERSION").into()),
+        ("git-sha", GIT_SHA.into()),
+        ("go-version", "none (Rust)".into()),
+        ("go-os", std::env::consts::OS.into()),
+        (
+            "go-arch",
+            architecture(std::env::consts::ARCH, cfg!(target_endian = "little")).into(),
+        ),
+        ("max-cpu-set", processors::used().into()),
+        ("max-cpu-available", processors::available().into()),
+    ]
+}
+
+fn member_fields(config: &Config) -> Fields {
     let node = &config.node;
     let values = &config.values;
     let text = |name: &str| Value::from(values.text(name));
-    let span = |name: &str| Value::from(go_text::duration(values.duration(name)));
     // If this fails, the start reports the error.
     let initialized = recover::is_initialized(node).unwrap_or(false);
     let initial_cluster = match initialized {
@@ -189,6 +216,66 @@ pub fn log_config(config: &Config) {
         Some(bytes) => Value::from(bytes),
         None => Value::from(values.signed("quota-backend-bytes")),
     };
+    vec![
+        ("member-initialized", initialized.into()),
+        ("name", node.name.as_str().into()),
+        ("data-dir", node.data_dir.to_string_lossy().into()),
+        ("wal-dir", text("wal-dir")),
+        ("wal-dir-dedicated", text("wal-dir")),
+        ("member-dir", node.member_dir().to_string_lossy().into()),
+        ("force-new-cluster", node.force_new_cluster.into()),
+        ("heartbeat-interval", go_text::duration(node.tick).into()),
+        (
+            "election-timeout",
+            go_text::duration(node.election_timeout()).into(),
+        ),
+        (
+            "initial-election-tick-advance",
+            node.advance_election_at_start.into(),
+        ),
+        ("snapshot-count", node.snapshot_count.into()),
+        ("max-wals", node.max_wals.into()),
+        ("max-snapshots", node.max_snapshots.into()),
+        (
+            "snapshot-catchup-entries",
+            node.snapshot_catchup_entries.into(),
+        ),
+        ("initial-advertise-peer-urls", node.peer_urls.clone().into()),
+        ("listen-peer-urls", urls(&config.listen_peer)),
+        ("advertise-client-urls", node.client_urls.clone().into()),
+        ("listen-client-urls", urls(&config.listen_client)),
+        (
+            "listen-metrics-urls",
+            words(values.text("listen-metrics-urls")),
+        ),
+        ("local-address", "".into()),
+        ("cors", words(values.text("cors"))),
+        ("host-whitelist", words(values.text("host-whitelist"))),
+        ("initial-cluster", initial_cluster.into()),
+        (
+            "initial-cluster-state",
+            if node.new_cluster { "new" } else { "existing" }.into(),
+        ),
+        (
+            "initial-cluster-token",
+            node.initial_cluster_token.as_str().into(),
+        ),
+        ("quota-backend-bytes", quota),
+        ("max-request-bytes", node.max_request_bytes.into()),
+        (
+            "max-concurrent-streams",
+            match values.unsigned("max-concurrent-streams") {
+                0 => u32::MAX.into(),
+                streams => streams.into(),
+            },
+        ),
+    ]
+}
+
+fn feature_fields(config: &Config) -> Fields {
+    let (node, values) = (&config.node, &config.values);
+    let text = |name: &str| Value::from(values.text(name));
+    let span = |name: &str| Value::from(go_text::duration(values.duration(name)));
     let gates: Vec<String> = GATES
         .iter()
         .filter(|spec| config.features.is_given(spec.gate))
@@ -198,118 +285,52 @@ pub fn log_config(config: &Config) {
         values.text("auto-compaction-mode"),
         values.text("auto-compaction-retention"),
     )));
-    log::info_with_fields(
-        "starting an etcd server",
-        &[
-            ("etcd-version", ETCD_VERSION.into()),
-            ("ferrite-version", env!("CARGO_PKG_VERSION").into()),
-            ("git-sha", GIT_SHA.into()),
-            ("go-version", "none (Rust)".into()),
-            ("go-os", std::env::consts::OS.into()),
-            (
-                "go-arch",
-                architecture(std::env::consts::ARCH, cfg!(target_endian = "little")).into(),
-            ),
-            ("max-cpu-set", processors::used().into()),
-            ("max-cpu-available", processors::available().into()),
-            ("member-initialized", initialized.into()),
-            ("name", node.name.as_str().into()),
-            ("data-dir", node.data_dir.to_string_lossy().into()),
-            ("wal-dir", text("wal-dir")),
-            ("wal-dir-dedicated", text("wal-dir")),
-            ("member-dir", node.member_dir().to_string_lossy().into()),
-            ("force-new-cluster", node.force_new_cluster.into()),
-            ("heartbeat-interval", go_text::duration(node.tick).into()),
-            (
-                "election-timeout",
-                go_text::duration(node.election_timeout()).into(),
-            ),
-            (
-                "initial-election-tick-advance",
-                node.advance_election_at_start.into(),
-            ),
-            ("snapshot-count", node.snapshot_count.into()),
-            ("max-wals", node.max_wals.into()),
-            ("max-snapshots", node.max_snapshots.into()),
-            (
-                "snapshot-catchup-entries",
-                node.snapshot_catchup_entries.into(),
-            ),
-            ("initial-advertise-peer-urls", node.peer_urls.clone().into()),
-            ("listen-peer-urls", urls(&config.listen_peer)),
-            ("advertise-client-urls", node.client_urls.clone().into()),
-            ("listen-client-urls", urls(&config.listen_client)),
-            (
-                "listen-metrics-urls",
-                words(values.text("listen-metrics-urls")),
-            ),
-            ("local-address", "".into()),
-            ("cors", words(values.text("cors"))),
-            ("host-whitelist", words(values.text("host-whitelist"))),
-            ("initial-cluster", initial_cluster.into()),
-            (
-                "initial-cluster-state",
-                if node.new_cluster { "new" } else { "existing" }.into(),
-            ),
-            (
-                "initial-cluster-token",
-                node.initial_cluster_token.as_str().into(),
-            ),
-            ("quota-backend-bytes", quota),
-            ("max-request-bytes", node.max_request_bytes.into()),
-            (
-                "max-concurrent-streams",
-                match values.unsigned("max-concurrent-streams") {
-                    0 => u32::MAX.into(),
-                    streams => streams.into(),
-                },
-            ),
-            ("pre-vote", node.pre_vote.into()),
-            ("feature-gates", gates.join(",").into()),
-            (
-                "initial-corrupt-check",
-                node.maintenance.initial_corrupt_check.into(),
-            ),
-            ("corrupt-check-time-interval", span("corrupt-check-time")),
-            (
-                "compact-check-time-interval",
-                span("compact-hash-check-time"),
-            ),
-            ("auto-compaction-mode", text("auto-compaction-mode")),
-            ("auto-compaction-retention", retention.clone()),
-            ("auto-compaction-interval", retention),
-            ("discovery-token", text("discovery-token")),
-            (
-                "discovery-endpoints",
-                values.list("discovery-endpoints").join(",").into(),
-            ),
-            ("discovery-dial-timeout", span("discovery-dial-timeout")),
-            (
-                "discovery-request-timeout",
-                span("discovery-request-timeout"),
-            ),
-            ("discovery-keepalive-time", span("discovery-keepalive-time")),
-            (
-                "discovery-keepalive-timeout",
-                span("discovery-keepalive-timeout"),
-            ),
-            (
-                "discovery-insecure-transport",
-                values.bool("discovery-insecure-transport").into(),
-            ),
-            (
-                "discovery-insecure-skip-tls-verify",
-                values.bool("discovery-insecure-skip-tls-verify").into(),
-            ),
-            ("discovery-cert", text("discovery-cert")),
-            ("discovery-key", text("discovery-key")),
-            ("discovery-cacert", text("discovery-cacert")),
-            ("discovery-user", text("discovery-user")),
-            ("downgrade-check-interval", span("downgrade-check-time")),
-            ("max-learners", node.max_learners.into()),
-            ("v2-deprecation", "write-only".into()),
-        ],
-    );
+    vec![
+        ("pre-vote", node.pre_vote.into()),
+        ("feature-gates", gates.join(",").into()),
+        (
+            "initial-corrupt-check",
+            node.maintenance.initial_corrupt_check.into(),
+        ),
+        ("corrupt-check-time-interval", span("corrupt-check-time")),
+        (
+            "compact-check-time-interval",
+            span("compact-hash-check-time"),
+        ),
+        ("auto-compaction-mode", text("auto-compaction-mode")),
+        ("auto-compaction-retention", retention.clone()),
+        ("auto-compaction-interval", retention),
+        ("discovery-token", text("discovery-token")),
+        (
+            "discovery-endpoints",
+            values.list("discovery-endpoints").join(",").into(),
+        ),
+        ("discovery-dial-timeout", span("discovery-dial-timeout")),
+        (
+            "discovery-request-timeout",
+            span("discovery-request-timeout"),
+        ),
+        ("discovery-keepalive-time", span("discovery-keepalive-time")),
+        (
+            "discovery-keepalive-timeout",
+            span("discovery-keepalive-timeout"),
+        ),
+        (
+            "discovery-insecure-transport",
+            values.bool("discovery-insecure-transport").into(),
+        ),
+        (
+            "discovery-insecure-skip-tls-verify",
+            values.bool("discovery-insecure-skip-tls-verify").into(),
+        ),
+        ("discovery-cert", text("discovery-cert")),
+        ("discovery-key", text("discovery-key")),
+        ("discovery-cacert", text("discovery-cacert")),
+        ("discovery-user", text("discovery-user")),
+        ("downgrade-check-interval", span("downgrade-check-time")),
+        ("max-learners", node.max_learners.into()),
+        ("v2-deprecation", "write-only".into()),
+    ]
 }
 
 /// Returns the address of this machine on its default route; IPv4 is preferred.
