@@ -1,5 +1,7 @@
 //! Signs with RSA keys that are too short for AWS-LC but accepted by Go. Such certificates should be renewed, but
 //! until then they work as in etcd.
+//!
+//! The crate `rsa` does not sign in constant time (RUSTSEC-2023-0071), so every signature uses blinding.
 
 use std::fmt;
 

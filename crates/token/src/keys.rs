@@ -7,6 +7,7 @@ use sec1::der::{Decode as _, Encode as _};
 
 use crate::error::Error;
 use crate::method::{Family, Signer, Verifier};
+use crate::rsa_signer::RsaSigner;
 
 const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
 const EC: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
@@ -111,7 +112,7 @@ fn rsa_private(der: &[u8]) -> Result<Signer, Error> {
         number(key.private_exponent),
         vec![number(key.prime1), number(key.prime2)],
     )
-    .map(|key| Signer::Rsa(Box::new(key)))
+    .map(|key| Signer::Rsa(RsaSigner::new(key)))
     .map_err(|error| Error::Key(format!("crypto/rsa: invalid private key: {error}")))
 }
 
@@ -181,7 +182,7 @@ fn public_key(family: Family, der: &[u8]) -> Result<Verifier, Error> {
         (Some(inner), Family::Rsa | Family::Pss | Family::Ec) => inner.as_slice(),
         _ => der,
     };
-    let not_ours = match family {
+    let wrong_type = match family {
         Family::Ec => "key is not a valid ECDSA public key",
         Family::Ed => "key is not a valid Ed25519 public key",
         _ => "key is not a valid RSA public key",
@@ -222,7 +223,7 @@ fn public_key(family: Family, der: &[u8]) -> Result<Verifier, Error> {
             .and_then(|bytes| ed::VerifyingKey::from_bytes(&bytes).ok())
             .map(Verifier::Ed)
             .ok_or_else(|| key_error("x509: wrong Ed25519 public key size")),
-        _ => Err(key_error(not_ours)),
+        _ => Err(key_error(wrong_type)),
     }
 }
 

@@ -9,5 +9,6 @@ pub mod jwt;
 mod keys;
 mod method;
 mod options;
+mod rsa_signer;
 
 pub use error::Error;

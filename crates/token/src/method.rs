@@ -2,15 +2,18 @@
 //!
 //! The configuration selects the method and its key type. A token never does.
 
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{self as aws_lc, RsaEncoding};
 use ed25519_dalek as ed;
 use hmac::{Hmac, Mac};
 use rand_core::OsRng;
 use rsa::signature::{RandomizedSigner as _, Signer as _, Verifier as _};
 use rsa::traits::{PublicKeyParts, SignatureScheme};
-use rsa::{Pkcs1v15Sign, Pss, RsaPrivateKey, RsaPublicKey};
+use rsa::{Pkcs1v15Sign, Pss, RsaPublicKey};
 use sha2::{Digest, Sha256, Sha384, Sha512};
 
 use crate::error::Error;
+use crate::rsa_signer::{PrivateKey, RsaSigner};
 
 /// The key type of a method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +71,7 @@ pub(crate) enum ParsedMethod {
 
 /// A private key or shared secret.
 pub(crate) enum Signer {
-    Rsa(Box<RsaPrivateKey>),
+    Rsa(RsaSigner),
     P256(p256::ecdsa::SigningKey),
     P384(p384::ecdsa::SigningKey),
     P521(p521::ecdsa::SigningKey),
@@ -90,7 +93,7 @@ impl Signer {
     /// Returns the key that verifies this key's signatures.
     pub(crate) fn verifier(&self) -> Verifier {
         match self {
-            Signer::Rsa(key) => Verifier::Rsa(key.to_public_key()),
+            Signer::Rsa(key) => Verifier::Rsa(key.public_key().clone()),
             Signer::P256(key) => Verifier::P256(*key.verifying_key()),
             Signer::P384(key) => Verifier::P384(*key.verifying_key()),
             Signer::P521(key) => Verifier::P521(p521::ecdsa::VerifyingKey::from(key)),
@@ -149,7 +152,7 @@ impl Hash {
         }
     }
 
-    /// Signing uses blinding, so that its duration reveals nothing about the key.
+    /// Signing with this scheme uses blinding.
     fn pss(self, salt: usize) -> Pss {
         match self {
             Hash::Sha256 => Pss::new_blinded_with_salt::<Sha256>(salt),
@@ -174,12 +177,7 @@ impl Method {
         // etcd's message for a key with another curve.
         let wrong = || Error::Sign("key is invalid".into());
         match (self.family, self.hash, key) {
-            (Family::Rsa, hash, Signer::Rsa(key)) => key
-                .sign_with_rng(&mut OsRng, hash.pkcs1(), &hash.of(input))
-                .map_err(|error| failed(&error)),
-            (Family::Pss, hash, Signer::Rsa(key)) => key
-                .sign_with_rng(&mut OsRng, hash.pss(hash.bytes()), &hash.of(input))
-                .map_err(|error| failed(&error)),
+            (Family::Rsa | Family::Pss, _, Signer::Rsa(key)) => self.sign_rsa(key, input),
             (Family::Ec, Hash::Sha256, Signer::P256(key)) => {
                 let made: p256::ecdsa::Signature =
                     key.try_sign(input).map_err(|error| failed(&error))?;
@@ -210,6 +208,34 @@ impl Method {
             }
             .ok_or_else(wrong),
             _ => Err(wrong()),
+        }
+    }
+
+    fn sign_rsa(self, key: &RsaSigner, input: &[u8]) -> Result<Vec<u8>, Error> {
+        let Method { family, hash, .. } = self;
+        match key.private_key() {
+            PrivateKey::AwsLc(key) => {
+                let encoding: &'static dyn RsaEncoding = match (family, hash) {
+                    (Family::Pss, Hash::Sha256) => &aws_lc::RSA_PSS_SHA256,
+                    (Family::Pss, Hash::Sha384) => &aws_lc::RSA_PSS_SHA384,
+                    (Family::Pss, Hash::Sha512) => &aws_lc::RSA_PSS_SHA512,
+                    (_, Hash::Sha256) => &aws_lc::RSA_PKCS1_SHA256,
+                    (_, Hash::Sha384) => &aws_lc::RSA_PKCS1_SHA384,
+                    (_, Hash::Sha512) => &aws_lc::RSA_PKCS1_SHA512,
+                };
+                let mut signature = vec![0; key.public_modulus_len()];
+                key.sign(encoding, &SystemRandom::new(), input, &mut signature)
+                    .map_err(|_| Error::Sign("crypto/rsa: signing failed".into()))?;
+                Ok(signature)
+            }
+            // With a source of randomness, both schemes use blinding.
+            PrivateKey::Fallback(key) => match family {
+                Family::Pss => {
+                    key.sign_with_rng(&mut OsRng, hash.pss(hash.bytes()), &hash.of(input))
+                }
+                _ => key.sign_with_rng(&mut OsRng, hash.pkcs1(), &hash.of(input)),
+            }
+            .map_err(|error| Error::Sign(error.to_string())),
         }
     }
 
@@ -289,7 +315,7 @@ mod tests {
 
     /// RFC 7515, A.1.
     #[test]
-    fn rfc_7515_hs256() {
+    fn the_hs256_example_of_rfc_7515_is_accepted() {
         let key = bytes(
             "AyM1SysPpbyDfgZld3umj1qzKObwVMkoqQ-EstJQLr_T-1qS0gZH75aKtMN3Yj0iPS4hcgUuTwjAzZr1Z9CAow",
         );
@@ -302,7 +328,7 @@ mod tests {
 
     /// RFC 7515, A.3.
     #[test]
-    fn rfc_7515_es256() {
+    fn the_es256_example_of_rfc_7515_is_accepted() {
         let key = p256::ecdsa::VerifyingKey::from_sec1_bytes(&point(
             "f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU",
             "x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0",
@@ -317,7 +343,7 @@ mod tests {
 
     /// RFC 7515, A.4.
     #[test]
-    fn rfc_7515_es512() {
+    fn the_es512_example_of_rfc_7515_is_accepted() {
         let key = p521::ecdsa::VerifyingKey::from_sec1_bytes(&point(
             "AekpBQ8ST8a8VcfVOTNl353vSrDCLLJXmPk06wTjxrrjcBpXp5EOnYG_NjFZ6OvLFV1jSfS9tsz4qUxcWceqwQGk",
             "ADSmRA43Z1DSNx_RvcLI87cdL07l6jQyyBXMoxVg_l2Th-x3S1WDhjDly79ajL4Kkd0AZMaZmh9ubmf63e3kyMj2",
@@ -332,7 +358,7 @@ mod tests {
 
     /// RFC 8037, A.4.
     #[test]
-    fn rfc_8037_eddsa() {
+    fn the_eddsa_example_of_rfc_8037_is_accepted_and_reproduced() {
         let secret: [u8; 32] = bytes("nWGxne_9WmC6hEr0kuwsxERJxWl7MmkZcDusAxyuf2A")
             .try_into()
             .expect("32 bytes");
@@ -344,6 +370,36 @@ mod tests {
             .sign(&key, input.as_bytes())
             .expect("it signs");
         assert_eq!(BASE64.encode(signed), signature);
+    }
+
+    /// Whether AWS-LC signs with this key. Its signatures must be valid in both schemes.
+    fn aws_lc_signs(key: &Signer) -> bool {
+        for name in ["RS256", "RS384", "RS512", "PS256", "PS384"] {
+            let signature = method(name).sign(key, b"x").expect(name);
+            assert!(
+                method(name).verify(&key.verifier(), b"x", &signature),
+                "{name}"
+            );
+        }
+        matches!(key, Signer::Rsa(key) if matches!(key.private_key(), PrivateKey::AwsLc(_)))
+    }
+
+    #[test]
+    fn aws_lc_signs_with_rsa_keys_of_the_usual_length() {
+        let files: [&[u8]; 2] = [
+            include_bytes!("../tests/keys/rsa.pem"),
+            include_bytes!("../tests/keys/rsa.pkcs1.pem"),
+        ];
+        for file in files {
+            let keys = crate::keys::Keys::new(Family::Rsa, file, &[]).expect("a valid key");
+            assert!(aws_lc_signs(&keys.signer.expect("a private key")));
+        }
+    }
+
+    #[test]
+    fn an_rsa_key_that_is_too_short_for_aws_lc_signs_too() {
+        let key = rsa::RsaPrivateKey::new(&mut OsRng, 1024).expect("a new key");
+        assert!(!aws_lc_signs(&Signer::Rsa(RsaSigner::new(key))));
     }
 
     #[test]

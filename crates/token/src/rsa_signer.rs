@@ -1,0 +1,41 @@
+//! Chooses the library that signs with a private RSA key.
+//!
+//! AWS-LC signs in constant time, but accepts only keys of 2048 to 8192 bits. etcd accepts shorter and longer keys too. The
+//! crate `rsa` signs with those, and its timing depends on the key (RUSTSEC-2023-0071).
+
+use aws_lc_rs::signature::RsaKeyPair;
+use rsa::pkcs1::EncodeRsaPrivateKey as _;
+use rsa::{RsaPrivateKey, RsaPublicKey};
+
+/// An RSA key pair.
+pub(crate) struct RsaSigner {
+    private: PrivateKey,
+    public: RsaPublicKey,
+}
+
+/// A private key, in the form of the library that signs with it.
+pub(crate) enum PrivateKey {
+    AwsLc(RsaKeyPair),
+    /// A key that AWS-LC rejects.
+    Fallback(Box<RsaPrivateKey>),
+}
+
+impl RsaSigner {
+    pub(crate) fn new(key: RsaPrivateKey) -> Self {
+        let public = key.to_public_key();
+        let der = key.to_pkcs1_der().ok();
+        let private = match der.and_then(|der| RsaKeyPair::from_der(der.as_bytes()).ok()) {
+            Some(pair) => PrivateKey::AwsLc(pair),
+            None => PrivateKey::Fallback(Box::new(key)),
+        };
+        Self { private, public }
+    }
+
+    pub(crate) fn private_key(&self) -> &PrivateKey {
+        &self.private
+    }
+
+    pub(crate) fn public_key(&self) -> &RsaPublicKey {
+        &self.public
+    }
+}
