@@ -34,7 +34,7 @@ pub enum Profile {
 pub fn programs(static_linking: bool, profile: Profile) -> Result<PathBuf> {
     let build = Build::new(static_linking)?;
     let reader = match profile {
-        Profile::Measured => profile_reader(&build.host),
+        Profile::Measured => profile_reader(),
         Profile::None => None,
     };
     match reader {
@@ -53,7 +53,7 @@ pub fn programs(static_linking: bool, profile: Profile) -> Result<PathBuf> {
 /// The same as for [`programs`].
 pub fn server() -> Result<PathBuf> {
     let build = Build::new(false)?;
-    match profile_reader(&build.host) {
+    match profile_reader() {
         Some(reader) => build.run_guided(&reader)?,
         None => build.run(&[SERVER], &[])?,
     }
@@ -69,21 +69,23 @@ fn counting(counts: &Path) -> [String; 3] {
     ]
 }
 
-/// Sends typical requests to the counting `etcd` in this directory, and returns the file with the profile.
-fn measure(programs: &Path, counts: &Path, reader: &Path) -> Result<PathBuf> {
-    let bench = ["build", "--release", "--locked", "-p", "ferrite-bench"];
-    run_visible(cargo().args(bench))?;
+/// Builds a program twice: to measure a profile, and with this profile. `build` gets additional options for the compiler.
+/// `exercise` runs the first program with its argument in `LLVM_PROFILE_FILE`.
+///
+/// # Errors
+/// One of the steps fails.
+pub fn guided(
+    counts: &Path,
+    reader: &Path,
+    build: impl Fn(&[String]) -> Result<()>,
+    exercise: impl FnOnce(&Path) -> Result<()>,
+) -> Result<()> {
+    build(&counting(counts))?;
     // Counts of an earlier build do not fit this one.
     let _ = std::fs::remove_dir_all(counts);
     std::fs::create_dir_all(counts).map_err(Error::io(counts.display()))?;
-    run_visible(
-        Command::new(target_dir().join("release/ferrite-bench"))
-            .arg("exercise")
-            .arg("--ours")
-            .arg(programs)
-            // One file for each process, which is complete at any time.
-            .env("LLVM_PROFILE_FILE", counts.join("%p%c.profraw")),
-    )?;
+    // One file for each process, which is complete at any time.
+    exercise(&counts.join("%p%c.profraw"))?;
     let profile = counts.join("etcd.profdata");
     output(
         Command::new(reader)
@@ -92,28 +94,45 @@ fn measure(programs: &Path, counts: &Path, reader: &Path) -> Result<PathBuf> {
             .arg(&profile)
             .arg(counts),
     )?;
-    Ok(profile)
+    let guided = format!("-Cprofile-use={}", profile.display());
+    build(&[guided, WITHOUT_VALUES.to_owned()])
+}
+
+/// Sends typical requests to the counting `etcd` in this directory.
+fn send_requests(programs: &Path, profile_files: &Path) -> Result<()> {
+    let bench = ["build", "--release", "--locked", "-p", "ferrite-bench"];
+    run_visible(cargo().args(bench))?;
+    run_visible(
+        Command::new(target_dir().join("release/ferrite-bench"))
+            .arg("exercise")
+            .arg("--ours")
+            .arg(programs)
+            .env("LLVM_PROFILE_FILE", profile_files),
+    )
+}
+
+/// Returns the toolchain's program that reads profiles, if it is installed.
+#[must_use]
+pub fn installed_profile_reader() -> Option<PathBuf> {
+    let libraries = output(Command::new("rustc").args(["--print", "target-libdir"])).ok()?;
+    let reader = Path::new(libraries.trim()).with_file_name("bin/llvm-profdata");
+    reader.is_file().then_some(reader)
 }
 
 /// Returns the toolchain's program that reads profiles, and installs it if it is missing. Without rustup there may be none.
-fn profile_reader(host: &str) -> Option<PathBuf> {
-    let sysroot = output(Command::new("rustc").args(["--print", "sysroot"])).ok()?;
-    let reader = Path::new(sysroot.trim())
-        .join("lib/rustlib")
-        .join(host)
-        .join("bin/llvm-profdata");
-    if !reader.is_file() {
+fn profile_reader() -> Option<PathBuf> {
+    if installed_profile_reader().is_none() {
         let mut install = Command::new("rustup");
         install.args(["component", "add", "llvm-tools"]);
         if let Err(why) = run_visible(install.stdout(Stdio::null())) {
             say(&why.to_string());
         }
     }
-    if !reader.is_file() {
+    let reader = installed_profile_reader();
+    if reader.is_none() {
         say("etcd is built without a profile, because the toolchain has no llvm-tools");
-        return None;
     }
-    Some(reader)
+    reader
 }
 
 /// Cargo's settings for the packages.
@@ -153,11 +172,12 @@ impl Build {
 
     /// Builds `etcd` twice: to measure a profile, and with this profile.
     fn run_guided(&self, reader: &Path) -> Result<()> {
-        let counts = self.dir.join("profile");
-        self.run(&[SERVER], &counting(&counts))?;
-        let profile = measure(&self.programs(), &counts, reader)?;
-        let guided = format!("-Cprofile-use={}", profile.display());
-        self.run(&[SERVER], &[guided, WITHOUT_VALUES.to_owned()])
+        guided(
+            &self.dir.join("profile"),
+            reader,
+            |flags| self.run(&[SERVER], flags),
+            |files| send_requests(&self.programs(), files),
+        )
     }
 
     fn run(&self, crates: &[&str], more_flags: &[String]) -> Result<()> {

@@ -24,11 +24,16 @@ const PURGE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// # Safety
 /// The process must have no other thread, because the allocator reads its options without a lock.
 pub unsafe fn set_purge_delay(usable_bytes: Option<u64>) {
-    if usable_bytes.is_none_or(|bytes| bytes < LONG_DELAY_MIN_BYTES) {
+    let Some(delay_ms) = purge_delay_ms(usable_bytes) else {
         return;
-    }
+    };
     // SAFETY: the call takes no pointers, and the caller guarantees that no other thread reads the option.
-    unsafe { sys::mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS) }
+    unsafe { sys::mi_option_set_default(PURGE_DELAY_OPTION, delay_ms) }
+}
+
+/// The delay that replaces mimalloc's default, if the process is known to have enough memory.
+fn purge_delay_ms(usable_bytes: Option<u64>) -> Option<c_long> {
+    (usable_bytes? >= LONG_DELAY_MIN_BYTES).then_some(PURGE_DELAY_MS)
 }
 
 /// Returns free memory to the system whenever the purge delay has passed. The allocator checks that delay only when the process
@@ -53,6 +58,13 @@ fn collect(ignores_delay: bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_process_below_one_gibibyte_keeps_the_short_purge_delay() {
+        assert_eq!(purge_delay_ms(None), None);
+        assert_eq!(purge_delay_ms(Some((1 << 30) - 1)), None);
+        assert_eq!(purge_delay_ms(Some(1 << 30)), Some(10_000));
+    }
 
     #[test]
     fn the_option_number_selects_the_purge_delay() {

@@ -114,3 +114,6 @@ async fn on_own_thread<T: Send + 'static>(
     let (found, _permit) = reading.await.map_err(|_| status::status(&Error::Stopped))?;
     found.map_err(|error| status::request(&error))
 }
+
+#[cfg(test)]
+mod tests;
