@@ -145,12 +145,12 @@ fn rows_of_the_contract_name_tests_that_exist() {
 }
 
 #[test]
+#[ignore = "needs FERRITE_SURFACE"]
 fn the_contract_has_every_row_of_the_reference() {
-    let reference = root().join("../shared/reference/etcd-surface.md");
-    let Ok(text) = std::fs::read_to_string(&reference) else {
-        eprintln!("SKIPPED: the reference is not beside this clone");
-        return;
-    };
+    let reference = std::env::var_os("FERRITE_SURFACE");
+    let reference =
+        reference.expect("this test needs FERRITE_SURFACE, the list of etcd's behaviours");
+    let text = std::fs::read_to_string(reference).expect("the list can be read");
     let listed: BTreeSet<String> = contract().into_iter().map(|row| row.id).collect();
     let missing: Vec<String> = text
         .lines()

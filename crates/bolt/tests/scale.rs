@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use std::time::Instant;
 
 #[test]
-#[ignore = "writes 400 MB; prints times"]
+#[ignore = "long run"]
 fn a_database_of_a_million_revisions_is_opened_checked_and_read() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("db");

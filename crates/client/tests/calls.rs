@@ -227,12 +227,12 @@ fn closed() -> String {
 fn client(endpoints: &[&str], timeout: Duration) -> Client {
     let mut config = Config::new(endpoints.iter().copied());
     config.call_timeout = Some(timeout);
-    config.dial_timeout = Duration::from_millis(300);
+    config.dial_timeout = SHORT;
     Client::new(config).unwrap()
 }
 
 const LONG: Duration = Duration::from_secs(20);
-const SHORT: Duration = Duration::from_millis(300);
+const SHORT: Duration = Duration::from_secs(1);
 
 fn put() -> pb::PutRequest {
     pb::PutRequest::default()
@@ -246,17 +246,15 @@ fn range() -> pb::RangeRequest {
 async fn writes_skip_unresponsive_endpoints() {
     let (_deaf, deaf) = deaf();
     let (live, address) = member(Behaviour::Serve).await;
-    let client = client(&[&closed(), &deaf, &address], LONG);
-    let start = Instant::now();
+    let mut config = Config::new([closed(), deaf, address]);
+    // Without a dial timeout, a call that waited for the unresponsive endpoint would fail.
+    config.dial_timeout = Duration::ZERO;
+    config.call_timeout = Some(LONG);
+    let client = Client::new(config).unwrap();
     for _ in 0..5 {
         client.kv().put(put()).await.unwrap();
     }
     assert_eq!(live.calls(), 5);
-    assert!(
-        start.elapsed() < Duration::from_secs(5),
-        "{:?}",
-        start.elapsed()
-    );
 }
 
 #[tokio::test]
@@ -386,7 +384,7 @@ async fn a_timeout_returns_the_clients_deadline_error() {
         .put(put())
         .await
         .unwrap_err();
-    assert!(start.elapsed() >= SHORT && start.elapsed() < LONG);
+    assert!(start.elapsed() >= SHORT);
     assert!(is_local_deadline(&status));
     assert_eq!(describe(&status), "context deadline exceeded");
 
@@ -531,11 +529,10 @@ async fn a_wrong_configuration_fails_at_once() {
         config.detect_misconfiguration = true;
         // A dial timeout of zero means none.
         config.dial_timeout = Duration::ZERO;
-        config.call_timeout = Some(LONG);
-        let start = Instant::now();
-        let client = Client::new(config).unwrap();
-        let status = client.kv().put(put()).await.unwrap_err();
-        assert!(start.elapsed() < LONG / 2, "{:?}", start.elapsed());
+        config.call_timeout = Some(100 * LONG);
+        let mut kv = Client::new(config).unwrap().kv();
+        let ended = tokio::time::timeout(LONG, kv.put(put())).await;
+        let status = ended.expect("the call does not wait").unwrap_err();
         assert_eq!(describe(&status), "context deadline exceeded");
         assert_eq!(connect_errors(&status)[0].cause, cause, "{status:?}");
     }

@@ -21,7 +21,7 @@ fn resident() -> u64 {
 }
 
 #[test]
-#[ignore = "figures only, takes a while"]
+#[ignore = "long run"]
 fn print_store_throughput() {
     let mut report = String::new();
     let value = [b'v'; 256];

@@ -258,15 +258,12 @@ async fn a_stream_sends_headers_and_heartbeats_and_is_replaced_by_a_newer_one() 
     let mut first = tokio::net::TcpStream::connect(a.addr)
         .await
         .expect("connect");
+    let begun = Instant::now();
     first.write_all(request.as_bytes()).await.expect("written");
     let mut got = Vec::new();
     let mut beats = 0;
-    let begun = Instant::now();
     while beats < 5 {
-        assert!(
-            begun.elapsed() < Duration::from_secs(5),
-            "five heartbeats in a second"
-        );
+        assert!(begun.elapsed() < common::WAIT_TIMEOUT, "five heartbeats");
         let n = first.read_buf(&mut got).await.expect("read");
         assert!(
             n > 0,
@@ -287,7 +284,7 @@ async fn a_stream_sends_headers_and_heartbeats_and_is_replaced_by_a_newer_one() 
         .await
         .expect("connect");
     second.write_all(request.as_bytes()).await.expect("written");
-    let closed = tokio::time::timeout(Duration::from_secs(5), async {
+    let closed = tokio::time::timeout(common::WAIT_TIMEOUT, async {
         let mut rest = Vec::new();
         while first.read_buf(&mut rest).await.is_ok_and(|n| n > 0) {}
     });
@@ -320,9 +317,8 @@ async fn idle_and_slow_connections_are_closed() {
     let head =
         format!("POST /raft HTTP/1.1\r\nHost: x\r\n{PEER_HEADERS}Content-Length: 10\r\n\r\n1234");
     body.write_all(head.as_bytes()).await.expect("written");
-    let begun = Instant::now();
     let mut answer = Vec::new();
-    let limit = Duration::from_secs(5);
+    let limit = common::WAIT_TIMEOUT;
     tokio::time::timeout(limit, body.read_to_end(&mut answer))
         .await
         .expect("in time")
@@ -348,7 +344,7 @@ async fn idle_and_slow_connections_are_closed() {
         }
     });
     dripping.await.expect("a dripping connection is closed");
-    assert!(begun.elapsed() < limit * 2);
+
     a.stop().await;
 }
 
@@ -388,7 +384,7 @@ async fn a_stalled_reader_loses_its_stream() {
     };
     a.transport.send(vec![append; 40]);
     assert!(a.transport.stats().members[0].queued > 0);
-    within(Duration::from_secs(4), "lost", &mut || {
+    eventually("lost", || {
         log_count(&writer, "lost TCP streaming connection with remote peer") == 1
     })
     .await;

@@ -12,15 +12,11 @@ use ferrite_proto::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 use sha1::{Digest, Sha1};
 use tokio::net::TcpListener;
 
-fn oracle() -> Option<PathBuf> {
-    match std::env::var_os("ETCD_ORACLE_DIR") {
-        Some(dir) => Some(PathBuf::from(dir)),
-        None if std::env::var_os("CI").is_some() => panic!("ETCD_ORACLE_DIR must be set in CI"),
-        None => {
-            eprintln!("SKIPPED: ETCD_ORACLE_DIR is not set");
-            None
-        }
-    }
+/// The directory of etcd's programs.
+fn oracle() -> PathBuf {
+    let dir = std::env::var_os("ETCD_ORACLE_DIR");
+    dir.expect("this test needs ETCD_ORACLE_DIR, the directory of etcd's programs")
+        .into()
 }
 
 struct Killed(Child);
@@ -163,8 +159,9 @@ fn follower(me: u64) -> impl Fn(&Message) -> Vec<Message> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn etcd_and_ferrites_transport_form_a_cluster() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let pair = Pair::start(dir, &[]).await;
     let (member, etcd_id, ferrite_id) = (&pair.ferrite, pair.etcd_id, pair.ferrite.id);
     member
@@ -268,8 +265,9 @@ async fn etcd_and_ferrites_transport_form_a_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn snapshots_are_exchanged_with_etcd_in_both_directions() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let pair = Pair::start(dir, &["--snapshot-count", "5"]).await;
     let (node, ferrite_id) = (&pair.ferrite.node, pair.ferrite.id);
     // While this is set, the follower rejects all appends as if its log were empty, until it receives a database.

@@ -258,7 +258,7 @@ async fn a_dead_or_stalled_sender_leaves_no_file() {
     stalling.write_all(&request).await.expect("written");
     let mut answer = Vec::new();
     let read = stalling.read_to_end(&mut answer);
-    tokio::time::timeout(Duration::from_secs(5), read)
+    tokio::time::timeout(common::WAIT_TIMEOUT, read)
         .await
         .expect("a deadline")
         .expect("read");

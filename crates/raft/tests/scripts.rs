@@ -1,4 +1,4 @@
-//! Runs protocol scripts against the core: Ferrite's own, and those of etcd-io/raft if they are available.
+//! Runs protocol scripts against the core: Ferrite's own, and those of etcd-io/raft .
 //!
 //! With `RAFT_SCRIPTS_REWRITE=1`, the current outputs replace the expected ones in Ferrite's scripts. Review the
 //! difference before you commit it.
@@ -30,32 +30,29 @@ fn protocol_scripts_give_their_expected_output() {
     check(&paths);
 }
 
-/// The directory with the scripts of etcd-io/raft, which may not exist.
+/// The directory with the scripts of etcd-io/raft.
 fn reference() -> PathBuf {
-    if let Some(folder) = std::env::var_os("FERRITE_RAFT_SCRIPTS") {
-        return folder.into();
-    }
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/reference/raft-testdata")
+    let dir = std::env::var_os("FERRITE_RAFT_SCRIPTS");
+    dir.expect("this test needs FERRITE_RAFT_SCRIPTS, the testdata of etcd-io/raft")
+        .into()
 }
 
 #[test]
+#[ignore = "needs FERRITE_RAFT_SCRIPTS"]
 fn etcd_raft_scripts_give_their_expected_output() {
     let paths = script::scripts(&reference());
-    if paths.is_empty() {
-        let named = std::env::var_os("FERRITE_RAFT_SCRIPTS");
-        assert!(named.is_none(), "no scripts in {}", reference().display());
-        eprintln!(
-            "SKIPPED: reference scripts: no raft-testdata next to the repository, and FERRITE_RAFT_SCRIPTS is not set"
-        );
-        return;
-    }
+
     assert!(
         paths.len() >= 28,
         "only {} reference scripts found",
         paths.len()
     );
     check(&paths);
-    eprintln!("{} scripts of etcd-io/raft", paths.len());
+    for path in &paths {
+        let name = path.file_stem().expect("a name").display();
+        let is_listed = include_str!("scripts/README.md").contains(&format!("\n| `{name}` |"));
+        assert!(is_listed, "scripts/README.md has no row for {name}");
+    }
 }
 
 /// `scripts/README.md` has a row for every script of etcd-io/raft. The scripts of Ferrite in each row must exist.
@@ -75,14 +72,6 @@ fn protocol_scripts_cover_every_etcd_raft_script() {
         }
     }
     assert!(etcd_scripts.len() >= 28, "only {} rows", etcd_scripts.len());
-    for script in script::scripts(&reference()) {
-        let name = script.file_stem().and_then(|name| name.to_str());
-        assert!(
-            name.is_some_and(|name| etcd_scripts.contains(&name)),
-            "no row for {}",
-            script.display()
-        );
-    }
 }
 
 /// A wrong expected output must be reported.

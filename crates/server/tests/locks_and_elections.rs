@@ -15,7 +15,7 @@ use ferrite_proto::v3electionpb::{
     ResignRequest,
 };
 use ferrite_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, oracle};
+use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
@@ -361,19 +361,27 @@ async fn elections(kind: ServerKind) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn locks_behave_as_in_etcd() {
-    let ferrite = locks(ServerKind::Ferrite).await;
-    if oracle().is_some() {
-        assert_eq!(ferrite, locks(ServerKind::Etcd).await);
-    }
+async fn lock_calls_give_the_expected_results() {
+    locks(ServerKind::Ferrite).await;
 }
 
 #[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn locks_behave_as_in_etcd() {
+    let ferrite = locks(ServerKind::Ferrite).await;
+    assert_eq!(ferrite, locks(ServerKind::Etcd).await);
+}
+
+#[tokio::test]
+async fn election_calls_give_the_expected_results() {
+    elections(ServerKind::Ferrite).await;
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn elections_behave_as_in_etcd() {
     let ferrite = elections(ServerKind::Ferrite).await;
-    if oracle().is_some() {
-        assert_eq!(ferrite, elections(ServerKind::Etcd).await);
-    }
+    assert_eq!(ferrite, elections(ServerKind::Etcd).await);
 }
 
 #[tokio::test]

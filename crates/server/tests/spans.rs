@@ -171,11 +171,7 @@ async fn every_kind_of_request_has_its_spans() {
     let address = collector.start().await;
     // Only requests that come with a sampled trace are traced.
     let cluster = cluster(&address, 0).await;
-    assert!(
-        cluster
-            .member(0)
-            .log_contains("distributed tracing setup enabled")
-    );
+    assert!(cluster.member(0).logs("distributed tracing setup enabled"));
     let client = cluster.client(0);
     let put = || pb::PutRequest {
         key: "k".into(),
@@ -512,7 +508,7 @@ async fn rejected_spans_are_logged_with_the_reason() {
     let member = cluster.member(0);
     let text = "the collector rejected them: too old";
     member.wait_for_log(text, WAIT_TIMEOUT).await;
-    assert!(member.log_contains("\"spans\":1,"));
+    assert!(member.logs("\"spans\":1,"));
 }
 
 /// The variables select HTTP, an additional header and OpenTelemetry's attribute names. The first response requests

@@ -366,12 +366,16 @@ async fn conversation(kind: ServerKind) -> Vec<String> {
 }
 
 #[tokio::test]
+async fn a_fixed_sequence_of_watch_requests_is_answered() {
+    let responses = conversation(ServerKind::Ferrite).await;
+    assert!(responses.len() > 30, "{}", responses.len());
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn watch_responses_match_etcds() {
     let ferrite = conversation(ServerKind::Ferrite).await;
-    assert!(ferrite.len() > 30, "{}", ferrite.len());
-    if oracle().is_none() {
-        return;
-    }
+
     let etcd = conversation(ServerKind::Etcd).await;
     for (at, (ferrite, etcd)) in ferrite.iter().zip(&etcd).enumerate() {
         assert_eq!(ferrite, etcd, "response {at}");
@@ -527,13 +531,24 @@ async fn a_client_that_does_not_read_loses_nothing_and_delays_no_other() {
     }
 }
 
-/// KB-06, KB-14, and WA-22 if the leader sends a snapshot: a member that was suspended for a long time.
+/// KB-06, KB-14: a member that was cut off catches up from the log.
 #[tokio::test]
 async fn a_watch_on_a_member_that_fell_behind_loses_and_repeats_nothing() {
+    watch_on_a_member_that_falls_behind(false).await;
+}
+
+/// WA-22.
+#[tokio::test]
+async fn a_watch_loses_and_repeats_nothing_when_its_member_installs_a_snapshot() {
+    watch_on_a_member_that_falls_behind(true).await;
+}
+
+async fn watch_on_a_member_that_falls_behind(needs_snapshot: bool) {
     let cluster = Cluster::builder()
         .members(3)
+        .partitionable()
         .snapshot_count(50)
-        .catchup_entries(10)
+        .catchup_entries(if needs_snapshot { 10 } else { 10_000 })
         .start()
         .await;
     let leader = cluster.leader().await;
@@ -550,12 +565,15 @@ async fn a_watch_on_a_member_that_fell_behind_loses_and_repeats_nothing() {
         .await;
     let now = put(&client, "k", "0").await;
     let mut written = vec![now];
-    cluster.member(behind).pause();
+    cluster.partition(&[behind]).await;
     for n in 0..400u32 {
-        // More than the sockets between the members can buffer.
-        written.push(put(&client, "k", vec![b'0' + n as u8 % 10; 50_000]).await);
+        written.push(put(&client, "k", vec![b'0' + n as u8 % 10; 5_000]).await);
+        if n == 200 {
+            // The leader shortens its log when it has saved a snapshot.
+            assert!(cluster.member(leader).logs("saved snapshot to disk"));
+        }
     }
-    cluster.member(behind).resume();
+    cluster.heal();
     let mut seen = Vec::new();
     while seen.len() < written.len() {
         let response = watch.next().await;
@@ -568,10 +586,9 @@ async fn a_watch_on_a_member_that_fell_behind_loses_and_repeats_nothing() {
         );
     }
     assert_eq!(seen, written);
-    if !cluster.member(behind).log_contains("applied snapshot") {
-        eprintln!(
-            "SKIPPED: the way through a raft snapshot, for the member caught up from the log"
-        );
+    match needs_snapshot {
+        true => assert!(cluster.member(behind).logs("applied snapshot")),
+        false => assert!(!cluster.member(behind).log_contains("applied snapshot")),
     }
     let live = put(&client, "k", "live").await;
     assert_eq!(watch.next().await.header.unwrap().revision, live);
@@ -632,8 +649,8 @@ async fn notices_by_the_clock(kind: ServerKind) {
         progress_notify: true,
         ..on("told")
     };
+    let since = Instant::now();
     let told = watch.created(told).await.watch_id;
-    let mut since = None;
     for n in 0..5 {
         let notice = watch.next().await;
         assert_eq!(
@@ -642,8 +659,7 @@ async fn notices_by_the_clock(kind: ServerKind) {
             "{kind:?}"
         );
         assert_eq!(notice.header.unwrap().revision, revision, "{kind:?}");
-        let since = since.get_or_insert_with(Instant::now);
-        // The first notification may have been delayed.
+        // The first notification may come at once, and its tick may have been late.
         let least = Duration::from_millis(100) * u32::max(n, 1) - Duration::from_millis(100);
         assert!(
             since.elapsed() >= least,
@@ -662,16 +678,19 @@ async fn notices_by_the_clock(kind: ServerKind) {
     assert_eq!(watch.next().await.header.unwrap().revision, own, "{kind:?}");
     if kind == ServerKind::Ferrite {
         let adjusted = "adjusting watch progress notify interval to minimum period";
-        assert!(cluster.member(0).log_contains(adjusted));
+        assert!(cluster.member(0).logs(adjusted));
     }
 }
 
 #[tokio::test]
 async fn watchers_that_ask_for_progress_get_it_periodically() {
     notices_by_the_clock(ServerKind::Ferrite).await;
-    if oracle().is_some() {
-        notices_by_the_clock(ServerKind::Etcd).await;
-    }
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn etcd_sends_periodic_progress_in_the_same_way() {
+    notices_by_the_clock(ServerKind::Etcd).await;
 }
 
 /// WA-20: returns the code with which a stream ends when its server stops. Neither waits for the other.
@@ -705,11 +724,17 @@ async fn ends_with_its_server(kind: ServerKind) -> Option<Code> {
 async fn open_watch_streams_do_not_delay_a_shutdown() {
     let ferrite = ends_with_its_server(ServerKind::Ferrite).await;
     assert_eq!(ferrite, Some(Code::Unavailable));
-    if oracle().is_some() {
-        let etcd = ends_with_its_server(ServerKind::Etcd).await;
-        // etcd sometimes closes the connection before it has sent the status.
-        assert!(etcd == ferrite || etcd == Some(Code::Unknown), "{etcd:?}");
-    }
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn etcd_ends_watch_streams_at_shutdown_with_the_same_code() {
+    let etcd = ends_with_its_server(ServerKind::Etcd).await;
+    // etcd sometimes closes the connection before it has sent the status.
+    assert!(
+        matches!(etcd, Some(Code::Unavailable | Code::Unknown)),
+        "{etcd:?}"
+    );
 }
 
 /// Returns the output of etcd's `etcdctl watch`.
@@ -761,8 +786,9 @@ async fn etcdctl_prints(kind: ServerKind, dir: &Path) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn etcds_etcdctl_watches_ferrite() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let ferrite = etcdctl_prints(ServerKind::Ferrite, &dir).await;
     assert_eq!(ferrite, etcdctl_prints(ServerKind::Etcd, &dir).await);
 }

@@ -94,18 +94,11 @@ impl Drop for Etcd {
     }
 }
 
-fn oracle() -> Option<PathBuf> {
-    match std::env::var_os("ETCD_ORACLE_DIR") {
-        Some(dir) => Some(dir.into()),
-        None => {
-            assert!(
-                std::env::var_os("CI").is_none(),
-                "ETCD_ORACLE_DIR must be set in CI"
-            );
-            eprintln!("SKIPPED: ETCD_ORACLE_DIR is not set");
-            None
-        }
-    }
+/// The directory of etcd's programs.
+fn oracle() -> PathBuf {
+    let dir = std::env::var_os("ETCD_ORACLE_DIR");
+    dir.expect("this test needs ETCD_ORACLE_DIR, the directory of etcd's programs")
+        .into()
 }
 
 fn put(id: u64, key: &str, value: &str) -> Vec<u8> {
@@ -127,8 +120,9 @@ fn put(id: u64, key: &str, value: &str) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn logs_are_interchangeable_with_etcd() {
-    let Some(oracle) = oracle() else { return };
+    let oracle = oracle();
     let directory = tempfile::tempdir().expect("a temporary directory");
     let data = directory.path().join("data");
     let port = TcpListener::bind("127.0.0.1:0")

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use ferrite_difftest::{Areas, Call, Fault, Pair, Session, Settings, generate};
-use ferrite_testkit::{ServerKind, oracle};
+use ferrite_testkit::ServerKind;
 
 /// Number of sequences. It does not depend on the speed of the machine.
 const SEQUENCES: u64 = 1_000;
@@ -37,10 +37,8 @@ fn settings(seed: u64, sequences: u64) -> Settings {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn random_requests_get_the_same_responses_as_from_etcd() {
-    if oracle().is_none() {
-        return;
-    }
     let seed = number("FERRITE_SEED").unwrap_or(1);
     let wanted = number("FERRITE_SEQUENCES").unwrap_or(SEQUENCES);
     let session = Session::new(settings(seed, wanted));
@@ -66,10 +64,8 @@ fn random_requests_get_the_same_responses_as_from_etcd() {
 const UNSEEN_MAX: u64 = 300;
 
 #[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn an_injected_error_in_any_response_type_is_detected() {
-    if oracle().is_none() {
-        return;
-    }
     let mut pair = Pair::start(ServerKind::Etcd).await;
     pair.timeout = Duration::from_secs(2);
     let mut sequence = 0;
@@ -94,10 +90,8 @@ async fn an_injected_error_in_any_response_type_is_detected() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn a_difference_is_shrunk_to_a_short_script() {
-    if oracle().is_none() {
-        return;
-    }
     let session = Session::new(Settings {
         fault: Some(Fault::IdleRevision),
         areas: Areas::Data,

@@ -10,10 +10,12 @@ use ferrite_client::{Client, Config, pb};
 use ferrite_conditions::{Link, Relays, SlowDisk};
 
 use crate::member::State;
-use crate::{Member, Ports, ServerKind, WAIT_TIMEOUT, eventually};
+use crate::{Member, Ports, ServerKind, WAIT_TIMEOUT, eventually, set_up};
 
 /// How many bytes of each member's log a failing test prints.
 const TAIL_BYTES: u64 = 4_000;
+/// A member whose status takes longer counts as not answering.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The sync time of a network disk in a cloud.
 const CLOUD_SYNC: Duration = Duration::from_millis(5);
 /// The delay between two zones of a cloud, in each direction.
@@ -289,8 +291,18 @@ impl Builder {
     /// # Panics
     /// If a member does not serve within [`WAIT_TIMEOUT`].
     pub async fn start(self) -> Cluster {
+        let has_data = !self.data_from.is_empty();
         let cluster = self.build();
-        cluster.start_all().await;
+        if has_data {
+            // A start from existing data is behaviour under test, and no set-up.
+            cluster.start_all().await;
+            return cluster;
+        }
+        cluster.members.iter().for_each(Member::start);
+        for member in &cluster.members {
+            let what = format!("new member {} ({:?}) serves", member.index, member.kind());
+            set_up(&what, WAIT_TIMEOUT, async || member.probe_ready()).await;
+        }
         cluster
     }
 }
@@ -409,7 +421,7 @@ impl Cluster {
             let asked = self.client(member.index);
             let mut maintenance = asked.maintenance();
             let call = maintenance.status(pb::StatusRequest {});
-            if let Ok(Ok(status)) = tokio::time::timeout(Duration::from_secs(1), call).await {
+            if let Ok(Ok(status)) = tokio::time::timeout(STATUS_TIMEOUT, call).await {
                 statuses.push((member.index, status.into_inner()));
             }
         }

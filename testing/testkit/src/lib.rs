@@ -26,6 +26,7 @@
 mod cluster;
 mod contents;
 mod dir_snapshot;
+mod file_lock;
 mod member;
 mod mixed_load;
 mod name_server;
@@ -44,12 +45,13 @@ pub use ferrite_client::tls;
 pub use ferrite_client::{Client, Config as ClientConfig, pb};
 pub use ferrite_conditions::{Link, Relays, SlowDisk};
 pub use ferrite_proto::grpc_health_v1 as health;
+pub use file_lock::{lock_file, open_lock_file};
 pub use member::Member;
 pub use mixed_load::{MixedLoad, RequestCounts};
 pub use name_server::NameServer;
 pub use pki::{CertFiles, CertParams, Pki};
 pub use ports::Ports;
-pub use programs::{ServerKind, etcd34, etcd35, ferrite_program, oracle};
+pub use programs::{ServerKind, etcd35, ferrite_program, oracle};
 pub use random::Random;
 pub use run::{Outcome, run};
 pub use test_process::TestProcess;
@@ -58,25 +60,54 @@ pub use workload::{History, Load, Workload, Write, put_until_accepted};
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-/// How long anything a test waits for may take, unless the test says otherwise. Generous: a debug
-/// build on a busy machine; what has a tighter limit is measured where it is asserted.
+/// The time limit of every wait. It only ends a test that hangs, so it is long enough for a busy machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Asks again every few milliseconds until there is an answer.
+/// Repeats the probe every few milliseconds until it returns a value.
 ///
 /// # Panics
-/// When `within` has passed; `what` names what was waited for.
-pub async fn eventually<T, F, Fut>(what: &str, within: Duration, mut probe: F) -> T
+/// When `within` has passed; `what` names the condition.
+pub async fn eventually<T, F, Fut>(what: &str, within: Duration, probe: F) -> T
 where
     F: FnMut() -> Fut,
     Fut: Future<Output = Option<T>>,
 {
+    let found = poll(within, probe).await;
+    found.unwrap_or_else(|| panic!("not within {within:?}: {what}"))
+}
+
+/// Like [`eventually`], for a condition that a test needs before it begins.
+///
+/// # Panics
+/// With [`set_up_timed_out`], when `within` has passed.
+pub async fn set_up<T, F, Fut>(what: &str, within: Duration, probe: F) -> T
+where
+    F: FnMut() -> Fut,
+    Fut: Future<Output = Option<T>>,
+{
+    let found = poll(within, probe).await;
+    found.unwrap_or_else(|| set_up_timed_out(what, within))
+}
+
+/// Fails a test whose set-up took too long. Only such a test is run a second time, so this must never report an assertion about
+/// data, order, leases or access, nor a wait that is the behaviour under test.
+///
+/// # Panics
+/// Always.
+pub fn set_up_timed_out(what: &str, within: Duration) -> ! {
+    panic!("set-up time limit: not within {within:?}: {what}")
+}
+
+async fn poll<T, Fut: Future<Output = Option<T>>>(
+    within: Duration,
+    mut probe: impl FnMut() -> Fut,
+) -> Option<T> {
     let start = Instant::now();
     loop {
-        if let Some(answer) = probe().await {
-            return answer;
+        let found = probe().await;
+        if found.is_some() || start.elapsed() >= within {
+            return found;
         }
-        assert!(start.elapsed() < within, "not within {within:?}: {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

@@ -5,11 +5,11 @@ use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ferrite_conditions::SlowDisk;
 
-use crate::{ServerKind, eventually, run};
+use crate::{ServerKind, WAIT_TIMEOUT, eventually, run};
 
 /// The log message of a server that is ready.
 const READY: &str = "ready to serve client requests";
@@ -248,16 +248,18 @@ impl Member {
     /// If it ends instead, or not in time.
     pub async fn ready(&self, within: Duration) {
         let what = format!("member {} ({:?}) serves clients", self.index, self.kind());
-        eventually(&what, within, async || {
-            if let Some(status) = self.exited() {
-                panic!(
-                    "member {} ended with {status} instead of serving",
-                    self.index
-                );
-            }
-            self.log_contains(READY).then_some(())
-        })
-        .await;
+        eventually(&what, within, async || self.probe_ready()).await;
+    }
+
+    /// Returns `Some` once the process serves clients, and panics if it has ended.
+    pub(crate) fn probe_ready(&self) -> Option<()> {
+        if let Some(status) = self.exited() {
+            panic!(
+                "member {} ended with {status} instead of serving",
+                self.index
+            );
+        }
+        self.log_contains(READY).then_some(())
     }
 
     /// The exit status, if the process has ended by itself.
@@ -301,9 +303,12 @@ impl Member {
         self.exit(Duration::from_secs(20)).await
     }
 
-    /// Sends SIGSTOP, which suspends the process until [`Member::resume`].
+    /// Suspends the process until [`Member::resume`]. Returns when all its threads have stopped.
+    ///
+    /// # Panics
+    /// If no process is running.
     pub fn pause(&self) {
-        self.signal(libc::SIGSTOP);
+        suspend(self.state().child.as_ref().expect("the member runs"));
         self.state().paused = true;
     }
 
@@ -341,6 +346,20 @@ impl Member {
         self.log().contains(text)
     }
 
+    /// Whether the log contains this text, now or within [`WAIT_TIMEOUT`]. A server writes its log on another thread, so a line
+    /// can appear after the response that it belongs to.
+    #[must_use]
+    pub fn logs(&self, text: &str) -> bool {
+        let start = Instant::now();
+        while !self.log_contains(text) {
+            if start.elapsed() > WAIT_TIMEOUT {
+                return false;
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        true
+    }
+
     /// Waits until the log of the current run contains this text.
     ///
     /// # Panics
@@ -374,6 +393,16 @@ impl Drop for Member {
     fn drop(&mut self) {
         self.kill9();
     }
+}
+
+/// Sends SIGSTOP and waits for its effect. On a busy machine, threads can still answer requests after `kill` has returned.
+pub(crate) fn suspend(child: &Child) {
+    send(child, libc::SIGSTOP);
+    let mut info = std::mem::MaybeUninit::<libc::siginfo_t>::zeroed();
+    let events = libc::WSTOPPED | libc::WEXITED | libc::WNOWAIT;
+    // SAFETY: `info` is valid for one `siginfo_t`. With `WNOWAIT` the child is not reaped, so its handle stays valid.
+    let waited = unsafe { libc::waitid(libc::P_PID, child.id(), info.as_mut_ptr(), events) };
+    assert_eq!(waited, 0, "{}", std::io::Error::last_os_error());
 }
 
 /// Sends a signal to a child that has not been waited for.

@@ -4,9 +4,10 @@
 //! from below that range. A lock on a file reserves each of them among the tests that run at the same time.
 
 use std::fs::{File, OpenOptions};
-use std::net::TcpListener;
-use std::os::fd::AsRawFd;
+use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicU32, Ordering};
+
+use tokio::net::TcpSocket;
 
 const FIRST: u32 = 14_000;
 const COUNT: u32 = 16_000;
@@ -41,14 +42,33 @@ impl Ports {
             else {
                 continue;
             };
-            // SAFETY: flock takes a descriptor, which `file` keeps open during the call, and an integer; it
-            // accesses no memory of this process.
-            let locked = unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) };
-            if locked == 0 && TcpListener::bind(("127.0.0.1", port)).is_ok() {
+            if file.try_lock().is_ok() && is_free(port) {
                 self.held.push(file);
                 return port;
             }
         }
         panic!("no free port between {FIRST} and {}", FIRST + COUNT);
     }
+
+    /// Reserves a port until this process ends.
+    ///
+    /// # Panics
+    /// If no port is free.
+    #[must_use]
+    pub fn take_until_exit() -> u16 {
+        let mut ports = Self::default();
+        let port = ports.take();
+        std::mem::forget(ports);
+        port
+    }
+}
+
+/// Whether no socket listens on the port. The probe must not listen itself: a child that another thread has forked holds a copy
+/// of it until its `exec`, and only a listening copy would block the port.
+fn is_free(port: u16) -> bool {
+    let probe = TcpSocket::new_v4().and_then(|socket| {
+        socket.set_reuseaddr(true)?;
+        socket.bind((Ipv4Addr::LOCALHOST, port).into())
+    });
+    probe.is_ok()
 }

@@ -11,7 +11,7 @@ pub enum ServerKind {
     Etcd,
     /// etcd 3.5.1, for old data directories and mixed clusters, from the directory in `ETCD_35_DIR`.
     Etcd35,
-    /// etcd 3.4 as Debian packages it: the program in `ETCD_34`, or `/usr/bin/etcd`.
+    /// etcd 3.4 as Debian packages it: the program in `ETCD_34`.
     Etcd34,
 }
 
@@ -19,66 +19,41 @@ impl ServerKind {
     /// The path of this server.
     ///
     /// # Panics
-    /// If it does not exist; a test calls [`oracle`], [`etcd35`] or [`etcd34`] first.
+    /// If the variable that names it is not set.
     #[must_use]
     pub fn server(self) -> PathBuf {
-        let named = |name: &str| {
-            let dir = std::env::var_os(name).unwrap_or_else(|| panic!("{name} is not set"));
-            PathBuf::from(dir).join("etcd")
-        };
         match self {
             Self::Ferrite => ferrite_program("etcd"),
-            Self::Etcd => named(ORACLE),
-            Self::Etcd35 => named(ETCD_35),
-            Self::Etcd34 => std::env::var_os("ETCD_34")
-                .map_or_else(|| PathBuf::from("/usr/bin/etcd"), PathBuf::from),
+            Self::Etcd => oracle().join("etcd"),
+            Self::Etcd35 => etcd35().join("etcd"),
+            Self::Etcd34 => required("ETCD_34", "the program of etcd 3.4"),
         }
     }
 }
 
-const ORACLE: &str = "ETCD_ORACLE_DIR";
-const ETCD_35: &str = "ETCD_35_DIR";
-
-/// The directory of etcd 3.7.5's programs (`etcd`, `etcdctl`, `etcdutl`). `None`, after printing that the test is
-/// skipped, if there is none.
+/// The directory of etcd 3.7.5's programs (`etcd`, `etcdctl`, `etcdutl`).
 ///
 /// # Panics
-/// In CI, where no test may be skipped.
+/// If `ETCD_ORACLE_DIR` is not set.
 #[must_use]
-pub fn oracle() -> Option<PathBuf> {
-    programs_of("3.7.5", ORACLE)
+pub fn oracle() -> PathBuf {
+    required("ETCD_ORACLE_DIR", "the directory of etcd 3.7.5's programs")
 }
 
-/// The directory of etcd 3.5.1's programs. `None`, after printing that the test is skipped, if there is none.
+/// The directory of etcd 3.5.1's programs.
 ///
 /// # Panics
-/// In CI, where no test may be skipped.
+/// If `ETCD_35_DIR` is not set.
 #[must_use]
-pub fn etcd35() -> Option<PathBuf> {
-    programs_of("3.5.1", ETCD_35)
+pub fn etcd35() -> PathBuf {
+    required("ETCD_35_DIR", "the directory of etcd 3.5.1's programs")
 }
 
-fn programs_of(release: &str, variable: &str) -> Option<PathBuf> {
-    let dir = std::env::var_os(variable).filter(|dir| !dir.is_empty());
-    if dir.is_none() {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "{variable} must name the folder of etcd {release}'s programs in CI"
-        );
-        eprintln!("SKIPPED: {variable} is not set, which names the programs of etcd {release}");
-    }
-    dir.map(PathBuf::from)
-}
-
-/// The program in `ETCD_34`. `None`, after printing that the test is skipped, if there is none: not every
-/// distribution packages etcd 3.4.
-#[must_use]
-pub fn etcd34() -> Option<PathBuf> {
-    let given = std::env::var_os("ETCD_34").filter(|given| !given.is_empty());
-    if given.is_none() {
-        eprintln!("SKIPPED: ETCD_34 is not set, which names etcd 3.4");
-    }
-    given.map(PathBuf::from)
+/// The path in a variable. A test that uses it has the attribute `#[ignore = "needs VARIABLE"]`.
+fn required(variable: &str, meaning: &str) -> PathBuf {
+    let path = std::env::var_os(variable).filter(|path| !path.is_empty());
+    path.unwrap_or_else(|| panic!("this test needs {variable}, {meaning}"))
+        .into()
 }
 
 /// The path of a Ferrite program: in `FERRITE_BIN_DIR`, or in the directory that the test was built into.

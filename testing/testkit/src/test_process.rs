@@ -101,7 +101,7 @@ impl TestProcess {
 
     /// Sends SIGSTOP, which suspends the process until [`TestProcess::resume`].
     pub fn pause(&self) {
-        self.signal(libc::SIGSTOP);
+        member::suspend(&self.child);
     }
 
     /// Sends SIGCONT.

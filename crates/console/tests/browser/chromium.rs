@@ -14,20 +14,6 @@ const WAIT: Duration = Duration::from_secs(30);
 /// Chromium reads descriptor 3 and writes to descriptor 4.
 const START: &str = r#"exec chromium "$@" 3<&0 4>&1 0</dev/null 1>/dev/null 2>&1"#;
 
-/// Whether Chromium is installed. Prints that the test is skipped if it is not.
-///
-/// # Panics
-/// In CI, where nothing is skipped.
-pub fn is_installed() -> bool {
-    let version = Command::new("chromium").arg("--version").output();
-    let installed = version.is_ok_and(|output| output.status.success());
-    if !installed {
-        assert!(std::env::var_os("CI").is_none(), "CI needs chromium");
-        eprintln!("SKIPPED: chromium is not installed");
-    }
-    installed
-}
-
 /// A browser with one page.
 pub struct Browser {
     child: Child,
@@ -50,6 +36,8 @@ impl Drop for Browser {
 impl Browser {
     /// Starts the browser.
     pub async fn start() -> Self {
+        let version = Command::new("chromium").arg("--version").output();
+        version.expect("this test needs chromium");
         let profile = tempfile::tempdir().expect("a folder for the profile");
         let mut child = Command::new("sh")
             .args(["-c", START, "sh", "--headless=new", "--no-sandbox"])
@@ -108,7 +96,10 @@ impl Browser {
         loop {
             let message = tokio::time::timeout(WAIT, self.messages.recv()).await;
             let message = message
-                .unwrap_or_else(|_| panic!("no answer to {method}"))
+                .unwrap_or_else(|_| match self.session {
+                    None => ferrite_testkit::set_up_timed_out("the browser starts", WAIT),
+                    Some(_) => panic!("no answer to {method}"),
+                })
                 .expect("the browser runs");
             self.note(&message);
             if message["id"] == self.last_id {

@@ -14,10 +14,8 @@ use support::{
 
 /// Runs the commands of the README's walkthrough while the page is open. A follower and then the leader stop and start.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR, chromium"]
 async fn the_page_follows_members_that_stop_and_start() {
-    if !chromium::is_installed() {
-        return;
-    }
     let cluster = three_members().await;
     let leader = cluster.leader().await;
     let mut console = Console::start(&cluster.endpoints(), &[]);
@@ -57,11 +55,10 @@ async fn the_page_follows_members_that_stop_and_start() {
 
 /// Opens folders, shows a key that contains markup, compares revisions, saves a stale edit, deletes, and watches.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR, chromium"]
 async fn keys_are_browsed_edited_and_watched() {
     const HOSTILE: &str = "/app/<script><img src=x onerror=document.title='owned'>";
-    if !chromium::is_installed() {
-        return;
-    }
+
     let cluster = three_members().await;
     let client = cluster.client_all();
     put_all(&client, (0..100_000).map(|n| format!("/many/{n:06}"))).await;
@@ -175,10 +172,8 @@ async fn keys_are_browsed_edited_and_watched() {
 
 /// A user with access to one prefix sees this prefix. A user without permissions gets a message.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs chromium"]
 async fn users_see_what_their_roles_permit() {
-    if !chromium::is_installed() {
-        return;
-    }
     let cluster = Cluster::builder()
         .extra_args(&["--bcrypt-cost=4"])
         .start()
@@ -324,6 +319,7 @@ const PICTURES: &str = "FERRITE_SCREENSHOTS";
 
 /// No view is wider than the window. This is checked on narrow and wide windows, with the light and the dark theme.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR, chromium"]
 async fn every_view_fits_its_window() {
     const VIEWS: [(&str, &str, &str); 7] = [
         ("1", "cluster", "Latency"),
@@ -334,9 +330,7 @@ async fn every_view_fits_its_window() {
         ("4", "leases", "jobs/reindex"),
         ("5", "access", "There are no roles"),
     ];
-    if !chromium::is_installed() {
-        return;
-    }
+
     let cluster = three_members().await;
     let client = cluster.client_all();
     fill(&client).await;

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{Client, Cluster, ServerKind, ferrite_program, oracle, pb};
+use ferrite_testkit::{Client, Cluster, ServerKind, ferrite_program, pb};
 
 /// A running `etcdctl console`. It stops when this is dropped.
 pub struct Console {
@@ -94,11 +94,10 @@ pub async fn get(client: &Client, key: &str) -> Option<String> {
 /// Number of operations in a transaction.
 pub const OPERATIONS_MAX: usize = 1_000;
 
-/// Starts three members. One of them runs etcd if it is installed.
+/// Starts three members. One of them runs etcd.
 pub async fn three_members() -> Cluster {
-    let last = oracle().map_or(ServerKind::Ferrite, |_| ServerKind::Etcd);
     Cluster::builder()
-        .kinds(&[ServerKind::Ferrite, ServerKind::Ferrite, last])
+        .kinds(&[ServerKind::Ferrite, ServerKind::Ferrite, ServerKind::Etcd])
         .extra_args(&[&format!("--max-txn-ops={OPERATIONS_MAX}")])
         .start()
         .await

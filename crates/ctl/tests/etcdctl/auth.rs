@@ -75,8 +75,9 @@ impl Pair<'_> {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn user_and_role_commands_match_etcds_etcdctl() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     for etcd in servers(&dir) {
         users_and_roles(&dir, &etcd);
     }
@@ -223,8 +224,9 @@ fn users_and_roles(dir: &Path, etcd: &Path) {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn users_may_do_what_their_roles_permit() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     for etcd in servers(&dir) {
         logins(&dir, &etcd);
     }
@@ -298,8 +300,9 @@ fn logins(dir: &Path, etcd: &Path) {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn an_expired_token_is_renewed() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     at_each(&servers(&dir), a_long_command);
 }
 
@@ -328,8 +331,9 @@ fn a_long_command(etcd: &Path) {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn a_terminal_does_not_show_passwords() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let (_data, members) = cluster(&dir, 1);
     let endpoint = members[0].endpoint.as_str();
     let mut terminal = Terminal::open();

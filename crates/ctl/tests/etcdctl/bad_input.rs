@@ -83,8 +83,9 @@ fn unreachable_and_invalid_endpoints_are_named() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn missing_permissions_are_named() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let server = servers(&dir).pop().unwrap();
     let (_data, members) = cluster_of(&server, 1, &["--bcrypt-cost=4"]);
     let on = |program: &std::path::Path, args: &[&str]| {
@@ -120,10 +121,8 @@ fn missing_permissions_are_named() {
 }
 
 #[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn untrusted_certificates_are_reported() {
-    if oracle().is_none() {
-        return;
-    }
     let papers = tempfile::tempdir().unwrap();
     let pki = Pki::new(papers.path(), "ca");
     let server = pki.issue("server", &CertParams::hosts(&["127.0.0.1"]));
@@ -243,8 +242,9 @@ async fn untrusted_certificates_are_reported() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn an_invalid_snapshot_is_not_saved() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let (data, members) = cluster(&dir, 1);
     let folder = data.path().join("a-folder");
     std::fs::create_dir(&folder).unwrap();

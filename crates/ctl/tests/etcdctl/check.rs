@@ -3,8 +3,9 @@
 use crate::common::{cluster, ferrite_etcdctl, oracle, run};
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn check_perf_and_datascale_report_a_result_and_delete_their_keys() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let (_data, members) = cluster(&dir, 1);
     let endpoint = members[0].endpoint.as_str();
     let run_ferrite = |args: &[&str]| {
@@ -93,8 +94,9 @@ fn check_perf_and_datascale_report_a_result_and_delete_their_keys() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn downgrade_commands_reach_the_server() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let (_data, members) = cluster(&dir, 1);
     for words in [
         "validate",

@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::rc::Rc;
@@ -58,36 +57,19 @@ pub fn ferrite_etcdctl() -> PathBuf {
     env!("CARGO_BIN_EXE_etcdctl").into()
 }
 
-/// The directory of etcd's programs. `None`, after printing that the test is skipped, if there is none.
-pub fn oracle() -> Option<PathBuf> {
-    match std::env::var_os("ETCD_ORACLE_DIR") {
-        Some(dir) => Some(dir.into()),
-        None => {
-            assert!(
-                std::env::var_os("CI").is_none(),
-                "ETCD_ORACLE_DIR must name the folder of etcd 3.5.1"
-            );
-            eprintln!("SKIPPED: ETCD_ORACLE_DIR is not set");
-            None
-        }
-    }
+/// The directory of etcd's programs.
+pub fn oracle() -> PathBuf {
+    let dir = std::env::var_os("ETCD_ORACLE_DIR");
+    dir.expect("this test needs ETCD_ORACLE_DIR, the directory of etcd's programs")
+        .into()
 }
 
-/// The servers for a test: etcd's, and Ferrite's if it has been built.
+/// The servers for a test: etcd's and Ferrite's.
 pub fn servers(oracle: &Path) -> Vec<PathBuf> {
-    let mut servers = vec![oracle.join("etcd")];
-    let dir = match std::env::var_os("FERRITE_BIN_DIR") {
-        Some(dir) => PathBuf::from(dir),
-        None => ferrite_etcdctl().parent().unwrap().to_owned(),
-    };
-    let etcd = dir.join("etcd");
-    if etcd.is_file() {
-        servers.push(etcd);
-    } else {
-        assert!(std::env::var_os("CI").is_none(), "etcd must be built in CI");
-        eprintln!("SKIPPED: {} is not built", etcd.display());
-    }
-    servers
+    vec![
+        oracle.join("etcd"),
+        ferrite_testkit::ferrite_program("etcd"),
+    ]
 }
 
 /// Runs a test on several servers at the same time, for tests that mostly wait.
@@ -185,8 +167,7 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 pub fn free_port() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap().port()
+    Ports::take_until_exit()
 }
 
 /// A member; dropping this kills it.
@@ -285,10 +266,9 @@ pub fn cluster_of(etcd: &Path, size: usize, flags: &[&str]) -> (tempfile::TempDi
         let start = Instant::now();
         let args = ["--endpoints", &member.endpoint, "endpoint", "health"];
         while run(&ferrite_etcdctl(), &[], &args, b"").code != Some(0) {
-            assert!(
-                start.elapsed() < Duration::from_secs(60),
-                "etcd did not start"
-            );
+            if start.elapsed() > LONG {
+                ferrite_testkit::set_up_timed_out("a new member is healthy", LONG);
+            }
         }
     }
     (data, members)

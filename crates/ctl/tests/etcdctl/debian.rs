@@ -1,34 +1,19 @@
 //! Runs the same commands with Debian's etcdctl 3.4 and with Ferrite's, where the output has not changed since,
 //! against servers of etcd and Ferrite.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use crate::common::{cluster_of, ferrite_etcdctl, oracle, run, servers};
-
-/// The path of Debian's etcdctl, or `None` if it is not installed.
-fn debians() -> Option<PathBuf> {
-    let path = PathBuf::from("/usr/bin/etcdctl");
-    let version = run(
-        &path.is_file().then(|| path.clone())?,
-        &[],
-        &["version"],
-        b"",
-    );
-    if version.stdout.starts_with("etcdctl version: 3.4.") {
-        return Some(path);
-    }
-    eprintln!("SKIPPED: {} is not of 3.4", path.display());
-    None
-}
 
 const FORMS: [&str; 5] = ["simple", "json", "fields", "protobuf", "table"];
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR, ETCD_34"]
 fn output_matches_etcdctl_3_4() {
-    let (Some(dir), Some(debian)) = (oracle(), debians()) else {
-        return;
-    };
-    for etcd in servers(&dir) {
+    let debian = ferrite_testkit::ServerKind::Etcd34
+        .server()
+        .with_file_name("etcdctl");
+    for etcd in servers(&oracle()) {
         printed_alike(&etcd, &debian);
     }
 }

@@ -16,8 +16,9 @@ fn ctl(server: &NameServer, args: &[&str]) -> crate::common::Run {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn members_are_found_by_srv_records() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let server = servers(&dir).pop().unwrap();
     found_by(&server);
 }

@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::common::{
-    Member, Run, cluster_of, eventually, ferrite_etcdctl, free_port, oracle, run, servers,
-    without_causes,
+    Member, Run, cluster_of, eventually, ferrite_etcdctl, free_port, run, without_causes,
 };
 
 /// Kills the processes that a drill has started, which are not children of the test.
@@ -28,11 +27,11 @@ impl Drop for Sweep {
 }
 
 /// A Ferrite cluster for a drill.
-fn scene(size: usize) -> Option<(tempfile::TempDir, Sweep, Vec<Member>)> {
-    let server = servers(&oracle()?).pop()?;
+fn scene(size: usize) -> (tempfile::TempDir, Sweep, Vec<Member>) {
+    let server = ferrite_testkit::ferrite_program("etcd");
     let (data, members) = cluster_of(&server, size, &[]);
     let sweep = Sweep(data.path().to_owned());
-    Some((data, sweep, members))
+    (data, sweep, members)
 }
 
 fn drill(members: &[Member], env: &[(&str, &str)], args: &[&str]) -> Run {
@@ -61,9 +60,7 @@ fn is_whole(members: &[Member]) {
 
 #[test]
 fn a_drill_stops_and_restarts_member_processes() {
-    let Some((_data, _sweep, members)) = scene(3) else {
-        return;
-    };
+    let (_data, _sweep, members) = scene(3);
     // The members are found among all processes by name and URL.
     let args = [
         "--local",
@@ -117,9 +114,7 @@ fn a_drill_stops_and_restarts_member_processes() {
 
 #[test]
 fn an_interrupted_drill_restarts_every_member() {
-    let Some((_data, _sweep, members)) = scene(3) else {
-        return;
-    };
+    let (_data, _sweep, members) = scene(3);
     let mut drill = Command::new(ferrite_etcdctl())
         .args(["--endpoints", &members[0].endpoint])
         .args([
@@ -201,12 +196,10 @@ esac
 
 #[test]
 fn a_drill_stops_and_restarts_member_containers() {
-    let Some((data, _sweep, members)) = scene(3) else {
-        return;
-    };
+    let (data, _sweep, members) = scene(3);
     let bin = data.path().join("bin");
     fs::create_dir(&bin).unwrap();
-    let server = servers(&oracle().unwrap()).pop().unwrap();
+    let server = ferrite_testkit::ferrite_program("etcd");
     std::os::unix::fs::symlink(server, bin.join("etcd")).unwrap();
     fs::write(bin.join("docker"), DOCKER).unwrap();
     fs::set_permissions(bin.join("docker"), fs::Permissions::from_mode(0o755)).unwrap();
@@ -245,9 +238,7 @@ fn a_drill_stops_and_restarts_member_containers() {
 
 #[test]
 fn an_impossible_drill_is_refused_before_any_member_is_stopped() {
-    let Some((_data, _sweep, members)) = scene(1) else {
-        return;
-    };
+    let (_data, _sweep, members) = scene(1);
     let endpoint = members[0].endpoint.as_str();
     let dead = format!("--endpoints=127.0.0.1:{}", free_port());
     let local = ["--local", "--yes"];

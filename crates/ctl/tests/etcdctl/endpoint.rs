@@ -3,8 +3,9 @@
 use crate::common::{cluster, ferrite_etcdctl, oracle, run, without_causes, without_forms};
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn endpoint_commands_print_etcds_fields_and_errors() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let (_data, members) = cluster(&dir, 1);
     let endpoint = members[0].endpoint.as_str();
     let run_ferrite = |args: &[&str]| {
@@ -148,8 +149,9 @@ fn endpoint_commands_print_etcds_fields_and_errors() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn an_unhealthy_cluster_gets_a_diagnosis() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let (_data, mut members) = cluster(&dir, 3);
     let endpoint = members[0].endpoint.clone();
     let status = |flags: &[&str]| {
@@ -185,8 +187,9 @@ fn an_unhealthy_cluster_gets_a_diagnosis() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn move_leader_transfers_leadership() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let (_data, members) = cluster(&dir, 3);
     let endpoints: Vec<&str> = members.iter().map(|m| &m.endpoint[..]).collect();
     let endpoints = endpoints.join(",");

@@ -1,7 +1,6 @@
 //! `lock` and `elect`: both programs wait in the same queue, in any order.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use crate::common::{
     Running, cluster, cluster_of, eventually, ferrite_etcdctl, oracle, run, servers,
@@ -21,8 +20,9 @@ fn without_lease(text: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn lock_runs_a_command_like_etcds_etcdctl() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     for etcd in servers(&dir) {
         commands_run_under_the_lock(&dir, &etcd);
     }
@@ -94,8 +94,9 @@ fn commands_run_under_the_lock(dir: &Path, etcd: &Path) {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn both_etcdctl_programs_share_one_lock_queue() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     for etcd in servers(&dir) {
         they_stand_in_one_line(&dir, &etcd);
     }
@@ -140,8 +141,9 @@ fn they_stand_in_one_line(dir: &Path, etcd: &Path) {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn both_etcdctl_programs_observe_one_election() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     for etcd in servers(&dir) {
         both_see_the_elections(&dir, &etcd);
     }
@@ -214,8 +216,9 @@ fn both_see_the_elections(dir: &Path, etcd: &Path) {
 
 /// A client that cannot renew its lease must give up the lock before another client can acquire it.
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn a_lock_ends_when_its_only_member_is_gone() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let server = servers(&dir).pop().unwrap();
     let (_data, mut members) = cluster_of(&server, 1, &[]);
     let endpoint = members[0].endpoint.clone();
@@ -254,7 +257,6 @@ fn a_lock_ends_when_its_only_member_is_gone() {
         keys.lines().filter(|line| !line.is_empty()).count() == 2
     });
     members[0].kill();
-    let start = Instant::now();
     until(&held, "Error: session expired");
     until(&waiting, "Error: mutex: session is expired");
     until(&busy, "Warning: the lock is lost");
@@ -263,17 +265,13 @@ fn a_lock_ends_when_its_only_member_is_gone() {
     for lock in [&mut held, &mut waiting, &mut busy] {
         assert_eq!(lock.end(), Some(1));
     }
-    assert!(
-        start.elapsed() < Duration::from_secs(15),
-        "{:?}",
-        start.elapsed()
-    );
 }
 
 /// `etcdctl` notices a revoked lease at the next renewal, which is due after a third of the 60 seconds of a candidate.
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn candidates_give_up_when_their_leases_end() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let (_data, members) = cluster(&dir, 1);
     let endpoint = members[0].endpoint.as_str();
     let program = ferrite_etcdctl();

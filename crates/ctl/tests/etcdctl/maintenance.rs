@@ -15,8 +15,9 @@ fn run_ferrite(member: &Member, args: &[&str]) -> Run {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn snapshot_save_shows_progress_on_a_terminal() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let (data, members) = cluster(&dir, 1);
     let file = data.path().join("snapshot.db");
     let path = file.to_str().unwrap();
@@ -38,8 +39,9 @@ fn snapshot_save_shows_progress_on_a_terminal() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn snapshot_save_prints_the_path_and_the_version() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let version = "Server version 3.7.0\n";
     for etcd in &servers(&dir) {
         let (data, members) = cluster_of(etcd, 1, &[]);
@@ -88,8 +90,9 @@ fn snapshot_save_prints_the_path_and_the_version() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn a_snapshot_can_go_into_a_pipe() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let server = servers(&dir).pop().unwrap();
     let (data, members) = cluster_of(&server, 1, &[]);
     let path = |name: &str| data.path().join(name).to_str().unwrap().to_owned();
@@ -134,8 +137,9 @@ fn a_snapshot_can_go_into_a_pipe() {
 
 /// As in etcd, these commands have no time limit. They wait for longer than the default of `--command-timeout`.
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn commands_wait_for_a_member_that_restarts() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let server = servers(&dir).pop().unwrap();
     let (data, mut members) = cluster_of(&server, 1, &[]);
     members[0].kill();
@@ -175,8 +179,9 @@ fn commands_wait_for_a_member_that_restarts() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn a_defragmentation_that_fails_names_the_member() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let endpoint = format!("127.0.0.1:{}", free_port());
     let args = [
         "--endpoints",
@@ -196,8 +201,9 @@ fn a_defragmentation_that_fails_names_the_member() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn a_downgrade_is_validated_enabled_and_cancelled() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     for etcd in servers(&dir).into_iter().skip(1) {
         let (_data, members) = cluster_of(&etcd, 1, &[]);
         let out = |args: &[&str]| {
@@ -228,8 +234,9 @@ fn a_downgrade_is_validated_enabled_and_cancelled() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn a_learner_is_added_and_promoted() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     for etcd in servers(&dir).into_iter().skip(1) {
         let (data, members) = cluster_of(&etcd, 1, &[]);
         let (client, peer) = (free_port(), free_port());

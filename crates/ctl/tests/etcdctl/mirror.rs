@@ -21,8 +21,9 @@ fn put(endpoint: &str, args: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn keys_and_changes_are_mirrored_to_the_destination_prefix() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     at_each(&servers(&dir), a_mirror_of_each);
 }
 
@@ -91,8 +92,9 @@ fn a_mirror_of_each(etcd: &Path) {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn errors_equal_those_of_etcds_make_mirror() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let (_data, members) = cluster(&dir, 1);
     let endpoint = members[0].endpoint.as_str();
     for args in [
@@ -117,8 +119,9 @@ fn errors_equal_those_of_etcds_make_mirror() {
 }
 
 #[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_destination_with_tls_and_users_is_written_to() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let papers = tempfile::tempdir().unwrap();
     let pki = Pki::new(papers.path(), "ca");
     let server = pki.issue("server", &CertParams::hosts(&["127.0.0.1"]));

@@ -49,8 +49,9 @@ fn without_revisions(text: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn output_matches_etcds_etcdctl() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let (_data, members) = cluster(&dir, 1);
     let endpoint = &members[0].endpoint;
     let run_ferrite = |args: &[&str], stdin: &[u8]| {
@@ -198,8 +199,9 @@ fn output_matches_etcds_etcdctl() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn errors_equal_those_of_etcdctl() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let (_data, members) = cluster(&dir, 1);
     let endpoint = &members[0].endpoint;
     let mistakes: &[&[&str]] = &[
@@ -292,8 +294,9 @@ fn errors_equal_those_of_etcdctl() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn txn_input_is_parsed_as_by_etcds_etcdctl() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let (_data, members) = cluster(&dir, 1);
     let endpoint = &members[0].endpoint;
     let inputs = [
@@ -339,8 +342,9 @@ fn txn_input_is_parsed_as_by_etcds_etcdctl() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn status_and_hashes_are_printed_as_by_etcdctl() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let (_data, members) = cluster(&dir, 1);
     let endpoint = members[0].endpoint.as_str();
     let run_ferrite = |args: &[&str]| {
@@ -446,8 +450,9 @@ fn run_status(dir: &Path, file: &Path) -> String {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn member_commands_match_etcds_etcdctl() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     for etcd in servers(&dir) {
         come_and_go(&dir, &etcd);
     }

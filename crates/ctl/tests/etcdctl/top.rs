@@ -8,8 +8,9 @@ use rustix::termios::{Winsize, tcsetwinsize};
 use crate::common::{Terminal, cluster_of, eventually, ferrite_etcdctl, oracle, run, servers};
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn top_shows_every_member_of_a_cluster() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let server = servers(&dir).pop().unwrap();
     let (_data, mut members) = cluster_of(&server, 3, &[]);
     let endpoints: Vec<&str> = members.iter().map(|m| &m.endpoint[..]).collect();
@@ -57,8 +58,9 @@ fn top_shows_every_member_of_a_cluster() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn top_restores_the_terminal_on_exit() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let server = servers(&dir).pop().unwrap();
     let (_data, members) = cluster_of(&server, 1, &[]);
     let mut terminal = Terminal::open();
@@ -105,8 +107,9 @@ fn top_restores_the_terminal_on_exit() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn tables_fit_the_terminal() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let server = servers(&dir).pop().unwrap();
     let (_data, members) = cluster_of(&server, 1, &[]);
     let status = [

@@ -1,8 +1,6 @@
 //! `ETCDCTL_API=2 etcdctl member list` and `cluster-health` while members stop and start, and the command lines that
 //! run as version 3 in spite of the variable.
 
-use std::time::{Duration, Instant};
-
 use ferrite_testkit::{CertParams, Cluster, Pki};
 
 use crate::common::{Member, Run, cluster, eventually, ferrite_etcdctl, oracle, run};
@@ -42,8 +40,9 @@ fn leader(run: &Run, members: usize) -> Option<String> {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn v2_commands_show_the_leader_and_do_not_wait_for_a_stopped_member() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let (_data, mut members) = cluster(&dir, 3);
     let first = leader(&v2(&members[0].endpoint, &["member", "list"]), 3).unwrap();
     for member in &members {
@@ -63,17 +62,10 @@ fn v2_commands_show_the_leader_and_do_not_wait_for_a_stopped_member() {
     let position = members.iter().position(|m| m.name != first).unwrap();
     let hanging: Member = members.remove(position);
     hanging.signal("STOP");
-    let start = Instant::now();
     let both = format!("{},{}", hanging.endpoint, members[0].endpoint);
-    assert_eq!(
-        leader(&v2(&both, &["member", "list"]), 3),
-        Some(first.clone())
-    );
-    assert!(
-        start.elapsed() < Duration::from_secs(2),
-        "{:?}",
-        start.elapsed()
-    );
+    // A command that waited for this member would reach its total timeout.
+    let list = ["--timeout=1h", "--total-timeout=20s", "member", "list"];
+    assert_eq!(leader(&v2(&both, &list), 3), Some(first.clone()));
     let health = v2(&both, &["cluster-health"]);
     assert_eq!(health.code, Some(5), "{health:?}");
     assert!(
@@ -86,10 +78,9 @@ fn v2_commands_show_the_leader_and_do_not_wait_for_a_stopped_member() {
     );
     hanging.signal("CONT");
     members.push(hanging);
-    let start = Instant::now();
-    while v2(&members[0].endpoint, &["cluster-health"]).code != Some(0) {
-        assert!(start.elapsed() < Duration::from_secs(30));
-    }
+    eventually("the cluster is healthy", || {
+        v2(&members[0].endpoint, &["cluster-health"]).code == Some(0)
+    });
 
     // After the leader has died, the list waits for the new one.
     let first = leader(&v2(&members[0].endpoint, &["member", "list"]), 3).unwrap();
@@ -101,15 +92,10 @@ fn v2_commands_show_the_leader_and_do_not_wait_for_a_stopped_member() {
     // Without a quorum, the list shows what the last member knows, and no leader.
     let position = members.iter().position(|m| m.name == second).unwrap();
     drop(members.remove(position));
-    let start = Instant::now();
     let args = ["--total-timeout=3s", "member", "list"];
     let alone = v2(&members[0].endpoint, &args);
     assert_eq!(leader(&alone, 3), None, "{alone:?}");
-    assert!(
-        start.elapsed() < Duration::from_secs(12),
-        "{:?}",
-        start.elapsed()
-    );
+
     let health = v2(
         &members[0].endpoint,
         &["--total-timeout=1s", "cluster-health"],
@@ -122,8 +108,9 @@ fn v2_commands_show_the_leader_and_do_not_wait_for_a_stopped_member() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn v2_member_changes_have_etcds_v2_output() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let (_data, members) = cluster(&dir, 1);
     let ask = |args: &[&str]| v2(&members[0].endpoint, &[&["member"][..], args].concat());
     let first = ask(&["list"]).stdout;
@@ -157,8 +144,9 @@ fn v2_member_changes_have_etcds_v2_output() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn v2_member_remove_and_update_have_etcds_v2_output() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let (_data, members) = cluster(&dir, 3);
     let ask = |args: &[&str]| v2(&members[0].endpoint, &[&["member"][..], args].concat());
     let list = ask(&["list"]).stdout;

@@ -24,8 +24,9 @@ fn in_3_7(mut etcd: Run, form: &str) -> Run {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn watch_history_and_errors_match_etcds_etcdctl() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     for etcd in servers(&dir) {
         both_print_the_same(&dir, &etcd);
     }
@@ -147,8 +148,9 @@ fn both_print_the_same(dir: &Path, etcd: &Path) {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn nothing_is_missed_or_seen_twice_when_the_member_restarts() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     for etcd in servers(&dir) {
         a_watch_survives_a_restart(&etcd);
     }
@@ -194,8 +196,9 @@ fn a_watch_survives_a_restart(etcd: &Path) {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn a_member_without_a_leader_ends_the_watch() {
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let (_data, mut members) = cluster(&dir, 3);
     let endpoint = members[0].endpoint.clone();
     let args = ["--endpoints", &endpoint, "watch", "-i"];

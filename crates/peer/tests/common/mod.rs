@@ -236,17 +236,15 @@ impl Member {
 }
 
 pub async fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    within(Duration::from_secs(15), what, &mut done).await;
-}
-
-pub async fn within(limit: Duration, what: &str, done: &mut impl FnMut() -> bool) -> Duration {
     let begun = Instant::now();
     while !done() {
-        assert!(begun.elapsed() < limit, "not within {limit:?}: {what}");
+        assert!(begun.elapsed() < WAIT_TIMEOUT, "not in time: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    begun.elapsed()
 }
+
+/// The time limit of every wait. It only ends a test that hangs.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A log line: level, message and fields.
 #[derive(Clone, Debug)]

@@ -165,8 +165,9 @@ fn missing_buckets_and_keys_are_reported() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn bbolt_commands_inspect_etcds_databases() {
-    let Some(oracle) = oracle() else { return };
+    let oracle = oracle();
     let folder = tempfile::tempdir().expect("a folder");
     let data = folder.path().join("data");
     let peer = format!("http://127.0.0.1:{}", free_port());

@@ -66,34 +66,23 @@ pub fn s(path: &Path) -> &str {
     path.to_str().expect("test paths are text")
 }
 
-/// Returns the directory with the programs of etcd 3.5.1. If there is none, prints that the test is skipped and returns
-/// `None`.
-pub fn oracle() -> Option<PathBuf> {
-    if let Some(dir) = std::env::var_os("ETCD_ORACLE_DIR") {
-        return Some(dir.into());
-    }
-    assert!(
-        std::env::var_os("CI").is_none(),
-        "ETCD_ORACLE_DIR is needed in CI"
-    );
-    eprintln!("SKIPPED: ETCD_ORACLE_DIR is not set");
-    None
+/// The directory of etcd's programs.
+pub fn oracle() -> PathBuf {
+    let dir = std::env::var_os("ETCD_ORACLE_DIR");
+    dir.expect("this test needs ETCD_ORACLE_DIR, the directory of etcd's programs")
+        .into()
 }
 
-/// Returns the path of Ferrite's server. If it has not been built, prints that the test is skipped and returns `None`.
-pub fn ferrite_server() -> Option<PathBuf> {
+/// Returns the path of Ferrite's server.
+pub fn ferrite_server() -> PathBuf {
     let test = std::env::current_exe().expect("a test knows its path");
     let path = test
         .ancestors()
         .nth(2)
         .expect("target/<profile>")
         .join("etcd");
-    if path.is_file() {
-        return Some(path);
-    }
-    assert!(std::env::var_os("CI").is_none(), "etcd must be built in CI");
-    eprintln!("SKIPPED: {} is not built", path.display());
-    None
+    assert!(path.is_file(), "build {} first", path.display());
+    path
 }
 
 /// Returns a port on which no server listens.

@@ -25,9 +25,9 @@ struct Saved {
 }
 
 impl Saved {
-    fn make() -> Option<Self> {
-        let oracle = oracle()?;
-        Some(Self::by(&oracle.join("etcd"), oracle))
+    fn make() -> Self {
+        let oracle = oracle();
+        Self::by(&oracle.join("etcd"), oracle)
     }
 
     fn by(etcd: &Path, oracle: PathBuf) -> Self {
@@ -155,8 +155,9 @@ fn ferrite_etcdutl() -> &'static Path {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn status_and_hashkv_equal_etcds() {
-    let Some(saved) = Saved::make() else { return };
+    let saved = Saved::make();
     let etcdutl = saved.oracle.join("etcdutl");
     for file in [saved.snapshot.clone(), saved.data.join("member/snap/db")] {
         let etcd = run(&etcdutl, &["snapshot", "status", s(&file), "-w", "json"]).ok();
@@ -182,8 +183,9 @@ fn status_and_hashkv_equal_etcds() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn restored_directories_equal_those_of_etcds_etcdutl() {
-    let Some(saved) = Saved::make() else { return };
+    let saved = Saved::make();
     let flags = [
         "--name",
         "b",
@@ -253,8 +255,9 @@ fn restored_directories_equal_those_of_etcds_etcdutl() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn etcd_starts_on_a_restored_directory() {
-    let Some(saved) = Saved::make() else { return };
+    let saved = Saved::make();
     let peer = peer();
     let data = saved.restore(ferrite_etcdutl(), &saved.snapshot, "restored", &peer, &[]);
     saved.serves(&saved.oracle.join("etcd"), &data, &peer);
@@ -265,8 +268,9 @@ fn etcd_starts_on_a_restored_directory() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn a_bumped_revision_is_compacted_in_etcd() {
-    let Some(saved) = Saved::make() else { return };
+    let saved = Saved::make();
     let peer = peer();
     let bump = ["--bump-revision", "100000", "--mark-compacted"];
     let data = saved.restore(ferrite_etcdutl(), &saved.snapshot, "bumped", &peer, &bump);
@@ -278,9 +282,10 @@ fn a_bumped_revision_is_compacted_in_etcd() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn ferrite_starts_on_a_restored_directory() {
-    let Some(saved) = Saved::make() else { return };
-    let Some(etcd) = ferrite_server() else { return };
+    let saved = Saved::make();
+    let etcd = ferrite_server();
     let peer = peer();
     let data = saved.restore(ferrite_etcdutl(), &saved.snapshot, "restored", &peer, &[]);
     saved.serves(&etcd, &data, &peer);
@@ -293,9 +298,10 @@ fn ferrite_starts_on_a_restored_directory() {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn etcds_etcdutl_restores_a_ferrite_database() {
-    let Some(oracle) = oracle() else { return };
-    let Some(etcd) = ferrite_server() else { return };
+    let oracle = oracle();
+    let etcd = ferrite_server();
     let saved = Saved::by(&etcd, oracle);
     let etcdutl = saved.oracle.join("etcdutl");
     // Both tools must accept a snapshot from Ferrite's server, including its hash.

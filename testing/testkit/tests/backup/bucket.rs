@@ -81,7 +81,7 @@ impl Server {
         let folder = cluster.scratch().join("s3");
         fs::create_dir_all(folder.join("etcd")).expect("a bucket");
         let mut server = Self {
-            port: Ports::default().take(),
+            port: Ports::take_until_exit(),
             layer: Arc::new(layer),
             folder,
             running: None,
@@ -240,7 +240,7 @@ async fn foreign_objects_with_odd_names_are_ignored() {
 /// FERRITE_BACKUP_PLACE=az://container/path cargo test -p ferrite-testkit --test backup -- --ignored
 /// ```
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs FERRITE_BACKUP_PLACE, an empty path in a bucket"]
+#[ignore = "needs FERRITE_BACKUP_PLACE"]
 async fn a_backup_in_the_location_from_the_environment_can_be_restored() {
     let place = std::env::var("FERRITE_BACKUP_PLACE").expect("FERRITE_BACKUP_PLACE is set");
     let (cluster, client) = one_member().await;

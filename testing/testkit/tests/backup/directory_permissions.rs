@@ -71,6 +71,7 @@ for dir in /tmp /var/tmp; do mount --rbind $dir $dir; mount -o remount,bind,ro $
 exec "$@""#;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn every_recovery_command_works_with_a_read_only_root() {
     let (cluster, client) = one_member().await;
     let scratch = cluster.scratch().to_str().expect("UTF-8");
@@ -89,13 +90,12 @@ async fn every_recovery_command_works_with_a_read_only_root() {
         &[&pod[..], &["true"]].concat(),
         WAIT_TIMEOUT,
     );
-    if probe.code() != Some(0) {
-        eprintln!(
-            "SKIPPED: a read-only root needs a mount namespace: {}",
-            probe.stderr.trim()
-        );
-        return;
-    }
+    assert_eq!(
+        probe.code(),
+        Some(0),
+        "this test needs root: {}",
+        probe.stderr
+    );
     put(&client, "k", "v").await;
     let backup = Backup::of(&cluster);
     backup.start().await.terminate().await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ferrite_backup::run::status::Status;
 use ferrite_backup::run::{self, Settings};
 use ferrite_backup::{Moment, Recipients, Storage};
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, etcd34, eventually, pb};
+use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
 use pb::request_op::Request;
 use tokio::sync::oneshot;
 
@@ -294,8 +294,11 @@ async fn compact_at_the_last_saved_revision(kind: ServerKind) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_compaction_at_the_last_saved_revision_is_no_gap() {
     compact_at_the_last_saved_revision(ServerKind::Ferrite).await;
-    // Older versions also remove the deletions of this revision: <https://github.com/etcd-io/etcd/pull/18274>.
-    if etcd34().is_some() {
-        compact_at_the_last_saved_revision(ServerKind::Etcd34).await;
-    }
+}
+
+/// Older versions also remove the deletions of this revision: <https://github.com/etcd-io/etcd/pull/18274>.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_34"]
+async fn a_compaction_of_etcd_3_4_at_the_last_saved_revision_is_no_gap() {
+    compact_at_the_last_saved_revision(ServerKind::Etcd34).await;
 }

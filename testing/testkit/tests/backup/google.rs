@@ -80,7 +80,7 @@ impl Google {
             written: Mutex::default(),
             refused: AtomicU32::new(0),
         });
-        let port = Ports::default().take();
+        let port = Ports::take_until_exit();
         let shared = Arc::clone(&storage);
         let running = serve(port, move |request| {
             Box::pin(Arc::clone(&shared).answer(request))

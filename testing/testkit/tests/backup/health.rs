@@ -28,7 +28,7 @@ pub fn metric(port: u16, name: &str) -> f64 {
 
 /// A backup whose run serves metrics, and their port.
 pub fn observed(cluster: &Cluster) -> (Backup, u16) {
-    let port = Ports::default().take();
+    let port = Ports::take_until_exit();
     let listen = format!("--listen-metrics=127.0.0.1:{port}");
     (Backup::of(cluster).with(&[&listen]), port)
 }
@@ -81,6 +81,7 @@ async fn failing_snapshots_are_unhealthy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_user_who_may_only_read_is_unhealthy() {
     for kind in both_kinds() {
         let builder = Cluster::builder().kinds(&[kind]);

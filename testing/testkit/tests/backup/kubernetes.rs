@@ -274,11 +274,10 @@ fn procedure() -> Vec<&'static str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs FERRITE_KUBERNETES_DIR"]
 async fn the_manual_brings_a_deleted_namespace_back() {
-    let Some(programs) = std::env::var_os(PROGRAMS).filter(|dir| !dir.is_empty()) else {
-        eprintln!("SKIPPED: {PROGRAMS} is not set, which names the programs of Kubernetes");
-        return;
-    };
+    let programs = std::env::var_os(PROGRAMS)
+        .unwrap_or_else(|| panic!("this test needs {PROGRAMS}, the programs of Kubernetes"));
     let (cluster, client) = one_member().await;
     let backup = Backup::of(&cluster);
     let _running = backup.start().await;

@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use ferrite_proto::mvccpb::KeyValue;
 use ferrite_testkit::{
-    Client, Cluster, Contents, Random, ServerKind, TestProcess, WAIT_TIMEOUT, dump, etcd34,
-    eventually, oracle, pb,
+    Client, Cluster, Contents, Random, ServerKind, TestProcess, WAIT_TIMEOUT, dump, eventually, pb,
 };
 use pb::request_op::Request;
 use prost::Message;
@@ -168,8 +167,7 @@ async fn finish(backups: &Backups<'_>, client: &Client) -> Contents {
 
 /// Starts three members from three restores, from both backups. They serve the last state, and go on from there.
 async fn three_restores_work(backups: &Backups<'_>, last: &Contents) {
-    let etcd = oracle().map_or(ServerKind::Ferrite, |_| ServerKind::Etcd);
-    let kinds = [ServerKind::Ferrite, etcd, ServerKind::Ferrite];
+    let kinds = [ServerKind::Ferrite, ServerKind::Etcd, ServerKind::Ferrite];
     let new = Cluster::builder().kinds(&kinds).extra_args(&FLAGS).build();
     let revision = format!("--revision={}", last.revision);
     let flags = restore_member(&backups.folder, &new, 0, &[&revision]);
@@ -293,20 +291,19 @@ async fn exact(kinds: &[ServerKind]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn every_revision_is_restored_after_kills_of_backup_store_and_leader() {
     exact(&[ServerKind::Ferrite; 3]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn every_revision_of_an_etcd_cluster_is_restored() {
-    if oracle().is_some() {
-        exact(&[ServerKind::Etcd]).await;
-    }
+    exact(&[ServerKind::Etcd]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR, ETCD_34"]
 async fn every_revision_of_an_etcd_3_4_cluster_is_restored() {
-    if etcd34().is_some() {
-        exact(&[ServerKind::Etcd34]).await;
-    }
+    exact(&[ServerKind::Etcd34]).await;
 }

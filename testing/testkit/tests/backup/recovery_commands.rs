@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ferrite_backup::history::{History, Target};
 use ferrite_backup::view::{self, Selection};
 use ferrite_backup::{Identities, Storage};
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, oracle, pb, run};
+use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb, run};
 use serde_json::Value;
 
 use crate::restore_support::noise;
@@ -96,6 +96,7 @@ async fn a_file_that_is_replaced_during_a_read_is_found_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn etcd_and_ferrite_start_on_a_restored_directory() {
     let (cluster, client) = one_member().await;
     let backup = Backup::of(&cluster);
@@ -122,10 +123,7 @@ async fn etcd_and_ferrite_start_on_a_restored_directory() {
     backup.saved(last).await;
     run_process.terminate().await;
 
-    let mut kinds = vec![ServerKind::Ferrite];
-    if oracle().is_some() {
-        kinds.push(ServerKind::Etcd);
-    }
+    let kinds = [ServerKind::Ferrite, ServerKind::Etcd];
     for kind in kinds {
         let restored = Cluster::builder().kinds(&[kind]).build();
         let member = restored.member(0);
@@ -224,7 +222,7 @@ async fn an_encrypted_backup_is_readable_only_with_its_key() {
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_and_health_say_how_old_the_backup_is() {
     let (cluster, client) = one_member().await;
-    let port = ferrite_testkit::Ports::default().take();
+    let port = ferrite_testkit::Ports::take_until_exit();
     let address = format!("127.0.0.1:{port}");
     let backup = Backup::of(&cluster).with(&["--listen-metrics", &address]);
     let _running = backup.start().await;

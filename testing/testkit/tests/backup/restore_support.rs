@@ -6,7 +6,7 @@ use std::path::Path;
 
 use ferrite_bolt::{Db, Options};
 use ferrite_proto::leasepb::Lease;
-use ferrite_testkit::{Client, Cluster, Outcome, ServerKind, oracle, pb};
+use ferrite_testkit::{Client, Cluster, Outcome, ServerKind, pb};
 use prost::Message;
 
 use crate::tool::Backup;
@@ -18,10 +18,9 @@ pub const AS_ROOT: &str = "--user=root:secret";
 /// Makes a login fast in a debug build.
 pub const CHEAP_PASSWORDS: &str = "--bcrypt-cost=4";
 
-/// Ferrite, and etcd if it is installed.
-pub fn both_kinds() -> Vec<ServerKind> {
-    let etcd = oracle().map(|_| ServerKind::Etcd);
-    [ServerKind::Ferrite].into_iter().chain(etcd).collect()
+/// Ferrite and etcd.
+pub fn both_kinds() -> [ServerKind; 2] {
+    [ServerKind::Ferrite, ServerKind::Etcd]
 }
 
 /// Restores the data directory of a member that has not run yet. Returns the flags for the other machines.

@@ -33,6 +33,7 @@ async fn snapshots(backup: &Backup, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_restore_fits_into_the_quota_and_has_no_alarm() {
     let quota = ["--quota-backend-bytes=4194304"];
     let builder = || Cluster::builder().extra_args(&quota);
@@ -73,6 +74,7 @@ async fn a_restore_fits_into_the_quota_and_has_no_alarm() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn the_auth_switch_is_saved_and_its_revision_needs_a_choice() {
     for kind in both_kinds() {
         let (cluster, client) = with_users(kind).await;
@@ -120,6 +122,7 @@ async fn a_restore_says_if_the_auth_switch_could_not_be_saved() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn every_lease_keeps_its_time_to_live_when_the_cluster_dies() {
     const LEASES: i64 = 1200;
     for kind in both_kinds() {
@@ -153,6 +156,7 @@ async fn every_lease_keeps_its_time_to_live_when_the_cluster_dies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_revision_gives_the_same_member_whatever_is_saved_later() {
     for kind in both_kinds() {
         let cluster = Cluster::builder().kinds(&[kind]).start().await;
@@ -236,6 +240,7 @@ async fn a_revision_that_is_in_two_series_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn verify_compares_leases_users_and_the_auth_switch() {
     for kind in both_kinds() {
         let (cluster, client) = with_users(kind).await;
@@ -278,6 +283,7 @@ async fn verify_compares_leases_users_and_the_auth_switch() {
 /// The files in `layout-1` are those that the first released `etcdutl backup run` wrote for etcd 3.7.5, with authentication. The key
 /// `gone` was deleted between two runs.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn the_first_released_layout_is_restored() {
     let place = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/backup/layout-1");
     for kind in both_kinds() {

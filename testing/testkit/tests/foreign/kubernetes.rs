@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use ferrite_testkit::{
-    CertParams, Cluster, Member, Pki, ServerKind, WAIT_TIMEOUT, eventually, oracle, run,
+    CertParams, Cluster, Member, Pki, ServerKind, WAIT_TIMEOUT, eventually, lock_file, run,
 };
 
 /// The time limit for the program, which has a shorter one of its own.
@@ -29,28 +29,22 @@ enum Transport {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "compiles Kubernetes, which takes minutes"]
+#[ignore = "long run, needs go, ETCD_ORACLE_DIR"]
 async fn kubernetes_survives_leader_kills_in_plain_text() {
     passes(Transport::Plain).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "compiles Kubernetes, which takes minutes"]
+#[ignore = "long run, needs go, ETCD_ORACLE_DIR"]
 async fn kubernetes_survives_leader_kills_over_tls() {
     passes(Transport::Tls).await;
 }
 
-/// Only one cluster runs at a time, because the test compares their resource usage.
-static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-
 async fn passes(transport: Transport) {
-    let _turn = TURN.lock().await;
+    // Only one cluster runs at a time, because the test compares their resource usage.
+    let _turn = lock_file(env!("CARGO_TARGET_TMPDIR"), "kubernetes");
     let program = build();
-    let kinds = [
-        oracle().map(|_| ServerKind::Etcd),
-        Some(ServerKind::Ferrite),
-    ];
-    for kind in kinds.into_iter().flatten() {
+    for kind in [ServerKind::Etcd, ServerKind::Ferrite] {
         match exercise(&program, kind, transport).await {
             Ok(figures) => eprintln!("{kind:?}, {transport:?}: {figures}"),
             Err(why) => panic!("fails against {kind:?}, {transport:?}: {why}"),

@@ -28,10 +28,9 @@ struct Script {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR, FERRITE_CLIENTS_DIR/with-etcd-client"]
 async fn the_rust_etcd_client_works_as_with_etcd() {
-    let Some(program) = client("with-etcd-client") else {
-        return;
-    };
+    let program = client("with-etcd-client");
     let script = Script {
         program,
         arguments: Vec::new(),
@@ -55,10 +54,9 @@ async fn the_rust_etcd_client_works_as_with_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR, FERRITE_CLIENTS_DIR/etcd3"]
 async fn python_etcd3_works_as_with_etcd() {
-    let Some(library) = client("etcd3") else {
-        return;
-    };
+    let library = client("etcd3");
     let script = Script {
         variables: vec![
             ("PYTHONPATH", library),
@@ -71,10 +69,9 @@ async fn python_etcd3_works_as_with_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR, FERRITE_CLIENTS_DIR/aetcd"]
 async fn python_aetcd_works_as_with_etcd() {
-    let Some(library) = client("aetcd") else {
-        return;
-    };
+    let library = client("aetcd");
     let script = Script {
         variables: vec![("PYTHONPATH", library)],
         ..python("with_aetcd.py", LIBRARY_AREAS)
@@ -83,10 +80,9 @@ async fn python_aetcd_works_as_with_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR, FERRITE_CLIENTS_DIR/etcd3gw"]
 async fn python_etcd3gw_works_as_with_etcd() {
-    let Some(library) = client("etcd3gw") else {
-        return;
-    };
+    let library = client("etcd3gw");
     let areas = &["kv", "txn", "watch", "lease", "lock", "maintenance", "auth"];
     let script = Script {
         variables: vec![("PYTHONPATH", library)],
@@ -96,10 +92,9 @@ async fn python_etcd3gw_works_as_with_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR, FERRITE_CLIENTS_DIR/etcdctl"]
 async fn debians_etcdctl_works_as_with_etcd() {
-    let Some(program) = client("etcdctl") else {
-        return;
-    };
+    let program = client("etcdctl");
     let areas = &[
         "kv",
         "txn",
@@ -147,24 +142,18 @@ fn python(script: &str, areas: &'static [&'static str]) -> Script {
     }
 }
 
-/// The path of this name in the directory of clients. `None`, after printing that the test is skipped, if there is
-/// none.
-fn client(name: &str) -> Option<PathBuf> {
+/// The path of this name in the directory of clients.
+fn client(name: &str) -> PathBuf {
     let dir = std::env::var_os("FERRITE_CLIENTS_DIR").map(PathBuf::from);
     let found = dir.map(|dir| dir.join(name)).filter(|path| path.exists());
-    if found.is_none() {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "FERRITE_CLIENTS_DIR must name a folder with {name} in CI (cargo xtask clients)"
-        );
-        eprintln!("SKIPPED: FERRITE_CLIENTS_DIR names no folder with {name} (cargo xtask clients)");
-    }
-    found
+    found.unwrap_or_else(|| {
+        panic!("this test needs FERRITE_CLIENTS_DIR with {name} (cargo xtask clients)")
+    })
 }
 
 /// Runs both at the same time, because they mostly wait for leases and elections.
 async fn passes_on_both(script: &Script) {
-    let Some(tools) = oracle() else { return };
+    let tools = oracle();
     let etcdutl = tools.join("etcdutl");
     let etcd = exercise(script, ServerKind::Etcd, script.areas, &etcdutl);
     let ferrite = exercise(script, ServerKind::Ferrite, script.areas, &etcdutl);

@@ -4,7 +4,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ferrite_testkit::{CertParams, Pki, Ports, TestProcess, ferrite_program, oracle, run};
+use ferrite_testkit::{
+    CertParams, Pki, Ports, TestProcess, ferrite_program, lock_file, oracle, run,
+};
 use tempfile::TempDir;
 
 use super::client;
@@ -21,39 +23,40 @@ enum Transport {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR, FERRITE_CLIENTS_DIR/go-client"]
 async fn the_go_client_works_in_plain_text() {
     passes("go-client", Transport::Plain, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR, FERRITE_CLIENTS_DIR/go-client"]
 async fn the_go_client_works_over_tls() {
     passes("go-client", Transport::Tls, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR, FERRITE_CLIENTS_DIR/go-client"]
 async fn the_go_client_works_through_the_grpc_proxy() {
     passes("go-client", Transport::Plain, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR, FERRITE_CLIENTS_DIR/jetcd-client"]
 async fn jetcd_works_in_plain_text() {
     passes("jetcd-client", Transport::Plain, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR, FERRITE_CLIENTS_DIR/jetcd-client"]
 async fn jetcd_works_over_tls() {
     passes("jetcd-client", Transport::Tls, false).await;
 }
 
-/// One program at a time, because some scenarios measure times.
-static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-
 async fn passes(name: &str, transport: Transport, proxied: bool) {
-    let Some(program) = client(name) else { return };
-    let _turn = TURN.lock().await;
-    if let Some(dir) = oracle()
-        && let Err(why) = exercise(&program, &dir.join("etcd"), transport, proxied).await
-    {
+    let program = client(name);
+    // One program at a time, because some scenarios measure times.
+    let _turn = lock_file(env!("CARGO_TARGET_TMPDIR"), "official-clients");
+    if let Err(why) = exercise(&program, &oracle().join("etcd"), transport, proxied).await {
         panic!("the program proves nothing, it fails against etcd:\n{why}");
     }
     if let Err(why) = exercise(&program, &ferrite_program("etcd"), transport, proxied).await {

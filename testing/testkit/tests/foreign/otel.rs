@@ -16,7 +16,7 @@ impl Drop for Running {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "compiles a part of the OpenTelemetry Collector, which takes minutes"]
+#[ignore = "long run, needs go"]
 async fn the_collector_accepts_spans() {
     let go = xtask::setup::go().unwrap_or_else(|why| panic!("{why}"));
     let program = xtask::target_dir().join("otel-collector");

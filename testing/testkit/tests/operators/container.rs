@@ -1,15 +1,16 @@
 //! Containers for tests.
 
 use std::process::{Command, Stdio};
-use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use ferrite_dev::{docker, image};
 
-/// The image of a minimal Debian; the first test makes it while others wait.
-pub static BASE: LazyLock<String> = LazyLock::new(|| {
+/// Returns the image of a minimal Debian. The first test makes it while others wait.
+pub fn base_image() -> String {
+    docker::engine().unwrap_or_else(|why| panic!("this test needs docker: {why}"));
+    let _lock = ferrite_testkit::lock_file(env!("CARGO_TARGET_TMPDIR"), "base-image");
     image::base(&xtask::root(), None).unwrap_or_else(|why| panic!("no base image: {why}"))
-});
+}
 
 /// The time limit of a command in a container, on a busy machine.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -33,16 +34,12 @@ pub fn output(command: &mut Command) -> String {
 pub struct Debian(pub String);
 
 impl Debian {
-    /// Runs a command with these options of `docker run`. `None` if the test is skipped.
-    pub fn start(options: &[&str], command: &[&str]) -> Option<Self> {
-        if let Err(why) = docker::engine() {
-            eprintln!("SKIPPED: a test in a container: {why}");
-            return None;
-        }
+    /// Runs a command with these options of `docker run`.
+    pub fn start(options: &[&str], command: &[&str]) -> Self {
         let mut run = Command::new("docker");
         run.args(["run", "--detach", "--rm"]).args(options);
-        run.arg(&*BASE).args(command);
-        Some(Self(output(&mut run).trim().to_owned()))
+        run.arg(base_image()).args(command);
+        Self(output(&mut run).trim().to_owned())
     }
 
     pub fn sh(&self, script: &str) -> String {

@@ -10,7 +10,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
@@ -412,8 +412,8 @@ fn guide(name: &str) -> Vec<Block> {
     found
 }
 
-/// Whether the programs that the guides need are installed.
-fn tools() -> bool {
+/// Panics unless the programs that the guides need are installed.
+fn require_tools() {
     for (program, word) in [
         ("bash", "--version"),
         ("openssl", "version"),
@@ -423,19 +423,17 @@ fn tools() -> bool {
             .arg(word)
             .stdout(Stdio::null())
             .status();
-        if !answer.is_ok_and(|status| status.success()) {
-            eprintln!("SKIPPED: {program} is not here");
-            return false;
-        }
+        assert!(
+            answer.is_ok_and(|status| status.success()),
+            "this test needs {program}"
+        );
     }
-    Path::new("/bin/sh").exists()
 }
 
 #[test]
+#[ignore = "needs openssl, curl"]
 fn the_commands_of_the_operations_guide_work() {
-    if !tools() {
-        return;
-    }
+    require_tools();
     let mut desk = Desk::new();
     for block in guide("operations.md") {
         desk.follow(&block);
@@ -444,10 +442,9 @@ fn the_commands_of_the_operations_guide_work() {
 
 /// Uses the cluster of the other guide, then replaces one of its members.
 #[test]
+#[ignore = "needs openssl, curl"]
 fn the_commands_of_the_disaster_recovery_guide_work() {
-    if !tools() {
-        return;
-    }
+    require_tools();
     let mut desk = Desk::new();
     let before = guide("operations.md");
     for block in before
@@ -463,10 +460,10 @@ fn the_commands_of_the_disaster_recovery_guide_work() {
 
 /// Uses the cluster of the other guide, with members of etcd 3.5.
 #[test]
+#[ignore = "needs ETCD_35_DIR, openssl, curl"]
 fn the_commands_of_the_upgrade_guide_work() {
-    if !tools() || etcd35().is_none() {
-        return;
-    }
+    require_tools();
+    assert!(etcd35().join("etcd").is_file());
     let mut desk = Desk::new();
     let founding = guide("operations.md");
     let (before, rest) = founding.split_at(1);

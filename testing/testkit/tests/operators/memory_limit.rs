@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Client, ClientConfig, Ports, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{Client, ClientConfig, Ports, WAIT_TIMEOUT, pb, set_up};
 use pb::watch_request::RequestUnion;
 use tokio::task::JoinSet;
 
@@ -52,6 +52,7 @@ async fn watch_all(client: Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs docker"]
 async fn many_connections_get_large_responses_within_the_limit_of_the_control_group() {
     let mut ports = Ports::default();
     let [url, peer_url] = [(); 2].map(|()| format!("http://127.0.0.1:{}", ports.take()));
@@ -69,11 +70,9 @@ async fn many_connections_get_large_responses_within_the_limit_of_the_control_gr
         &format!("--advertise-client-urls={url}"),
         &format!("--listen-peer-urls={peer_url}"),
     ];
-    let Some(_container) = Debian::start(&options, &command) else {
-        return;
-    };
+    let _container = Debian::start(&options, &command);
     let client = connect(&url);
-    eventually("the member serves", WAIT_TIMEOUT, async || {
+    set_up("the member serves", WAIT_TIMEOUT, async || {
         client.maintenance().status(pb::StatusRequest {}).await.ok()
     })
     .await;

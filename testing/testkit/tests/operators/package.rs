@@ -3,10 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use ferrite_dev::docker;
 use xtask::package::{self, Kind, Options};
 
-use crate::container::{BASE, Debian, output};
+use crate::container::{Debian, base_image, output};
 use crate::programs;
 
 fn make(kind: Kind, out: &Path) -> PathBuf {
@@ -18,18 +17,6 @@ fn make(kind: Kind, out: &Path) -> PathBuf {
     let made = package::make(&[kind], &options);
     let mut made = made.unwrap_or_else(|why| panic!("{kind:?}: {why}"));
     made.remove(0)
-}
-
-fn has(program: &str) -> bool {
-    let there = Command::new(program)
-        .arg("--version")
-        .stdout(Stdio::null())
-        .status()
-        .is_ok_and(|status| status.success());
-    if !there {
-        eprintln!("SKIPPED: {program} is not here");
-    }
-    there
 }
 
 /// Finds every text file below a directory.
@@ -48,10 +35,10 @@ fn texts(dir: &Path, found: &mut Vec<(PathBuf, String)>) {
 }
 
 #[test]
+#[ignore = "needs dpkg-deb"]
 fn the_debian_package_is_complete_and_reproducible() {
-    if !has("dpkg-deb") {
-        return;
-    }
+    let version = Command::new("dpkg-deb").arg("--version").output();
+    version.expect("this test needs dpkg-deb");
     let dir = tempfile::tempdir().expect("a folder");
     let first = make(Kind::Deb, &dir.path().join("first"));
     let second = make(Kind::Deb, &dir.path().join("second"));
@@ -242,10 +229,9 @@ eval "exec setpriv --reuid=etcd --regid=etcd --init-groups --no-new-privs $(sed 
 "#;
 
 #[test]
+#[ignore = "needs docker"]
 fn the_debian_package_installs_runs_a_member_and_keeps_its_data() {
-    let Some(debian) = Debian::start(&["--network=none"], &["sleep", "600"]) else {
-        return;
-    };
+    let debian = Debian::start(&["--network=none"], &["sleep", "600"]);
     let dir = tempfile::tempdir().expect("a folder");
     let file = make(Kind::Deb, dir.path());
     let mut copy = Command::new("docker");
@@ -293,12 +279,9 @@ fn the_debian_package_installs_runs_a_member_and_keeps_its_data() {
 /// Saves an image of the container engine as a file. Every part must match its hash, and the file must contain
 /// exactly the parts that the image lists.
 #[test]
+#[ignore = "needs docker"]
 fn an_oci_archive_names_its_blobs_by_their_hashes() {
-    if let Err(why) = docker::engine() {
-        eprintln!("SKIPPED: an image as a file: {why}");
-        return;
-    }
-    let base = BASE.as_str();
+    let base = &base_image();
     let dir = tempfile::tempdir().expect("a folder");
     let file = dir.path().join("image.tar");
     let work = dir.path().join("work");

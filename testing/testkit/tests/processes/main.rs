@@ -19,6 +19,9 @@ use ferrite_testkit::{Client, pb};
 
 use support::exclusive::{beside_others, measuring};
 
+/// An election timeout for tests that need the same leader throughout, on a busy machine too.
+const STABLE_ELECTION_MS: u64 = 4_000;
+
 /// Sends a plain HTTP request; returns the body, or an empty text without an answer.
 async fn http_get(endpoint: &str, path: &str) -> String {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};

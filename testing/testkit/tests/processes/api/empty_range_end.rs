@@ -2,7 +2,7 @@
 //! requests are encoded here.
 
 use ferrite_proto::raftpb::{Entry, Message, MessageType};
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, oracle, pb};
+use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
 use prost::Message as _;
 
 use crate::support::wire::{self, Wire};
@@ -86,10 +86,10 @@ async fn propose(cluster: &Cluster, request: &[u8]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn an_empty_range_end_means_one_key_on_every_member() {
     let _turn = beside_others().await;
-    let other = oracle().map_or(ServerKind::Ferrite, |_| ServerKind::Etcd);
-    let kinds = [ServerKind::Ferrite, other, ServerKind::Ferrite];
+    let kinds = [ServerKind::Ferrite, ServerKind::Etcd, ServerKind::Ferrite];
     let cluster = Cluster::builder().kinds(&kinds).start().await;
     let client = cluster.client(0);
     put(&client, "z", "stays").await;

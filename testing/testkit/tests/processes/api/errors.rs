@@ -18,13 +18,13 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use ferrite_client::last_failure;
-use ferrite_testkit::{Client, Cluster, Ports, ServerKind, WAIT_TIMEOUT, eventually, oracle, pb};
+use ferrite_testkit::{Client, Cluster, Ports, ServerKind, WAIT_TIMEOUT, eventually, pb};
 use pb::downgrade_request::DowngradeAction as Action;
 use pb::request_op::Request as Op;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request, Response, Status};
 
-use crate::{beside_others, put};
+use crate::{STABLE_ELECTION_MS, beside_others, put};
 
 /// A row, its expected code and text, and whether etcd can be tested with it.
 type Row = (&'static str, Code, &'static str, bool);
@@ -389,7 +389,7 @@ async fn persistently<T>(
         "a membership change is answered",
         WAIT_TIMEOUT,
         async || {
-            tokio::time::timeout(Duration::from_secs(1), call())
+            tokio::time::timeout(Duration::from_secs(4), call())
                 .await
                 .ok()
         },
@@ -750,12 +750,11 @@ async fn one_member(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn errors_of_a_single_member_match_etcds() {
     let _turn = beside_others().await;
     one_member(ServerKind::Ferrite).await;
-    if oracle().is_some() {
-        one_member(ServerKind::Etcd).await;
-    }
+    one_member(ServerKind::Etcd).await;
 }
 
 /// A process that joins as a learner; dropping this ends it.
@@ -1006,11 +1005,10 @@ async fn errors_of_a_ferrite_cluster_match_the_table() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn errors_of_an_etcd_cluster_match_the_table() {
     let _turn = beside_others().await;
-    if oracle().is_some() {
-        several_members(ServerKind::Etcd).await;
-    }
+    several_members(ServerKind::Etcd).await;
 }
 
 /// Raft drops a membership change while another is not applied yet; the caller must still get an answer (CL-11).
@@ -1033,13 +1031,15 @@ async fn membership_changes_may_follow_each_other_at_once() {
 
 /// GR-12: the header of every answer, and which answers have none or no revision.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn response_headers_match_etcds() {
     let _turn = beside_others().await;
     for kind in [ServerKind::Ferrite, ServerKind::Etcd] {
-        if kind == ServerKind::Etcd && oracle().is_none() {
-            continue;
-        }
-        let cluster = Cluster::builder().kinds(&[kind, kind]).start().await;
+        let cluster = Cluster::builder()
+            .election_ms(STABLE_ELECTION_MS)
+            .kinds(&[kind, kind])
+            .start()
+            .await;
         let leader = cluster.leader().await;
         let client = cluster.client(leader);
         put(&client, "k", "1").await;

@@ -148,6 +148,7 @@ async fn kb23_no_key_stays_on_a_lease_that_is_gone() {
             })
         });
         let puts: Vec<_> = puts.collect();
+        // Varies the order of the puts and the revocation.
         if id % 2 == 0 {
             tokio::time::sleep(Duration::from_micros(300)).await;
         }
@@ -222,7 +223,7 @@ async fn kb19_a_transaction_that_compares_the_lock_key_is_fenced() {
             .into_inner();
         (locked.key, found.kvs[0].create_revision)
     };
-    for (id, ttl) in [(1, 2), (2, 600)] {
+    for (id, ttl) in [(1, 5), (2, 600)] {
         let grant = pb::LeaseGrantRequest { id, ttl };
         client.lease().lease_grant(grant).await.expect("a lease");
     }

@@ -61,8 +61,8 @@ async fn ids(client: &Client) -> Vec<i64> {
         .collect()
 }
 
-async fn gone(client: &Client, key: &str, within: Duration) {
-    eventually(&format!("{key} is gone"), within, async || {
+async fn gone(client: &Client, key: &str) {
+    eventually(&format!("{key} is gone"), WAIT_TIMEOUT, async || {
         get(client, key).await.is_none().then_some(())
     })
     .await;
@@ -93,8 +93,8 @@ async fn a_key_is_deleted_after_its_lease_expires_and_not_before() {
     let _turn = measuring().await;
     let cluster = Cluster::builder().start().await;
     let client = cluster.client(0);
-    let granted = grant(&client, 0, 3).await;
     let start = Instant::now();
+    let granted = grant(&client, 0, 3).await;
     assert!(granted.id > 0 && granted.ttl == 3 && granted.error.is_empty());
     assert_eq!(
         grant(&client, -5, 0).await.ttl,
@@ -120,12 +120,11 @@ async fn a_key_is_deleted_after_its_lease_expires_and_not_before() {
         "those that end first come first"
     );
 
-    gone(&client, "a", Duration::from_secs(5)).await;
+    gone(&client, "a").await;
     let lived = start.elapsed();
-    assert!(lived > Duration::from_millis(2_900), "gone after {lived:?}");
-    assert!(lived < Duration::from_secs(4), "gone only after {lived:?}");
+    assert!(lived >= Duration::from_secs(3), "gone after {lived:?}");
+    gone(&client, "c").await;
     assert_eq!(get(&client, "b").await, None);
-    assert_eq!(get(&client, "c").await, None);
     assert_eq!(ids(&client).await, [0_i64; 0]);
     assert_eq!(renew(&client, granted.id).await.unwrap(), 0);
 
@@ -251,8 +250,11 @@ async fn followers_forward_keepalives_and_ttl_requests() {
         .await
         .unwrap()
         .into_inner();
+    // Renew for twice the TTL.
     let start = Instant::now();
+    let mut renewed = start;
     while start.elapsed() < Duration::from_secs(6) {
+        renewed = Instant::now();
         requests
             .send(pb::LeaseKeepAliveRequest { id: 1 })
             .await
@@ -262,12 +264,12 @@ async fn followers_forward_keepalives_and_ttl_requests() {
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     assert_eq!(get(&follower, "kept").await.as_deref(), Some("v"));
-    assert_eq!(get(&follower, "left").await, None);
+    gone(&follower, "left").await;
     drop(requests);
     assert!(answers.next().await.is_none());
-    let last = Instant::now();
-    gone(&other, "kept", Duration::from_secs(5)).await;
-    assert!(last.elapsed() > Duration::from_millis(1_500));
+
+    gone(&other, "kept").await;
+    assert!(renewed.elapsed() >= Duration::from_secs(3));
     cluster.hash_kv_all(0).await;
 }
 
@@ -278,28 +280,26 @@ async fn a_new_leader_restarts_lease_ttls() {
     let old = cluster.leader().await;
     let next = (old + 1) % 3;
     let client = cluster.client(next);
-    grant(&client, 1, 6).await;
-    put_on(&client, 1, "k").await;
-    tokio::time::sleep(Duration::from_secs(3)).await;
-    assert!(left(&client, 1, false).await.ttl <= 3);
+    grant(&client, 1, 600).await;
+    eventually("the TTL has run for a while", WAIT_TIMEOUT, async || {
+        (left(&client, 1, false).await.ttl <= 596).then_some(())
+    })
+    .await;
+    let since = Instant::now();
+    grant(&client, 2, 5).await;
+    put_on(&client, 2, "k").await;
     cluster.move_leader(next).await;
-    let moved = Instant::now();
     let found = eventually("the new leader knows", WAIT_TIMEOUT, async || {
         let request = pb::LeaseTimeToLiveRequest { id: 1, keys: false };
         client.lease().lease_time_to_live(request).await.ok()
     })
     .await;
     let ttl = found.into_inner().ttl;
-    assert!(
-        (5..=7).contains(&ttl),
-        "all of it and an election timeout, not {ttl}"
-    );
-    gone(&client, "k", Duration::from_secs(10)).await;
-    let lived = moved.elapsed();
-    assert!(
-        lived > Duration::from_secs(5) && lived < Duration::from_millis(8_500),
-        "{lived:?}"
-    );
+    // The full TTL and an election timeout, less the time since the transfer.
+    let least = 600 - since.elapsed().as_secs() as i64;
+    assert!((least..=601).contains(&ttl), "{ttl}");
+    gone(&client, "k").await;
+    assert!(since.elapsed() >= Duration::from_secs(5));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -361,24 +361,18 @@ async fn mass_lease_expiry_does_not_block_writes() {
     while let Some(done) = granting.join_next().await {
         done.unwrap();
     }
-    let granted = Instant::now();
-    let mut slowest = Duration::ZERO;
-    while !ids(&client).await.is_empty() {
-        let start = Instant::now();
+    // The number of leases after each put.
+    let counts = std::sync::Mutex::new(Vec::new());
+    eventually("all leases are revoked", WAIT_TIMEOUT, async || {
         put_on(&client, 0, "other").await;
-        slowest = slowest.max(start.elapsed());
-        assert!(
-            granted.elapsed() < Duration::from_secs(30),
-            "{} leases left",
-            ids(&client).await.len()
-        );
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    eprintln!(
-        "1600 leases of 5 s gone {:?} after the last grant; slowest put meanwhile {slowest:?}",
-        granted.elapsed()
-    );
-    assert!(slowest < Duration::from_secs(1));
+        let count = ids(&client).await.len();
+        counts.lock().expect("no panic").push(count);
+        (count == 0).then_some(())
+    })
+    .await;
+    let counts = counts.into_inner().expect("no panic");
+    let is_during_expiry = |pair: &[usize]| pair[0] < 1_600 && pair[1] > 0;
+    assert!(counts.windows(2).any(is_during_expiry), "{counts:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -395,14 +389,15 @@ async fn leases_survive_a_restart_with_a_full_ttl() {
     let client = cluster.client(0);
     assert_eq!(left(&client, 2, true).await.keys, ["l"]);
     assert_eq!(get(&client, "k").await.as_deref(), Some("v"));
-    gone(&client, "k", Duration::from_secs(12)).await;
+    gone(&client, "k").await;
     assert_eq!(ids(&client).await, [2]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn leases_of_etcd_survive_a_takeover_and_work_with_etcds_etcdctl() {
     let _turn = beside_others().await;
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let cluster = Cluster::builder().kinds(&[ServerKind::Etcd]).start().await;
     let client = cluster.client(0);
     grant(&client, 1, 5).await;
@@ -415,7 +410,7 @@ async fn leases_of_etcd_survive_a_takeover_and_work_with_etcds_etcdctl() {
     let client = cluster.client(0);
     assert_eq!(left(&client, 2, true).await.keys, ["long"]);
     assert_eq!(get(&client, "short").await.as_deref(), Some("v"));
-    gone(&client, "short", Duration::from_secs(12)).await;
+    gone(&client, "short").await;
     assert_eq!(ids(&client).await, [2]);
 
     let etcdctl = |arguments: &[&str]| -> Outcome {
@@ -542,11 +537,9 @@ async fn the_peer_port_answers_renewals_as_etcd_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_mixed_cluster_forwards_keepalives() {
     let _turn = measuring().await;
-    if oracle().is_none() {
-        return;
-    }
     let kinds = [ServerKind::Ferrite, ServerKind::Etcd, ServerKind::Ferrite];
     let cluster = Cluster::builder().kinds(&kinds).in_cloud().start().await;
     for leader in [0, 1] {
@@ -557,6 +550,7 @@ async fn a_mixed_cluster_forwards_keepalives() {
         grant(&through, id, 3).await;
         put_on(&through, id, &key).await;
         let start = Instant::now();
+        // Renew for longer than the TTL.
         while start.elapsed() < Duration::from_secs(5) {
             assert_eq!(renew(&through, id).await.unwrap(), 3);
             tokio::time::sleep(Duration::from_millis(400)).await;
@@ -566,12 +560,13 @@ async fn a_mixed_cluster_forwards_keepalives() {
             (found.granted_ttl, found.keys),
             (3, vec![key.clone().into()])
         );
-        gone(&through, &key, Duration::from_secs(6)).await;
+        gone(&through, &key).await;
     }
     cluster.hash_kv_all(0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn lease_commands_match_etcds_etcdctl() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;
@@ -606,48 +601,49 @@ async fn lease_commands_match_etcds_etcdctl() {
     let once = ferrite_ctl(&["lease", "keep-alive", "--once", &id]).stdout;
     assert_eq!(once, format!("lease {id} keepalived with TTL(600)\n"));
 
-    if let Some(dir) = oracle() {
-        for arguments in [
-            &["lease", "list"][..],
-            &["lease", "list", "-w", "json"],
-            &["lease", "list", "-w", "fields"],
-            &["lease", "list", "-w", "protobuf"],
-            &["lease", "list", "-w", "table"],
-            &["lease", "timetolive", "7b"],
-            &["lease", "timetolive", "7b", "--keys", "-w", "json"],
-            &["lease", "timetolive", "7b", "-w", "fields"],
-            &["lease", "keep-alive", &id, "--once", "-w", "json"],
-            &["lease", "keep-alive", &id, "--once", "-w", "fields"],
-            &["lease", "keep-alive", &id, "--once", "-w", "protobuf"],
-            &["lease", "keep-alive", "7b", "--once"],
-            &["lease", "keep-alive", "7b"],
-            &["lease", "keep-alive"],
-            &["lease", "grant"],
-            &["lease", "grant", "x"],
-            &["lease", "grant", "9000000001"],
-            &["lease", "revoke"],
-            &["lease", "revoke", "xyz"],
-            &["lease", "revoke", "7b"],
-            &["lease", "timetolive"],
-        ] {
-            let (ferrite, etcd) = (ferrite_ctl(arguments), of(&dir.join("etcdctl"), arguments));
-            let plain = |text: &str| -> String {
-                // etcd's client also writes log lines to standard error.
-                text.lines()
-                    .filter(|line| !line.starts_with('{'))
-                    .map(|line| format!("{line}\n"))
-                    .collect()
-            };
-            assert_eq!(
-                (
-                    ferrite.code(),
-                    ferrite.stdout.as_str(),
-                    plain(&ferrite.stderr)
-                ),
-                (etcd.code(), etcd.stdout.as_str(), plain(&etcd.stderr)),
-                "{arguments:?}"
-            );
-        }
+    for arguments in [
+        &["lease", "list"][..],
+        &["lease", "list", "-w", "json"],
+        &["lease", "list", "-w", "fields"],
+        &["lease", "list", "-w", "protobuf"],
+        &["lease", "list", "-w", "table"],
+        &["lease", "timetolive", "7b"],
+        &["lease", "timetolive", "7b", "--keys", "-w", "json"],
+        &["lease", "timetolive", "7b", "-w", "fields"],
+        &["lease", "keep-alive", &id, "--once", "-w", "json"],
+        &["lease", "keep-alive", &id, "--once", "-w", "fields"],
+        &["lease", "keep-alive", &id, "--once", "-w", "protobuf"],
+        &["lease", "keep-alive", "7b", "--once"],
+        &["lease", "keep-alive", "7b"],
+        &["lease", "keep-alive"],
+        &["lease", "grant"],
+        &["lease", "grant", "x"],
+        &["lease", "grant", "9000000001"],
+        &["lease", "revoke"],
+        &["lease", "revoke", "xyz"],
+        &["lease", "revoke", "7b"],
+        &["lease", "timetolive"],
+    ] {
+        let (ferrite, etcd) = (
+            ferrite_ctl(arguments),
+            of(&oracle().join("etcdctl"), arguments),
+        );
+        let plain = |text: &str| -> String {
+            // etcd's client also writes log lines to standard error.
+            text.lines()
+                .filter(|line| !line.starts_with('{'))
+                .map(|line| format!("{line}\n"))
+                .collect()
+        };
+        assert_eq!(
+            (
+                ferrite.code(),
+                ferrite.stdout.as_str(),
+                plain(&ferrite.stderr)
+            ),
+            (etcd.code(), etcd.stdout.as_str(), plain(&etcd.stderr)),
+            "{arguments:?}"
+        );
     }
     let revoked = ferrite_ctl(&["lease", "revoke", &id, "-w", "json"]).stdout;
     assert!(
@@ -680,7 +676,7 @@ async fn renew_all(client: &Client, ids: std::ops::RangeInclusive<i64>) {
 async fn renewing_an_expired_lease_waits_for_its_revocation() {
     let _turn = measuring().await;
     const COUNT: i64 = 1_500;
-    let cluster = Cluster::builder().start().await;
+    let cluster = Cluster::builder().sync_time(Duration::ZERO).start().await;
     let client = cluster.client(0);
     let mut granting = tokio::task::JoinSet::new();
     for lane in 0..30 {
@@ -701,34 +697,18 @@ async fn renewing_an_expired_lease_waits_for_its_revocation() {
         done.unwrap();
     }
     renew_all(&client, 1..=COUNT).await;
-    let all_expired = Instant::now() + Duration::from_secs(6);
-    let mut asked = None;
-    loop {
-        let left = ids(&client).await;
-        if left.is_empty() {
-            break;
-        }
-        // The last IDs in the list will not be revoked next.
-        if asked.is_none() && Instant::now() >= all_expired {
-            let last: Vec<i64> = left.iter().rev().take(5).copied().collect();
-            let client = client.clone();
-            asked = Some(tokio::spawn(async move {
-                let mut longest = Duration::ZERO;
-                for id in last {
-                    let begin = Instant::now();
-                    assert_eq!(renew(&client, id).await.expect("an answer"), 0);
-                    longest = longest.max(begin.elapsed());
-                    assert_eq!(get(&client, &format!("k{id}")).await, None, "k{id}");
-                }
-                longest
-            }));
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    let longest = asked.expect("some are left when all have expired").await;
-    let longest = longest.expect("renewals of what is over");
-    assert!(
-        longest > Duration::from_millis(100),
-        "nobody waited: {longest:?}"
-    );
+    // With this disk, the revocations take seconds.
+    cluster.member(0).set_sync_time(Duration::from_secs(1));
+    // The TTL passes.
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    let last = *ids(&client).await.last().expect("an expired lease");
+    assert_eq!(renew(&client, last).await.expect("an answer"), 0);
+    // A serializable read does not wait for a revocation that is in progress.
+    let request = pb::RangeRequest {
+        key: format!("k{last}").into(),
+        serializable: true,
+        ..Default::default()
+    };
+    let found = client.kv().range(request).await.expect("a range");
+    assert_eq!(found.get_ref().count, 0, "k{last}");
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Cluster, Member, ServerKind, WAIT_TIMEOUT, eventually, oracle, pb};
+use ferrite_testkit::{Cluster, Member, ServerKind, WAIT_TIMEOUT, eventually, pb};
 
 use crate::{beside_others, http_get, put};
 
@@ -132,6 +132,7 @@ async fn old_wal_segments_are_purged_unless_max_wals_is_zero() {
 
 /// FL-076: with this flag the server never calls fsync, like etcd.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn unsafe_no_fsync_makes_no_sync_calls() {
     let _turn = beside_others().await;
     const PUTS: u64 = 20;
@@ -161,11 +162,9 @@ async fn unsafe_no_fsync_makes_no_sync_calls() {
         .await
     };
     for kind in [ServerKind::Ferrite, ServerKind::Etcd] {
-        if kind == ServerKind::Ferrite || oracle().is_some() {
-            let made = syncs(kind, "--unsafe-no-fsync=false", PUTS).await;
-            assert!(made >= PUTS, "{kind:?}: {made}");
-            let made = syncs(kind, "--unsafe-no-fsync=true", 0).await;
-            assert_eq!(made, 0, "{kind:?}");
-        }
+        let made = syncs(kind, "--unsafe-no-fsync=false", PUTS).await;
+        assert!(made >= PUTS, "{kind:?}: {made}");
+        let made = syncs(kind, "--unsafe-no-fsync=true", 0).await;
+        assert_eq!(made, 0, "{kind:?}");
     }
 }

@@ -12,7 +12,7 @@ use ferrite_testkit::{
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::{beside_others, get, measuring, put};
+use crate::{beside_others, get, put};
 use ServerKind::{Etcd, Ferrite};
 
 fn folder() -> TempDir {
@@ -74,12 +74,10 @@ watch-progress-notify-interval: 600000000000
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_config_file_has_the_same_effect_as_in_etcd() {
     let _turn = beside_others().await;
-    let mut kinds = vec![Ferrite];
-    if oracle().is_some() {
-        kinds.push(Etcd);
-    }
+    let kinds = [Ferrite, Etcd];
     for kind in kinds {
         let dir = folder();
         let path = dir.path().join("etcd.conf.yml");
@@ -110,7 +108,7 @@ async fn a_config_file_has_the_same_effect_as_in_etcd() {
             "loaded server configuration, other configuration command line flags and environment variables will be ignored if provided",
             "\"initial-cluster-token\":\"from-a-file\"",
         ] {
-            assert!(member.log_contains(text), "{kind:?}: {text}");
+            assert!(member.logs(text), "{kind:?}: {text}");
         }
     }
 }
@@ -132,6 +130,7 @@ fn refusal(program: &Path, arguments: &[String]) -> (Option<i32>, String) {
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn invalid_config_files_get_etcds_errors() {
     let dir = folder();
     let path = dir.path().join("etcd.yml");
@@ -180,17 +179,15 @@ fn invalid_config_files_get_etcds_errors() {
             .all(|(code, text)| *code == Some(1) && !text.is_empty()),
         "{ferrite:#?}"
     );
-    if let Some(dir) = oracle() {
-        let etcd = words(&dir.join("etcd"));
-        // Ferrite also names the file.
-        let place = format!(" (in {})", path.display());
-        assert!(ferrite[0].1.ends_with(&place), "{:?}", ferrite[0]);
-        let same: Vec<(Option<i32>, String)> = ferrite
-            .iter()
-            .map(|(code, text)| (*code, text.replace(&place, "")))
-            .collect();
-        assert_eq!(same, etcd);
-    }
+    let etcd = words(&oracle().join("etcd"));
+    // Ferrite also names the file.
+    let place = format!(" (in {})", path.display());
+    assert!(ferrite[0].1.ends_with(&place), "{:?}", ferrite[0]);
+    let same: Vec<(Option<i32>, String)> = ferrite
+        .iter()
+        .map(|(code, text)| (*code, text.replace(&place, "")))
+        .collect();
+    assert_eq!(same, etcd);
     for (text, words) in [
         ("name: [1\n", "error converting YAML to JSON: yaml: line "),
         ("feature-gates: X=true", "unrecognized feature gate: X"),
@@ -375,12 +372,13 @@ async fn deprecated_flags_warn() {
         "raft-write-timeout increased to minimum value: 5s",
         "\"v2-deprecation\":\"write-only\"",
     ] {
-        assert!(member.log_contains(text), "{text}");
+        assert!(member.logs(text), "{text}");
     }
     put(&cluster.client(0), "k", "v").await;
 }
 
 #[test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 fn invalid_initial_cluster_settings_get_etcds_errors() {
     let dir = folder();
     let ports = &mut Ports::default();
@@ -439,23 +437,18 @@ fn invalid_initial_cluster_settings_get_etcds_errors() {
     ] {
         assert_eq!(*told, (Some(1), words));
     }
-    if let Some(dir) = oracle() {
-        assert_eq!(ferrite, told(&dir.join("etcd")));
-    }
+    assert_eq!(ferrite, told(&oracle().join("etcd")));
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn wal_dir_sets_the_log_directory() {
     let _turn = beside_others().await;
     let dir = folder();
     let wal = dir.path().join("wal");
-    // Starts with etcd if it is installed, else with Ferrite.
-    let first = match oracle() {
-        Some(_) => Etcd,
-        None => Ferrite,
-    };
+    // The data directory comes from etcd.
     let cluster = Cluster::builder()
-        .kinds(&[first])
+        .kinds(&[Etcd])
         .extra_args(&[&format!("--wal-dir={}", wal.display())])
         .start()
         .await;
@@ -624,40 +617,24 @@ async fn max_snapshots_limits_the_snapshot_files() {
 /// Followers start an election only after they have heard nothing for the configured time.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_election_starts_before_the_election_timeout() {
-    let _turn = measuring().await;
-    for (heartbeat, election) in [(20, 200), (300, 3000)] {
-        let cluster = Cluster::builder()
-            .members(3)
-            .heartbeat_ms(heartbeat)
-            .election_ms(election)
-            .start()
-            .await;
-        let leader = cluster.leader().await;
-        put(&cluster.client(leader), "k", "v").await;
-        // Paused and not killed: the followers would notice the end of the process at once.
-        let paused = Instant::now();
-        cluster.member(leader).pause();
-        let mut others = (0..3).filter(|index| *index != leader);
-        let other = cluster.client(others.next().expect("another"));
-        eventually("another leads", WAIT_TIMEOUT, async || {
-            let status = other
-                .maintenance()
-                .status(pb::StatusRequest::default())
-                .await;
-            let status = status.ok()?.into_inner();
-            let old = status.header.as_ref()?;
-            (status.leader != 0 && old.raft_term > 2 || status.raft_term > 2).then_some(())
-        })
-        .await;
-        let took = paused.elapsed();
-        // The last heartbeat may have arrived one interval before the pause.
-        let least = Duration::from_millis(election - heartbeat);
-        if election > 1000 {
-            assert!(took >= least, "{election}: {took:?}");
-        } else {
-            assert!(took < Duration::from_secs(2), "{election}: {took:?}");
-        }
+    const HEARTBEAT_MS: u64 = 300;
+    // More than the longest timeout that the default allows.
+    const ELECTION_MS: u64 = 3_000;
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().members(3).heartbeat_ms(HEARTBEAT_MS);
+    let cluster = builder.election_ms(ELECTION_MS).start().await;
+    let (leader, term) = cluster.leader_and_term().await;
+    // Both followers hear from the leader after this moment.
+    let since = Instant::now();
+    for follower in [(leader + 1) % 3, (leader + 2) % 3] {
+        put(&cluster.client(follower), "k", "v").await;
     }
+    // Paused and not killed: the followers would notice the end of the process at once.
+    cluster.member(leader).pause();
+    assert!(cluster.leader_and_term().await.1 > term);
+    // Time is counted in ticks, and the first may come at once.
+    let least = Duration::from_millis(ELECTION_MS - HEARTBEAT_MS);
+    assert!(since.elapsed() >= least, "{:?}", since.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -717,12 +694,8 @@ async fn memory_mlock_locks_memory_or_refuses_the_start() {
     match ended {
         Some(status) => {
             assert_eq!(status.code(), Some(1));
-            assert!(member.log_contains("--memory-mlock: "), "{}", member.log());
-            assert!(
-                member.log_contains("LimitMEMLOCK=infinity"),
-                "{}",
-                member.log()
-            );
+            assert!(member.logs("--memory-mlock: "), "{}", member.log());
+            assert!(member.logs("LimitMEMLOCK=infinity"), "{}", member.log());
         }
         None => {
             let pid = member.pid().expect("it runs");

@@ -6,13 +6,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ferrite_testkit::{
-    Cluster, DirSnapshot, Outcome, Ports, Random, WAIT_TIMEOUT, dump, eventually, ferrite_program,
-    run, soak,
+    Cluster, DirSnapshot, Outcome, Ports, Random, TestProcess, WAIT_TIMEOUT, dump, eventually,
+    ferrite_program, run, soak,
 };
 
 use crate::{beside_others, get, put};
 
-const SOON: Duration = Duration::from_secs(15);
+const SOON: Duration = WAIT_TIMEOUT;
 
 /// The flags of a single member on free ports, followed by the given ones, which take precedence.
 fn arguments(dir: &Path, ports: &mut Ports, more: &[&str]) -> Vec<String> {
@@ -314,7 +314,7 @@ async fn a_member_starts_with_one_damaged_meta_page() {
     }
 }
 
-/// A second process on the same data directory logs that it waits, and takes over when the first has ended.
+/// A second process on the same data directory logs that it waits, and does not disturb the first.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_locked_data_directory_is_waited_for() {
     let _turn = beside_others().await;
@@ -322,26 +322,12 @@ async fn a_locked_data_directory_is_waited_for() {
     let client = cluster.client(0);
     put(&client, "k", "v").await;
     let data = cluster.member(0).data_dir();
-    let outcome = run(
-        &ferrite_program("etcd"),
-        &arguments(data, &mut Ports::default(), &[]),
-        Duration::from_secs(13),
-    );
-    eprintln!(
-        "held folder: {:?}: {}",
-        outcome.status,
-        first_line(&outcome)
-    );
-    assert!(
-        outcome.status.is_none(),
-        "it ended instead of waiting: {}",
-        outcome.text()
-    );
-    assert!(
-        outcome.text().contains("flocked by another process"),
-        "it does not say what it waits for: {}",
-        outcome.text()
-    );
+    let mut ports = Ports::default();
+    let flags = arguments(data, &mut ports, &[]);
+    let log = cluster.scratch().join("second.log");
+    let waits = "flocked by another process";
+    let second = TestProcess::start(&ferrite_program("etcd"), &flags, &[], &log, waits).await;
+    drop(second);
     // The first process was not disturbed.
     put(&client, "k", "w").await;
     cluster.member(0).kill9();
@@ -367,7 +353,7 @@ async fn random_damage_is_refused_or_survived() {
     cluster.member(0).kill9();
     let (mut refusals, mut served) = (0, 0);
     let start = Instant::now();
-    while start.elapsed() < soak(6) {
+    while start.elapsed() < soak(6) || (refusals == 0 && served < 100) {
         let damaged = Cluster::builder()
             .data_from(0, cluster.member(0).data_dir())
             .build();

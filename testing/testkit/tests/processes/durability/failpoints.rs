@@ -69,8 +69,8 @@ const RECEIVED_SNAPSHOT: &[&str] = &[
     "applyAfterOpenSnapshot",
 ];
 
-/// Returns the address at which the running process takes failpoints. `None` if it was built without them.
-pub async fn address(member: &Member) -> Option<String> {
+/// Returns the address at which the running process takes failpoints.
+pub async fn address(member: &Member) -> String {
     let found = eventually("the first lines of the log", WAIT_TIMEOUT, async || {
         let log = member.log();
         let line = log
@@ -85,11 +85,7 @@ pub async fn address(member: &Member) -> Option<String> {
         }
     })
     .await;
-    if found.is_none() {
-        assert!(std::env::var_os("CI").is_none(), "etcd has no failpoints");
-        eprintln!("SKIPPED: build etcd with --features ferrite-server/failpoints");
-    }
-    found
+    found.expect("this test needs etcd built with --features ferrite-server/failpoints")
 }
 
 pub fn set(address: &str, name: &str, terms: &str) {
@@ -192,6 +188,7 @@ async fn dies_and_returns(member: &Member, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
 async fn a_single_member_killed_at_every_failpoint_loses_no_write() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
@@ -207,23 +204,18 @@ async fn a_single_member_killed_at_every_failpoint_loses_no_write() {
         .start()
         .await;
     let member = cluster.member(0);
-    if address(member).await.is_none() {
-        return;
-    }
+
     write_old_revisions(&cluster.client(0)).await;
     let load = Workload::new().writers(2).start(&cluster);
     let stop = AtomicBool::new(false);
     let clients = [cluster.client(0)];
     let kills = async {
         for name in ONE_MEMBER {
-            let address = address(member).await.expect("failpoints");
             if *name == "beforePublishing" {
                 member.kill9();
-                member.start();
-                let address = self::address(member).await.expect("failpoints");
-                set(&address, name, "panic");
+                member.start_once_in(&[("GOFAIL_FAILPOINTS", "beforePublishing=panic")], &[]);
             } else {
-                set(&address, name, "panic");
+                set(&address(member).await, name, "panic");
             }
             dies_and_returns(member, name).await;
             member.ready(WAIT_TIMEOUT).await;
@@ -235,6 +227,7 @@ async fn a_single_member_killed_at_every_failpoint_loses_no_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
 async fn a_cluster_member_killed_at_replication_failpoints_loses_no_write() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
@@ -242,9 +235,7 @@ async fn a_cluster_member_killed_at_replication_failpoints_loses_no_write() {
         .variable("GOFAIL_HTTP", "127.0.0.1:0")
         .start()
         .await;
-    if address(cluster.member(0)).await.is_none() {
-        return;
-    }
+
     write_old_revisions(&cluster.client(0)).await;
     let load = Workload::new().writers(2).start(&cluster);
     let stop = AtomicBool::new(false);
@@ -257,7 +248,7 @@ async fn a_cluster_member_killed_at_replication_failpoints_loses_no_write() {
                 true => cluster.member(leader),
                 false => follower,
             };
-            set(&address(victim).await.expect("failpoints"), name, "panic");
+            set(&address(victim).await, name, "panic");
             if *name == "afterIsMemberExist" {
                 let statuses = cluster.statuses().await;
                 let next = statuses.iter().find(|(index, _)| *index != leader);
@@ -305,6 +296,7 @@ async fn replace(cluster: &Cluster, member: &Member) {
 /// A new member always needs a snapshot. A member that was only down does not: the leader keeps its log for 30 s after
 /// each transfer.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
 async fn a_new_member_killed_at_every_snapshot_failpoint_catches_up() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
@@ -315,9 +307,8 @@ async fn a_new_member_killed_at_every_snapshot_failpoint_catches_up() {
         .extra_args(&["--strict-reconfig-check=false"])
         .start()
         .await;
-    if address(cluster.member(0)).await.is_none() {
-        return;
-    }
+    // Panics if the program has no failpoints.
+    address(cluster.member(0)).await;
     let load = Workload::new().writers(2).start(&cluster);
     load.wait_for(100).await;
     let existing = ["--initial-cluster-state=existing".to_owned()];
@@ -344,6 +335,7 @@ async fn busy_seconds(member: &Member, stage: &str) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
 async fn a_stalled_stage_shows_in_health_checks_and_metrics() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
@@ -353,9 +345,7 @@ async fn a_stalled_stage_shows_in_health_checks_and_metrics() {
         .start()
         .await;
     let member = cluster.member(0);
-    let Some(address) = address(member).await else {
-        return;
-    };
+    let address = address(member).await;
     let client = cluster.client(0);
     for (point, stage, name) in [
         ("walBeforeSync", "wal", "the write-ahead log has been busy"),
@@ -367,7 +357,7 @@ async fn a_stalled_stage_shows_in_health_checks_and_metrics() {
         // Clients do not wait for the database file.
         ("beforeCommit", "commit", "ok"),
     ] {
-        set(&address, point, r#"1*sleep("2s")"#);
+        set(&address, point, r#"1*sleep("3s")"#);
         let says = async |path: &str, text: &str| {
             let what = format!("{path} says {text:?} during {point}");
             eventually(&what, WAIT_TIMEOUT, async || {

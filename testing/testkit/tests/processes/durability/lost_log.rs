@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use ferrite_testkit::{
     Client, Cluster, DirSnapshot, Member, ServerKind, WAIT_TIMEOUT, eventually, ferrite_program,
-    oracle, pb, run,
+    pb, run,
 };
 
 use crate::{beside_others, get, put};
@@ -101,7 +101,7 @@ async fn a_directory_that_went_back(kinds: &[ServerKind]) {
     // The leader's messages show the member that entries are missing. (A version without this check keeps running.)
     let since = Instant::now();
     let mut ended = None;
-    while ended.is_none() && since.elapsed() < Duration::from_secs(15) {
+    while ended.is_none() && since.elapsed() < WAIT_TIMEOUT {
         ended = victim.exited();
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -123,7 +123,7 @@ async fn a_directory_that_went_back(kinds: &[ServerKind]) {
     // The log says why the member ended and what to do, also after every further start.
     assert_eq!(ended.and_then(|status| status.code()), Some(1));
     let id = format!("etcdctl member remove {:x}", id_of(&client, victim).await);
-    assert!(victim.log_contains(&id), "{}", victim.log());
+    assert!(victim.logs(&id), "{}", victim.log());
     victim.start();
     let line = ends_with(victim, 78, "it has acknowledged entries up to").await;
     assert!(line.contains(&id), "{line}");
@@ -144,10 +144,8 @@ async fn restoring_an_older_data_directory_loses_no_acknowledged_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn restoring_an_older_data_directory_in_a_mixed_cluster_loses_no_acknowledged_write() {
-    if oracle().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     a_directory_that_went_back(&[Etcd, Etcd, Ferrite]).await;
 }

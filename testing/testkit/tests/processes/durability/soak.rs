@@ -118,7 +118,7 @@ async fn round(cluster: &Cluster, victim: usize, load: &Load, random: &mut Rando
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a soak, run by hand"]
+#[ignore = "long run"]
 async fn repeated_kills_under_load_leave_all_members_equal() {
     let _turn = measuring().await;
     let mut random = Random::announced("soak");

@@ -1,6 +1,6 @@
 //! Watchers that are far behind get messages that fit gRPC's default limit in clients.
 
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, oracle, pb};
+use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, pb};
 use tokio_stream::StreamExt;
 
 use crate::proxies::grpc_proxy::Proxy;
@@ -63,10 +63,8 @@ async fn history_arrives_in_messages_below_the_default_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn the_proxy_splits_large_watch_messages_of_etcd() {
-    if oracle().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     let cluster = Cluster::builder().kinds(&[ServerKind::Etcd]).start().await;
     write_history(&cluster.client(0)).await;

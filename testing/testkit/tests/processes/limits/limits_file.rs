@@ -230,7 +230,7 @@ async fn an_invalid_file_keeps_the_rules_and_a_reload_releases_waiting_callers()
     member.kill9();
     member.start();
     assert!(!member.exit(WAIT_TIMEOUT).await.success());
-    assert!(member.log_contains("line 2: the rule"));
+    assert!(member.logs("line 2: the rule"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

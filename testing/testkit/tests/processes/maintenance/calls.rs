@@ -78,6 +78,7 @@ async fn fill_and_free(client: &Client) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_defragmentation_frees_space_while_requests_are_served() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().in_cloud().start().await;
@@ -120,7 +121,7 @@ async fn a_defragmentation_frees_space_while_requests_are_served() {
     assert!(printed.stdout.starts_with(&finished), "{}", printed.text());
 
     member.terminate().await;
-    let Some(dir) = oracle() else { return };
+    let dir = oracle();
     let database = member.data_dir().join("member/snap/db");
     let database = database.to_str().expect("a name");
     let etcd = run(
@@ -237,7 +238,7 @@ async fn the_bootstrap_threshold_flag_defragments_at_start() {
     assert_eq!(cluster.hash_kv_all(revision).await, hash);
     member.terminate().await;
     cluster.start_all().await;
-    assert!(member.log_contains("Skipping defragmentation"));
+    assert!(member.logs("Skipping defragmentation"));
 }
 
 /// What a client sees when the quota is reached, and how it frees space. Run with both kinds.
@@ -313,17 +314,16 @@ async fn runs_out_of_space_and_gets_out(kind: ServerKind) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_full_database_refuses_writes_until_space_is_freed_and_the_alarm_disarmed() {
     let _turn = beside_others().await;
     let ferrite = runs_out_of_space_and_gets_out(ServerKind::Ferrite).await;
     let full = "ResourceExhausted etcdserver: mvcc: database space exceeded";
     assert_eq!(ferrite, [full, &format!("grant: {full}"), full]);
-    if oracle().is_some() {
-        assert_eq!(
-            runs_out_of_space_and_gets_out(ServerKind::Etcd).await,
-            ferrite
-        );
-    }
+    assert_eq!(
+        runs_out_of_space_and_gets_out(ServerKind::Etcd).await,
+        ferrite
+    );
 }
 
 /// Which calls fail after the members were found to differ. Run with both kinds.
@@ -387,6 +387,7 @@ async fn is_corrupt(kind: ServerKind) -> Vec<String> {
 
 /// KV-32.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_corrupt_cluster_refuses_writes_until_the_alarm_is_off() {
     let _turn = beside_others().await;
     let ferrite = is_corrupt(ServerKind::Ferrite).await;
@@ -397,9 +398,7 @@ async fn a_corrupt_cluster_refuses_writes_until_the_alarm_is_off() {
         .chain(["range", "range", "put"].map(|what| format!("{what}: served")))
         .collect();
     assert_eq!(ferrite, expected);
-    if oracle().is_some() {
-        assert_eq!(is_corrupt(ServerKind::Etcd).await, ferrite);
-    }
+    assert_eq!(is_corrupt(ServerKind::Etcd).await, ferrite);
 }
 
 async fn downgrade(
@@ -661,7 +660,7 @@ async fn the_initial_corruption_check_stops_a_member_with_different_data() {
     good.terminate().await;
     good.start();
     good.ready(WAIT_TIMEOUT).await;
-    assert!(good.log_contains("initial corruption checking passed; no corruption"));
+    assert!(good.logs("initial corruption checking passed; no corruption"));
     let id = altered(&cluster, 1).await;
     let ended = cluster.member(1).exit(WAIT_TIMEOUT).await;
     assert_eq!(ended.code(), Some(1), "{ended}");
@@ -730,10 +729,8 @@ async fn the_compaction_hash_check_reports_a_member_with_different_data() {
 
 /// Members of Ferrite and etcd detect wrong data in each other.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_mixed_cluster_detects_corruption_in_both_directions() {
-    if oracle().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     for (leader, guilty) in [(0, 1), (1, 0)] {
         let cluster = Cluster::builder()
@@ -818,9 +815,13 @@ async fn snapshot_of(kind: ServerKind) {
 async fn a_snapshot_streams_in_chunks_and_ends_with_its_digest() {
     let _turn = beside_others().await;
     snapshot_of(ServerKind::Ferrite).await;
-    if oracle().is_some() {
-        snapshot_of(ServerKind::Etcd).await;
-    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn etcd_streams_a_snapshot_in_the_same_format() {
+    let _turn = beside_others().await;
+    snapshot_of(ServerKind::Etcd).await;
 }
 
 /// The CRC-32C of all buckets, as MN-04 defines it, of a database that is not in use.
@@ -858,12 +859,10 @@ fn hash_of_file(member: &Member) -> u32 {
 /// MN-04: the hash is computed from the data on disk, in Ferrite and etcd. Ferrite's members return equal hashes.
 /// (etcd 3.5.1 stores members as they were when added, without their client URLs, so its hash differs.)
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn hash_covers_the_database_and_is_equal_on_all_members() {
     let _turn = beside_others().await;
-    let kinds = match oracle() {
-        Some(_) => [ServerKind::Ferrite, ServerKind::Etcd, ServerKind::Ferrite],
-        None => [ServerKind::Ferrite; 3],
-    };
+    let kinds = [ServerKind::Ferrite, ServerKind::Etcd, ServerKind::Ferrite];
     let cluster = Cluster::builder().in_cloud().kinds(&kinds).start().await;
     let client = cluster.client(0);
     for n in 0..50 {
@@ -988,15 +987,13 @@ async fn leadership_moves(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn move_leader_accepts_only_voters_and_returns_after_the_transfer() {
     let _turn = beside_others().await;
-    match oracle() {
-        Some(_) => drop(tokio::join!(
-            leadership_moves(ServerKind::Ferrite),
-            leadership_moves(ServerKind::Etcd)
-        )),
-        None => leadership_moves(ServerKind::Ferrite).await,
-    }
+    tokio::join!(
+        leadership_moves(ServerKind::Ferrite),
+        leadership_moves(ServerKind::Etcd)
+    );
 }
 
 /// MN-01, KV-29: the status contains the effective quota, or that there is none.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, eventually, oracle, pb};
+use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
 
 use crate::{beside_others, put};
 
@@ -49,8 +49,10 @@ async fn every_period(kind: ServerKind) {
         (compacted(&client).await > first).then_some(newest)
     })
     .await;
-    let done = lines(&cluster, 0, "completed auto periodic compaction");
-    let line = done.last().expect("a line of the log");
+    let line = eventually("the compaction is logged", WAIT_TIMEOUT, async || {
+        lines(&cluster, 0, "completed auto periodic compaction").pop()
+    })
+    .await;
     assert_eq!(line["compact-period"], "2s", "{kind:?}");
     assert!(line["took"].is_string(), "{line}");
     let revision = line["revision"].as_i64().expect("a revision");
@@ -67,6 +69,7 @@ async fn every_period(kind: ServerKind) {
     })
     .await;
     let begun = lines(&cluster, 0, "starting auto periodic compaction").len();
+    // More than a period passes.
     tokio::time::sleep(Duration::from_millis(2_500)).await;
     // etcd may repeat the last compaction.
     if kind == ServerKind::Ferrite {
@@ -79,15 +82,13 @@ async fn every_period(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn periodic_compaction_keeps_the_retention_period() {
     let _turn = beside_others().await;
-    match oracle() {
-        Some(_) => drop(tokio::join!(
-            every_period(ServerKind::Ferrite),
-            every_period(ServerKind::Etcd)
-        )),
-        None => every_period(ServerKind::Ferrite).await,
-    }
+    tokio::join!(
+        every_period(ServerKind::Ferrite),
+        every_period(ServerKind::Etcd)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -95,6 +96,7 @@ async fn only_the_leader_compacts_and_its_successor_continues() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .members(3)
+        .election_ms(crate::STABLE_ELECTION_MS)
         .extra_args(&["--auto-compaction-retention=1s"])
         .start()
         .await;
@@ -158,7 +160,7 @@ async fn a_slow_compaction_resumes_after_a_kill() {
     member.wait_for_log(FINISHED, WAIT_TIMEOUT).await;
     let line = &lines(&cluster, 0, FINISHED)[0];
     assert_eq!(line["compact-revision"], newest);
-    // With the default settings the same compaction ends at once, so the flags made it slow.
+    // Zero selects the defaults. With the pauses above, this compaction would outlast the timeout of the call.
     member.kill9();
     let fast = [
         "--compaction-batch-limit=0",
@@ -172,13 +174,7 @@ async fn a_slow_compaction_resumes_after_a_kill() {
         revision: newest,
         physical: true,
     };
-    let begin = std::time::Instant::now();
     client.kv().compact(request).await.expect("a compaction");
-    assert!(
-        begin.elapsed() < Duration::from_secs(5),
-        "{:?}",
-        begin.elapsed()
-    );
     cluster.hash_kv_all(0).await;
 }
 

@@ -1,6 +1,6 @@
 //! All members give the same hash at every revision, also at and between compactions.
 
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, eventually, oracle, pb};
+use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
 
 use crate::{beside_others, put};
 use ServerKind::{Etcd, Ferrite};
@@ -78,10 +78,8 @@ async fn hashes_do_not_depend_on_compaction_progress() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_mixed_cluster_has_equal_hashes_at_every_revision() {
-    if oracle().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     compact_at_each_delete(&[Etcd, Ferrite, Ferrite]).await;
 }

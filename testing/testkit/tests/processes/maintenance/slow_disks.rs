@@ -92,13 +92,12 @@ async fn a_physical_compaction_does_not_wait_for_later_compactions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
 async fn a_defragmentation_under_load_passes_its_failpoint_once() {
     let _turn = beside_others().await;
     let builder = Cluster::builder().variable("GOFAIL_HTTP", "127.0.0.1:0");
     let cluster = builder.in_cloud().start().await;
-    let Some(address) = failpoints::address(cluster.member(0)).await else {
-        return;
-    };
+    let address = failpoints::address(cluster.member(0)).await;
     let load = Workload::new().value_bytes(10_000).start(&cluster);
     load.wait_for(100).await;
     failpoints::set(&address, "defragBeforeCopy", r#"1*sleep("200ms")->panic"#);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ferrite_client::{Client, Config};
 use ferrite_proto::authpb::permission::Type;
 use ferrite_testkit::{
-    CertParams, Cluster, Pki, Ports, ServerKind, WAIT_TIMEOUT, eventually, oracle, pb, run,
+    CertParams, Cluster, Pki, Ports, ServerKind, TestProcess, WAIT_TIMEOUT, eventually, pb, run,
 };
 use tempfile::TempDir;
 
@@ -121,21 +121,20 @@ async fn meet(service: ServerKind, count: usize) {
         .await;
     }
     put(&clients[0], "k", "v").await;
-    let list = pb::MemberListRequest::default();
-    let list = clients[0]
-        .cluster()
-        .member_list(list)
-        .await
-        .expect("members");
-    let mut names: Vec<String> = list
-        .into_inner()
-        .members
-        .into_iter()
-        .map(|member| member.name)
-        .collect();
-    names.sort();
     let wanted: Vec<String> = (0..count).map(|index| format!("d{index}")).collect();
-    assert_eq!(names, wanted);
+    eventually("every member has its name", WAIT_TIMEOUT, async || {
+        let list = pb::MemberListRequest::default();
+        let list = clients[0]
+            .cluster()
+            .member_list(list)
+            .await
+            .expect("members");
+        let members = list.into_inner().members.into_iter();
+        let mut names: Vec<String> = members.map(|member| member.name).collect();
+        names.sort();
+        (names == wanted).then_some(())
+    })
+    .await;
     for client in &clients {
         assert_eq!(get(client, "k").await.as_deref(), Some("v"));
     }
@@ -169,11 +168,10 @@ async fn members_bootstrap_through_a_ferrite_discovery_service() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn members_bootstrap_through_an_etcd_discovery_service() {
     let _turn = beside_others().await;
-    if oracle().is_some() {
-        meet(Etcd, 2).await;
-    }
+    meet(Etcd, 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -213,6 +211,7 @@ async fn members_wait_for_a_late_discovery_service() {
     let meeting = discovery.meeting("t");
     let flags = arguments("m", discovery.dir.path(), &mut discovery.ports, &meeting);
     let _running = start(&flags);
+    // The service is late by this time.
     tokio::time::sleep(Duration::from_millis(500)).await;
     discovery.service.member(0).start();
     let client = client_of(&flags);
@@ -297,14 +296,14 @@ async fn meet_by_invitation(kind: ServerKind) {
     }
     // The service's certificate is signed by an authority that this machine does not trust.
     let unknown = flags("m", "checked", &["--discovery-request-timeout=2s"]);
-    let outcome = run(&Ferrite.server(), &unknown, Duration::from_secs(5));
-    assert_eq!(outcome.code(), None, "{}", outcome.text());
-    for text in [
-        "retry connecting to discovery service",
-        "x509: certificate signed by unknown authority",
-    ] {
-        assert!(outcome.text().contains(text), "{text}: {}", outcome.text());
-    }
+    let log = dir.path().join("untrusted.log");
+    let retry = "retry connecting to discovery service";
+    let waiting = TestProcess::start(&Ferrite.server(), &unknown, &[], &log, retry).await;
+    waiting
+        .logs("x509: certificate signed by unknown authority")
+        .await;
+    drop(waiting);
+
     for (name, token, more) in [
         (
             "a",
@@ -337,10 +336,9 @@ async fn meet_by_invitation(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_discovery_service_may_require_certificates_and_a_user() {
     let _turn = beside_others().await;
     meet_by_invitation(Ferrite).await;
-    if oracle().is_some() {
-        meet_by_invitation(Etcd).await;
-    }
+    meet_by_invitation(Etcd).await;
 }

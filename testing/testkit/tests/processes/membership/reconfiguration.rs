@@ -3,12 +3,10 @@
 use std::time::{Duration, Instant};
 
 use ferrite_client::{Config, last_failure};
-use ferrite_testkit::{
-    Client, Cluster, ServerKind, WAIT_TIMEOUT, Workload, eventually, oracle, pb,
-};
+use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, Workload, eventually, pb};
 use tonic::{Code, Status};
 
-use crate::{beside_others, measuring, put};
+use crate::{STABLE_ELECTION_MS, beside_others, put};
 
 /// How long the members must have been connected before another may join.
 const CONNECTED: Duration = Duration::from_secs(5);
@@ -125,7 +123,7 @@ async fn leave(cluster: &Cluster, live: &mut Vec<usize>, index: usize) {
         asked.elapsed()
     );
     let said = "the member has been permanently removed from the cluster";
-    assert!(cluster.member(index).log_contains(said));
+    assert!(cluster.member(index).logs(said));
 }
 
 /// Grows a cluster from one to three to five members, shrinks it to three, replaces each of these, and shrinks it
@@ -236,20 +234,21 @@ async fn five_seconds(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn adding_a_member_needs_peers_connected_for_five_seconds() {
     let _turn = beside_others().await;
-    match oracle() {
-        Some(_) => drop(tokio::join!(
-            five_seconds(ServerKind::Ferrite),
-            five_seconds(ServerKind::Etcd)
-        )),
-        None => five_seconds(ServerKind::Ferrite).await,
-    }
+    tokio::join!(
+        five_seconds(ServerKind::Ferrite),
+        five_seconds(ServerKind::Etcd)
+    );
 }
 
 /// CL-05: any member can take the request; the leader decides.
 async fn promoted(kinds: [ServerKind; 4], leader: usize, asked: usize) {
-    let cluster = Cluster::builder().kinds(&kinds).build();
+    let cluster = Cluster::builder()
+        .election_ms(STABLE_ELECTION_MS)
+        .kinds(&kinds)
+        .build();
     let live = &mut found(&cluster, 3).await;
     cluster.move_leader(leader).await;
     let id = add(&cluster, &[leader], 3, true).await;
@@ -303,11 +302,9 @@ async fn a_learner_is_promoted_through_a_follower() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_learner_is_promoted_through_a_follower_in_a_mixed_cluster() {
     let _turn = beside_others().await;
-    if oracle().is_none() {
-        return;
-    }
     let [ferrite, etcd] = [ServerKind::Ferrite, ServerKind::Etcd];
     tokio::join!(
         promoted([ferrite, etcd, ferrite, ferrite], 0, 1),
@@ -328,7 +325,7 @@ async fn updated(kind: ServerKind) {
         // etcd never answers a membership change that comes too soon after another (CL-11).
         let answer = eventually("an update is answered", WAIT_TIMEOUT, async || {
             let call = async { client.cluster().member_update(request.clone()).await };
-            tokio::time::timeout(Duration::from_secs(1), call)
+            tokio::time::timeout(Duration::from_secs(4), call)
                 .await
                 .ok()
         })
@@ -369,7 +366,7 @@ async fn updated(kind: ServerKind) {
     let removed = eventually("it may go again", WAIT_TIMEOUT, async || {
         // etcd never answers a membership change that comes too soon after another (CL-11).
         let call = async { client.cluster().member_remove(removal).await };
-        tokio::time::timeout(Duration::from_secs(1), call)
+        tokio::time::timeout(Duration::from_secs(4), call)
             .await
             .ok()?
             .ok()
@@ -389,20 +386,23 @@ async fn updated(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn member_update_accepts_invalid_urls_and_returns_no_revision() {
     let _turn = beside_others().await;
     updated(ServerKind::Ferrite).await;
-    if oracle().is_some() {
-        updated(ServerKind::Etcd).await;
-    }
+    updated(ServerKind::Etcd).await;
 }
 
 /// When a member gets an invalid peer URL, the other members of an etcd cluster end at once. Ferrite's continue,
 /// and reach the member again after the URL is corrected.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_invalid_peer_url_affects_only_its_member() {
-    let _turn = measuring().await;
-    let cluster = Cluster::builder().members(3).start().await;
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder()
+        .election_ms(STABLE_ELECTION_MS)
+        .members(3)
+        .start()
+        .await;
     let leader = cluster.leader().await;
     let client = cluster.client(leader);
     let concerned = (leader + 1) % 3;

@@ -204,20 +204,16 @@ async fn takeover(end: End, snapshot_count: Option<u64>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn ferrite_serves_the_data_directory_of_etcd() {
-    if etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     takeover(End::Term, None).await;
     takeover(End::Kill, None).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn ferrite_serves_a_data_directory_of_etcd_with_snapshots() {
-    if etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     takeover(End::Term, Some(20)).await;
     takeover(End::Kill, Some(20)).await;
@@ -227,10 +223,8 @@ async fn ferrite_serves_a_data_directory_of_etcd_with_snapshots() {
 /// the one that most often triggers etcd's own bug (etcd issue 13766), which leaves a database that counts an entry
 /// as applied without having its data. Then both have lost that write, and only then.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn ferrite_serves_the_data_directory_of_a_killed_etcd() {
-    if etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     for round in 0..3 {
         let cluster = Cluster::builder()
@@ -276,8 +270,9 @@ fn ok(outcome: &Outcome) {
 
 /// etcd's tools and server can use the database file of a Ferrite member that was killed.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn etcd_and_its_tools_open_a_ferrite_database() {
-    let Some(etcd35) = etcd35() else { return };
+    let etcd35 = etcd35();
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;
     let client = cluster.client(0);
@@ -348,8 +343,9 @@ async fn etcd_and_its_tools_open_a_ferrite_database() {
 
 /// After a clean stop of Ferrite, etcd's tools read the database file in place.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn a_database_is_complete_for_etcds_tools_after_a_clean_stop() {
-    let Some(etcd35) = etcd35() else { return };
+    let etcd35 = etcd35();
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;
     let client = cluster.client(0);

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use ferrite_bolt::{Db, Options};
 use ferrite_proto::{authpb, etcdserverpb, raftpb, walpb};
-use ferrite_testkit::{Client, Cluster, ServerKind, etcd35, oracle, pb};
+use ferrite_testkit::{Client, Cluster, ServerKind, pb};
 use ferrite_wal::Wal;
 use prost::Message as _;
 
@@ -140,10 +140,8 @@ fn pairs(file: &Path) -> BTreeMap<(String, Vec<u8>), Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn ferrite_and_etcd_write_the_documented_store_examples() {
-    if etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     let expected = examples("store.md");
     assert!(expected.len() >= 8, "{}", expected.len());
@@ -192,10 +190,8 @@ fn requests(dir: &Path) -> Vec<Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn ferrite_and_etcd_log_the_documented_entry_examples() {
-    if etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     let expected = examples("entries.md");
     assert!(expected.len() >= 7, "{}", expected.len());
@@ -264,6 +260,7 @@ async fn snap_files_after_changes(kind: ServerKind) -> Vec<(u64, bool)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn snap_files_list_the_members_at_the_same_indexes_as_in_etcd() {
     let _turn = beside_others().await;
     let expected = [
@@ -277,7 +274,5 @@ async fn snap_files_list_the_members_at_the_same_indexes_as_in_etcd() {
         snap_files_after_changes(ServerKind::Ferrite).await,
         expected
     );
-    if oracle().is_some() {
-        assert_eq!(snap_files_after_changes(ServerKind::Etcd).await, expected);
-    }
+    assert_eq!(snap_files_after_changes(ServerKind::Etcd).await, expected);
 }

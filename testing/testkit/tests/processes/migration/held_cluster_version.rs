@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, Workload, dump, etcd35, eventually, pb};
+use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, Workload, dump, eventually, pb};
 
 use crate::{beside_others, put};
 use ServerKind::{Etcd35, Ferrite};
@@ -47,11 +47,7 @@ async fn one_member_holds_the_cluster_version_under_any_leader() {
     }
     tokio::time::sleep(LOOKS).await;
     at(&cluster, "3.5.0").await;
-    assert!(
-        cluster
-            .member(0)
-            .log_contains("holding the cluster's version")
-    );
+    assert!(cluster.member(0).logs("holding the cluster's version"));
     // While a member is down its version is unknown, and the cluster version does not change.
     cluster.member(0).terminate().await;
     tokio::time::sleep(LOOKS).await;
@@ -63,10 +59,8 @@ async fn one_member_holds_the_cluster_version_under_any_leader() {
 
 /// Two downgrades, from 3.7 to 3.5, where the version is held; then etcd starts on the data directories.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn a_downgrade_from_3_7_lets_etcd_3_5_rejoin() {
-    if etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     let check = ["--downgrade-check-time=1s", "--snapshot-count=100"];
     let cluster = Cluster::builder()

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use ferrite_testkit::{
     Client, Cluster, Load, MixedLoad, Random, RequestCounts, ServerKind, WAIT_TIMEOUT, Workload,
-    etcd35, eventually, oracle, pb, soak,
+    eventually, pb, soak,
 };
 use tokio::sync::OwnedRwLockWriteGuard;
 
@@ -370,25 +370,21 @@ async fn some_seconds(kinds: &[ServerKind]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn two_members_of_etcd_and_one_of_ferrite_stay_equal() {
-    if oracle().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     some_seconds(&[Etcd, Ferrite, Etcd]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn one_member_of_etcd_and_two_of_ferrite_stay_equal() {
-    if etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     some_seconds(&[Ferrite, Etcd35, Ferrite]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a soak, run by hand"]
+#[ignore = "long run, needs ETCD_ORACLE_DIR, ETCD_35_DIR"]
 async fn a_mixed_cluster_stays_equal_in_a_long_run() {
     let _turn = measuring().await;
     let mut random = Random::announced("every kind of request");

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{
-    Cluster, Ports, ServerKind, WAIT_TIMEOUT, Workload, etcd35, eventually, oracle, pb,
-};
+use ferrite_testkit::{Cluster, Ports, ServerKind, WAIT_TIMEOUT, Workload, eventually, pb};
 
 use crate::support::killed_member::kill_under_load;
 use crate::{beside_others, get, put};
@@ -76,29 +74,23 @@ async fn both_kinds_lead_and_fall(kinds: &[ServerKind]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn two_etcd_members_and_one_ferrite_member_replicate_under_kills() {
-    if oracle().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     both_kinds_lead_and_fall(&[Etcd, Ferrite, Etcd]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn one_etcd_member_and_two_ferrite_members_replicate_under_kills() {
-    if etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     both_kinds_lead_and_fall(&[Ferrite, Etcd35, Ferrite]).await;
 }
 
 /// Moves leadership from member to member across kinds, and kills two members at a time under load.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_mixed_cluster_of_five_replicates_under_kills() {
-    if oracle().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     let kinds = [Etcd, Ferrite, Etcd, Ferrite, Ferrite];
     let cluster = Cluster::builder().in_cloud().kinds(&kinds).start().await;
@@ -182,10 +174,8 @@ async fn snapshot_between(leader_kind: ServerKind, follower_kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR, ETCD_35_DIR"]
 async fn etcd_installs_a_snapshot_from_ferrite() {
-    if oracle().is_none() || etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     for etcd_kind in [Etcd, Etcd35] {
         snapshot_between(Ferrite, etcd_kind).await;
@@ -193,10 +183,8 @@ async fn etcd_installs_a_snapshot_from_ferrite() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR, ETCD_35_DIR"]
 async fn ferrite_installs_a_snapshot_from_etcd() {
-    if oracle().is_none() || etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     for etcd_kind in [Etcd, Etcd35] {
         snapshot_between(etcd_kind, Ferrite).await;
@@ -229,10 +217,8 @@ async fn taken_over_member_by_member(etcd_kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR, ETCD_35_DIR"]
 async fn a_running_cluster_is_taken_over_member_by_member() {
-    if oracle().is_none() || etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     for etcd_kind in [Etcd, Etcd35] {
         taken_over_member_by_member(etcd_kind).await;
@@ -241,10 +227,8 @@ async fn a_running_cluster_is_taken_over_member_by_member() {
 
 /// Followers forward requests to a leader of the other kind.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn followers_forward_requests_to_the_leader_in_a_mixed_cluster() {
-    if oracle().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     let kinds = [Ferrite, Etcd, Ferrite, Etcd];
     let cluster = Cluster::builder().in_cloud().kinds(&kinds).start().await;

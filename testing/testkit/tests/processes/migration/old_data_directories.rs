@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ferrite_proto::authpb;
 use ferrite_testkit::{
-    Builder, Client, Cluster, Contents, Ports, ServerKind, WAIT_TIMEOUT, Workload, dump, etcd34,
-    etcd35, eventually, pb,
+    Builder, Client, Cluster, Contents, Ports, ServerKind, WAIT_TIMEOUT, Workload, dump,
+    eventually, pb,
 };
 
 use crate::beside_others;
@@ -191,10 +191,8 @@ async fn one(builder: Builder, hands: Hands) -> (Cluster, i64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn a_3_5_directory_with_leases_users_roles_and_alarms_is_served() {
-    if etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     for hands in BACK {
         leases_users_roles_and_alarms(*hands).await;
@@ -202,10 +200,8 @@ async fn a_3_5_directory_with_leases_users_roles_and_alarms_is_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR, ETCD_34"]
 async fn a_3_4_directory_with_leases_users_roles_and_alarms_is_served() {
-    if etcd35().is_none() || etcd34().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     for hands in ON {
         leases_users_roles_and_alarms(*hands).await;
@@ -246,10 +242,8 @@ async fn leases_users_roles_and_alarms(hands: Hands) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn a_3_5_directory_with_authentication_is_served() {
-    if etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     for hands in BACK {
         authentication_on(*hands).await;
@@ -257,10 +251,8 @@ async fn a_3_5_directory_with_authentication_is_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR, ETCD_34"]
 async fn a_3_4_directory_with_authentication_is_served() {
-    if etcd35().is_none() || etcd34().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     for hands in ON {
         authentication_on(*hands).await;
@@ -282,10 +274,8 @@ async fn authentication_on(hands: Hands) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn a_defragmented_3_5_directory_with_snapshots_and_a_wal_dir_is_served() {
-    if etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     for hands in BACK {
         snapshots_the_log_elsewhere_and_after_a_defragmentation(*hands).await;
@@ -293,10 +283,8 @@ async fn a_defragmented_3_5_directory_with_snapshots_and_a_wal_dir_is_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR, ETCD_34"]
 async fn a_defragmented_3_4_directory_with_snapshots_and_a_wal_dir_is_served() {
-    if etcd35().is_none() || etcd34().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     for hands in ON {
         snapshots_the_log_elsewhere_and_after_a_defragmentation(*hands).await;
@@ -323,10 +311,8 @@ async fn snapshots_the_log_elsewhere_and_after_a_defragmentation(hands: Hands) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn a_3_5_directory_with_several_log_segments_is_served() {
-    if etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     for hands in BACK {
         several_segments_of_log(*hands).await;
@@ -334,10 +320,8 @@ async fn a_3_5_directory_with_several_log_segments_is_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR, ETCD_34"]
 async fn a_3_4_directory_with_several_log_segments_is_served() {
-    if etcd35().is_none() || etcd34().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     for hands in ON {
         several_segments_of_log(*hands).await;
@@ -374,10 +358,8 @@ async fn several_segments_of_log(hands: Hands) {
 
 /// The data directories of a learner, and of the voter beside it.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn a_3_5_directory_with_a_learner_is_served() {
-    if etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     for hands in BACK {
         a_learner(*hands).await;
@@ -385,10 +367,8 @@ async fn a_3_5_directory_with_a_learner_is_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR, ETCD_34"]
 async fn a_3_4_directory_with_a_learner_is_served() {
-    if etcd35().is_none() || etcd34().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     for hands in ON {
         a_learner(*hands).await;
@@ -424,10 +404,8 @@ async fn a_learner(hands: Hands) {
 /// A follower is killed while it receives a snapshot from a leader of either kind; then the other kind starts on
 /// its data directory.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn a_directory_with_a_partly_received_snapshot_is_served() {
-    if etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     for (first, second) in [(Etcd35, Ferrite), (Ferrite, Etcd35)] {
         let cluster = Cluster::builder()

@@ -127,10 +127,8 @@ fn load(cluster: &Cluster) -> Load {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn three_members_switch_to_ferrite_and_back_under_load() {
-    if ferrite_testkit::etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     let kinds = [Etcd35; 3];
     let cluster = Cluster::builder()
@@ -175,10 +173,8 @@ async fn three_members_switch_to_ferrite_and_back_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn an_unsafe_takeover_is_refused_and_changes_nothing() {
-    if ferrite_testkit::etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .kinds(&[Etcd35; 3])
@@ -276,12 +272,10 @@ fn tls_flags(prefix: &str, names: [&str; 3], pki: &Pki, cert_files: &CertFiles) 
 
 /// Clients and members use different certificate authorities, and both ports require client certificates.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn tls_members_switch_to_ferrite_and_back() {
     const SERVER: [&str; 3] = ["trusted-ca-file", "cert-file", "key-file"];
     const TOOL: [&str; 3] = ["cacert", "cert", "key"];
-    if ferrite_testkit::etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let here = CertParams::hosts(&["127.0.0.1", "localhost"]);
@@ -489,10 +483,8 @@ async fn replaced(old: ServerKind, new: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn a_new_member_replaces_one_of_the_other_implementation() {
-    if ferrite_testkit::etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     replaced(Etcd35, Ferrite).await;
     replaced(Ferrite, Etcd35).await;
@@ -500,12 +492,10 @@ async fn a_new_member_replaces_one_of_the_other_implementation() {
 
 /// The same with client certificates on both ports, in both directions.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
 async fn a_new_member_replaces_an_old_one_in_a_tls_cluster() {
     const SERVER: [&str; 3] = ["trusted-ca-file", "cert-file", "key-file"];
     const TOOL: [&str; 3] = ["cacert", "cert", "key"];
-    if ferrite_testkit::etcd35().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let here = CertParams::hosts(&["127.0.0.1", "localhost"]);

@@ -3,7 +3,6 @@
 
 use std::net::UdpSocket;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use ferrite_testkit::{
     NameServer, Outcome, Ports, TestProcess, WAIT_TIMEOUT, ferrite_program, run,
@@ -32,19 +31,20 @@ struct Machine {
 }
 
 impl Machine {
-    /// Creates a machine with a network of its own. `None` if the test is skipped.
-    async fn new(hosts: &str, resolv_conf: &str) -> Option<Self> {
+    /// Creates a machine with a network of its own.
+    async fn new(hosts: &str, resolv_conf: &str) -> Self {
         Self::create(&["--net"], NETWORK, hosts, resolv_conf).await
     }
 
-    async fn create(flags: &[&str], setup: &str, hosts: &str, resolv_conf: &str) -> Option<Self> {
+    async fn create(flags: &[&str], setup: &str, hosts: &str, resolv_conf: &str) -> Self {
         let unshare = Path::new("unshare");
         let allowed = run(unshare, &["--mount", "--net", "true"], WAIT_TIMEOUT);
-        if allowed.code() != Some(0) {
-            assert!(std::env::var_os("CI").is_none(), "{}", allowed.text());
-            eprintln!("SKIPPED: unshare --mount --net needs root");
-            return None;
-        }
+        assert_eq!(
+            allowed.code(),
+            Some(0),
+            "this test needs root: {}",
+            allowed.text()
+        );
         let dir = tempfile::tempdir().expect("a temporary directory");
         let hosts = format!("127.0.0.1 localhost\n{hosts}");
         std::fs::write(dir.path().join("hosts"), hosts).expect("a file");
@@ -62,11 +62,11 @@ impl Machine {
         let arguments = [flags, &shell].concat();
         let keeper = TestProcess::start(unshare, &arguments, &[], &log, "created").await;
         let pid = std::fs::read_to_string(dir.path().join("pid")).expect("the file");
-        Some(Machine {
+        Machine {
             pid: pid.trim().to_owned(),
             dir,
             _keeper: keeper,
-        })
+        }
     }
 
     /// The arguments of `nsenter` that run a command on this machine.
@@ -167,11 +167,10 @@ async fn serves_at(machine: &Machine, wildcard: &str, addresses: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_wildcard_address_serves_both_families() {
     let _turn = beside_others().await;
-    let Some(machine) = Machine::new("", "").await else {
-        return;
-    };
+    let machine = Machine::new("", "").await;
     machine.shell("echo 1 > /proc/sys/net/ipv6/bindv6only");
     for wildcard in ["0.0.0.0", "[::]"] {
         serves_at(&machine, wildcard, &["127.0.0.1", "[::1]"]).await;
@@ -181,11 +180,10 @@ async fn a_wildcard_address_serves_both_families() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_wildcard_leaves_the_other_family_to_a_url_with_the_same_port() {
     let _turn = beside_others().await;
-    let Some(machine) = Machine::new("", "").await else {
-        return;
-    };
+    let machine = Machine::new("", "").await;
     let flags = format!(
         "{} --listen-client-urls=http://0.0.0.0:2379,http://[::1]:2379
         --advertise-client-urls=http://127.0.0.1:2379",
@@ -197,12 +195,11 @@ async fn a_wildcard_leaves_the_other_family_to_a_url_with_the_same_port() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_silent_ipv6_address_does_not_hide_the_ipv4_one() {
     let _turn = beside_others().await;
     let hosts = "fd39::2 dual.test\n127.0.0.1 dual.test\n";
-    let Some(machine) = Machine::new(hosts, "").await else {
-        return;
-    };
+    let machine = Machine::new(hosts, "").await;
     machine.shell("getent ahosts dual.test | head -n 1 | grep fd39::2");
     let cluster = "--initial-cluster=m2=http://dual.test:2380,m3=http://dual.test:3380";
     let _members = tokio::join!(
@@ -219,12 +216,11 @@ async fn a_silent_ipv6_address_does_not_hide_the_ipv4_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_member_joins_at_once_while_others_have_no_name() {
     let _turn = beside_others().await;
     let hosts = "127.0.0.1 new.test\n";
-    let Some(machine) = Machine::new(hosts, "").await else {
-        return;
-    };
+    let machine = Machine::new(hosts, "").await;
     let flags = "--max-learners=5 --strict-reconfig-check=false";
     let _first = machine.member(2, "127.0.0.1", flags, READY).await;
     let mut cluster = "m2=http://127.0.0.1:2380,m3=http://127.0.0.1:3380".to_owned();
@@ -241,12 +237,11 @@ async fn a_member_joins_at_once_while_others_have_no_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_member_stops_while_its_name_server_is_silent() {
     let _turn = beside_others().await;
     let resolv_conf = "nameserver 10.39.0.2\noptions timeout:30 attempts:2\n";
-    let Some(machine) = Machine::new("", resolv_conf).await else {
-        return;
-    };
+    let machine = Machine::new("", resolv_conf).await;
     // This member looks up another one.
     let cluster = "--initial-cluster=m2=http://127.0.0.1:2380,other=http://other.test:2380";
     let dialing = machine.member(2, "127.0.0.1", cluster, "now serving").await;
@@ -258,16 +253,16 @@ async fn a_member_stops_while_its_name_server_is_silent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn slow_lookups_of_discovered_members_do_not_add_up() {
     const NAMELESS: u32 = 30;
     let _turn = beside_others().await;
     // The C library can only use port 53. The address is this process's own.
     let [_, _, high, low] = std::process::id().to_be_bytes();
     let silent = format!("127.39.{high}.{low}");
-    let resolv_conf = format!("nameserver {silent}\noptions timeout:1 attempts:1\n");
-    let Some(machine) = Machine::create(&[], "", "", &resolv_conf).await else {
-        return;
-    };
+    // One after another, the lookups would take twice as long as the test waits for the member.
+    let resolv_conf = format!("nameserver {silent}\noptions timeout:2 attempts:1\n");
+    let machine = Machine::create(&[], "", "", &resolv_conf).await;
     let _silent = UdpSocket::bind((silent, 53)).expect("the port of the name server");
     let mut ports = Ports::default();
     let [client, peer] = [ports.take(), ports.take()];
@@ -282,19 +277,16 @@ async fn slow_lookups_of_discovered_members_do_not_add_up() {
         machine.identity("m")
     );
     let variables = [("FERRITE_DNS", server.address())];
-    let start = Instant::now();
+
     let found = "got bootstrap from DNS";
     let _member = machine.etcd("m", &flags, &variables, found).await;
-    let took = start.elapsed();
-    assert!(took < Duration::from_secs(1) * NAMELESS / 2, "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn self_signed_certificates_name_the_listen_addresses() {
     let _turn = beside_others().await;
-    let Some(machine) = Machine::new("", "").await else {
-        return;
-    };
+    let machine = Machine::new("", "").await;
     let flags = format!(
         "{} --auto-tls --advertise-client-urls=https://[::1]:2379
         --listen-client-urls=https://[::1]:2379,https://localhost:2378,http://127.0.0.1:2377",

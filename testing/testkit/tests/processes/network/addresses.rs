@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ferrite_testkit::{
     CertParams, Client, ClientConfig, Cluster, Pki, Ports, ServerKind, TestProcess,
-    ferrite_program, oracle, pb, run,
+    ferrite_program, pb, run,
 };
 use serde_json::Value;
 use tempfile::TempDir;
@@ -83,6 +83,7 @@ async fn a_port_chosen_by_the_system_is_logged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_wildcard_listener_is_advertised_as_in_etcd() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
@@ -94,10 +95,7 @@ async fn a_wildcard_listener_is_advertised_as_in_etcd() {
         "--advertise-client-urls=http://localhost:2379".to_owned(),
         format!("--listen-peer-urls=http://0.0.0.0:{peer}"),
     ];
-    let mut kinds = vec![Ferrite];
-    if oracle().is_some() {
-        kinds.push(Etcd);
-    }
+    let kinds = [Ferrite, Etcd];
     let mut seen = Vec::new();
     for kind in kinds {
         let member = started(kind, &dir, &arguments, &[]).await;
@@ -189,6 +187,7 @@ fn refused(program: &Path, dir: &TempDir, arguments: &[String]) -> (Option<i32>,
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn invalid_addresses_get_etcds_errors() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
@@ -236,7 +235,7 @@ async fn invalid_addresses_get_etcds_errors() {
     ] {
         let told = refused(&Ferrite.server(), &dir, &arguments);
         assert_eq!(told, (Some(1), words.clone()));
-        if in_351 && oracle().is_some() {
+        if in_351 {
             let etcd = refused(&Etcd.server(), &dir, &arguments);
             assert_eq!(etcd.0, Some(1));
             assert!(etcd.1.contains(&words), "{etcd:?}");
@@ -255,6 +254,7 @@ async fn invalid_addresses_get_etcds_errors() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn unusable_listen_addresses_get_etcds_errors() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
@@ -293,10 +293,7 @@ async fn unusable_listen_addresses_get_etcds_errors() {
         ),
     ];
     for (arguments, words) in &cases {
-        let mut kinds = vec![Ferrite];
-        if oracle().is_some() {
-            kinds.push(Etcd);
-        }
+        let kinds = [Ferrite, Etcd];
         for kind in kinds {
             let (code, told) = refused(&kind.server(), &dir, arguments);
             assert_eq!(code, Some(1), "{kind:?}: {told}");

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, eventually, oracle, pb};
+use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
 use tokio_stream::StreamExt as _;
 
 use crate::{beside_others, get, http_get, measuring, put};
@@ -185,12 +185,11 @@ async fn a_lease_outlives_its_last_renewal(leader_kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_lease_lasts_for_the_ttl_that_an_isolated_leader_granted() {
     let _turn = measuring().await;
-    let with_etcd = async {
-        if oracle().is_some() {
-            a_lease_outlives_its_last_renewal(Etcd).await;
-        }
-    };
-    tokio::join!(a_lease_outlives_its_last_renewal(Ferrite), with_etcd);
+    tokio::join!(
+        a_lease_outlives_its_last_renewal(Ferrite),
+        a_lease_outlives_its_last_renewal(Etcd)
+    );
 }

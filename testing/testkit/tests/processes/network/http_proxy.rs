@@ -36,13 +36,13 @@ async fn proxy(to: String) -> (String, Arc<AtomicUsize>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn etcdctl_goes_through_the_proxy() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;
     let to = cluster.member(0).endpoint().trim_start_matches("http://");
     let (address, count) = proxy(to.to_owned()).await;
-    let mut programs = vec![ferrite_program("etcdctl")];
-    programs.extend(oracle().map(|dir| dir.join("etcdctl")));
+    let programs = [ferrite_program("etcdctl"), oracle().join("etcdctl")];
     for program in programs {
         let put = |exceptions: &'static str| {
             let (program, address) = (program.clone(), address.clone());

@@ -8,8 +8,7 @@ use std::time::Duration;
 use ferrite_testkit::health::HealthCheckRequest;
 use ferrite_testkit::tls::{ClientTls, TlsInfo};
 use ferrite_testkit::{
-    CertParams, Cluster, Pki, Ports, ServerKind, WAIT_TIMEOUT, eventually, ferrite_program, oracle,
-    pb, run,
+    CertParams, Cluster, Pki, Ports, ServerKind, WAIT_TIMEOUT, eventually, ferrite_program, pb, run,
 };
 use socket2::{Domain, Socket, Type};
 use tokio::io::AsyncReadExt;
@@ -30,12 +29,11 @@ async fn one(arguments: &[&str]) -> Cluster {
 }
 
 fn kinds() -> Vec<ServerKind> {
-    let mut kinds = vec![ServerKind::Ferrite];
-    kinds.extend(oracle().map(|_| ServerKind::Etcd));
-    kinds
+    vec![ServerKind::Ferrite, ServerKind::Etcd]
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn plain_http_responses_match_etcds() {
     let _turn = beside_others().await;
     let flags = [
@@ -368,6 +366,7 @@ fn gzipped(bytes: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn compressing_clients_get_compressed_responses() {
     let _turn = beside_others().await;
     for kind in kinds() {
@@ -415,6 +414,7 @@ async fn compressing_clients_get_compressed_responses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn streams_on_a_connection_are_limited() {
     let _turn = beside_others().await;
     for kind in kinds() {
@@ -450,6 +450,7 @@ async fn sent_away(wire: &mut Wire<tokio::net::TcpStream>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn clients_that_ping_too_often_get_goaway() {
     let _turn = beside_others().await;
     for kind in kinds() {
@@ -500,6 +501,7 @@ async fn clients_that_ping_too_often_get_goaway() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn clients_that_do_not_answer_pings_are_disconnected() {
     let _turn = beside_others().await;
     let flags = [
@@ -588,6 +590,7 @@ fn by_http_1(pki: &Pki) -> ClientTls {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn over_tls_every_path_speaks_http_2() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
@@ -963,7 +966,7 @@ async fn a_port_is_shared_only_with_reuse_port() {
     cluster.member(0).start();
     let status = cluster.member(0).exit(WAIT_TIMEOUT).await;
     assert_eq!(status.code(), Some(1));
-    assert!(cluster.member(0).log_contains("address already in use"));
+    assert!(cluster.member(0).logs("address already in use"));
     drop(socket);
 
     let cluster = Cluster::builder()
@@ -1018,6 +1021,7 @@ fn outside_address() -> Option<IpAddr> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs network"]
 async fn peer_connections_use_the_advertised_address_as_source() {
     let _turn = beside_others().await;
     let mut ports = Ports::default();
@@ -1053,10 +1057,7 @@ async fn peer_connections_use_the_advertised_address_as_source() {
         .expect("accepted");
     assert!(from.ip().is_loopback());
     drop(plain);
-    let Some(address) = outside_address() else {
-        eprintln!("SKIPPED: this machine has no address but the loopback's");
-        return;
-    };
+    let address = outside_address().expect("this test needs a network address besides loopback");
     let _far = start("far", &address.to_string());
     eventually(
         "a call from the advertised address",
@@ -1081,6 +1082,7 @@ impl Drop for Killed {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn grpc_health_knows_only_the_empty_service_name() {
     let _turn = beside_others().await;
     for kind in kinds() {

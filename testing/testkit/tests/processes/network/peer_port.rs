@@ -1,6 +1,6 @@
 //! The HTTP paths of the peer port other than raft messages: the same requests to etcd and Ferrite.
 
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, oracle, pb};
+use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -162,6 +162,7 @@ async fn answers(kind: ServerKind) -> Vec<(String, Answer)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn peer_port_responses_match_etcds() {
     let _turn = beside_others().await;
     let ferrite = answers(ServerKind::Ferrite).await;
@@ -186,9 +187,6 @@ async fn peer_port_responses_match_etcds() {
     );
     assert_eq!(of("GET /downgrade/enabled ").body, "false");
     assert!(of("GET /nothing ").status.contains("404"));
-    if oracle().is_none() {
-        return;
-    }
     let etcd = answers(ServerKind::Etcd).await;
     let mut differ = Vec::new();
     for ((case, etcd), (_, ferrite)) in etcd.iter().zip(&ferrite) {

@@ -5,13 +5,15 @@ use std::path::Path;
 use ferrite_testkit::{NameServer, Ports, WAIT_TIMEOUT, ferrite_program, run};
 
 #[test]
+#[ignore = "needs root"]
 fn resolv_conf_selects_name_servers_and_search_domains() {
     let allowed = run(Path::new("unshare"), &["--mount", "true"], WAIT_TIMEOUT);
-    if allowed.code() != Some(0) {
-        assert!(std::env::var_os("CI").is_none(), "{}", allowed.text());
-        eprintln!("SKIPPED: unshare --mount needs root");
-        return;
-    }
+    assert_eq!(
+        allowed.code(),
+        Some(0),
+        "this test needs root: {}",
+        allowed.text()
+    );
     let mut ports = Ports::default();
     let port = ports.take();
     let hosts = [("localhost", port)];

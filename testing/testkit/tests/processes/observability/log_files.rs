@@ -17,7 +17,7 @@ async fn lines_of_a_full_disk_go_to_standard_error() {
     let member = cluster.member(0);
     let text = "the log file cannot be written; lines go to standard error";
     member.wait_for_log(text, WAIT_TIMEOUT).await;
-    assert!(member.log_contains("No space left on device"));
+    assert!(member.logs("No space left on device"));
 }
 
 async fn contains(path: &Path, text: &str) -> String {

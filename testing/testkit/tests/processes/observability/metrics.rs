@@ -7,7 +7,7 @@ use ferrite_testkit::pb;
 use ferrite_testkit::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use ferrite_testkit::pb::request_op::Request as Op;
 use ferrite_testkit::pb::watch_request::RequestUnion;
-use ferrite_testkit::{Client, Cluster, Member, ServerKind, WAIT_TIMEOUT, eventually, oracle};
+use ferrite_testkit::{Client, Cluster, Member, ServerKind, WAIT_TIMEOUT, eventually};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::errors::wire::call;
@@ -112,7 +112,8 @@ impl Page {
         Page::read(std::str::from_utf8(&body).expect("a page is text"))
     }
 
-    /// The page after all committed requests are counted as applied. etcd counts a request after its response.
+    /// The page after all requests are counted. A request may be counted after its response, and a scrape reads its values one
+    /// after another.
     async fn settled(member: &Member) -> Page {
         eventually(
             "all committed requests are counted as applied",
@@ -121,7 +122,9 @@ impl Page {
                 let page = Page::of(member);
                 let [committed, applied] = ["committed", "applied"]
                     .map(|what| page.value(&format!("etcd_server_proposals_{what}_total")));
-                (committed <= applied).then_some(page)
+                let [started, handled] = ["started", "handled"]
+                    .map(|what| page.sum(&format!("grpc_server_{what}_total"), &[]));
+                (committed <= applied && started == handled).then(|| Page::of(member))
             },
         )
         .await
@@ -429,11 +432,9 @@ fn differences(before: [&Page; 2], after: [&Page; 2]) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn the_same_requests_give_the_same_metrics_as_in_etcd() {
     let _turn = beside_others().await;
-    if oracle().is_none() {
-        return;
-    }
     let extensive = &["--metrics=extensive"];
     let etcd = one(ServerKind::Etcd, extensive).await;
     let ferrite = one(ServerKind::Ferrite, extensive).await;
@@ -522,11 +523,11 @@ fn names_kinds_and_bounds(etcd: &Page, ferrite: &Page) {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Waits until a member's page fulfils a condition; returns the page.
+/// Waits until a member's page fulfils a condition. Returns a later page, because a scrape is not atomic: the page that first
+/// shows one effect of an event may lack the others.
 async fn shows(what: &str, member: &Member, says: impl Fn(&Page) -> bool) -> Page {
     eventually(what, WAIT_TIMEOUT, async || {
-        let page = Page::of(member);
-        says(&page).then_some(page)
+        says(&Page::of(member)).then(|| Page::of(member))
     })
     .await
 }
@@ -568,12 +569,15 @@ async fn watch_metrics_follow_open_and_closed_watches() {
             let answer = answers.message().await.expect("an answer").expect("one");
             assert_eq!(answer.events.len(), 1);
         }
-        let page = Page::of(member);
+        let events = f64::from(2 * (closed + 1));
+        let page = shows("the events are counted", member, |page| {
+            page.value("etcd_debugging_mvcc_events_total") == events
+                && page.value("etcd_debugging_mvcc_pending_events_total") == 0.0
+        })
+        .await;
         assert_eq!(page.value("etcd_debugging_mvcc_watcher_total"), 2.0);
         assert_eq!(page.value("etcd_debugging_mvcc_watch_stream_total"), 1.0);
-        assert_eq!(page.value("etcd_debugging_mvcc_pending_events_total"), 0.0);
-        let events = f64::from(2 * (closed + 1));
-        assert_eq!(page.value("etcd_debugging_mvcc_events_total"), events);
+
         assert_eq!(page.value(ENDED), f64::from(closed), "it is not closed yet");
         drop((requests, answers));
         let page = shows("the watch is over", member, |page| {
@@ -674,6 +678,7 @@ async fn peer_metrics_count_members_traffic_and_failures() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .members(3)
+        .election_ms(crate::STABLE_ELECTION_MS)
         .snapshot_count(20)
         .catchup_entries(5)
         .extra_args(&["--metrics=extensive"])
@@ -720,15 +725,18 @@ async fn peer_metrics_count_members_traffic_and_failures() {
     .await;
     assert!(page.value("etcd_server_proposals_committed_total") >= committed + 200.0);
     // ME-35: the writes are the three members in the version-2 store, their attributes, and the cluster version.
-    let store = |kind: &str, action: &str| {
-        page.value(&format!(
-            "etcd_debugging_store_{kind}_total{{action=\"{action}\"}}"
-        ))
-    };
-    let looked = store("reads", "getRecursive");
-    assert!(looked >= 1.0);
-    assert_eq!(store("writes", "create"), 3.0 * looked);
-    assert_eq!(store("writes", "set"), 4.0 * looked);
+    shows("the store's operations are counted", member, |page| {
+        let store = |kind: &str, action: &str| {
+            page.value(&format!(
+                "etcd_debugging_store_{kind}_total{{action=\"{action}\"}}"
+            ))
+        };
+        let reads = store("reads", "getRecursive");
+        reads >= 1.0
+            && store("writes", "create") == 3.0 * reads
+            && store("writes", "set") == 4.0 * reads
+    })
+    .await;
     assert_eq!(page.value("etcd_debugging_store_watchers"), 0.0);
     assert!(page.value("etcd_disk_wal_fsync_duration_seconds_count") >= 1.0);
     assert!(page.value("etcd_disk_wal_write_bytes_total") > 200.0);
@@ -787,22 +795,23 @@ async fn peer_metrics_count_members_traffic_and_failures() {
     .await;
     let alone = cluster.member(behind);
     let client = cluster.client(behind);
+    let failed = Page::of(alone).value("etcd_server_proposals_failed_total");
     let hopeless = tokio::spawn(async move { put(&client, "k", "v").await });
-    let page = shows("a proposal waits", alone, |page| {
+    shows("a proposal waits", alone, |page| {
         page.value("etcd_server_proposals_pending") >= 1.0
     })
     .await;
-    let failed = page.value("etcd_server_proposals_failed_total");
     hopeless.abort();
     const FAILED: &str =
         "etcd_server_request_duration_seconds_count{success=\"false\",type=\"Put\"}";
-    let page = shows("it has failed", alone, |page| {
-        page.value("etcd_server_proposals_pending") == 0.0 && page.value(FAILED) >= 1.0
+    let codes = ["grpc_code=\"Canceled\",grpc_method=\"Put\""];
+    shows("the cancelled put is counted", alone, |page| {
+        page.value("etcd_server_proposals_pending") == 0.0
+            && page.value(FAILED) >= 1.0
+            && page.value("etcd_server_proposals_failed_total") > failed
+            && page.sum("grpc_server_handled_total", &codes) >= 1.0
     })
     .await;
-    assert!(page.value("etcd_server_proposals_failed_total") > failed);
-    let codes = ["grpc_code=\"Canceled\",grpc_method=\"Put\""];
-    assert!(page.sum("grpc_server_handled_total", &codes) >= 1.0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -814,9 +823,9 @@ async fn an_expired_lease_is_counted() {
     leases.lease_grant(grant).await.expect("a lease");
     let page = shows("the lease is gone", cluster.member(0), |page| {
         page.value("etcd_debugging_lease_revoked_total") == 1.0
+            && page.value("etcd_debugging_server_lease_expired_total") == 1.0
     })
     .await;
-    assert_eq!(page.value("etcd_debugging_server_lease_expired_total"), 1.0);
     assert_eq!(page.value("etcd_debugging_lease_granted_total"), 1.0);
 }
 
@@ -1208,7 +1217,7 @@ async fn reads_without_a_leader_are_counted_and_logged() {
         "waiting for ReadIndex response took too long, retrying",
         "timed out waiting for read index response (local node might have slow network)",
     ] {
-        assert!(member.log_contains(line), "{line}");
+        assert!(member.logs(line), "{line}");
     }
     // The log tells operators what the member waits for.
     member

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ferrite_testkit::{
     Client, ClientConfig, Cluster, NameServer, Outcome, Ports, ServerKind, TestProcess,
-    WAIT_TIMEOUT, eventually, oracle, pb, run,
+    WAIT_TIMEOUT, eventually, pb, run,
 };
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -199,6 +199,7 @@ fn words(outcome: &Outcome) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn invalid_gateway_flags_get_etcds_errors() {
     let _turn = beside_others().await;
     let ferrite = Ferrite.server();
@@ -224,10 +225,8 @@ async fn invalid_gateway_flags_get_etcds_errors() {
         let flags = [&["gateway", "start"], arguments].concat();
         let outcome = told(&ferrite, &flags);
         assert_eq!((outcome.code(), &words(&outcome)[..]), (Some(1), says));
-        if oracle().is_some() {
-            let etcd = told(&Etcd.server(), &flags);
-            assert_eq!((etcd.code(), &words(&etcd)[..]), (Some(1), says));
-        }
+        let etcd = told(&Etcd.server(), &flags);
+        assert_eq!((etcd.code(), &words(&etcd)[..]), (Some(1), says));
     }
     for arguments in [
         &["gateway", "start", "--bogus"][..],
@@ -242,9 +241,7 @@ async fn invalid_gateway_flags_get_etcds_errors() {
         &["gateway", "start", "ignored", "--listen-addr=bad"],
     ] {
         let ferrite = told(&ferrite, arguments);
-        if oracle().is_none() {
-            continue;
-        }
+
         let etcd = told(&Etcd.server(), arguments);
         assert_eq!(ferrite.code(), etcd.code(), "{arguments:?}");
         // Both report the same mistake; only the usage text that follows differs.

@@ -465,9 +465,6 @@ async fn conversation(client: &Client) -> Vec<String> {
 }
 
 async fn compared(cluster: ServerKind, arguments: &[&str]) {
-    if oracle().is_none() {
-        return;
-    }
     let dir = tempfile::tempdir().expect("a folder");
     let mut said = Vec::new();
     for kind in [Etcd, Ferrite] {
@@ -486,6 +483,7 @@ async fn compared(cluster: ServerKind, arguments: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn proxied_responses_match_those_of_etcds_proxy() {
     let _turn = beside_others().await;
     compared(Ferrite, &[]).await;
@@ -493,12 +491,14 @@ async fn proxied_responses_match_those_of_etcds_proxy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn namespaced_responses_match_those_of_etcds_proxy() {
     let _turn = beside_others().await;
     compared(Ferrite, &["--namespace=deep/er/"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn ordered_reads_match_those_of_etcds_proxy() {
     let _turn = beside_others().await;
     compared(Ferrite, &["--experimental-serializable-ordering"]).await;
@@ -915,16 +915,14 @@ async fn members_check_users_and_no_client_reads_anothers_responses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn registered_proxies_list_each_other() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::builder().start().await;
     let endpoint = cluster.member(0).endpoint();
     let flags = ["--resolver-prefix=proxies", "--resolver-ttl=2"];
-    let mut kinds = vec![Ferrite, Ferrite];
-    if oracle().is_some() {
-        kinds.push(Etcd);
-    }
+    let kinds = [Ferrite, Ferrite, Etcd];
     let mut proxies = Vec::new();
     for kind in kinds {
         proxies.push(Proxy::start(kind, &dir, &[endpoint], &flags).await);
@@ -1001,6 +999,7 @@ async fn http_endpoints_report_the_cluster_and_the_proxy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn the_proxy_uses_tls_to_clients_and_members() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
@@ -1050,10 +1049,7 @@ async fn the_proxy_uses_tls_to_clients_and_members() {
         format!("--cert={}", named.cert),
         format!("--key={}", named.key),
     ];
-    let mut kinds = vec![Ferrite];
-    if oracle().is_some() {
-        kinds.push(Etcd);
-    }
+    let kinds = [Ferrite, Etcd];
     for kind in kinds {
         let outcome = run(&kind.server(), &arguments, Duration::from_secs(20));
         assert_eq!(outcome.code(), Some(1), "{kind:?}: {}", outcome.text());
@@ -1110,14 +1106,14 @@ async fn the_proxy_uses_auto_tls_and_srv_discovery() {
 
 /// `etcdctl` works through the proxies of Ferrite and of etcd 3.5.1.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn etcdctl_works_through_the_proxy() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::builder().start().await;
     let endpoint = cluster.member(0).endpoint();
     let proxy = Proxy::start(Ferrite, &dir, &[endpoint], &[]).await;
-    let mut programs = vec![ferrite_program("etcdctl")];
-    programs.extend(oracle().map(|dir| dir.join("etcdctl")));
+    let programs = [ferrite_program("etcdctl"), oracle().join("etcdctl")];
     for program in programs {
         let ctl = |arguments: &[&str]| {
             let endpoints = format!("--endpoints={}", proxy.address);
@@ -1151,6 +1147,7 @@ fn words(program: &Path, arguments: &[&str]) -> (Option<i32>, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn invalid_proxy_flags_get_etcds_errors() {
     let _turn = beside_others().await;
     let ferrite = Ferrite.server();
@@ -1177,10 +1174,8 @@ async fn invalid_proxy_flags_get_etcds_errors() {
         ),
     ] {
         assert_eq!(refused(arguments), says);
-        if oracle().is_some() {
-            let etcd = words(&Etcd.server(), &[&start, arguments].concat());
-            assert_eq!(etcd, (Some(1), says.to_owned()), "{arguments:?}");
-        }
+        let etcd = words(&Etcd.server(), &[&start, arguments].concat());
+        assert_eq!(etcd, (Some(1), says.to_owned()), "{arguments:?}");
     }
     // Flags that etcd 3.5.1 does not have.
     for (arguments, says) in [
@@ -1212,9 +1207,7 @@ async fn invalid_proxy_flags_get_etcds_errors() {
     ];
     for arguments in mistakes {
         let (code, text) = words(&ferrite, arguments);
-        if oracle().is_none() {
-            continue;
-        }
+
         let (etcd_code, etcd) = words(&Etcd.server(), arguments);
         assert_eq!(code, etcd_code, "{arguments:?}");
         let mistake = |text: &str| {

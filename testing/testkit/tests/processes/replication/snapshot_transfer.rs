@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use ferrite_proto::raftpb::{ConfState, Message, MessageType, Snapshot, SnapshotMetadata};
-use ferrite_testkit::{Builder, Cluster, ServerKind, WAIT_TIMEOUT, eventually, oracle, pb};
+use ferrite_testkit::{Builder, Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
 use prost::Message as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -30,15 +30,14 @@ async fn leave_behind(cluster: &Cluster, leader: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
 async fn changes_from_before_a_received_database_never_reach_it() {
     let _turn = beside_others().await;
     let builder = short_log().variable("GOFAIL_HTTP", "127.0.0.1:0");
     let cluster = builder.in_cloud().start().await;
     let leader = cluster.leader().await;
     let follower = cluster.member((leader + 1) % 3);
-    let Some(failpoints) = failpoints::address(follower).await else {
-        return;
-    };
+    let failpoints = failpoints::address(follower).await;
     let client = cluster.client(follower.index());
     // The first snapshot begins a slow commit. The second waits for the commit after it.
     failpoints::set(&failpoints, "beforeCommit", r#"1*sleep("4s")"#);
@@ -207,6 +206,7 @@ async fn a_database_with_a_flipped_bit_in_a_leaf_header_is_refused_and_a_sound_o
 
 /// The main branch of etcd sends raft snapshots without data and writes no `.snap` files.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn raft_snapshots_without_data_and_directories_without_snap_files_are_accepted() {
     let _turn = beside_others().await;
     let cluster = short_log().partitionable().start().await;
@@ -220,10 +220,7 @@ async fn raft_snapshots_without_data_and_directories_without_snap_files_are_acce
     for member in [0, 1] {
         remove_snap_files(cluster.member(member).data_dir());
     }
-    follower.start_as(match oracle() {
-        Some(_) => ServerKind::Etcd,
-        None => ServerKind::Ferrite,
-    });
+    follower.start_as(ServerKind::Etcd);
     cluster.start_all().await;
     cluster.wait_healthy().await;
     assert!(get(&cluster.client(2), "k39").await.is_some());

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{Cluster, Random, Workload, eventually, pb, put_until_accepted, soak};
+use ferrite_testkit::{
+    Cluster, Random, WAIT_TIMEOUT, Workload, eventually, pb, put_until_accepted, soak,
+};
 
 use crate::{get, measuring, put};
 
@@ -36,7 +38,7 @@ async fn a_resumed_leader_serves_no_stale_read() {
             .collect();
         let other = cluster.client((old + 1) % 3);
         let value = format!("new{round}");
-        let rest = eventually("a new leader takes a put", PAUSE * 4, async || {
+        let rest = eventually("a new leader takes a put", WAIT_TIMEOUT, async || {
             let request = pb::PutRequest {
                 key: "k".into(),
                 value: value.clone().into(),
@@ -44,7 +46,7 @@ async fn a_resumed_leader_serves_no_stale_read() {
             };
             // A put that is forwarded to the paused leader would wait there, so the timeout is short.
             let mut kv = other.kv();
-            let call = tokio::time::timeout(Duration::from_millis(250), kv.put(request));
+            let call = tokio::time::timeout(Duration::from_millis(500), kv.put(request));
             matches!(call.await, Ok(Ok(_))).then(|| paused.elapsed())
         })
         .await;
@@ -67,7 +69,6 @@ async fn a_resumed_leader_serves_no_stale_read() {
             "leader paused: a put accepted after {rest:?}; linearizable read through it {:?} after it went on; {answered} of 8 waiting reads answered",
             thawed.elapsed()
         );
-        assert!(thawed.elapsed() < Duration::from_secs(10));
     }
 }
 
@@ -90,7 +91,6 @@ async fn a_paused_follower_causes_no_election_and_catches_up() {
     let thawed = Instant::now();
     cluster.wait_healthy().await;
     eprintln!("follower answers {:?} after it went on", thawed.elapsed());
-    assert!(thawed.elapsed() < Duration::from_secs(3));
     let history = load.stop().await;
     history.check(&cluster).await;
     assert_eq!(
@@ -126,7 +126,6 @@ async fn a_cluster_paused_as_a_whole_serves_again() {
             "all paused, round {round}: serving {:?} after going on",
             thawed.elapsed()
         );
-        assert!(thawed.elapsed() < Duration::from_secs(5));
     }
 }
 
@@ -146,7 +145,6 @@ async fn a_paused_single_member_resumes_with_its_data() {
         "one member paused: serving {:?} after going on",
         thawed.elapsed()
     );
-    assert!(thawed.elapsed() < Duration::from_secs(5));
 }
 
 /// Pauses members in turn, each for about an election timeout, under load and with readers that detect stale

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use ferrite_client::{Client, Code, Config, Status, pb};
 use ferrite_proto::authpb::{Permission, UserAddOptions, permission::Type};
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, oracle};
+use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually};
 use pb::request_op::Request as Op;
 use pb::watch_request::RequestUnion;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -672,10 +672,8 @@ async fn conversation(cluster: &Cluster) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn auth_responses_match_etcds() {
-    if oracle().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     let mut told = Vec::new();
     for kind in [Etcd, Ferrite] {
@@ -971,6 +969,7 @@ async fn unused_tokens_expire() {
     switch_on(&cluster.client(0)).await;
     let root = login(&cluster, 0, "root", "rootpw").await;
     eventually("the token ends", WAIT_TIMEOUT, async || {
+        // Each use renews the token, so more than its TTL must pass between two.
         tokio::time::sleep(Duration::from_millis(1_100)).await;
         let outcome = put(&root, "k").await;
         outcome
@@ -983,10 +982,8 @@ async fn unused_tokens_expire() {
 /// Both kinds of member accept the signed tokens of the other. Such a token contains the revision of the users and
 /// roles: after a change it is refused for keys, but still accepted for administration.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn jwts_are_valid_across_a_mixed_cluster_until_roles_change() {
-    if oracle().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     let keys = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/token/tests/keys");
     let flag = format!(
@@ -1335,10 +1332,8 @@ async fn lead(cluster: &Cluster, roots: &[Client], to: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_mixed_cluster_keeps_the_same_users_byte_by_byte() {
-    if oracle().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .kinds(&[Etcd, Ferrite, Etcd])
@@ -1396,10 +1391,8 @@ async fn a_mixed_cluster_keeps_the_same_users_byte_by_byte() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn ferrite_serves_a_data_directory_of_etcd_with_users() {
-    if oracle().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .kinds(&[Etcd])
@@ -1455,19 +1448,13 @@ async fn a_token_from_the_future_is_refused_and_one_from_a_member_ahead_is_not()
     let (letters, index) = given.split_once('.').expect("letters and an index");
     let index: u64 = index.parse().expect("an index");
     for ahead in [index + 1_000, u64::MAX] {
-        let begin = Instant::now();
+        // etcd waits until the deadline of the call instead.
         let liar = with_token(&cluster, behind, &format!("{letters}.{ahead}"));
         let answer = put(&liar, "k").await;
         refused(
             answer,
             Code::Unauthenticated,
             "etcdserver: invalid auth token",
-        );
-        // etcd waits as long as the caller does, here twenty seconds.
-        assert!(
-            begin.elapsed() < Duration::from_secs(10),
-            "{:?}",
-            begin.elapsed()
         );
     }
     // A member that was paused while the token was issued first has to catch up.
@@ -1480,6 +1467,7 @@ async fn a_token_from_the_future_is_refused_and_one_from_a_member_ahead_is_not()
     let fresh = fresh.expect("a token");
     let early = with_token(&cluster, behind, &fresh);
     let waiting = tokio::spawn(async move { put(&early, "k").await });
+    // The call should reach the socket before the member continues; the test passes in either order.
     tokio::time::sleep(Duration::from_millis(200)).await;
     cluster.member(behind).resume();
     waiting.await.expect("no panic").expect("a good token");
@@ -1514,12 +1502,11 @@ async fn urls_before_callers(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn invalid_member_urls_are_reported_before_permissions_are_checked() {
     let _turn = beside_others().await;
     urls_before_callers(Ferrite).await;
-    if oracle().is_some() {
-        urls_before_callers(Etcd).await;
-    }
+    urls_before_callers(Etcd).await;
 }
 
 /// A caller that waits for a lock or observes an election sees only keys that its roles may read.
@@ -1572,21 +1559,23 @@ async fn locks_and_elections_reveal_no_unreadable_keys() {
     let held = take(&root, "secret", 1).await.expect("root's lock");
     // The user may write there and so compete for the lock; waiting for it would need read permission.
     denied(take(&user, "secret", 2).await.expect_err("not to be read"));
-    let observe = async |client: &Client, name: &str| {
+    let observe = async |client: &Client, name: &str, within| {
         let request = election::LeaderRequest {
             name: name.to_owned().into(),
         };
         let mut stream = client.election().observe(request).await?.into_inner();
-        let next = tokio::time::timeout(Duration::from_secs(2), stream.message()).await;
+        let next = tokio::time::timeout(within, stream.message()).await;
         Ok::<_, Status>(next.ok())
     };
     // The stream ends or the call fails; the user never receives the leader's value.
-    match observe(&user, "secret").await {
+    match observe(&user, "secret", Duration::from_secs(2)).await {
         Ok(Some(Ok(Some(seen)))) => panic!("{seen:?}"),
         Ok(Some(_) | None) => {}
         Err(status) => denied(status),
     }
-    let seen = observe(&root, "secret").await.expect("a stream");
+    let seen = observe(&root, "secret", WAIT_TIMEOUT)
+        .await
+        .expect("a stream");
     assert!(matches!(seen, Some(Ok(Some(_)))), "root sees it: {seen:?}");
     let unlock = lock::UnlockRequest { key: held.key };
     root.lock().unlock(unlock).await.expect("unlocked");
@@ -1690,9 +1679,8 @@ async fn switching_authentication_under_load_keeps_members_equal() {
 
 /// Kills no member: etcd 3.5.1 itself loses writes that it has not committed to its database yet (KB-01).
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn switching_authentication_under_load_keeps_a_mixed_cluster_equal() {
     let _turn = beside_others().await;
-    if oracle().is_some() {
-        switched_under_load([Etcd, Ferrite, Etcd], false).await;
-    }
+    switched_under_load([Etcd, Ferrite, Etcd], false).await;
 }

@@ -263,14 +263,14 @@ async fn an_entry_of_an_unknown_kind_ends_the_member_and_changes_no_data() {
     who.post("/raft", &message.encode_to_vec()).await;
     eventually("the member ends", WAIT_TIMEOUT, async || member.exited()).await;
     let named = "its type is 9";
-    assert!(member.log_contains(named), "{}", member.log_tail(2_000));
+    assert!(member.logs(named), "{}", member.log_tail(2_000));
     cluster.member(leader).resume();
     // After a restart the member exits for the same reason, and still changes no data.
     let file = member.data_dir().join("member/snap/db");
     let revision = newest_in(&file);
     member.start();
     let _status = member.exit(WAIT_TIMEOUT).await;
-    assert!(member.log_contains(named), "{}", member.log_tail(2_000));
+    assert!(member.logs(named), "{}", member.log_tail(2_000));
     assert_eq!(newest_in(&file), revision);
     put_until_accepted(&cluster.client_all(), "goes on").await;
 }

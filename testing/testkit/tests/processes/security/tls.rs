@@ -1,7 +1,7 @@
 //! TLS and Unix sockets: every combination of Ferrite's and etcd's programs, refused clients, certificate files
 //! that change while the server runs, and self-signed certificates.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 
 use bytes::Bytes;
@@ -101,41 +101,38 @@ fn refused(program: &Path, endpoint: &str, flags: &[String]) -> String {
     }
 }
 
-/// Debian's etcdctl, if it is installed.
-fn debians() -> Option<PathBuf> {
-    let path = PathBuf::from("/usr/bin/etcdctl");
-    path.is_file().then_some(path)
+/// Puts and gets a key with this etcdctl.
+fn speaks(program: &Path, endpoint: &str, flags: &[String]) {
+    let name = program.display().to_string();
+    let outcome = ctl(program, endpoint, flags, &["put", &name, "v"]);
+    assert_eq!(outcome.stdout, "OK\n", "{name}: {outcome:?}");
+    let outcome = ctl(program, endpoint, flags, &["get", &name]);
+    assert_eq!(outcome.stdout, format!("{name}\nv\n"), "{outcome:?}");
 }
 
-fn clients() -> Vec<PathBuf> {
-    let mut programs = vec![ferrite_program("etcdctl")];
-    programs.extend(oracle().map(|dir| dir.join("etcdctl")));
-    programs.extend(debians());
-    programs
-}
-
-/// Puts and gets a key with every installed etcdctl.
+/// Puts and gets a key with the etcdctl of Ferrite and of etcd.
 fn everybody_speaks(endpoint: &str, flags: &[String]) {
-    // etcdctl 3.4 takes the whole path of an encrypted Unix socket for the server's name.
-    let understood =
-        |program: &PathBuf| !endpoint.starts_with("unixs:") || Some(program) != debians().as_ref();
-    for program in clients().into_iter().filter(understood) {
-        let name = program.display().to_string();
-        let outcome = ctl(&program, endpoint, flags, &["put", &name, "v"]);
-        assert_eq!(outcome.stdout, "OK\n", "{name}: {outcome:?}");
-        let outcome = ctl(&program, endpoint, flags, &["get", &name]);
-        assert_eq!(outcome.stdout, format!("{name}\nv\n"), "{outcome:?}");
-    }
+    speaks(&ferrite_program("etcdctl"), endpoint, flags);
+    speaks(&oracle().join("etcdctl"), endpoint, flags);
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_34"]
+async fn etcdctl_3_4_speaks_tls_with_ferrite() {
+    let _turn = beside_others().await;
+    let program = ServerKind::Etcd34.server().with_file_name("etcdctl");
+    let tls_files = tls_files();
+    let cluster = tls_files.one(Ferrite, &tls_files.asking()).await;
+    let flags = tls_files.showing(&tls_files.client);
+    speaks(&program, cluster.member(0).endpoint(), &flags);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn every_client_speaks_tls_with_every_server() {
     let _turn = beside_others().await;
     let tls_files = tls_files();
-    let mut kinds = vec![Ferrite];
-    if oracle().is_some() {
-        kinds.push(Etcd);
-    }
+    let kinds = [Ferrite, Etcd];
     for kind in kinds {
         let cluster = tls_files.one(kind, &tls_files.asking()).await;
         let endpoint = cluster.member(0).endpoint();
@@ -199,6 +196,7 @@ async fn turned_away(member: &Member, why: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn clients_without_a_valid_certificate_are_refused() {
     let _turn = beside_others().await;
     let tls_files = tls_files();
@@ -275,17 +273,15 @@ async fn clients_without_a_valid_certificate_are_refused() {
         "{text}"
     );
     turned_away(member, "transport: certificate serial ").await;
-    if let Some(dir) = oracle() {
-        let etcd_etcdctl = dir.join("etcdctl");
-        for cert_files in [&revoked, &stranger, &unlisted] {
-            refused(
-                &etcd_etcdctl,
-                member.endpoint(),
-                &tls_files.showing(cert_files),
-            );
-        }
-        everybody_speaks(member.endpoint(), &tls_files.showing(&listed));
+    let etcd_etcdctl = oracle().join("etcdctl");
+    for cert_files in [&revoked, &stranger, &unlisted] {
+        refused(
+            &etcd_etcdctl,
+            member.endpoint(),
+            &tls_files.showing(cert_files),
+        );
     }
+    everybody_speaks(member.endpoint(), &tls_files.showing(&listed));
 }
 
 /// Without any other setting, a list of common names restricts the clients. The separate metrics port also requires
@@ -409,7 +405,7 @@ async fn certificates_change_without_a_restart() {
     assert_eq!(get(&before, "k").await.as_deref(), Some("v"));
     let outcome = ctl(&ferrite_etcdctl, member.endpoint(), &flags, &["get", "k"]);
     assert_eq!(outcome.stdout, "k\nv\n", "{outcome:?}");
-    assert!(member.log_contains("failed to create peer certificate"));
+    assert!(member.logs("failed to create peer certificate"));
 }
 
 /// Sends one HTTP/1.1 request.
@@ -428,6 +424,7 @@ where
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn clear_text_and_tls_share_an_address() {
     let _turn = beside_others().await;
     let tls_files = tls_files();
@@ -460,19 +457,12 @@ async fn clear_text_and_tls_share_an_address() {
         assert!(answer.contains("\"etcdserver\":\"3.7.5\""), "{answer}");
     }
     drop(silent);
-    assert!(
-        cluster
-            .member(0)
-            .log_contains("serving client traffic insecurely")
-    );
-    assert!(
-        cluster
-            .member(0)
-            .log_contains("serving client traffic securely")
-    );
+    assert!(cluster.member(0).logs("serving client traffic insecurely"));
+    assert!(cluster.member(0).logs("serving client traffic securely"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn unix_sockets_serve_with_and_without_tls() {
     let _turn = beside_others().await;
     let tls_files = tls_files();
@@ -512,7 +502,7 @@ async fn unix_sockets_serve_with_and_without_tls() {
     cluster.member(0).start();
     let status = cluster.member(0).exit(WAIT_TIMEOUT).await;
     assert_eq!(status.code(), Some(1));
-    assert!(cluster.member(0).log_contains("address already in use"));
+    assert!(cluster.member(0).logs("address already in use"));
     assert_eq!(
         std::fs::read_to_string(&plain).expect("still there"),
         "precious"
@@ -563,15 +553,13 @@ async fn members_speak_tls(kinds: &[ServerKind], flags: &[String]) {
     cluster.member(2).start();
     cluster.member(2).ready(WAIT_TIMEOUT).await;
     history.check(&cluster).await;
-    assert!(cluster.member(0).log_contains("starting with peer TLS"));
-    assert!(cluster.member(2).log_contains("receiv"), "no snapshot came");
+    assert!(cluster.member(0).logs("starting with peer TLS"));
+    assert!(cluster.member(2).logs("receiv"), "no snapshot came");
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_mixed_cluster_uses_peer_tls() {
-    if oracle().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     let tls_files = tls_files();
     let cert_files = tls_files
@@ -585,10 +573,8 @@ async fn a_mixed_cluster_uses_peer_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_mixed_cluster_uses_peer_auto_tls() {
-    if oracle().is_none() {
-        return;
-    }
     let _turn = beside_others().await;
     let flags = vec!["--peer-auto-tls".to_owned()];
     members_speak_tls(&[Ferrite, Etcd, Ferrite], &flags).await;
@@ -742,6 +728,7 @@ async fn paths_come_before_content_types(endpoint: &str, tls: &ClientTls) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn auto_tls_creates_a_certificate_and_reuses_etcds() {
     let _turn = beside_others().await;
     let blind = TlsInfo {
@@ -750,9 +737,7 @@ async fn auto_tls_creates_a_certificate_and_reuses_etcds() {
     };
     let blind = std::sync::Arc::new(ClientTls::new(&blind, &["h2"]).expect("a client"));
     let mut founders = vec![Ferrite];
-    if oracle().is_some() {
-        founders.push(Etcd);
-    }
+    founders.push(Etcd);
     for founder in founders {
         let cluster = Cluster::builder()
             .kinds(&[founder])
@@ -812,6 +797,7 @@ fn complaint(program: &Path, flags: &[String]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn invalid_tls_flags_get_etcds_errors() {
     let _turn = beside_others().await;
     let tls_files = tls_files();
@@ -931,8 +917,8 @@ async fn invalid_tls_flags_get_etcds_errors() {
     ];
     for (flags, wanted, same) in cases {
         assert_eq!(complaint(&ferrite_program("etcd"), &flags), wanted);
-        if same && let Some(dir) = oracle() {
-            assert_eq!(complaint(&dir.join("etcd"), &flags), wanted, "etcd");
+        if same {
+            assert_eq!(complaint(&oracle().join("etcd"), &flags), wanted, "etcd");
         }
     }
 }

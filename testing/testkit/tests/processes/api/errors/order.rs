@@ -2,7 +2,7 @@
 
 use ferrite_client::{Config, pb};
 use ferrite_proto::authpb::permission::Type;
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, oracle};
+use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT};
 use pb::alarm_request::AlarmAction;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request};
@@ -197,12 +197,11 @@ async fn with_users(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_request_with_two_errors_gets_the_same_one_as_in_etcd() {
     let _turn = beside_others().await;
     for kind in [ServerKind::Ferrite, ServerKind::Etcd] {
-        if kind == ServerKind::Ferrite || oracle().is_some() {
-            tokio::join!(without_room(kind), with_users(kind));
-        }
+        tokio::join!(without_room(kind), with_users(kind));
     }
 }
 
@@ -249,13 +248,11 @@ async fn refused_and_there(kind: ServerKind) -> i64 {
 /// The server checks the quota again when it applies a write. If the quota is exceeded by then, it executes the
 /// write and still returns an error.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_write_that_exceeds_the_quota_at_apply_is_executed_and_returns_an_error() {
     const TRIES: usize = 5;
     let _turn = beside_others().await;
     for kind in [ServerKind::Ferrite, ServerKind::Etcd] {
-        if kind == ServerKind::Etcd && oracle().is_none() {
-            continue;
-        }
         // Which writes are in progress when the file grows depends on timing.
         let mut tries = 0..TRIES;
         let met = loop {

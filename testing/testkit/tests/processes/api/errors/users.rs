@@ -2,7 +2,7 @@
 
 use ferrite_client::pb;
 use ferrite_proto::authpb::{Permission, UserAddOptions};
-use ferrite_testkit::{Client, Cluster, ServerKind, oracle};
+use ferrite_testkit::{Client, Cluster, ServerKind};
 use tonic::Code::{self, *};
 
 use super::{put_request, range, refused};
@@ -371,22 +371,19 @@ async fn users(kind: ServerKind) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn auth_errors_match_etcds() {
     let _turn = beside_others().await;
     users(ServerKind::Ferrite).await;
-    if oracle().is_some() {
-        users(ServerKind::Etcd).await;
-    }
+    users(ServerKind::Etcd).await;
 }
 
 /// A member that can only verify tokens cannot issue any.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_member_with_only_a_public_key_issues_no_token() {
     let _turn = beside_others().await;
     for kind in [ServerKind::Ferrite, ServerKind::Etcd] {
-        if kind == ServerKind::Etcd && oracle().is_none() {
-            continue;
-        }
         let public = concat!(
             env!("CARGO_MANIFEST_DIR"),
             "/../../crates/token/tests/keys/ec256.pub.pem"

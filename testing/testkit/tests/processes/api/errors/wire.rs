@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ferrite_client::pb;
-use ferrite_testkit::{Cluster, ServerKind, oracle};
+use ferrite_testkit::{Cluster, ServerKind};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -102,12 +102,10 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 const GRPC: &str = "application/grpc";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn unknown_methods_are_reported_and_any_content_subtype_is_protobuf() {
     let _turn = beside_others().await;
     for kind in [ServerKind::Ferrite, ServerKind::Etcd] {
-        if kind == ServerKind::Etcd && oracle().is_none() {
-            continue;
-        }
         let cluster = Cluster::builder().kinds(&[kind]).start().await;
         put(&cluster.client(0), "k", "v").await;
         let endpoint = cluster.member(0).endpoint();
@@ -197,12 +195,10 @@ async fn every_method_is_there(endpoint: &str) {
 
 /// The server ends a call at the deadline that the caller sent, even if the caller still waits.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_call_ends_at_its_callers_deadline() {
     let _turn = beside_others().await;
     for kind in [ServerKind::Ferrite, ServerKind::Etcd] {
-        if kind == ServerKind::Etcd && oracle().is_none() {
-            continue;
-        }
         let cluster = Cluster::builder().kinds(&[kind]).start().await;
         let client = cluster.client(0);
         put(&client, "k", "v").await;

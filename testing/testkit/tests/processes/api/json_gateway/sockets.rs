@@ -75,6 +75,7 @@ impl Socket {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
 async fn websockets_carry_streams() {
     let _turn = beside_others().await;
     for kind in kinds() {
