@@ -229,8 +229,8 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         row: "KB-20",
         what: "the answer to a watch from now on names a later revision",
         file: "crates/server/src/grpc/services/watch.rs",
-        from: "            header: Some(self.0.header(revision)),\n            watch_id,\n            created: true,",
-        to: "            header: Some(self.0.header(revision + 1)),\n            watch_id,\n            created: true,",
+        from: "            header: Some(self.member.header(revision)),\n            watch_id,\n            created: true,",
+        to: "            header: Some(self.member.header(revision + 1)),\n            watch_id,\n            created: true,",
         package: WITH_PROCESSES,
         test: (
             "processes",

@@ -365,7 +365,8 @@ async fn the_last_error_is_reported_when_the_server_ends_the_call_at_its_deadlin
     while fake.calls() < 1 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    let late = Behaviour::Late(SHORT * 2 / 3, Status::deadline_exceeded("late"));
+    let delay = SHORT - Duration::from_millis(50);
+    let late = Behaviour::Late(delay, Status::deadline_exceeded("late"));
     *fake.behaviour.lock().unwrap() = late;
     let status = read.await.unwrap().unwrap_err();
     assert_eq!(

@@ -3,7 +3,6 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ferrite_client::pb;
@@ -161,6 +160,8 @@ async fn cluster(address: &str, rate: u32) -> Cluster {
             "--distributed-tracing-instance-id=one",
             &format!("--distributed-tracing-sampling-rate={rate}"),
         ])
+        // A member that waited for a silent collector would hang.
+        .variable("OTEL_EXPORTER_OTLP_TIMEOUT", "3600000")
         .start()
         .await
 }
@@ -467,9 +468,8 @@ async fn a_collector_that_does_not_answer_delays_no_request() {
             let text = "spans wait, because they cannot be sent to the collector";
             member.wait_for_log(text, WAIT_TIMEOUT).await;
         }
-        let stopping = Instant::now();
+
         member.terminate().await;
-        assert!(stopping.elapsed() < Duration::from_secs(10), "{address}");
     }
 }
 

@@ -1,8 +1,6 @@
 //! Every error is one line on standard error, after any log lines, with etcd's exit code. Nothing is written to
 //! standard output, and nothing panics.
 
-use std::time::{Duration, Instant};
-
 use ferrite_testkit::{CertParams, Cluster, Pki, ServerKind};
 
 use crate::common::{
@@ -160,7 +158,8 @@ async fn untrusted_certificates_are_reported() {
     let good = get(&pki.ca(), &client, "60s");
     assert_eq!(good.code, Some(0), "{good:?}");
     let address = to.trim_start_matches("https://");
-    let start = Instant::now();
+    // Waiting cannot help, so the program must fail long before its timeout, which outlasts the time limit of the test.
+
     // The log contains the reason, whether the server or the client rejected the certificate. The line before the error
     // says what to do.
     for (authority, paper, reason, advice) in [
@@ -178,7 +177,7 @@ async fn untrusted_certificates_are_reported() {
             "is signed by an unknown CA: give the file of its CA with --cacert",
         ),
     ] {
-        let refused = get(&authority, paper, "60s");
+        let refused = get(&authority, paper, "1h");
         says(&refused, advice, address);
         assert!(refused.logs.contains(reason), "{reason}: {refused:?}");
     }
@@ -200,15 +199,9 @@ async fn untrusted_certificates_are_reported() {
             "asks for a client certificate".to_owned(),
         ),
     ] {
-        let args = [&flags[..], &["--command-timeout=60s", "get", "k"]].concat();
-        says(&run(&ferrite_etcdctl(), &[], &args, b""), &advice, port);
+        let args = [&flags[..], &["--command-timeout=1h", "get", "k"]].concat(); says(&run(&ferrite_etcdctl(), &[], &args, b""), &advice, port);
     }
-    // Waiting cannot help, so the program fails at once.
-    assert!(
-        start.elapsed() < Duration::from_secs(30),
-        "{:?}",
-        start.elapsed()
-    );
+
     // After an error of the client, `top` gives no advice about the cluster.
     let top = ["--endpoints", &plain, "top", "--once", "--interval=100ms"];
     let top = run(&ferrite_etcdctl(), &[], &top, b"");

@@ -1,4 +1,4 @@
-//! Runs Ferrite's `etcdctl`, and etcd's if it is installed.
+//! Runs Ferrite's `etcdctl` and etcd's.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};

@@ -15,7 +15,7 @@ use ServerKind::{Etcd, Ferrite};
 
 const LEASING: &str = "--experimental-leasing-prefix=own/";
 
-/// Ferrite's proxy, and etcd's if it is installed.
+/// Two proxies of Ferrite and one of etcd.
 fn kinds() -> Vec<ServerKind> {
     vec![Ferrite, Ferrite, Etcd]
 }
