@@ -139,11 +139,6 @@ impl<'a> Cursor<'a> {
         (leaf.index < leaf.page.count()).then_some((&*leaf.page, leaf.index))
     }
 
-    /// Returns the page numbers from the root to the leaf.
-    pub fn path(&self) -> impl Iterator<Item = u64> + '_ {
-        self.stack.iter().map(|l| l.id)
-    }
-
     pub fn advance(&mut self, direction: Direction) -> Result<(), Error> {
         let Some(leaf) = self.stack.last_mut() else {
             return Ok(());

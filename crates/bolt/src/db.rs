@@ -232,6 +232,7 @@ impl Db {
     }
 
     /// Size of the cached pages, in bytes.
+    #[cfg(feature = "simulated-disk")]
     pub fn cached_bytes(&self) -> usize {
         self.0.cache.bytes()
     }

@@ -57,11 +57,6 @@ impl ReadTx {
         &self.pin
     }
 
-    /// Transaction ID of the commit.
-    pub fn txid(&self) -> u64 {
-        self.pin.meta.txid
-    }
-
     /// Returns the top-level bucket `name`, if it exists.
     ///
     /// # Errors

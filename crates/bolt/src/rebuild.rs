@@ -22,8 +22,6 @@ pub(crate) enum Action {
     PutBucket(Bytes),
     Delete,
     DropBucket,
-    /// Keep the content, but copy the pages from the root to this key, so that they move.
-    Touch,
 }
 
 /// A change in a batch. Batches are sorted by key.
@@ -520,10 +518,6 @@ fn apply_leaf(page: Option<&Page>, ops: &[TreeOp]) -> Result<Option<Node>, Error
             (Action::Delete | Action::DropBucket, _) => {
                 shrunk |= old.is_some();
                 changed |= old.is_some();
-            }
-            (Action::Touch, _) => {
-                items.extend(old);
-                changed = true;
             }
         }
     }

@@ -10,9 +10,9 @@ use crate::format::{
     PageHeader,
 };
 use crate::freelist::Run;
-use crate::page::{Kind, kind_of};
+use crate::page::Kind;
 use crate::page_file::read_bytes;
-use crate::read::{Visit, bucket_names};
+use crate::read::Visit;
 use crate::rebuild::{Action, NewRoot, Rebuild, TreeOp};
 use crate::shared::{Inner, Pin};
 use crate::tree::{Found, Root, find, parse_bucket};
@@ -47,8 +47,6 @@ struct BucketState {
     ops: BTreeMap<Bytes, Op>,
     /// Names that changed between key and bucket. The old element was deleted before the name was used again.
     kind_changed: BTreeSet<Bytes>,
-    /// Keys whose pages must move.
-    touch: Vec<Bytes>,
     fill: f64,
 }
 
@@ -60,7 +58,6 @@ impl BucketState {
             header_changed: false,
             ops: BTreeMap::new(),
             kind_changed: BTreeSet::new(),
-            touch: Vec::new(),
             fill: FILL_DEFAULT,
         }
     }
@@ -312,12 +309,6 @@ impl BucketMut<'_> {
         self.state.header_changed = true;
     }
 
-    /// Increments the sequence counter and returns it.
-    pub fn next_sequence(&mut self) -> u64 {
-        self.set_sequence(self.state.sequence.wrapping_add(1));
-        self.state.sequence
-    }
-
     /// Sets the fill ratio of pages after a split in this transaction: 0.1 to 1.0, by default 0.5. Use 1.0
     /// if keys are appended in order: leaves then also get the length that needs little padding.
     pub fn set_fill_percent(&mut self, fill: f64) {
@@ -548,96 +539,12 @@ impl WriteTx {
     pub fn is_changed(&self) -> bool {
         fn changed(state: &BucketState) -> bool {
             state.header_changed
-                || !state.touch.is_empty()
                 || state.ops.values().any(|op| match op {
                     Op::Bucket(child) => changed(child),
                     _ => true,
                 })
         }
         changed(&self.root)
-    }
-
-    /// Marks up to `pages_max` of the file's last pages to be moved to free pages nearer to its start, so that a
-    /// later commit can truncate the file. Does nothing unless at least four times as many pages are free. Only pages
-    /// of the root bucket and the top-level buckets are moved. Returns the number of pages to move.
-    ///
-    /// # Errors
-    /// An I/O error or damage.
-    pub fn compact_tail(&mut self, pages_max: u64) -> Result<u64, Error> {
-        let high_water = self.pin.meta.high_water;
-        let (boundary, live): (u64, Vec<u64>) = {
-            let allocator = self.pin.inner.allocator.lock();
-            let n = pages_max.min(allocator.free.free_pages() / 4);
-            let boundary = high_water.saturating_sub(n).max(2);
-            let mut live = Vec::new();
-            let mut at = boundary;
-            for (start, len) in allocator.free.runs().filter(|(s, l)| s + l > boundary) {
-                live.extend(at..start.max(at));
-                at = start + len;
-            }
-            live.extend(at..high_water);
-            (boundary, live)
-        };
-        let names = bucket_names(&self.pin, &Root::Page(self.pin.meta.root))?;
-        let mut moved = 0;
-        let mut skip_below = 0;
-        for id in live {
-            // Overflow pages may contain anything, even data that looks like a tree page. Move only a page that is
-            // reachable from the root.
-            let Some(key) = self.first_key(id)?.filter(|_| id >= skip_below) else {
-                continue;
-            };
-            let span = self.pin.page(id).map_or(1, |p| p.span());
-            if span > 1 && !self.has_free_run_below(span, boundary) {
-                continue;
-            }
-            let in_root = on_path(&self.pin, &self.root.root, &key, id)?;
-            if in_root {
-                self.root.touch.push(key);
-            } else {
-                let mut owner = None;
-                for name in &names {
-                    let mut top = self.top();
-                    if matches!(top.state.ops.get(name.as_slice()), Some(Op::DropBucket)) {
-                        continue;
-                    }
-                    let bucket = top.bucket_mut(name)?;
-                    if on_path(bucket.pin, &bucket.state.root, &key, id)? {
-                        owner = Some(name);
-                        break;
-                    }
-                }
-                let Some(name) = owner else {
-                    continue;
-                };
-                self.bucket_mut(name)?.state.touch.push(key);
-            }
-            skip_below = id + span;
-            moved += span;
-        }
-        Ok(moved)
-    }
-
-    /// Returns the first key of the page if it looks like a tree page.
-    fn first_key(&self, id: u64) -> Result<Option<Bytes>, Error> {
-        let page_size = self.pin.inner.page_size;
-        let offset = id * page_size as u64;
-        let head = read_bytes(&*self.pin.inner.file, offset, PAGE_HEADER, id)?;
-        if kind_of(PageHeader::read(&head), id).is_err() {
-            return Ok(None);
-        }
-        Ok(match self.pin.inner.load(id, self.pin.meta.high_water) {
-            Ok(page) if page.count() > 0 => Some(Bytes::copy_from_slice(page.key(0))),
-            _ => None,
-        })
-    }
-
-    fn has_free_run_below(&self, span: u64, boundary: u64) -> bool {
-        let allocator = self.pin.inner.allocator.lock();
-        allocator
-            .free
-            .runs()
-            .any(|(start, len)| len >= span && start + span <= boundary)
     }
 
     /// Makes the changes durable and then visible. Does nothing if there are no changes.
@@ -809,15 +716,6 @@ impl Drop for WriteTx {
     }
 }
 
-/// Whether the path to `key` contains page `id`.
-fn on_path(pin: &Pin, root: &Root, key: &[u8], id: u64) -> Result<bool, Error> {
-    if !matches!(root, Root::Page(_)) {
-        return Ok(false);
-    }
-    let cursor = Cursor::at_or_after(pin, root, key)?;
-    Ok(cursor.path().any(|p| p == id))
-}
-
 /// Applies the changes of a bucket, nested buckets first. Returns the new root and the sequence, or `None` if nothing
 /// changed.
 fn flush(
@@ -842,17 +740,6 @@ fn flush(
             action,
             allows_kind_change,
         });
-    }
-    if !state.touch.is_empty() {
-        let touched = state.touch.into_iter().map(|key| TreeOp {
-            key,
-            action: Action::Touch,
-            allows_kind_change: false,
-        });
-        ops.extend(touched);
-        // The sort is stable, so a real change of a key precedes its touch and is the one that is kept.
-        ops.sort_by(|a, b| a.key.cmp(&b.key));
-        ops.dedup_by(|later, first| later.key == first.key);
     }
     let root = rebuild.apply(&state.root, &ops, state.fill, may_inline)?;
     Ok(match (root, state.header_changed) {

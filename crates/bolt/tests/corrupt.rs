@@ -59,7 +59,6 @@ fn exercise(bytes: Vec<u8>) -> Result<(), Error> {
     let db = Db::open_on(file, Options::default())?;
     let write = || -> Result<(), Error> {
         let mut tx = db.begin_write()?;
-        tx.compact_tail(4)?;
         let mut bucket = tx.create_bucket_if_missing(b"key")?;
         for i in 0..40u64 {
             bucket.put(&(i * 11).to_be_bytes(), &[9; 50])?;

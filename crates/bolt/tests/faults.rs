@@ -28,9 +28,6 @@ fn workload(db: &Db, states: &mut Vec<Model>) -> Result<(), Error> {
                 nested.keys.insert(k, v);
             }
         }
-        if round % 3 == 2 {
-            tx.compact_tail(8)?;
-        }
         states.push(model.clone());
         tx.commit()?;
     }

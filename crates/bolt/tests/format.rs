@@ -42,7 +42,7 @@ fn a_file_of_etcd_is_read() {
     assert_eq!(db.size(), 5 * 4096);
     assert_eq!(db.free_pages(), 2);
     let tx = db.begin_read().unwrap();
-    assert_eq!(tx.txid(), 8);
+    assert_eq!(db.open_readers().oldest_txid, Some(8));
     let meta = tx.bucket(b"meta").unwrap().unwrap();
     assert_eq!(
         meta.get(b"consistent_index").unwrap().unwrap(),

@@ -91,7 +91,8 @@ fn change(
         }
     }
     if rng.below(5) == 0 {
-        model.sequence = bucket.next_sequence();
+        model.sequence += 1;
+        bucket.set_sequence(bucket.sequence() + 1);
     }
     compare(bucket, model, rng);
     if depth == 0 {
@@ -143,9 +144,6 @@ fn run(seed: u64, rounds: u64, options: Options) {
         }
         if rng.below(12) == 0 && model.buckets.remove("gamma".as_bytes()).is_some() {
             tx.delete_bucket(b"gamma").unwrap();
-        }
-        if rng.below(4) == 0 {
-            tx.compact_tail(1 + rng.below(30)).unwrap();
         }
         if rng.below(8) == 0 {
             drop(tx);
@@ -225,16 +223,6 @@ fn deletions_free_pages_and_shrink_the_tree_and_the_file() {
     let thin = stats(&db);
     assert_eq!(thin.keys, 2000);
     assert!(thin.leaf_pages < 200, "{thin:?}");
-    for _ in 0..60 {
-        let mut tx = db.begin_write().unwrap();
-        tx.compact_tail(100).unwrap();
-        tx.bucket_mut(b"key").unwrap().next_sequence();
-        tx.commit().unwrap();
-    }
-    clean(&db);
-    assert_eq!(stats(&db).keys, 2000);
-    assert!(db.size() < full / 4, "{} of {full}", db.size());
-    assert!((file.content().len() as u64) < full / 3);
     let mut tx = db.begin_write().unwrap();
     for i in 0..20_000u64 {
         tx.delete(b"key", &i.to_be_bytes()).unwrap();
@@ -243,4 +231,13 @@ fn deletions_free_pages_and_shrink_the_tree_and_the_file() {
     clean(&db);
     assert_eq!(stats(&db).keys, 0);
     assert_eq!(stats(&db).depth, 0, "an empty bucket is inline");
+    // The next commits use the first free pages, and cut off those at the end.
+    for sequence in 1..6 {
+        let mut tx = db.begin_write().unwrap();
+        tx.bucket_mut(b"key").unwrap().set_sequence(sequence);
+        tx.commit().unwrap();
+    }
+    clean(&db);
+    assert!(db.size() < full / 4, "{} of {full}", db.size());
+    assert!((file.content().len() as u64) < full / 3);
 }

@@ -194,7 +194,7 @@ fn database_files_are_interchangeable_with_etcd() {
     assert_eq!(meta.get(b"consistent_index").unwrap().unwrap().len(), 8);
     drop((tx, bucket, meta));
 
-    // Ferrite moves and reuses pages. The data that etcd stored must not change.
+    // Ferrite frees and reuses pages. The data that etcd stored must not change.
     let before = content(&db);
     for round in 0..20u64 {
         let mut tx = db.begin_write().unwrap();
@@ -211,7 +211,6 @@ fn database_files_are_interchangeable_with_etcd() {
     tx.commit().unwrap();
     for _ in 0..5 {
         let mut tx = db.begin_write().unwrap();
-        tx.compact_tail(64).unwrap();
         tx.bucket_mut(b"alarm").unwrap().set_sequence(0);
         tx.commit().unwrap();
     }
@@ -285,9 +284,6 @@ fn etcds_etcdutl_accepts_a_ferrite_database() {
             outer.set_sequence(round);
             let mut inner = outer.create_bucket_if_missing(b"inner").unwrap();
             inner.put(b"k", &vec![1; 1 + round as usize * 100]).unwrap();
-            if round % 4 == 3 {
-                tx.compact_tail(50).unwrap();
-            }
             tx.commit().unwrap();
             clean(&db);
             // etcdutl opens the file with a shared lock, so it gets a copy while the test keeps the database open.

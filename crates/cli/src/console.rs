@@ -62,11 +62,6 @@ impl Timestamp {
         self.text(|_| String::new())
     }
 
-    /// Formats the time according to RFC 3339, to the millisecond.
-    pub fn millis(self) -> String {
-        self.text(|at| format!(".{:03}", at.millisecond()))
-    }
-
     /// Formats the time to the microsecond, as in etcd's log lines since 3.6.
     pub fn micros(self) -> String {
         self.text(|at| format!(".{:06}", at.microsecond()))
@@ -82,8 +77,7 @@ mod tests {
     #[test]
     fn timestamps_are_formatted_as_rfc_3339() {
         let at = |millis| Timestamp(UNIX_EPOCH + Duration::from_millis(millis));
-        assert_eq!(at(0).millis(), "1970-01-01T00:00:00.000Z");
-        assert_eq!(at(951_782_400_123).millis(), "2000-02-29T00:00:00.123Z");
+        assert_eq!(at(0).micros(), "1970-01-01T00:00:00.000000Z");
         assert_eq!(at(951_782_400_123).micros(), "2000-02-29T00:00:00.123000Z");
         assert_eq!(at(1_795_363_161_999).seconds(), "2026-11-22T15:59:21Z");
     }

@@ -19,7 +19,7 @@ pub mod websocket;
 pub use decode::to_message;
 pub use encode::{JsonEncoder, JsonTarget, to_json};
 pub use metadata::{Metadata, RpcStatus, metadata_of, parse_timeout};
-pub use routes::{Route, find, routes};
+pub use routes::{PATHS, Route, find};
 pub use scan::{JsonError, ValueDecoder};
 pub use schema::{Enum, Field, Kind, Message, Method};
 pub use status::{Line, error_body, error_line, http_status};

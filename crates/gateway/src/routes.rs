@@ -3,7 +3,7 @@
 use crate::schema::{METHODS, Method};
 
 /// Paths below `/v3/` and their gRPC methods.
-const PATHS: &[(&str, &str)] = &[
+pub const PATHS: &[(&str, &str)] = &[
     ("kv/range", "/etcdserverpb.KV/Range"),
     ("kv/put", "/etcdserverpb.KV/Put"),
     ("kv/deleterange", "/etcdserverpb.KV/DeleteRange"),
@@ -97,17 +97,13 @@ pub fn find(path: &str) -> Option<Route> {
     Some(Route { path, method })
 }
 
-/// Returns all routes.
-pub fn routes() -> impl Iterator<Item = Route> {
-    PATHS.iter().filter_map(|(path, _)| find(path))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn every_route_maps_to_a_method_of_the_schema() {
+        let routes = || PATHS.iter().filter_map(|(path, _)| find(path));
         assert_eq!(routes().count(), PATHS.len());
         let streams: Vec<&str> = routes()
             .filter(|route| route.method.server_streaming)

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ferrite_gateway::websocket::FrameDecoder;
 use ferrite_gateway::{
-    JsonEncoder, JsonError, JsonTarget, Route, ValueDecoder, find, routes, to_json, to_message,
+    JsonEncoder, JsonError, JsonTarget, PATHS, Route, ValueDecoder, find, to_json, to_message,
 };
 use ferrite_proto::etcdserverpb as pb;
 use ferrite_proto::mvccpb::KeyValue;
@@ -311,14 +311,14 @@ proptest! {
         let mut taken = 0;
         while let Ok(Some(value)) = values.next_value() {
             prop_assert!(!value.is_empty());
-            for route in routes() {
+            for route in PATHS.iter().filter_map(|(path, _)| find(path)) {
                 let _either = to_message(&value, route.method.input);
             }
             taken += 1;
             prop_assert!(taken <= garbage.len());
         }
         let _either = values.end();
-        for route in routes() {
+        for route in PATHS.iter().filter_map(|(path, _)| find(path)) {
             let _either = to_message(&garbage, route.method.input);
             let _either = to_json(&garbage, route.method.output, JsonTarget::Line);
         }

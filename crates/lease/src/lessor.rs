@@ -192,11 +192,6 @@ impl Lessor {
     pub fn ids(&self) -> Vec<i64> {
         self.shared.ids()
     }
-
-    /// The granted TTL in seconds.
-    pub fn ttl_seconds(&self, id: i64) -> Option<i64> {
-        self.shared.ttl(id).map(|lease_ttl| lease_ttl.ttl_seconds)
-    }
 }
 
 fn persist(id: i64, lease: &Lease, backend: &Backend) {

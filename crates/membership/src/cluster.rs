@@ -191,11 +191,6 @@ impl Cluster {
         }
     }
 
-    /// The peer URLs of all members, sorted.
-    pub fn peer_urls(&self) -> Vec<String> {
-        sorted_urls(self.members.values().flat_map(|member| &member.peer_urls))
-    }
-
     /// The client URLs of all members, sorted.
     pub fn client_urls(&self) -> Vec<String> {
         sorted_urls(self.members.values().flat_map(|member| &member.client_urls))

@@ -369,35 +369,6 @@ pub fn decode(document: &[u8]) -> Result<Cluster, Error> {
     Ok(cluster)
 }
 
-/// Whether the store contains only membership data. Since etcd 3.6 a member with user keys of the version-2 API
-/// refuses to start.
-pub fn is_meta_only(document: &[u8]) -> Result<bool, Error> {
-    #[derive(Deserialize)]
-    struct RootOnly {
-        #[serde(rename = "Root")]
-        root: Node,
-    }
-    let RootOnly { root } = serde_json::from_slice(document).map_err(|error| Error::Malformed {
-        place: "v2 store, document".into(),
-        detail: error.to_string(),
-    })?;
-    let filled = |node: &Node| {
-        node.children
-            .as_ref()
-            .is_some_and(|children| !children.is_empty())
-    };
-    Ok(root
-        .children
-        .iter()
-        .flatten()
-        .all(|(name, node)| match name.as_str() {
-            "0" => true,
-            // Auth data: the empty directories of roles and users are never removed.
-            "2" => !node.children.iter().flatten().any(|(_, node)| filled(node)),
-            _ => !filled(node),
-        }))
-}
-
 fn child<'a>(node: &'a Node, name: &str) -> Option<&'a Node> {
     node.children.as_ref()?.get(name)
 }

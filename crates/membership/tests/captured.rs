@@ -33,7 +33,6 @@ fn v2_documents_of_both_versions_are_read() {
         v2store::decode(SNAP_3423).expect("3.4.23"),
         one_member(Version::new(3, 4, 0))
     );
-    assert_eq!(v2store::is_meta_only(SNAP_351), Ok(true));
 }
 
 #[test]
@@ -122,7 +121,11 @@ fn damaged_documents_are_errors() {
         1,
     );
     assert_ne!(with_keys, text);
-    assert_eq!(v2store::is_meta_only(with_keys.as_bytes()), Ok(false));
+    assert_eq!(
+        v2store::decode(with_keys.as_bytes()),
+        v2store::decode(text.as_bytes()),
+        "keys of version 2 do not change the membership"
+    );
 }
 
 #[test]

@@ -216,8 +216,8 @@ fn initial_clusters_are_parsed_with_etcds_texts() {
         Some(vec!["http://[::1]:3".to_owned(), "http://b:2".to_owned()])
     );
     assert_eq!(
-        cluster.peer_urls(),
-        ["http://[::1]:3", "http://a:1", "http://b:2"]
+        cluster.member_by_name("a").map(|a| a.peer_urls.clone()),
+        Some(vec!["http://a:1".to_owned()])
     );
     let twice = pairs("a=http://a:1,b=http://a:1").expect("parses");
     assert!(matches!(

@@ -32,11 +32,6 @@ impl Batch {
             .map(|(key, value)| (key, value.as_ref()))
     }
 
-    /// Number of operations in this batch. Several of them may have changed the same key.
-    pub fn ops(&self) -> usize {
-        self.ops
-    }
-
     /// Size of the keys and values written, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes

@@ -126,11 +126,6 @@ impl WriteTxn<'_> {
         self.store
     }
 
-    /// The changes so far.
-    pub fn changes(&self) -> &[Event] {
-        &self.events
-    }
-
     /// Puts a key. The lease must exist, or be the one to which the key is already attached. Returns the revision.
     pub fn put(
         &mut self,

@@ -289,6 +289,7 @@ impl<S: Storage> RawNode<S> {
     }
 
     /// Makes a leader a follower in the same term. It can lead again only after an election in a later term.
+    #[cfg(feature = "test-controls")]
     pub fn step_down(&mut self) {
         if self.is_leader() {
             self.raft.become_follower(self.raft.term, NONE);

@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_that_cannot_be_are_named_in_etcds_words() {
+    fn invalid_tls_versions_get_etcds_errors() {
         assert_eq!(said("TLS1.2", "", &["x"]), "");
         assert_eq!(said("", "TLS1.2", &[]), "");
         assert_eq!(
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn suites_are_found_refused_or_unknown() {
+    fn cipher_suites_are_accepted_or_refused_by_name() {
         let provider = |names: &[&str]| {
             let names: Vec<String> = names.iter().map(|n| (*n).to_owned()).collect();
             provider(&names)
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_about_tls_names_every_suite() {
+    fn the_tls_manual_lists_every_cipher_suite() {
         let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/tls.md");
         let page = std::fs::read_to_string(path).expect("docs/tls.md");
         let offered = SUITES.iter().take(6).map(|(name, _)| name);

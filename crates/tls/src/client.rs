@@ -232,13 +232,7 @@ pub(crate) fn send_close_notify<S: AsyncWrite + Unpin>(stream: &mut S) {
     let _taken = Pin::new(stream).poll_shutdown(&mut cx);
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> ClientStream<IO> {
-    /// Whether this protocol was negotiated through ALPN.
-    #[must_use]
-    pub fn negotiated(&self, protocol: &str) -> bool {
-        self.stream.get_ref().1.alpn_protocol() == Some(protocol.as_bytes())
-    }
-}
+impl<IO: AsyncRead + AsyncWrite + Unpin> ClientStream<IO> {}
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> ClientStream<IO> {
     /// A server that rejects us closes while we still write. Until something was read, report such a write as

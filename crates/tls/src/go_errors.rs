@@ -112,7 +112,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn what_operators_look_for_is_there() {
+    fn handshake_errors_contain_the_phrases_of_go() {
         let alert = Error::AlertReceived(AlertDescription::BadCertificate);
         let alert = io::Error::new(io::ErrorKind::InvalidData, alert);
         assert_eq!(handshake(&alert), "remote error: tls: bad certificate");

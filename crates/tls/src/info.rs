@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn combinations_that_cannot_be_are_named_in_etcds_words() {
+    fn conflicting_tls_options_get_etcds_errors() {
         let info = TlsInfo {
             cert_file: "c".into(),
             ..TlsInfo::default()

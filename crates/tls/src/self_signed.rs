@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pair_is_made_once_and_kept() {
+    fn a_self_signed_certificate_is_created_once_and_reused() {
         let dir = tempfile::tempdir().expect("a folder");
         let hosts = [
             "127.0.0.1".to_owned(),

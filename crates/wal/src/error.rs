@@ -197,7 +197,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether a single `Wal::repair` may make the log readable.
+    /// Whether a single `Wal::repair_on` may make the log readable.
     pub fn is_repairable(&self) -> bool {
         matches!(self, Error::UnexpectedEof { .. })
     }

@@ -22,19 +22,9 @@ pub fn snap_name(term: u64, index: u64) -> String {
     format!("{term:016x}-{index:016x}{SNAP_SUFFIX}")
 }
 
-/// Term and index from the name of a `.snap` file.
-pub fn parse_snap_name(name: &str) -> Option<(u64, u64)> {
-    parse_pair(name.strip_suffix(SNAP_SUFFIX)?)
-}
-
 /// Name of a database received for a raft snapshot at this index.
 pub fn snap_db_name(index: u64) -> String {
     format!("{index:016x}{SNAP_DB_SUFFIX}")
-}
-
-/// Index from the name of a received database.
-pub fn parse_snap_db_name(name: &str) -> Option<u64> {
-    parse_hex(name.strip_suffix(SNAP_DB_SUFFIX)?)
 }
 
 fn parse_pair(stem: &str) -> Option<(u64, u64)> {
@@ -62,12 +52,7 @@ mod tests {
         assert_eq!(wal_name(1, 0x2a), "0000000000000001-000000000000002a.wal");
         assert_eq!(parse_wal_name(&wal_name(7, u64::MAX)), Some((7, u64::MAX)));
         assert_eq!(snap_name(2, 255), "0000000000000002-00000000000000ff.snap");
-        assert_eq!(
-            parse_snap_name("0000000000000002-00000000000000ff.snap"),
-            Some((2, 255))
-        );
         assert_eq!(snap_db_name(16), "0000000000000010.snap.db");
-        assert_eq!(parse_snap_db_name("0000000000000010.snap.db"), Some(16));
         for foreign in [
             "0.tmp",
             "x.wal",

@@ -434,11 +434,12 @@ pub(crate) fn read_all(
 }
 
 /// Snapshot records up to the commit index of the log's last hard state, oldest first.
+#[cfg(feature = "simulated-disk")]
 pub(crate) fn valid_snapshots(fs: &dyn Fs, dir: &Path) -> Result<Vec<walpb::Snapshot>, Error> {
     valid_snapshots_in(fs, dir, &segments(fs, dir)?)
 }
 
-/// The last of [`valid_snapshots`]. Reads only as many segments from the end of the log as that takes.
+/// The last snapshot record up to that commit index. Reads only as many segments from the end of the log as that takes.
 pub(crate) fn newest_valid_snapshot(
     fs: &dyn Fs,
     dir: &Path,

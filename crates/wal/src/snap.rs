@@ -14,7 +14,7 @@ use prost::Message;
 use crate::error::{Error, io};
 use crate::fs::{Fs, OpenMode, RealFs, read_all};
 use crate::names::{SNAP_DB_SUFFIX, SNAP_SUFFIX};
-pub use crate::names::{parse_snap_db_name, parse_snap_name, snap_db_name, snap_name};
+pub use crate::names::{snap_db_name, snap_name};
 
 /// The result of a search for a usable snapshot.
 #[derive(Debug, Default)]
@@ -111,22 +111,11 @@ impl SnapDir {
     /// # Errors
     /// The I/O error.
     pub fn load_newest_matching(&self, records: &[walpb::Snapshot]) -> Result<Loaded, Error> {
-        self.search(|at| {
+        let matches = |at| {
             records
                 .iter()
                 .any(|record| (record.term, record.index) == at)
-        })
-    }
-
-    /// The newest valid snapshot. Damaged files are renamed.
-    ///
-    /// # Errors
-    /// The I/O error.
-    pub fn load_newest(&self) -> Result<Loaded, Error> {
-        self.search(|_| true)
-    }
-
-    fn search(&self, matches: impl Fn((u64, u64)) -> bool) -> Result<Loaded, Error> {
+        };
         let mut loaded = Loaded::default();
         for name in self.names()? {
             let path = self.dir.join(name);
@@ -170,19 +159,10 @@ impl SnapDir {
         Ok(removed)
     }
 
-    /// Removes databases received for snapshots before `index`. Returns the removed names.
-    pub fn release_databases(&self, index: u64) -> Result<Vec<String>, Error> {
-        self.remove_where(|name| parse_snap_db_name(name).is_some_and(|at| at < index))
-    }
-
     /// Removes incomplete files that a crash left: `tmp*` and `db.tmp*`. Returns the removed names.
     pub fn remove_orphans(&self) -> Result<Vec<String>, Error> {
-        self.remove_where(|name| name.starts_with("tmp") || name.starts_with("db.tmp"))
-    }
-
-    fn remove_where(&self, chosen: impl Fn(&str) -> bool) -> Result<Vec<String>, Error> {
         let mut names = self.fs.list(&self.dir).map_err(io("list", &self.dir))?;
-        names.retain(|name| chosen(name));
+        names.retain(|name| name.starts_with("tmp") || name.starts_with("db.tmp"));
         for name in &names {
             self.remove(name)?;
         }
@@ -233,36 +213,12 @@ pub fn decode(path: &Path, bytes: &[u8]) -> Result<raftpb::Snapshot, Error> {
     raftpb::Snapshot::decode(&*data).map_err(|error| broken(format!("snapshot: {error}")))
 }
 
-fn real(dir: &Path) -> SnapDir {
+/// Returns a directory of `.snap` files on the real file system.
+pub fn on_disk(dir: &Path) -> SnapDir {
     SnapDir::new(Arc::new(RealFs), dir)
 }
 
 /// [`SnapDir::save`] on the real file system.
 pub fn save(dir: &Path, snapshot: &raftpb::Snapshot) -> Result<Option<PathBuf>, Error> {
-    real(dir).save(snapshot)
-}
-
-/// [`SnapDir::load`] on the real file system.
-pub fn load(path: &Path) -> Result<raftpb::Snapshot, Error> {
-    real(Path::new("")).load(path)
-}
-
-/// [`SnapDir::names`] on the real file system.
-pub fn names(dir: &Path) -> Result<Vec<String>, Error> {
-    real(dir).names()
-}
-
-/// [`SnapDir::load_newest_matching`] on the real file system.
-pub fn load_newest_matching(dir: &Path, records: &[walpb::Snapshot]) -> Result<Loaded, Error> {
-    real(dir).load_newest_matching(records)
-}
-
-/// [`SnapDir::purge`] on the real file system.
-pub fn purge(dir: &Path, max: usize) -> Result<Vec<String>, Error> {
-    real(dir).purge(max)
-}
-
-/// [`SnapDir::remove_orphans`] on the real file system.
-pub fn remove_orphans(dir: &Path) -> Result<Vec<String>, Error> {
-    real(dir).remove_orphans()
+    on_disk(dir).save(snapshot)
 }

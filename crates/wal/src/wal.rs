@@ -221,7 +221,7 @@ impl Wal {
 
     /// Opens a log from a snapshot that has a record in it, reads everything after the snapshot and prepares for
     /// appending. Data after the last valid record is removed first. On [`Error::UnexpectedEof`] the caller may call
-    /// [`Wal::repair`] once and open the log again.
+    /// [`Wal::repair_on`] once and open the log again.
     pub fn open(
         dir: &Path,
         from: &walpb::Snapshot,
@@ -308,18 +308,13 @@ impl Wal {
         Ok(reader::read_all(&mut log, dir, from, true)?.0)
     }
 
-    /// Snapshot records up to the commit index of the log's last hard state, oldest first. A member may start from
-    /// any of them. Changes nothing on disk.
-    pub fn valid_snapshots(dir: &Path) -> Result<Vec<walpb::Snapshot>, Error> {
-        Wal::valid_snapshots_on(&RealFs, dir)
-    }
-
-    /// [`Wal::valid_snapshots`] on another file system.
+    /// Snapshot records up to the commit index of the log's last hard state, oldest first. Changes nothing on disk.
+    #[cfg(feature = "simulated-disk")]
     pub fn valid_snapshots_on(fs: &dyn Fs, dir: &Path) -> Result<Vec<walpb::Snapshot>, Error> {
         reader::valid_snapshots(fs, dir)
     }
 
-    /// The newest snapshot record that [`Wal::valid_snapshots`] returns. Reads only the end of the log: damage in
+    /// The newest snapshot record up to the commit index of the last hard state. Reads only the end of the log: damage in
     /// segments before that record, which no start needs, is not noticed.
     pub fn newest_valid_snapshot(dir: &Path) -> Result<Option<walpb::Snapshot>, Error> {
         Wal::newest_valid_snapshot_on(&RealFs, dir)
@@ -335,11 +330,6 @@ impl Wal {
 
     /// Removes a torn tail from the last segment and keeps a copy of the segment as `<name>.broken`. Any other damage
     /// is returned as an error and left unchanged.
-    pub fn repair(dir: &Path) -> Result<(), Error> {
-        Wal::repair_on(&RealFs, dir)
-    }
-
-    /// [`Wal::repair`] on another file system.
     pub fn repair_on(fs: &dyn Fs, dir: &Path) -> Result<(), Error> {
         repair::repair(fs, dir)
     }
@@ -467,12 +457,8 @@ impl Wal {
         &self.hard_state
     }
 
-    /// The log's directory.
-    pub fn dir(&self) -> &Path {
-        &self.dir
-    }
-
     /// Sequence number of the segment being appended to.
+    #[cfg(feature = "simulated-disk")]
     pub fn segment(&self) -> u64 {
         self.seq
     }

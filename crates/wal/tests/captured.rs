@@ -4,6 +4,7 @@ mod common;
 
 use common::{fixture, frames, start};
 use ferrite_proto::raftpb;
+use ferrite_wal::fs::RealFs;
 use ferrite_wal::{Error, Wal, record, snap};
 use prost::Message;
 
@@ -61,7 +62,7 @@ fn logs_of_both_versions_are_read() {
             "{name}"
         );
 
-        let snapshots = Wal::valid_snapshots(dir.path()).expect(name);
+        let snapshots = Wal::valid_snapshots_on(&RealFs, dir.path()).expect(name);
         let found: Vec<(u64, u64)> = snapshots.iter().map(|s| (s.index, s.term)).collect();
         assert_eq!(found, [(0, 0), (11, 2)], "{name}");
         let later = Wal::read(dir.path(), &snapshots[1]).expect(name);
@@ -151,7 +152,10 @@ fn snap_files_of_both_versions_are_read_and_written() {
             path.file_name().and_then(|n| n.to_str()),
             Some("0000000000000002-000000000000000b.snap")
         );
-        assert_eq!(snap::load(&path).expect("loads"), snapshot);
+        assert_eq!(
+            snap::on_disk(dir.path()).load(&path).expect("loads"),
+            snapshot
+        );
 
         for at in 0..bytes.len() {
             let mut damaged = bytes.clone();

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use common::{entry, start};
 use ferrite_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
 use ferrite_proto::raftpb::HardState;
+use ferrite_wal::fs::RealFs;
 use ferrite_wal::{Options, Wal, snap};
 use prost::Message;
 
@@ -140,8 +141,9 @@ fn logs_are_interchangeable_with_etcd() {
     // Ferrite opens the log of a killed etcd member, and appends a committed put.
     let dir = data.join("member/wal");
     let snap_dir = data.join("member/snap");
-    let snapshots = Wal::valid_snapshots(&dir).expect("reads");
-    let newest = snap::load_newest_matching(&snap_dir, &snapshots)
+    let snapshots = Wal::valid_snapshots_on(&RealFs, &dir).expect("reads");
+    let newest = snap::on_disk(&snap_dir)
+        .load_newest_matching(&snapshots)
         .expect("reads")
         .snapshot
         .expect("a snapshot");
@@ -175,12 +177,13 @@ fn logs_are_interchangeable_with_etcd() {
     etcd.kill();
 
     // A log written only by Ferrite, with many segments and a copy of the `.snap` file.
-    let snapshots = Wal::valid_snapshots(&dir).expect("reads");
-    let newest = snap::load_newest_matching(&snap_dir, &snapshots)
+    let snapshots = Wal::valid_snapshots_on(&RealFs, &dir).expect("reads");
+    let newest = snap::on_disk(&snap_dir)
+        .load_newest_matching(&snapshots)
         .expect("reads")
         .snapshot
         .expect("a snapshot");
-    std::fs::remove_file(snap_dir.join(&snap::names(&snap_dir).expect("lists")[0]))
+    std::fs::remove_file(snap_dir.join(&snap::on_disk(&snap_dir).names().expect("lists")[0]))
         .expect("removes");
     snap::save(&snap_dir, &newest).expect("saves");
     let whole = Wal::read(&dir, &start()).expect("reads");

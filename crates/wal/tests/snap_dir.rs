@@ -72,7 +72,10 @@ fn the_newest_readable_snapshot_known_to_the_log_is_chosen() {
         "{names:?}"
     );
     assert_eq!(
-        snaps.load_newest().expect("searches").snapshot,
+        snaps
+            .load_newest_matching(&[snapshot(25, 3)])
+            .expect("searches")
+            .snapshot,
         Some(raft_snapshot(3, 25))
     );
     assert_eq!(
@@ -96,10 +99,6 @@ fn old_and_orphaned_snapshot_files_are_deleted() {
         snaps.remove_orphans().expect("removes"),
         ["db.tmp.99", "tmp.0.snap", "tmp12345"]
     );
-    assert_eq!(
-        snaps.release_databases(3).expect("removes"),
-        [snap_db_name(1), snap_db_name(2)]
-    );
     assert_eq!(snaps.purge(0).expect("keeps all"), Vec::<String>::new());
     let removed = snaps.purge(4).expect("purges");
     assert_eq!(
@@ -108,6 +107,8 @@ fn old_and_orphaned_snapshot_files_are_deleted() {
             snap_name(1, 1),
             snap_name(1, 2),
             snap_name(1, 3),
+            snap_db_name(1),
+            snap_db_name(2),
             snap_db_name(3)
         ]
     );
@@ -129,9 +130,14 @@ fn an_unreadable_snapshot_file_is_not_renamed() {
     // Listing the directory and opening the file succeed; a later read fails.
     for reads in 1..4 {
         fs.fail_reads(Some((reads, 1)));
-        snaps.load_newest().expect_err("it cannot be read");
+        snaps
+            .load_newest_matching(&[snapshot(5, 1), snapshot(6, 1)])
+            .expect_err("it cannot be read");
     }
-    let newest = snaps.load_newest().expect("searches").snapshot;
+    let newest = snaps
+        .load_newest_matching(&[snapshot(5, 1), snapshot(6, 1)])
+        .expect("searches")
+        .snapshot;
     assert_eq!(newest, Some(raft_snapshot(1, 6)));
 }
 
@@ -144,7 +150,9 @@ fn a_crash_leaves_the_whole_file_or_none() {
         fs.fail_after(Some(seed % 7));
         let saved = snaps.save(&raft_snapshot(1, 5)).is_ok();
         fs.crash();
-        let loaded = snaps.load_newest().expect("searches");
+        let loaded = snaps
+            .load_newest_matching(&[snapshot(5, 1), snapshot(6, 1)])
+            .expect("searches");
         assert!(loaded.broken.is_empty(), "seed {seed}: {:?}", loaded.broken);
         assert!(
             !saved || loaded.snapshot.is_some(),

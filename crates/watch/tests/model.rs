@@ -83,10 +83,11 @@ impl World {
             let end: &[u8] = if from < to { &to } else { &[] };
             txn.delete_range(&from, end, &mut NoLeases);
         } else {
+            let mut changed = std::collections::BTreeSet::new();
             for _ in 0..=draw.below(3) {
                 let key = key(draw);
                 // A transaction changes each key only once.
-                if !txn.changes().iter().any(|event| event.kv.key == key) {
+                if changed.insert(key.clone()) {
                     txn.put(&key, b"value", 0, &mut NoLeases);
                 }
             }

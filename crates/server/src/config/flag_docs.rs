@@ -1,9 +1,7 @@
 //! The server's help and docs/flags.md, both written from the tables of flags.
 
 use crate::config::feature_gates;
-use crate::config::file;
 use crate::config::flags::{FLAGS, GROUPS, Kind, env_name};
-use crate::config::proxy_flags;
 
 /// The first lines of the help, also printed after a usage error.
 pub const USAGE: &str = "Usage:
@@ -49,7 +47,10 @@ pub fn help() -> String {
 }
 
 /// Returns the contents of docs/flags.md.
-pub fn markdown() -> String {
+#[cfg(test)]
+fn markdown() -> String {
+    use crate::config::{file, proxy_flags};
+
     let mut out = String::from(
         "# Flags of `etcd`\n\n\
          Generated from the table in `crates/server/src/config/flags.rs`.\n\n\

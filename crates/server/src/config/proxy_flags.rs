@@ -233,6 +233,7 @@ pub static GRPC_PROXY: &[Flag] = &[
 ];
 
 /// Returns the section of docs/flags.md about these flags.
+#[cfg(test)]
 pub fn page() -> String {
     let mut out = String::new();
     for (program, flags) in [

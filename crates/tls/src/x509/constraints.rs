@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_mail_and_of_things_are_read() {
+    fn mail_addresses_and_uris_are_parsed() {
         let read = |text| mailbox(text).map(|(local, domain)| format!("{local} {domain}"));
         assert_eq!(read("a.b@Example.com").as_deref(), Some("a.b example.com"));
         assert_eq!(read(r#""a \"b"@x"#).as_deref(), Some(r#"a "b x"#));

@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_follows_from_the_one_above() {
+    fn a_certificate_policy_is_valid_only_if_the_issuer_has_it() {
         let top: Valid = BTreeMap::from([only(ANY)]);
         let gold = next(&top, &oids(&[b"gold"]), true);
         assert!(next(&gold, &oids(&[b"silver"]), true).is_empty());

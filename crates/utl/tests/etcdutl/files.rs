@@ -127,10 +127,10 @@ fn a_restored_data_directory_has_the_new_cluster_identity() {
     }
     outcome.ok();
     let member = Path::new(&data).join("member");
-    let snaps = snap::names(&member.join("snap")).unwrap();
+    let snaps = snap::on_disk(&member.join("snap")).names().unwrap();
     assert_eq!(snaps, ["0000000000000001-0000000000000003.snap"]);
-    let records = Wal::valid_snapshots(&member.join("wal")).unwrap();
-    assert_eq!(records.last().map(|r| (r.index, r.term)), Some((3, 1)));
+    let record = Wal::newest_valid_snapshot(&member.join("wal")).unwrap();
+    assert_eq!(record.map(|r| (r.index, r.term)), Some((3, 1)));
     let after = pairs(&member.join("snap").join("db"));
     let before = pairs(Path::new(&folder.path("made.db")));
     let of = |all: &[(String, Vec<u8>, Vec<u8>)], name: &str| -> Vec<(Vec<u8>, Vec<u8>)> {
@@ -375,7 +375,10 @@ fn a_killed_defrag_or_restore_leaves_no_partial_result() {
         let member = Path::new(&restored).join("member");
         if member.exists() {
             assert!(Wal::exists(&member.join("wal")).unwrap());
-            assert_eq!(snap::names(&member.join("snap")).unwrap().len(), 1);
+            assert_eq!(
+                snap::on_disk(&member.join("snap")).names().unwrap().len(),
+                1
+            );
             utl(&["snapshot", "status", s(&member.join("snap/db"))]).ok();
         }
     }

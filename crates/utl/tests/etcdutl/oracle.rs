@@ -222,14 +222,16 @@ fn restored_directories_equal_those_of_etcds_etcdutl() {
         }
         (
             read,
-            Wal::valid_snapshots(&member.join("wal")).expect("records"),
+            Wal::newest_valid_snapshot(&member.join("wal")).expect("records"),
         )
     };
     assert_eq!(log(&ferrite), log(&etcd));
     let snapshot = |member: &Path| {
         let dir = member.join("snap");
-        let names = snap::names(&dir).expect("names");
-        let loaded = snap::load(&dir.join(&names[0])).expect("a snapshot");
+        let names = snap::on_disk(&dir).names().expect("names");
+        let loaded = snap::on_disk(&dir)
+            .load(&dir.join(&names[0]))
+            .expect("a snapshot");
         (
             names,
             loaded.metadata,

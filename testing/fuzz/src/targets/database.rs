@@ -111,7 +111,6 @@ fn exercise(bytes: Vec<u8>) -> Result<(), Error> {
     drop(db);
     let db = Db::open_on(file.clone(), Options::default())?;
     let mut tx = db.begin_write()?;
-    tx.compact_tail(4)?;
     let mut bucket = tx.create_bucket_if_missing(b"key")?;
     for i in 0..20u64 {
         bucket.put(&(i * 11).to_be_bytes(), &[9; 50])?;

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use ferrite_gateway::websocket::{self, Event, FrameDecoder};
-use ferrite_gateway::{JsonTarget, Message, Route, ValueDecoder, routes, to_json, to_message};
+use ferrite_gateway::{JsonTarget, Message, PATHS, Route, ValueDecoder, find, to_json, to_message};
 
 use crate::{Target, feature};
 
@@ -28,7 +28,8 @@ pub const WEBSOCKET: Target = Target {
 /// Size limit of a JSON value or a WebSocket message, in bytes.
 const LIMIT: usize = 1024;
 
-static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| routes().collect());
+static ROUTES: LazyLock<Vec<Route>> =
+    LazyLock::new(|| PATHS.iter().filter_map(|(path, _)| find(path)).collect());
 
 /// A message that is converted to JSON and back must give the same JSON again.
 fn comes_back(bytes: &[u8], message: &Message) {

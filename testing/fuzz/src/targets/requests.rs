@@ -122,7 +122,7 @@ fn state(single_member: &SingleMember) -> (i64, Option<u32>, String, Vec<(i64, i
     let mut ids: Vec<(i64, i64)> = leases
         .ids()
         .into_iter()
-        .map(|id| (id, leases.ttl_seconds(id).unwrap_or(-1)))
+        .map(|id| (id, leases.view().ttl(id).map_or(-1, |ttl| ttl.ttl_seconds)))
         .collect();
     ids.sort_unstable();
     (

@@ -41,9 +41,6 @@ fn run(bytes: &[u8]) {
     match snap::decode("x.snap".as_ref(), &file) {
         Ok(snapshot) => {
             feature("decoded");
-            if let Err(error) = v2store::is_meta_only(&snapshot.data) {
-                feature(&error.to_string());
-            }
             match v2store::decode(&snapshot.data) {
                 Ok(mut cluster) => {
                     feature("a membership");
@@ -74,7 +71,6 @@ fn run(bytes: &[u8]) {
         Path::new("/snap/0000000000000009-0000000000000009.snap"),
         &file,
     );
-    let newest = dir.load_newest();
     let record = walpb::Snapshot {
         index: 5,
         term: 1,
@@ -82,7 +78,6 @@ fn run(bytes: &[u8]) {
     };
     let matching = dir.load_newest_matching(&[record]);
     assert!(matching.is_ok(), "the sound one is found beside this one");
-    assert!(newest.is_ok(), "one of the two is found");
 }
 
 fn snapshot(data: &[u8]) -> raftpb::Snapshot {

@@ -249,9 +249,13 @@ async fn snap_files_after_changes(kind: ServerKind) -> Vec<(u64, bool)> {
     cluster.member(0).terminate().await;
 
     let dir = cluster.member(0).data_dir().join("member/snap");
-    let names = ferrite_wal::snap::names(&dir).expect("a directory");
+    let names = ferrite_wal::snap::on_disk(&dir)
+        .names()
+        .expect("a directory");
     let describe = |name: &String| {
-        let snapshot = ferrite_wal::snap::load(&dir.join(name)).expect("a snapshot");
+        let snapshot = ferrite_wal::snap::on_disk(&dir)
+            .load(&dir.join(name))
+            .expect("a snapshot");
         let members = String::from_utf8_lossy(&snapshot.data);
         let index = snapshot.metadata.expect("metadata").index;
         (index, members.contains("isLearner"))
