@@ -141,12 +141,10 @@ fn logs_are_interchangeable_with_etcd() {
     // Ferrite opens the log of a killed etcd member, and appends a committed put.
     let dir = data.join("member/wal");
     let snap_dir = data.join("member/snap");
+    let snaps = snap::on_disk(&snap_dir);
     let snapshots = Wal::valid_snapshots_on(&RealFs, &dir).expect("reads");
-    let newest = snap::on_disk(&snap_dir)
-        .load_newest_matching(&snapshots)
-        .expect("reads")
-        .snapshot
-        .expect("a snapshot");
+    let loaded = snaps.load_newest_matching(&snapshots).expect("reads");
+    let newest = loaded.snapshot.expect("a snapshot");
     let from = snapshots.last().expect("records");
     assert_eq!(newest.metadata.as_ref().map(|m| m.index), Some(from.index));
     assert!(from.index >= 20);
@@ -178,13 +176,9 @@ fn logs_are_interchangeable_with_etcd() {
 
     // A log written only by Ferrite, with many segments and a copy of the `.snap` file.
     let snapshots = Wal::valid_snapshots_on(&RealFs, &dir).expect("reads");
-    let newest = snap::on_disk(&snap_dir)
-        .load_newest_matching(&snapshots)
-        .expect("reads")
-        .snapshot
-        .expect("a snapshot");
-    std::fs::remove_file(snap_dir.join(&snap::on_disk(&snap_dir).names().expect("lists")[0]))
-        .expect("removes");
+    let loaded = snaps.load_newest_matching(&snapshots).expect("reads");
+    let newest = loaded.snapshot.expect("a snapshot");
+    std::fs::remove_file(snap_dir.join(&snaps.names().expect("lists")[0])).expect("removes");
     snap::save(&snap_dir, &newest).expect("saves");
     let whole = Wal::read(&dir, &start()).expect("reads");
     std::fs::remove_dir_all(&dir).expect("removes");
