@@ -15,7 +15,7 @@ pub fn circles(files: &[(String, String)]) -> Vec<String> {
     let mut imports = Imports::new();
     for (name, text) in files {
         let from = module(name);
-        let found = references(&code(text), &from)
+        let found = of_file(name, text)
             .into_iter()
             .filter_map(|path| owner(&path, &modules))
             .filter(|to| *to != from)
@@ -38,6 +38,11 @@ pub fn circles(files: &[(String, String)]) -> Vec<String> {
         }
     }
     found.into_iter().collect()
+}
+
+/// Returns the absolute paths that a file imports from its own crate.
+pub fn of_file(name: &str, text: &str) -> Vec<Vec<String>> {
+    references(&code(text), &module(name))
 }
 
 /// Returns the module of a file: `stage/raft.rs` is `stage::raft`, and `stage/mod.rs` is `stage`. The root has an
@@ -140,23 +145,4 @@ fn reachable(from: &[String], imports: &Imports) -> BTreeSet<Vec<String>> {
         }
     }
     found
-}
-
-#[test]
-fn circles_are_found_through_groups_and_parents() {
-    let file = |name: &str, text: &str| (name.to_owned(), text.to_owned());
-    let apart = [
-        file("lib.rs", "mod a; mod b;"),
-        file("a.rs", "use crate::b::{self, c::D};\n// crate::e\n"),
-        file("b/mod.rs", "pub mod c;"),
-        file(
-            "b/c.rs",
-            "fn f() {}\n#[cfg(test)]\nmod tests { use crate::a; }",
-        ),
-        file("e.rs", "use crate::a;"),
-    ];
-    assert_eq!(circles(&apart), [""; 0]);
-    let mut circle = apart.to_vec();
-    circle[3].1 = "use super::super::{e::F, G};".to_owned();
-    assert_eq!(circles(&circle), ["a, b::c, e"]);
 }

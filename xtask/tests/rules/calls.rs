@@ -1,0 +1,141 @@
+//! What the code of a crate must not call.
+
+use super::layers::{IO_CRATES, PURE_CRATES};
+use super::{File, Line, has_word, is_rust, is_source_of, lines};
+
+/// Files that may contain `unsafe` code. Each block explains why it is sound.
+const UNSAFE: &[&str] = &[
+    "testing/bench/src/procstat.rs",
+    "testing/bench/src/servers.rs",
+    "testing/conditions/src/slow_disk.rs",
+    "xtask/dev/src/sys.rs",
+    "testing/fuzz/src/memory.rs",
+    "crates/bolt/src/storage.rs",
+    "crates/node/src/lib.rs",
+    "crates/server/src/disable_thp.rs",
+    "crates/server/src/main.rs",
+    "crates/server/src/process/allocator.rs",
+    "crates/server/src/process/memory.rs",
+    "crates/server/src/process/lock_memory.rs",
+    "crates/server/src/telemetry/log/local_time.rs",
+    "testing/testkit/src/member.rs",
+    "testing/testkit/src/ports.rs",
+    "testing/testkit/tests/faults/net.rs",
+    "crates/wal/src/lock.rs",
+];
+
+/// The order of their entries differs from run to run.
+const RANDOM_MAPS: [&str; 3] = ["HashMap", "HashSet", "RandomState"];
+
+/// Clocks, files, sockets, threads, processes, the environment and randomness.
+const IMPURE: [&str; 11] = [
+    "SystemTime",
+    "std::fs",
+    "std::net",
+    "std::thread",
+    "thread::spawn",
+    "thread::sleep",
+    "std::process",
+    "std::env",
+    "rand",
+    "getrandom",
+    "tokio",
+];
+
+fn uses<'a>(lines: impl Iterator<Item = Line<'a>>, banned: &[&str]) -> Vec<String> {
+    let in_line = |line: Line<'a>| {
+        let word = banned.iter().find(|word| has_word(line.code(), word))?;
+        Some(line.violation(word))
+    };
+    lines.filter_map(in_line).collect()
+}
+
+fn pure_crates_call_nothing_impure(files: &[File]) -> Vec<String> {
+    let banned = [&IMPURE[..], &RANDOM_MAPS, &["Instant"]].concat();
+    uses(
+        lines(files, |path| is_source_of(path, PURE_CRATES)),
+        &banned,
+    )
+}
+
+test_rule!(
+    pure_crates_call_nothing_impure,
+    ["crates/raft/src/log.rs" => "let now = Instant::now();", "crates/wal/src/log.rs" => "use std::fs;"] is "raft/src/log.rs:1: Instant",
+    ["crates/mvcc/src/kv.rs" => "// std::fs\nuse std::collections::HashMap;"] is ":2: HashMap",
+);
+
+/// `pacing` gets instants as arguments, and only its tests make one.
+fn the_pacing_of_the_node_is_pure(files: &[File]) -> Vec<String> {
+    let without_tests = |(path, text): &File| {
+        let code = text.split("#[cfg(test)]\nmod tests").next();
+        (path.clone(), code.unwrap_or_default().to_owned())
+    };
+    let files: Vec<File> = files.iter().map(without_tests).collect();
+    let is_pacing =
+        |path: &str| path.starts_with("crates/node/src/pacing/") && !path.ends_with("/tests.rs");
+    let banned = [&IMPURE[..], &["Instant::now", "elapsed()", "async"]].concat();
+    uses(lines(&files, is_pacing), &banned)
+}
+
+test_rule!(
+    the_pacing_of_the_node_is_pure,
+    ["crates/node/src/pacing/rate.rs" => "fn delay(now: Instant) {}\nlet now = Instant::now();"] is ":2: Instant::now",
+    ["crates/node/src/pacing/rate.rs" => "let age = start.elapsed();"] is "elapsed()",
+    ["crates/node/src/pacing/rate.rs" => "thread::sleep(pause);"] is "thread::sleep",
+);
+
+fn the_node_has_no_map_of_random_order(files: &[File]) -> Vec<String> {
+    uses(
+        lines(files, |path| is_source_of(path, &["node"])),
+        &RANDOM_MAPS,
+    )
+}
+
+test_rule!(
+    the_node_has_no_map_of_random_order,
+    ["crates/node/src/stage/raft.rs" => "let seen = HashSet::new();"] is "HashSet",
+);
+
+fn only_command_line_programs_print(files: &[File]) -> Vec<String> {
+    let quiet = [
+        PURE_CRATES,
+        IO_CRATES,
+        &["node", "server", "client", "proxy"],
+    ]
+    .concat();
+    uses(
+        lines(files, |path| is_source_of(path, &quiet)),
+        &["println!", "print!"],
+    )
+}
+
+test_rule!(
+    only_command_line_programs_print,
+    ["crates/server/src/main.rs" => "println!(\"ready\");", "crates/ctl/src/main.rs" => "println!(\"OK\");"] is "crates/server",
+);
+
+fn unsafe_code_is_listed_and_has_its_proof(files: &[File]) -> Vec<String> {
+    let forms = ["unsafe {", "unsafe fn", "unsafe impl", "unsafe extern"];
+    let lines: Vec<Line<'_>> = lines(files, is_rust).collect();
+    let mut violations = Vec::new();
+    for (at, line) in lines.iter().enumerate() {
+        if !forms.iter().any(|form| line.code().contains(form)) {
+            continue;
+        }
+        if !UNSAFE.contains(&line.path) {
+            violations.push(line.violation("rules/calls.rs does not list this file"));
+        }
+        let is_proof =
+            |near: &Line<'_>| near.text.contains("SAFETY:") || near.text.contains("# Safety");
+        if !lines[at.saturating_sub(6)..=at].iter().any(is_proof) {
+            violations.push(line.violation("no `SAFETY:` above it"));
+        }
+    }
+    violations
+}
+
+test_rule!(
+    unsafe_code_is_listed_and_has_its_proof,
+    ["crates/raft/src/log.rs" => "// SAFETY: it is fast.\nunsafe { read() }"] is "does not list",
+    [super::UNSAFE[0] => "unsafe { read() }"] is "no `SAFETY:`",
+);

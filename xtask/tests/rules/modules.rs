@@ -1,0 +1,119 @@
+//! The direction of imports within a crate.
+
+use std::collections::BTreeMap;
+
+use super::{File, has_word, imports};
+
+/// The folders of `crates/server/src`. Each may import only those after it.
+const SERVER: &[&str] = &[
+    "proxy",
+    "process",
+    "http",
+    "grpc",
+    "net",
+    "bootstrap",
+    "telemetry",
+    "config",
+];
+
+/// The same for `crates/node/src`, in which the last two are files.
+const NODE: &[&str] = &[
+    "background",
+    "handle",
+    "threads",
+    "recovery",
+    "stage",
+    "pacing",
+    "database",
+    "state",
+    "channel",
+    "config",
+    "error",
+];
+
+/// Returns the imports that point up in `order`. Only the files in `roots` have no place in it.
+fn upward_imports(files: &[File], source: &str, order: &[&str], roots: &[&str]) -> Vec<String> {
+    let position = |module: &str| order.iter().position(|one| *one == module);
+    let library = format!("{source}lib.rs");
+    let library = files.iter().find(|(path, _)| *path == library);
+    // A name that `lib.rs` exports belongs to the folder that defines it.
+    let exporter = |name: &str| {
+        let mut exports = library?.1.split(" use ").skip(1);
+        let export = exports.find(|rest| has_word(rest.split(';').next().unwrap_or(rest), name))?;
+        export.split("::").find_map(position)
+    };
+    let mut violations = Vec::new();
+    for (path, text) in files {
+        let name = path
+            .strip_prefix(source)
+            .filter(|name| name.ends_with(".rs"));
+        let Some(name) = name.filter(|name| !roots.contains(name)) else {
+            continue;
+        };
+        let Some(from) = name.split(['/', '.']).next().and_then(position) else {
+            violations.push(format!("{path} has no place in rules/modules.rs"));
+            continue;
+        };
+        for import in imports::of_file(name, text) {
+            let to = import
+                .first()
+                .and_then(|first| position(first).or_else(|| exporter(first)));
+            if to.is_some_and(|to| to < from) {
+                violations.push(format!("{path} imports {}", import.join("::")));
+            }
+        }
+    }
+    violations
+}
+
+fn folders_of_the_server_import_downwards_only(files: &[File]) -> Vec<String> {
+    let roots = ["lib.rs", "main.rs", "disable_thp.rs"];
+    upward_imports(files, "crates/server/src/", SERVER, &roots)
+}
+
+test_rule!(
+    folders_of_the_server_import_downwards_only,
+    ["crates/server/src/grpc/router.rs" => "use crate::{config::Config, http::Router};"] is "imports http::Router",
+    ["crates/server/src/misc/mod.rs" => ""] is "has no place",
+);
+
+fn folders_of_the_node_import_downwards_only(files: &[File]) -> Vec<String> {
+    upward_imports(files, "crates/node/src/", NODE, &["lib.rs"])
+}
+
+test_rule!(
+    folders_of_the_node_import_downwards_only,
+    ["crates/node/src/stage/log.rs" => "use super::super::recovery::Marker;\nuse crate::state::Status;"] is "imports recovery::Marker",
+    ["crates/node/src/config.rs" => "use crate::background::Retention;"] is "imports background",
+    ["crates/node/src/lib.rs" => "pub use handle::{Node, Options};", "crates/node/src/stage/raft.rs" => "use crate::Node;"] is "imports Node",
+    ["crates/node/src/helpers.rs" => ""] is "has no place",
+);
+
+fn modules_do_not_import_each_other(files: &[File]) -> Vec<String> {
+    let mut crates: BTreeMap<&str, Vec<File>> = BTreeMap::new();
+    for (path, text) in files {
+        if let Some((name, file)) = path.split_once("/src/")
+            && file.ends_with(".rs")
+        {
+            crates
+                .entry(name)
+                .or_default()
+                .push((file.to_owned(), text.clone()));
+        }
+    }
+    let circles = crates.iter().flat_map(|(name, files)| {
+        (imports::circles(files).into_iter()).map(move |circle| format!("{name}: {circle}"))
+    });
+    circles.collect()
+}
+
+test_rule!(
+    modules_do_not_import_each_other,
+    [
+        "one/src/a.rs" => "use crate::b::{self, c::D};\n// crate::f\n",
+        "one/src/b/mod.rs" => "pub mod c;",
+        "one/src/b/c.rs" => "use super::super::{e::F, G};\n#[cfg(test)]\nmod tests { use crate::f; }",
+        "one/src/e.rs" => "use crate::a;",
+        "one/src/f.rs" => "use crate::a;",
+    ] is "one: a, b::c, e",
+);
