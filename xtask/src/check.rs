@@ -2,82 +2,79 @@
 
 use std::process::Command;
 
+use clap::ValueEnum;
+
 use crate::error::{Error, Result};
 use crate::run::{cargo, run_visible, say};
-use crate::test_programs::{FEATURES, PROFILE};
-use crate::{in_ci, manifests, root, setup};
+use crate::{FEATURES, PROFILE, in_ci, manifests, root, setup};
 
-/// The tests of the source itself: layers, banned calls, wording, and the contract with etcd.
-const HOUSE_RULES: &[&str] = &[
-    "test",
-    "--quiet",
-    "--locked",
-    "--profile",
-    PROFILE,
-    "-p",
-    "xtask",
-    "--test",
-    "tidy",
-    "--test",
-    "contract",
-];
+/// One of the checks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Check {
+    /// rustfmt
+    Formatting,
+    /// clippy, without warnings
+    Lints,
+    /// rustdoc, without warnings
+    Docs,
+    /// The tests of the source itself: layers, banned calls, wording, and the contract with etcd
+    HouseRules,
+    /// gofmt and go vet
+    Go,
+    /// The Kubernetes manifests
+    Manifests,
+}
 
-/// Runs every check and names all that failed, not only the first.
+impl Check {
+    fn run(self) -> Result<()> {
+        // In the profile of the tests, so that the compiler's plugins and the build scripts are built once for both.
+        let workspace = |verb: &str| {
+            let mut command = cargo();
+            command.args([verb, "--locked", "--workspace"]);
+            command.args(["--features", FEATURES, "--profile", PROFILE]);
+            command
+        };
+        match self {
+            Self::Formatting => run_visible(cargo().args(["fmt", "--all", "--check"])),
+            Self::Lints => {
+                run_visible(workspace("clippy").args(["--all-targets", "--", "-D", "warnings"]))
+            }
+            Self::Docs => run_visible(
+                workspace("doc")
+                    .arg("--no-deps")
+                    .env("RUSTDOCFLAGS", "-D warnings"),
+            ),
+            Self::HouseRules => run_visible(
+                workspace("test").args(["--quiet", "--test", "tidy", "--test", "contract"]),
+            ),
+            Self::Go => go(),
+            Self::Manifests => manifests::validate(),
+        }
+    }
+}
+
+/// Runs these checks, or all if none is given. Names all that failed, not only the first.
 ///
 /// # Errors
 /// One of them failed; each has shown why.
-pub fn check() -> Result<()> {
-    setup::toolchain_part("fmt", "rustfmt")?;
-    setup::toolchain_part("clippy", "clippy")?;
-    // In the profile of the tests, so that the compiler's plugins and the build scripts are built once for both.
-    let steps: [(&str, &[&str]); 3] = [
-        ("formatting", &["fmt", "--all", "--check"]),
-        (
-            "lints",
-            &[
-                "clippy",
-                "--locked",
-                "--workspace",
-                "--all-targets",
-                "--features",
-                FEATURES,
-                "--profile",
-                PROFILE,
-                "--",
-                "-D",
-                "warnings",
-            ],
-        ),
-        (
-            "docs",
-            &[
-                "doc",
-                "--locked",
-                "--workspace",
-                "--features",
-                FEATURES,
-                "--no-deps",
-                "--profile",
-                PROFILE,
-            ],
-        ),
-    ];
-    // The test suite, which CI runs too, contains these tests.
-    let house_rules = (!in_ci()).then_some(("house rules", HOUSE_RULES));
+pub fn check(only: &[Check]) -> Result<()> {
+    setup::lints()?;
+    let mut checks = only.to_vec();
+    if only.is_empty() {
+        checks.extend(Check::value_variants());
+        // CI runs the house rules with the other tests.
+        checks.retain(|check| *check != Check::HouseRules || !in_ci());
+    }
     let mut failed = Vec::new();
-    for (name, words) in steps.into_iter().chain(house_rules) {
-        if let Err(why) = run_visible(cargo().args(words).env("RUSTDOCFLAGS", "-D warnings")) {
-            say(&format!("{name}: {why}"));
-            failed.push(name);
+    for check in checks {
+        if let Err(why) = check.run() {
+            say(&why.to_string());
+            failed.extend(
+                check
+                    .to_possible_value()
+                    .map(|name| name.get_name().to_owned()),
+            );
         }
-    }
-    if let Err(why) = go() {
-        say(&format!("Go: {why}"));
-        failed.push("Go");
-    }
-    if let Err(why) = manifests::validate() {
-        say(&format!("Kubernetes manifests: {why}"));
-        failed.push("Kubernetes manifests");
     }
     match failed.is_empty() {
         true => Ok(()),
@@ -127,8 +124,7 @@ fn go() -> Result<()> {
 /// # Errors
 /// One of the tools fails.
 pub fn fix() -> Result<()> {
-    setup::toolchain_part("fmt", "rustfmt")?;
-    setup::toolchain_part("clippy", "clippy")?;
+    setup::lints()?;
     run_visible(cargo().args([
         "clippy",
         "--fix",

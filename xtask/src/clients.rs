@@ -2,18 +2,21 @@
 //! Java, `etcd3`, `aetcd` and `etcd3gw` for Python, `etcd-client` for Rust, and the `etcdctl` of the distribution.
 //!
 //! All of them are in one directory below cargo's output directory. Nothing that ships depends on them. A client
-//! that cannot be built is reported and omitted; its tests decide whether that is a failure.
+//! that cannot be built is reported and omitted; its tests are skipped, or fail in CI.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::error::{Error, Result};
-use crate::run::{cargo, run_visible, say, succeeds};
+use crate::run::{cargo, on_path, run_visible, say, succeeds};
 use crate::{in_ci, root, setup, target_dir};
 
 /// The environment variable with this directory, for the tests.
 pub const VARIABLE: &str = "FERRITE_CLIENTS_DIR";
+
+/// The name of this directory in cargo's output directory.
+pub const DIR: &str = "clients";
 
 /// The Python libraries. Each has its own directory, because their dependencies conflict.
 const PYTHON: [&str; 3] = ["etcd3", "aetcd", "etcd3gw"];
@@ -24,7 +27,7 @@ const PYTHON: [&str; 3] = ["etcd3", "aetcd", "etcd3gw"];
 /// # Errors
 /// The directory cannot be created.
 pub fn ensure() -> Result<PathBuf> {
-    let dir = target_dir().join("clients");
+    let dir = target_dir().join(DIR);
     std::fs::create_dir_all(&dir).map_err(Error::io(dir.display()))?;
     for library in PYTHON {
         warn_if_missing(library, python(library, &dir));
@@ -38,7 +41,7 @@ pub fn ensure() -> Result<PathBuf> {
 
 fn warn_if_missing(name: &str, outcome: Result<()>) {
     if let Err(why) = outcome {
-        say(&format!("the client {name} cannot be had: {why}"));
+        say(&format!("the client {name} is not available: {why}"));
     }
 }
 
@@ -165,13 +168,6 @@ fn etcdctl(dir: &Path) -> Result<()> {
     }
     let found = on_path("etcdctl").ok_or_else(|| Error::msg("no etcdctl in PATH"))?;
     link(&found, dir)
-}
-
-fn on_path(program: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path)
-        .map(|dir| dir.join(program))
-        .find(|path| path.is_file())
 }
 
 /// Links a program into the directory.

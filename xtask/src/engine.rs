@@ -29,6 +29,21 @@ pub fn is_running() -> bool {
     succeeds("docker", &["version", "--format", "{{.Server.Version}}"])
 }
 
+/// Returns the Debian packages that the tests need besides the engine, and that are missing.
+#[must_use]
+pub fn missing_packages() -> Vec<&'static str> {
+    let has_compose =
+        succeeds("docker", &["compose", "version"]) || succeeds("docker-compose", &["version"]);
+    // debootstrap makes a base image where no image registry is reached.
+    let has_base = succeeds("debootstrap", &["--version"])
+        || ["debian:bookworm-slim", "ferrite-base:bookworm"]
+            .iter()
+            .any(|image| succeeds("docker", &["image", "inspect", image]));
+    let packages = [("docker-compose", has_compose), ("debootstrap", has_base)];
+    let missing = packages.into_iter().filter(|(_, is_present)| !is_present);
+    missing.map(|(name, _)| name).collect()
+}
+
 /// Installs the engine if it is missing, starts it and waits until it responds.
 ///
 /// # Errors

@@ -2,44 +2,55 @@
 //!
 //! - [`check`]: formatting, lints and docs; [`check::fix`] applies the corrections.
 //! - [`manifests`]: validates the Kubernetes manifests against the schemas of Kubernetes.
-//! - [`deny`]: licences, bans and sources of the dependencies.
-//! - [`suite`]: the whole test suite. [`test_programs`] builds it, [`oracle`] provides etcd's programs,
-//!   [`clients`] and [`kubernetes`] those of other projects, [`walkthroughs`] runs the walkthrough, and [`rerun`] repeats
-//!   a failed test.
+//! - [`dependencies`]: licences, bans, sources and advisories of the dependencies.
+//! - [`suite`]: runs tests. [`quick_tier`] lists the quick ones, and [`walkthroughs`] runs the walkthrough.
+//! - [`needs`]: what tests need. [`oracle`] provides etcd's programs, [`clients`] and [`kubernetes`] those of other projects.
 //! - [`engine`]: the Docker engine, which CI installs and starts if it is missing.
 //! - [`known_bugs`]: bugs injected into a copy of the source. A test must find each.
 //! - [`package`]: the Debian package, the tar file and the container image.
-//! - Used by these: [`run`] (child processes), [`setup`] (installing packages), [`tally`].
+//! - Used by these: [`run`] (child processes), [`setup`] (installing packages), [`tools`] (nextest and cargo-deny).
 //!
 //! `tests/tidy.rs` checks the house rules. Nothing here ships, and this crate does not know how a member works.
 
 pub mod bench;
 pub mod check;
 pub mod clients;
-pub mod deny;
+pub mod dependencies;
 pub mod engine;
 pub mod error;
 pub mod known_bugs;
 pub mod kubernetes;
 pub mod manifests;
+pub mod needs;
 pub mod oracle;
 pub mod package;
 pub mod quick_tier;
-pub mod rerun;
 pub mod run;
 pub mod setup;
 pub mod suite;
-pub mod tally;
-pub mod test_programs;
+pub mod tools;
 pub mod walkthroughs;
 
 use std::path::{Path, PathBuf};
 
-/// Returns the root of the source tree.
+/// The profile of everything that the suite builds, except for the simulator with injected bugs.
+pub const PROFILE: &str = "suite";
+
+/// The features of everything that the suite builds. Tests stop members at exact points; packages are built without this.
+pub const FEATURES: &str = "ferrite-server/failpoints";
+
+/// Returns the root of the source tree. The tests of these commands name a small workspace in `XTASK_ROOT`.
 #[must_use]
 pub fn root() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.parent().unwrap_or(here).to_owned()
+    variable("XTASK_ROOT").unwrap_or_else(|| here.parent().unwrap_or(here).to_owned())
+}
+
+/// Returns the value of an environment variable. An empty one counts as unset.
+#[must_use]
+pub fn variable(name: &str) -> Option<PathBuf> {
+    let value = std::env::var_os(name).filter(|value| !value.is_empty());
+    value.map(PathBuf::from)
 }
 
 /// Returns cargo's output directory.
@@ -51,7 +62,7 @@ pub fn target_dir() -> PathBuf {
     }
 }
 
-/// Whether this run is in CI, where skipped tests count as failures.
+/// Whether this run is in CI, which installs what tests need.
 #[must_use]
 pub fn in_ci() -> bool {
     std::env::var_os("CI").is_some_and(|value| !value.is_empty() && value != "false")

@@ -6,15 +6,17 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand, ValueEnum};
 use xtask::package::build::Profile;
 use xtask::run::{cargo, run_visible, say};
-use xtask::test_programs::PROFILE;
-use xtask::{bench, check, clients, deny, known_bugs, oracle, package, root, suite};
+use xtask::suite::{Selection, Tier};
+use xtask::{
+    PROFILE, bench, check, clients, dependencies, known_bugs, oracle, package, root, suite,
+};
 
 #[derive(Parser)]
 #[command(
     name = "xtask",
     bin_name = "cargo xtask",
     version,
-    about = "The project's chores"
+    about = "Tests, checks and packages of Ferrite"
 )]
 struct Cli {
     #[command(subcommand)]
@@ -28,20 +30,26 @@ enum What {
         /// Run the tests whose name has this word, also those that are not quick
         word: Option<String>,
         /// Run all tests, with etcd, foreign clients, containers and a browser; downloads them into target/
-        #[arg(long)]
+        #[arg(long, group = "tier")]
         all: bool,
+        /// Run soaks, large databases and many seeds, for hours; downloads the same as --all
+        #[arg(long, group = "tier")]
+        long: bool,
         /// Install missing system packages with apt-get; the default if the variable CI is set
-        #[arg(long, requires = "all")]
+        #[arg(long, requires = "tier")]
         install: bool,
         /// Number of failures in earlier steps, which the last line includes
         #[arg(long, value_name = "N", default_value_t = 0)]
-        failed_before: u64,
+        failed_before: usize,
         /// Also run `check`, in the processor time that the tests leave
         #[arg(long)]
         with_check: bool,
     },
     /// Check formatting, lints, docs and house rules; never changes the source
-    Check,
+    Check {
+        /// Checks to run [default: all]
+        only: Vec<check::Check>,
+    },
     /// Format the source and apply the lints' suggestions
     Fix,
     /// Inject known bugs into a copy of the source; a test must find each
@@ -49,7 +57,7 @@ enum What {
         /// Rows of docs/known-bugs.md [default: all]
         rows: Vec<String>,
     },
-    /// Check licences, bans and sources of the dependencies
+    /// Check licences, bans, sources and advisories of the dependencies
     Deny,
     /// Build etcd 3.7.5 and download 3.5.1 for the tests; print the variables with their directories
     Oracle,
@@ -114,25 +122,31 @@ fn main() -> ExitCode {
         What::Test {
             word,
             all,
+            long,
             install,
             failed_before,
             with_check,
         } => {
+            let tier = match (all, long) {
+                (true, _) => Tier::All,
+                (_, true) => Tier::Long,
+                _ => Tier::Quick,
+            };
             let options = suite::Options {
-                word,
-                all,
+                selection: Selection { tier, word },
                 install,
                 with_check,
+                failed_before,
             };
-            return match suite::test(failed_before, &options) {
+            return match suite::test(&options) {
                 true => ExitCode::SUCCESS,
                 false => ExitCode::FAILURE,
             };
         }
-        What::Check => check::check(),
+        What::Check { only } => check::check(&only),
         What::Fix => check::fix(),
         What::Broken { rows } => known_bugs::all(&rows),
-        What::Deny => deny::deny(),
+        What::Deny => dependencies::check(),
         What::Clients => clients::ensure().map(|dir| say(&format!("{}", dir.display()))),
         What::Package {
             kind,
@@ -177,7 +191,7 @@ fn screenshots() -> xtask::error::Result<()> {
         cargo()
             .args(["test", "--profile", PROFILE])
             .args(test)
-            .arg("every_view_fits_its_window")
+            .args(["every_view_fits_its_window", "--", "--include-ignored"])
             .env("FERRITE_SCREENSHOTS", root().join("docs/images")),
     )
 }

@@ -1,21 +1,31 @@
 //! Runs child processes.
 
+use std::io::Write;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use crate::error::{Error, Result};
 use crate::root;
 
-/// Prints a line.
-pub fn say(words: &str) {
+/// Prints a line as it is.
+pub fn print(text: &str) {
     // A closed pipe is not an error.
-    use std::io::Write;
-    let _ = writeln!(std::io::stdout(), "xtask: {words}");
+    let _ = writeln!(std::io::stdout(), "{text}");
 }
 
-/// Prints how long something took.
-pub fn say_time_since(start: Instant) {
-    say(&format!("{:.0} s", start.elapsed().as_secs_f64()));
+/// Prints a message of xtask.
+pub fn say(words: &str) {
+    print(&format!("xtask: {words}"));
+}
+
+/// Returns the path of a program in `PATH`.
+#[must_use]
+pub fn on_path(program: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH")?;
+    std::env::split_paths(&path)
+        .map(|dir| dir.join(program))
+        .find(|path| path.is_file())
 }
 
 /// Returns a cargo command for the root of the tree.
@@ -38,7 +48,7 @@ pub fn run_visible(command: &mut Command) -> Result<()> {
         .stdin(Stdio::null())
         .status()
         .map_err(Error::io(format!("cannot run {line}")))?;
-    say_time_since(start);
+    say(&format!("{:.0} s", start.elapsed().as_secs_f64()));
     if status.success() {
         Ok(())
     } else {

@@ -1,4 +1,4 @@
-//! Installs missing Debian packages and components of the Rust toolchain.
+//! Installs missing packages of Debian, conda-forge and Python, and components of the Rust toolchain.
 //!
 //! Only call these functions if something is missing. They print what they install.
 
@@ -18,12 +18,17 @@ pub fn forbid_packages() {
     MAY_INSTALL.store(false, Ordering::Relaxed);
 }
 
+/// Whether the system may be changed.
+pub fn may_install() -> bool {
+    MAY_INSTALL.load(Ordering::Relaxed)
+}
+
 /// Installs Debian packages without starting their services.
 ///
 /// # Errors
 /// Installing is forbidden, this is not Debian, the user is not root, or the packages are not available.
 pub fn packages(names: &[&str]) -> Result<()> {
-    if !MAY_INSTALL.load(Ordering::Relaxed) {
+    if !may_install() {
         return Err(Error::msg(format!(
             "install the packages {}, or allow it with --install",
             names.join(", ")
@@ -59,12 +64,12 @@ fn fresh_lists() {
     });
 }
 
-/// Downloads a Debian package and unpacks it into a directory, without installing it. The directory is complete or
+/// Downloads Debian packages and unpacks them into a directory, without installing them. The directory is complete or
 /// does not exist.
 ///
 /// # Errors
-/// This is not Debian, or the package is not available.
-pub fn unpack(package: &str, dir: &Path) -> Result<()> {
+/// This is not Debian, or a package is not available.
+pub fn unpack(packages: &[&str], dir: &Path) -> Result<()> {
     let part = dir.with_extension("part");
     let _ = std::fs::remove_dir_all(&part);
     std::fs::create_dir_all(&part).map_err(Error::io(part.display()))?;
@@ -72,7 +77,8 @@ pub fn unpack(package: &str, dir: &Path) -> Result<()> {
         let mut command = apt();
         run_visible(
             command
-                .args(["download", "--quiet", package])
+                .args(["download", "--quiet"])
+                .args(packages)
                 .current_dir(dir),
         )
     };
@@ -81,12 +87,11 @@ pub fn unpack(package: &str, dir: &Path) -> Result<()> {
         download(&part)?;
     }
     let files = std::fs::read_dir(&part).map_err(Error::io(part.display()))?;
-    let file = files
-        .flatten()
-        .map(|entry| entry.path())
-        .find(|path| path.extension().is_some_and(|end| end == "deb"))
-        .ok_or_else(|| Error::msg(format!("apt-get download {package} left no file")))?;
-    run_visible(Command::new("dpkg-deb").arg("-x").arg(&file).arg(&part))?;
+    let files: Vec<PathBuf> = files.flatten().map(|entry| entry.path()).collect();
+    for file in files {
+        run_visible(Command::new("dpkg-deb").arg("-x").arg(&file).arg(&part))?;
+    }
+    let _ = std::fs::remove_dir_all(dir);
     std::fs::rename(&part, dir).map_err(Error::io(dir.display()))
 }
 
@@ -97,6 +102,25 @@ fn apt() -> Command {
         // Prevents the start of services.
         .env("RUNLEVEL", "1");
     command
+}
+
+/// Installs a package of conda-forge into a directory of its own.
+///
+/// # Errors
+/// `micromamba` is not installed, or the package is not available.
+pub fn conda(package: &str, prefix: &Path) -> Result<()> {
+    if !succeeds("micromamba", &["--version"]) {
+        return Err(Error::msg("micromamba is not installed"));
+    }
+    // An interrupted installation may have left a part of the package.
+    let _ = std::fs::remove_dir_all(prefix);
+    run_visible(
+        Command::new("micromamba")
+            .args(["create", "--yes", "--quiet", "--channel", "conda-forge"])
+            .arg("--prefix")
+            .arg(prefix)
+            .arg(package),
+    )
 }
 
 /// Installs pip if it is missing.
@@ -167,17 +191,24 @@ pub fn go_command(go: &Path, verb: &str) -> Command {
     command
 }
 
-/// Installs a component of the toolchain, such as `fmt` or `clippy`, if it is missing.
+/// Installs rustfmt and clippy if they are missing.
+///
+/// # Errors
+/// rustup cannot install them.
+pub fn lints() -> Result<()> {
+    for (command, name) in [("fmt", "rustfmt"), ("clippy", "clippy")] {
+        if !succeeds("cargo", &[command, "--version"]) {
+            component(name)?;
+        }
+    }
+    Ok(())
+}
+
+/// Installs a component of the toolchain.
 ///
 /// # Errors
 /// rustup cannot install it.
-pub fn toolchain_part(command: &str, component: &str) -> Result<()> {
-    if succeeds("cargo", &[command, "--version"]) {
-        return Ok(());
-    }
-    run_visible(Command::new("rustup").args(["component", "add", component])).map_err(|why| {
-        Error::msg(format!(
-            "cargo {command} is not here ({why}): install {component} with your toolchain"
-        ))
-    })
+pub fn component(name: &str) -> Result<()> {
+    run_visible(Command::new("rustup").args(["component", "add", name]))
+        .map_err(|why| Error::msg(format!("{why}: install {name} with your toolchain")))
 }

@@ -4,7 +4,7 @@
 //! typical requests. With these counts the compiler optimises the second one, which needs about a sixth less CPU time.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use crate::error::{Error, Result};
 use crate::run::{cargo, output, run_visible, say};
@@ -105,7 +105,7 @@ fn send_requests(programs: &Path, profile_files: &Path) -> Result<()> {
     run_visible(
         Command::new(target_dir().join("release/ferrite-bench"))
             .arg("exercise")
-            .arg("--ours")
+            .arg("--ferrite")
             .arg(programs)
             .env("LLVM_PROFILE_FILE", profile_files),
     )
@@ -122,11 +122,8 @@ pub fn installed_profile_reader() -> Option<PathBuf> {
 /// Returns the toolchain's program that reads profiles, and installs it if it is missing. Without rustup there may be none.
 fn profile_reader() -> Option<PathBuf> {
     if installed_profile_reader().is_none() {
-        let mut install = Command::new("rustup");
-        install.args(["component", "add", "llvm-tools"]);
-        if let Err(why) = run_visible(install.stdout(Stdio::null())) {
-            say(&why.to_string());
-        }
+        let installed = crate::setup::component("llvm-tools");
+        installed.unwrap_or_else(|why| say(&why.to_string()));
     }
     let reader = installed_profile_reader();
     if reader.is_none() {

@@ -184,7 +184,7 @@ mod tests {
     use super::member;
 
     #[test]
-    fn members_begin_at_even_places() {
+    fn archive_members_begin_at_even_offsets() {
         let mut archive = Vec::new();
         member(&mut archive, "debian-binary", 7, b"odd");
         assert_eq!(archive.len(), 64);

@@ -141,14 +141,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_are_read_from_a_help() {
+    fn subcommands_are_parsed_from_the_help_text() {
         let help = "what it is\n\nUsage:\n  etcdctl [command]\n\nKey-value commands\n  get   Reads\n  put   Writes\n\n\
                     Available Commands:\n  bbolt  Looks\n\nFlags:\n  --x  not one\n";
         assert_eq!(commands(help), ["get", "put", "bbolt"]);
     }
 
     #[test]
-    fn no_line_of_a_help_is_taken_for_a_request() {
+    fn help_lines_are_escaped_so_that_roff_runs_none() {
         let mut page = String::new();
         verbatim(".hidden 'x'\n'quoted\n a\\nb --flag", &mut page);
         assert_eq!(

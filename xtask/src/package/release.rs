@@ -154,14 +154,14 @@ mod tests {
     use super::{libraries, newest_glibc};
 
     #[test]
-    fn what_needs_no_library_is_told_by_its_dynamic_section() {
+    fn needed_libraries_are_read_from_the_dynamic_section() {
         let shared = " 0x01 (NEEDED)  Shared library: [libm.so.6]\n 0x01 (NEEDED)  Shared library: [libc.so.6]\n 0x0c (INIT) 0x5000\n";
         assert_eq!(libraries(shared), ["libm.so.6", "libc.so.6"]);
         assert!(libraries(" 0x0c (INIT) 0x5000\n").is_empty());
     }
 
     #[test]
-    fn versions_are_numbers_and_not_texts() {
+    fn versions_are_compared_as_numbers() {
         let text = "0x0010: Name: GLIBC_2.4  Flags: none\n Name: GLIBC_2.34\n Name: GLIBC_2.2.5\n(GLIBC_PRIVATE)";
         assert_eq!(newest_glibc(text), (2, 34));
         assert_eq!(newest_glibc("Name: GCC_3.0"), (0, 0));

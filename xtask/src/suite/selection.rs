@@ -1,0 +1,155 @@
+//! Decides which tests run, which are skipped, and which fail because CI lacks what they need.
+
+use super::programs::{Batch, Program};
+use super::summary::Summary;
+use crate::needs::{self, Needs, Reason};
+use crate::{in_ci, quick_tier};
+
+/// The variables that make tests run for longer in [`Tier::Long`], unless the user has set them.
+pub const LONG_VARIABLES: [(&str, &str); 6] = [
+    ("FERRITE_SIM_SEEDS", "50000"),
+    ("FERRITE_SEEDS", "20000"),
+    ("FERRITE_FUZZ_SECONDS", "600"),
+    ("FERRITE_SHUTTLE_ORDERS", "100000"),
+    ("FERRITE_FAULTS_SECONDS", "1800"),
+    ("FERRITE_SOAK_SECONDS", "600"),
+];
+
+/// The tests that read these variables: the path of their program, and a word of their names.
+const SCALABLE: [(&str, &str); 7] = [
+    ("crates/server/tests/range_stream.rs", ""),
+    ("crates/wal/tests/crash.rs", ""),
+    ("testing/fuzz/tests", ""),
+    ("testing/shuttle_tests/tests", ""),
+    ("testing/testkit/tests/faults", ""),
+    ("testing/testkit/tests/processes", "kill_9"),
+    ("testing/testkit/tests/processes", "watch_guarantees::"),
+];
+
+/// A set of tests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Tier {
+    /// The tests of [`quick_tier`]. Downloads nothing but crates.
+    Quick,
+    /// All tests except for the long runs. Downloads what they need.
+    All,
+    /// The long runs, and the tests that a variable makes longer. Downloads what they need.
+    Long,
+}
+
+/// The tests that the user asks for.
+#[derive(Debug, Clone)]
+pub struct Selection {
+    /// The set of tests.
+    pub tier: Tier,
+    /// Only tests whose name has this word run. With the quick tier, all test programs are searched for them.
+    pub word: Option<String>,
+}
+
+impl Selection {
+    fn contains(&self, program: &Program, test: &str, reason: Option<&str>) -> bool {
+        let is_in_tier = match self.tier {
+            Tier::Quick if self.word.is_none() => {
+                quick_tier::filters(&program.source).is_some_and(|words| {
+                    words.is_empty() || words.iter().any(|word| test.contains(word))
+                })
+            }
+            Tier::Quick | Tier::All => true,
+            Tier::Long => {
+                let is_scalable = |(path, word): &(&str, &str)| {
+                    program.source.starts_with(path) && test.contains(word)
+                };
+                reason.is_some_and(|text| Reason::parse(text).is_ok_and(|reason| reason.is_long))
+                    || SCALABLE.iter().any(is_scalable)
+            }
+        };
+        is_in_tier && self.word.as_ref().is_none_or(|word| test.contains(word))
+    }
+
+    /// Whether the selection has a test, even if it is one that cannot run here.
+    pub(super) fn has_tests(&self, programs: &[Program]) -> bool {
+        programs.iter().any(|program| {
+            (program.tests.iter())
+                .any(|(test, reason)| self.contains(program, test, reason.as_deref()))
+        })
+    }
+
+    /// Returns the selected tests that can run, and counts the other selected tests.
+    pub(super) fn batches<'a>(
+        &self,
+        programs: &'a [Program],
+        needs: &mut Needs,
+        summary: &mut Summary,
+    ) -> Vec<Batch<'a>> {
+        let mut batches = Vec::new();
+        for program in programs {
+            let mut tests = Vec::new();
+            for (test, reason) in &program.tests {
+                let reason = reason.as_deref();
+                if !self.contains(program, test, reason) {
+                    continue;
+                }
+                match reason.map_or(Decision::Run, |reason| self.decide(reason, needs)) {
+                    Decision::Run => tests.push(test.as_str()),
+                    Decision::Skip(why) => summary.skip(1, &why),
+                    Decision::Fail(why) => {
+                        summary.fail(1, format!("{}: {why}", program.name_of(test)))
+                    }
+                }
+            }
+            if !tests.is_empty() {
+                batches.push(Batch { program, tests });
+            }
+        }
+        batches
+    }
+
+    /// Decides about an ignored test.
+    fn decide(&self, text: &str, needs: &mut Needs) -> Decision {
+        let reason = match Reason::parse(text) {
+            Ok(reason) => reason,
+            Err(why) => return Decision::Fail(why.to_string()),
+        };
+        if reason.is_long && self.tier != Tier::Long {
+            return Decision::Skip("long run; see --long".to_owned());
+        }
+        if self.tier == Tier::Quick && self.word.is_none() {
+            return Decision::Skip(format!("{text}; see --all"));
+        }
+        let downloads = self.tier != Tier::Quick;
+        let mut missing = reason.needs;
+        missing.retain(|name| {
+            if downloads {
+                needs.provide(name);
+            }
+            !needs.is_met(name)
+        });
+        let why = format!("needs {}", missing.join(", "));
+        if missing.is_empty() {
+            Decision::Run
+        } else if downloads && in_ci() && missing.iter().any(|name| needs::is_required_in_ci(name))
+        {
+            Decision::Fail(format!("{why}, which CI must have"))
+        } else {
+            Decision::Skip(why)
+        }
+    }
+}
+
+enum Decision {
+    Run,
+    Skip(String),
+    Fail(String),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_paths_of_scalable_tests_exist() {
+        for (path, _) in SCALABLE {
+            assert!(crate::root().join(path).exists(), "{path}");
+        }
+    }
+}
