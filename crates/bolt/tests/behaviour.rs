@@ -9,7 +9,6 @@ use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 fn fill(db: &Db, range: std::ops::Range<u64>, value: &[u8]) {
     let mut tx = db.begin_write().unwrap();
@@ -234,12 +233,12 @@ fn the_lock_is_exclusive_for_writers_and_shared_for_readers() {
         assert!(matches!(refused, Error::Locked { .. }), "{refused}");
     }
     let mut asked = 0;
-    let refused = Db::open_waiting(&path, Options::default(), |waited| {
+    let refused = Db::open_waiting(&path, Options::default(), |_| {
         asked += 1;
-        waited < Duration::from_millis(120)
+        asked < 2
     });
     assert!(matches!(refused, Err(Error::Locked { .. })));
-    assert!(asked >= 2);
+    assert_eq!(asked, 2);
     let mut held = Some(db);
     let db = Db::open_waiting(&path, Options::default(), |_| {
         held = None;

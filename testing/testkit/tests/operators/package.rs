@@ -1,7 +1,7 @@
 //! The packages: their contents, and a Debian container that installs one, runs a member from it and removes it.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use xtask::package::{self, Kind, Options};
 
@@ -132,31 +132,41 @@ fn the_debian_package_is_complete_and_reproducible() {
     assert!(page("etcd").contains("ETCD_QUOTA_BACKEND_BYTES"));
     assert!(page("etcdctl").contains(".SS etcdctl endpoint status"));
     assert!(page("etcdutl").contains("\\-\\-bump\\-revision"));
-    // `man` reports errors in the page, if it is installed.
-    if Command::new("man")
-        .arg("--version")
-        .stdout(Stdio::null())
-        .status()
-        .is_ok()
-    {
-        for program in ["etcd", "etcdctl", "etcdutl"] {
-            let page = data.join(format!("usr/share/man/man1/{program}.1.gz"));
-            let mut man = Command::new("man");
-            man.args(["--warnings", "--encoding=UTF-8", "--local-file"])
-                .arg(page);
-            let ended = man.env("MANWIDTH", "200").output().expect("man runs");
-            let complaints = String::from_utf8_lossy(&ended.stderr).into_owned();
-            assert_eq!(complaints, "", "{program}");
-        }
+}
+
+/// Makes the Debian package and returns the directory with its files.
+fn unpacked(dir: &Path) -> PathBuf {
+    let (package, data) = (make(Kind::Deb, &dir.join("package")), dir.join("data"));
+    output(
+        Command::new("dpkg-deb")
+            .arg("--raw-extract")
+            .arg(package)
+            .arg(&data),
+    );
+    data
+}
+
+#[test]
+#[ignore = "needs dpkg-deb, man"]
+fn the_manual_pages_render_without_warnings() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let data = unpacked(dir.path());
+    for program in ["etcd", "etcdctl", "etcdutl"] {
+        let page = data.join(format!("usr/share/man/man1/{program}.1.gz"));
+        let mut man = Command::new("man");
+        man.args(["--warnings", "--encoding=UTF-8", "--local-file"])
+            .arg(page);
+        let ended = man.env("MANWIDTH", "200").output();
+        let complaints = ended.expect("this test needs man").stderr;
+        assert_eq!(String::from_utf8_lossy(&complaints), "", "{program}");
     }
-    if Command::new("systemd-analyze")
-        .arg("--version")
-        .stdout(Stdio::null())
-        .status()
-        .is_ok()
-    {
-        units_are_good(&data);
-    }
+}
+
+#[test]
+#[ignore = "needs dpkg-deb, systemd-analyze"]
+fn systemd_accepts_the_units() {
+    let dir = tempfile::tempdir().expect("a folder");
+    units_are_good(&unpacked(dir.path()));
 }
 
 /// Checks the units with `systemd-analyze`, with the programs' paths replaced by those on this machine.
