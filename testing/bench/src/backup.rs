@@ -40,9 +40,9 @@ const STEP_MAX: Duration = Duration::from_secs(600);
 /// The options of `backup`.
 #[derive(clap::Args)]
 pub struct BackupArgs {
-    /// The directory with our programs `etcd` and `etcdutl`; without it the one beside this program.
+    /// The directory with Ferrite's programs `etcd` and `etcdutl`; without it the one beside this program.
     #[arg(long)]
-    ours: Option<PathBuf>,
+    ferrite: Option<PathBuf>,
     /// What to measure.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Part::Restore, Part::Load, Part::Memory])]
     parts: Vec<Part>,
@@ -67,15 +67,15 @@ pub enum Part {
 /// # Errors
 /// A program is missing or fails.
 pub async fn run(args: &BackupArgs) -> Result<()> {
-    let ours = match &args.ours {
+    let ferrite = match &args.ferrite {
         Some(dir) => dir.clone(),
         None => {
             let own = std::env::current_exe().map_err(Error::io("finding this program"))?;
             own.parent().map(Path::to_path_buf).unwrap_or_default()
         }
     };
-    let program = Program::in_dir("ours", &ours)?;
-    let tool = ours.join("etcdutl");
+    let program = Program::in_dir("Ferrite", &ferrite)?;
+    let tool = ferrite.join("etcdutl");
     if !tool.is_file() {
         return Err(Error::msg(format!(
             "there is no {}: cargo build --release -p ferrite-server -p ferrite-utl",

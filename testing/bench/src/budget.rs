@@ -57,11 +57,9 @@ pub async fn threads(program: &Program, quick: bool) -> Result<String> {
     let scale = if quick { 3 } else { 1 };
     let mut rows = String::from("| serving threads | put, µs | get, µs |\n|---|---|---|\n");
     for threads in [1, 2, 4] {
-        let program = Program {
-            // A member serves clients on half of its processors.
-            processors: Some(2 * threads),
-            ..program.clone()
-        };
+        let mut program = program.clone();
+        // A member serves clients on half of its processors.
+        program.conditions.processors = Some(2 * threads);
         let cluster = Cluster::start(&program, 1).await?;
         fill(&cluster, KEY_SPACE).await?;
         let mut costs = Vec::new();

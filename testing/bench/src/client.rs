@@ -8,8 +8,10 @@ use std::task::{Context, Poll};
 
 use ferrite_http2::{ClientExecutor, GatheredWrites};
 use ferrite_proto::etcdserverpb as pb;
+use ferrite_tls::{ClientTls, TlsInfo};
 use hyper::client::conn::http2;
 use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -82,35 +84,50 @@ macro_rules! bidi {
 }
 
 impl Client {
-    /// Opens a connection to `host:port` (an `http://` before it is allowed).
+    /// Opens a connection to `host:port`, `http://host:port` or `https://host:port`. It accepts any certificate.
     ///
     /// # Errors
     /// Nobody listens there, or it speaks no HTTP/2.
     pub async fn connect(endpoint: &str) -> Result<Self> {
         let address = endpoint
-            .strip_prefix("http://")
-            .unwrap_or(endpoint)
+            .trim_start_matches("http://")
+            .trim_start_matches("https://")
             .trim_end_matches('/');
         let what = || format!("connecting to {address}");
         let stream = tokio::net::TcpStream::connect(address)
             .await
             .map_err(Error::io(what()))?;
         stream.set_nodelay(true).map_err(Error::io(what()))?;
+        if !endpoint.starts_with("https://") {
+            return Self::on(stream, &format!("http://{address}")).await;
+        }
+        let settings = TlsInfo {
+            insecure_skip_verify: true,
+            ..TlsInfo::default()
+        };
+        let tls = ClientTls::new(&settings, &["h2"]).map_err(Error::msg)?;
+        let stream = tls.connect("localhost", stream).await;
+        Self::on(stream.map_err(Error::io(what()))?, endpoint).await
+    }
+
+    async fn on<S>(stream: S, url: &str) -> Result<Self>
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
         let stream = GatheredWrites::new(stream);
         let (sender, connection) = http2::Builder::new(ClientExecutor::new(stream.clone()))
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(8 << 20)
             .handshake(TokioIo::new(stream))
             .await
-            .map_err(|why| Error::msg(format!("{}: {why}", what())))?;
+            .map_err(|why| Error::msg(format!("connecting to {url}: {why}")))?;
         tokio::spawn(async move {
-            if let Err(why) = connection.await {
-                eprintln!("connection closed: {why}");
-            }
+            // The calls on the connection report its end.
+            let _ended = connection.await;
         });
-        let origin = format!("http://{address}")
+        let origin = url
             .parse()
-            .map_err(|why| Error::msg(format!("bad endpoint {endpoint}: {why}")))?;
+            .map_err(|why| Error::msg(format!("bad endpoint {url}: {why}")))?;
         let grpc = Grpc::with_origin(Transport(sender), origin)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);

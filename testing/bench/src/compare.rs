@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use crate::background_load::BackgroundLoad;
 use crate::closed_loop::Measurement;
-use crate::cores::Cores;
 use crate::error::{Error, Result};
 use crate::procstat;
 use crate::report::{Report, say};
@@ -23,7 +22,7 @@ pub(crate) const SETTLE: Duration = Duration::from_millis(300);
 /// What was asked for.
 #[derive(Debug)]
 pub struct Options {
-    /// etcd's program and ours.
+    /// etcd's program and Ferrite's.
     pub programs: [Program; 2],
     /// Runs of every cell.
     pub runs: usize,
@@ -35,8 +34,6 @@ pub struct Options {
     pub members: Vec<usize>,
     /// Keys in the database of the restart test; 0 leaves it out.
     pub restart_keys: u64,
-    /// The load generator has one core, and the servers have the others.
-    pub separate_cores: bool,
     /// Every run as a JSON line, appended.
     pub json: Option<PathBuf>,
 }
@@ -182,16 +179,9 @@ pub async fn run(options: &Options) -> Result<Vec<Section>> {
 }
 
 async fn rows(options: &Options, programs: &[Program; 2], members: usize) -> Result<Vec<Row>> {
-    let cores = options.separate_cores.then(Cores::divide).transpose()?;
-    if let Some(cores) = &cores {
-        cores.move_to_servers()?;
-    }
     let mut clusters = Vec::new();
     for program in programs {
         clusters.push(Cluster::start(program, members).await?);
-    }
-    if let Some(cores) = &cores {
-        cores.move_to_client()?;
     }
     for cluster in &clusters {
         fill(cluster, KEY_SPACE).await?;
@@ -212,8 +202,8 @@ async fn rows(options: &Options, programs: &[Program; 2], members: usize) -> Res
                 reports.push(report);
             }
         }
-        let [oracle, ours] = reports;
-        let row = Row::of(cell.name, cell.clients, &oracle, &ours);
+        let [oracle, ferrite] = reports;
+        let row = Row::of(cell.name, cell.clients, &oracle, &ferrite);
         say(&format!("{members} member(s): {}", table::brief(&row)));
         rows.push(row);
     }

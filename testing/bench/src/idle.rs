@@ -1,4 +1,4 @@
-//! What a cluster costs that nobody asks anything: processor time and memory of each member, ours and etcd's side by
+//! What a cluster costs that nobody asks anything: processor time and memory of each member, Ferrite's and etcd's side by
 //! side.
 
 use std::fmt::Write as _;

@@ -1,23 +1,22 @@
-//! Benchmarks: a closed-loop load generator for any server of the etcd v3 gRPC API, and a comparison of our
-//! server with etcd's, run for run, whose tables go into `BENCHMARKS.md`.
+//! Benchmarks of Ferrite beside etcd, whose tables go into `BENCHMARKS.md`, and load generators for any server of the etcd API.
 //!
-//! `run` measures one workload against servers that already run; `compare` starts both programs itself, and
-//! `proxies` both programs' proxies before one cluster.
+//! `run` measures one workload against servers that already run. The other commands start the servers themselves.
 
-mod auto_defrag;
 mod background_load;
 mod backup;
 mod budget;
 mod client;
 mod closed_loop;
 mod compare;
-mod cores;
 mod error;
 mod exercise;
 mod failover;
+mod fixed_rate;
+mod floor;
 mod idle;
-mod interference;
+mod kubernetes;
 mod procstat;
+mod production;
 mod proxies;
 mod report;
 mod servers;
@@ -48,13 +47,20 @@ struct Cli {
 enum Commands {
     /// One workload against servers that run already.
     Run(RunArgs),
-    /// Our server against etcd's, in turn; writes the tables into BENCHMARKS.md.
+    /// The load of Kubernetes at fixed rates under the conditions of production, on etcd, Ferrite and the floor.
+    Production(ProductionArgs),
+    /// The same load beside compactions, defragmentations, large reads and large writes.
+    Beside(ProductionArgs),
+    /// One measurement of that load, with the size and the conditions that the flags name.
+    Kubernetes(KubernetesArgs),
+    /// One process of the floor.
+    #[command(hide = true)]
+    FloorMember(floor::MemberArgs),
+    /// Clients that send again as soon as they are answered, on etcd and Ferrite in turn.
     Compare(CompareArgs),
-    /// Our server against etcd's, in turn, on one member whose clients use another core.
-    SeparateCores(SeparateCoresArgs),
-    /// Our gateway and gRPC proxy against etcd's, in turn, before the same member; prints the tables.
+    /// The gateway and the gRPC proxy of etcd and of Ferrite in turn, in front of the same member.
     Proxies(ProxiesArgs),
-    /// What three members cost that nobody asks anything, ours and etcd's side by side.
+    /// CPU time and memory of three members without clients, etcd and Ferrite side by side.
     Idle(IdleArgs),
     /// How long a put waits after `kill -9` of the leader, with Ferrite and with etcd.
     Failover(FailoverArgs),
@@ -62,12 +68,8 @@ enum Commands {
     Backup(backup::BackupArgs),
     /// The CPU time that each thread of a member takes for a put and for a get.
     Budget(BudgetArgs),
-    /// The latency of puts while a member defragments its database by itself.
-    AutoDefrag(OwnTableArgs),
-    /// The p99 of puts without and with other work, in turn.
-    Interference(OwnTableArgs),
     /// Each kind of request for a short time, without figures: the load for a build with a profile.
-    Exercise(Ours),
+    Exercise(Ferrite),
 }
 
 /// The two programs that are compared.
@@ -77,25 +79,25 @@ struct Programs {
     #[arg(long, env = "ETCD_ORACLE_DIR")]
     oracle: PathBuf,
     #[command(flatten)]
-    ours: Ours,
+    ferrite: Ferrite,
 }
 
 #[derive(Args)]
-struct Ours {
-    /// The directory with our program `etcd`; without it the one beside this program, built anew under cargo.
+struct Ferrite {
+    /// The directory with Ferrite's program `etcd`; without it the one beside this program, built anew under cargo.
     #[arg(long)]
-    ours: Option<PathBuf>,
+    ferrite: Option<PathBuf>,
     #[command(flatten)]
     conditions: Conditions,
 }
 
-impl Ours {
+impl Ferrite {
     fn program(&self) -> Result<Program> {
-        let dir = match &self.ours {
+        let dir = match &self.ferrite {
             Some(dir) => dir.clone(),
-            None => build_ours()?,
+            None => build_ferrite()?,
         };
-        self.with_conditions(Program::in_dir("ours", &dir))
+        self.with_conditions(Program::in_dir("Ferrite", &dir))
     }
 
     fn with_conditions(&self, program: Result<Program>) -> Result<Program> {
@@ -107,10 +109,10 @@ impl Ours {
 }
 
 impl Programs {
-    /// etcd's program and ours.
+    /// etcd's program and Ferrite's.
     fn both(&self) -> Result<[Program; 2]> {
-        let etcd = (self.ours).with_conditions(Program::in_dir("etcd", &self.oracle))?;
-        Ok([etcd, self.ours.program()?])
+        let etcd = (self.ferrite).with_conditions(Program::in_dir("etcd", &self.oracle))?;
+        Ok([etcd, self.ferrite.program()?])
     }
 }
 
@@ -138,7 +140,7 @@ impl Output {
 #[derive(Args)]
 struct BudgetArgs {
     #[command(flatten)]
-    ours: Ours,
+    ferrite: Ferrite,
     /// A third of the operations.
     #[arg(long)]
     quick: bool,
@@ -147,11 +149,42 @@ struct BudgetArgs {
 }
 
 #[derive(Args)]
-struct OwnTableArgs {
+struct ProductionArgs {
     #[command(flatten)]
-    ours: Ours,
+    programs: Programs,
+    #[command(flatten)]
+    length: production::Length,
     #[command(flatten)]
     output: Output,
+}
+
+impl ProductionArgs {
+    fn publish(
+        &self,
+        name: &str,
+        table: impl AsyncFn(&[Program; 2], production::Length) -> Result<String>,
+    ) -> Result<()> {
+        let programs = self.programs.both()?;
+        let table = until_interrupted(table(&programs, self.length))?;
+        let runs = medians(self.length.runs, false);
+        (self.output).publish(name, &headed(&programs[0], &runs, &table))
+    }
+}
+
+#[derive(Args)]
+struct KubernetesArgs {
+    #[command(flatten)]
+    ferrite: Ferrite,
+    /// Measure the program `etcd` in this directory too.
+    #[arg(long)]
+    oracle: Option<PathBuf>,
+    /// Measure the floor too.
+    #[arg(long)]
+    floor: bool,
+    #[command(flatten)]
+    row: production::Row,
+    #[command(flatten)]
+    length: production::Length,
 }
 
 #[derive(Args)]
@@ -177,24 +210,10 @@ struct IdleArgs {
 }
 
 #[derive(Args)]
-struct SeparateCoresArgs {
-    #[command(flatten)]
-    programs: Programs,
-    /// A third of the operations.
-    #[arg(long)]
-    quick: bool,
-    /// Runs of every cell on each server.
-    #[arg(long, default_value_t = 5)]
-    runs: usize,
-    #[command(flatten)]
-    output: Output,
-}
-
-#[derive(Args)]
 struct ProxiesArgs {
     #[command(flatten)]
     programs: Programs,
-    /// The member behind the proxies is etcd's instead of ours.
+    /// The member behind the proxies is etcd's instead of Ferrite's.
     #[arg(long)]
     before_etcd: bool,
     /// A tenth of the operations.
@@ -287,15 +306,16 @@ fn main() -> ExitCode {
     let done = match cli.command {
         Commands::Run(args) => run(args),
         Commands::Compare(args) => compare(&args),
-        Commands::SeparateCores(args) => separate_cores(&args),
+        Commands::Production(args) => args.publish("production", production::steady),
+        Commands::Beside(args) => args.publish("beside", production::beside),
+        Commands::Kubernetes(args) => kubernetes(&args),
+        Commands::FloorMember(args) => floor::serve(&args).map_err(Error::io("serving")),
         Commands::Proxies(args) => proxies(&args),
         Commands::Idle(args) => idle(&args),
         Commands::Failover(args) => failover(&args),
         Commands::Backup(args) => until_interrupted(backup::run(&args)),
         Commands::Budget(args) => budget(&args),
-        Commands::AutoDefrag(args) => auto_defrag(&args),
-        Commands::Interference(args) => interference(&args),
-        Commands::Exercise(ours) => ours
+        Commands::Exercise(ferrite) => ferrite
             .program()
             .and_then(|program| until_interrupted(exercise::run(&program))),
     };
@@ -342,7 +362,7 @@ fn failover(args: &FailoverArgs) -> Result<()> {
 }
 
 fn budget(args: &BudgetArgs) -> Result<()> {
-    let program = args.ours.program()?;
+    let program = args.ferrite.program()?;
     let mut tables = String::new();
     for (members, name) in [(1, "One member"), (3, "Three members")] {
         let table = until_interrupted(budget::run(&program, members, args.quick))?;
@@ -355,14 +375,13 @@ fn budget(args: &BudgetArgs) -> Result<()> {
     args.output.publish("budget", &tables)
 }
 
-fn interference(args: &OwnTableArgs) -> Result<()> {
-    let table = until_interrupted(interference::run(&args.ours.program()?))?;
-    args.output.publish("interference", &table)
-}
-
-fn auto_defrag(args: &OwnTableArgs) -> Result<()> {
-    let table = until_interrupted(auto_defrag::run(&args.ours.program()?))?;
-    args.output.publish("auto-defrag", &table)
+fn kubernetes(args: &KubernetesArgs) -> Result<()> {
+    let mut programs = Vec::new();
+    if let Some(dir) = &args.oracle {
+        programs.push(args.ferrite.with_conditions(Program::in_dir("etcd", dir))?);
+    }
+    programs.push(args.ferrite.program()?);
+    until_interrupted(production::measure(&programs, args.floor, args.row, args.length)).map(drop)
 }
 
 fn proxies(args: &ProxiesArgs) -> Result<()> {
@@ -377,34 +396,6 @@ fn proxies(args: &ProxiesArgs) -> Result<()> {
     let runs = medians(options.runs, options.quick);
     args.output
         .publish("proxies", &headed(&options.programs[0], &runs, &table))
-}
-
-fn separate_cores(args: &SeparateCoresArgs) -> Result<()> {
-    const ROWS: [&str; 4] = [
-        "put 256 B x64",
-        "txn of one put x64",
-        "get, linearizable x64",
-        "get, serializable x64",
-    ];
-    let options = compare::Options {
-        programs: args.programs.both()?,
-        runs: args.runs.max(1),
-        quick: args.quick,
-        rows: ROWS.map(str::to_owned).to_vec(),
-        members: vec![1],
-        restart_keys: 0,
-        separate_cores: true,
-        json: None,
-    };
-    let mut tables = String::new();
-    for section in until_interrupted(compare::run(&options))? {
-        table::rows(&mut tables, &section.rows);
-    }
-    let runs = medians(options.runs, options.quick);
-    args.output.publish(
-        "separate-cores",
-        &headed_on(SEPARATE, &options.programs[0], &runs, &tables),
-    )
 }
 
 fn compare(args: &CompareArgs) -> Result<()> {
@@ -429,7 +420,6 @@ fn compare(args: &CompareArgs) -> Result<()> {
         rows: args.rows.clone(),
         members: args.members.clone(),
         restart_keys,
-        separate_cores: false,
         json: args.json.clone(),
     };
     let sections = until_interrupted(compare::run(&options))?;
@@ -449,18 +439,10 @@ fn until_interrupted<T>(measurement: impl Future<Output = Result<T>>) -> Result<
     })
 }
 
-/// How the load generator and the servers use the cores.
-const SHARED: &str = "client and servers on the same cores";
-const SEPARATE: &str = "the clients on one core, the server on the others";
-
 /// Tables below a line that says what was measured where.
 fn headed(etcd: &Program, runs: &str, tables: &str) -> String {
-    headed_on(SHARED, etcd, runs, tables)
-}
-
-fn headed_on(cores: &str, etcd: &Program, runs: &str, tables: &str) -> String {
     let version = first_line(&etcd.path);
-    let machine = machine(cores);
+    let machine = machine();
     format!("{version}; {machine}{runs}.\n\n{}", tables.trim_start())
 }
 
@@ -501,17 +483,17 @@ async fn interrupted() {
     }
 }
 
-/// The folder with our server, which is that of this program. Under cargo it is brought up to date first.
-fn build_ours() -> Result<PathBuf> {
+/// The folder with Ferrite's server, which is that of this program. Under cargo it is brought up to date first.
+fn build_ferrite() -> Result<PathBuf> {
     let own = std::env::current_exe().map_err(Error::io("finding this program"))?;
     let dir = own.parent().map(Path::to_path_buf).unwrap_or_default();
     if let Some(cargo) = std::env::var_os("CARGO") {
         let built = Command::new(cargo)
             .args(["build", "--release", "--quiet", "-p", "ferrite-server"])
             .status()
-            .map_err(Error::io("building our server"))?;
+            .map_err(Error::io("building Ferrite's server"))?;
         if !built.success() {
-            return Err(Error::msg("our server does not build"));
+            return Err(Error::msg("Ferrite's server does not build"));
         }
     }
     if !dir.ends_with("release") {
@@ -537,8 +519,8 @@ fn first_line(program: &Path) -> String {
     }
 }
 
-/// What kind of machine this is, without its name, and how its cores are used.
-fn machine(use_of_cores: &str) -> String {
+/// What kind of machine this is, without its name.
+fn machine() -> String {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let kind = if info.contains("hypervisor") {
@@ -546,7 +528,7 @@ fn machine(use_of_cores: &str) -> String {
     } else {
         "machine"
     };
-    format!("{cores}-core {kind}, {use_of_cores}, fsync on, plain HTTP")
+    format!("{cores}-core {kind}")
 }
 
 #[cfg(test)]

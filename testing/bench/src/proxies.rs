@@ -1,4 +1,4 @@
-//! The proxies: ours and etcd's before the same member, every row measured through one and then through the
+//! The proxies: Ferrite's and etcd's before the same member, every row measured through one and then through the
 //! other, several times. CPU and memory are the proxy's alone.
 
 use std::fs::File;
@@ -27,7 +27,7 @@ const STREAMS: usize = 10;
 /// What was asked for.
 #[derive(Debug)]
 pub struct Options {
-    /// etcd's and ours.
+    /// etcd's and Ferrite's.
     pub programs: [Program; 2],
     /// The member is etcd's.
     pub before_etcd: bool,
@@ -209,8 +209,8 @@ pub async fn run(options: &Options) -> Result<String> {
                     reports.push(measure(&cell, proxy, options.quick).await?);
                 }
             }
-            let [oracle, ours] = reports;
-            let row = Row::of(&name(&cell), cell.clients, &oracle, &ours);
+            let [oracle, ferrite] = reports;
+            let row = Row::of(&name(&cell), cell.clients, &oracle, &ferrite);
             say(&table::brief(&row));
             rows.push(row);
         }

@@ -16,11 +16,11 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 
 /// How long a cluster may take until it serves.
-const READY_MAX: Duration = Duration::from_secs(60);
+pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
 /// How long a member may take to end when told to.
 const STOP_MAX: Duration = Duration::from_secs(30);
-/// Both servers run with their defaults but for this: 8 GiB, so that no run fills the database.
-const QUOTA_BYTES: u64 = 8 << 30;
+/// Both servers run with their defaults but for this: 64 GiB, so that no run fills the database.
+const QUOTA_BYTES: u64 = 64 << 30;
 
 /// A server program and what the tables call it.
 #[derive(Clone, Debug)]
@@ -29,21 +29,96 @@ pub struct Program {
     pub name: &'static str,
     /// The executable.
     pub path: PathBuf,
-    /// The number of processors that it is told to use; `None` leaves that to the program.
-    pub processors: Option<usize>,
     /// The disk and the network of its members.
     pub conditions: Conditions,
 }
 
-/// The disk and the network of the members.
-#[derive(Clone, Copy, Debug, Default, clap::Args)]
+/// The disk, the network and the processors of the members.
+#[derive(Clone, Copy, Debug, clap::Args)]
 pub struct Conditions {
     /// Add this many milliseconds to each sync of each member.
     #[arg(long, value_name = "MS")]
-    sync_ms: Option<u64>,
+    pub sync_ms: Option<u64>,
     /// Connect the members through relays that delay each direction by this many milliseconds.
     #[arg(long, value_name = "MS")]
-    peer_delay_ms: Option<u64>,
+    pub peer_delay_ms: Option<u64>,
+    /// Use TLS for clients and between members.
+    #[arg(long)]
+    pub tls: bool,
+    /// Tell each member that it has this many processors.
+    #[arg(long)]
+    pub processors: Option<usize>,
+}
+
+impl Conditions {
+    /// This machine as it is, with plain HTTP.
+    pub const NONE: Conditions = Conditions {
+        sync_ms: None,
+        peer_delay_ms: None,
+        tls: false,
+        processors: None,
+    };
+
+    fn url(self, port: u16) -> String {
+        let scheme = if self.tls { "https" } else { "http" };
+        format!("{scheme}://127.0.0.1:{port}")
+    }
+}
+
+/// A process that is killed when this is dropped.
+pub(crate) struct Process(pub Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // Both fail only for a child that has already ended.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// The directory, the disk and the relays of a cluster. Drop its processes first.
+pub(crate) struct Surroundings {
+    dir: tempfile::TempDir,
+    disk: Option<SlowDisk>,
+    relays: Option<Relays>,
+}
+
+impl Surroundings {
+    pub(crate) fn new(conditions: Conditions) -> Result<Self> {
+        let [sync_time, delay] = [conditions.sync_ms, conditions.peer_delay_ms]
+            .map(|millis| millis.map(Duration::from_millis));
+        let disk = sync_time.map(SlowDisk::new).transpose();
+        let relays = delay.map(Relays::new).transpose();
+        Ok(Surroundings {
+            dir: temporary_dir()?,
+            disk: disk.map_err(Error::io("delaying syncs"))?,
+            relays: relays.map_err(Error::io("starting relays"))?,
+        })
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// Returns the port on which other members reach a member's `port`. With relays, that is `spare`.
+    pub(crate) fn advertise(&self, member: usize, port: u16, spare: u16) -> Result<u16> {
+        let Some(relays) = &self.relays else {
+            return Ok(port);
+        };
+        (relays.add(member, spare, port)).map_err(Error::io("starting a relay"))?;
+        Ok(spare)
+    }
+
+    /// Starts a member, which ends with the calling thread at the latest.
+    pub(crate) fn spawn(&self, mut command: Command) -> Result<Process> {
+        let failed = Error::io(format!("starting {}", command.get_program().display()));
+        kill_with_parent(&mut command);
+        let spawned = match &self.disk {
+            Some(disk) => disk.spawn(command),
+            None => command.spawn(),
+        };
+        spawned.map(Process).map_err(failed)
+    }
 }
 
 impl Program {
@@ -57,8 +132,7 @@ impl Program {
             Ok(Self {
                 name,
                 path,
-                processors: None,
-                conditions: Conditions::default(),
+                conditions: Conditions::NONE,
             })
         } else {
             Err(Error::msg(format!("there is no {}", path.display())))
@@ -72,27 +146,15 @@ struct Member {
     peer: u16,
     /// The port that other members connect to: that of a relay, or `peer`.
     advertised: u16,
-    child: Option<Child>,
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            // Both fail only for a child that has already ended.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
+    child: Option<Process>,
 }
 
 /// A cluster of one program.
 pub struct Cluster {
     program: Program,
-    // Before the folder: members end before their data goes.
+    // Members end before their data is deleted.
     members: Vec<Member>,
-    dir: tempfile::TempDir,
-    disk: Option<SlowDisk>,
-    _relays: Option<Relays>,
+    surroundings: Surroundings,
 }
 
 impl Cluster {
@@ -102,32 +164,22 @@ impl Cluster {
     /// # Errors
     /// They cannot be started or do not serve in time.
     pub async fn start(program: &Program, size: usize) -> Result<Self> {
-        let dir = temporary_dir()?;
-        let [sync_time, delay] = [program.conditions.sync_ms, program.conditions.peer_delay_ms]
-            .map(|millis| millis.map(Duration::from_millis));
-        let disk =
-            (sync_time.map(SlowDisk::new).transpose()).map_err(Error::io("delaying syncs"))?;
-        let relays = (delay.map(Relays::new).transpose()).map_err(Error::io("starting relays"))?;
+        let surroundings = Surroundings::new(program.conditions)?;
         let mut members = Vec::new();
         for (index, ports) in free_ports(size * 3)?.chunks_exact(3).enumerate() {
             let (client, peer, relay) = (ports[0], ports[1], ports[2]);
-            if let Some(relays) = &relays {
-                (relays.add(index, relay, peer)).map_err(Error::io("starting a relay"))?;
-            }
             members.push(Member {
                 name: format!("m{index}"),
                 client,
                 peer,
-                advertised: if relays.is_some() { relay } else { peer },
+                advertised: surroundings.advertise(index, peer, relay)?,
                 child: None,
             });
         }
         let mut cluster = Self {
             program: program.clone(),
             members,
-            dir,
-            disk,
-            _relays: relays,
+            surroundings,
         };
         for member in 0..size {
             cluster.spawn(member)?;
@@ -141,16 +193,14 @@ impl Cluster {
         self.program.name
     }
 
-    /// The data directory of a member.
-    pub fn data_dir(&self, member: usize) -> PathBuf {
-        self.dir.path().join(&self.members[member].name)
-    }
-
     /// Client addresses.
     pub fn endpoints(&self) -> Vec<String> {
         self.members
             .iter()
-            .map(|member| format!("127.0.0.1:{}", member.client))
+            .map(|member| match self.program.conditions.tls {
+                true => self.program.conditions.url(member.client),
+                false => format!("127.0.0.1:{}", member.client),
+            })
             .collect()
     }
 
@@ -175,7 +225,7 @@ impl Cluster {
     pub fn pids(&self) -> Vec<u32> {
         self.members
             .iter()
-            .filter_map(|member| member.child.as_ref().map(Child::id))
+            .filter_map(|member| member.child.as_ref().map(|child| child.0.id()))
             .collect()
     }
 
@@ -184,13 +234,9 @@ impl Cluster {
     /// # Errors
     /// It does not run.
     pub fn kill(&mut self, index: usize) -> Result<()> {
-        let name = self.members[index].name.clone();
-        let failed = Error::io(format!("killing {name}"));
-        let Some(mut child) = self.members[index].child.take() else {
-            return Err(Error::msg(format!("{name} does not run")));
-        };
-        child.kill().and_then(|()| child.wait()).map_err(failed)?;
-        Ok(())
+        let member = &mut self.members[index];
+        let killed = member.child.take().map(drop);
+        killed.ok_or_else(|| Error::msg(format!("{} does not run", member.name)))
     }
 
     /// Starts a member that was killed, and waits until all members serve.
@@ -210,7 +256,7 @@ impl Cluster {
     pub async fn restart(&mut self) -> Result<Duration> {
         for member in &mut self.members {
             if let Some(child) = &member.child {
-                terminate(child)?;
+                terminate(&child.0)?;
             }
         }
         for member in &mut self.members {
@@ -218,7 +264,7 @@ impl Cluster {
                 continue;
             };
             let begun = Instant::now();
-            while child
+            while child.0
                 .try_wait()
                 .map_err(Error::io("waiting for a member"))?
                 .is_none()
@@ -242,16 +288,16 @@ impl Cluster {
     }
 
     fn spawn(&mut self, index: usize) -> Result<()> {
+        let conditions = self.program.conditions;
         let initial: Vec<String> = self
             .members
             .iter()
-            .map(|member| format!("{}=http://127.0.0.1:{}", member.name, member.advertised))
+            .map(|member| format!("{}={}", member.name, conditions.url(member.advertised)))
             .collect();
         let member = &mut self.members[index];
-        let client = format!("http://127.0.0.1:{}", member.client);
-        let peer = format!("http://127.0.0.1:{}", member.peer);
-        let advertised = format!("http://127.0.0.1:{}", member.advertised);
-        let log_path = self.dir.path().join(format!("{}.log", member.name));
+        let [client, peer, advertised] =
+            [member.client, member.peer, member.advertised].map(|port| conditions.url(port));
+        let log_path = self.surroundings.dir().join(format!("{}.log", member.name));
         let log = File::options()
             .create(true)
             .append(true)
@@ -262,7 +308,7 @@ impl Cluster {
         command
             .args(["--name", &member.name])
             .arg("--data-dir")
-            .arg(self.dir.path().join(&member.name))
+            .arg(self.surroundings.dir().join(&member.name))
             .args(["--listen-client-urls", &client])
             .args(["--advertise-client-urls", &client])
             .args(["--listen-peer-urls", &peer])
@@ -277,30 +323,23 @@ impl Cluster {
                 command.env_remove(name);
             }
         }
-        if let Some(processors) = self.program.processors {
+        if let Some(processors) = conditions.processors {
             command.env("GOMAXPROCS", processors.to_string());
         }
-        kill_with_parent(&mut command);
-        let spawned = match &self.disk {
-            Some(disk) => disk.spawn(command),
-            None => command.spawn(),
-        };
-        let child = spawned.map_err(Error::io(format!(
-            "starting {}",
-            self.program.path.display()
-        )))?;
-        member.child = Some(child);
+        if conditions.tls {
+            command.args(["--auto-tls", "--peer-auto-tls"]);
+        }
+        member.child = Some(self.surroundings.spawn(command)?);
         Ok(())
     }
 
     /// Waits until every member answers a linearizable read.
     async fn ready(&mut self) -> Result<()> {
         let begun = Instant::now();
-        for index in 0..self.members.len() {
-            let endpoint = format!("127.0.0.1:{}", self.members[index].client);
+        for (index, endpoint) in self.endpoints().into_iter().enumerate() {
             while !serves(&endpoint).await {
                 if let Some(child) = &mut self.members[index].child
-                    && let Ok(Some(status)) = child.try_wait()
+                    && let Ok(Some(status)) = child.0.try_wait()
                 {
                     return Err(Error::msg(format!(
                         "{} ended while starting ({status}): {}",
@@ -322,9 +361,7 @@ impl Cluster {
     }
 
     fn log_tail(&self, index: usize) -> String {
-        let path = self
-            .dir
-            .path()
+        let path = self.surroundings.dir()
             .join(format!("{}.log", self.members[index].name));
         let text = std::fs::read_to_string(path).unwrap_or_default();
         text.lines().next_back().unwrap_or_default().to_owned()
@@ -383,7 +420,7 @@ pub(crate) fn kill_with_parent(command: &mut Command) {
     let parent = std::process::id();
     let hook = move || {
         // SAFETY: prctl(PR_SET_PDEATHSIG) and getppid are bare system calls: they take no lock, allocate nothing and
-        // touch no memory of ours, so they are sound between fork and exec.
+        // touch no memory of this process, so they are sound between fork and exec.
         let (set, now) = unsafe {
             let signal = libc::SIGKILL as libc::c_ulong;
             (libc::prctl(libc::PR_SET_PDEATHSIG, signal), libc::getppid())

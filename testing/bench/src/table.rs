@@ -53,18 +53,18 @@ pub struct Row {
     pub clients: usize,
     /// etcd's figures.
     pub oracle: Figures,
-    /// Ours.
-    pub ours: Figures,
+    /// Ferrite's.
+    pub ferrite: Figures,
 }
 
 impl Row {
     /// Medians of the runs.
-    pub fn of(name: &str, clients: usize, oracle: &[Report], ours: &[Report]) -> Self {
+    pub fn of(name: &str, clients: usize, oracle: &[Report], ferrite: &[Report]) -> Self {
         Self {
             name: name.to_owned(),
             clients,
             oracle: Figures::of(oracle),
-            ours: Figures::of(ours),
+            ferrite: Figures::of(ferrite),
         }
     }
 }
@@ -109,9 +109,9 @@ pub fn median(values: &[f64]) -> f64 {
     }
 }
 
-fn ratio(ours: f64, oracle: f64) -> String {
+fn ratio(ferrite: f64, oracle: f64) -> String {
     if oracle > 0.0 {
-        format!("{:.2}", ours / oracle)
+        format!("{:.2}", ferrite / oracle)
     } else {
         "–".to_owned()
     }
@@ -119,9 +119,9 @@ fn ratio(ours: f64, oracle: f64) -> String {
 
 /// One row in one line, for the terminal.
 pub fn brief(row: &Row) -> String {
-    let (a, b) = (&row.oracle, &row.ours);
+    let (a, b) = (&row.oracle, &row.ferrite);
     format!(
-        "{} x{}: etcd {:.0}/s {:.1} us p50 {:.0} p99 {:.0} us, ours {:.0}/s {:.1} us p50 {:.0} p99 {:.0} us (rate {} cpu {} p99 {} rss {}; client {:.1}/{:.1}; errors {}/{})",
+        "{} x{}: etcd {:.0}/s {:.1} us p50 {:.0} p99 {:.0} us, Ferrite {:.0}/s {:.1} us p50 {:.0} p99 {:.0} us (rate {} cpu {} p99 {} rss {}; client {:.1}/{:.1}; errors {}/{})",
         row.name,
         row.clients,
         a.rate,
@@ -145,11 +145,11 @@ pub fn brief(row: &Row) -> String {
 
 /// The restart test in one line, for the terminal.
 pub fn brief_restart(restart: &Restart) -> String {
-    let [etcd, ours] = restart.seconds;
+    let [etcd, ferrite] = restart.seconds;
     format!(
-        "restart with {} keys: etcd {etcd:.2} s, ours {ours:.2} s (ratio {}); resident {:.0}/{:.0} MiB full, {:.0}/{:.0} MiB restarted",
+        "restart with {} keys: etcd {etcd:.2} s, Ferrite {ferrite:.2} s (ratio {}); resident {:.0}/{:.0} MiB full, {:.0}/{:.0} MiB restarted",
         restart.keys,
-        ratio(ours, etcd),
+        ratio(ferrite, etcd),
         restart.rss_full[0],
         restart.rss_full[1],
         restart.rss_restarted[0],
@@ -172,7 +172,7 @@ pub fn render(sections: &[Section]) -> String {
         if let Some(r) = &section.restart {
             let _ = writeln!(
                 out,
-                "\n| {} keys of 256 B | etcd | ours | **×** |\n|---|---|---|---|",
+                "\n| {} keys of 256 B | etcd | Ferrite | **×** |\n|---|---|---|---|",
                 r.keys
             );
             for (what, [a, b]) in [
@@ -197,9 +197,9 @@ pub fn rows(out: &mut String, rows: &[Row]) {
     if rows.is_empty() {
         return;
     }
-    out.push_str("\n| | clients | ops/s etcd | ours | **rate ×** | server CPU µs/op etcd | ours | **CPU ×** | p99 ms etcd | ours | **p99 ×** | RSS MiB etcd | ours | **RSS ×** | client CPU µs/op |\n|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|\n");
+    out.push_str("\n| | clients | ops/s etcd | Ferrite | **rate ×** | server CPU µs/op etcd | Ferrite | **CPU ×** | p99 ms etcd | Ferrite | **p99 ×** | RSS MiB etcd | Ferrite | **RSS ×** | client CPU µs/op |\n|---|---|---|---|---|---|---|---|---|---|---|---|---|---|---|\n");
     for row in rows {
-        let (a, b) = (&row.oracle, &row.ours);
+        let (a, b) = (&row.oracle, &row.ferrite);
         // Writing to a String cannot fail.
         let _ = writeln!(
             out,
@@ -224,12 +224,12 @@ pub fn rows(out: &mut String, rows: &[Row]) {
     }
     for row in rows
         .iter()
-        .filter(|row| row.oracle.errors + row.ours.errors > 0)
+        .filter(|row| row.oracle.errors + row.ferrite.errors > 0)
     {
         let _ = writeln!(
             out,
-            "\n{}, {} clients: {} operations failed on etcd, {} on ours.",
-            row.name, row.clients, row.oracle.errors, row.ours.errors
+            "\n{}, {} clients: {} operations failed on etcd, {} on Ferrite.",
+            row.name, row.clients, row.oracle.errors, row.ferrite.errors
         );
     }
 }
@@ -287,7 +287,7 @@ mod tests {
                 name: "put".to_owned(),
                 clients: 64,
                 oracle: figures(10_000.0, 80.0),
-                ours: figures(20_000.0, 20.0),
+                ferrite: figures(20_000.0, 20.0),
             }],
             restart: None,
         };

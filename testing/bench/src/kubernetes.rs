@@ -1,0 +1,313 @@
+//! The requests that the API servers of a Kubernetes cluster send to its store, at fixed rates.
+//!
+//! Each API server has one connection for each resource. It writes with a transaction that compares the object's revision, and
+//! watches the resource with previous values. For a consistent list, it reads an absent key and asks for the progress of its watch.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use ferrite_proto::etcdserverpb::watch_request::RequestUnion;
+use ferrite_proto::etcdserverpb::{self as pb, compare, request_op, response_op};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use crate::client::Client;
+use crate::closed_loop::{Outcome, mix, prefix_end, put_request, value};
+use crate::error::{Error, Result};
+use crate::fixed_rate;
+use crate::procstat::Meter;
+use crate::report::Latency;
+
+/// One kind of object.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Kind {
+    name: &'static str,
+    /// Size of an object.
+    pub bytes: usize,
+    /// Writes a second for each node.
+    pub writes_per_node: f64,
+}
+
+/// Leases, Nodes, Pods and Events. The latencies of the first are reported.
+pub(crate) const KINDS: [Kind; 4] = [
+    kind("leases", 900, 0.1),
+    kind("minions", 15_000, 1.0 / 300.0),
+    kind("pods", 10_000, 0.06),
+    kind("events", 1_000, 0.06),
+];
+const PODS: usize = 2;
+const EVENTS: usize = 3;
+/// Consistent lists a second for each node.
+pub(crate) const READS_PER_NODE: f64 = 0.02;
+/// Size of the transactions that create the objects, and their number in flight.
+const FILL_BYTES: usize = 256 << 10;
+const FILLERS: usize = 8;
+/// Events that share a lease, and its TTL in seconds.
+const EVENTS_PER_LEASE: u64 = 1_000;
+const EVENT_TTL: i64 = 3_660;
+
+const fn kind(name: &'static str, bytes: usize, writes_per_node: f64) -> Kind {
+    Kind {
+        name,
+        bytes,
+        writes_per_node,
+    }
+}
+
+/// The size of a Kubernetes cluster.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub struct Size {
+    /// Nodes, which determine all rates.
+    #[arg(long, default_value_t = 5_000)]
+    pub nodes: u64,
+    /// Stored Pods for each node.
+    #[arg(long, default_value_t = 2)]
+    pub pods_per_node: u64,
+}
+
+/// The figures of one run.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Figures {
+    /// Cores that all members use together.
+    pub cores: f64,
+    /// Latency of Lease updates, in milliseconds.
+    pub p50_ms: f64,
+    pub p99_ms: f64,
+    /// Resident memory of all members.
+    pub rss_mib: f64,
+    /// Calls of any kind that failed.
+    pub errors: u64,
+}
+
+impl Figures {
+    /// Measures the processes while `load` runs. Its first outcome is that of the Lease updates.
+    pub(crate) async fn of(pids: &[u32], load: impl Future<Output = Vec<Outcome>>) -> Result<Self> {
+        let (meter, started) = (Meter::start(pids)?, Instant::now());
+        let outcomes = load.await;
+        let (_, members) = meter.stop()?;
+        let cpu_s: f64 = members.iter().map(|member| member.cpu_s).sum();
+        let errors = outcomes.iter().map(|outcome| outcome.errors).sum();
+        let leases = outcomes.into_iter().next().unwrap_or_default();
+        let latency = Latency::of(leases.latencies);
+        Ok(Figures {
+            cores: cpu_s / started.elapsed().as_secs_f64(),
+            p50_ms: latency.as_ref().map_or(f64::NAN, |l| l.p50_us / 1e3),
+            p99_ms: latency.as_ref().map_or(f64::NAN, |l| l.p99_us / 1e3),
+            rss_mib: members.iter().map(|member| member.rss_mib).sum(),
+            errors,
+        })
+    }
+}
+
+/// The objects of one kind, and the connections of the API servers for them.
+struct Resource {
+    kind: Kind,
+    value: Bytes,
+    /// The last known revision of each stored object.
+    revisions: Vec<AtomicI64>,
+    clients: Vec<Client>,
+    /// Number of writes so far.
+    writes: AtomicU64,
+    /// The lease of new Events.
+    lease: AtomicI64,
+}
+
+impl Resource {
+    fn prefix(&self) -> String {
+        format!("/registry/{}/", self.kind.name)
+    }
+
+    fn key(&self, number: u64) -> Bytes {
+        let hash = mix(number);
+        let (prefix, namespace) = (self.prefix(), hash % 500);
+        format!("{prefix}namespace-{namespace:03}/object-{hash:016x}").into()
+    }
+
+    fn put(&self, number: u64, lease: i64) -> pb::RequestOp {
+        let request = pb::PutRequest {
+            lease,
+            ..put_request(self.key(number), &self.value)
+        };
+        pb::RequestOp {
+            request: Some(request_op::Request::RequestPut(request)),
+        }
+    }
+
+    /// Creates every `FILLERS`-th batch of objects, beginning with batch `first`.
+    async fn fill(self: Arc<Self>, first: usize) -> std::result::Result<(), Status> {
+        let batch = (FILL_BYTES / self.kind.bytes).min(128);
+        let mut client = self.clients[0].clone();
+        let batches = self.revisions.chunks(batch).enumerate();
+        for (index, revisions) in batches.skip(first).step_by(FILLERS) {
+            let numbers = (index * batch) as u64..;
+            let puts = numbers.take(revisions.len()).map(|n| self.put(n, 0));
+            let request = pb::TxnRequest {
+                success: puts.collect(),
+                ..Default::default()
+            };
+            let header = client.txn(request).await?.header.unwrap_or_default();
+            for revision in revisions {
+                revision.store(header.revision, Ordering::Relaxed);
+            }
+        }
+        Ok(())
+    }
+
+    /// Updates the next object, or creates one if the resource has no stored objects.
+    async fn write(self: Arc<Self>) -> std::result::Result<(), Status> {
+        let count = self.writes.fetch_add(1, Ordering::Relaxed);
+        let mut client = self.clients[count as usize % self.clients.len()].clone();
+        let stored = self.revisions.len() as u64;
+        let number = count.checked_rem(stored).unwrap_or(count);
+        let known = self.revisions.get(number as usize);
+        if known.is_none() && count.is_multiple_of(EVENTS_PER_LEASE) {
+            let grant = pb::LeaseGrantRequest {
+                id: 0,
+                ttl: EVENT_TTL,
+            };
+            (self.lease).store(client.grant(grant).await?.id, Ordering::Relaxed);
+        }
+        let revision = known.map_or(0, |revision| revision.load(Ordering::Relaxed));
+        let get = pb::RangeRequest {
+            key: self.key(number),
+            ..Default::default()
+        };
+        let request = pb::TxnRequest {
+            compare: vec![pb::Compare {
+                key: self.key(number),
+                target: compare::CompareTarget::Mod as i32,
+                target_union: Some(compare::TargetUnion::ModRevision(revision)),
+                ..Default::default()
+            }],
+            success: vec![self.put(number, self.lease.load(Ordering::Relaxed))],
+            failure: vec![pb::RequestOp {
+                request: Some(request_op::Request::RequestRange(get)),
+            }],
+        };
+        let response = client.txn(request).await?;
+        let revision = match response.responses.first().and_then(|r| r.response.as_ref()) {
+            Some(response_op::Response::ResponseRange(found)) => {
+                found.kvs.first().map_or(0, |pair| pair.mod_revision)
+            }
+            _ => response.header.unwrap_or_default().revision,
+        };
+        if let Some(known) = known {
+            known.store(revision, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+}
+
+/// API servers that are connected to a store which holds their objects.
+pub(crate) struct ApiServers {
+    nodes: u64,
+    resources: Vec<Arc<Resource>>,
+    /// The requests of each API server's watch of Pods.
+    pod_watches: Vec<mpsc::Sender<pb::WatchRequest>>,
+    watches: JoinSet<()>,
+}
+
+impl ApiServers {
+    /// Connects one API server to each endpoint, creates the objects, and opens the watches.
+    pub(crate) async fn start(endpoints: &[String], size: Size) -> Result<Self> {
+        let mut servers = ApiServers {
+            nodes: size.nodes,
+            resources: Vec::new(),
+            pod_watches: Vec::new(),
+            watches: JoinSet::new(),
+        };
+        let counts = [size.nodes, size.nodes, size.nodes * size.pods_per_node, 0];
+        for (kind, count) in KINDS.into_iter().zip(counts) {
+            let mut clients = Vec::new();
+            for endpoint in endpoints {
+                clients.push(Client::connect(endpoint).await?);
+            }
+            let resource = Arc::new(Resource {
+                kind,
+                value: value(kind.bytes),
+                revisions: (0..count).map(|_| AtomicI64::new(0)).collect(),
+                clients,
+                writes: AtomicU64::new(0),
+                lease: AtomicI64::new(0),
+            });
+            let fillers = (0..FILLERS).map(|first| Arc::clone(&resource).fill(first));
+            for filled in fillers.collect::<JoinSet<_>>().join_all().await {
+                filled.map_err(Error::call("creating objects"))?;
+            }
+            servers.resources.push(resource);
+        }
+        // An API server does not cache Events, so it does not watch them.
+        for index in 0..EVENTS {
+            for client in servers.resources[index].clients.clone() {
+                let requests = servers.watch(index, client).await?;
+                servers.pod_watches.extend((index == PODS).then_some(requests));
+            }
+        }
+        Ok(servers)
+    }
+
+    async fn watch(
+        &mut self,
+        resource: usize,
+        mut client: Client,
+    ) -> Result<mpsc::Sender<pb::WatchRequest>> {
+        let prefix = self.resources[resource].prefix();
+        let create = pb::WatchCreateRequest {
+            range_end: prefix_end(&prefix),
+            key: prefix.into(),
+            prev_kv: true,
+            progress_notify: true,
+            ..Default::default()
+        };
+        let (requests, outgoing) = mpsc::channel(1);
+        // The channel is empty and its receiver exists.
+        let _sent = requests.try_send(pb::WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(create)),
+        });
+        let responses = client.watch(ReceiverStream::new(outgoing)).await;
+        let mut responses = responses.map_err(Error::call("opening a watch"))?;
+        let open = requests.clone();
+        self.watches.spawn(async move {
+            while let Ok(Some(_)) = responses.message().await {}
+            drop(open);
+        });
+        Ok(requests)
+    }
+
+    /// Sends the requests for `duration`. Returns the outcomes of the writes of each kind, and then that of the reads.
+    pub(crate) async fn run(&self, duration: Duration) -> Vec<Outcome> {
+        let nodes = self.nodes as f64;
+        let writes = |index: usize| {
+            let resource = &self.resources[index];
+            let per_second = nodes * resource.kind.writes_per_node;
+            fixed_rate::run(per_second, duration, |_| Arc::clone(resource).write())
+        };
+        let reads = fixed_rate::run(nodes * READS_PER_NODE, duration, |number| {
+            let server = number as usize % self.pod_watches.len();
+            let client = self.resources[PODS].clients[server].clone();
+            consistent_list(client, self.pod_watches[server].clone())
+        });
+        let all = tokio::join!(writes(0), writes(1), writes(PODS), writes(EVENTS), reads);
+        <[Outcome; 5]>::from(all).into()
+    }
+}
+
+async fn consistent_list(
+    mut client: Client,
+    watch: mpsc::Sender<pb::WatchRequest>,
+) -> std::result::Result<(), Status> {
+    let absent = pb::RangeRequest {
+        key: Bytes::from_static(b"/registry/pods"),
+        ..Default::default()
+    };
+    client.range(absent).await?;
+    let progress = pb::WatchRequest {
+        request_union: Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})),
+    };
+    let sent = watch.send(progress).await;
+    sent.map_err(|_| Status::unavailable("the watch has ended"))
+}
