@@ -8,9 +8,6 @@ use ferrite_membership::Version;
 use ferrite_metrics::Metrics;
 use ferrite_peer::Dialer;
 
-use crate::background::compactor::Retention;
-use crate::database::engine::DatabaseOptions;
-
 /// The configuration of a node. The paths need not exist yet.
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -139,6 +136,29 @@ impl Default for MaintenanceConfig {
             hold_cluster_version: None,
         }
     }
+}
+
+/// What automatic compaction keeps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Retention {
+    /// Every revision that was current during this time.
+    Period(Duration),
+    /// This many of the newest revisions.
+    Revisions(i64),
+}
+
+impl Retention {
+    /// The shortest period: a tenth of it, the sampling interval, is still at least one nanosecond.
+    pub const PERIOD_MIN: Duration = Duration::from_nanos(10);
+}
+
+/// Options for opening the database file.
+#[derive(Debug, Clone, Copy)]
+pub struct DatabaseOptions {
+    /// Skip every fsync.
+    pub no_sync: bool,
+    /// Size of the page cache in bytes. Other reads go to the operating system's page cache.
+    pub cache_bytes: usize,
 }
 
 /// Memory limits of the buffers. Keys, connections and calls need memory too, so the shares add up to less than half

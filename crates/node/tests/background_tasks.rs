@@ -44,6 +44,7 @@ async fn start(config: &Config) -> Running {
     let (node, events) =
         Node::start(config.clone(), recovered, &runtime, on_fatal).expect("a node");
     let watch = tokio::spawn(tasks::run_event_loop(node.clone(), events, || {}));
+    tokio::spawn(ferrite_node::background::leases::run_expiry(node.clone()));
     tasks::advance_first_election(&node).await;
     tasks::publish(&node)
         .await

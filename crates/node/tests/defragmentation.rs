@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use ferrite_mvcc::schema::Bucket;
 use ferrite_mvcc::{Backend, Batch, FileView as _};
+use ferrite_node::config::DatabaseOptions;
 use ferrite_node::database::defrag::{self, BatchKind, Defrag};
 use ferrite_node::database::disk::Disk;
-use ferrite_node::database::engine::{DatabaseOptions, Engine};
+use ferrite_node::database::engine::Engine;
 use ferrite_wal::fs::Fs as _;
 use ferrite_wal::memfs::MemFs;
 

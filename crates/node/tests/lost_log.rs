@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ferrite_apply::{Effect, StateError};
 use ferrite_membership::{Cluster, Member};
 use ferrite_node::database::disk::Disk;
-use ferrite_node::recovery::log_fault::Marker;
+use ferrite_node::database::fault_marker::Marker;
 use ferrite_node::recovery::recover::{Recovered, check_join, recover_on};
 use ferrite_node::{Config, RemoteCluster, StartError};
 use ferrite_proto::raftpb::{Entry, HardState};

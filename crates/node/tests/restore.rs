@@ -2,7 +2,8 @@
 
 use ferrite_mvcc::schema::{Bucket, BucketKey, Revision};
 use ferrite_mvcc::{Backend, Error, NoLeases, RangeOptions, RestoreOptions, Store};
-use ferrite_node::database::engine::{DatabaseOptions, Engine};
+use ferrite_node::config::DatabaseOptions;
+use ferrite_node::database::engine::Engine;
 use ferrite_proto::mvccpb::KeyValue;
 use prost::Message as _;
 

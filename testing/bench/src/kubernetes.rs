@@ -244,7 +244,9 @@ impl ApiServers {
         for index in 0..EVENTS {
             for client in servers.resources[index].clients.clone() {
                 let requests = servers.watch(index, client).await?;
-                servers.pod_watches.extend((index == PODS).then_some(requests));
+                servers
+                    .pod_watches
+                    .extend((index == PODS).then_some(requests));
             }
         }
         Ok(servers)

@@ -381,7 +381,13 @@ fn kubernetes(args: &KubernetesArgs) -> Result<()> {
         programs.push(args.ferrite.with_conditions(Program::in_dir("etcd", dir))?);
     }
     programs.push(args.ferrite.program()?);
-    until_interrupted(production::measure(&programs, args.floor, args.row, args.length)).map(drop)
+    until_interrupted(production::measure(
+        &programs,
+        args.floor,
+        args.row,
+        args.length,
+    ))
+    .map(drop)
 }
 
 fn proxies(args: &ProxiesArgs) -> Result<()> {

@@ -60,15 +60,28 @@ const STEADY: [(u64, &str, Conditions); 6] = [
     (5_000, "TLS, local disk", TLS),
     (5_000, "TLS, 5 ms sync, 2 ms round trip", REGION),
     (5_000, "TLS, 5 ms sync, 30 ms round trip", DISTANT),
-    (5_000, "TLS, 5 ms sync, 2 ms round trip, `GOMAXPROCS=8`", THREADS),
+    (
+        5_000,
+        "TLS, 5 ms sync, 2 ms round trip, `GOMAXPROCS=8`",
+        THREADS,
+    ),
 ];
 
 const BESIDE: [(BackgroundLoad, &str); 5] = [
-    (BackgroundLoad::Compaction, "a physical compaction each second"),
-    (BackgroundLoad::Defragmentation, "defragmentations, a second apart"),
+    (
+        BackgroundLoad::Compaction,
+        "a physical compaction each second",
+    ),
+    (
+        BackgroundLoad::Defragmentation,
+        "defragmentations, a second apart",
+    ),
     (BackgroundLoad::Range, "two reads of all keys a second"),
     (BackgroundLoad::Value, "ten values of 1.5 MiB a second"),
-    (BackgroundLoad::Watchers, "10,000 watchers, five events a second"),
+    (
+        BackgroundLoad::Watchers,
+        "10,000 watchers, five events a second",
+    ),
 ];
 
 fn three_members(nodes: u64, beside: Option<BackgroundLoad>) -> Row {
@@ -177,7 +190,10 @@ pub(crate) async fn measure(
     for _ in 0..length.runs {
         for (servers, cluster, runs) in &mut stores {
             let _other_work = match row.beside {
-                Some(load) => Some(load.start(&cluster.endpoints()[cluster.leader().await?]).await?),
+                Some(load) => Some(
+                    load.start(&cluster.endpoints()[cluster.leader().await?])
+                        .await?,
+                ),
                 None => None,
             };
             runs.push(Figures::of(&cluster.pids(), servers.run(duration)).await?);
@@ -186,7 +202,9 @@ pub(crate) async fn measure(
             runs.push(Figures::of(&floor.pids(), floor.run(row.size.nodes, duration)).await?);
         }
     }
-    let runs = stores.iter().map(|(_, cluster, runs)| (cluster.name(), runs));
+    let runs = stores
+        .iter()
+        .map(|(_, cluster, runs)| (cluster.name(), runs));
     let runs = runs.chain(floor.iter().map(|(_, runs)| ("floor", runs)));
     Ok(runs.map(|(name, runs)| summarize(name, runs)).collect())
 }

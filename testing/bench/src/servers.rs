@@ -264,7 +264,8 @@ impl Cluster {
                 continue;
             };
             let begun = Instant::now();
-            while child.0
+            while child
+                .0
                 .try_wait()
                 .map_err(Error::io("waiting for a member"))?
                 .is_none()
@@ -361,7 +362,9 @@ impl Cluster {
     }
 
     fn log_tail(&self, index: usize) -> String {
-        let path = self.surroundings.dir()
+        let path = self
+            .surroundings
+            .dir()
             .join(format!("{}.log", self.members[index].name));
         let text = std::fs::read_to_string(path).unwrap_or_default();
         text.lines().next_back().unwrap_or_default().to_owned()

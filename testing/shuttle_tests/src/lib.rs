@@ -1,7 +1,7 @@
 //! Compiles the source files in which threads interact with the locks, atomics and thread-locals of `shuttle`. It
 //! runs the threads of a test one at a time, in many different schedules.
 //!
-//! The production files are included by path. They import their locks from `crate::sync`, and only that module
+//! The production files are included by path. They import their locks from a module `sync`, and only that module
 //! differs. This is a crate of its own, because a feature would also apply to everything else in the same build.
 //!
 //! Code that runs on a single thread, or never waits for a lock (the stages, the store, the log), comes from the
@@ -9,20 +9,8 @@
 
 pub mod sync;
 
-#[path = "../../../crates/node/src/queue.rs"]
-pub mod queue;
-
-#[path = "../../../crates/node/src/shared_stage.rs"]
-pub mod shared_stage;
-
-#[path = "../../../crates/node/src/mailbox.rs"]
-pub mod mailbox;
-
-#[path = "../../../crates/node/src/wait.rs"]
-pub mod wait;
-
-#[path = "../../../crates/node/src/watch_hub.rs"]
-pub mod watch_hub;
+pub mod channel;
+pub mod state;
 
 #[path = "../../../crates/mvcc/src/backend.rs"]
 #[expect(dead_code, reason = "the rest of the store uses all of it")]

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use ferrite_apply::{ApplyError, Response};
 use ferrite_mvcc::kv;
-use ferrite_node::background::decision::internal_request_header;
+use ferrite_node::handle::decision::internal_request_header;
 use ferrite_node::stage::raft::{Input, Proposal};
 use ferrite_node::{Error, ProposalResult};
 use ferrite_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};

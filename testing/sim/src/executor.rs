@@ -4,7 +4,7 @@
 use ferrite_apply::TokenChange;
 use ferrite_mvcc::schema;
 use ferrite_node::Event as NodeEvent;
-use ferrite_node::recovery::log_fault::Marker;
+use ferrite_node::database::fault_marker::Marker;
 use ferrite_node::stage::raft::{ApplyJob, Grouping, Input, PersistJob, Persisted};
 use ferrite_node::stage::{apply, commit, log, raft};
 use ferrite_proto::raftpb::{Message, MessageType};

@@ -2,7 +2,8 @@
 //!
 //! Messages use the connections of either member. So they are lost only if both members are rejected.
 
-use ferrite_node::stage::raft::{Input, Leadership};
+use ferrite_node::stage::raft::Input;
+use ferrite_node::state::status::Leadership;
 use ferrite_peer::Contact;
 
 use crate::member::name;

@@ -4,7 +4,8 @@
 use bytes::Bytes;
 use ferrite_injected_bugs::injected_bug;
 use ferrite_node::ProposalResult;
-use ferrite_node::background::leases::{EXPIRY_INTERVAL, RenewalOutcome, revoke_request};
+use ferrite_node::background::leases::{EXPIRY_INTERVAL, revoke_request};
+use ferrite_node::state::leases::RenewalOutcome;
 use ferrite_proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseGrantRequest,
     LeaseRevokeRequest, PutRequest,

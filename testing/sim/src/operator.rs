@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use ferrite_membership::{ConfChangeContext, Member as ClusterMember, member_id};
 use ferrite_node::ProposalResult;
-use ferrite_node::reconfigure::is_ready;
+use ferrite_node::handle::membership::is_ready;
 use ferrite_node::stage::commit;
 use ferrite_node::stage::raft::Input;
 use ferrite_proto::authpb::{Permission, UserAddOptions, permission::Type};

@@ -3,7 +3,7 @@
 
 use ferrite_apply::{AuthAnswer, Response};
 use ferrite_node::ProposalResult;
-use ferrite_node::background::tokens::{TokenContext, TokenLookup};
+use ferrite_node::state::tokens::{TokenContext, TokenLookup};
 use ferrite_proto::etcdserverpb::{InternalAuthenticateRequest, InternalRaftRequest};
 
 use crate::member::name;

@@ -3,7 +3,7 @@
 //! revision. Watchers move to another member when theirs fails, and some are slow.
 
 use ferrite_mvcc::EventKind;
-use ferrite_node::watch_hub::{Step, WatchStream};
+use ferrite_node::state::watch_hub::{Step, WatchStream};
 use ferrite_watch::{Delivery, WatcherRequest};
 
 use crate::member::name;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ferrite_node::database::engine::DatabaseView;
-use ferrite_node::watch_hub::WatchStream;
+use ferrite_node::state::watch_hub::WatchStream;
 use ferrite_proto::etcdserverpb::RangeRequest;
 use ferrite_proto::raftpb::Message;
 

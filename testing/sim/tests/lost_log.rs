@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ferrite_membership::{Cluster, parse_initial_cluster};
 use ferrite_node::StartError;
-use ferrite_node::recovery::log_fault::Marker;
+use ferrite_node::database::fault_marker::Marker;
 use ferrite_node::recovery::recover::recover_on;
 use ferrite_node::stage::raft::{Effects, Input, Proposal};
 use ferrite_node::stage::{apply, log};

@@ -12,6 +12,7 @@ use ferrite_mvcc::RequestError;
 use ferrite_peer::go_duration;
 use ferrite_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 
+use crate::config::Retention;
 use crate::{Error, Node};
 
 /// Interval between two compactions in revision mode.
@@ -20,20 +21,6 @@ const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 const PERIOD_INTERVAL_MAX: Duration = Duration::from_secs(3_600);
 /// Revision samples taken in one such interval.
 const SAMPLES: u32 = 10;
-
-/// What automatic compaction keeps.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Retention {
-    /// Every revision that was current during this time.
-    Period(Duration),
-    /// This many of the newest revisions.
-    Revisions(i64),
-}
-
-impl Retention {
-    /// The shortest period: a tenth of it, the sampling interval, is still at least one nanosecond.
-    pub const PERIOD_MIN: Duration = Duration::from_nanos(10);
-}
 
 /// The target of compaction requests: the node, or a fake in tests.
 trait Compactable: Sync {

@@ -14,7 +14,6 @@ use ferrite_proto::etcdserverpb::AlarmType;
 use futures_util::future::join_all;
 use http::{Method, StatusCode};
 
-use super::tasks;
 use crate::{Node, hex};
 
 /// HTTP path where a member serves its hashes.
@@ -223,7 +222,7 @@ async fn check_newest(node: &Node) -> Result<(), String> {
         .map_err(|error| error.to_string())?;
     let after = timed_local_hash(node).await?;
     if let Some(guilty) = find_corrupt_member(node.member_id(), before, after, &peers) {
-        tasks::raise_alarm(node, guilty, AlarmType::Corrupt).await;
+        node.raise_alarm(guilty, AlarmType::Corrupt).await;
     }
     tracing::info!(
         "number-of-peers-checked" = peers.iter().filter(|peer| peer.hash.is_some()).count(),
@@ -348,7 +347,7 @@ async fn check_compactions(node: &Node, checked: &mut i64) {
                     "Detected compaction hash mismatch"
                 );
                 for id in guilty {
-                    tasks::raise_alarm(node, id, AlarmType::Corrupt).await;
+                    node.raise_alarm(id, AlarmType::Corrupt).await;
                 }
                 break;
             }

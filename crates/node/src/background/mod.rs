@@ -1,14 +1,11 @@
-//! What a member does without a request: it expires leases and tokens, compacts, compares hashes and follows the
+//! What a member does without a request: it expires leases, compacts, compares hashes and follows the
 //! versions of the cluster.
 //!
 //! These tasks change the replicated state only by proposals, like a client.
 
 pub mod compactor;
 pub mod corruption;
-pub mod decision;
 pub mod leases;
-pub mod no_space;
 pub mod space;
 pub mod tasks;
-pub mod tokens;
 pub mod versions;

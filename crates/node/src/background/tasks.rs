@@ -5,9 +5,7 @@ use std::time::Duration;
 use ferrite_failpoints::failpoint;
 use ferrite_membership::{Cluster, Member};
 use ferrite_peer::{Dialer, get_json, go_duration};
-use ferrite_proto::etcdserverpb::{
-    AlarmRequest, AlarmType, InternalRaftRequest, alarm_request::AlarmAction,
-};
+use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use tokio::task::JoinSet;
 
@@ -202,21 +200,6 @@ pub async fn run_event_loop(
         if events.is_empty() {
             versions::update_storage_version(&node);
         }
-    }
-}
-
-/// Raises an alarm for a member; ID 0 means the whole cluster.
-pub async fn raise_alarm(node: &Node, member_id: u64, alarm: AlarmType) {
-    let request = InternalRaftRequest {
-        alarm: Some(AlarmRequest {
-            action: AlarmAction::Activate as i32,
-            member_id,
-            alarm: alarm as i32,
-        }),
-        ..InternalRaftRequest::default()
-    };
-    if let Err(error) = node.propose(request).await {
-        tracing::warn!(error = %error, "failed to raise an alarm");
     }
 }
 

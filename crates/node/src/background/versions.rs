@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::version_policy::{
-    self, DowngradeError, ServerTooOld, StuckDowngrade, UnsupportedStorage,
+    self, DowngradeError, StuckDowngrade, UnsupportedStorage,
 };
 use ferrite_membership::{Cluster, Member, Version};
 use ferrite_mvcc::Backend;
@@ -18,6 +18,7 @@ use futures_util::future::join_all;
 use tokio::task::JoinSet;
 
 use crate::config::ETCD_VERSION;
+use crate::state::version::{SERVER_VERSION, major_minor};
 use crate::{Error, Node, hex};
 
 pub use ferrite_membership::version_policy::STORAGE_VERSION_SINCE;
@@ -32,25 +33,6 @@ const LAGGARD_TIMEOUT: Duration = Duration::from_millis(500);
 pub const DOWNGRADE_PATH: &str = "/downgrade/enabled";
 /// Largest response to that request.
 const ANSWER_BYTES_MAX: usize = 4 << 10;
-
-/// [`ETCD_VERSION`] as a number.
-const SERVER_VERSION: Version = Version::new(3, 7, 5);
-
-/// Whether this server is compatible with a cluster of this version.
-///
-/// # Errors
-/// [`ServerTooOld`].
-pub fn check_program(cluster: Version) -> Result<(), ServerTooOld> {
-    version_policy::check_program(SERVER_VERSION, cluster)
-}
-
-/// Whether this server can read a database of this storage version.
-///
-/// # Errors
-/// [`UnsupportedStorage`].
-pub fn check_storage(stored: Version) -> Result<(), UnsupportedStorage> {
-    version_policy::next_storage_version(SERVER_VERSION, stored, SERVER_VERSION).map(drop)
-}
 
 /// On the leader, sets the cluster version to the lowest member version, or to the target of a downgrade.
 pub(crate) async fn update_cluster_version(node: &Node) {
@@ -145,11 +127,6 @@ pub fn next_storage_version(
         return Ok(None);
     }
     version_policy::next_storage_version(SERVER_VERSION, stored, version)
-}
-
-/// Formats a cluster version without the patch number, which it never has.
-pub fn major_minor(version: Version) -> String {
-    format!("{}.{}", version.major, version.minor)
 }
 
 /// The versions of all members, including this one. `None` means unknown and sorts first.

@@ -14,7 +14,8 @@ use ferrite_mvcc::Batch;
 use ferrite_mvcc::schema::Bucket;
 
 use super::disk::Disk;
-use super::engine::{DatabaseOptions, Engine};
+use super::engine::Engine;
+use crate::config::DatabaseOptions;
 
 /// Most keys in one batch.
 const KEYS_MAX: usize = 10_000;

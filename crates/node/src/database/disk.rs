@@ -12,7 +12,8 @@ use ferrite_wal::fs::{Fs, LogFile, OpenMode, RealFs};
 use ferrite_wal::snap::SnapDir;
 use ferrite_wal::{AppendPriority, FileUpkeep, Options as WalOptions};
 
-use super::engine::{DatabaseOptions, Engine};
+use super::engine::Engine;
+use crate::config::DatabaseOptions;
 
 /// A check reads each page once, so its page cache need only hold the branches above the current leaf.
 const READ_ONLY_CACHE_BYTES: usize = 1 << 20;
@@ -82,7 +83,7 @@ impl Disk {
     }
 
     /// Options for opening the log on this disk.
-    pub fn wal_options(&self, config: &crate::Config) -> WalOptions {
+    pub fn wal_options(&self, config: &crate::config::Config) -> WalOptions {
         WalOptions {
             fs: Arc::clone(&self.fs),
             segment_bytes: self.segment_bytes,

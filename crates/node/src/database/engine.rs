@@ -15,15 +15,7 @@ use ferrite_mvcc::schema::Bucket;
 use ferrite_mvcc::{Batch, FileView, ReadBatches, ReadError, VisitBatch};
 
 use super::read_ahead;
-
-/// Options for opening the file.
-#[derive(Debug, Clone, Copy)]
-pub struct DatabaseOptions {
-    /// Skip every fsync.
-    pub no_sync: bool,
-    /// Size of the page cache in bytes. Other reads go to the operating system's page cache.
-    pub cache_bytes: usize,
-}
+use crate::config::DatabaseOptions;
 
 impl DatabaseOptions {
     fn engine(self) -> Options {

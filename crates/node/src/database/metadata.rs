@@ -4,15 +4,28 @@
 use std::ops::ControlFlow;
 
 use ferrite_apply::AppliedPosition;
+use ferrite_membership::version_policy::{ServerTooOld, UnsupportedStorage};
 use ferrite_membership::{Cluster, Version, bucket};
 use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_mvcc::{FileView, ReadError};
 
-use crate::StartError;
-use crate::background::versions;
+use crate::state::version::{check_program, check_storage};
 
 /// The keys and values of a bucket.
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// Why this server cannot use a database.
+#[derive(Debug, thiserror::Error)]
+pub enum Incompatible {
+    /// The cluster version is too new for this server.
+    #[error(transparent)]
+    TooOld(#[from] ServerTooOld),
+    /// A newer server has changed the storage version of the database.
+    #[error(
+        "storage {0}: a newer program has changed the layout of the database; start this member with that program, and downgrade the cluster first"
+    )]
+    Storage(#[from] UnsupportedStorage),
+}
 
 /// The metadata in the database file.
 #[derive(Debug)]
@@ -88,13 +101,13 @@ impl DatabaseMetadata {
     /// Whether this server is compatible with the file's storage version and cluster version.
     ///
     /// # Errors
-    /// [`StartError::Storage`], [`StartError::TooOld`].
-    pub fn check_versions(&self) -> Result<(), StartError> {
+    /// [`Incompatible`].
+    pub fn check_versions(&self) -> Result<(), Incompatible> {
         if let Some(stored) = self.storage_version {
-            versions::check_storage(stored)?;
+            check_storage(stored)?;
         }
         if let Some(version) = self.cluster.version {
-            versions::check_program(version)?;
+            check_program(version)?;
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 pub mod defrag;
 pub mod disk;
 pub mod engine;
+pub mod fault_marker;
 pub mod metadata;
 mod read_ahead;
 pub mod snapshot;

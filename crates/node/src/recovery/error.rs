@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use ferrite_go_text as go_text;
 
 use crate::database::defrag::DefragError;
+use crate::database::metadata::Incompatible;
 
 /// Why a member cannot start. Nothing on disk was changed, unless the message says so.
 #[derive(Debug, thiserror::Error)]
@@ -121,14 +122,9 @@ pub enum StartError {
         /// The missing file.
         missing: PathBuf,
     },
-    /// The cluster version is too new for this server.
+    /// The cluster version or the storage version is too new for this server.
     #[error(transparent)]
-    TooOld(#[from] ferrite_membership::version_policy::ServerTooOld),
-    /// A newer server has changed the storage version of the database.
-    #[error(
-        "storage {0}: a newer program has changed the layout of the database; start this member with that program, and downgrade the cluster first"
-    )]
-    Storage(#[from] ferrite_membership::version_policy::UnsupportedStorage),
+    Incompatible(#[from] Incompatible),
     /// The defragmentation at start failed.
     #[error(transparent)]
     Rewrite(#[from] DefragError),

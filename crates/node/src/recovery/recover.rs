@@ -38,14 +38,14 @@ use prost::Message;
 
 use super::error::{StartError, io};
 use super::force_new_cluster::force_new_cluster;
-use super::log_fault::Marker;
 use super::resolve;
 use crate::config::Config;
 use crate::database::defrag;
 use crate::database::disk::Disk;
 use crate::database::engine::Engine;
+use crate::database::fault_marker::Marker;
 use crate::database::metadata::DatabaseMetadata;
-use crate::idgen::IdGenerator;
+use crate::state::ids::IdGenerator;
 
 /// What a running cluster reports about itself.
 #[derive(Debug, Clone)]

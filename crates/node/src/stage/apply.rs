@@ -16,6 +16,7 @@ use ferrite_apply::{
 };
 use ferrite_failpoints::failpoint;
 use ferrite_injected_bugs::injected_bug;
+use ferrite_membership::version_policy::STORAGE_VERSION_SINCE;
 use ferrite_membership::{Change, Cluster, Version};
 use ferrite_metrics::Operation;
 use ferrite_mvcc::schema::{self, Bucket};
@@ -26,13 +27,13 @@ use super::commit::{CommitJob, Input as CommitInput, SnapshotPoint};
 use super::commit_waiters::{CommitWaiters, Waiter};
 use super::compaction_turn::{self, Pace};
 use super::raft::{ApplyJob, Input as RaftInput};
-use crate::background::versions::{self, STORAGE_VERSION_SINCE};
 use crate::database::engine::DatabaseView;
 use crate::database::metadata::DatabaseMetadata;
 use crate::pacing::fair_queue;
-use crate::slow;
-use crate::watch_hub::WatchChange;
-use crate::{Event, ProposalResult, idgen};
+use crate::state::leases::LeaseChange;
+use crate::state::watch_hub::WatchChange;
+use crate::state::{Event, ProposalResult};
+use crate::state::{ids, version};
 
 /// Interval between two checks whether a compaction still waits for its hash or for readers.
 const COMPACTION_POLL: Duration = Duration::from_millis(10);
@@ -55,22 +56,6 @@ pub enum Input {
     Flush(mpsc::Sender<()>),
     /// The same after a compaction in progress, which begins without a delay.
     FlushAfterCompaction(mpsc::Sender<()>),
-}
-
-/// Changes that the lease manager follows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LeaseChange {
-    /// The first entry of this term is applied.
-    FirstCommitInTerm(u64),
-    /// A lease was granted.
-    Granted {
-        /// ID of the lease.
-        id: i64,
-        /// Its TTL in seconds.
-        ttl_seconds: i64,
-    },
-    /// A lease was revoked.
-    Revoked(i64),
 }
 
 /// The effects of one step, to be executed in the order of the fields. `R` is the same type as in the raft stage.
@@ -418,10 +403,10 @@ impl ApplyStage {
             let began = std::mem::replace(&mut now, clock());
             let took = now.saturating_duration_since(began);
             if took > self.params.warn_apply {
-                slow::warn_of_entry(entry, &applied, took, self.params.warn_apply);
+                super::slow_requests::warn_of_entry(entry, &applied, took, self.params.warn_apply);
             }
             seen(applied.operation, succeeded(&applied), took);
-            let is_own = idgen::is_from(applied.request_id, self.applier.member_id());
+            let is_own = ids::is_from(applied.request_id, self.applier.member_id());
             if applied.request_id != 0 && !is_own {
                 effects.foreign_cost += fair_queue::cost(entry.data.len());
             }
@@ -547,7 +532,7 @@ impl ApplyStage {
         let Some(version) = self.cluster.version else {
             return Ok(());
         };
-        versions::check_program(version).map_err(|error| error.to_string())?;
+        version::check_program(version).map_err(|error| error.to_string())?;
         if let Some(before) = before.filter(|before| version < *before) {
             tracing::info!(
                 "prev-cluster-version" = %before,
@@ -735,7 +720,7 @@ impl ApplyStage {
             ));
         }
         if let Some(version) = found.version() {
-            versions::check_program(version).map_err(|error| error.to_string())?;
+            version::check_program(version).map_err(|error| error.to_string())?;
         }
         let before = self.applier.cluster();
         let cluster = Cluster {

@@ -21,9 +21,10 @@ use ferrite_proto::walpb;
 use ferrite_wal::snap::SnapDir;
 use parking_lot::Mutex;
 
+use crate::config::DatabaseOptions;
 use crate::database::defrag::{BatchKind, Defrag, DefragError};
 use crate::database::disk::Disk;
-use crate::database::engine::{DatabaseOptions, DatabaseView, Engine};
+use crate::database::engine::{DatabaseView, Engine};
 
 /// Changes to commit, and the position that they bring the file to.
 pub struct CommitJob {

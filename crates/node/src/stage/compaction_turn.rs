@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use crate::idgen;
+use crate::state::ids as idgen;
 
 /// Roughly how long a batch of a compaction takes, without the pause after it.
 const BATCH: Duration = Duration::from_millis(2);

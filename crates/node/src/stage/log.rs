@@ -14,7 +14,7 @@ use ferrite_wal::snap::SnapDir;
 use ferrite_wal::{Error, Wal};
 
 use super::raft::{PersistJob, Persisted};
-use crate::recovery::log_fault::Marker;
+use crate::database::fault_marker::Marker;
 
 /// Inputs of the stage.
 #[derive(Debug)]

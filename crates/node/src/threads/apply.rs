@@ -13,22 +13,25 @@ use ferrite_peer::Transport;
 use ferrite_proto::etcdserverpb::AlarmType;
 
 use super::{OnFatal, hash};
-use crate::background::leases::LeaseManager;
-use crate::background::{tokens::Tokens, versions};
-use crate::mailbox::ReplyBatch;
-use crate::queue::Queue;
-use crate::shared_stage::Worker;
-use crate::stage::apply::{ApplyStage, Effects, Input as ApplyInput, LeaseChange};
+use crate::channel::mailbox::ReplyBatch;
+use crate::channel::queue::Queue;
+use crate::channel::shared_stage::Worker;
+use crate::stage::apply::{ApplyStage, Effects, Input as ApplyInput};
 use crate::stage::commit::Input as CommitInput;
 use crate::stage::raft::Input;
-use crate::wait::{AppliedIndex, Waiters};
-use crate::watch_hub::WatchHub;
-use crate::{AppliedState, Event, ProposalResult, ReadWaiter, hex};
+use crate::state::applied_state::AppliedState;
+use crate::state::ids::hex;
+use crate::state::leases::{LeaseChange, LeaseManager};
+use crate::state::tokens::Tokens;
+use crate::state::version::major_minor;
+use crate::state::wait::{AppliedIndex, Waiters};
+use crate::state::watch_hub::WatchHub;
+use crate::state::{Event, ProposalResult, ReadWaiter};
 
 /// Sets the metric of the cluster version.
 pub(crate) fn set_version_metric(metrics: &Metrics, cluster: &Cluster) {
     if let Some(version) = cluster.version {
-        let short = versions::major_minor(version);
+        let short = major_minor(version);
         metrics.cluster_version.set_only([vec![short.as_str()]]);
     }
 }

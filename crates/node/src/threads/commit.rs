@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use ferrite_metrics::Metrics;
 
 use super::OnFatal;
+use crate::channel::queue::{Queue, QueueState};
+use crate::channel::sync::Arc;
 use crate::database::snapshot::Transfers;
-use crate::queue::{Queue, QueueState};
 use crate::stage::apply::Input as ApplyInput;
 use crate::stage::commit::{CommitStage, Effects, Input as CommitInput};
 use crate::stage::log::Input as LogInput;
 use crate::stage::raft::Input;
-use crate::sync::Arc;
-use crate::wait::Waiters;
+use crate::state::wait::Waiters;
 
 /// Commits that take longer than this are logged.
 const SLOW_COMMIT: Duration = Duration::from_secs(1);

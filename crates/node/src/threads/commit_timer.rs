@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::stage::raft::Leadership;
+use crate::state::status::Leadership;
 
 /// A quorum that commits within this time is quick. On distant members or slow disks, commits take longer.
 const QUICK: Duration = Duration::from_millis(5);

@@ -17,18 +17,19 @@ use super::commit_timer::CommitTimer;
 use super::heartbeats::HeartbeatMonitor;
 use super::refusals::Refusals;
 use super::wal::SyncTimer;
+use crate::channel::mailbox::ReplyBatch;
+use crate::channel::queue::Queue;
+use crate::channel::shared_stage::Worker;
+use crate::database::fault_marker::Marker;
 use crate::error::Error;
-use crate::mailbox::ReplyBatch;
-use crate::queue::Queue;
 use crate::recovery::assemble::READ_RETRY_MS;
-use crate::recovery::log_fault::{self, Marker};
-use crate::shared_stage::Worker;
+use crate::recovery::log_fault;
 use crate::stage::apply::Input as ApplyInput;
 use crate::stage::log::Input as LogInput;
-use crate::stage::raft::{Effects, Grouping, Input, Leadership, RaftStage, ReadFailure};
-use crate::status::{RaftStatus, Status};
-use crate::wait::{AppliedIndex, Waiters};
-use crate::{ProposalResult, ReadWaiter};
+use crate::stage::raft::{Effects, Grouping, Input, RaftStage, ReadFailure};
+use crate::state::status::{Leadership, RaftStatus, Status};
+use crate::state::wait::{AppliedIndex, Waiters};
+use crate::state::{ProposalResult, ReadWaiter};
 
 /// The state and the channels of the thread.
 pub struct RaftThread {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::apply::ApplyThread;
 use super::raft::RaftThread;
-use crate::shared_stage::SharedStage;
-use crate::status::Status;
+use crate::channel::shared_stage::SharedStage;
+use crate::state::status::Status;
 
 /// The raft stage and the apply stage.
 #[derive(Clone)]

@@ -11,11 +11,11 @@ use ferrite_peer::Transport;
 use ferrite_wal::{AppendPriority, Error as WalError};
 
 use super::OnFatal;
-use crate::queue::{Queue, QueueState};
+use crate::channel::queue::{Queue, QueueState};
+use crate::channel::sync::{Arc, AtomicU64, Ordering};
 use crate::stage::apply::Input as ApplyInput;
 use crate::stage::log::{Input as LogInput, LogStage};
 use crate::stage::raft::Input;
-use crate::sync::{Arc, AtomicU64, Ordering};
 
 /// Syncs that take longer than this are logged, as in etcd.
 const SLOW_SYNC: Duration = Duration::from_secs(1);

@@ -26,8 +26,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_auth::password;
-use ferrite_node::background::compactor::Retention;
 use ferrite_node::background::versions;
+use ferrite_node::config::Retention;
 use ferrite_node::{Config as NodeConfig, MaintenanceConfig};
 use ferrite_peer::Dialer;
 

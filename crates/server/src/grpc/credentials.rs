@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use ferrite_auth::{AuthInfo, Error as AuthError, password};
-use ferrite_node::background::tokens::{TokenContext, TokenLookup};
 use ferrite_node::pacing::fair_queue::ConnectionId;
+use ferrite_node::state::tokens::{TokenContext, TokenLookup};
 use ferrite_node::{Error, Node};
 use http::HeaderValue;
 use http::header::AUTHORIZATION;

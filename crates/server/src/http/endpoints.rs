@@ -10,9 +10,9 @@ use ferrite_membership::members_json;
 use ferrite_metrics::Operation;
 use ferrite_mvcc::kv;
 use ferrite_node::background::corruption::HASH_PATH;
-use ferrite_node::background::leases::{INTERNAL_PATH, RENEW_PATH};
 use ferrite_node::background::versions::DOWNGRADE_PATH;
 use ferrite_node::config::ETCD_VERSION;
+use ferrite_node::handle::leases::{INTERNAL_PATH, RENEW_PATH};
 use ferrite_node::{Error, Node, failpoint_in_call, hex};
 use ferrite_proto::etcdserverpb::{
     AlarmType, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest,

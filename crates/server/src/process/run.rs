@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ferrite_node::background::{compactor, corruption, space, tasks, versions};
+use ferrite_node::background::{compactor, corruption, leases, space, tasks, versions};
 use ferrite_node::config::ETCD_VERSION;
 use ferrite_node::recovery::recover;
 use ferrite_node::{Node, OnFatal, StartError, hex};
@@ -269,6 +269,7 @@ fn spawn_background_tasks(node: &Node) {
     tokio::spawn(corruption::run_periodic_check(node.clone()));
     tokio::spawn(corruption::run_compaction_check(node.clone()));
     tokio::spawn(compactor::run(node.clone()));
+    tokio::spawn(leases::run_expiry(node.clone()));
     tokio::spawn(space::run(node.clone()));
     let first_election = node.clone();
     tokio::spawn(async move { tasks::advance_first_election(&first_election).await });

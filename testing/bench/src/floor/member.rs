@@ -118,7 +118,8 @@ impl Leader {
         let mut state = self.state();
         state.synced[member] = state.synced[member].max(position);
         let committed = state.synced[0].min(state.synced[1]);
-        while let Some((_, number, client)) = state.waiting.pop_front_if(|w| w.0 <= committed) {
+        let count = (state.waiting).partition_point(|write| write.0 <= committed);
+        for (_, number, client) in state.waiting.drain(..count) {
             (&*client).write_all(&number)?;
         }
         Ok(())

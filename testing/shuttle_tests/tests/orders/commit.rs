@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 use ferrite_mvcc::schema::Bucket;
 use ferrite_node::OnFatal;
+use ferrite_node::config::DatabaseOptions;
 use ferrite_node::database::disk::Disk;
-use ferrite_node::database::engine::DatabaseOptions;
 use ferrite_node::database::snapshot::Transfers;
 use ferrite_node::stage::apply::Input as ApplyInput;
 use ferrite_node::stage::commit::{CommitJob, CommitStage, DefragQueue, Input as CommitInput};
 use ferrite_node::stage::log::Input as LogInput;
 use ferrite_node::stage::raft::Input as RaftInput;
-use ferrite_shuttle_tests::queue::{Queue, QueueState};
+use ferrite_shuttle_tests::channel::queue::{Queue, QueueState};
+use ferrite_shuttle_tests::state::wait::Waiters;
 use ferrite_shuttle_tests::threads::commit::CommitThread;
-use ferrite_shuttle_tests::wait::Waiters;
 use ferrite_wal::memfs::MemFs;
 use shuttle::thread;
 

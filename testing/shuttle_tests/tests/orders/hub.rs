@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ferrite_mvcc::{Backend, MemFile, NoLeases, RestoreOptions, Store};
-use ferrite_shuttle_tests::watch_hub::{WatchChange, WatchError, WatchHub, WatchStream};
+use ferrite_shuttle_tests::state::watch_hub::{WatchChange, WatchError, WatchHub, WatchStream};
 use ferrite_watch::{Delivery, WatcherRequest};
 use shuttle::thread;
 

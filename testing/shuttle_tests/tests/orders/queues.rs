@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use ferrite_shuttle_tests::mailbox::{Reply, ReplyBatch, serve, submit};
-use ferrite_shuttle_tests::queue::{Queue, QueueState};
+use ferrite_shuttle_tests::channel::mailbox::{Reply, ReplyBatch, serve, submit};
+use ferrite_shuttle_tests::channel::queue::{Queue, QueueState};
 use ferrite_shuttle_tests::sync::Mutex;
 use shuttle::thread;
 

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use ferrite_shuttle_tests::queue::Queue;
-use ferrite_shuttle_tests::shared_stage::{SharedStage, Worker};
+use ferrite_shuttle_tests::channel::queue::Queue;
+use ferrite_shuttle_tests::channel::shared_stage::{SharedStage, Worker};
 use shuttle::thread;
 
 use crate::orders;

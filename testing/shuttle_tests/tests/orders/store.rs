@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ferrite_shuttle_tests::backend::{Backend, Batch};
+use ferrite_shuttle_tests::channel::queue::{Queue, QueueState};
 use ferrite_shuttle_tests::file::{FileView, ReadError, Visit};
-use ferrite_shuttle_tests::queue::{Queue, QueueState};
 use ferrite_shuttle_tests::schema::Bucket;
 use shuttle::thread;
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use ferrite_shuttle_tests::mailbox::ReplyBatch;
-use ferrite_shuttle_tests::wait::{AppliedIndex, Waiters};
+use ferrite_shuttle_tests::channel::mailbox::ReplyBatch;
+use ferrite_shuttle_tests::state::wait::{AppliedIndex, Waiters};
 use shuttle::thread;
 
 use crate::orders;

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ferrite_node::watch_hub::WatchStream;
+use ferrite_node::state::watch_hub::WatchStream;
 use ferrite_proto::etcdserverpb::lease_server::Lease as _;
 use ferrite_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, RangeRequest, RangeResponse,

@@ -6,7 +6,7 @@ use ferrite_apply::Response as Applied;
 use ferrite_auth::Checker;
 use ferrite_metrics::Operation;
 use ferrite_mvcc::kv;
-use ferrite_node::slow;
+use ferrite_node::stage::slow_requests as slow;
 use ferrite_proto::etcdserverpb::kv_server::Kv;
 use ferrite_proto::etcdserverpb::response_op::Response as OpResponse;
 use ferrite_proto::etcdserverpb::{

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use ferrite_apply::Response as Applied;
 use ferrite_mvcc::RequestError;
-use ferrite_node::background::versions;
 use ferrite_node::config::ETCD_VERSION;
+use ferrite_node::state::version::major_minor;
 use ferrite_proto::etcdserverpb::alarm_request::AlarmAction;
 use ferrite_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use ferrite_proto::etcdserverpb::maintenance_server::Maintenance;
@@ -272,7 +272,7 @@ impl Maintenance for MaintenanceService {
         .map_err(|error| status::status(&error))?;
         Ok(Response::new(DowngradeResponse {
             header: Some(self.member.header_now()),
-            version: versions::major_minor(version),
+            version: major_minor(version),
         }))
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ferrite_http2::next_turn;
 use ferrite_node::failpoint_in_call;
-use ferrite_node::watch_hub::{WatchError, WatchStream};
+use ferrite_node::state::watch_hub::{WatchError, WatchStream};
 use ferrite_proto::etcdserverpb::watch_request::RequestUnion;
 use ferrite_proto::etcdserverpb::watch_server::Watch;
 use ferrite_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};

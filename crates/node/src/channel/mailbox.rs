@@ -9,8 +9,8 @@ use std::cell::RefCell;
 
 use tokio::sync::{Notify, oneshot};
 
-use crate::queue::Queue;
-use crate::sync::{Arc, Mutex, thread_local};
+use crate::channel::queue::Queue;
+use crate::channel::sync::{Arc, Mutex, thread_local};
 
 type Completion = Box<dyn FnOnce() + Send>;
 
@@ -194,7 +194,7 @@ impl Drop for ReplyBatch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::queue::QueueState;
+    use crate::channel::queue::QueueState;
     use std::collections::VecDeque;
     use std::time::{Duration, Instant};
 

@@ -3,11 +3,34 @@
 use std::sync::Arc;
 
 use ferrite_apply::ApplyError;
-use ferrite_proto::etcdserverpb::{AlarmMember, AlarmType};
+use ferrite_proto::etcdserverpb::alarm_request::AlarmAction;
+use ferrite_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest};
 use parking_lot::Mutex;
 
-use super::tasks::raise_alarm;
-use crate::{Error, Node};
+use super::Node;
+use crate::error::Error;
+
+impl Node {
+    /// Refuses a write that exceeds the quota, and raises the alarm. ID 0 stands for a write that was not proposed.
+    pub fn refuse_for_space(&self, request: u64) {
+        self.0.no_space.refuse(self, request);
+    }
+
+    /// Raises an alarm for a member; ID 0 means the whole cluster.
+    pub(crate) async fn raise_alarm(&self, member_id: u64, alarm: AlarmType) {
+        let request = InternalRaftRequest {
+            alarm: Some(AlarmRequest {
+                action: AlarmAction::Activate as i32,
+                member_id,
+                alarm: alarm as i32,
+            }),
+            ..InternalRaftRequest::default()
+        };
+        if let Err(error) = self.propose(request).await {
+            tracing::warn!(error = %error, "failed to raise an alarm");
+        }
+    }
+}
 
 /// Raises the alarm once for all writes that exceed the quota before it is raised.
 #[derive(Debug, Default)]
@@ -38,7 +61,7 @@ impl NoSpaceAlarm {
                 "quota-size-bytes" = node.config().quota_bytes,
                 "message exceeded backend quota; raising alarm"
             );
-            raise_alarm(&node, node.member_id(), AlarmType::Nospace).await;
+            node.raise_alarm(node.member_id(), AlarmType::Nospace).await;
             let waiting = alarm.waiting.lock().take();
             for request in waiting.into_iter().flatten() {
                 answer(&node, request);
@@ -48,5 +71,7 @@ impl NoSpaceAlarm {
 }
 
 fn answer(node: &Node, request: u64) {
-    node.answer(request, Err(Error::Apply(ApplyError::NoSpace)));
+    node.0
+        .waiters
+        .answer(request, Err(Error::Apply(ApplyError::NoSpace)));
 }

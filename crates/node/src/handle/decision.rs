@@ -8,8 +8,10 @@ use ferrite_apply::{AuthView, ROOT, operation};
 use ferrite_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use prost::Message as _;
 
+use super::Node;
+use super::propose::RequestMetricGuard;
 use crate::stage::raft::{Input, Proposal};
-use crate::{Node, ProposalResult, RequestMetricGuard};
+use crate::state::ProposalResult;
 
 /// The header of a request that a member proposes on its own. If authentication is enabled, the request runs as root,
 /// because etcd and Ferrite members check the permission to revoke a lease.

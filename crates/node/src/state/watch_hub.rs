@@ -14,7 +14,7 @@ use ferrite_watch::{
 };
 use tokio::sync::Notify;
 
-use crate::sync::{Arc, Mutex};
+use crate::channel::sync::{Arc, Mutex};
 
 /// Most events in one batch of history. A revision is never split, so a batch can be larger.
 const SLICE_EVENTS_MAX: usize = 1000;

@@ -4,6 +4,14 @@
 //! Proposals and messages arrive as inputs. [`Effects::persist`] goes to the log stage and [`Effects::apply`] to the
 //! apply stage. Both report completion as inputs.
 
+mod early_votes;
+mod gathering;
+mod leadership;
+mod proposals;
+mod reads;
+mod succession;
+mod unconfirmed;
+
 use std::collections::VecDeque;
 
 use bytes::Bytes;
@@ -13,28 +21,25 @@ use ferrite_proto::raftpb::{
 };
 use ferrite_raft::{
     Error as RaftError, LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, MemStorage, RawNode,
-    SnapshotStatus, StateRole,
+    SnapshotStatus,
 };
 
-use super::early_votes::EarlyVotes;
-use super::gathering::{Gathering, can_gather};
-use super::succession::Succession;
-use super::unconfirmed::Unconfirmed;
+use crate::state::status::Leadership;
+use early_votes::EarlyVotes;
+use gathering::{Gathering, can_gather};
+use proposals::Held;
+use reads::ReadRound;
+use succession::Succession;
+use unconfirmed::Unconfirmed;
 
-pub use super::gathering::Grouping;
-pub use super::unconfirmed::Proposal;
+pub use gathering::Grouping;
+pub use unconfirmed::Proposal;
 
-/// Most proposals held back while there is no leader. Beyond this the oldest is dropped, and its client times out.
-const HELD_PROPOSALS_MAX: usize = 5_000;
 /// Most membership changes held back while there is no leader; further ones are refused. They have no time limit:
 /// each stays until its caller is dropped.
 const HELD_CHANGES_MAX: usize = 64;
 /// Most proposals of followers, of up to 1 MiB each, held back while leadership is being transferred. Further ones are lost.
 const HELD_FORWARDED_MAX: usize = 64;
-/// Most bytes of proposals in one raft message. etcd uses the same limit for one append.
-const PROPOSAL_BATCH_BYTES_MAX: usize = 1 << 20;
-/// Most read-index rounds in flight. Reads that arrive meanwhile share the next round.
-const READ_ROUNDS_MAX: usize = 2;
 
 /// A job that the log stage has completed. Jobs complete in order.
 #[derive(Debug, Default)]
@@ -143,26 +148,6 @@ pub enum ReadFailure {
     TimedOut,
 }
 
-/// The leader and the log indexes, as this member knows them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Leadership {
-    /// The leader's ID; 0 if there is none.
-    pub leader: u64,
-    /// This member's term.
-    pub term: u64,
-    /// Whether this member is the leader.
-    pub is_leader: bool,
-    /// Whether this member leads as the only voter and has committed an entry in this term. Its commit index is then
-    /// current, and reads need no confirmation.
-    pub local_reads_safe: bool,
-    /// Whether an election began before the election timeout, so that a former leader may renew leases for longer.
-    pub is_early: bool,
-    /// Last index of the log in memory.
-    pub last_index: u64,
-    /// Commit index.
-    pub committed: u64,
-}
-
 /// The effects of one step. Send first, then persist, then apply; the order of the rest does not matter.
 #[derive(Debug)]
 pub struct Effects<R> {
@@ -230,12 +215,6 @@ impl<R> Effects<R> {
     }
 }
 
-struct ReadRound<R> {
-    context: u64,
-    waiters: Vec<R>,
-    ticks_waited: usize,
-}
-
 /// Parameters of the stage, as ticks or counts.
 #[derive(Debug, Clone)]
 pub struct Params {
@@ -257,11 +236,6 @@ pub struct Params {
     /// The first read-index context. It must be far from those of earlier runs, which the clock alone does not
     /// ensure: a late response to an earlier run could otherwise confirm a read of this run.
     pub first_read_context: u64,
-}
-
-struct Held {
-    proposal: Proposal,
-    ticks: usize,
 }
 
 /// The state of the stage; see the module documentation.
@@ -515,259 +489,12 @@ impl<R> RaftStage<R> {
         }
     }
 
-    fn knows_leader(&self) -> bool {
-        self.raw.basic_status().soft_state.leader != 0
-    }
-
-    /// Whether this leader is transferring its leadership. It accepts no proposals then.
-    fn is_transferring(&self) -> bool {
-        self.raw.basic_status().lead_transferee != 0
-    }
-
-    /// Handles what followers have forwarded during a transfer of leadership. After a successful one raft ignores it, because
-    /// it belongs to the old term; the followers propose it again.
-    fn release_forwarded(&mut self, effects: &mut Effects<R>) {
-        if !self.held_forwarded.is_empty() && !self.is_transferring() {
-            for message in std::mem::take(&mut self.held_forwarded) {
-                self.step_message(message, effects);
-            }
-        }
-    }
-
-    /// Finds the proposals of earlier terms once an entry of a later term is applied.
-    fn find_lost(&mut self, effects: &mut Effects<R>) {
-        let Some(first) = self.unconfirmed.first_term() else {
-            return;
-        };
-        if first == self.raw.term() {
-            return;
-        }
-        if injected_bug!("repeat-too-early") {
-            effects.lost = self.unconfirmed.take_before(self.raw.term());
-        }
-        if let Ok(term) = self.raw.entry_term(self.raw.basic_status().applied) {
-            effects.lost.append(&mut self.unconfirmed.take_before(term));
-        }
-    }
-
-    /// Elects a new leader at once if the stopped member was the leader. If the leader runs and only this member
-    /// lost its connection, the pre-vote fails, because the others hear from the leader, and the next heartbeat restores it.
-    fn member_stopped(&mut self, id: u64) {
-        if id != self.raw.leader() || self.raw.is_leader() || !self.params.pre_vote {
-            return;
-        }
-        self.raw.forget_leader();
-        self.early_votes.begin();
-        let voters = self.raw.config().voters.ids();
-        self.succession = Succession::new(self.params.id, id, voters);
-        self.campaign_in_turn();
-    }
-
-    fn campaign_in_turn(&mut self) {
-        let state = self.raw.basic_status().soft_state.state;
-        let asks_already = state == StateRole::Candidate;
-        if !asks_already
-            && self
-                .succession
-                .is_some_and(|succession| succession.is_turn())
-        {
-            self.raw.campaign();
-        }
-    }
-
-    fn tick_succession(&mut self) {
-        let Some(succession) = &mut self.succession else {
-            return;
-        };
-        if !succession.tick(self.params.election_ticks) || self.raw.leader() != 0 {
-            self.succession = None;
-            return;
-        }
-        if self.raw.basic_status().soft_state.state == StateRole::Candidate {
-            succession.restart();
-            let ended = succession.leader();
-            self.count_as_refusal(ended);
-        }
-        self.campaign_in_turn();
-    }
-
-    /// Counts the missing vote of the ended leader as a refusal of this candidate. When two followers campaign at the same moment,
-    /// each refuses the other. Both would otherwise wait for the missing vote until their election timeout.
-    fn count_as_refusal(&mut self, ended: u64) {
-        let refusal = Message {
-            msg_type: MessageType::MsgVoteResp as i32,
-            from: ended,
-            to: self.params.id,
-            term: self.raw.term(),
-            reject: true,
-            ..Message::default()
-        };
-        // A leader that was removed before it ended has no vote. Raft then returns an error.
-        let _no_vote = self.raw.step(refusal);
-    }
-
-    fn propose_change(&mut self, change: &ConfChange, effects: &mut Effects<R>) {
-        if self.raw.propose_conf_change(change).is_err() {
-            effects.dropped.push(change.id);
-        }
-    }
-
     fn tick(&mut self, disk_stalled: bool, effects: &mut Effects<R>) {
-        self.stalled_ticks = if disk_stalled {
-            self.stalled_ticks + 1
-        } else {
-            0
-        };
-        // While its disk is stalled, a member does not campaign. A leader first transfers leadership, and steps down
-        // if that takes longer than an election timeout.
-        let handing_over = self.raw.is_leader() && self.stalled_ticks <= self.params.election_ticks;
-        if disk_stalled && handing_over {
-            if self.stalled_ticks == 1
-                && let Some(to) = self.best_follower()
-            {
-                self.raw.transfer_leader(to);
-            }
-        } else {
-            self.raw.set_campaign_allowed(!disk_stalled);
-        }
-        self.early_votes.tick();
-        self.raw.tick();
-        self.tick_succession();
-        let hold = self.params.hold_ticks;
-        for held in &mut self.held {
-            held.ticks += 1;
-        }
-        while self.held.front().is_some_and(|held| held.ticks > hold) {
-            self.held.pop_front();
-        }
-        // Propose one change at a time: raft ignores a change that arrives before the previous one is applied.
-        if self.knows_leader()
-            && let Some(change) = self.held_changes.pop_front()
-        {
-            self.propose_change(&change, effects);
-        }
-        let retry = self.params.read_retry_ticks;
-        for round in &mut self.rounds {
-            round.ticks_waited += 1;
-        }
-        // The rounds are sorted by the time at which they began.
-        while self
-            .rounds
-            .front()
-            .is_some_and(|round| round.ticks_waited >= hold)
-        {
-            let waiters = self.rounds.pop_front().map(|round| round.waiters);
-            effects.slow_reads += 1;
-            effects
-                .reads_failed
-                .push((ReadFailure::TimedOut, waiters.unwrap_or_default()));
-        }
-        for round in &self.rounds {
-            if round.ticks_waited.is_multiple_of(retry) {
-                effects.reads_retried.push(round.context);
-                self.raw.read_index(context_bytes(round.context));
-            }
-        }
+        self.tick_leadership(disk_stalled);
+        self.tick_proposals(effects);
+        self.tick_reads(effects);
         // No proposal waits for a commit longer than a tick.
         self.flush_proposals(effects);
-    }
-
-    /// The voter with the longest log, excluding this member.
-    fn best_follower(&self) -> Option<u64> {
-        let status = self.raw.status();
-        status
-            .progress
-            .iter()
-            .filter(|(id, progress)| **id != self.params.id && !progress.is_learner)
-            .max_by_key(|(id, progress)| (progress.matched, std::cmp::Reverse(**id)))
-            .map(|(id, _)| *id)
-    }
-
-    /// Appends the proposals, unless they should wait for the commit of earlier entries or for other proposals.
-    fn append_or_wait(&mut self, effects: &mut Effects<R>) {
-        self.delayed = 0;
-        // The log thread of an only voter groups its writes itself.
-        if !self.raw.is_leader() || self.leadership.local_reads_safe {
-            return self.flush_proposals(effects);
-        }
-        let status = self.raw.basic_status();
-        let is_committing = status.last_index > status.hard_state.commit;
-        let count = self.proposals.len() + self.gathering.forwarded();
-        let waits = self.gathering.should_wait(&self.proposals, is_committing);
-        match (waits, is_committing) {
-            (true, true) => {}
-            (true, false) => self.delayed = count,
-            (false, true) => self.flush_proposals(effects),
-            (false, false) => {
-                self.gathering.note_append(count);
-                self.flush_proposals(effects);
-            }
-        }
-    }
-
-    fn flush_proposals(&mut self, effects: &mut Effects<R>) {
-        self.release_forwarded(effects);
-        if !self.knows_leader() || self.is_transferring() {
-            for proposal in self.proposals.drain(..) {
-                if self.held.len() >= HELD_PROPOSALS_MAX {
-                    self.held.pop_front();
-                }
-                self.held.push_back(Held { proposal, ticks: 0 });
-            }
-            return;
-        }
-        if !self.held.is_empty() {
-            let newer = std::mem::take(&mut self.proposals);
-            self.proposals
-                .extend(self.held.drain(..).map(|held| held.proposal));
-            self.proposals.extend(newer);
-        }
-        let forwarded = match self.raw.is_leader() {
-            true => self.gathering.release(self.raw.term()),
-            false => Vec::new(),
-        };
-        if self.proposals.is_empty() && forwarded.is_empty() {
-            return;
-        }
-        let mut batch = Vec::with_capacity(forwarded.len() + self.proposals.len());
-        let mut bytes = 0;
-        // No client of this member waits for what others have forwarded.
-        let forwarded = forwarded.into_iter().map(|data| Proposal { id: 0, data });
-        for proposal in forwarded.chain(std::mem::take(&mut self.proposals)) {
-            if bytes > 0 && bytes + proposal.data.len() > PROPOSAL_BATCH_BYTES_MAX {
-                self.propose(std::mem::take(&mut batch), effects);
-                bytes = 0;
-            }
-            bytes += proposal.data.len();
-            batch.push(proposal);
-        }
-        self.propose(batch, effects);
-    }
-
-    fn propose(&mut self, batch: Vec<Proposal>, effects: &mut Effects<R>) {
-        let data = batch.iter().map(|proposal| proposal.data.clone()).collect();
-        let term = self.raw.term();
-        if self.raw.propose_batch(data).is_err() {
-            let own = batch.iter().map(|proposal| proposal.id);
-            effects.dropped.extend(own.filter(|id| *id != 0));
-            return;
-        }
-        for proposal in batch.into_iter().filter(|proposal| proposal.id != 0) {
-            self.unconfirmed.push(term, proposal);
-        }
-    }
-
-    fn flush_reads(&mut self) {
-        if self.unsent_reads.is_empty() || self.rounds.len() >= READ_ROUNDS_MAX {
-            return;
-        }
-        self.read_context = self.read_context.wrapping_add(1);
-        self.rounds.push_back(ReadRound {
-            context: self.read_context,
-            waiters: std::mem::take(&mut self.unsent_reads),
-            ticks_waited: 0,
-        });
-        self.raw.read_index(context_bytes(self.read_context));
     }
 
     fn drain_ready(&mut self, effects: &mut Effects<R>) {
@@ -821,75 +548,13 @@ impl<R> RaftStage<R> {
             must_sync,
         }
     }
-
-    fn read_confirmed(&mut self, index: u64, context: &[u8], effects: &mut Effects<R>) {
-        let Ok(context) = <[u8; 8]>::try_from(context).map(u64::from_le_bytes) else {
-            return;
-        };
-        // A late response to an earlier run of this member confirms nothing.
-        let own = self.params.first_read_context < context && context <= self.read_context;
-        if !own && !injected_bug!("confirm-by-any-answer") {
-            return;
-        }
-        // A confirmed round also confirms every earlier round, whose reads arrived before it began.
-        while self
-            .rounds
-            .front()
-            .is_some_and(|round| round.context <= context)
-        {
-            if let Some(round) = self.rounds.pop_front() {
-                effects.reads_ready.push((index, round.waiters));
-            }
-        }
-    }
-
-    fn fail_reads(&mut self, effects: &mut Effects<R>) {
-        let waiters: Vec<R> = self
-            .rounds
-            .drain(..)
-            .flat_map(|round| round.waiters)
-            .collect();
-        if !waiters.is_empty() {
-            effects
-                .reads_failed
-                .push((ReadFailure::LeaderChanged, waiters));
-        }
-    }
-
-    fn is_sole_voter_leader(&self, committed: u64) -> bool {
-        let voters = &self.raw.config().voters;
-        let alone =
-            !voters.is_joint() && voters.incoming.0.len() == 1 && voters.contains(self.params.id);
-        // Until a leader has committed an entry of its own term, its commit index may be behind entries that were
-        // acknowledged before its last restart.
-        let alone = alone || injected_bug!("leader-reads-alone");
-        alone && self.raw.is_leader() && self.raw.entry_term(committed) == Ok(self.raw.term())
-    }
-
-    fn refresh_leadership(&mut self) {
-        let status = self.raw.basic_status();
-        self.leadership = Leadership {
-            leader: status.soft_state.leader,
-            term: status.hard_state.term,
-            is_leader: status.soft_state.state == StateRole::Leader,
-            local_reads_safe: self.is_sole_voter_leader(status.hard_state.commit),
-            is_early: self.early_votes.is_active(),
-            last_index: status.last_index,
-            committed: status.hard_state.commit,
-        };
-    }
-}
-
-/// Encodes a read-index context as 8 bytes, little-endian, as an etcd 3.7 leader decodes it.
-fn context_bytes(context: u64) -> Bytes {
-    Bytes::copy_from_slice(&context.to_le_bytes())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use ferrite_proto::raftpb::SnapshotMetadata;
-    use ferrite_raft::{Config, ReadOnlyOption};
+    use ferrite_raft::{Config, ReadOnlyOption, StateRole};
 
     /// A member of the cluster of 1, 2 and 3 that has received no messages.
     fn member(id: u64) -> RaftStage<u8> {

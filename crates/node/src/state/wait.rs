@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 use tokio::sync::oneshot;
 
-use crate::mailbox::Reply;
-use crate::sync::{AtomicU64, Mutex, Ordering};
+use crate::channel::mailbox::Reply;
+use crate::channel::sync::{AtomicU64, Mutex, Ordering};
 
 /// Number of shards, large enough that serving threads rarely contend for one lock.
 const SHARDS: usize = 16;

@@ -7,8 +7,8 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use crate::queue::{Queue, QueueState};
-use crate::sync::{Arc, Mutex};
+use crate::channel::queue::{Queue, QueueState};
+use crate::channel::sync::{Arc, Mutex};
 
 /// A stage with its channels.
 pub trait Worker {

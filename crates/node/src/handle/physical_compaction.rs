@@ -6,7 +6,9 @@ use std::time::Instant;
 
 use tokio::time::{sleep, timeout_at};
 
-use crate::{Input, Node, Proposal, ProposalResult};
+use super::Node;
+use crate::stage::raft::{Input, Proposal};
+use crate::state::ProposalResult;
 
 impl Node {
     /// Proposes a physical compaction up to `revision`, and waits for its end or for the caller's deadline.

@@ -11,7 +11,10 @@ use ferrite_membership::{Cluster, ConfChangeContext, Member};
 use ferrite_proto::etcdserverpb as pb;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
 
-use crate::{Error, Node};
+use super::Node;
+use crate::error::Error;
+use crate::stage::raft::Input;
+use crate::state::ProposalResult;
 
 /// A member counts as healthy once it has been connected this long.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
@@ -147,6 +150,18 @@ impl Node {
         }
     }
 
+    /// Proposes a membership change and waits until it is applied. It has no time limit of its own.
+    async fn propose_conf_change(&self, change: ConfChange) -> ProposalResult {
+        let id = self.next_id();
+        let _withdrawn = ConfChangeGuard { node: self, id };
+        self.wait_for(
+            id,
+            Input::ProposeConfChange(ConfChange { id, ..change }),
+            None,
+        )
+        .await
+    }
+
     /// Number of voters that have been connected long enough, including this member.
     fn healthy_voters(&self, cluster: &Cluster) -> usize {
         let now = Instant::now();
@@ -160,6 +175,18 @@ impl Node {
                         .is_some_and(|since| now.saturating_duration_since(since) >= HEALTHY_AFTER)
             })
             .count()
+    }
+}
+
+/// Cancels a membership change if its caller is dropped. Has no effect once the change is in the log.
+struct ConfChangeGuard<'a> {
+    node: &'a Node,
+    id: u64,
+}
+
+impl Drop for ConfChangeGuard<'_> {
+    fn drop(&mut self) {
+        self.node.0.raft.push(Input::CancelConfChange(self.id));
     }
 }
 

@@ -21,6 +21,11 @@ const IN_FLIGHT_MAX: u64 = 1 << 16;
 /// Largest random offset of the first ID after a restart: 4.7 hours of clock time, at 256 IDs per millisecond.
 const RANDOM_OFFSET_MAX: u64 = (1 << 32) - 1;
 
+/// Formats an ID as etcd prints it.
+pub fn hex(id: u64) -> String {
+    format!("{id:x}")
+}
+
 fn prefix_of(member_id: u64) -> u64 {
     (member_id & 0xffff) << 48
 }

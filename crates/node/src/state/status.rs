@@ -7,10 +7,28 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::stage::raft::Leadership;
-
 /// After this many ticks without a sign from the raft thread, a leader needs a quorum's confirmation.
 const SILENT_TICKS: u32 = 3;
+
+/// The leader and the log indexes, as this member knows them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Leadership {
+    /// The leader's ID; 0 if there is none.
+    pub leader: u64,
+    /// This member's term.
+    pub term: u64,
+    /// Whether this member is the leader.
+    pub is_leader: bool,
+    /// Whether this member leads as the only voter and has committed an entry in this term. Its commit index is then
+    /// current, and reads need no confirmation.
+    pub local_reads_safe: bool,
+    /// Whether an election began before the election timeout, so that a former leader may renew leases for longer.
+    pub is_early: bool,
+    /// Last index of the log in memory.
+    pub last_index: u64,
+    /// Commit index.
+    pub committed: u64,
+}
 
 /// Details of the consensus core, for diagnostics.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

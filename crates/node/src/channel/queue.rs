@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use crate::sync::{Arc, Condvar, Mutex};
+use crate::channel::sync::{Arc, Condvar, Mutex};
 
 struct Inner<T> {
     items: VecDeque<T>,

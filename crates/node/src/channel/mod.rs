@@ -1,0 +1,8 @@
+//! The hand-over of work and replies between threads.
+
+pub mod call_timer;
+pub(crate) mod failpoint;
+pub mod mailbox;
+pub mod queue;
+pub mod shared_stage;
+pub(crate) mod sync;

@@ -1,0 +1,88 @@
+//! The marker that keeps a member with lost log entries from joining the cluster again.
+//!
+//! The marker is the file `log-fault` in the member directory and holds the reason as text. Only Ferrite knows it;
+//! etcd and older versions of Ferrite ignore it.
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use ferrite_wal::fs::{Fs, OpenMode, read_all};
+
+use crate::config::Config;
+use crate::database::disk::Disk;
+
+/// Name of the marker in the member directory.
+pub const FILE: &str = "log-fault";
+
+/// The marker file of one member.
+#[derive(Clone)]
+pub struct Marker {
+    fs: Arc<dyn Fs>,
+    path: PathBuf,
+}
+
+impl fmt::Debug for Marker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Marker").field(&self.path).finish()
+    }
+}
+
+impl Marker {
+    /// The marker of the member with this configuration.
+    pub fn of(disk: &Disk, config: &Config) -> Marker {
+        Marker {
+            fs: Arc::clone(disk.fs()),
+            path: config.member_dir().join(FILE),
+        }
+    }
+
+    /// The path of the marker, whether it exists or not.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the reason if the data directory is marked. An empty marker, which a crash can leave, also counts.
+    ///
+    /// # Errors
+    /// The I/O error.
+    pub fn read(&self) -> io::Result<Option<String>> {
+        match read_all(&*self.fs, &self.path) {
+            Ok(text) if text.is_empty() => Ok(Some("its log lacks acknowledged entries".into())),
+            Ok(text) => Ok(Some(String::from_utf8_lossy(&text).trim_end().to_owned())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Marks the data directory. The marker is durable on return.
+    ///
+    /// # Errors
+    /// The I/O error.
+    pub fn write(&self, reason: &str) -> io::Result<()> {
+        let file = self.fs.open(&self.path, OpenMode::Create)?;
+        self.sync_dir()?;
+        file.write_at(0, format!("{reason}\n").as_bytes())?;
+        file.sync()
+    }
+
+    /// Removes the marker, if it exists.
+    ///
+    /// # Errors
+    /// The I/O error.
+    pub fn remove(&self) -> io::Result<()> {
+        match self.fs.remove_file(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(error),
+            Ok(()) => self.sync_dir(),
+        }
+    }
+
+    fn sync_dir(&self) -> io::Result<()> {
+        match self.path.parent() {
+            Some(dir) => self.fs.sync_dir(dir),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Starts elections and transfers the leadership.
+
+use std::time::Instant;
+
+use super::Node;
+use crate::channel::failpoint::failpoint_in_call;
+use crate::error::Error;
+use crate::stage::raft::Input;
+use crate::state::ids::hex;
+
+impl Node {
+    /// Advances the election clock.
+    pub fn advance_election(&self, ticks: usize) {
+        self.0.raft.push(Input::AdvanceTicks(ticks));
+    }
+
+    /// Transfers leadership to a member and waits until it leads. Without a deadline it waits as long as the caller
+    /// does, as in etcd.
+    ///
+    /// # Errors
+    /// [`Error::NotLeader`], [`Error::BadTransferee`], [`Error::TransferTimeout`].
+    pub async fn move_leader(&self, to: u64, deadline: Option<Instant>) -> Result<(), Error> {
+        if !self.0.status.is_leader() {
+            return Err(Error::NotLeader);
+        }
+        let cluster = self.0.published.cluster();
+        if cluster.member(to).is_none_or(|member| member.is_learner) {
+            return Err(Error::BadTransferee);
+        }
+        failpoint_in_call("afterIsMemberExist").await;
+        let started = Instant::now();
+        let mut leader = self.0.status.watch_leader();
+        tracing::info!(
+            "local-member-id" = %hex(self.0.member_id),
+            "transferee-member-id" = %hex(to),
+            "leadership transfer starting"
+        );
+        self.0.raft.push(Input::TransferLeader(to));
+        let arrived = leader.wait_for(|id| *id == to);
+        let arrived = match deadline {
+            None => arrived.await.is_ok(),
+            Some(deadline) => {
+                let arrived = tokio::time::timeout_at(deadline.into(), arrived).await;
+                matches!(arrived, Ok(Ok(_)))
+            }
+        };
+        if !arrived {
+            return Err(Error::TransferTimeout);
+        }
+        tracing::info!(
+            "local-member-id" = %hex(self.0.member_id),
+            "new-leader-member-id" = %hex(to),
+            took = ?started.elapsed(),
+            "leadership transfer finished"
+        );
+        Ok(())
+    }
+
+    /// Transfers leadership to the voter that has been connected longest. Used before a shutdown.
+    pub async fn transfer_leadership_on_shutdown(&self) {
+        let member = hex(self.0.member_id);
+        if !self.0.status.is_leader() {
+            tracing::info!("local-member-id" = %member, "skipped leadership transfer; local server is not leader");
+            return;
+        }
+        let cluster = self.0.published.cluster();
+        if cluster.voters().count() < 2 {
+            tracing::info!("local-member-id" = %member, "skipped leadership transfer for single voting member cluster");
+            return;
+        }
+        let longest = cluster
+            .voters()
+            .filter(|voter| voter.id != self.0.member_id)
+            .filter_map(|voter| Some((self.0.transport.active_since(voter.id)?, voter.id)))
+            .min();
+        let outcome = match longest {
+            None => Err("no other voter is connected".to_owned()),
+            Some((_, to)) => self
+                .move_leader(to, Some(Instant::now() + self.0.config.election_timeout()))
+                .await
+                .map_err(|error| error.to_string()),
+        };
+        if let Err(error) = outcome {
+            tracing::warn!("local-member-id" = %member, error, "leadership transfer failed");
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! The handle of a running member. This file has its state and the accessors; each other file has one thing that a caller asks.
+
+mod admission;
+pub mod decision;
+mod leadership;
+pub mod leases;
+mod maintenance;
+pub mod membership;
+mod no_space;
+mod peer_handler;
+mod physical_compaction;
+mod propose;
+mod read;
+mod start;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use ferrite_apply::AuthView;
+use ferrite_metrics::Metrics;
+use ferrite_mvcc::Store;
+use ferrite_peer::Transport;
+use parking_lot::Mutex;
+
+use crate::channel::queue::{self, Queue};
+use crate::config::Config;
+use crate::database::engine::Engine;
+use crate::stage::apply::Input as ApplyInput;
+use crate::stage::commit::Input as CommitInput;
+use crate::stage::log::Input as LogInput;
+use crate::stage::raft::Input;
+use crate::state::applied_state::AppliedState;
+use crate::state::ids::IdGenerator;
+use crate::state::leases::LeaseManager;
+use crate::state::status::Status;
+use crate::state::tokens::Tokens;
+use crate::state::wait::{AppliedIndex, Waiters};
+use crate::state::watch_hub::WatchHub;
+use crate::state::{ProposalResult, ReadWaiter};
+use crate::threads::shared::SharedStages;
+use crate::threads::wal::SyncTimer;
+use admission::Admission;
+use no_space::NoSpaceAlarm;
+
+struct Threads {
+    raft: JoinHandle<()>,
+    wal: JoinHandle<()>,
+    apply: JoinHandle<()>,
+    commit: JoinHandle<()>,
+}
+
+/// A running member. Cheap to clone.
+#[derive(Clone)]
+pub struct Node(Arc<Inner>);
+
+// Without these two implementations, the compiler checks every type inside a node again for each future that holds one. That
+// doubles the time for checking the server's crate.
+// SAFETY: the only field is `Send`, as the assertion below proves.
+unsafe impl Send for Node {}
+// SAFETY: the only field is `Sync`, as the assertion below proves.
+unsafe impl Sync for Node {}
+const _: fn(&Node) -> &(dyn Send + Sync) = |Node(field)| field;
+
+struct Inner {
+    config: Config,
+    member_id: u64,
+    cluster_id: u64,
+    restarted: bool,
+    store: Arc<Store>,
+    status: Arc<Status>,
+    published: Arc<AppliedState>,
+    applied: Arc<AppliedIndex<ReadWaiter>>,
+    waiters: Arc<Waiters<ProposalResult>>,
+    defragmentations: Arc<Waiters<Result<(), String>>>,
+    ids: IdGenerator,
+    admission: Admission,
+    raft: Queue<Input<ReadWaiter>>,
+    wal: Queue<LogInput>,
+    apply: Queue<ApplyInput>,
+    commit: Queue<CommitInput>,
+    transport: Transport,
+    engine: Arc<Mutex<Engine>>,
+    leases: Arc<LeaseManager>,
+    auth: AuthView,
+    tokens: Arc<Tokens>,
+    watch: SyncTimer,
+    hub: WatchHub,
+    shared: SharedStages,
+    threads: Mutex<Option<Threads>>,
+    no_space: Arc<NoSpaceAlarm>,
+}
+
+impl Node {
+    /// The configuration from the start.
+    pub fn config(&self) -> &Config {
+        &self.0.config
+    }
+
+    /// The ID of this member.
+    pub fn member_id(&self) -> u64 {
+        self.0.member_id
+    }
+
+    /// The ID of the cluster.
+    pub fn cluster_id(&self) -> u64 {
+        self.0.cluster_id
+    }
+
+    /// Whether this member had run before this start.
+    pub fn restarted(&self) -> bool {
+        self.0.restarted
+    }
+
+    /// The store, for reading. Reads are serializable, unless the caller awaits [`Node::linearizable`] first.
+    pub fn store(&self) -> &Arc<Store> {
+        &self.0.store
+    }
+
+    /// The watchers of this member.
+    pub fn watch_hub(&self) -> &WatchHub {
+        &self.0.hub
+    }
+
+    /// Users, roles and permissions.
+    pub fn auth(&self) -> &AuthView {
+        &self.0.auth
+    }
+
+    /// The simple tokens of this member.
+    pub fn tokens(&self) -> &Tokens {
+        &self.0.tokens
+    }
+
+    /// The leader, the term and the log indexes.
+    pub fn status(&self) -> &Status {
+        &self.0.status
+    }
+
+    /// The membership, the alarms and the applied position.
+    pub fn published(&self) -> &AppliedState {
+        &self.0.published
+    }
+
+    /// The metrics of this process.
+    pub fn metrics(&self) -> &Arc<Metrics> {
+        &self.0.config.metrics
+    }
+
+    /// Number of proposals and membership changes that are not applied yet.
+    pub fn pending_proposals(&self) -> usize {
+        self.0.waiters.len()
+    }
+
+    /// The connections to the other members.
+    pub fn transport(&self) -> &Transport {
+        &self.0.transport
+    }
+
+    /// The current database file.
+    pub fn engine(&self) -> Engine {
+        self.0.engine.lock().clone()
+    }
+
+    /// Index of the last applied entry.
+    pub fn applied_index(&self) -> u64 {
+        self.0.applied.get()
+    }
+
+    /// Age of the log write in progress; zero if there is none.
+    pub fn log_write_age(&self) -> Duration {
+        self.0.watch.age(Instant::now())
+    }
+
+    /// A new request ID.
+    pub fn next_id(&self) -> u64 {
+        self.0.ids.next()
+    }
+
+    /// The load of each thread, under the name of its queue.
+    pub fn loads(&self) -> [(&'static str, queue::Load); 4] {
+        let now = Instant::now();
+        [
+            ("raft", self.0.raft.load(now)),
+            ("wal", self.0.wal.load(now)),
+            ("apply", self.0.apply.load(now)),
+            ("commit", self.0.commit.load(now)),
+        ]
+    }
+
+    /// Lengths of the queues between the threads, by name.
+    pub fn queue_lengths(&self) -> BTreeMap<&'static str, usize> {
+        BTreeMap::from([
+            ("apply", self.0.apply.len()),
+            ("commit", self.0.commit.len()),
+            ("raft", self.0.raft.len()),
+            ("wal", self.0.wal.len()),
+        ])
+    }
+}

@@ -1,0 +1,275 @@
+//! Proposes the requests of clients, and waits until this member has applied them.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use ferrite_apply::operation;
+use ferrite_metrics::{Metrics, Operation};
+use ferrite_proto::etcdserverpb::InternalRaftRequest;
+use prost::Message as _;
+
+use super::Node;
+use crate::channel::mailbox;
+use crate::error::Error;
+use crate::pacing::fair_queue::{self, ConnectionId, Ending};
+use crate::stage::raft::{Input, Proposal};
+use crate::state::{ProposalResult, ReadWaiter};
+
+/// Most committed but unapplied entries before proposals are refused.
+const BACKLOG_MAX: u64 = 5_000;
+/// The same limit for requests that free resources.
+const PRIORITY_BACKLOG_MAX: u64 = 2 * BACKLOG_MAX;
+
+impl Node {
+    /// Whether so many committed entries are not applied yet that this proposal is refused. The limit is higher for
+    /// requests that free resources.
+    pub fn exceeds_backlog(&self, request: &InternalRaftRequest) -> bool {
+        let most = if self.has_priority(request) {
+            PRIORITY_BACKLOG_MAX
+        } else {
+            BACKLOG_MAX
+        };
+        self.backlog() > most
+    }
+
+    fn has_priority(&self, request: &InternalRaftRequest) -> bool {
+        self.0.config.maintenance.priority_requests && request.lease_revoke.is_some()
+    }
+
+    fn backlog(&self) -> u64 {
+        self.0
+            .status
+            .committed()
+            .saturating_sub(self.applied_index())
+    }
+
+    /// Proposes a request and waits until this member has applied it.
+    ///
+    /// # Errors
+    /// [`Error`]. After a timeout the request may still be applied.
+    pub fn propose(
+        &self,
+        request: InternalRaftRequest,
+    ) -> impl Future<Output = ProposalResult> + Send {
+        self.propose_until(request, None, None)
+    }
+
+    /// Like [`Node::propose`], with an earlier deadline. A request from a client's `connection` first waits for its
+    /// turn, as [`crate::pacing`] decides.
+    ///
+    /// # Errors
+    /// [`Error`]. After a timeout the request may still be applied.
+    pub fn propose_until(
+        &self,
+        mut request: InternalRaftRequest,
+        connection: Option<ConnectionId>,
+        deadline: Option<Instant>,
+    ) -> impl Future<Output = ProposalResult> + Send {
+        let physical_revision = (request.compaction.as_ref())
+            .and_then(|compaction| compaction.physical.then_some(compaction.revision));
+        // Health checks list the alarms, and a compaction ends an overload.
+        let is_urgent =
+            request.alarm.is_some() || request.compaction.is_some() || self.has_priority(&request);
+        let connection = connection.filter(|_| !is_urgent);
+        // Encode the request before the first await: it is a large struct that the future should not hold.
+        let taken = if self.exceeds_backlog(&request) {
+            Err(Error::TooManyRequests)
+        } else {
+            let asked = RequestMetricGuard::new(self, operation(&request));
+            Ok((asked, self.proposal(&mut request)))
+        };
+        async move {
+            let (asked, proposal) = taken?;
+            let outcome = match (proposal, physical_revision) {
+                (Ok(proposal), Some(revision)) => {
+                    // Boxed, so that the futures of all other requests stay small.
+                    Box::pin(self.compact_physically(proposal, revision, deadline)).await
+                }
+                (Ok(proposal), None) => {
+                    self.propose_in_turn(proposal, connection, asked.started, deadline)
+                        .await
+                }
+                (Err(error), _) => Err(error),
+            };
+            asked.answered(&outcome);
+            outcome
+        }
+    }
+
+    async fn propose_in_turn(
+        &self,
+        proposal: Proposal,
+        connection: Option<ConnectionId>,
+        started: Instant,
+        deadline: Option<Instant>,
+    ) -> ProposalResult {
+        let mut timeout = self.0.config.request_timeout();
+        let cost = fair_queue::cost(proposal.data.len());
+        let mut turn = connection.map(|from| self.0.admission.arrive(from, cost, started));
+        if let Some(turn) = &mut turn {
+            if turn.is_waiting() {
+                // Boxed, so that the futures of requests that do not wait stay small.
+                match Box::pin(turn.wait(timeout, deadline)).await {
+                    Err(Error::Timeout) => return Err(self.timeout_cause(started)),
+                    waited => waited?,
+                }
+            }
+            turn.ending = Ending::Abandoned;
+        }
+        if let Some(deadline) = deadline {
+            timeout = timeout.min(deadline.saturating_duration_since(Instant::now()));
+        }
+        let answer = self.wait_for(proposal.id, Input::Propose(proposal), Some(timeout));
+        let outcome = answer.await;
+        if let Some(turn) = &mut turn {
+            turn.ending = match outcome {
+                Ok(_) | Err(Error::Apply(_)) => Ending::Applied,
+                Err(Error::TooManyRequests | Error::Dropped) => Ending::Unused,
+                Err(_) => Ending::Abandoned,
+            };
+        }
+        outcome
+    }
+
+    /// Costs of the proposals of clients, in bytes: those in raft, and those that wait for their turn.
+    pub fn proposal_costs(&self) -> (u64, u64) {
+        self.0.admission.costs()
+    }
+
+    fn proposal(&self, request: &mut InternalRaftRequest) -> Result<Proposal, Error> {
+        let id = self.next_id();
+        request.header.get_or_insert_default().id = id;
+        let length = request.encoded_len();
+        if length > self.0.config.max_request_bytes {
+            return Err(Error::TooLarge);
+        }
+        let mut data = Vec::with_capacity(length);
+        request.encode_raw(&mut data);
+        let data = Bytes::from(data);
+        Ok(Proposal { id, data })
+    }
+
+    /// Submits the input at once, so that the future does not hold it. The future waits for the result.
+    pub(super) fn wait_for(
+        &self,
+        id: u64,
+        input: Input<ReadWaiter>,
+        timeout: Option<Duration>,
+    ) -> impl Future<Output = ProposalResult> + Send {
+        let started = Instant::now();
+        let answer = self.0.waiters.register(id);
+        let waiter = WaiterGuard { node: self, id };
+        let is_refused = mailbox::submit(&self.0.raft, input).is_err();
+        async move {
+            if is_refused {
+                return Err(Error::TooManyRequests);
+            }
+            let outcome = match timeout {
+                None => answer.await.unwrap_or(Err(Error::Stopped)),
+                Some(timeout) => match tokio::time::timeout(timeout, answer).await {
+                    Ok(answered) => answered.unwrap_or(Err(Error::Stopped)),
+                    Err(_) => Err(self.timeout_cause(started)),
+                },
+            };
+            drop(waiter);
+            outcome
+        }
+    }
+
+    /// Chooses the error for a proposal that got no response, by its likely cause.
+    pub(super) fn timeout_cause(&self, started: Instant) -> Error {
+        let status = &self.0.status;
+        if status.leaderless_since(started) {
+            // There was no leader the whole time: the proposal was held back and is in no log.
+            return Error::DeadlineExceeded;
+        }
+        if let Some(elected) = status.elected()
+            && started < elected
+            && elected < started + self.0.config.election_timeout() * 2
+        {
+            return Error::TimeoutLeaderFailure;
+        }
+        let connected = |id| {
+            self.0
+                .transport
+                .active_since(id)
+                .is_some_and(|since| since < started)
+        };
+        let leader = status.leader();
+        let up = if leader == 0 {
+            true
+        } else if leader == self.0.member_id {
+            // Learners count too, as in etcd.
+            let cluster = self.0.published.cluster();
+            let reached = cluster
+                .members
+                .keys()
+                .filter(|id| **id == self.0.member_id || connected(**id))
+                .count();
+            reached > cluster.members.len() / 2
+        } else {
+            connected(leader)
+        };
+        if up {
+            Error::Timeout
+        } else {
+            Error::TimeoutConnectionLost
+        }
+    }
+}
+
+/// Records the duration and the outcome of a request in the metrics, also if its caller is dropped.
+pub(super) struct RequestMetricGuard<'a> {
+    metrics: &'a Metrics,
+    operation: Operation,
+    started: Instant,
+    /// Whether dropping this guard counts the request as failed.
+    open: bool,
+}
+
+impl<'a> RequestMetricGuard<'a> {
+    pub(super) fn new(node: &'a Node, operation: Operation) -> Self {
+        RequestMetricGuard {
+            metrics: node.metrics(),
+            operation,
+            started: Instant::now(),
+            open: true,
+        }
+    }
+
+    /// Counts the result. As in etcd, an error from the apply stage counts as a success.
+    pub(super) fn answered(mut self, outcome: &ProposalResult) {
+        self.open = false;
+        let success = matches!(outcome, Ok(_) | Err(Error::Apply(_)));
+        if !success && !matches!(outcome, Err(Error::TooLarge | Error::Stopped)) {
+            self.metrics.proposals_failed.inc();
+        }
+        self.ended(success);
+    }
+
+    fn ended(&self, success: bool) {
+        let took = self.started.elapsed();
+        self.metrics.request.observe(self.operation, success, took);
+    }
+}
+
+impl Drop for RequestMetricGuard<'_> {
+    fn drop(&mut self) {
+        if self.open {
+            self.metrics.proposals_failed.inc();
+            self.ended(false);
+        }
+    }
+}
+
+/// Removes the waiter if the caller is dropped.
+struct WaiterGuard<'a> {
+    node: &'a Node,
+    id: u64,
+}
+
+impl Drop for WaiterGuard<'_> {
+    fn drop(&mut self) {
+        self.node.0.waiters.forget(self.id);
+    }
+}

@@ -1,0 +1,59 @@
+//! Waits until this member has applied what a read must see.
+
+use std::time::Duration;
+
+use super::Node;
+use crate::channel::mailbox;
+use crate::error::Error;
+use crate::stage::raft::Input;
+
+/// Time limit of a lease request's wait until the committed entries are applied.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Node {
+    /// Returns once a quorum has confirmed the leader after the call began, and every entry committed before the call
+    /// is applied on this member.
+    ///
+    /// # Errors
+    /// [`Error::LeaderChanged`], [`Error::Timeout`], [`Error::Stopped`].
+    pub async fn linearizable(&self) -> Result<(), Error> {
+        let (reply, receiver) = mailbox::Reply::channel();
+        if let Some(index) = self.0.status.local_read_index() {
+            // This member is the only voter, so no other member can lead or commit: its own commit index is enough.
+            if self.0.applied.wait(index, reply).is_some() {
+                return Ok(());
+            }
+        } else if mailbox::submit(&self.0.raft, Input::Read(reply)).is_err() {
+            return Err(Error::TooManyRequests);
+        }
+        match tokio::time::timeout(self.0.config.request_timeout(), receiver).await {
+            Ok(answered) => answered.unwrap_or(Err(Error::Stopped)),
+            Err(_) => Err(Error::Timeout),
+        }
+    }
+
+    /// Waits without a time limit until an entry is applied on this member. Use it only for entries that are known to
+    /// be committed: the waiter is kept until then, even if the caller is dropped.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`].
+    pub async fn wait_applied_index(&self, index: u64) -> Result<(), Error> {
+        let (reply, receiver) = mailbox::Reply::channel();
+        match self.0.applied.wait(index, reply) {
+            Some(_) => Ok(()),
+            None => receiver.await.unwrap_or(Err(Error::Stopped)),
+        }
+    }
+
+    /// Waits until every entry committed before the call is applied on this member.
+    ///
+    /// # Errors
+    /// [`Error::AppliedIndexTimeout`], [`Error::Stopped`].
+    pub async fn wait_applied(&self) -> Result<(), Error> {
+        let applied = self.wait_applied_index(self.0.status.committed());
+        match tokio::time::timeout(APPLY_TIMEOUT, applied).await {
+            Ok(answered) => answered,
+            Err(_) => Err(Error::AppliedIndexTimeout),
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Elections and transfers of the leadership that this member begins, and the state that it publishes about them.
+
+use ferrite_injected_bugs::injected_bug;
+use ferrite_proto::raftpb::{Message, MessageType};
+use ferrite_raft::StateRole;
+
+use super::RaftStage;
+use super::succession::Succession;
+use crate::state::status::Leadership;
+
+impl<R> RaftStage<R> {
+    pub(super) fn knows_leader(&self) -> bool {
+        self.raw.basic_status().soft_state.leader != 0
+    }
+
+    /// Whether this leader is transferring its leadership. It accepts no proposals then.
+    pub(super) fn is_transferring(&self) -> bool {
+        self.raw.basic_status().lead_transferee != 0
+    }
+
+    /// Elects a new leader at once if the stopped member was the leader. If the leader runs and only this member
+    /// lost its connection, the pre-vote fails, because the others hear from the leader, and the next heartbeat restores it.
+    pub(super) fn member_stopped(&mut self, id: u64) {
+        if id != self.raw.leader() || self.raw.is_leader() || !self.params.pre_vote {
+            return;
+        }
+        self.raw.forget_leader();
+        self.early_votes.begin();
+        let voters = self.raw.config().voters.ids();
+        self.succession = Succession::new(self.params.id, id, voters);
+        self.campaign_in_turn();
+    }
+
+    pub(super) fn campaign_in_turn(&mut self) {
+        let state = self.raw.basic_status().soft_state.state;
+        let asks_already = state == StateRole::Candidate;
+        if !asks_already
+            && self
+                .succession
+                .is_some_and(|succession| succession.is_turn())
+        {
+            self.raw.campaign();
+        }
+    }
+
+    pub(super) fn tick_succession(&mut self) {
+        let Some(succession) = &mut self.succession else {
+            return;
+        };
+        if !succession.tick(self.params.election_ticks) || self.raw.leader() != 0 {
+            self.succession = None;
+            return;
+        }
+        if self.raw.basic_status().soft_state.state == StateRole::Candidate {
+            succession.restart();
+            let ended = succession.leader();
+            self.count_as_refusal(ended);
+        }
+        self.campaign_in_turn();
+    }
+
+    /// Counts the missing vote of the ended leader as a refusal of this candidate. When two followers campaign at the same moment,
+    /// each refuses the other. Both would otherwise wait for the missing vote until their election timeout.
+    pub(super) fn count_as_refusal(&mut self, ended: u64) {
+        let refusal = Message {
+            msg_type: MessageType::MsgVoteResp as i32,
+            from: ended,
+            to: self.params.id,
+            term: self.raw.term(),
+            reject: true,
+            ..Message::default()
+        };
+        // A leader that was removed before it ended has no vote. Raft then returns an error.
+        let _no_vote = self.raw.step(refusal);
+    }
+
+    /// The voter with the longest log, excluding this member.
+    pub(super) fn best_follower(&self) -> Option<u64> {
+        let status = self.raw.status();
+        status
+            .progress
+            .iter()
+            .filter(|(id, progress)| **id != self.params.id && !progress.is_learner)
+            .max_by_key(|(id, progress)| (progress.matched, std::cmp::Reverse(**id)))
+            .map(|(id, _)| *id)
+    }
+
+    pub(super) fn is_sole_voter_leader(&self, committed: u64) -> bool {
+        let voters = &self.raw.config().voters;
+        let alone =
+            !voters.is_joint() && voters.incoming.0.len() == 1 && voters.contains(self.params.id);
+        // Until a leader has committed an entry of its own term, its commit index may be behind entries that were
+        // acknowledged before its last restart.
+        let alone = alone || injected_bug!("leader-reads-alone");
+        alone && self.raw.is_leader() && self.raw.entry_term(committed) == Ok(self.raw.term())
+    }
+
+    pub(super) fn refresh_leadership(&mut self) {
+        let status = self.raw.basic_status();
+        self.leadership = Leadership {
+            leader: status.soft_state.leader,
+            term: status.hard_state.term,
+            is_leader: status.soft_state.state == StateRole::Leader,
+            local_reads_safe: self.is_sole_voter_leader(status.hard_state.commit),
+            is_early: self.early_votes.is_active(),
+            last_index: status.last_index,
+            committed: status.hard_state.commit,
+        };
+    }
+
+    pub(super) fn tick_leadership(&mut self, disk_stalled: bool) {
+        self.stalled_ticks = if disk_stalled {
+            self.stalled_ticks + 1
+        } else {
+            0
+        };
+        // While its disk is stalled, a member does not campaign. A leader first transfers leadership, and steps down
+        // if that takes longer than an election timeout.
+        let handing_over = self.raw.is_leader() && self.stalled_ticks <= self.params.election_ticks;
+        if disk_stalled && handing_over {
+            if self.stalled_ticks == 1
+                && let Some(to) = self.best_follower()
+            {
+                self.raw.transfer_leader(to);
+            }
+        } else {
+            self.raw.set_campaign_allowed(!disk_stalled);
+        }
+        self.early_votes.tick();
+        self.raw.tick();
+        self.tick_succession();
+    }
+}

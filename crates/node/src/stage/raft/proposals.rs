@@ -1,0 +1,140 @@
+//! Passes proposals to the core, holds them back while there is no leader, and finds those that were lost with one.
+
+use ferrite_injected_bugs::injected_bug;
+use ferrite_proto::raftpb::ConfChange;
+
+use super::{Effects, Proposal, RaftStage};
+
+/// Most proposals held back while there is no leader. Beyond this the oldest is dropped, and its client times out.
+const HELD_PROPOSALS_MAX: usize = 5_000;
+/// Most bytes of proposals in one raft message. etcd uses the same limit for one append.
+const PROPOSAL_BATCH_BYTES_MAX: usize = 1 << 20;
+
+pub(super) struct Held {
+    proposal: Proposal,
+    ticks: usize,
+}
+
+impl<R> RaftStage<R> {
+    /// Handles what followers have forwarded during a transfer of leadership. After a successful one raft ignores it, because
+    /// it belongs to the old term; the followers propose it again.
+    pub(super) fn release_forwarded(&mut self, effects: &mut Effects<R>) {
+        if !self.held_forwarded.is_empty() && !self.is_transferring() {
+            for message in std::mem::take(&mut self.held_forwarded) {
+                self.step_message(message, effects);
+            }
+        }
+    }
+
+    /// Finds the proposals of earlier terms once an entry of a later term is applied.
+    pub(super) fn find_lost(&mut self, effects: &mut Effects<R>) {
+        let Some(first) = self.unconfirmed.first_term() else {
+            return;
+        };
+        if first == self.raw.term() {
+            return;
+        }
+        if injected_bug!("repeat-too-early") {
+            effects.lost = self.unconfirmed.take_before(self.raw.term());
+        }
+        if let Ok(term) = self.raw.entry_term(self.raw.basic_status().applied) {
+            effects.lost.append(&mut self.unconfirmed.take_before(term));
+        }
+    }
+
+    pub(super) fn propose_change(&mut self, change: &ConfChange, effects: &mut Effects<R>) {
+        if self.raw.propose_conf_change(change).is_err() {
+            effects.dropped.push(change.id);
+        }
+    }
+
+    /// Appends the proposals, unless they should wait for the commit of earlier entries or for other proposals.
+    pub(super) fn append_or_wait(&mut self, effects: &mut Effects<R>) {
+        self.delayed = 0;
+        // The log thread of an only voter groups its writes itself.
+        if !self.raw.is_leader() || self.leadership.local_reads_safe {
+            return self.flush_proposals(effects);
+        }
+        let status = self.raw.basic_status();
+        let is_committing = status.last_index > status.hard_state.commit;
+        let count = self.proposals.len() + self.gathering.forwarded();
+        let waits = self.gathering.should_wait(&self.proposals, is_committing);
+        match (waits, is_committing) {
+            (true, true) => {}
+            (true, false) => self.delayed = count,
+            (false, true) => self.flush_proposals(effects),
+            (false, false) => {
+                self.gathering.note_append(count);
+                self.flush_proposals(effects);
+            }
+        }
+    }
+
+    pub(super) fn flush_proposals(&mut self, effects: &mut Effects<R>) {
+        self.release_forwarded(effects);
+        if !self.knows_leader() || self.is_transferring() {
+            for proposal in self.proposals.drain(..) {
+                if self.held.len() >= HELD_PROPOSALS_MAX {
+                    self.held.pop_front();
+                }
+                self.held.push_back(Held { proposal, ticks: 0 });
+            }
+            return;
+        }
+        if !self.held.is_empty() {
+            let newer = std::mem::take(&mut self.proposals);
+            self.proposals
+                .extend(self.held.drain(..).map(|held| held.proposal));
+            self.proposals.extend(newer);
+        }
+        let forwarded = match self.raw.is_leader() {
+            true => self.gathering.release(self.raw.term()),
+            false => Vec::new(),
+        };
+        if self.proposals.is_empty() && forwarded.is_empty() {
+            return;
+        }
+        let mut batch = Vec::with_capacity(forwarded.len() + self.proposals.len());
+        let mut bytes = 0;
+        // No client of this member waits for what others have forwarded.
+        let forwarded = forwarded.into_iter().map(|data| Proposal { id: 0, data });
+        for proposal in forwarded.chain(std::mem::take(&mut self.proposals)) {
+            if bytes > 0 && bytes + proposal.data.len() > PROPOSAL_BATCH_BYTES_MAX {
+                self.propose(std::mem::take(&mut batch), effects);
+                bytes = 0;
+            }
+            bytes += proposal.data.len();
+            batch.push(proposal);
+        }
+        self.propose(batch, effects);
+    }
+
+    pub(super) fn propose(&mut self, batch: Vec<Proposal>, effects: &mut Effects<R>) {
+        let data = batch.iter().map(|proposal| proposal.data.clone()).collect();
+        let term = self.raw.term();
+        if self.raw.propose_batch(data).is_err() {
+            let own = batch.iter().map(|proposal| proposal.id);
+            effects.dropped.extend(own.filter(|id| *id != 0));
+            return;
+        }
+        for proposal in batch.into_iter().filter(|proposal| proposal.id != 0) {
+            self.unconfirmed.push(term, proposal);
+        }
+    }
+
+    pub(super) fn tick_proposals(&mut self, effects: &mut Effects<R>) {
+        let hold = self.params.hold_ticks;
+        for held in &mut self.held {
+            held.ticks += 1;
+        }
+        while self.held.front().is_some_and(|held| held.ticks > hold) {
+            self.held.pop_front();
+        }
+        // Propose one change at a time: raft ignores a change that arrives before the previous one is applied.
+        if self.knows_leader()
+            && let Some(change) = self.held_changes.pop_front()
+        {
+            self.propose_change(&change, effects);
+        }
+    }
+}

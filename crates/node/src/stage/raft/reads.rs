@@ -1,0 +1,95 @@
+//! Linearizable reads. All reads that wait share one round in which a quorum confirms the leader.
+
+use bytes::Bytes;
+use ferrite_injected_bugs::injected_bug;
+
+use super::{Effects, RaftStage, ReadFailure};
+
+/// Most read-index rounds in flight. Reads that arrive meanwhile share the next round.
+const READ_ROUNDS_MAX: usize = 2;
+
+pub(super) struct ReadRound<R> {
+    context: u64,
+    waiters: Vec<R>,
+    ticks_waited: usize,
+}
+
+impl<R> RaftStage<R> {
+    pub(super) fn flush_reads(&mut self) {
+        if self.unsent_reads.is_empty() || self.rounds.len() >= READ_ROUNDS_MAX {
+            return;
+        }
+        self.read_context = self.read_context.wrapping_add(1);
+        self.rounds.push_back(ReadRound {
+            context: self.read_context,
+            waiters: std::mem::take(&mut self.unsent_reads),
+            ticks_waited: 0,
+        });
+        self.raw.read_index(context_bytes(self.read_context));
+    }
+
+    pub(super) fn read_confirmed(&mut self, index: u64, context: &[u8], effects: &mut Effects<R>) {
+        let Ok(context) = <[u8; 8]>::try_from(context).map(u64::from_le_bytes) else {
+            return;
+        };
+        // A late response to an earlier run of this member confirms nothing.
+        let own = self.params.first_read_context < context && context <= self.read_context;
+        if !own && !injected_bug!("confirm-by-any-answer") {
+            return;
+        }
+        // A confirmed round also confirms every earlier round, whose reads arrived before it began.
+        while self
+            .rounds
+            .front()
+            .is_some_and(|round| round.context <= context)
+        {
+            if let Some(round) = self.rounds.pop_front() {
+                effects.reads_ready.push((index, round.waiters));
+            }
+        }
+    }
+
+    pub(super) fn fail_reads(&mut self, effects: &mut Effects<R>) {
+        let waiters: Vec<R> = self
+            .rounds
+            .drain(..)
+            .flat_map(|round| round.waiters)
+            .collect();
+        if !waiters.is_empty() {
+            effects
+                .reads_failed
+                .push((ReadFailure::LeaderChanged, waiters));
+        }
+    }
+
+    pub(super) fn tick_reads(&mut self, effects: &mut Effects<R>) {
+        let hold = self.params.hold_ticks;
+        let retry = self.params.read_retry_ticks;
+        for round in &mut self.rounds {
+            round.ticks_waited += 1;
+        }
+        // The rounds are sorted by the time at which they began.
+        while self
+            .rounds
+            .front()
+            .is_some_and(|round| round.ticks_waited >= hold)
+        {
+            let waiters = self.rounds.pop_front().map(|round| round.waiters);
+            effects.slow_reads += 1;
+            effects
+                .reads_failed
+                .push((ReadFailure::TimedOut, waiters.unwrap_or_default()));
+        }
+        for round in &self.rounds {
+            if round.ticks_waited.is_multiple_of(retry) {
+                effects.reads_retried.push(round.context);
+                self.raw.read_index(context_bytes(round.context));
+            }
+        }
+    }
+}
+
+/// Encodes a read-index context as 8 bytes, little-endian, as an etcd 3.7 leader decodes it.
+fn context_bytes(context: u64) -> Bytes {
+    Bytes::copy_from_slice(&context.to_le_bytes())
+}

@@ -1,0 +1,36 @@
+//! What the stages publish for other threads, and what callers wait for.
+
+pub mod applied_state;
+pub mod ids;
+pub mod leases;
+pub mod status;
+pub mod tokens;
+pub mod version;
+pub mod wait;
+pub mod watch_hub;
+
+use ferrite_apply::Response;
+
+use crate::channel::mailbox::Reply;
+use crate::error::Error;
+
+/// The result of a proposal.
+pub type ProposalResult = Result<Response, Error>;
+/// A waiting linearizable read.
+pub type ReadWaiter = Reply<Result<(), Error>>;
+
+/// Events that the node sends to the rest of the server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Event {
+    /// This member became leader or follower in a new term, and has applied that term's first entry.
+    FirstCommitInTerm,
+    /// A member's name, the cluster version or the downgrade target changed.
+    ClusterAttributes,
+    /// This member was removed from the cluster.
+    RemovedSelf,
+    /// The database quota is exceeded. The request is answered after the NOSPACE alarm is raised.
+    NoSpace {
+        /// ID of the request that exceeded the quota.
+        request: u64,
+    },
+}

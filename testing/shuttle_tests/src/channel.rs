@@ -1,0 +1,12 @@
+//! The hand-over between threads.
+
+pub use crate::sync;
+
+#[path = "../../../crates/node/src/channel/mailbox.rs"]
+pub mod mailbox;
+
+#[path = "../../../crates/node/src/channel/queue.rs"]
+pub mod queue;
+
+#[path = "../../../crates/node/src/channel/shared_stage.rs"]
+pub mod shared_stage;
