@@ -13,22 +13,22 @@ use ::http::header::UPGRADE;
 use ::http::{Request, Response};
 use bytes::Bytes;
 use ferrite_http2::{ConnectionCalls, GatheredWrites};
+use ferrite_net::{Socket, http1};
 use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use tokio::sync::{mpsc, watch};
 use tonic::body::Body;
 
 use crate::config::listeners::GrpcLimits;
 use crate::config::processors;
 use crate::net::authority_rewrite::AuthorityRewrite;
-use crate::net::connection::{Established, Protocol, Socket, StdSocket, TlsConnectInfo, establish};
+use crate::net::connection::{Established, Protocol, StdSocket, TlsConnectInfo, establish};
 use crate::net::connection_limit::{ConnectionLimit, ConnectionSlot};
 use crate::net::http2;
 use crate::net::keepalive::{CallGuard, KeepaliveStream};
-use crate::net::listeners::{BoundListener, Listener, Traffic, TransportSecurity};
+use crate::net::listeners::{BoundListener, Traffic, TransportSecurity};
 use crate::net::send_budget::{ConnectionBudget, SendBudget};
 use crate::telemetry::metrics::calls::CountedResponseBody;
 use crate::telemetry::slow_requests::RemoteAddr;
@@ -179,10 +179,6 @@ impl ClientServer {
         let inboxes = Arc::new(inboxes);
         let next = Arc::new(AtomicUsize::new(0));
         for port in ports {
-            match &port.listener {
-                Listener::Tcp(listener) => listener.set_nonblocking(true)?,
-                Listener::Unix(listener, _) => listener.set_nonblocking(true)?,
-            }
             let inboxes = Arc::clone(&inboxes);
             let next = Arc::clone(&next);
             let connection_limit = options.connection_limit.clone();
@@ -219,28 +215,6 @@ struct AcceptedSocket {
     slot: ConnectionSlot,
 }
 
-/// A listener registered with the accepting runtime.
-enum AsyncListener {
-    Tcp(tokio::net::TcpListener),
-    Unix(tokio::net::UnixListener),
-}
-
-impl AsyncListener {
-    async fn accept(&self) -> std::io::Result<(StdSocket, String)> {
-        match self {
-            AsyncListener::Tcp(listener) => {
-                let (stream, remote) = ferrite_net::accept(listener).await?;
-                Ok((StdSocket::Tcp(stream.into_std()?), remote.to_string()))
-            }
-            AsyncListener::Unix(listener) => {
-                let (stream, _) = listener.accept().await?;
-                // Go reports an unnamed peer socket as `@`.
-                Ok((StdSocket::Unix(stream.into_std()?), "@".to_owned()))
-            }
-        }
-    }
-}
-
 async fn accept(
     port: BoundListener,
     inboxes: &[mpsc::UnboundedSender<AcceptedSocket>],
@@ -249,17 +223,7 @@ async fn accept(
     mut stopped: watch::Receiver<bool>,
 ) {
     // Dropping `_file` at the end of this function removes the socket's file.
-    let (listener, _file) = match port.listener {
-        Listener::Tcp(listener) => (
-            tokio::net::TcpListener::from_std(listener).map(AsyncListener::Tcp),
-            None,
-        ),
-        Listener::Unix(listener, file) => (
-            tokio::net::UnixListener::from_std(listener).map(AsyncListener::Unix),
-            Some(file),
-        ),
-    };
-    let listener = match listener {
+    let (listener, _file) = match port.listener.for_runtime() {
         Ok(listener) => listener,
         Err(error) => {
             tracing::error!(error = %error, "cannot accept connections on a client address");
@@ -269,10 +233,9 @@ async fn accept(
     loop {
         // Take a slot only after accept, so that no idle connection is evicted needlessly.
         let arrival = async {
-            match listener.accept().await {
-                Ok((socket, remote)) => Ok((socket, remote, connection_limit.acquire().await)),
-                Err(error) => Err(error),
-            }
+            let (socket, remote) = listener.accept().await?;
+            let socket = StdSocket::try_from(socket)?;
+            std::io::Result::Ok((socket, remote.to_string(), connection_limit.acquire().await))
         };
         let accepted = tokio::select! {
             accepted = arrival => accepted,
@@ -434,12 +397,11 @@ async fn serve_connection<H: RequestHandler>(
     });
     match protocol {
         Protocol::Http1 => {
-            let connection = http1::Builder::new()
-                .timer(TokioTimer::new())
-                .header_read_timeout(HEADER_TIMEOUT)
-                .title_case_headers(true)
-                .serve_connection(TokioIo::new(stream), service)
-                .with_upgrades();
+            let http = http1::Server {
+                header_timeout: Some(HEADER_TIMEOUT),
+                title_case_headers: true,
+            };
+            let connection = http.serve(stream, service).with_upgrades();
             run_to_end(
                 connection,
                 slot,

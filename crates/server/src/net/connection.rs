@@ -9,8 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-pub use ferrite_net::Socket;
-use ferrite_net::delegate_write;
+use ferrite_net::{Socket, delegate_write};
 use ferrite_tls::{HANDSHAKE_TIMEOUT, Rejected, ServerStream, looks_like_tls};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
@@ -38,6 +37,17 @@ pub enum StdSocket {
     Tcp(std::net::TcpStream),
     /// A Unix socket connection.
     Unix(std::os::unix::net::UnixStream),
+}
+
+impl TryFrom<Socket> for StdSocket {
+    type Error = io::Error;
+
+    fn try_from(socket: Socket) -> io::Result<Self> {
+        Ok(match socket {
+            Socket::Tcp(stream) => StdSocket::Tcp(stream.into_std()?),
+            Socket::Unix(stream) => StdSocket::Unix(stream.into_std()?),
+        })
+    }
 }
 
 impl TryFrom<StdSocket> for Socket {
