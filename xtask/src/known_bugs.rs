@@ -126,7 +126,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-18",
         what: "what a leader decided in one term counts in the next",
-        file: "crates/node/src/stage/raft.rs",
+        file: "crates/node/src/stage/raft/mod.rs",
         from: "self.raw.is_leader() && self.raw.basic_status().hard_state.term == term;",
         to: "self.raw.is_leader() && term > 0;",
         package: "ferrite-node",
@@ -192,7 +192,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "KB-16",
         what: "a leader answers reads without asking whether it leads",
-        file: "crates/node/src/stage/raft.rs",
+        file: "crates/node/src/stage/raft/leadership.rs",
         from: "alone && self.raw.is_leader() && self.raw.entry_term(committed)",
         to: "self.raw.is_leader() && (alone || true) && self.raw.entry_term(committed)",
         package: WITH_PROCESSES,
@@ -249,7 +249,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
     InjectedBug {
         row: "orders-1",
         what: "a reader does not look again before it sleeps",
-        file: "crates/node/src/wait.rs",
+        file: "crates/node/src/state/wait.rs",
         from: "        let mut pending = self.pending.lock();\n        // Check again under the lock, because `advance` publishes the index before it takes the lock.\n        if self.get() >= index {",
         to: "        let mut pending = self.pending.lock();\n        if false {",
         package: "ferrite-shuttle-tests",

@@ -537,13 +537,6 @@ impl Applier {
         }
     }
 
-    /// Whether the database file takes half of its quota, or will take it after the next commit.
-    pub fn is_half_full(&self) -> bool {
-        let buffered = self.backend.pending().1 as u64;
-        let quota = self.config.quota_bytes;
-        quota.is_some_and(|quota| self.backend.size() + buffered >= quota / 2)
-    }
-
     /// Whether the database file has space for a request of this cost. This differs between members, so it may only
     /// affect the response.
     fn fits(&self, cost: u64) -> bool {

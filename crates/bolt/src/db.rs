@@ -195,20 +195,6 @@ impl Db {
         Ok(())
     }
 
-    /// Skips the syncs of commits until [`Db::make_durable`]. A power loss before that may damage the file.
-    pub fn suspend_syncs(&self) {
-        self.0.no_sync.store(true, Ordering::Release);
-    }
-
-    /// Passes unsynced commits to the disk, so that [`Db::make_durable`] has little to write.
-    ///
-    /// # Errors
-    /// The I/O error. The file must then not be relied on.
-    pub fn write_back(&self) -> Result<(), Error> {
-        let written = self.0.file.write_back();
-        written.map_err(|e| Error::io("write unsynced commits to the disk", e))
-    }
-
     /// Size from the start of the file to the last used page, as of the last commit, in bytes.
     pub fn size(&self) -> u64 {
         self.0.state.lock().meta.high_water * self.0.page_size as u64

@@ -20,10 +20,6 @@ pub trait PageFile: Send + Sync + 'static {
     }
     /// Returns when all earlier writes are durable.
     fn sync(&self) -> io::Result<()>;
-    /// Passes all earlier writes to the disk, so that a later sync is short. They need not be durable on return.
-    fn write_back(&self) -> io::Result<()> {
-        self.sync()
-    }
     /// Length in bytes.
     fn len(&self) -> io::Result<u64>;
     /// Truncates the file, or extends it with zeros, to `len` bytes.
@@ -156,27 +152,6 @@ impl PageFile for DiskFile {
 
     fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
-    }
-
-    /// Unlike a sync, this neither writes the file's metadata nor flushes the disk's cache, so it hardly delays other files.
-    #[cfg(target_os = "linux")]
-    fn write_back(&self) -> io::Result<()> {
-        use std::os::fd::AsRawFd as _;
-
-        let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE
-            | libc::SYNC_FILE_RANGE_WRITE
-            | libc::SYNC_FILE_RANGE_WAIT_AFTER;
-        // SAFETY: the call takes no pointers, and `self.file` keeps the descriptor open. A length of 0 means the whole file.
-        if unsafe { libc::sync_file_range(self.file.as_raw_fd(), 0, 0, flags) } == 0 {
-            return Ok(());
-        }
-        let error = io::Error::last_os_error();
-        match error.kind() {
-            // Some sandboxes lack or forbid the call.
-            io::ErrorKind::Unsupported | io::ErrorKind::PermissionDenied => self.sync(),
-            // The kernel reports a failed write only once: a later sync would succeed.
-            _ => Err(error),
-        }
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -553,15 +553,7 @@ impl WriteTx {
     /// Damage, or a key that is a bucket: nothing was written, and the database can still be used. After an I/O
     /// error, it is unknown what has reached the disk. Every later call returns the same error until the database is
     /// opened again. It then contains either this commit or the previous one.
-    pub fn commit(self) -> Result<CommitStats, Error> {
-        self.commit_with_pauses(&|| {})
-    }
-
-    /// Like [`WriteTx::commit`], but calls `pause` before each write. It may block while the disk has more urgent work.
-    ///
-    /// # Errors
-    /// The same as for [`WriteTx::commit`].
-    pub fn commit_with_pauses(mut self, pause: &dyn Fn()) -> Result<CommitStats, Error> {
+    pub fn commit(mut self) -> Result<CommitStats, Error> {
         if !self.is_changed() {
             return Ok(CommitStats::default());
         }
@@ -660,7 +652,7 @@ impl WriteTx {
             ..CommitStats::default()
         };
         let extra = freelist_page.map(|(id, _)| (id, extra.as_slice()));
-        if let Err(e) = write_out(&inner, &pages, extra, &meta, slot, pause, &mut stats) {
+        if let Err(e) = write_out(&inner, &pages, extra, &meta, slot, &mut stats) {
             inner.state.lock().failed = Some(e.clone());
             return Err(e);
         }

@@ -526,21 +526,3 @@ fn a_forward_scan_reads_adjacent_leaves_together() {
     assert!(damaged.is_err());
     assert!((1..last).contains(&seen), "{seen}");
 }
-
-#[test]
-fn a_large_value_is_synced_in_parts_with_a_pause_before_each() {
-    let dir = tempfile::tempdir().unwrap();
-    let file = counting(&dir.path().join("db"));
-    let db = Db::open_on(file.clone(), Options::default()).unwrap();
-    let value: Vec<u8> = (0..400_000u32).flat_map(u32::to_be_bytes).collect();
-    let mut tx = db.begin_write().unwrap();
-    let mut bucket = tx.create_bucket_if_missing(b"key").unwrap();
-    bucket.put(b"large", &value).unwrap();
-    let pauses = std::cell::Cell::new(0);
-    let stats = tx.commit_with_pauses(&|| pauses.set(pauses.get() + 1));
-    assert_eq!(pauses.get(), stats.unwrap().write_calls);
-    assert!(file.unsynced_max.load(Ordering::Relaxed) < 512 << 10);
-
-    let bucket = db.begin_read().unwrap().bucket(b"key").unwrap().unwrap();
-    assert!(bucket.get(b"large").unwrap().unwrap() == value);
-}

@@ -253,6 +253,14 @@ cells! {
         "The number of proposals that had to wait for their turn.";
     pacing_wait: Histogram = sending(), Histogram, "ferrite_pacing_wait_seconds",
         "How long proposals waited until they got their turn.";
+    pacing_compaction: Histogram = sending(), Histogram, "ferrite_pacing_compaction_pause_seconds",
+        "Pauses that compactions took because clients were writing.";
+    pacing_hash: Histogram = sending(), Histogram, "ferrite_pacing_hash_pause_seconds",
+        "Pauses that hashes of compactions took because clients were writing.";
+    pacing_defragmentation: Histogram = sending(), Histogram, "ferrite_pacing_defragmentation_pause_seconds",
+        "Pauses that defragmentations took because clients were writing.";
+    pacing_transfer: Histogram = sending(), Histogram, "ferrite_pacing_transfer_pause_seconds",
+        "Pauses that transfers of the database took because clients were writing.";
     pacing_refusals: Counter, Counter, "ferrite_pacing_refusals_total",
         "The number of proposals refused because those that wait took too much memory.";
     scrapes_in_flight: Gauge, Gauge, "promhttp_metric_handler_requests_in_flight",
@@ -277,6 +285,8 @@ pub mod on_scrape {
             "How long a stage has been working on its current batch. 0 if it is idle.";
         PACING_IN_RAFT, Gauge, "ferrite_pacing_in_raft_bytes",
             "Cost of the proposals of this member's clients that are on their way through raft.";
+        PACING_LOAD, Gauge, "ferrite_pacing_load",
+            "Share of the recent time in which the log wrote entries. Background work pauses in proportion to it.";
         PACING_WAITING, Gauge, "ferrite_pacing_waiting_bytes",
             "Cost of the proposals that wait for their turn.";
         LIMIT_STORED, Gauge, "ferrite_limit_stored_bytes",

@@ -110,7 +110,7 @@ pub struct MaintenanceConfig {
     pub auto_compaction: Option<Retention>,
     /// Keys that one batch of a compaction may examine.
     pub compaction_batch_limit: usize,
-    /// Pause between two batches of a compaction.
+    /// Shortest pause between two batches of a compaction.
     pub compaction_pause: Duration,
     /// Highest cluster version to allow, so that a rollback to an older server stays possible.
     pub hold_cluster_version: Option<Version>,
@@ -132,7 +132,7 @@ impl Default for MaintenanceConfig {
             priority_requests: false,
             auto_compaction: None,
             compaction_batch_limit: 1_000,
-            compaction_pause: Duration::from_millis(10),
+            compaction_pause: Duration::ZERO,
             hold_cluster_version: None,
         }
     }

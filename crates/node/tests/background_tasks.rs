@@ -42,7 +42,7 @@ async fn start(config: &Config) -> Running {
     let on_fatal = OnFatal::new(|reason| panic!("{reason}"));
     let runtime = tokio::runtime::Handle::current();
     let (node, events) =
-        Node::start(config.clone(), recovered, &runtime, on_fatal).expect("a node");
+        Node::start(config.clone(), recovered, &[runtime], on_fatal).expect("a node");
     let watch = tokio::spawn(tasks::run_event_loop(node.clone(), events, || {}));
     tokio::spawn(ferrite_node::background::leases::run_expiry(node.clone()));
     tasks::advance_first_election(&node).await;

@@ -1,6 +1,5 @@
 //! Defragmentation while the database is changed: no change is lost or undone, whatever part is already copied.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -9,7 +8,7 @@ use std::sync::Arc;
 use ferrite_mvcc::schema::Bucket;
 use ferrite_mvcc::{Backend, Batch, FileView as _};
 use ferrite_node::config::DatabaseOptions;
-use ferrite_node::database::defrag::{self, BatchKind, Defrag};
+use ferrite_node::database::defrag::{self, Defrag};
 use ferrite_node::database::disk::Disk;
 use ferrite_node::database::engine::Engine;
 use ferrite_wal::fs::Fs as _;
@@ -89,8 +88,7 @@ fn writes_during_a_defragmentation_reach_both_files() {
         old.commit(&between).expect("a commit");
         rewrite.apply_batch(&between).expect("a copy");
         slices += 1;
-        let kind = [BatchKind::Small, BatchKind::Large][slices as usize % 2];
-        if rewrite.copy(&old, kind, &|| {}).expect("a copy") {
+        if rewrite.copy(&old).expect("a copy") {
             break;
         }
     }
@@ -127,50 +125,33 @@ fn writes_during_a_defragmentation_reach_both_files() {
 }
 
 #[test]
-fn a_copy_can_pause_within_its_batches() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().join("db");
-    let old = filled(&path);
-    let mut rewrite = Defrag::begin(&Disk::real(), &path, &old, OPTIONS).expect("a copy");
-    let pauses = Cell::new(0);
-    let pause = || pauses.set(pauses.get() + 1);
-    while !rewrite
-        .copy(&old, BatchKind::Large, &pause)
-        .expect("a copy")
-    {}
-    // Each key is read once and inserted once.
-    assert_eq!(pauses.get(), 2 * KEYS / 500);
-}
-
-#[test]
 fn a_copy_that_speeds_up_when_it_is_behind_overtakes_fast_writers() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("db");
     let old = filled(&path);
     let mut rewrite = Defrag::begin(&Disk::real(), &path, &old, OPTIONS).expect("a copy");
-    let mut large_batches = 0;
-    let last_round = (0..100).find(|round| {
-        // Four times as much as a small batch copies.
+    let last_round = (0..10).find(|round| {
+        // More than one batch copies.
         let appended = batch(&old, |backend| {
-            for n in 0..256 {
-                backend.put(Bucket::Key, &key(KEYS + round * 256 + n), &[b'v'; 1024]);
+            for n in 0..80 {
+                backend.put(Bucket::Key, &key(KEYS + round * 80 + n), &[b'v'; 64 << 10]);
             }
         });
         old.commit(&appended).expect("a commit");
         rewrite.apply_batch(&appended).expect("a copy");
-        large_batches += u32::from(rewrite.is_behind());
-        let kind = match rewrite.is_behind() {
-            true => BatchKind::Large,
-            false => BatchKind::Small,
-        };
-        rewrite.copy(&old, kind, &|| {}).expect("a copy")
+        assert!(rewrite.is_behind());
+        let mut is_done = false;
+        while rewrite.is_behind() && !is_done {
+            is_done = rewrite.copy(&old).expect("a copy");
+        }
+        is_done
     });
-    assert!(large_batches < last_round.expect("the copy ends") * 2 / 3);
+    assert!(last_round.is_some());
 }
 
 /// Fails if the directory is not synced after the rename, because the old file then returns.
 #[test]
-fn a_copy_in_small_batches_and_later_commits_survive_a_power_loss() {
+fn a_copy_and_later_commits_survive_a_power_loss() {
     for seed in 0..4 {
         let fs = Arc::new(MemFs::new(seed));
         fs.create_dir_all(Path::new("/snap")).expect("a directory");
@@ -178,13 +159,7 @@ fn a_copy_in_small_batches_and_later_commits_survive_a_power_loss() {
         let (disk, path) = (Disk::with_fs(fs.clone(), 0), Path::new("/snap/db"));
         let old = filled_on(&disk, path);
         let mut rewrite = Defrag::begin(&disk, path, &old, OPTIONS).expect("a copy");
-        rewrite
-            .copy(&old, BatchKind::Large, &|| {})
-            .expect("a copy");
-        while !rewrite
-            .copy(&old, BatchKind::Small, &|| {})
-            .expect("a copy")
-        {}
+        while !rewrite.copy(&old).expect("a copy") {}
         let new = rewrite
             .finish(&disk, path, &old, OPTIONS)
             .expect("a new file");

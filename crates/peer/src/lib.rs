@@ -20,6 +20,7 @@ mod pipeline;
 mod prober;
 mod queue;
 mod serve;
+mod shared_task;
 mod snapshot_recv;
 mod snapshot_send;
 mod stats;
@@ -39,7 +40,7 @@ pub use conn::{
 pub use contact::Contact;
 pub use ferrite_go_text::duration as go_duration;
 pub use ferrite_net::BoxedIo;
-pub use serve::{Fallback, serve, serve_with};
+pub use serve::{Fallback, serve};
 pub use stats::{HistogramSnapshot, PeerStats, TransportStats};
 pub use transport::Transport;
 pub use url::PeerUrl;

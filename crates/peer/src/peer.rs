@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::task::Waker;
 
 use ferrite_proto::raftpb::{Message, MessageType};
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
 use crate::config::{Config, Handler, ReceiveError};
@@ -14,6 +14,7 @@ use crate::contact::Contact;
 use crate::format::{hex, type_name};
 use crate::headers::OwnHeaders;
 use crate::queue::{PipelineQueue, Queued};
+use crate::shared_task::SharedTask;
 use crate::stats::{Counters, RateLimited, add};
 use crate::status::{PeerStatus, RttCell};
 use crate::stream_slot::{StreamKind, StreamSlot};
@@ -24,13 +25,24 @@ pub(crate) struct TransportContext {
     pub(crate) config: Config,
     pub(crate) handler: Arc<dyn Handler>,
     pub(crate) connector: Arc<dyn Connector>,
-    pub(crate) runtime: tokio::runtime::Handle,
+    /// The runtimes that share the connections, and how often one was chosen.
+    pub(crate) runtimes: (Vec<Handle>, AtomicUsize),
     pub(crate) headers: OwnHeaders,
     /// Number of databases being sent, to all members.
     pub(crate) sending_snapshots: AtomicU64,
 }
 
+impl TransportContext {
+    /// Returns the runtimes in turn.
+    pub(crate) fn next_runtime(&self) -> &Handle {
+        let (runtimes, chosen) = &self.runtimes;
+        &runtimes[chosen.fetch_add(1, Ordering::Relaxed) % runtimes.len()]
+    }
+}
+
 pub(crate) struct Peer {
+    /// Runs the connections that this member opens to the peer.
+    pub(crate) runtime: Handle,
     pub(crate) id: u64,
     pub(crate) core: Arc<TransportContext>,
     pub(crate) counters: Arc<Counters>,
@@ -96,6 +108,7 @@ impl Peer {
         is_remote: bool,
     ) -> Arc<Peer> {
         Arc::new(Peer {
+            runtime: core.next_runtime().clone(),
             id,
             counters: counters.clone(),
             picker: UrlPicker::new(urls),
@@ -117,7 +130,7 @@ impl Peer {
 
     /// Spawns a task that ends with the peer.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let handle = self.core.runtime.spawn(task).abort_handle();
+        let handle = self.runtime.spawn(task).abort_handle();
         let mut tasks = self.tasks.lock();
         tasks.retain(|t| !t.is_finished());
         tasks.push(handle);
@@ -146,9 +159,9 @@ impl Peer {
         }
     }
 
-    /// Queues a message on the best available channel. Returns a waker to call after the whole batch is queued, or
+    /// Queues a message on the best available channel. Returns a task to run after the whole batch is queued, or
     /// `Err` if the message was dropped.
-    pub(crate) fn enqueue(&self, msg: Message) -> Result<Option<Waker>, ()> {
+    pub(crate) fn enqueue(&self, msg: Message) -> Result<Option<Arc<SharedTask>>, ()> {
         let is_app = msg.msg_type == MessageType::MsgApp as i32;
         let mut item = Queued::new(msg);
         let mut channel = "pipeline";
@@ -160,7 +173,7 @@ impl Peer {
         if !self.is_remote {
             for &kind in kinds {
                 match self.slot(kind).push(item) {
-                    Ok(waker) => return Ok(waker),
+                    Ok(writer) => return Ok(writer),
                     Err((back, attached)) => {
                         item = back;
                         if attached {
@@ -180,7 +193,7 @@ impl Peer {
         }
     }
 
-    fn drop_unsent(&self, msg: &Message, channel: &str) -> Result<Option<Waker>, ()> {
+    fn drop_unsent(&self, msg: &Message, channel: &str) -> Result<Option<Arc<SharedTask>>, ()> {
         add(&self.counters.sent_failures, 1);
         if let Some(others) = self.send_dropped.allow() {
             tracing::warn!(

@@ -23,12 +23,11 @@ use crate::body::{Body, full_body};
 use crate::client::chain;
 use crate::codec::{DecodeError, MESSAGE_LIMIT, MessageDecoder, decode_body};
 use crate::config::ReceiveError;
-use crate::conn::{
-    Acceptor, BoxFuture, ConnState, DeadlineIo, PlainAcceptor, ReadMode, RejectedConnection,
-};
+use crate::conn::{Acceptor, BoxFuture, ConnState, DeadlineIo, ReadMode, RejectedConnection};
 use crate::format::{hex, parse_hex, rfc3339, type_name};
 use crate::headers::{self, CLUSTER_ID, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_VERSION};
 use crate::peer::{Rejected, check_receiver, receive};
+use crate::shared_task::SharedTask;
 use crate::snapshot_recv::Saver;
 use crate::stats::{Inflight, add};
 use crate::stream_out::StreamBody;
@@ -47,27 +46,10 @@ const LINGER: Duration = Duration::from_secs(1);
 /// Pause after an accept failed because a resource was exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Serves peers without TLS until `shutdown` is ready; see [`serve_with`].
-pub async fn serve(
-    listener: impl Into<Listener>,
-    transport: Transport,
-    fallback: Fallback,
-    shutdown: impl Future<Output = ()> + Send,
-) {
-    serve_with(
-        listener,
-        transport,
-        fallback,
-        Arc::new(PlainAcceptor),
-        shutdown,
-    )
-    .await;
-}
-
 /// Serves `/raft`, `/raft/stream/…`, `/raft/snapshot` and `/raft/probing`, and passes all other requests to
 /// `fallback`. Returns shortly after `shutdown` is ready, once all connections are closed. Stop the transport first
 /// to end its streams at once.
-pub async fn serve_with(
+pub async fn serve(
     listener: impl Into<Listener>,
     transport: Transport,
     fallback: Fallback,
@@ -102,17 +84,20 @@ pub async fn serve_with(
             );
             continue;
         };
-        let server = Server {
-            transport: transport.clone(),
-            fallback: fallback.clone(),
-            remote,
-        };
-        let acceptor = acceptor.clone();
-        let stopped = stopped.clone();
-        connections.spawn(async move {
+        let runtime = transport.shared.core.next_runtime();
+        let (transport, fallback) = (transport.clone(), fallback.clone());
+        let (acceptor, stopped) = (acceptor.clone(), stopped.clone());
+        let serve = move |task| async move {
+            let server = Server {
+                transport,
+                fallback,
+                remote,
+                task,
+            };
             connection(server, acceptor, stream, stopped).await;
             drop(permit);
-        });
+        };
+        connections.spawn_on(SharedTask::run(serve), runtime);
     }
     drop(listener);
     stop.send_replace(true);
@@ -198,6 +183,8 @@ struct Server {
     transport: Transport,
     fallback: Fallback,
     remote: Remote,
+    /// The task that serves this connection.
+    task: Arc<SharedTask>,
 }
 
 fn plain(status: StatusCode, text: &str) -> Response<Body> {
@@ -689,7 +676,7 @@ impl Server {
                 "to field mismatch",
             ));
         }
-        let body = StreamBody::attach(peer, kind, conn.clone());
+        let body = StreamBody::attach(peer, kind, conn.clone(), Arc::clone(&self.task));
         Ok(Response::new(body.boxed_unsync()))
     }
 }

@@ -1,7 +1,7 @@
 //! The sending side of a stream: the response body that sends the queued messages.
 //!
-//! The task that writes the connection polls the body. So the raft thread wakes exactly one task, which encodes all
-//! waiting messages into one buffer and writes them at once. Large entries are written from where they are.
+//! The task that writes the connection polls the body. It encodes all waiting messages into one buffer and writes them at
+//! once. Large entries are written from where they are.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -18,6 +18,7 @@ use crate::conn::{ConnState, ReadMode};
 use crate::format::hex;
 use crate::peer::Peer;
 use crate::queue::Queued;
+use crate::shared_task::SharedTask;
 use crate::stats::add;
 use crate::stream_slot::{Attached, Detached, StreamKind};
 
@@ -40,11 +41,17 @@ pub(crate) struct StreamBody {
     parts: VecDeque<Bytes>,
     heartbeat: Pin<Box<Sleep>>,
     conn: Arc<ConnState>,
+    task: Arc<SharedTask>,
 }
 
 impl StreamBody {
     /// Attaches a new connection and closes the previous one, because the peer reads only the newer one.
-    pub(crate) fn attach(peer: Arc<Peer>, kind: StreamKind, conn: Arc<ConnState>) -> StreamBody {
+    pub(crate) fn attach(
+        peer: Arc<Peer>,
+        kind: StreamKind,
+        conn: Arc<ConnState>,
+        task: Arc<SharedTask>,
+    ) -> StreamBody {
         let Attached {
             number,
             replaced,
@@ -86,6 +93,7 @@ impl StreamBody {
             parts: VecDeque::new(),
             heartbeat,
             conn,
+            task,
         }
     }
 }
@@ -109,7 +117,7 @@ impl http_body::Body for StreamBody {
             this.heartbeat.as_mut().reset(next);
         }
         let slot = this.peer.slot(this.kind);
-        let drained = slot.drain(this.number, &mut this.drained, FRAME_BYTES, cx.waker());
+        let drained = slot.drain(this.number, &mut this.drained, FRAME_BYTES, &this.task);
         if drained == Err(Detached) {
             return Poll::Ready(None);
         }

@@ -1,10 +1,11 @@
 //! The queue of one stream to a peer, and which connection takes its messages.
 
-use std::task::Waker;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use crate::queue::{Lanes, Queued};
+use crate::shared_task::SharedTask;
 
 /// Most messages queued on one stream, as in etcd.
 const MAX_COUNT: usize = 4096;
@@ -56,7 +57,8 @@ struct Inner {
     connections: u64,
     closed: bool,
     lanes: Lanes,
-    waker: Option<Waker>,
+    /// The task of the attached connection, while it waits for a message.
+    writer: Option<Arc<SharedTask>>,
 }
 
 /// The message queue of one stream. A connection may or may not be attached.
@@ -69,19 +71,19 @@ impl StreamSlot {
             connections: 0,
             closed: false,
             lanes: Lanes::new(MAX_COUNT, MAX_BYTES),
-            waker: None,
+            writer: None,
         }))
     }
 
     /// Queues a message if a connection is attached. Otherwise, or if the queue is full, returns the message and
     /// whether a connection is attached.
-    pub(crate) fn push(&self, item: Queued) -> Result<Option<Waker>, (Queued, bool)> {
+    pub(crate) fn push(&self, item: Queued) -> Result<Option<Arc<SharedTask>>, (Queued, bool)> {
         let mut inner = self.0.lock();
         if inner.attached == 0 {
             return Err((item, false));
         }
         inner.lanes.push(item).map_err(|item| (item, true))?;
-        Ok(inner.waker.take())
+        Ok(inner.writer.take())
     }
 
     pub(crate) fn is_attached(&self) -> bool {
@@ -98,10 +100,10 @@ impl StreamSlot {
         inner.closed = true;
         inner.attached = 0;
         inner.lanes.clear();
-        let waker = inner.waker.take();
+        let writer = inner.writer.take();
         drop(inner);
-        if let Some(waker) = waker {
-            waker.wake();
+        if let Some(writer) = writer {
+            writer.wake();
         }
     }
 
@@ -115,11 +117,11 @@ impl StreamSlot {
         }
         let unsent = inner.lanes.len() > 0;
         inner.lanes.clear();
-        let waker = inner.waker.take();
+        let writer = inner.writer.take();
         let number = inner.connections;
         drop(inner);
-        if let Some(waker) = waker {
-            waker.wake();
+        if let Some(writer) = writer {
+            writer.wake();
         }
         Attached {
             number,
@@ -128,8 +130,8 @@ impl StreamSlot {
         }
     }
 
-    /// Moves messages of about `budget` bytes to `out` for connection `number`. If there is none, wakes the caller at the
-    /// next one.
+    /// Moves messages of about `budget` bytes to `out` for connection `number`. If there is none, the next push
+    /// returns `task`.
     ///
     /// # Errors
     /// [`Detached`] if another connection has replaced this one.
@@ -138,15 +140,15 @@ impl StreamSlot {
         number: u64,
         out: &mut Vec<Queued>,
         budget: usize,
-        waker: &Waker,
+        task: &Arc<SharedTask>,
     ) -> Result<(), Detached> {
         let mut inner = self.0.lock();
         if inner.attached != number {
             return Err(Detached);
         }
         inner.lanes.drain_into(out, budget);
-        if out.is_empty() && !inner.waker.as_ref().is_some_and(|w| w.will_wake(waker)) {
-            inner.waker = Some(waker.clone());
+        if out.is_empty() {
+            inner.writer = Some(Arc::clone(task));
         }
         Ok(())
     }
@@ -158,7 +160,7 @@ impl StreamSlot {
             return None;
         }
         inner.attached = 0;
-        inner.waker = None;
+        inner.writer = None;
         let unsent = inner.lanes.len() > 0;
         inner.lanes.clear();
         Some(unsent)

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use ferrite_proto::raftpb::{Message, MessageType};
@@ -20,6 +19,9 @@ use crate::stream_slot::StreamKind;
 use crate::url::{self, PeerUrl};
 use crate::{pipeline, prober, snapshot_send, stream_in};
 
+/// The caller of [`Transport::send`] writes up to this many bytes of entries itself. Encrypting more takes longer than waking
+/// the thread of the connection.
+const WRITTEN_HERE_BYTES: usize = 64 << 10;
 /// Most remotes to remember. They are learned from requests.
 const MAX_REMOTES: usize = 128;
 /// When a remote becomes a peer, its old queue keeps sending for this long.
@@ -78,28 +80,23 @@ fn start_peer(
 }
 
 impl Transport {
-    /// Starts a transport over plain TCP. Its tasks run on `runtime`, which must have I/O and time enabled.
+    /// Starts a transport. Its connections are spread over `runtimes`, which must have I/O and time enabled.
+    ///
+    /// # Panics
+    /// If there is no runtime.
     pub fn start(
         config: Config,
         handler: Arc<dyn Handler>,
-        runtime: tokio::runtime::Handle,
-    ) -> Transport {
-        Transport::start_with(config, handler, runtime, &Dialer::default())
-    }
-
-    /// Starts a transport with another [`Connector`](crate::Connector), for example for TLS.
-    pub fn start_with(
-        config: Config,
-        handler: Arc<dyn Handler>,
-        runtime: tokio::runtime::Handle,
+        runtimes: &[tokio::runtime::Handle],
         dialer: &Dialer,
     ) -> Transport {
+        assert!(!runtimes.is_empty(), "a transport needs a runtime");
         let headers = OwnHeaders::new(&config);
         let core = Arc::new(TransportContext {
             config,
             handler,
             connector: Arc::clone(&dialer.0),
-            runtime,
+            runtimes: (runtimes.to_vec(), 0.into()),
             headers,
             sending_snapshots: AtomicU64::new(0),
         });
@@ -121,7 +118,9 @@ impl Transport {
     /// the information of the earlier ones.
     pub fn send(&self, msgs: Vec<Message>) {
         let handler = &self.shared.core.handler;
-        let mut wakers: Vec<Waker> = Vec::new();
+        let mut writers = Vec::new();
+        let entries = msgs.iter().flat_map(|msg| &msg.entries);
+        let is_small = entries.map(|entry| entry.data.len()).sum::<usize>() <= WRITTEN_HERE_BYTES;
         let mut unreachable: Vec<u64> = Vec::new();
         let mut snapshots: Vec<(Option<Arc<Peer>>, Message)> = Vec::new();
         let mut last_resp: Vec<(u64, usize)> = Vec::new();
@@ -159,7 +158,7 @@ impl Transport {
                     continue;
                 };
                 match peer.enqueue(msg) {
-                    Ok(waker) => wakers.extend(waker),
+                    Ok(writer) => writers.extend(writer),
                     Err(()) => {
                         if !unreachable.contains(&to) {
                             unreachable.push(to);
@@ -168,8 +167,11 @@ impl Transport {
                 }
             }
         }
-        for waker in wakers {
-            waker.wake();
+        for writer in writers {
+            match is_small {
+                true => writer.run_here(),
+                false => writer.wake(),
+            }
         }
         for (peer, msg) in snapshots {
             match peer {
@@ -195,7 +197,7 @@ impl Transport {
         members.peers.insert(id, peer);
         if let Some(remote) = members.remotes.remove(&id) {
             // The new member's first proposal may still be queued there.
-            core.runtime.spawn(async move {
+            remote.runtime.clone().spawn(async move {
                 tokio::time::sleep(REMOTE_LINGER).await;
                 remote.stop();
             });

@@ -57,6 +57,9 @@ pub struct Config {
     /// A follower acknowledges an append without entries only if it has not acknowledged the same index since the last
     /// heartbeat. The leader sends such an append to announce a new commit index, and needs no response to it.
     pub skip_repeated_acks: bool,
+    /// The leader answers a follower's read without heartbeats if the two are a quorum. The follower accepts the response
+    /// only if its term is not higher, which proves as much as its response to a heartbeat.
+    pub requester_confirms_reads: bool,
     /// A leader does not check conf changes against its current configuration when they are proposed.
     pub disable_conf_change_validation: bool,
     /// A leader becomes a follower as soon as it applies its own removal or demotion.
@@ -85,6 +88,7 @@ impl Default for Config {
             disable_proposal_forwarding: false,
             forward_in_term: false,
             skip_repeated_acks: false,
+            requester_confirms_reads: false,
             disable_conf_change_validation: false,
             step_down_on_removal: false,
             seed: 0,

@@ -163,6 +163,7 @@ impl Sim {
             step_down_on_removal: rng.one_in(2),
             disable_proposal_forwarding: rng.one_in(4),
             skip_repeated_acks: seed.is_multiple_of(2),
+            requester_confirms_reads: !seed.is_multiple_of(3),
             seed,
             ..Config::default()
         };

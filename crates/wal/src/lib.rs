@@ -19,7 +19,6 @@ pub mod memfs;
 pub mod names;
 mod options;
 mod preallocator;
-mod priority;
 pub mod reader;
 pub mod record;
 mod repair;
@@ -28,7 +27,6 @@ mod wal;
 
 pub use error::Error;
 pub use options::{FileUpkeep, Options};
-pub use priority::AppendPriority;
 pub use reader::Recovered;
 pub use wal::{Wal, must_sync};
 

@@ -1,11 +1,11 @@
 //! How a log is written.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ferrite_metrics::Metrics;
 
 use crate::fs::{Fs, RealFs};
-use crate::priority::AppendPriority;
 
 /// Who writes zeros ahead of the log's tail, prepares the next segment and frees the space of removed ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -28,8 +28,8 @@ pub struct Options {
     pub no_fsync: bool,
     /// Who prepares and frees space.
     pub upkeep: FileUpkeep,
-    /// Tells the helper thread when to pause.
-    pub priority: AppendPriority,
+    /// Pause of the helper thread after each step of writing zeros.
+    pub zeroing_pause: Duration,
     /// Receives the durations of disk operations.
     pub metrics: Arc<Metrics>,
 }
@@ -41,7 +41,7 @@ impl Default for Options {
             segment_bytes: crate::SEGMENT_BYTES,
             no_fsync: false,
             upkeep: FileUpkeep::Threads,
-            priority: AppendPriority::default(),
+            zeroing_pause: Duration::ZERO,
             metrics: Arc::default(),
         }
     }

@@ -14,7 +14,6 @@ use std::time::Duration;
 use crate::error::{Error, io};
 use crate::fs::{Fs, LogFile, OpenMode};
 use crate::options::{FileUpkeep, Options};
-use crate::priority::AppendPriority;
 
 /// The helper keeps this many bytes of zeros ahead of the tail, and at the start of the next segment.
 /// At 40 MB/s this is a tenth of a second.
@@ -23,8 +22,6 @@ const AHEAD_BYTES: u64 = 4 << 20;
 const STEP_BYTES: u64 = 256 << 10;
 /// If the helper is late or absent, the appender writes zeros up to the next multiple of this offset.
 const INLINE_BYTES: u64 = 64 << 10;
-/// Pause after each step.
-const PAUSE: Duration = Duration::from_millis(10);
 
 static ZEROS: [u8; INLINE_BYTES as usize] = [0; INLINE_BYTES as usize];
 
@@ -117,7 +114,7 @@ struct Shared {
     wake: Condvar,
     failed: AtomicBool,
     fsync: bool,
-    priority: AppendPriority,
+    pause: Duration,
 }
 
 /// Owns the helper thread.
@@ -151,7 +148,7 @@ impl Preallocator {
             wake: Condvar::new(),
             failed: AtomicBool::new(false),
             fsync: !options.no_fsync,
-            priority: options.priority.clone(),
+            pause: options.zeroing_pause,
         });
         let mut preallocator = Preallocator {
             fs: options.fs.clone(),
@@ -277,7 +274,6 @@ fn run(fs: &dyn Fs, dir: &Path, segment_bytes: u64, shared: &Shared) {
             continue;
         };
         drop(state);
-        shared.priority.wait();
         let step = (region.zeroed_to() + STEP_BYTES).min(target);
         let written = region.zero_to(step).is_ok();
         // Sync without the write lock, so that the appender does not wait for it.
@@ -289,7 +285,7 @@ fn run(fs: &dyn Fs, dir: &Path, segment_bytes: u64, shared: &Shared) {
         if !state.stop {
             let (guard, _) = shared
                 .wake
-                .wait_timeout(state, PAUSE)
+                .wait_timeout(state, shared.pause)
                 .unwrap_or_else(PoisonError::into_inner);
             state = guard;
         }

@@ -154,13 +154,6 @@ impl Client {
         txn, "/etcdserverpb.KV/Txn", pb::TxnRequest, pb::TxnResponse
     );
     unary!(
-        /// Deletes a key or a range.
-        delete_range,
-        "/etcdserverpb.KV/DeleteRange",
-        pb::DeleteRangeRequest,
-        pb::DeleteRangeResponse
-    );
-    unary!(
         /// Compacts the history.
         compact, "/etcdserverpb.KV/Compact", pb::CompactionRequest, pb::CompactionResponse
     );

@@ -211,7 +211,7 @@ impl SingleMember {
                 self.committed(effects);
             } else {
                 let effects =
-                    (self.stages.apply.handle_timeout(self.now)).map_err(Stopped::Apply)?;
+                    (self.stages.apply.handle_timeout(|| self.now)).map_err(Stopped::Apply)?;
                 let idle = effects.commit.is_empty()
                     && effects.raft.is_empty()
                     && effects.hashes.is_empty()

@@ -1,11 +1,14 @@
 //! Performs the effects of the stages in simulated time, like the threads of a real member. A member can crash
 //! before each effect.
 
+use std::time::Duration;
+
 use ferrite_apply::TokenChange;
 use ferrite_mvcc::schema;
 use ferrite_node::Event as NodeEvent;
 use ferrite_node::database::fault_marker::Marker;
-use ferrite_node::stage::raft::{ApplyJob, Grouping, Input, PersistJob, Persisted};
+use ferrite_node::stage::pacer::Work;
+use ferrite_node::stage::raft::{ApplyJob, Input, PersistJob, Persisted};
 use ferrite_node::stage::{apply, commit, log, raft};
 use ferrite_proto::raftpb::{Message, MessageType};
 
@@ -135,6 +138,7 @@ impl World {
                 }
                 self.turn(member_index);
             }
+            Stage::Defragment => self.push_commit(member_index, commit::Input::ContinueDefrag),
             Stage::Commit => self.begin_commit(member_index),
             Stage::CommitDone => self.end_commit(member_index),
         }
@@ -145,17 +149,10 @@ impl World {
 
     fn run_raft(&mut self, member_index: usize) {
         let now = self.instant(member_index);
-        // A leader gathers proposals in two of three seconds.
-        let grouping = match self.now / 1_000_000 % 3 {
-            0 => Grouping::Off,
-            1 => Grouping::DuringCommits,
-            _ => Grouping::AfterCommits,
-        };
         let Some(running) = self.members[member_index].running.as_mut() else {
             return;
         };
         running.raft_due = false;
-        running.stages.raft.set_grouping(grouping);
         let before = running.stages.raft.leadership();
         let inputs = std::mem::take(&mut running.raft_in);
         let stopped = inputs.iter().filter_map(|input| match input {
@@ -423,9 +420,12 @@ impl World {
     }
 
     fn end_log(&mut self, member_index: usize) {
+        let (now, now_us) = (self.instant(member_index), self.now);
         let Some(running) = self.running(member_index) else {
             return;
         };
+        let took = Duration::from_micros(now_us - running.log_since);
+        (running.stages.pacer).record_write(now.checked_sub(took).unwrap_or(now), now);
         let effects = match std::mem::replace(&mut running.log, Unfinished::Idle) {
             Unfinished::Done(effects) => Ok(effects),
             Unfinished::Begun => running.stages.log.step(&mut running.log_in),
@@ -510,7 +510,7 @@ impl World {
         let Some(running) = self.running(member_index) else {
             return;
         };
-        match running.stages.apply.handle_timeout(now) {
+        match running.stages.apply.handle_timeout(|| now) {
             Ok(effects) => self.execute_apply(member_index, effects),
             Err(reason) => self.cannot_apply(member_index, &reason),
         }
@@ -589,7 +589,7 @@ impl World {
                 return;
             }
             if let Some(running) = self.running(member_index) {
-                running.hub.publish(effects.watch);
+                running.hub.publish(effects.watch, &mut Default::default());
             }
         }
         let mut removed = false;
@@ -835,7 +835,21 @@ impl World {
             }
         }
         if effects.continue_defrag {
-            self.push_commit(member_index, commit::Input::ContinueDefrag);
+            self.pause_defragmentation(member_index);
+        }
+    }
+
+    /// Schedules the next batch of a defragmentation, after the pause that the pacer gives for a batch of random length.
+    fn pause_defragmentation(&mut self, member_index: usize) {
+        let started = self.instant(member_index);
+        let ended = started + Duration::from_micros(self.rng.range(0, 5_000));
+        if let Some(running) = self.running(member_index) {
+            let pause = (running.stages.pacer).charge(Work::Defragmentation, started, ended);
+            if !pause.is_zero() {
+                self.stats.count("pauses of background work");
+            }
+            let pause_us = pause.as_micros() as u64;
+            self.schedule(member_index, Stage::Defragment, pause_us, pause_us + 1);
         }
     }
 }

@@ -92,7 +92,7 @@ const PRODUCTION_BUGS: [&str; 51] = [
     "unreadable-is-absent",
     "ids-by-the-clock-alone",
     "confirm-by-any-answer",
-    "append-in-later-term",
+    "any-requester-confirms",
     "repeat-too-early",
     "layout-stays-above",
     "downgrade-unsaved",

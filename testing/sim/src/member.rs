@@ -295,7 +295,7 @@ impl Member {
             self.config.maintenance.lease_checkpoint_interval,
             now,
         ));
-        let hub = WatchHub::with_limits(
+        let hub = WatchHub::new(
             Arc::clone(recovered.applier.store()),
             WatchLimits {
                 responses: plan.watch_queue,

@@ -177,12 +177,12 @@ impl World {
                 .find(|(of, _)| *of == id)
                 .map(|(_, progress)| progress.matched)
         };
-        let (theirs, own) = (matched(learner), matched(core.id()));
-        if !is_ready(theirs.as_ref(), own.as_ref()) || !cluster.is_ready_to_promote() {
+        let (learners, own) = (matched(learner), matched(core.id()));
+        if !is_ready(learners.as_ref(), own.as_ref()) || !cluster.is_ready_to_promote() {
             self.stats.count("learners not ready");
             return;
         }
-        self.operator.promoting = Some((learner, theirs.unwrap_or(0), own.unwrap_or(u64::MAX)));
+        self.operator.promoting = Some((learner, learners.unwrap_or(0), own.unwrap_or(u64::MAX)));
         let context = ConfChangeContext::for_promotion(learner);
         self.change(
             member_index,
@@ -195,12 +195,12 @@ impl World {
     /// A promotion was committed.
     pub(crate) fn learner_promoted(&mut self, id: u64) {
         self.stats.count("learners promoted");
-        if let Some((learner, theirs, leaders)) = self.operator.promoting
+        if let Some((learner, learners, leaders)) = self.operator.promoting
             && learner == id
-            && theirs * 100 < leaders * 90
+            && learners * 100 < leaders * 90
         {
             self.fail(format!(
-                "learner {id:x} was promoted with {theirs} entries of {leaders}"
+                "learner {id:x} was promoted with {learners} entries of {leaders}"
             ));
         }
     }

@@ -1,6 +1,6 @@
 //! Watchers, and the checks of etcd's guarantees: a watcher receives every event of its range exactly once, in the
 //! order of revisions, and the events of a revision together. A progress notification follows all events up to its
-//! revision. Watchers move to another member when theirs fails, and some are slow.
+//! revision. Watchers move to another member when their member fails, and some are slow.
 
 use ferrite_mvcc::EventKind;
 use ferrite_node::state::watch_hub::{Step, WatchStream};

@@ -31,6 +31,8 @@ pub(crate) enum Stage {
     Turn,
     Commit,
     CommitDone,
+    /// A defragmentation continues after its pause.
+    Defragment,
 }
 
 pub(crate) enum Event {

@@ -189,7 +189,7 @@ impl Group {
             .as_mut()
             .expect("it runs")
             .stages;
-        let due: apply::Effects<u64> = stages.apply.handle_timeout(now).expect("it is frozen");
+        let due: apply::Effects<u64> = stages.apply.handle_timeout(|| now).expect("it is frozen");
         assert!(!due.commit.is_empty(), "nothing to write");
         for input in due.commit {
             let written = stages.commit.step(input).expect("a disk");
@@ -360,12 +360,12 @@ fn another_members_directory_is_refused() {
             group.save_database(source);
         }
         let copy = group.members[source].disk.volume_copy();
-        let theirs = group.members[source].config.data_dir.clone();
+        let source_dir = group.members[source].config.data_dir.clone();
         group.kill(victim);
         let member = &group.members[victim];
         member.disk.restore(&copy);
         let own = &member.config.data_dir;
-        member.disk.rename(&theirs, own).expect("a directory");
+        member.disk.rename(&source_dir, own).expect("a directory");
         let refused = group.restart(victim);
         assert!(
             matches!(refused, Err(StartError::OtherMember { .. })),

@@ -85,7 +85,7 @@ async fn defragment(node: &Node, usage: Usage) -> bool {
         );
         return false;
     }
-    match node.defragment_slowly().await {
+    match node.defragment().await {
         Ok(()) => true,
         Err(error) => {
             tracing::warn!(error, "cannot defragment the database automatically");

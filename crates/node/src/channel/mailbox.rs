@@ -40,13 +40,13 @@ struct Outbox<T> {
 /// Submits an item: in this thread's next batch if it has a mailbox, otherwise at once.
 ///
 /// # Errors
-/// Returns the item if the queue is full or closed. An item that was batched first goes to the `refused` callback of
-/// [`serve`] instead.
+/// Returns the item if the queue is full or closed. An item that was batched goes to the callback of [`serve`]
+/// in any case.
 pub fn submit<T: 'static>(queue: &Queue<T>, item: T) -> Result<(), T> {
     THREAD_MAILBOX.with(|thread_mailbox| {
         let mut thread_mailbox = thread_mailbox.borrow_mut();
         let Some(thread_mailbox) = thread_mailbox.as_mut() else {
-            return queue.try_push(item);
+            return push_now(queue, item);
         };
         match thread_mailbox.outbox.downcast_mut::<Outbox<T>>() {
             Some(outbox) if outbox.queue.same_queue(queue) => {
@@ -57,23 +57,23 @@ pub fn submit<T: 'static>(queue: &Queue<T>, item: T) -> Result<(), T> {
                 Ok(())
             }
             // The mailbox belongs to another node, as in a test with several nodes.
-            _ => queue.try_push(item),
+            _ => push_now(queue, item),
         }
     })
 }
 
+fn push_now<T>(queue: &Queue<T>, item: T) -> Result<(), T> {
+    queue.try_push_all([item]).pop().map_or(Ok(()), Err)
+}
+
 /// Serves the current thread's mailbox for one queue, until dropped. Spawn it once on the thread's own current-thread
-/// runtime. `added` is called after each batch that it adds to the queue, and wakes the receiver or does its work.
-pub async fn serve<T: 'static>(
-    queue: Queue<T>,
-    mut added: impl FnMut(),
-    mut refused: impl FnMut(T),
-) {
+/// runtime. `hand_over` gets each batch of the items that were submitted for the queue.
+pub async fn serve<T: 'static>(queue: Queue<T>, mut hand_over: impl FnMut(Vec<T>)) {
     let mailbox = Arc::new(Mailbox::default());
     let thread_mailbox = ThreadMailbox {
         mailbox: Arc::clone(&mailbox),
         outbox: Box::new(Outbox {
-            queue: queue.clone(),
+            queue,
             items: Vec::new(),
         }),
     };
@@ -92,10 +92,7 @@ pub async fn serve<T: 'static>(
         });
         let items = items.unwrap_or_default();
         if !items.is_empty() {
-            for item in queue.try_add_all(items) {
-                refused(item);
-            }
-            added();
+            hand_over(items);
         }
         let completions = std::mem::take(&mut *mailbox.inbox.lock());
         for complete in completions {
@@ -114,6 +111,44 @@ impl Drop for MailboxGuard {
     }
 }
 
+fn current() -> Option<Arc<Mailbox>> {
+    THREAD_MAILBOX.with(|slot| (slot.borrow().as_ref()).map(|own| Arc::clone(&own.mailbox)))
+}
+
+/// Wakes a stream, again and again, on the thread that created the signal.
+pub struct Signal {
+    notify: Notify,
+    mailbox: Option<Arc<Mailbox>>,
+}
+
+impl Signal {
+    /// Creates a signal for a stream on the current thread.
+    pub fn new() -> Arc<Self> {
+        Arc::new(Signal {
+            notify: Notify::new(),
+            mailbox: current(),
+        })
+    }
+
+    /// Waits for the next wake-up, or returns at once if one came since the last call.
+    pub async fn wait(&self) {
+        self.notify.notified().await;
+    }
+
+    /// Wakes the stream at once.
+    pub fn wake(&self) {
+        self.notify.notify_one();
+    }
+
+    /// Wakes the stream together with the replies of a batch.
+    pub fn wake_in(self: Arc<Self>, batch: &mut ReplyBatch) {
+        match self.mailbox.clone() {
+            Some(mailbox) => batch.add(mailbox, Box::new(move || self.wake())),
+            None => self.wake(),
+        }
+    }
+}
+
 /// Sends the reply to a waiting call on any thread.
 pub struct Reply<T> {
     sender: oneshot::Sender<T>,
@@ -124,12 +159,7 @@ impl<T: Send + 'static> Reply<T> {
     /// Creates a reply channel for a call on the current thread.
     pub fn channel() -> (Self, oneshot::Receiver<T>) {
         let (sender, receiver) = oneshot::channel();
-        let mailbox = THREAD_MAILBOX.with(|thread_mailbox| {
-            let thread_mailbox = thread_mailbox.borrow();
-            thread_mailbox
-                .as_ref()
-                .map(|thread_mailbox| Arc::clone(&thread_mailbox.mailbox))
-        });
+        let mailbox = current();
         (Reply { sender, mailbox }, receiver)
     }
 
@@ -209,8 +239,8 @@ mod tests {
         let noting = Arc::clone(&refused);
         local.block_on(&runtime, async {
             let receiver = queue.clone();
-            let wake = move || receiver.wake();
-            let serving = serve(queue.clone(), wake, move |item| noting.lock().push(item));
+            let hand_over = move |items| noting.lock().extend(receiver.try_push_all(items));
+            let serving = serve(queue.clone(), hand_over);
             let task = tokio::task::spawn_local(serving);
             tokio::task::yield_now().await;
             let all = tokio::time::timeout(Duration::from_secs(20), test(&queue, refused));

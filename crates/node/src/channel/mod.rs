@@ -1,6 +1,5 @@
 //! The hand-over of work and replies between threads.
 
-pub mod call_timer;
 pub(crate) mod failpoint;
 pub mod mailbox;
 pub mod queue;

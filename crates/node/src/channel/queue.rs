@@ -1,8 +1,8 @@
 //! A queue between threads: many senders, and one receiver that takes whole batches.
 //!
-//! The receiver takes all waiting items at once, so that a thousand proposals cost one wake-up. Senders that can run the
-//! receiver's work themselves add items without waking it ([`Queue::add_all`]). The queue has a length limit. Senders that can handle a refusal use [`Queue::try_push`]. Completions use [`Queue::push`], because
-//! their number is already limited by the work handed out.
+//! The receiver takes all waiting items at once, so that a thousand proposals cost one wake-up. Adding items always wakes a
+//! receiver that waits. Senders that can handle a refusal use [`Queue::try_push_all`], which keeps to the queue's limit. Completions
+//! ignore the limit, because their number is already limited by the work handed out.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -13,8 +13,6 @@ struct Inner<T> {
     items: VecDeque<T>,
     closed: bool,
     waiting: bool,
-    /// Makes the receiver return from its wait without an item.
-    roused: bool,
     /// Whether the receiver is working. Its batch is empty if only a deadline has passed.
     is_working: bool,
     /// Number of items in the receiver's current batch; 0 while it waits.
@@ -69,14 +67,13 @@ pub enum QueueState {
 }
 
 impl<T> Queue<T> {
-    /// Creates a queue in which [`Queue::try_push`] fails at `limit` items.
+    /// Creates a queue in which [`Queue::try_push_all`] stops at `limit` items.
     pub fn new(limit: usize) -> Self {
         Queue(Arc::new(Shared {
             inner: Mutex::new(Inner {
                 items: VecDeque::new(),
                 closed: false,
                 waiting: false,
-                roused: false,
                 is_working: false,
                 taken: 0,
                 since: Instant::now(),
@@ -88,97 +85,38 @@ impl<T> Queue<T> {
 
     /// Adds an item regardless of the limit. The item is dropped if the queue is closed.
     pub fn push(&self, item: T) {
+        self.push_all([item]);
+    }
+
+    /// Like [`Queue::push`], for several items.
+    pub fn push_all(&self, items: impl IntoIterator<Item = T>) {
+        self.add(&mut items.into_iter(), usize::MAX);
+    }
+
+    /// Adds items up to the limit. Returns the others, or all if the queue is closed.
+    pub fn try_push_all(&self, items: impl IntoIterator<Item = T>) -> Vec<T> {
+        let mut items = items.into_iter();
+        self.add(&mut items, self.0.limit);
+        items.collect()
+    }
+
+    fn add(&self, items: &mut impl Iterator<Item = T>, limit: usize) {
         let mut inner = self.0.inner.lock();
         if inner.closed {
             return;
         }
-        inner.items.push_back(item);
-        self.notify(&mut inner);
-    }
-
-    /// Adds several items with one wake-up.
-    pub fn push_all(&self, items: impl IntoIterator<Item = T>) {
-        self.add_all(items);
-        self.wake();
-    }
-
-    /// Adds several items and lets the receiver sleep. The caller does the receiver's work itself, or calls
-    /// [`Queue::wake`].
-    pub fn add_all(&self, items: impl IntoIterator<Item = T>) {
-        let mut inner = self.0.inner.lock();
-        if !inner.closed {
-            inner.items.extend(items);
+        let room = limit.saturating_sub(inner.items.len());
+        inner.items.extend(items.take(room));
+        if !inner.items.is_empty() && std::mem::take(&mut inner.waiting) {
+            // With the lock held, the receiver would wake up only to wait for it.
+            drop(inner);
+            self.0.ready.notify_one();
         }
-    }
-
-    /// Wakes the receiver if items wait.
-    pub fn wake(&self) {
-        self.notify(&mut self.0.inner.lock());
-    }
-
-    /// Makes the receiver return from its wait, so that it checks its deadline again.
-    pub fn rouse(&self) {
-        let mut inner = self.0.inner.lock();
-        inner.roused = true;
-        inner.waiting = false;
-        self.0.ready.notify_one();
-    }
-
-    /// Puts items back in front of the waiting items, in their order.
-    pub fn push_front_all(
-        &self,
-        items: impl IntoIterator<Item = T, IntoIter: DoubleEndedIterator>,
-    ) {
-        let mut inner = self.0.inner.lock();
-        for item in items.into_iter().rev() {
-            inner.items.push_front(item);
-        }
-        self.notify(&mut inner);
-    }
-
-    /// Adds an item unless the queue is full or closed.
-    ///
-    /// # Errors
-    /// Returns the item.
-    pub fn try_push(&self, item: T) -> Result<(), T> {
-        let mut inner = self.0.inner.lock();
-        if inner.closed || inner.items.len() >= self.0.limit {
-            return Err(item);
-        }
-        inner.items.push_back(item);
-        self.notify(&mut inner);
-        Ok(())
-    }
-
-    /// Like [`Queue::add_all`]. Returns the items that exceed the limit, or all if the queue is closed.
-    pub fn try_add_all(&self, mut items: Vec<T>) -> Vec<T> {
-        if items.is_empty() {
-            return items;
-        }
-        let mut inner = self.0.inner.lock();
-        if inner.closed {
-            return items;
-        }
-        let room = self
-            .0
-            .limit
-            .saturating_sub(inner.items.len())
-            .min(items.len());
-        let refused = items.split_off(room);
-        inner.items.extend(items);
-        refused
     }
 
     /// Whether both handles belong to the same queue.
     pub fn same_queue(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
-    }
-
-    fn notify(&self, inner: &mut Inner<T>) {
-        if inner.waiting && !inner.items.is_empty() {
-            inner.waiting = false;
-            self.0.ready.notify_one();
-        }
     }
 
     /// Moves all waiting items to `out`. If there are none, waits until `deadline`, or without limit if it is `None`.
@@ -196,7 +134,7 @@ impl<T> Queue<T> {
         if inner.items.is_empty() {
             inner.rest();
         }
-        while inner.items.is_empty() && !inner.roused {
+        while inner.items.is_empty() {
             if inner.closed {
                 return QueueState::Closed;
             }
@@ -211,7 +149,6 @@ impl<T> Queue<T> {
             }
         }
         inner.waiting = false;
-        inner.roused = false;
         QueueState::Open
     }
 
@@ -271,9 +208,7 @@ mod tests {
     #[test]
     fn a_full_queue_returns_the_item_and_still_accepts_completions() {
         let queue = Queue::new(2);
-        assert_eq!(queue.try_push(1), Ok(()));
-        assert_eq!(queue.try_push(2), Ok(()));
-        assert_eq!(queue.try_push(3), Err(3));
+        assert_eq!(queue.try_push_all([1, 2, 3]), [3]);
         queue.push(4);
         let mut out = VecDeque::new();
         assert_eq!(queue.recv_batch(&mut out, None), QueueState::Open);

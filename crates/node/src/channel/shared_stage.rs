@@ -1,28 +1,28 @@
 //! A stage that any thread can run for one batch.
 //!
-//! A stage has a thread of its own, which runs it whenever inputs wait. Waking that thread costs a system call and often
-//! a context switch, which is most of the latency of a lone request. So a thread that has just added inputs runs the
-//! stage itself ([`SharedStage::run_here`]) if no other thread does.
+//! A stage has a thread of its own, which runs it whenever inputs wait in its queue. Waking that thread costs a system call
+//! and often a context switch, which is most of the latency of a lone request. So a thread that has inputs runs the stage itself
+//! if no other thread does.
 
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use crate::channel::queue::{Queue, QueueState};
-use crate::channel::sync::{Arc, Mutex};
+use super::queue::{Queue, QueueState};
+use super::sync::{Arc, Mutex};
 
 /// A stage with its channels.
 pub trait Worker {
     /// The type of its inputs.
     type Input;
 
-    /// Processes a batch of inputs, which may be empty, and whatever is due. Returns false if the stage cannot go on.
-    fn work(&mut self, inputs: &mut VecDeque<Self::Input>) -> bool;
+    /// Processes a batch of inputs, which may be empty, and whatever is due.
+    fn work(&mut self, inputs: &mut VecDeque<Self::Input>);
 
-    /// When the stage has something to do although no input came.
-    fn deadline(&self) -> Option<Instant>;
+    /// When the stage has something to do although no input came. Work must never make this earlier.
+    fn deadline(&self) -> Instant;
 }
 
-struct Place<W: Worker> {
+struct Running<W: Worker> {
     worker: W,
     batch: VecDeque<W::Input>,
 }
@@ -31,14 +31,14 @@ struct Place<W: Worker> {
 pub struct SharedStage<W: Worker> {
     queue: Queue<W::Input>,
     /// Empty once the stage has ended.
-    place: Arc<Mutex<Option<Place<W>>>>,
+    running: Arc<Mutex<Option<Running<W>>>>,
 }
 
 impl<W: Worker> Clone for SharedStage<W> {
     fn clone(&self) -> Self {
         SharedStage {
             queue: self.queue.clone(),
-            place: Arc::clone(&self.place),
+            running: Arc::clone(&self.running),
         }
     }
 }
@@ -49,64 +49,48 @@ impl<W: Worker> SharedStage<W> {
         let batch = VecDeque::new();
         SharedStage {
             queue,
-            place: Arc::new(Mutex::new(Some(Place { worker, batch }))),
+            running: Arc::new(Mutex::new(Some(Running { worker, batch }))),
         }
     }
 
-    /// The queue of its inputs.
-    pub fn queue(&self) -> &Queue<W::Input> {
-        &self.queue
-    }
-
-    /// The loop of the stage's own thread. Calls `after` after each batch. Returns the stage once the queue is closed and
-    /// empty, or `None` if it could not go on.
-    pub fn run(&self, mut after: impl FnMut()) -> Option<W> {
+    /// The loop of the stage's own thread. Returns the stage once the queue is closed and empty.
+    pub fn run(&self) -> Option<W> {
         loop {
-            let mut place = self.place.lock();
-            let running = place.as_mut()?;
+            let mut guard = self.running.lock();
+            let running = guard.as_mut()?;
             self.queue.take(&mut running.batch);
-            if !running.worker.work(&mut running.batch) {
-                *place = None;
-                return None;
-            }
+            running.worker.work(&mut running.batch);
             let deadline = running.worker.deadline();
-            drop(place);
-            after();
-            if self.queue.wait(deadline) == QueueState::Closed {
-                return Some(self.place.lock().take()?.worker);
+            drop(guard);
+            if self.queue.wait(Some(deadline)) == QueueState::Closed {
+                return Some(self.running.lock().take()?.worker);
             }
         }
     }
 
-    /// Runs the stage on the current thread if inputs wait and no other thread runs it. Otherwise makes sure that its own
-    /// thread takes them.
-    pub fn run_here(&self) {
-        self.run_here_if(|_| true);
+    /// Runs the stage with these inputs, or queues them regardless of the limit if another thread runs it.
+    pub fn push_all(&self, inputs: Vec<W::Input>) {
+        if let Err(inputs) = self.run_here(inputs) {
+            self.queue.push_all(inputs);
+        }
     }
 
-    /// Like [`SharedStage::run_here`], but leaves the inputs to the stage's own thread unless the stage is `ready`.
-    pub fn run_here_if(&self, ready: impl FnOnce(&W) -> bool) {
-        if self.queue.is_empty() {
-            return;
-        }
-        if let Some(mut place) = self.place.try_lock()
-            && let Some(running) = place.as_mut()
-            && ready(&running.worker)
-        {
-            let slept_until = running.worker.deadline();
-            self.queue.take(&mut running.batch);
-            let goes_on = running.worker.work(&mut running.batch);
-            self.queue.rest();
-            let deadline = running.worker.deadline();
-            if !goes_on {
-                *place = None;
-            }
-            let sooner = deadline.is_some_and(|new| slept_until.is_none_or(|old| new < old));
-            drop(place);
-            if sooner || !goes_on {
-                self.queue.rouse();
-            }
-        }
-        self.queue.wake();
+    /// Like [`SharedStage::push_all`], but returns the inputs that exceed the queue's limit.
+    pub fn try_push_all(&self, inputs: Vec<W::Input>) -> Vec<W::Input> {
+        let queued = self.run_here(inputs).err();
+        queued.map_or_else(Vec::new, |inputs| self.queue.try_push_all(inputs))
+    }
+
+    /// Processes the queued inputs and then `inputs`. Returns them if the stage is busy or has ended.
+    fn run_here(&self, inputs: Vec<W::Input>) -> Result<(), Vec<W::Input>> {
+        let mut guard = self.running.try_lock();
+        let Some(running) = guard.as_mut().and_then(|guard| guard.as_mut()) else {
+            return Err(inputs);
+        };
+        self.queue.take(&mut running.batch);
+        running.batch.extend(inputs);
+        running.worker.work(&mut running.batch);
+        self.queue.rest();
+        Ok(())
     }
 }

@@ -21,12 +21,8 @@ use crate::config::DatabaseOptions;
 const KEYS_MAX: usize = 10_000;
 /// Most bytes of keys and values in one batch. Commits wait for a batch, so it must be short.
 const BYTES_MAX: usize = 4 << 20;
-/// Most bytes in a small batch. A disk writes them in about the time of one sync of the log.
-const SMALL_BYTES_MAX: usize = 32 << 10;
 /// The copy must grow this many times as fast as clients write. Otherwise it might never reach the end of the file.
 const SPEED_FACTOR: usize = 2;
-/// Number of keys that are read or inserted between two pauses.
-const KEYS_BETWEEN_PAUSES: usize = 500;
 /// Keys are copied in order, so the pages are packed.
 const FILL_PERCENT: f64 = 1.0;
 /// Name of the unfinished copy. At start, a member removes files whose names begin with `db.tmp`.
@@ -48,18 +44,6 @@ fn kept(error: impl std::fmt::Display) -> DefragError {
     DefragError::Aborted(error.to_string())
 }
 
-/// The size of a batch, and how it reaches the disk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BatchKind {
-    /// Large and durable. Otherwise [`Defrag::finish`] would write everything at once, and the log, which is often on the same disk,
-    /// would wait for that.
-    Large,
-    /// Small, and passed to the disk without a sync. This delays the log least.
-    Small,
-    /// Large, and left in the operating system's cache. This is fastest while nothing else uses the disk.
-    Cached,
-}
-
 /// A defragmentation in progress.
 pub struct Defrag {
     temporary: PathBuf,
@@ -69,10 +53,6 @@ pub struct Defrag {
     /// The bucket to copy next, and the key to continue from. Everything before that key is copied.
     at: usize,
     from: Vec<u8>,
-    /// The member skips every sync.
-    no_sync: bool,
-    /// Whether commits to the new file are synced.
-    is_durable: bool,
     /// Bytes that must be copied to keep up with the writes of clients.
     backlog_bytes: usize,
 }
@@ -116,8 +96,6 @@ impl Defrag {
             buckets,
             at: 0,
             from: Vec::new(),
-            no_sync: options.no_sync,
-            is_durable: false,
             backlog_bytes: 0,
         })
     }
@@ -127,16 +105,19 @@ impl Defrag {
         self.backlog_bytes >= BYTES_MAX
     }
 
-    /// Copies the next batch, and calls `pause` between short parts of that work. Returns true once everything is copied.
+    /// Syncs each further batch. Otherwise [`Defrag::finish`] writes everything at once, and a log on the same disk waits for that.
     ///
     /// # Errors
     /// [`DefragError::Aborted`].
-    pub fn copy(
-        &mut self,
-        old: &Engine,
-        kind: BatchKind,
-        pause: &dyn Fn(),
-    ) -> Result<bool, DefragError> {
+    pub fn sync_each_batch(&self) -> Result<(), DefragError> {
+        self.new.db().make_durable().map_err(kept)
+    }
+
+    /// Copies the next batch. Returns true once everything is copied.
+    ///
+    /// # Errors
+    /// [`DefragError::Aborted`].
+    pub fn copy(&mut self, old: &Engine) -> Result<bool, DefragError> {
         // As in etcd, a defragmentation passes each failpoint once.
         if self.at == 0 && self.from.is_empty() {
             failpoint("defragBeforeCopy");
@@ -144,35 +125,11 @@ impl Defrag {
                 return Err(DefragError::Aborted(error));
             }
         }
-        self.set_durable(kind == BatchKind::Large && !self.no_sync)
-            .map_err(kept)?;
-        let bytes_max = match kind {
-            BatchKind::Small => SMALL_BYTES_MAX,
-            BatchKind::Large | BatchKind::Cached => BYTES_MAX,
-        };
-        self.copy_slice(old, bytes_max, pause).map_err(kept)?;
-        if kind == BatchKind::Small && !self.no_sync {
-            self.new.db().write_back().map_err(kept)?;
-        }
+        self.copy_slice(old).map_err(kept)?;
         Ok(self.at == self.buckets.len())
     }
 
-    fn set_durable(&mut self, is_durable: bool) -> Result<(), BoltError> {
-        if !is_durable {
-            self.new.db().suspend_syncs();
-        } else if !self.is_durable {
-            self.new.db().make_durable()?;
-        }
-        self.is_durable = is_durable;
-        Ok(())
-    }
-
-    fn copy_slice(
-        &mut self,
-        old: &Engine,
-        bytes_max: usize,
-        pause: &dyn Fn(),
-    ) -> Result<(), BoltError> {
+    fn copy_slice(&mut self, old: &Engine) -> Result<(), BoltError> {
         let Some(name) = self.buckets.get(self.at) else {
             return Ok(());
         };
@@ -180,19 +137,16 @@ impl Defrag {
             self.at += 1;
             return Ok(());
         };
-        let (pairs, next) = take(&bucket, &self.from, bytes_max, pause)?;
+        let (pairs, next) = take(&bucket, &self.from)?;
         let mut tx = self.new.db().begin_write()?;
         let mut into = tx.create_bucket_if_missing(name)?;
         into.set_fill_percent(FILL_PERCENT);
         if bucket.sequence() != 0 {
             into.set_sequence(bucket.sequence());
         }
-        for (count, (key, value)) in (1usize..).zip(pairs) {
+        for (key, value) in pairs {
             into.put(&key, &value)?;
             self.backlog_bytes = self.backlog_bytes.saturating_sub(key.len() + value.len());
-            if count.is_multiple_of(KEYS_BETWEEN_PAUSES) {
-                pause();
-            }
         }
         tx.commit()?;
         match next {
@@ -298,23 +252,15 @@ fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-fn take(
-    bucket: &ferrite_bolt::Bucket,
-    from: &[u8],
-    bytes_max: usize,
-    pause: &dyn Fn(),
-) -> Result<KeyPage, BoltError> {
+fn take(bucket: &ferrite_bolt::Bucket, from: &[u8]) -> Result<KeyPage, BoltError> {
     let (mut pairs, mut bytes, mut next) = (Vec::new(), 0, None);
     bucket.scan(from, None, &mut |key, value| {
-        if pairs.len() >= KEYS_MAX || bytes >= bytes_max {
+        if pairs.len() >= KEYS_MAX || bytes >= BYTES_MAX {
             next = Some(key.to_vec());
             return ControlFlow::Break(());
         }
         bytes += key.len() + value.len();
         pairs.push((key.to_vec(), value.to_vec()));
-        if pairs.len().is_multiple_of(KEYS_BETWEEN_PAUSES) {
-            pause();
-        }
         ControlFlow::Continue(())
     })?;
     Ok((pairs, next))
@@ -332,7 +278,7 @@ pub fn run_to_end(
 ) -> Result<Engine, DefragError> {
     let mut rewrite = Defrag::begin(disk, database, old, options)?;
     loop {
-        match rewrite.copy(old, BatchKind::Cached, &|| {}) {
+        match rewrite.copy(old) {
             Ok(false) => {}
             Ok(true) => return rewrite.finish(disk, database, old, options),
             Err(error) => {

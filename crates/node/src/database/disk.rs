@@ -6,14 +6,15 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ferrite_bolt::{Db, Error as BoltError, Options, PageFile};
 use ferrite_wal::fs::{Fs, LogFile, OpenMode, RealFs};
 use ferrite_wal::snap::SnapDir;
-use ferrite_wal::{AppendPriority, FileUpkeep, Options as WalOptions};
+use ferrite_wal::{FileUpkeep, Options as WalOptions};
 
 use super::engine::Engine;
-use crate::config::DatabaseOptions;
+use crate::config::{Config, DatabaseOptions};
 
 /// A check reads each page once, so its page cache need only hold the branches above the current leaf.
 const READ_ONLY_CACHE_BYTES: usize = 1 << 20;
@@ -26,7 +27,6 @@ pub struct Disk {
     upkeep: FileUpkeep,
     /// Overrides the configured size of the database's page cache, in bytes.
     cache_bytes: Option<usize>,
-    priority: AppendPriority,
     real: bool,
 }
 
@@ -39,25 +39,25 @@ impl Disk {
             segment_bytes: options.segment_bytes,
             upkeep: options.upkeep,
             cache_bytes: None,
-            priority: options.priority,
             real: true,
         }
     }
 
     /// A disk behind `fs`, with log segments of `segment_bytes`. It starts no threads.
+    #[cfg(feature = "simulated-disk")]
     pub fn with_fs(fs: Arc<dyn Fs>, segment_bytes: u64) -> Disk {
         Disk {
             fs,
             segment_bytes,
             upkeep: FileUpkeep::Inline,
             cache_bytes: None,
-            priority: AppendPriority::default(),
             real: false,
         }
     }
 
     /// Limits the database's page cache to `bytes`. With zero, every page is read from the disk.
     #[must_use]
+    #[cfg(feature = "simulated-disk")]
     pub fn with_cache_bytes(self, bytes: usize) -> Disk {
         Disk {
             cache_bytes: Some(bytes),
@@ -77,19 +77,14 @@ impl Disk {
         &self.fs
     }
 
-    /// Lets other writes to this disk wait for large appends to the log.
-    pub fn priority(&self) -> &AppendPriority {
-        &self.priority
-    }
-
     /// Options for opening the log on this disk.
-    pub fn wal_options(&self, config: &crate::config::Config) -> WalOptions {
+    pub fn wal_options(&self, config: &Config, zeroing_pause: Duration) -> WalOptions {
         WalOptions {
             fs: Arc::clone(&self.fs),
             segment_bytes: self.segment_bytes,
             no_fsync: config.no_fsync,
             upkeep: self.upkeep,
-            priority: self.priority.clone(),
+            zeroing_pause,
             metrics: Arc::clone(&config.metrics),
         }
     }

@@ -183,15 +183,6 @@ impl Engine {
     /// # Errors
     /// The I/O error. Every later call fails too.
     pub fn commit(&self, batch: &Batch) -> Result<CommitStats, BoltError> {
-        self.commit_with_pauses(batch, &|| {})
-    }
-
-    /// Like [`Engine::commit`], but calls `pause` before each write.
-    pub(crate) fn commit_with_pauses(
-        &self,
-        batch: &Batch,
-        pause: &dyn Fn(),
-    ) -> Result<CommitStats, BoltError> {
         failpoint("beforeStartDBTxn");
         let mut tx = self.db.begin_write()?;
         failpoint("afterStartDBTxn");
@@ -199,7 +190,7 @@ impl Engine {
         write_changes(&mut tx, batch, |_, _| true)?;
         failpoint("afterWritebackBuf");
         failpoint("beforeCommit");
-        let stats = tx.commit_with_pauses(pause)?;
+        let stats = tx.commit()?;
         failpoint("afterCommit");
         Ok(stats)
     }

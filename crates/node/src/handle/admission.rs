@@ -39,21 +39,16 @@ pub(crate) struct Turn<'a> {
 }
 
 impl Admission {
-    pub(crate) fn new(config: &Config, now: Instant) -> Self {
+    pub(crate) fn new(config: &Config, foreign_cost: Arc<AtomicU64>, now: Instant) -> Self {
         let limits = Limits::for_memory(config.memory_limit);
         Admission {
             state: Mutex::new(State {
                 queue: FairQueue::new(limits, now),
                 progressed: now,
             }),
-            foreign_cost: Arc::default(),
+            foreign_cost,
             metrics: Arc::clone(&config.metrics),
         }
-    }
-
-    /// The counter to which the apply thread adds the entries of other members.
-    pub(crate) fn foreign_cost(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.foreign_cost)
     }
 
     /// Costs of the proposals in raft and of those that wait.

@@ -11,7 +11,7 @@ use crate::state::ids::hex;
 impl Node {
     /// Advances the election clock.
     pub fn advance_election(&self, ticks: usize) {
-        self.0.raft.push(Input::AdvanceTicks(ticks));
+        self.0.links.raft.push(Input::AdvanceTicks(ticks));
     }
 
     /// Transfers leadership to a member and waits until it leads. Without a deadline it waits as long as the caller
@@ -20,22 +20,22 @@ impl Node {
     /// # Errors
     /// [`Error::NotLeader`], [`Error::BadTransferee`], [`Error::TransferTimeout`].
     pub async fn move_leader(&self, to: u64, deadline: Option<Instant>) -> Result<(), Error> {
-        if !self.0.status.is_leader() {
+        if !self.0.links.status.is_leader() {
             return Err(Error::NotLeader);
         }
-        let cluster = self.0.published.cluster();
+        let cluster = self.0.links.published.cluster();
         if cluster.member(to).is_none_or(|member| member.is_learner) {
             return Err(Error::BadTransferee);
         }
         failpoint_in_call("afterIsMemberExist").await;
         let started = Instant::now();
-        let mut leader = self.0.status.watch_leader();
+        let mut leader = self.0.links.status.watch_leader();
         tracing::info!(
             "local-member-id" = %hex(self.0.member_id),
             "transferee-member-id" = %hex(to),
             "leadership transfer starting"
         );
-        self.0.raft.push(Input::TransferLeader(to));
+        self.0.links.raft.push(Input::TransferLeader(to));
         let arrived = leader.wait_for(|id| *id == to);
         let arrived = match deadline {
             None => arrived.await.is_ok(),
@@ -59,11 +59,11 @@ impl Node {
     /// Transfers leadership to the voter that has been connected longest. Used before a shutdown.
     pub async fn transfer_leadership_on_shutdown(&self) {
         let member = hex(self.0.member_id);
-        if !self.0.status.is_leader() {
+        if !self.0.links.status.is_leader() {
             tracing::info!("local-member-id" = %member, "skipped leadership transfer; local server is not leader");
             return;
         }
-        let cluster = self.0.published.cluster();
+        let cluster = self.0.links.published.cluster();
         if cluster.voters().count() < 2 {
             tracing::info!("local-member-id" = %member, "skipped leadership transfer for single voting member cluster");
             return;

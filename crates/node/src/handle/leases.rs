@@ -77,7 +77,7 @@ fn forwarded<T>(
 impl Node {
     /// The lease manager of this member.
     pub fn leases(&self) -> &Arc<LeaseManager> {
-        &self.0.leases
+        &self.0.links.leases
     }
 
     /// Whether this member is the leader. If its raft thread has run recently, its own state decides; otherwise a
@@ -98,7 +98,7 @@ impl Node {
     /// Renews a lease on this member. If the lease has expired, waits until it is revoked or extended.
     async fn renew_locally(&self, id: i64) -> Result<i64, Error> {
         loop {
-            match self.0.leases.try_renew(id, Instant::now()) {
+            match self.0.links.leases.try_renew(id, Instant::now()) {
                 RenewalOutcome::NotFound => return Err(Error::Apply(ApplyError::LeaseNotFound)),
                 RenewalOutcome::NotPrimary => return Err(Error::NotPrimary),
                 RenewalOutcome::Expired(gone) => {
@@ -120,6 +120,7 @@ impl Node {
     async fn clear_checkpoint(&self, id: i64) -> Result<(), Error> {
         if self
             .0
+            .links
             .leases
             .view
             .ttl(id)
@@ -150,7 +151,7 @@ impl Node {
             }
             // The lease may be committed but not applied yet.
             if !self.0.config.maintenance.fast_lease_keep_alive
-                || self.0.leases.view.ttl(id).is_none()
+                || self.0.links.leases.view.ttl(id).is_none()
             {
                 self.wait_applied().await?;
             }
@@ -255,7 +256,7 @@ impl Node {
     ) -> Result<Option<TimeToLive>, Error> {
         self.wait_applied().await?;
         failpoint_in_call("beforeLookupWhenLeaseTimeToLive").await;
-        let leases = &self.0.leases;
+        let leases = &self.0.links.leases;
         let Some(lives) = leases.view.ttl(id) else {
             return Ok(None);
         };
@@ -289,7 +290,7 @@ impl Node {
         let timeout = self.0.config.request_timeout();
         let client = HttpClient::new(&self.0.config.dialer, timeout, REPLY_BYTES_MAX);
         let mut leader = self.status().watch_leader();
-        let mut stopping = self.0.leases.stopping.subscribe();
+        let mut stopping = self.0.links.leases.stopping.subscribe();
         let work = async {
             loop {
                 let id = match leader.wait_for(|id| *id != 0).await {
@@ -302,7 +303,7 @@ impl Node {
                     {
                         return Ok(answer);
                     }
-                } else if let Some(member) = self.0.published.cluster().member(id) {
+                } else if let Some(member) = self.0.links.published.cluster().member(id) {
                     if member.peer_urls.is_empty() {
                         return Err(Error::NoLeader);
                     }

@@ -186,7 +186,11 @@ struct ConfChangeGuard<'a> {
 
 impl Drop for ConfChangeGuard<'_> {
     fn drop(&mut self) {
-        self.node.0.raft.push(Input::CancelConfChange(self.id));
+        self.node
+            .0
+            .links
+            .raft
+            .push(Input::CancelConfChange(self.id));
     }
 }
 

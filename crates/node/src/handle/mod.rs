@@ -13,7 +13,6 @@ mod propose;
 mod read;
 mod start;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -24,23 +23,17 @@ use ferrite_mvcc::Store;
 use ferrite_peer::Transport;
 use parking_lot::Mutex;
 
-use crate::channel::queue::{self, Queue};
+use crate::channel::queue;
+use crate::channel::shared_stage::SharedStage;
 use crate::config::Config;
 use crate::database::engine::Engine;
-use crate::stage::apply::Input as ApplyInput;
-use crate::stage::commit::Input as CommitInput;
-use crate::stage::log::Input as LogInput;
-use crate::stage::raft::Input;
 use crate::state::applied_state::AppliedState;
 use crate::state::ids::IdGenerator;
-use crate::state::leases::LeaseManager;
 use crate::state::status::Status;
 use crate::state::tokens::Tokens;
-use crate::state::wait::{AppliedIndex, Waiters};
 use crate::state::watch_hub::WatchHub;
-use crate::state::{ProposalResult, ReadWaiter};
-use crate::threads::shared::SharedStages;
-use crate::threads::wal::SyncTimer;
+use crate::threads::links::Links;
+use crate::threads::raft::RaftThread;
 use admission::Admission;
 use no_space::NoSpaceAlarm;
 
@@ -69,25 +62,12 @@ struct Inner {
     cluster_id: u64,
     restarted: bool,
     store: Arc<Store>,
-    status: Arc<Status>,
-    published: Arc<AppliedState>,
-    applied: Arc<AppliedIndex<ReadWaiter>>,
-    waiters: Arc<Waiters<ProposalResult>>,
-    defragmentations: Arc<Waiters<Result<(), String>>>,
+    links: Links,
     ids: IdGenerator,
     admission: Admission,
-    raft: Queue<Input<ReadWaiter>>,
-    wal: Queue<LogInput>,
-    apply: Queue<ApplyInput>,
-    commit: Queue<CommitInput>,
     transport: Transport,
-    engine: Arc<Mutex<Engine>>,
-    leases: Arc<LeaseManager>,
     auth: AuthView,
-    tokens: Arc<Tokens>,
-    watch: SyncTimer,
-    hub: WatchHub,
-    shared: SharedStages,
+    raft: SharedStage<RaftThread>,
     threads: Mutex<Option<Threads>>,
     no_space: Arc<NoSpaceAlarm>,
 }
@@ -120,7 +100,7 @@ impl Node {
 
     /// The watchers of this member.
     pub fn watch_hub(&self) -> &WatchHub {
-        &self.0.hub
+        &self.0.links.hub
     }
 
     /// Users, roles and permissions.
@@ -130,17 +110,17 @@ impl Node {
 
     /// The simple tokens of this member.
     pub fn tokens(&self) -> &Tokens {
-        &self.0.tokens
+        &self.0.links.tokens
     }
 
     /// The leader, the term and the log indexes.
     pub fn status(&self) -> &Status {
-        &self.0.status
+        &self.0.links.status
     }
 
     /// The membership, the alarms and the applied position.
     pub fn published(&self) -> &AppliedState {
-        &self.0.published
+        &self.0.links.published
     }
 
     /// The metrics of this process.
@@ -150,7 +130,7 @@ impl Node {
 
     /// Number of proposals and membership changes that are not applied yet.
     pub fn pending_proposals(&self) -> usize {
-        self.0.waiters.len()
+        self.0.links.waiters.len()
     }
 
     /// The connections to the other members.
@@ -160,17 +140,17 @@ impl Node {
 
     /// The current database file.
     pub fn engine(&self) -> Engine {
-        self.0.engine.lock().clone()
+        self.0.links.engine.lock().clone()
     }
 
     /// Index of the last applied entry.
     pub fn applied_index(&self) -> u64 {
-        self.0.applied.get()
+        self.0.links.applied.get()
     }
 
     /// Age of the log write in progress; zero if there is none.
     pub fn log_write_age(&self) -> Duration {
-        self.0.watch.age(Instant::now())
+        self.0.links.sync_timer.age(Instant::now())
     }
 
     /// A new request ID.
@@ -182,20 +162,10 @@ impl Node {
     pub fn loads(&self) -> [(&'static str, queue::Load); 4] {
         let now = Instant::now();
         [
-            ("raft", self.0.raft.load(now)),
-            ("wal", self.0.wal.load(now)),
-            ("apply", self.0.apply.load(now)),
-            ("commit", self.0.commit.load(now)),
+            ("raft", self.0.links.raft.load(now)),
+            ("wal", self.0.links.wal.load(now)),
+            ("apply", self.0.links.apply.load(now)),
+            ("commit", self.0.links.commit.load(now)),
         ]
-    }
-
-    /// Lengths of the queues between the threads, by name.
-    pub fn queue_lengths(&self) -> BTreeMap<&'static str, usize> {
-        BTreeMap::from([
-            ("apply", self.0.apply.len()),
-            ("commit", self.0.commit.len()),
-            ("raft", self.0.raft.len()),
-            ("wal", self.0.wal.len()),
-        ])
     }
 }

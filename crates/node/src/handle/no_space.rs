@@ -72,6 +72,7 @@ impl NoSpaceAlarm {
 
 fn answer(node: &Node, request: u64) {
     node.0
+        .links
         .waiters
         .answer(request, Err(Error::Apply(ApplyError::NoSpace)));
 }

@@ -6,36 +6,24 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ferrite_membership::v2store;
-use ferrite_metrics::Metrics;
 use ferrite_peer::{Handler, ReceiveError, SnapshotSource};
 use ferrite_proto::raftpb::Message;
 use ferrite_raft::{is_local_msg, is_local_target};
-use parking_lot::Mutex;
 
-use crate::channel::queue::Queue;
+use crate::channel::mailbox;
 use crate::database::disk::Disk;
-use crate::database::engine::Engine;
-use crate::database::snapshot::{Transfers, check, prepare};
+use crate::database::snapshot::{check, prepare};
 use crate::stage::raft::Input;
-use crate::state::applied_state::AppliedState;
-use crate::state::{Event, ReadWaiter};
+use crate::state::Event;
+use crate::threads::links::Links;
+use crate::threads::transfer::PacedWriter;
 
 /// Handles the transport's callbacks.
 pub struct PeerHandler {
     /// The ID of this member.
     pub member_id: u64,
-    /// The queue of the raft thread.
-    pub raft: Queue<Input<ReadWaiter>>,
-    /// The membership.
-    pub published: Arc<AppliedState>,
-    /// The database.
-    pub engine: Arc<Mutex<Engine>>,
-    /// The snapshot transfers.
-    pub transfers: Arc<Transfers>,
-    /// Receives an event when this member learns of its removal.
-    pub events: tokio::sync::mpsc::UnboundedSender<Event>,
-    /// The metrics of this process.
-    pub metrics: Arc<Metrics>,
+    /// The queues and the shared state.
+    pub links: Links,
 }
 
 impl Handler for PeerHandler {
@@ -45,39 +33,38 @@ impl Handler for PeerHandler {
             return Ok(());
         }
         // If this thread has a mailbox, a full queue drops the message later. Raft treats that as a lost message.
-        crate::channel::mailbox::submit(&self.raft, Input::Peer(msg))
-            .map_err(|_| ReceiveError::Full)
+        mailbox::submit(&self.links.raft, Input::Peer(msg)).map_err(|_| ReceiveError::Full)
     }
 
     fn is_removed(&self, id: u64) -> bool {
-        self.published.cluster().is_removed(id)
+        self.links.published.cluster().is_removed(id)
     }
 
     fn report_unreachable(&self, id: u64) {
-        self.raft.push(Input::Unreachable(id));
+        self.links.raft.push(Input::Unreachable(id));
     }
 
     fn report_stopped(&self, id: u64) {
-        self.raft.push(Input::Stopped(id));
+        self.links.raft.push(Input::Stopped(id));
     }
 
     fn report_snapshot(&self, id: u64, ok: bool) {
-        self.transfers.end(Instant::now());
-        self.raft.push(Input::SnapshotSent { id, ok });
+        self.links.transfers.end(Instant::now());
+        self.links.raft.push(Input::SnapshotSent { id, ok });
     }
 
     fn removed_by_cluster(&self) {
-        let _stopping = self.events.send(Event::RemovedSelf);
+        let _stopping = self.links.events.send(Event::RemovedSelf);
     }
 
     fn open_snapshot(&self, msg: &Message) -> Result<SnapshotSource, String> {
-        self.transfers.begin();
-        open(&self.engine, &self.published, &self.metrics, msg)
+        self.links.transfers.begin();
+        open(&self.links, msg)
     }
 
     fn saved_database(&self, took: Duration, synced: Duration) {
-        self.metrics.snap_db_save.observe(took);
-        self.metrics.snap_db_fsync.observe(synced);
+        self.links.metrics.snap_db_save.observe(took);
+        self.links.metrics.snap_db_fsync.observe(synced);
     }
 
     fn check_snapshot(&self, file: &Path, msg: &Message) -> Result<(), String> {
@@ -85,20 +72,16 @@ impl Handler for PeerHandler {
     }
 }
 
-fn open(
-    engine: &Mutex<Engine>,
-    published: &AppliedState,
-    metrics: &Arc<Metrics>,
-    msg: &Message,
-) -> Result<SnapshotSource, String> {
-    let engine = engine.lock().clone();
-    let cluster = published.cluster();
+fn open(links: &Links, msg: &Message) -> Result<SnapshotSource, String> {
+    let (engine, metrics) = (links.engine.lock().clone(), &links.metrics);
+    let cluster = links.published.cluster();
     let (message, view) = prepare(&engine, cluster.id, msg)?;
     let written = v2store::writes(&cluster);
     metrics.v2_store_written(written.created, written.set);
     let size = view.tx().size();
     let (metrics, started) = (Arc::clone(metrics), Instant::now());
-    let (reader, mut writer) = std::io::pipe().map_err(|error| error.to_string())?;
+    let (reader, writer) = std::io::pipe().map_err(|error| error.to_string())?;
+    let mut writer = PacedWriter::new(writer, links.pacer.clone());
     std::thread::Builder::new()
         .name("send-db".into())
         .spawn(move || {

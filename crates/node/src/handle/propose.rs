@@ -38,6 +38,7 @@ impl Node {
 
     fn backlog(&self) -> u64 {
         self.0
+            .links
             .status
             .committed()
             .saturating_sub(self.applied_index())
@@ -157,9 +158,9 @@ impl Node {
         timeout: Option<Duration>,
     ) -> impl Future<Output = ProposalResult> + Send {
         let started = Instant::now();
-        let answer = self.0.waiters.register(id);
+        let answer = self.0.links.waiters.register(id);
         let waiter = WaiterGuard { node: self, id };
-        let is_refused = mailbox::submit(&self.0.raft, input).is_err();
+        let is_refused = mailbox::submit(&self.0.links.raft, input).is_err();
         async move {
             if is_refused {
                 return Err(Error::TooManyRequests);
@@ -178,7 +179,7 @@ impl Node {
 
     /// Chooses the error for a proposal that got no response, by its likely cause.
     pub(super) fn timeout_cause(&self, started: Instant) -> Error {
-        let status = &self.0.status;
+        let status = &self.0.links.status;
         if status.leaderless_since(started) {
             // There was no leader the whole time: the proposal was held back and is in no log.
             return Error::DeadlineExceeded;
@@ -200,7 +201,7 @@ impl Node {
             true
         } else if leader == self.0.member_id {
             // Learners count too, as in etcd.
-            let cluster = self.0.published.cluster();
+            let cluster = self.0.links.published.cluster();
             let reached = cluster
                 .members
                 .keys()
@@ -270,6 +271,6 @@ struct WaiterGuard<'a> {
 
 impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
-        self.node.0.waiters.forget(self.id);
+        self.node.0.links.waiters.forget(self.id);
     }
 }

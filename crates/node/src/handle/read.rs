@@ -18,12 +18,12 @@ impl Node {
     /// [`Error::LeaderChanged`], [`Error::Timeout`], [`Error::Stopped`].
     pub async fn linearizable(&self) -> Result<(), Error> {
         let (reply, receiver) = mailbox::Reply::channel();
-        if let Some(index) = self.0.status.local_read_index() {
+        if let Some(index) = self.0.links.status.local_read_index() {
             // This member is the only voter, so no other member can lead or commit: its own commit index is enough.
-            if self.0.applied.wait(index, reply).is_some() {
+            if self.0.links.applied.wait(index, reply).is_some() {
                 return Ok(());
             }
-        } else if mailbox::submit(&self.0.raft, Input::Read(reply)).is_err() {
+        } else if mailbox::submit(&self.0.links.raft, Input::Read(reply)).is_err() {
             return Err(Error::TooManyRequests);
         }
         match tokio::time::timeout(self.0.config.request_timeout(), receiver).await {
@@ -39,7 +39,7 @@ impl Node {
     /// [`Error::Stopped`].
     pub async fn wait_applied_index(&self, index: u64) -> Result<(), Error> {
         let (reply, receiver) = mailbox::Reply::channel();
-        match self.0.applied.wait(index, reply) {
+        match self.0.links.applied.wait(index, reply) {
             Some(_) => Ok(()),
             None => receiver.await.unwrap_or(Err(Error::Stopped)),
         }
@@ -50,7 +50,7 @@ impl Node {
     /// # Errors
     /// [`Error::AppliedIndexTimeout`], [`Error::Stopped`].
     pub async fn wait_applied(&self) -> Result<(), Error> {
-        let applied = self.wait_applied_index(self.0.status.committed());
+        let applied = self.wait_applied_index(self.0.links.status.committed());
         match tokio::time::timeout(APPLY_TIMEOUT, applied).await {
             Ok(answered) => answered,
             Err(_) => Err(Error::AppliedIndexTimeout),

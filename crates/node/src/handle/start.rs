@@ -4,56 +4,45 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use ferrite_membership::Member;
 use ferrite_peer::Transport;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
 
 use super::admission::Admission;
 use super::peer_handler::PeerHandler;
 use super::{Inner, Node, Threads};
-use crate::channel::queue::Queue;
+use crate::channel::mailbox;
 use crate::channel::shared_stage::SharedStage;
-use crate::channel::{call_timer, mailbox};
 use crate::config::{self, Config};
 use crate::database::fault_marker::Marker;
-use crate::database::snapshot::Transfers;
 use crate::error::Error;
 use crate::recovery::StartError;
 use crate::recovery::assemble::assemble;
 use crate::recovery::recover::Recovered;
 use crate::stage::apply::Input as ApplyInput;
+use crate::stage::commit::CommitStage;
+use crate::stage::log::LogStage;
 use crate::stage::raft::Input;
-use crate::state::applied_state::AppliedState;
-use crate::state::leases::LeaseManager;
-use crate::state::status::Status;
-use crate::state::tokens::Tokens;
-use crate::state::wait::{AppliedIndex, Waiters};
-use crate::state::watch_hub::WatchHub;
 use crate::state::{Event, ReadWaiter};
-use crate::threads::append_delay::AppendDelay;
 use crate::threads::apply::ApplyThread;
 use crate::threads::commit::CommitThread;
-use crate::threads::commit_timer::CommitTimer;
-use crate::threads::heartbeats::HeartbeatMonitor;
+use crate::threads::links::Links;
 use crate::threads::raft::RaftThread;
-use crate::threads::refusals::Refusals;
-use crate::threads::shared::SharedStages;
-use crate::threads::wal::{LogThread, SyncTimer};
+use crate::threads::wal::LogThread;
 use crate::threads::{self, OnFatal};
 
-/// Most inputs queued for the raft thread: etcd's limit of 4096 messages, and as many proposals.
-const RAFT_QUEUE_MAX: usize = 8_192;
-
 impl Node {
-    /// Starts the threads of a recovered member. Returns the receiver of its events. `runtime` runs the connections
-    /// to other members.
+    /// Starts the threads of a recovered member. Returns the receiver of its events. `runtimes` share the connections
+    /// to other members. There must be at least one.
     ///
     /// # Errors
     /// [`StartError`].
     pub fn start(
         config: Config,
         recovered: Recovered,
-        runtime: &tokio::runtime::Handle,
+        runtimes: &[Handle],
         on_fatal: OnFatal,
     ) -> Result<(Node, mpsc::UnboundedReceiver<Event>), StartError> {
         let now = Instant::now();
@@ -62,188 +51,61 @@ impl Node {
             .map_or(0, |since| {
                 u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
             });
-        let member_id = recovered.member_id;
-        let progress = recovered.applier.progress();
-        let (events, event_receiver) = mpsc::unbounded_channel();
-        let raft: Queue<Input<ReadWaiter>> = Queue::new(RAFT_QUEUE_MAX);
-        let wal = Queue::new(usize::MAX);
-        let apply = Queue::new(usize::MAX);
-        let commit = Queue::new(usize::MAX);
-        let status = Arc::new(Status::default());
-        let published = Arc::new(AppliedState::new(&recovered.applier));
-        threads::apply::set_version_metric(&config.metrics, recovered.applier.cluster());
-        threads::apply::set_alarm_metrics(&config.metrics, recovered.applier.alarms());
-        let applied = Arc::new(AppliedIndex::new(progress.index));
-        let waiters = Arc::new(Waiters::default());
-        let defragmentations = Arc::new(Waiters::default());
-        let leases = Arc::new(LeaseManager::new(
-            recovered.applier.lessor().view(),
-            Arc::clone(&status),
-            config.election_timeout(),
-            config.maintenance.lease_checkpoint_interval,
-            now,
-        ));
-        let auth = recovered.applier.auth().view().clone();
-        let tokens = Arc::new(Tokens::new(config.token_ttl));
-        let remotes = recovered.remotes.clone();
-        let transfers = Arc::new(Transfers::default());
-        let watch = SyncTimer::new(now);
-        let admission = Admission::new(&config, now);
+        let (member_id, cluster_id) = (recovered.member_id, recovered.cluster_id);
+        let (restarted, remotes) = (recovered.restarted, recovered.remotes.clone());
         let nonce = startup_nonce(unix_ms);
         let ids = recovered.request_ids(unix_ms, nonce);
-        let store = Arc::clone(recovered.applier.store());
-        let election_timeout = config.election_timeout();
-        let cluster_id = recovered.cluster_id;
-        let restarted = recovered.restarted;
         let marker = Marker::of(&recovered.disk, &config);
         let stages = assemble(&config, recovered, nonce, nonce >> 1, now)?;
-        let engine = Arc::clone(&stages.commit.engine);
-        let handler = Arc::new(PeerHandler {
-            member_id,
-            raft: raft.clone(),
-            published: Arc::clone(&published),
-            engine: Arc::clone(&engine),
-            transfers: Arc::clone(&transfers),
-            events: events.clone(),
-            metrics: Arc::clone(&config.metrics),
-        });
-        let transport = Transport::start_with(
-            peer_config(&config, &member_id, cluster_id),
-            handler,
-            runtime.clone(),
-            &config.dialer,
-        );
-        for member in published.cluster().members.values() {
-            if member.id != member_id {
-                transport.add_peer(member.id, &member.peer_urls);
-            }
-        }
-        for member in &remotes {
-            transport.add_remote(member.id, &member.peer_urls);
-        }
-        let raft_thread = RaftThread {
-            stage: stages.raft,
-            queue: raft.clone(),
-            wal: wal.clone(),
-            apply: apply.clone(),
-            transport: transport.clone(),
-            status: Arc::clone(&status),
-            applied: Arc::clone(&applied),
-            waiters: Arc::clone(&waiters),
-            watch: watch.clone(),
-            tick: config.tick,
-            election_timeout,
-            read_timeout: config.request_timeout(),
-            heartbeats: HeartbeatMonitor::new(config.tick),
+        let applier = stages.apply.applier();
+        let (store, auth) = (Arc::clone(applier.store()), applier.auth().view().clone());
+        threads::apply::set_version_metric(&config.metrics, applier.cluster());
+        threads::apply::set_alarm_metrics(&config.metrics, applier.alarms());
+        let (events, event_receiver) = mpsc::unbounded_channel();
+        let links = Links::new(&config, &stages, events, now);
+        let peers = peer_config(&config, &member_id, cluster_id);
+        let transport = connect(peers, &config, &links, &remotes, runtimes);
+        let raft = RaftThread::new(
+            stages.raft,
+            links.clone(),
+            transport.clone(),
             marker,
-            data_dir: config.data_dir.clone(),
-            metrics: Arc::clone(&config.metrics),
-            asked_for_term: 0,
-            next_tick: Instant::now() + config.tick,
-            stalled_before: false,
-            commits: CommitTimer::default(),
-            append_delay: AppendDelay::default(),
-            refusals: Refusals::default(),
-        };
-        let watch_limits = ferrite_watch::Limits {
-            total_bytes: config.budget().watch_bytes,
-            ..ferrite_watch::Limits::default()
-        };
-        let hub = WatchHub::with_limits(Arc::clone(&store), watch_limits);
-        let apply_thread = ApplyThread {
-            hub: hub.clone(),
+            &config,
+        );
+        let raft = SharedStage::new(links.raft.clone(), raft);
+        let log = log_thread(stages.log, &links, &raft, &transport, &on_fatal);
+        let commit = commit_thread(stages.commit, &links, &on_fatal);
+        let apply = ApplyThread {
             stage: stages.apply,
+            links: links.clone(),
             raft: raft.clone(),
-            commit: commit.clone(),
-            waiters: Arc::clone(&waiters),
-            applied: Arc::clone(&applied),
-            published: Arc::clone(&published),
-            leases: Arc::clone(&leases),
-            tokens: Arc::clone(&tokens),
             transport: transport.clone(),
-            events,
             member_id,
             warn_apply: config.warn_apply,
-            metrics: Arc::clone(&config.metrics),
             compacting: None,
-            foreign_cost: admission.foreign_cost(),
-            on_fatal: on_fatal.clone(),
-        };
-        let shared = SharedStages {
-            raft: SharedStage::new(raft.clone(), raft_thread),
-            apply: SharedStage::new(apply.clone(), apply_thread),
-            status: Arc::clone(&status),
-        };
-        let log_thread = LogThread {
-            stage: stages.log,
-            priority: stages.commit.disk.priority().clone(),
-            queue: wal.clone(),
-            raft: raft.clone(),
-            apply: apply.clone(),
-            run_next: Box::new({
-                let shared = shared.clone();
-                move |applies| match applies {
-                    true => shared.run_raft_and_apply(),
-                    false => shared.run_raft(),
-                }
-            }),
-            transport: transport.clone(),
-            watch: watch.clone(),
-            on_fatal: on_fatal.clone(),
-        };
-        let commit_thread = CommitThread {
-            stage: stages.commit,
-            queue: commit.clone(),
-            raft: raft.clone(),
-            apply: apply.clone(),
-            wal: wal.clone(),
-            transfers,
-            defragmentations: Arc::clone(&defragmentations),
-            metrics: Arc::clone(&config.metrics),
-            defragmenting: None,
             on_fatal,
         };
+        let own = raft.clone();
         let threads = Threads {
-            raft: spawn("raft", {
-                let shared = shared.clone();
-                move || {
-                    if let Some(ended) = shared.raft.run(|| shared.apply.queue().wake()) {
-                        ended.end();
-                    }
-                }
+            raft: spawn("raft", move || {
+                own.run().into_iter().for_each(RaftThread::end)
             })?,
-            wal: spawn("wal", move || log_thread.run())?,
-            apply: spawn("apply", {
-                let shared = shared.clone();
-                move || drop(shared.apply.run(|| shared.run_raft()))
-            })?,
-            commit: spawn("commit", move || commit_thread.run())?,
+            wal: spawn("wal", move || log.run())?,
+            apply: spawn("apply", move || apply.run())?,
+            commit: spawn("commit", move || commit.run())?,
         };
         let node = Node(Arc::new(Inner {
+            admission: Admission::new(&config, Arc::clone(&links.foreign_cost), now),
             config,
             member_id,
             cluster_id,
             restarted,
             store,
-            status,
-            published,
-            applied,
-            waiters,
-            defragmentations,
+            links,
             ids,
-            admission,
-            raft,
-            wal,
-            apply,
-            commit,
             transport,
-            engine,
-            leases,
             auth,
-            tokens,
-            watch,
-            hub,
-            shared,
+            raft,
             threads: Mutex::new(Some(threads)),
             no_space: Arc::default(),
         }));
@@ -253,30 +115,20 @@ impl Node {
     /// Serves this thread's [`mailbox`] until dropped. Spawn it once on the runtime of each thread that serves
     /// clients. Without it the node works the same, but each call costs a wake-up of its own.
     pub async fn serve_mailbox(self) {
-        let queue = self.0.raft.clone();
-        let active = Notify::new();
-        let added = || {
-            active.notify_one();
-            self.0.shared.run_raft();
-        };
-        let mailbox = mailbox::serve(queue, added, |refused| match refused {
-            Input::Propose(proposal) => self
-                .0
-                .waiters
-                .answer(proposal.id, Err(Error::TooManyRequests)),
-            Input::ProposeInTerm { proposal, .. } => self
-                .0
-                .waiters
-                .answer(proposal.id, Err(Error::TooManyRequests)),
-            Input::ProposeConfChange(change) => self
-                .0
-                .waiters
-                .answer(change.id, Err(Error::TooManyRequests)),
-            Input::Read(reply) => reply.send(Err(Error::TooManyRequests)),
-            // Calls submit only the inputs above.
+        let Inner { links, raft, .. } = &*self.0;
+        let refuse = |input| match input {
+            Input::Propose(proposal) | Input::ProposeInTerm { proposal, .. } => {
+                (links.waiters).answer(proposal.id, Err(Error::TooManyRequests));
+            }
+            Input::ProposeConfChange(change) => {
+                (links.waiters).answer(change.id, Err(Error::TooManyRequests));
+            }
+            Input::Read(reply) => ReadWaiter::send(reply, Err(Error::TooManyRequests)),
+            // Raft treats the message of another member as lost.
             _ => {}
-        });
-        tokio::join!(mailbox, call_timer::run(&active));
+        };
+        let hand_over = |inputs| raft.try_push_all(inputs).into_iter().for_each(refuse);
+        mailbox::serve(links.raft.clone(), hand_over).await;
     }
 
     /// Stops the threads in order, so that every applied entry reaches the database file.
@@ -284,24 +136,92 @@ impl Node {
         let Some(threads) = self.0.threads.lock().take() else {
             return;
         };
-        self.0.leases.stop();
+        self.0.links.leases.stop();
         self.0.transport.stop();
-        self.0.raft.close();
+        self.0.links.raft.close();
         let mut panicked = threads.raft.join().is_err();
         let (reply, flushed) = std::sync::mpsc::channel();
-        self.0.apply.push(ApplyInput::Flush(reply));
+        self.0.links.apply.push(ApplyInput::Flush(reply));
         // A thread that has ended with an error drops the sender, and then there is nothing to wait for.
         let _ended = flushed.recv_timeout(Duration::from_secs(10));
-        self.0.apply.close();
+        self.0.links.apply.close();
         panicked |= threads.apply.join().is_err();
-        self.0.commit.close();
-        self.0.defragmentations.clear();
+        self.0.links.commit.close();
+        self.0.links.defragmentations.clear();
         panicked |= threads.commit.join().is_err();
-        self.0.wal.close();
+        self.0.links.wal.close();
         panicked |= threads.wal.join().is_err();
         if panicked {
             tracing::error!("a thread of the node panicked");
         }
+    }
+}
+
+/// Starts the transport, and connects to the known members.
+fn connect(
+    peers: ferrite_peer::Config,
+    config: &Config,
+    links: &Links,
+    remotes: &[Member],
+    runtimes: &[Handle],
+) -> Transport {
+    let member_id = peers.member_id;
+    let handler = Arc::new(PeerHandler {
+        member_id,
+        links: links.clone(),
+    });
+    let transport = Transport::start(peers, handler, runtimes, &config.dialer);
+    let cluster = links.published.cluster();
+    for member in cluster
+        .members
+        .values()
+        .filter(|member| member.id != member_id)
+    {
+        transport.add_peer(member.id, &member.peer_urls);
+    }
+    for member in remotes {
+        transport.add_remote(member.id, &member.peer_urls);
+    }
+    transport
+}
+
+fn log_thread(
+    stage: LogStage,
+    links: &Links,
+    raft: &SharedStage<RaftThread>,
+    transport: &Transport,
+    on_fatal: &OnFatal,
+) -> LogThread<ReadWaiter> {
+    let raft = raft.clone();
+    LogThread {
+        stage,
+        pacer: links.pacer.clone(),
+        queue: links.wal.clone(),
+        raft: Box::new(move |persisted| raft.push_all(persisted)),
+        apply: links.apply.clone(),
+        transport: transport.clone(),
+        watch: links.sync_timer.clone(),
+        on_fatal: on_fatal.clone(),
+    }
+}
+
+fn commit_thread(
+    stage: CommitStage,
+    links: &Links,
+    on_fatal: &OnFatal,
+) -> CommitThread<ReadWaiter> {
+    CommitThread {
+        stage,
+        queue: links.commit.clone(),
+        raft: links.raft.clone(),
+        apply: links.apply.clone(),
+        wal: links.wal.clone(),
+        transfers: Arc::clone(&links.transfers),
+        defragmentations: Arc::clone(&links.defragmentations),
+        pacer: links.pacer.clone(),
+        metrics: Arc::clone(&links.metrics),
+        defragmenting: None,
+        on_fatal: on_fatal.clone(),
     }
 }
 

@@ -18,7 +18,7 @@ pub const NARROW_MIN_BYTES: u64 = 128 << 10;
 /// Proposals that wait may take the memory limit divided by this. Their requests take as much again while they arrive.
 pub const WAITING_MEMORY_DIVISOR: u64 = 4;
 
-/// Interval at which connections are compared. It covers several commits on a slow disk.
+/// Interval over which the load is averaged and connections are compared. It covers several commits on a slow disk.
 pub const PERIOD: Duration = Duration::from_millis(250);
 /// A connection counts as a writer for this long after its last proposal. Kubernetes renews its leader locks every 2 s.
 pub const WRITER_MEMORY: Duration = Duration::from_secs(3);
@@ -44,3 +44,12 @@ pub const ABANDONED_MAX: Duration = Duration::from_secs(10);
 pub const RATE_BURST: Duration = Duration::from_secs(1);
 /// One request uses up at most this much of a rate, which keeps the arithmetic of times in range.
 pub const RATE_DEBT_MAX: Duration = Duration::from_secs(86_400);
+
+/// While the log writes all the time, background work pauses this many times as long as it worked. It keeps a quarter of
+/// one thread, in which a compaction deletes what 100,000 nodes write.
+pub const BACKGROUND_PAUSE_FACTOR: f64 = 3.0;
+/// Shorter pauses of background work are added up, because waking a thread costs about a fiftieth of this.
+pub const BACKGROUND_PAUSE_MIN: Duration = Duration::from_millis(1);
+/// Pause after each 256 KiB of zeros ahead of the log. The zeros halve the time of a small sync. Above 25 MB/s they
+/// would only double the writes, and the log overtakes them.
+pub const ZEROING_PAUSE: Duration = Duration::from_millis(10);

@@ -1,7 +1,8 @@
-//! Decisions about which request waits. They are pure: the time is an argument, and the caller does the waiting.
+//! Decisions about which work waits. They are pure: the time is an argument, and the caller does the waiting.
 //!
-//! Nothing here runs in the apply stage, so all members apply the same entries in the same way.
+//! They change when a member does something, and never what an entry does to the state.
 
+pub mod background;
 pub mod constants;
 mod contention;
 pub mod fair_queue;

@@ -11,7 +11,9 @@ use super::{StartError, recover::Recovered};
 use crate::config::Config;
 use crate::stage::apply::{ApplyStage, Params as ApplyParams};
 use crate::stage::commit::{CommitStage, DefragQueue};
+use crate::stage::compaction;
 use crate::stage::log::LogStage;
+use crate::stage::pacer::Pacer;
 use crate::stage::raft::{Params, RaftStage};
 
 /// Write a `.snap` file after this many times `Budget::log_bytes` of database changes, even if fewer than
@@ -36,6 +38,8 @@ pub struct Stages<R> {
     pub apply: ApplyStage,
     /// The database file.
     pub commit: CommitStage,
+    /// The budget of background work.
+    pub pacer: Pacer,
 }
 
 /// Builds the stages. `seed` randomizes the election timeouts. `first_read_context` must differ from the value that
@@ -96,6 +100,7 @@ pub fn assemble<R>(
         last_snapshot: recovered.last_snapshot,
         defragmentation: DefragQueue::default(),
     };
+    let pacer = Pacer::new(Arc::clone(&config.metrics), now);
     let apply = ApplyStage::new(
         recovered.applier,
         ApplyParams {
@@ -107,9 +112,13 @@ pub fn assemble<R>(
             warn_apply: config.warn_apply,
             snapshot_count: config.snapshot_count,
             last_snapshot: recovered.last_snapshot,
-            compaction_batch_limit: config.maintenance.compaction_batch_limit,
-            compaction_pause: config.maintenance.compaction_pause,
+            compaction: compaction::Settings {
+                batch_limit: config.maintenance.compaction_batch_limit,
+                pause: config.maintenance.compaction_pause,
+                commit_limit: config.batch_limit,
+            },
         },
+        pacer.clone(),
         now,
     );
     Ok(Stages {
@@ -117,6 +126,7 @@ pub fn assemble<R>(
         log,
         apply,
         commit,
+        pacer,
     })
 }
 
@@ -139,6 +149,7 @@ fn raft_config(config: &Config, id: u64, applied: u64, seed: u64) -> ferrite_raf
         // Needed to propose again what was lost with a leader: see `stage::unconfirmed`.
         forward_in_term: true,
         skip_repeated_acks: true,
+        requester_confirms_reads: true,
         disable_conf_change_validation: false,
         // A removed leader keeps leading until it stops one second later. In a cluster of two, the other member
         // learns only from its heartbeats that the removal is committed, and could not win an election without that.

@@ -45,6 +45,7 @@ use crate::database::disk::Disk;
 use crate::database::engine::Engine;
 use crate::database::fault_marker::Marker;
 use crate::database::metadata::DatabaseMetadata;
+use crate::pacing::constants::ZEROING_PAUSE;
 use crate::state::ids::IdGenerator;
 
 /// What a running cluster reports about itself.
@@ -356,7 +357,7 @@ fn bootstrap(
         &metadata,
         &hard_state,
         &entries,
-        disk.wal_options(config),
+        disk.wal_options(config, ZEROING_PAUSE),
     )?;
     let mut storage = MemStorage::new();
     append(&mut storage, &entries)?;
@@ -488,7 +489,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
     }
     facts.check_versions()?;
     engine = defragment_at_start(disk, config, engine)?;
-    let options = disk.wal_options(config);
+    let options = disk.wal_options(config, ZEROING_PAUSE);
     let (mut wal, mut recovered) = with_wal_repair(disk, &wal_dir, || {
         Wal::open(&wal_dir, &record, options.clone())
     })?;

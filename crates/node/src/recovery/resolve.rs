@@ -104,10 +104,10 @@ fn resolved_urls(url: &str, resolve: &mut Resolve<'_>) -> Result<Vec<String>, St
 mod tests {
     use super::*;
 
-    fn compared(ours: &[&str], theirs: &[&str]) -> Result<(), String> {
+    fn compared(local: &[&str], remote: &[&str]) -> Result<(), String> {
         let list =
             |urls: &[&str]| -> Vec<String> { urls.iter().map(|url| (*url).to_owned()).collect() };
-        same_by(&list(ours), &list(theirs), &mut |host, port| match host {
+        same_by(&list(local), &list(remote), &mut |host, port| match host {
             "one.test" => Ok(vec![([10, 0, 0, 1], port).into()]),
             "six.test" => Ok(vec![([0, 0, 0, 0, 0, 0, 0, 6], port).into()]),
             "both.test" => Ok(vec![
@@ -163,8 +163,8 @@ mod tests {
 
     #[test]
     fn a_url_mismatch_has_etcds_error_message() {
-        let differ = |ours: &[&str], theirs: &[&str]| match compared(ours, theirs) {
-            Ok(()) => format!("{ours:?} and {theirs:?} are the same"),
+        let differ = |local: &[&str], remote: &[&str]| match compared(local, remote) {
+            Ok(()) => format!("{local:?} and {remote:?} are the same"),
             Err(why) => why,
         };
         assert_eq!(

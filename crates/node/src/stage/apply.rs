@@ -25,7 +25,8 @@ use ferrite_proto::raftpb::{EntryType, Snapshot};
 
 use super::commit::{CommitJob, Input as CommitInput, SnapshotPoint};
 use super::commit_waiters::{CommitWaiters, Waiter};
-use super::compaction_turn::{self, Pace};
+use super::compaction;
+use super::pacer::Pacer;
 use super::raft::{ApplyJob, Input as RaftInput};
 use crate::database::engine::DatabaseView;
 use crate::database::metadata::DatabaseMetadata;
@@ -34,11 +35,6 @@ use crate::state::leases::LeaseChange;
 use crate::state::watch_hub::WatchChange;
 use crate::state::{Event, ProposalResult};
 use crate::state::{ids, version};
-
-/// Interval between two checks whether a compaction still waits for its hash or for readers.
-const COMPACTION_POLL: Duration = Duration::from_millis(10);
-/// Time for which a compaction waits for responses that still read compacted revisions.
-const READER_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Inputs of the stage.
 pub enum Input {
@@ -54,7 +50,7 @@ pub enum Input {
     StorageVersion(Version),
     /// Commit the changes that are buffered now, then reply.
     Flush(mpsc::Sender<()>),
-    /// The same after a compaction in progress, which begins without a delay.
+    /// The same after a compaction in progress.
     FlushAfterCompaction(mpsc::Sender<()>),
 }
 
@@ -80,7 +76,7 @@ pub struct Effects<R> {
     pub foreign_cost: u64,
     /// Events for the rest of the server.
     pub events: Vec<Event>,
-    /// Changes for watchers, in order. Publish them after clients are answered and readers released.
+    /// Changes for watchers, in order.
     pub watch: Vec<WatchChange>,
     /// Inputs for the commit stage.
     pub commit: Vec<CommitInput>,
@@ -136,10 +132,8 @@ pub struct Params {
     pub snapshot_count: u64,
     /// Index of the newest `.snap` file.
     pub last_snapshot: u64,
-    /// Keys that one batch of a compaction may examine.
-    pub compaction_batch_limit: usize,
-    /// Pause between two batches of a compaction.
-    pub compaction_pause: Duration,
+    /// The batches of compactions.
+    pub compaction: compaction::Settings,
 }
 
 /// Type of the entries that are not membership changes.
@@ -178,10 +172,7 @@ pub struct ApplyStage {
     freeze_at: Option<Instant>,
     /// Whether the commit stage is writing a batch.
     committing: bool,
-    /// When the next batch of a compaction is due.
-    compact_at: Option<Instant>,
-    /// Since when the compaction waits for readers.
-    awaits_readers_since: Option<Instant>,
+    compaction: compaction::Schedule,
     waiters: CommitWaiters,
     /// Whether a compaction was applied since the last commit ended. Only a failpoint needs it.
     scheduled_compaction_is_buffered: bool,
@@ -196,15 +187,16 @@ pub struct ApplyStage {
 
 impl ApplyStage {
     /// Continues from a recovered state.
-    pub fn new(applier: Applier, params: Params, now: Instant) -> Self {
+    pub fn new(applier: Applier, params: Params, pacer: Pacer, now: Instant) -> Self {
+        let mut compaction = compaction::Schedule::new(params.compaction, pacer);
+        compaction.restart(applier.store(), now);
         ApplyStage {
             cluster: Arc::new(applier.cluster().clone()),
             waiting: BlockedOn::Nothing,
             held: VecDeque::new(),
             freeze_at: Some(now + params.batch_interval),
             committing: false,
-            compact_at: applier.store().compaction_pending().then_some(now),
-            awaits_readers_since: None,
+            compaction,
             waiters: CommitWaiters::default(),
             scheduled_compaction_is_buffered: false,
             frozen_position: applier.progress(),
@@ -227,14 +219,10 @@ impl ApplyStage {
     }
 
     /// Overrides the size limits of the buffers. Only for simulators, whose batches are small.
+    #[cfg(feature = "simulated-disk")]
     pub fn limit_buffers(&mut self, batch_bytes: usize, buffer_bytes_max: usize) {
         self.params.batch_bytes = batch_bytes;
         self.params.buffer_bytes_max = buffer_bytes_max;
-    }
-
-    /// Whether a compaction is in progress. Each call of [`ApplyStage::handle_timeout`] may continue it.
-    pub fn is_compacting(&self) -> bool {
-        self.compact_at.is_some()
     }
 
     /// When [`ApplyStage::handle_timeout`] is due, if no input arrives earlier.
@@ -247,7 +235,7 @@ impl ApplyStage {
         } else {
             self.freeze_at
         };
-        match (freeze, self.compact_at) {
+        match (freeze, self.compaction.deadline()) {
             (Some(a), Some(b)) => Some(a.min(b)),
             (a, b) => a.or(b),
         }
@@ -288,7 +276,8 @@ impl ApplyStage {
     ///
     /// # Errors
     /// Why the member must stop.
-    pub fn handle_timeout<R>(&mut self, now: Instant) -> Result<Effects<R>, String> {
+    pub fn handle_timeout<R>(&mut self, clock: impl Fn() -> Instant) -> Result<Effects<R>, String> {
+        let now = clock();
         let mut effects = Effects::default();
         if matches!(self.waiting, BlockedOn::Install { .. }) {
             return Ok(effects);
@@ -296,7 +285,7 @@ impl ApplyStage {
         if self.freeze_at.is_some_and(|at| at <= now) {
             self.freeze(now, &mut effects);
         }
-        self.compact_if_due(now, &mut effects)?;
+        self.compact_if_due(clock, &mut effects)?;
         Ok(effects)
     }
 
@@ -336,8 +325,7 @@ impl ApplyStage {
                 self.dirty(now);
                 Ok(())
             }
-            Input::FlushAfterCompaction(reply) if self.compact_at.is_some() => {
-                self.end_compaction_delay(now);
+            Input::FlushAfterCompaction(reply) if self.compaction.is_active() => {
                 let revision = self.applier.store().compact_revision();
                 (self.waiters).push_after_compaction(revision, Waiter::Flush(reply));
                 Ok(())
@@ -352,6 +340,7 @@ impl ApplyStage {
 
     fn committed<R>(&mut self, now: Instant, effects: &mut Effects<R>) {
         self.committing = false;
+        self.compaction.end_commit(now);
         if std::mem::take(&mut self.scheduled_compaction_is_buffered) {
             failpoint("compactAfterCommitScheduledCompact");
         }
@@ -371,9 +360,9 @@ impl ApplyStage {
         }
     }
 
-    /// Begins a commit before its time if a caller waits for it.
+    /// Begins a commit before its time if a caller or a compaction waits for it.
     fn flush<R>(&mut self, now: Instant, effects: &mut Effects<R>) {
-        if self.waiters.needs_commit() {
+        if self.waiters.needs_commit() || self.compaction.needs_commit() {
             self.freeze(now, effects);
         }
     }
@@ -499,13 +488,11 @@ impl ApplyStage {
         if let Ok(Response::Compaction(_, physical)) = &applied.outcome {
             failpoint("compactBeforeCommitScheduledCompact");
             self.scheduled_compaction_is_buffered = true;
-            // The members soon compare the hash of this compaction, so it is computed before the turn of this member.
+            // The members soon compare the hash of this compaction.
             effects.hashes.extend(self.applier.store().take_hash_job());
-            let turn = now + self.compaction_delay(physical.then_some(applied.request_id));
-            self.compact_at.get_or_insert(turn);
+            self.compaction.begin(now);
             if *physical {
                 if let (true, Ok(response)) = (answered_here(applied.request_id), applied.outcome) {
-                    self.end_compaction_delay(now);
                     let revision = self.applier.store().compact_revision();
                     let waiter = Waiter::Compaction(applied.request_id, Box::new(response));
                     self.waiters.push_after_compaction(revision, waiter);
@@ -589,6 +576,7 @@ impl ApplyStage {
         if !injected_bug!("flush-waits-for-idle") {
             self.waiters.begin_commit();
         }
+        self.compaction.begin_commit(now);
         self.committing = true;
         self.frozen_position = progress;
         effects.commit.push(CommitInput::Commit(CommitJob {
@@ -600,78 +588,29 @@ impl ApplyStage {
         }));
     }
 
-    /// How long this member waits until it deletes what a compaction removes.
-    fn compaction_delay(&self, physical_request_id: Option<u64>) -> Duration {
-        // A file that keeps deleted revisions for longer may grow past its quota, above all while a new member catches up.
-        if self.applier.is_half_full() {
-            return Duration::ZERO;
-        }
-        let pace = Pace {
-            batch_limit: self.params.compaction_batch_limit,
-            pause: self.params.compaction_pause,
-            commit_interval: self.params.batch_interval,
-        };
-        let revisions = self.applier.store().stats().garbage;
-        let members = self.cluster.member_ids();
-        compaction_turn::delay(
-            &members,
-            self.applier.member_id(),
-            physical_request_id,
-            revisions,
-            pace,
-        )
-    }
-
-    /// Lets a waiting compaction begin, because a client needs the space in the file.
-    fn end_compaction_delay(&mut self, now: Instant) {
-        self.compact_at = self.compact_at.map(|at| at.min(now));
-    }
-
-    fn compact_if_due<R>(&mut self, now: Instant, effects: &mut Effects<R>) -> Result<(), String> {
-        if self.compact_at.is_none_or(|at| at > now) {
+    fn compact_if_due<R>(
+        &mut self,
+        clock: impl Fn() -> Instant,
+        effects: &mut Effects<R>,
+    ) -> Result<(), String> {
+        let now = clock();
+        if self.compaction.deadline().is_none_or(|at| at > now) {
             return Ok(());
         }
-        let store = Arc::clone(self.applier.store());
-        if store.compaction_pending() {
-            effects.hashes.extend(store.take_hash_job());
-            let progress = store
-                .compaction_step(self.params.compaction_batch_limit)
-                .map_err(|error| format!("compaction: {error}"))?;
-            self.dirty(now);
-            effects.compacted = Some(progress);
-            let waiting_since = self.awaits_readers_since.take();
-            let pause = match progress {
-                CompactionProgress::Finished(revision) => {
-                    tracing::info!(
-                        "compact-revision" = revision,
-                        "finished scheduled compaction"
-                    );
-                    self.waiters.compacted(revision);
-                    self.flush(now, effects);
-                    // The next compaction, if there is one, starts at once.
-                    Duration::ZERO
-                }
-                CompactionProgress::AwaitingHash => COMPACTION_POLL,
-                CompactionProgress::AwaitingReaders => {
-                    let since = waiting_since.unwrap_or(now);
-                    if now < since + READER_WAIT_MAX {
-                        self.awaits_readers_since = Some(since);
-                    } else {
-                        tracing::warn!("ending the responses that still read compacted revisions");
-                        store.end_old_reads();
-                    }
-                    COMPACTION_POLL
-                }
-                CompactionProgress::Working | CompactionProgress::Idle => {
-                    self.params.compaction_pause
-                }
-            };
-            if store.compaction_pending() {
-                self.compact_at = Some(now + pause);
-                return Ok(());
-            }
+        let store = self.applier.store();
+        effects.hashes.extend(store.take_hash_job());
+        let progress = self.compaction.step(store, clock);
+        let progress = progress.map_err(|error| format!("compaction: {error}"))?;
+        effects.compacted = Some(progress);
+        self.dirty(now);
+        if let CompactionProgress::Finished(revision) = progress {
+            tracing::info!(
+                "compact-revision" = revision,
+                "finished scheduled compaction"
+            );
+            self.waiters.compacted(revision);
         }
-        self.compact_at = None;
+        self.flush(now, effects);
         Ok(())
     }
 
@@ -743,8 +682,8 @@ impl ApplyStage {
         self.frozen_position = progress;
         self.last_snapshot = progress.index;
         self.due_snapshots.clear();
-        self.compact_at = self.applier.store().compaction_pending().then_some(now);
-        if self.compact_at.is_none() {
+        self.compaction.restart(self.applier.store(), now);
+        if !self.compaction.is_active() {
             self.waiters.compacted(i64::MAX);
         }
         self.publish_cluster(effects);

@@ -22,7 +22,7 @@ use ferrite_wal::snap::SnapDir;
 use parking_lot::Mutex;
 
 use crate::config::DatabaseOptions;
-use crate::database::defrag::{BatchKind, Defrag, DefragError};
+use crate::database::defrag::{Defrag, DefragError};
 use crate::database::disk::Disk;
 use crate::database::engine::{DatabaseView, Engine};
 
@@ -56,15 +56,8 @@ pub enum Input {
         /// Identifies the caller.
         ticket: u64,
     },
-    /// The same, but the caller pauses after each batch. Clients do not notice it.
-    DefragmentSlowly {
-        /// Identifies the caller.
-        ticket: u64,
-    },
     /// Copy the next batch of the defragmentation.
     ContinueDefrag,
-    /// The same with a small batch, which hardly delays the writes of clients.
-    ContinueDefragBriefly,
 }
 
 /// The state that a `.snap` file describes.
@@ -102,7 +95,7 @@ pub struct Effects {
     pub installed: Option<Arc<DatabaseView>>,
     /// Finished defragmentations, by ticket, with their results.
     pub defragmented: Vec<(u64, Result<(), String>)>,
-    /// Queue another [`Input::ContinueDefrag`] after the inputs that wait for this stage.
+    /// Pass another [`Input::ContinueDefrag`] after the pause that the pacer gives, and after the inputs that wait by then.
     pub continue_defrag: bool,
 }
 
@@ -137,11 +130,6 @@ impl DefragQueue {
     pub fn under_way(&self) -> bool {
         self.rewrite.is_some()
     }
-
-    /// Whether only callers of [`Input::DefragmentSlowly`] wait for it, and it keeps up with the writes of clients.
-    pub fn is_slow(&self) -> bool {
-        self.is_slow && !self.rewrite.as_ref().is_some_and(Defrag::is_behind)
-    }
 }
 
 /// The defragmentation in progress and the callers that wait for one.
@@ -154,7 +142,6 @@ pub struct DefragQueue {
     waiting: Vec<u64>,
     /// The database was replaced, but the apply stage has not loaded it yet. No other file may replace it until then.
     installing: bool,
-    is_slow: bool,
 }
 
 impl CommitStage {
@@ -163,14 +150,6 @@ impl CommitStage {
     /// # Errors
     /// The database cannot be written. The member must stop.
     pub fn step(&mut self, input: Input) -> Result<Effects, String> {
-        self.step_with_pauses(input, &|| {})
-    }
-
-    /// Like [`CommitStage::step`]. A defragmentation calls `pause` between short parts of its work.
-    ///
-    /// # Errors
-    /// As for [`CommitStage::step`].
-    pub fn step_with_pauses(&mut self, input: Input, pause: &dyn Fn()) -> Result<Effects, String> {
         match input {
             Input::Commit(sealed) => self.commit(&sealed),
             Input::Install { received } => self.install(received),
@@ -179,18 +158,10 @@ impl CommitStage {
                 self.begin_rewrite()
             }
             Input::Defragment { ticket } => {
-                self.defragmentation.is_slow = false;
                 self.defragmentation.waiting.push(ticket);
                 self.begin_rewrite()
             }
-            Input::DefragmentSlowly { ticket } => {
-                let state = &mut self.defragmentation;
-                state.is_slow |= state.rewrite.is_none() && state.waiting.is_empty();
-                state.waiting.push(ticket);
-                self.begin_rewrite()
-            }
-            Input::ContinueDefrag => self.rewrite(BatchKind::Large, pause),
-            Input::ContinueDefragBriefly => self.rewrite(BatchKind::Small, pause),
+            Input::ContinueDefrag => self.rewrite(),
         }
     }
 
@@ -202,7 +173,14 @@ impl CommitStage {
         }
         state.current.append(&mut state.waiting);
         let old = self.engine.lock().clone();
-        match Defrag::begin(&self.disk, &self.database, &old, self.database_options) {
+        let options = self.database_options;
+        let begun = Defrag::begin(&self.disk, &self.database, &old, options).and_then(|rewrite| {
+            if !options.no_sync {
+                rewrite.sync_each_batch()?;
+            }
+            Ok(rewrite)
+        });
+        match begun {
             Ok(rewrite) => {
                 state.rewrite = Some(rewrite);
                 Ok(Effects {
@@ -215,15 +193,15 @@ impl CommitStage {
     }
 
     /// Copies the next batch. After the last one, the new file replaces the old one.
-    fn rewrite(&mut self, kind: BatchKind, pause: &dyn Fn()) -> Result<Effects, String> {
+    fn rewrite(&mut self) -> Result<Effects, String> {
         let Some(mut rewrite) = self.defragmentation.rewrite.take() else {
             return Ok(Effects::default());
         };
         let old = self.engine.lock().clone();
-        let mut copied = rewrite.copy(&old, kind, pause);
+        let mut copied = rewrite.copy(&old);
         // Commits wait meanwhile. Otherwise clients that write more than a batch for each commit would outrun the copy.
         while matches!(copied, Ok(false)) && rewrite.is_behind() {
-            copied = rewrite.copy(&old, BatchKind::Large, pause);
+            copied = rewrite.copy(&old);
         }
         match copied {
             Ok(false) => {
@@ -269,7 +247,7 @@ impl CommitStage {
     fn commit(&mut self, sealed: &CommitJob) -> Result<Effects, String> {
         let engine = self.engine.lock().clone();
         let stats = engine
-            .commit_with_pauses(&sealed.batch, &|| self.disk.priority().wait())
+            .commit(&sealed.batch)
             .map_err(|error| error.to_string())?;
         let view = engine.view().map_err(|error| error.to_string())?;
         let still_current = self.backend.commit_done(view);

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use ferrite_failpoints::failpoint;
 use ferrite_injected_bugs::injected_bug;
-use ferrite_proto::raftpb::{Message, Snapshot};
+use ferrite_proto::raftpb::{HardState, Message, Snapshot};
 use ferrite_proto::walpb;
 use ferrite_wal::snap::SnapDir;
 use ferrite_wal::{Error, Wal};
@@ -53,6 +53,8 @@ pub struct LogStage {
     max_wals: usize,
     /// Index of the newest snapshot record in the log.
     last_snapshot: u64,
+    /// Only the simulator reads it, to check that nothing is acknowledged before its sync.
+    #[cfg_attr(not(feature = "simulated-disk"), allow(dead_code))]
     durable_index: u64,
 }
 
@@ -78,6 +80,7 @@ impl LogStage {
     }
 
     /// The last log index covered by an fsync.
+    #[cfg(feature = "simulated-disk")]
     pub fn durable_index(&self) -> u64 {
         self.durable_index
     }
@@ -173,6 +176,12 @@ impl LogStage {
         // has no entries between the two.
         if record.index > self.last_snapshot {
             self.last_snapshot = record.index;
+            // A snapshot counts only if the log has a commit index that covers it, and the raft stage defers that index.
+            let state = *self.wal.hard_state();
+            if state.commit < record.index {
+                let commit = record.index;
+                (self.wal).save(Some(&HardState { commit, ..state }), &[], false)?;
+            }
             failpoint("raftBeforeWALSaveSnaphot");
             self.wal.save_snapshot(record)?;
             self.wal.release_to(record.index);

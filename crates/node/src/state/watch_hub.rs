@@ -12,8 +12,8 @@ use ferrite_proto::mvccpb::KeyValue;
 use ferrite_watch::{
     CreateError, Delivery, Limits, Registry, Stats, StreamId, WatcherRequest, Work,
 };
-use tokio::sync::Notify;
 
+use crate::channel::mailbox::{ReplyBatch, Signal};
 use crate::channel::sync::{Arc, Mutex};
 
 /// Most events in one batch of history. A revision is never split, so a batch can be larger.
@@ -40,12 +40,12 @@ struct Inner {
 struct State {
     registry: Registry,
     /// Wakes the task of each stream.
-    streams: BTreeMap<StreamId, Arc<Notify>>,
+    streams: BTreeMap<StreamId, Arc<Signal>>,
     closed: bool,
 }
 
 impl State {
-    fn woken(&mut self) -> Vec<Arc<Notify>> {
+    fn woken(&mut self) -> Vec<Arc<Signal>> {
         let woken = self.registry.take_woken();
         woken
             .iter()
@@ -77,13 +77,8 @@ pub enum WatchError {
 }
 
 impl WatchHub {
-    /// Creates a hub for the store, without watchers.
-    pub fn new(store: Arc<Store>) -> Self {
-        WatchHub::with_limits(store, Limits::default())
-    }
-
-    /// Like [`WatchHub::new`], with other limits on the events queued for slow streams.
-    pub fn with_limits(store: Arc<Store>, limits: Limits) -> Self {
+    /// Creates a hub for the store, without watchers. `limits` bounds the events that are queued for slow streams.
+    pub fn new(store: Arc<Store>, limits: Limits) -> Self {
         let registry = Registry::new(limits, store.current_revision());
         WatchHub(Arc::new(Inner {
             store,
@@ -96,8 +91,12 @@ impl WatchHub {
     }
 
     /// Publishes changes to the watchers, in order. Only the apply thread may call it, after readers can see the
-    /// changes and the requesting client is answered.
-    pub fn publish(&self, changes: impl IntoIterator<Item = WatchChange>) {
+    /// changes. The streams wake with `replies`, so that a response and its event share a wake-up and often a packet.
+    pub fn publish(
+        &self,
+        changes: impl IntoIterator<Item = WatchChange>,
+        replies: &mut ReplyBatch,
+    ) {
         let woken = {
             let mut state = self.0.state.lock();
             for change in changes {
@@ -110,12 +109,14 @@ impl WatchHub {
             }
             state.woken()
         };
-        wake(woken);
+        for stream in woken {
+            stream.wake_in(replies);
+        }
     }
 
     /// Closes every stream, including those opened later.
     pub fn close(&self) {
-        let all: Vec<Arc<Notify>> = {
+        let all: Vec<Arc<Signal>> = {
             let mut state = self.0.state.lock();
             state.closed = true;
             state.streams.values().cloned().collect()
@@ -125,14 +126,14 @@ impl WatchHub {
 
     /// Opens a stream. Dropping it closes it.
     pub fn open(&self) -> WatchStream {
-        let notify = Arc::new(Notify::new());
+        let signal = Signal::new();
         let mut state = self.0.state.lock();
         let id = state.registry.open();
-        state.streams.insert(id, Arc::clone(&notify));
+        state.streams.insert(id, Arc::clone(&signal));
         WatchStream {
             hub: self.clone(),
             id,
-            notify,
+            signal,
         }
     }
 
@@ -142,9 +143,9 @@ impl WatchHub {
     }
 }
 
-fn wake(streams: Vec<Arc<Notify>>) {
+fn wake(streams: Vec<Arc<Signal>>) {
     for stream in streams {
-        stream.notify_one();
+        stream.wake();
     }
 }
 
@@ -152,7 +153,7 @@ fn wake(streams: Vec<Arc<Notify>>) {
 pub struct WatchStream {
     hub: WatchHub,
     id: StreamId,
-    notify: Arc<Notify>,
+    signal: Arc<Signal>,
 }
 
 impl Drop for WatchStream {
@@ -239,7 +240,7 @@ impl WatchStream {
             }
             match self.perform(work)? {
                 Step::Deliver(deliveries) => return Ok(deliveries),
-                Step::Idle => self.notify.notified().await,
+                Step::Idle => self.signal.wait().await,
                 Step::Retry => {}
             }
         }

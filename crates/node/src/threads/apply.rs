@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ferrite_apply::Alarms;
@@ -12,21 +12,18 @@ use ferrite_mvcc::CompactionProgress;
 use ferrite_peer::Transport;
 use ferrite_proto::etcdserverpb::AlarmType;
 
+use super::links::Links;
+use super::raft::RaftThread;
 use super::{OnFatal, hash};
 use crate::channel::mailbox::ReplyBatch;
-use crate::channel::queue::Queue;
-use crate::channel::shared_stage::Worker;
+use crate::channel::queue::QueueState;
+use crate::channel::shared_stage::SharedStage;
 use crate::stage::apply::{ApplyStage, Effects, Input as ApplyInput};
-use crate::stage::commit::Input as CommitInput;
 use crate::stage::raft::Input;
-use crate::state::applied_state::AppliedState;
+use crate::state::ReadWaiter;
 use crate::state::ids::hex;
-use crate::state::leases::{LeaseChange, LeaseManager};
-use crate::state::tokens::Tokens;
+use crate::state::leases::LeaseChange;
 use crate::state::version::major_minor;
-use crate::state::wait::{AppliedIndex, Waiters};
-use crate::state::watch_hub::WatchHub;
-use crate::state::{Event, ProposalResult, ReadWaiter};
 
 /// Sets the metric of the cluster version.
 pub(crate) fn set_version_metric(metrics: &Metrics, cluster: &Cluster) {
@@ -53,61 +50,42 @@ pub(crate) fn set_alarm_metrics(metrics: &Metrics, alarms: &Alarms) {
 pub struct ApplyThread {
     /// The stage.
     pub stage: ApplyStage,
-    /// Receives the applied entries. The caller of `work` then runs the raft stage or wakes its thread.
-    pub raft: Queue<Input<ReadWaiter>>,
-    /// Receives the batches to write.
-    pub commit: Queue<CommitInput>,
-    /// Clients that wait for their request.
-    pub waiters: Arc<Waiters<ProposalResult>>,
-    /// Reads that wait for an index.
-    pub applied: Arc<AppliedIndex<ReadWaiter>>,
-    /// The published membership, alarms and applied position.
-    pub published: Arc<AppliedState>,
-    /// Tracks lease deadlines.
-    pub leases: Arc<LeaseManager>,
-    /// The simple tokens.
-    pub tokens: Arc<Tokens>,
-    /// The watchers.
-    pub hub: WatchHub,
+    /// The queues and the shared state.
+    pub links: Links,
+    /// Receives the applied entries.
+    pub raft: SharedStage<RaftThread>,
     /// Notified when members are added or removed.
     pub transport: Transport,
-    /// Receives events for the rest of the server.
-    pub events: tokio::sync::mpsc::UnboundedSender<Event>,
     /// The ID of this member.
     pub member_id: u64,
     /// Requests that take longer than this to apply count as slow.
     pub warn_apply: Duration,
-    /// The metrics of this process.
-    pub metrics: Arc<Metrics>,
     /// The compaction in progress: when it began, and the total duration of its batches.
     pub compacting: Option<(Instant, Duration)>,
-    /// Total cost of the applied entries that other members proposed.
-    pub foreign_cost: Arc<AtomicU64>,
     /// Called when the member must stop.
     pub on_fatal: OnFatal,
 }
 
-impl Worker for ApplyThread {
-    type Input = ApplyInput;
-
-    fn deadline(&self) -> Option<Instant> {
-        self.stage.deadline()
-    }
-
-    fn work(&mut self, inputs: &mut VecDeque<ApplyInput>) -> bool {
-        let outcome = self.take(inputs);
-        if let Err(reason) = &outcome {
-            self.on_fatal.report(reason);
-        }
-        outcome.is_ok()
-    }
-}
-
 impl ApplyThread {
+    /// Runs until the queue is closed.
+    pub fn run(mut self) {
+        let mut batch = VecDeque::new();
+        while self
+            .links
+            .apply
+            .recv_batch(&mut batch, self.stage.deadline())
+            == QueueState::Open
+        {
+            if let Err(reason) = self.take(&mut batch) {
+                return self.on_fatal.report(reason);
+            }
+        }
+    }
+
     fn take(&mut self, batch: &mut VecDeque<ApplyInput>) -> Result<(), String> {
         for command in batch.drain(..) {
-            let waiters = &self.waiters;
-            let (metrics, slow) = (&self.metrics, self.warn_apply);
+            let waiters = &self.links.waiters;
+            let (metrics, slow) = (&self.links.metrics, self.warn_apply);
             let seen = |operation: Option<Operation>, success, took| {
                 if let Some(operation) = operation {
                     metrics.apply.observe(operation, success, took);
@@ -123,7 +101,7 @@ impl ApplyThread {
             self.execute(effects);
         }
         let started = Instant::now();
-        let effects = self.stage.handle_timeout(started)?;
+        let effects = self.stage.handle_timeout(Instant::now)?;
         if let Some(progress) = effects.compacted {
             self.count_compaction(progress, started);
         }
@@ -135,7 +113,7 @@ impl ApplyThread {
         let took = started.elapsed();
         let (began, sum) = self.compacting.take().unwrap_or((started, Duration::ZERO));
         let sum = sum + took;
-        let metrics = &self.metrics;
+        let metrics = &self.links.metrics;
         match progress {
             CompactionProgress::Idle => {}
             CompactionProgress::AwaitingHash | CompactionProgress::AwaitingReaders => {
@@ -163,18 +141,18 @@ impl ApplyThread {
             match change {
                 LeaseChange::FirstCommitInTerm(_) => {}
                 LeaseChange::Granted { ttl_seconds, .. } => {
-                    self.metrics.lease_granted.inc();
+                    self.links.metrics.lease_granted.inc();
                     let ttl = u64::try_from(*ttl_seconds).unwrap_or(0);
-                    self.metrics.lease_ttl.observe_number(ttl);
+                    self.links.metrics.lease_ttl.observe_number(ttl);
                 }
-                LeaseChange::Revoked(_) => self.metrics.lease_revoked.inc(),
+                LeaseChange::Revoked(_) => self.links.metrics.lease_revoked.inc(),
             }
         }
     }
 
     /// Logs each alarm that was raised or disarmed.
     fn tell_alarms(&self, now: &Alarms) {
-        let before = self.published.alarms(AlarmType::None);
+        let before = self.links.published.alarms(AlarmType::None);
         let now = now.list(AlarmType::None);
         let new = now.iter().filter(|alarm| !before.contains(alarm));
         for alarm in new {
@@ -194,16 +172,16 @@ impl ApplyThread {
     }
 
     fn execute(&self, effects: Effects<ReadWaiter>) {
-        (self.foreign_cost).fetch_add(effects.foreign_cost, Ordering::Relaxed);
+        (self.links.foreign_cost).fetch_add(effects.foreign_cost, Ordering::Relaxed);
         let cluster = effects.cluster;
         if let Some(cluster) = &cluster {
-            set_version_metric(&self.metrics, cluster);
-            self.published.set_cluster(Arc::clone(cluster));
+            set_version_metric(&self.links.metrics, cluster);
+            self.links.published.set_cluster(Arc::clone(cluster));
         }
         if let Some(alarms) = effects.alarms {
             self.tell_alarms(&alarms);
-            set_alarm_metrics(&self.metrics, &alarms);
-            self.published.set_alarms(alarms);
+            set_alarm_metrics(&self.links.metrics, &alarms);
+            self.links.published.set_alarms(alarms);
         }
         for change in &effects.membership {
             self.follow_membership(change);
@@ -212,51 +190,52 @@ impl ApplyThread {
             self.replace_peers(cluster);
         }
         if let Some(progress) = effects.progress {
-            self.published.set_position(progress);
+            self.links.published.set_position(progress);
         }
         if !effects.leases.is_empty() {
             self.count_leases(&effects.leases);
-            self.leases.follow(&effects.leases, Instant::now());
+            self.links.leases.follow(&effects.leases, Instant::now());
         }
         if !effects.tokens.is_empty() {
-            self.tokens.follow(effects.tokens, Instant::now());
+            self.links.tokens.follow(effects.tokens, Instant::now());
         }
         // First take the clients out of the registry: the raft thread proposes again what a client still waits for once its
         // entry would have been applied. Then notify raft, and the clients last: the caller of a membership change may request
         // the next one at once, and raft refuses it until it knows that the last one is applied.
-        let answers = self.waiters.take_all(effects.answers);
+        let answers = self.links.waiters.take_all(effects.answers);
         let mut raft = effects.raft;
         if raft
             .iter()
             .any(|input| matches!(input, Input::ConfChange(_)))
         {
-            self.raft.add_all(std::mem::take(&mut raft));
+            self.raft.push_all(std::mem::take(&mut raft));
         }
-        let mut post = ReplyBatch::default();
+        let mut replies = ReplyBatch::default();
         for (waiter, answer) in answers {
-            waiter.send_in(&mut post, answer);
+            waiter.send_in(&mut replies, answer);
         }
         if let Some(progress) = effects.progress {
-            for reader in self.applied.advance(progress.index) {
-                reader.send_in(&mut post, Ok(()));
+            for reader in self.links.applied.advance(progress.index) {
+                reader.send_in(&mut replies, Ok(()));
             }
         }
-        drop(post);
         if !effects.watch.is_empty() {
-            self.hub.publish(effects.watch);
+            self.links.hub.publish(effects.watch, &mut replies);
         }
+        drop(replies);
         for event in effects.events {
             // During shutdown the receiver may be gone.
-            let _gone = self.events.send(event);
+            let _gone = self.links.events.send(event);
         }
         if !effects.commit.is_empty() {
-            self.commit.push_all(effects.commit);
+            self.links.commit.push_all(effects.commit);
         }
         if !raft.is_empty() {
-            self.raft.add_all(raft);
+            self.raft.push_all(raft);
         }
         for job in effects.hashes {
-            hash::spawn(job, Arc::clone(self.stage.applier().store()));
+            let store = Arc::clone(self.stage.applier().store());
+            hash::spawn(job, store, self.links.pacer.clone());
         }
         for reply in effects.flushed {
             let _gone = reply.send(());

@@ -13,18 +13,12 @@ use crate::database::snapshot::Transfers;
 use crate::stage::apply::Input as ApplyInput;
 use crate::stage::commit::{CommitStage, Effects, Input as CommitInput};
 use crate::stage::log::Input as LogInput;
+use crate::stage::pacer::{Pacer, Work};
 use crate::stage::raft::Input;
 use crate::state::wait::Waiters;
 
 /// Commits that take longer than this are logged.
 const SLOW_COMMIT: Duration = Duration::from_secs(1);
-/// A slow defragmentation pauses this many times as long as its last batch took, so that it uses a tenth of the disk's time.
-const DEFRAG_PAUSE_FACTOR: u32 = 9;
-/// While clients write, a defragmentation at full speed pauses this long between short parts of its work. Otherwise a thread
-/// that serves clients could wait milliseconds for the processor.
-const DEFRAG_SHORT_PAUSE: Duration = Duration::from_micros(300);
-/// Short pauses and small batches end this long after the last commit.
-const IDLE_AFTER: Duration = Duration::from_millis(300);
 
 /// The state and the channels of the thread.
 pub struct CommitThread<R> {
@@ -42,6 +36,8 @@ pub struct CommitThread<R> {
     pub transfers: Arc<Transfers>,
     /// Clients that wait for a defragmentation.
     pub defragmentations: Arc<Waiters<Result<(), String>>>,
+    /// Decides the pauses of a defragmentation.
+    pub pacer: Pacer,
     /// The metrics of this process.
     pub metrics: Arc<Metrics>,
     /// When the defragmentation in progress began.
@@ -54,34 +50,21 @@ impl<R: Send + 'static> CommitThread<R> {
     /// Runs until the queue is closed.
     pub fn run(mut self) {
         let mut batch = VecDeque::new();
-        // When a slow defragmentation continues.
+        // When the defragmentation in progress continues.
         let mut resume_at: Option<Instant> = None;
-        let mut idle_from = Instant::now();
         while self.queue.recv_batch(&mut batch, resume_at) == QueueState::Open {
-            if resume_at.is_some_and(|at| at <= Instant::now()) {
-                resume_at = None;
-                batch.push_back(match Instant::now() < idle_from {
-                    true => CommitInput::ContinueDefragBriefly,
-                    false => CommitInput::ContinueDefrag,
-                });
+            if resume_at.take_if(|at| *at <= Instant::now()).is_some() {
+                batch.push_back(CommitInput::ContinueDefrag);
             }
             for command in batch.drain(..) {
                 let started = Instant::now();
-                let has_short_pauses = started < idle_from && !self.stage.defragmentation.is_slow();
-                let short_pause = || {
-                    if has_short_pauses {
-                        std::thread::sleep(DEFRAG_SHORT_PAUSE);
-                    }
-                };
-                match self.stage.step_with_pauses(command, &short_pause) {
+                match self.stage.step(command) {
                     Ok(effects) => {
-                        if effects.committed.is_some() {
-                            idle_from = Instant::now() + IDLE_AFTER;
-                        }
                         self.record_metrics(&effects, started);
                         if effects.continue_defrag {
-                            let pause = started.elapsed() * DEFRAG_PAUSE_FACTOR;
-                            resume_at = Some(Instant::now() + pause);
+                            let now = Instant::now();
+                            let pause = self.pacer.charge(Work::Defragmentation, started, now);
+                            resume_at = Some(now + pause);
                         }
                         self.execute(effects, started);
                     }
@@ -92,12 +75,6 @@ impl<R: Send + 'static> CommitThread<R> {
                         return;
                     }
                 }
-            }
-            // The long pauses end when a client orders a defragmentation, or when the copy falls behind. The batch is queued behind
-            // waiting commits, which take precedence.
-            if resume_at.is_some() && !self.stage.defragmentation.is_slow() {
-                resume_at = None;
-                self.queue.push(CommitInput::ContinueDefrag);
             }
         }
     }

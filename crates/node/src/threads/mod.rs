@@ -3,15 +3,14 @@
 //! The threads are: raft (uses no files), wal (writes and syncs the log in batches), apply (the state machine) and
 //! commit (the database file). They exchange batches, with one wake-up for each.
 
-pub mod append_delay;
 pub mod apply;
 pub mod commit;
-pub mod commit_timer;
 mod hash;
-pub mod heartbeats;
+mod heartbeats;
+pub mod links;
 pub mod raft;
-pub mod refusals;
-pub mod shared;
+mod refusals;
+pub mod transfer;
 pub mod wal;
 
 use std::sync::Arc;

@@ -3,125 +3,90 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ferrite_failpoints::failpoint;
-use ferrite_metrics::Metrics;
 use ferrite_peer::{Transport, go_duration};
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_raft::Storage as _;
 
-use super::append_delay::AppendDelay;
-use super::commit_timer::CommitTimer;
 use super::heartbeats::HeartbeatMonitor;
+use super::links::Links;
 use super::refusals::Refusals;
-use super::wal::SyncTimer;
 use crate::channel::mailbox::ReplyBatch;
-use crate::channel::queue::Queue;
 use crate::channel::shared_stage::Worker;
+use crate::config::Config;
 use crate::database::fault_marker::Marker;
 use crate::error::Error;
 use crate::recovery::assemble::READ_RETRY_MS;
 use crate::recovery::log_fault;
 use crate::stage::apply::Input as ApplyInput;
 use crate::stage::log::Input as LogInput;
-use crate::stage::raft::{Effects, Grouping, Input, RaftStage, ReadFailure};
-use crate::state::status::{Leadership, RaftStatus, Status};
-use crate::state::wait::{AppliedIndex, Waiters};
-use crate::state::{ProposalResult, ReadWaiter};
+use crate::stage::raft::{Effects, Input, RaftStage, ReadFailure};
+use crate::state::ReadWaiter;
+use crate::state::status::{Leadership, RaftStatus};
 
 /// The state and the channels of the thread.
 pub struct RaftThread {
-    /// The stage.
-    pub stage: RaftStage<ReadWaiter>,
-    /// Its inputs.
-    pub queue: Queue<Input<ReadWaiter>>,
-    /// The queue of the log thread.
-    pub wal: Queue<LogInput>,
-    /// The queue of the apply thread.
-    pub apply: Queue<ApplyInput>,
+    links: Links,
+    stage: RaftStage<ReadWaiter>,
     /// The connections to the other members.
-    pub transport: Transport,
-    /// The published leader, term and log indexes.
-    pub status: Arc<Status>,
-    /// Reads that wait for an index.
-    pub applied: Arc<AppliedIndex<ReadWaiter>>,
-    /// Clients that wait for their request.
-    pub waiters: Arc<Waiters<ProposalResult>>,
-    /// Measures the sync in progress, to detect a stalled disk.
-    pub watch: SyncTimer,
+    transport: Transport,
     /// Length of a tick.
-    pub tick: Duration,
+    tick: Duration,
     /// A sync that takes longer than this counts as a stalled disk.
-    pub election_timeout: Duration,
+    election_timeout: Duration,
     /// A linearizable read fails if no quorum confirms it within this time.
-    pub read_timeout: Duration,
+    read_timeout: Duration,
     /// Checks whether heartbeats are sent on time.
-    pub heartbeats: HeartbeatMonitor,
+    heartbeats: HeartbeatMonitor,
     /// Marks the data directory if this member must never rejoin.
-    pub marker: Marker,
+    marker: Marker,
     /// The data directory, named in the log line in that case.
-    pub data_dir: PathBuf,
-    /// The metrics of this process.
-    pub metrics: Arc<Metrics>,
+    data_dir: PathBuf,
     /// The term of this member's last pre-vote.
-    pub asked_for_term: u64,
+    asked_for_term: u64,
     /// When the next tick is due.
-    pub next_tick: Instant,
+    next_tick: Instant,
     /// Whether the disk was stalled at the last tick.
-    pub stalled_before: bool,
-    /// Measures how long a quorum takes to commit.
-    pub commits: CommitTimer,
-    /// Decides how long proposals wait for others.
-    pub append_delay: AppendDelay,
+    stalled_before: bool,
     /// Limits the log lines about refused messages.
-    pub refusals: Refusals,
+    refusals: Refusals,
 }
 
 impl Worker for RaftThread {
     type Input = Input<ReadWaiter>;
 
-    fn deadline(&self) -> Option<Instant> {
-        let delay = self.append_delay.deadline();
-        Some(delay.map_or(self.next_tick, |end| end.min(self.next_tick)))
+    fn deadline(&self) -> Instant {
+        self.next_tick
     }
 
-    fn work(&mut self, inputs: &mut VecDeque<Self::Input>) -> bool {
+    fn work(&mut self, inputs: &mut VecDeque<Self::Input>) {
         let now = Instant::now();
         // Handle messages before the tick: after a pause, they may make an election unnecessary.
         // Missed ticks count as one.
         if now >= self.next_tick {
             inputs.push_back(self.begin_tick(now));
         }
-        let grouping = self.grouping(now);
-        let ends_delay = self.stage.delayed() > 0 && grouping < Grouping::AfterCommits;
-        if inputs.is_empty() && !ends_delay {
-            return true;
+        if inputs.is_empty() {
+            return;
         }
         let counts = inputs
             .iter()
             .any(|input| matches!(input, Input::Tick { .. } | Input::ConfChange(_)));
         let before = self.stage.leadership();
-        self.stage.set_grouping(grouping);
         let effects = self.stage.step(inputs.drain(..));
         self.note_election(before, &effects.send);
         self.note_snapshots(&effects.send);
         self.note_leadership(before, now);
-        let is_committed = self.commits.observe(self.stage.leadership(), now);
-        let commit = self.commits.average();
-        if is_committed {
-            self.append_delay.committed(commit, now);
-        }
-        self.append_delay.observe(self.stage.delayed(), commit, now);
         self.record_metrics(before, &effects, now);
         let counts = counts || self.stage.leadership().is_leader != before.is_leader;
         // Publish at once if there are learners, so that a learner can be promoted as soon as it has caught up.
         if counts || !self.stage.core().config().learners.is_empty() {
-            self.status.publish_matched(self.matched());
+            self.links.status.publish_matched(self.matched());
         }
         if counts {
-            self.status.publish_core(self.core_view());
+            self.links.status.publish_core(self.core_view());
         }
         for reason in &effects.rejected_messages {
             if let Some(left_out) = self.refusals.next(now) {
@@ -129,33 +94,46 @@ impl Worker for RaftThread {
             }
         }
         self.execute(effects);
-        true
     }
 }
 
 impl RaftThread {
-    /// When new proposals may wait for others.
-    fn grouping(&self, now: Instant) -> Grouping {
-        if !self.commits.is_quick(now) {
-            Grouping::Off
-        } else if (self.append_delay).is_allowed(self.commits.is_committing(), now) {
-            Grouping::AfterCommits
-        } else {
-            Grouping::DuringCommits
+    /// Prepares the thread. Its first tick is one interval from now.
+    pub fn new(
+        stage: RaftStage<ReadWaiter>,
+        links: Links,
+        transport: Transport,
+        marker: Marker,
+        config: &Config,
+    ) -> Self {
+        RaftThread {
+            links,
+            stage,
+            transport,
+            tick: config.tick,
+            election_timeout: config.election_timeout(),
+            read_timeout: config.request_timeout(),
+            heartbeats: HeartbeatMonitor::new(config.tick),
+            marker,
+            data_dir: config.data_dir.clone(),
+            asked_for_term: 0,
+            next_tick: Instant::now() + config.tick,
+            stalled_before: false,
+            refusals: Refusals::default(),
         }
     }
 
     /// Returns the input for a tick, and schedules the next one.
     fn begin_tick(&mut self, now: Instant) -> Input<ReadWaiter> {
-        let stalled = self.watch.age(now) > self.election_timeout;
+        let stalled = self.links.sync_timer.age(now) > self.election_timeout;
         if stalled && !self.stalled_before {
             tracing::warn!(
-                age = ?self.watch.age(now),
+                age = ?self.links.sync_timer.age(now),
                 "the disk of the write-ahead log does not answer; this member does not lead until it does"
             );
         }
         self.stalled_before = stalled;
-        let waiters = &self.waiters;
+        let waiters = &self.links.waiters;
         self.stage.forget_answered(|id| waiters.is_waiting(id));
         self.next_tick = (self.next_tick + self.tick).max(now + self.tick / 2);
         Input::Tick {
@@ -163,10 +141,12 @@ impl RaftThread {
         }
     }
 
-    /// Tells all callers that no response will come.
-    pub fn end(self) {
-        self.waiters.clear();
-        self.applied.clear();
+    /// Passes the last commit index to the log, and tells all callers that no response will come.
+    pub fn end(mut self) {
+        let deferred = self.stage.take_deferred();
+        self.links.wal.push_all(deferred.map(LogInput::Persist));
+        self.links.waiters.clear();
+        self.links.applied.clear();
     }
 
     /// The matched index of each member. Only the leader knows it; on other members the map is empty.
@@ -250,7 +230,7 @@ impl RaftThread {
 
     fn note_leadership(&self, before: Leadership, now: Instant) {
         let seen = self.stage.leadership();
-        self.status.publish(&seen, now);
+        self.links.status.publish(&seen, now);
         let id = self.stage.core().basic_status().id;
         if seen.leader != before.leader {
             match (before.leader, seen.leader) {
@@ -274,7 +254,7 @@ impl RaftThread {
 
     fn record_metrics(&mut self, before: Leadership, effects: &Effects<ReadWaiter>, now: Instant) {
         let seen = self.stage.leadership();
-        let metrics = &self.metrics;
+        let metrics = &self.links.metrics;
         if seen.leader != before.leader {
             self.heartbeats.reset();
             if seen.leader != 0 {
@@ -316,19 +296,20 @@ impl RaftThread {
             self.transport.send(effects.send);
         }
         if !effects.persist.is_empty() {
-            self.wal
+            self.links
+                .wal
                 .push_all(effects.persist.into_iter().map(LogInput::Persist));
         }
         if !effects.apply.is_empty() {
-            // The caller of `work` then runs the apply stage or wakes its thread.
-            self.apply
-                .add_all(effects.apply.into_iter().map(ApplyInput::Apply));
+            self.links
+                .apply
+                .push_all(effects.apply.into_iter().map(ApplyInput::Apply));
         }
-        let mut post = ReplyBatch::default();
+        let mut replies = ReplyBatch::default();
         for (index, waiters) in effects.reads_ready {
             for waiter in waiters {
-                if let Some(free) = self.applied.wait(index, waiter) {
-                    free.send_in(&mut post, Ok(()));
+                if let Some(free) = self.links.applied.wait(index, waiter) {
+                    free.send_in(&mut replies, Ok(()));
                 }
             }
         }
@@ -338,19 +319,21 @@ impl RaftThread {
                 ReadFailure::TimedOut => Error::Timeout,
             };
             for waiter in waiters {
-                waiter.send_in(&mut post, Err(error.clone()));
+                waiter.send_in(&mut replies, Err(error.clone()));
             }
         }
         for id in effects.dropped {
-            self.waiters.answer(id, Err(Error::Dropped));
+            self.links.waiters.answer(id, Err(Error::Dropped));
         }
         // The apply thread answers a client before it tells this thread that the entry is applied. So the proposal of a
         // client that still waits was lost.
         let lost = effects.lost.into_iter();
-        let lost = lost.filter(|proposal| self.waiters.is_waiting(proposal.id));
-        self.queue.push_all(lost.map(Input::Propose));
+        let lost = lost.filter(|proposal| self.links.waiters.is_waiting(proposal.id));
+        self.links
+            .raft
+            .push_all(lost.map(Input::Propose).collect::<Vec<_>>());
         if let Some(fault) = effects.log_fault {
-            self.wal.push(LogInput::Fault {
+            self.links.wal.push(LogInput::Fault {
                 marker: self.marker.clone(),
                 reason: log_fault::explain(&fault, self.stage.core().id(), &self.data_dir),
             });

@@ -8,27 +8,18 @@ use std::time::{Duration, Instant};
 
 use ferrite_failpoints::failpoint;
 use ferrite_peer::Transport;
-use ferrite_wal::{AppendPriority, Error as WalError};
+use ferrite_wal::Error as WalError;
 
 use super::OnFatal;
 use crate::channel::queue::{Queue, QueueState};
 use crate::channel::sync::{Arc, AtomicU64, Ordering};
 use crate::stage::apply::Input as ApplyInput;
 use crate::stage::log::{Input as LogInput, LogStage};
+use crate::stage::pacer::Pacer;
 use crate::stage::raft::Input;
 
 /// Syncs that take longer than this are logged, as in etcd.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
-
-/// The log thread of the only voter applies puts of up to this size itself if it has nothing else to write. All other
-/// entries may take long, whatever their size: it leaves them to the apply thread, and goes on writing.
-const APPLIED_HERE_BYTES: usize = 64 << 10;
-
-/// A batch with an entry of this size has priority over other writes to the disk.
-const PRIORITY_ENTRY_BYTES: usize = 256 << 10;
-
-/// First byte of an encoded `InternalRaftRequest` with a put: the number and the type of that field.
-const PUT_FIELD: u8 = 4 << 3 | 2;
 
 /// When the oldest unfinished sync began, in microseconds since `origin`; 0 if there is none.
 #[derive(Debug, Clone)]
@@ -70,16 +61,14 @@ impl SyncTimer {
 pub struct LogThread<R> {
     /// The stage.
     pub stage: LogStage,
-    /// Lets other writes to the disk wait for large entries.
-    pub priority: AppendPriority,
+    /// Learns how long the writes take.
+    pub pacer: Pacer,
     /// Its inputs.
     pub queue: Queue<LogInput>,
     /// Receives completed jobs.
-    pub raft: Queue<Input<R>>,
+    pub raft: Box<dyn Fn(Vec<Input<R>>) + Send>,
     /// Receives snapshots to install.
     pub apply: Queue<ApplyInput>,
-    /// Runs the raft stage or wakes its thread; with true also the apply stage.
-    pub run_next: Box<dyn Fn(bool) + Send>,
     /// Sends acknowledgements to peers.
     pub transport: Transport,
     /// Measures the sync in progress, to detect a stalled disk.
@@ -107,10 +96,7 @@ impl<R: Send + 'static> LogThread<R> {
     fn execute(&mut self, batch: &mut VecDeque<LogInput>) -> Result<Option<String>, WalError> {
         let started = Instant::now();
         self.watch.begin();
-        let effects = match batch.iter().any(has_priority) {
-            true => self.priority.run(|| self.stage.step(batch))?,
-            false => self.stage.step(batch)?,
-        };
+        let effects = self.stage.step(batch)?;
         self.watch.end();
         let took = started.elapsed();
         if took > SLOW_SYNC {
@@ -127,22 +113,11 @@ impl<R: Send + 'static> LogThread<R> {
             self.transport.send(effects.to_peers);
         }
         failpoint("raftBeforeAdvance");
-        let mut entries = effects.persisted.iter().flat_map(|job| &job.entries);
-        let is_short = entries.clone().map(|entry| entry.data.len()).sum::<usize>()
-            <= APPLIED_HERE_BYTES
-            && entries.all(|entry| entry.data.first() == Some(&PUT_FIELD));
+        if effects.persisted.iter().any(|job| !job.entries.is_empty()) {
+            self.pacer.record_write(started, started + took);
+        }
         let persisted = effects.persisted.into_iter().map(Input::Persisted);
-        self.raft.add_all(persisted);
-        (self.run_next)(is_short && self.queue.is_empty());
+        (self.raft)(persisted.collect());
         Ok(None)
     }
-}
-
-fn has_priority(input: &LogInput) -> bool {
-    let LogInput::Persist(job) = input else {
-        return false;
-    };
-    job.entries
-        .iter()
-        .any(|entry| entry.data.len() >= PRIORITY_ENTRY_BYTES)
 }

@@ -166,7 +166,12 @@ impl Member {
             write_timeout: options.read_timeout,
             connections_max: 100,
         };
-        let transport = Transport::start(config, node.clone(), tokio::runtime::Handle::current());
+        let transport = Transport::start(
+            config,
+            node.clone(),
+            &[tokio::runtime::Handle::current()],
+            &Default::default(),
+        );
         node.transport
             .set(transport.clone())
             .ok()
@@ -178,9 +183,15 @@ impl Member {
             })
         });
         let (stop, stopped) = oneshot::channel::<()>();
-        let server = tokio::spawn(serve(listener, transport.clone(), fallback, async {
-            let _ = stopped.await;
-        }));
+        let server = tokio::spawn(serve(
+            listener,
+            transport.clone(),
+            fallback,
+            Arc::new(ferrite_peer::PlainAcceptor),
+            async {
+                let _ = stopped.await;
+            },
+        ));
         Member {
             id,
             addr,

@@ -29,7 +29,11 @@ impl<S: Storage> Raft<S> {
         let committed = self.log.committed;
         // (A leader that removed itself may see a configuration with a single voter that is another member.)
         let alone = self.trk.is_singleton() && self.trk.config.voters.contains(self.id);
-        if alone || self.read_only.option == ReadOnlyOption::LeaseBased {
+        let is_pair = |id| (id == self.id || id == m.from).then_some(1);
+        let is_confirmed = self.cfg.requester_confirms_reads
+            && (self.trk.config.voters.committed_index(is_pair) > 0
+                || injected_bug!("any-requester-confirms"));
+        if alone || is_confirmed || self.read_only.option == ReadOnlyOption::LeaseBased {
             self.answer_read(m, committed);
             return;
         }

@@ -278,7 +278,7 @@ pub const FLAGS: &[Flag] = &[
         Kind::Duration,
         "0s",
         MEMBER,
-        "Length of that pause; 0 means 10ms.",
+        "Shortest length of that pause. With 0, only the writes of clients make a compaction pause.",
     ),
     flag(
         "backend-batch-limit",

@@ -59,8 +59,6 @@ const TOKEN_TTL_SECONDS: u64 = 300;
 const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 /// Used for `--compaction-batch-limit=0`.
 const COMPACTION_BATCH_LIMIT: usize = 1_000;
-/// Used for `--compaction-sleep-interval=0`.
-const COMPACTION_PAUSE: Duration = Duration::from_millis(10);
 const HOUR_NANOS: i64 = 3_600_000_000_000;
 /// Default URLs advertised to members and to clients.
 const ADVERTISED_DEFAULTS: [&str; 2] = ["http://localhost:2380", "http://localhost:2379"];
@@ -672,10 +670,7 @@ fn maintenance_config(
             ..=0 => COMPACTION_BATCH_LIMIT,
             keys => usize::try_from(keys).unwrap_or(usize::MAX),
         },
-        compaction_pause: match values.duration("compaction-sleep-interval") {
-            Duration::ZERO => COMPACTION_PAUSE,
-            pause => pause,
-        },
+        compaction_pause: values.duration("compaction-sleep-interval"),
     })
 }
 

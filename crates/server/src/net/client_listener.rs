@@ -33,8 +33,6 @@ use crate::net::send_budget::{ConnectionBudget, SendBudget};
 use crate::telemetry::metrics::calls::CountedResponseBody;
 use crate::telemetry::slow_requests::RemoteAddr;
 
-/// Maximum number of threads that serve clients; the default is half the cores.
-const THREADS_MAX: usize = 8;
 /// Time limit for receiving the headers of a request, also while the connection is idle; the same as etcd's.
 pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
 /// Most bytes that the HTTP library gets at once. Its request for more shows that the client reads.
@@ -138,9 +136,9 @@ impl Drop for CountGuard {
     }
 }
 
-/// Returns the number of threads that serve clients: half the processors, at least one, at most eight.
+/// Returns the number of threads that serve clients: half the processors, at least one.
 pub fn client_thread_count() -> usize {
-    (processors::used() / 2).clamp(1, THREADS_MAX)
+    (processors::used() / 2).max(1)
 }
 
 impl ClientServer {

@@ -39,6 +39,7 @@ use crate::telemetry::metrics;
 use crate::telemetry::spans::Tracer;
 
 mod peer_port;
+mod peer_threads;
 
 use peer_port::PeerEndpoint;
 
@@ -136,12 +137,13 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
     };
     let on_fatal =
         OnFatal::new(|reason| log::fatal("the member cannot go on", &[("error", &reason)]));
-    let runtime = tokio::runtime::Handle::current();
-    let (node, events) = Node::start(node_config, recovered, &runtime, on_fatal)?;
+    let runtimes = peer_threads::start().map_err(RunError::Runtime)?;
+    let (node, events) = Node::start(node_config, recovered, &runtimes, on_fatal)?;
     subjects.set_node(&node);
     announce_start(config, &node);
-    // The messages of other members arrive on this thread.
-    tokio::spawn(node.clone().serve_mailbox());
+    for runtime in runtimes {
+        runtime.spawn(node.clone().serve_mailbox());
+    }
     let peers = serve_peers(&node, ports.peer)?;
     log_serving(config, &node);
     let frontend = Frontend::new(config, &node, &subjects, connection_limit, tracer.clone());
@@ -603,8 +605,7 @@ fn serve_peers(node: &Node, ports: Vec<PeerEndpoint>) -> Result<PeerServers, Run
         let stop = Arc::clone(&stop);
         let acceptor = port.acceptor;
         tasks.push(tokio::spawn(async move {
-            ferrite_peer::serve_with(listener, transport, fallback, acceptor, stop.notified())
-                .await;
+            ferrite_peer::serve(listener, transport, fallback, acceptor, stop.notified()).await;
             drop(file);
         }));
     }

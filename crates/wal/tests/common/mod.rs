@@ -60,7 +60,7 @@ pub fn options(fs: &MemFs, segment_bytes: u64) -> Options {
         segment_bytes,
         no_fsync: false,
         upkeep: FileUpkeep::Inline,
-        priority: Default::default(),
+        zeroing_pause: Default::default(),
         metrics: Default::default(),
     }
 }

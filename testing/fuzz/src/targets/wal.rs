@@ -40,7 +40,7 @@ fn options(fs: &MemFs) -> Options {
         segment_bytes: SEGMENT_BYTES,
         no_fsync: false,
         upkeep: FileUpkeep::Inline,
-        priority: Default::default(),
+        zeroing_pause: Default::default(),
         metrics: Default::default(),
     }
 }

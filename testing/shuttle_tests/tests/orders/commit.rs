@@ -12,6 +12,7 @@ use ferrite_node::database::snapshot::Transfers;
 use ferrite_node::stage::apply::Input as ApplyInput;
 use ferrite_node::stage::commit::{CommitJob, CommitStage, DefragQueue, Input as CommitInput};
 use ferrite_node::stage::log::Input as LogInput;
+use ferrite_node::stage::pacer::Pacer;
 use ferrite_node::stage::raft::Input as RaftInput;
 use ferrite_shuttle_tests::channel::queue::{Queue, QueueState};
 use ferrite_shuttle_tests::state::wait::Waiters;
@@ -59,6 +60,7 @@ fn run() {
         wal: log.clone(),
         transfers: Arc::new(Transfers::default()),
         defragmentations: Arc::clone(&defragmentations),
+        pacer: Pacer::new(Default::default(), std::time::Instant::now()),
         metrics: Default::default(),
         defragmenting: None,
         on_fatal: OnFatal::new(|reason| panic!("{reason}")),

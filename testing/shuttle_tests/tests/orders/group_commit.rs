@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use ferrite_node::OnFatal;
 use ferrite_node::stage::log::{Input as LogInput, LogStage};
+use ferrite_node::stage::pacer::Pacer;
 use ferrite_node::stage::raft::{Input, Params, Proposal, RaftStage};
 use ferrite_peer::{Handler, ReceiveError, SnapshotSource, Transport};
 use ferrite_proto::raftpb::{ConfState, HardState, Message};
@@ -63,10 +64,10 @@ fn transport() -> Transport {
         write_timeout: std::time::Duration::from_secs(5),
         connections_max: 1,
     };
-    Transport::start_with(
+    Transport::start(
         config,
         Arc::new(Alone),
-        runtime.handle().clone(),
+        &[runtime.handle().clone()],
         &Default::default(),
     )
 }
@@ -77,7 +78,7 @@ fn options(fs: &MemFs) -> Options {
         segment_bytes: 64 << 10,
         no_fsync: false,
         upkeep: FileUpkeep::Inline,
-        priority: Default::default(),
+        zeroing_pause: Default::default(),
         metrics: Default::default(),
     }
 }
@@ -155,14 +156,13 @@ fn run(cut: bool) {
     let (ending, raft_ending) = (Arc::clone(&waiters), raft_queue.clone());
     let log = LogThread {
         stage: LogStage::new(wal, snaps, 1, 0, 0),
-        priority: Default::default(),
+        pacer: Pacer::new(Default::default(), std::time::Instant::now()),
         queue: log_queue.clone(),
-        raft: raft_queue.clone(),
-        apply: Queue::new(100),
-        run_next: Box::new({
+        raft: Box::new({
             let raft = raft_queue.clone();
-            move |_| raft.wake()
+            move |persisted| raft.push_all(persisted)
         }),
+        apply: Queue::new(100),
         transport: transport(),
         watch: SyncTimer::new(std::time::Instant::now()),
         on_fatal: OnFatal::new(move |_| {
@@ -182,10 +182,7 @@ fn run(cut: bool) {
                     let id = client * 10 + round;
                     let receiver = waiters.register(id);
                     let data = Bytes::copy_from_slice(&id.to_be_bytes());
-                    if queue
-                        .try_push(Input::Propose(Proposal { id, data }))
-                        .is_err()
-                    {
+                    if !(queue.try_push_all([Input::Propose(Proposal { id, data })])).is_empty() {
                         break;
                     }
                     match shuttle::future::block_on(receiver) {

@@ -23,7 +23,7 @@ fn store() -> Arc<Store> {
 fn put(store: &Store, hub: &WatchHub, key: &str) {
     let mut txn = store.write();
     txn.put(key.as_bytes(), b"v", 0, &mut NoLeases);
-    hub.publish([WatchChange::Changes(txn.end())]);
+    hub.publish([WatchChange::Changes(txn.end())], &mut Default::default());
 }
 
 fn create(start: i64) -> WatcherRequest {
@@ -72,7 +72,7 @@ fn follow(stream: &mut WatchStream, mut last: i64, mut progress_requests: usize)
 fn every_stream_sees_every_event_once_and_in_order() {
     orders(400, || {
         let store = store();
-        let hub = WatchHub::new(Arc::clone(&store));
+        let hub = WatchHub::new(Arc::clone(&store), Default::default());
         // Revision 2 is written before the first stream opens.
         put(&store, &hub, "k0");
         let publisher = {
@@ -124,7 +124,7 @@ fn every_stream_sees_every_event_once_and_in_order() {
 #[test]
 fn a_waiting_stream_wakes_when_the_member_stops() {
     orders(1_000, || {
-        let hub = WatchHub::new(store());
+        let hub = WatchHub::new(store(), Default::default());
         let watchers: Vec<_> = (0..2)
             .map(|_| {
                 let hub = hub.clone();

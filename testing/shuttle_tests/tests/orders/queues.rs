@@ -24,11 +24,7 @@ fn items_arrive_once_and_in_each_senders_order() {
                         match item.1 {
                             0 => queue.push(item),
                             1 => queue.push_all([item]),
-                            2 => {
-                                refused += queue.try_add_all(vec![item]).len();
-                                queue.wake();
-                            }
-                            _ => refused += usize::from(queue.try_push(item).is_err()),
+                            _ => refused += queue.try_push_all([item]).len(),
                         }
                     }
                     refused
@@ -85,9 +81,9 @@ fn every_call_of_a_serving_thread_is_answered_or_refused() {
                     let refused = Arc::new(Mutex::new(0));
                     let noting = Arc::clone(&refused);
                     let receiver = queue.clone();
-                    let wake = move || receiver.wake();
-                    let counter = serve(queue.clone(), wake, move |(_, _): (u32, Reply<u32>)| {
-                        *noting.lock() += 1;
+                    let counter = serve(queue.clone(), move |items| {
+                        let count = receiver.try_push_all(items).len();
+                        *noting.lock() += count;
                     });
                     let calls = async {
                         let call = async |item: u32| {

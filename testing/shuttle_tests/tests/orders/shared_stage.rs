@@ -9,42 +9,40 @@ use shuttle::thread;
 
 use crate::orders;
 
-/// Stores its inputs. Input 0 sets a deadline, as the first change after a commit does.
+/// Stores its inputs.
 #[derive(Default)]
 struct Keeper {
     kept: Vec<(u32, u32)>,
-    due: Option<Instant>,
 }
 
 impl Worker for Keeper {
     type Input = (u32, u32);
 
-    fn work(&mut self, inputs: &mut VecDeque<Self::Input>) -> bool {
-        if inputs.iter().any(|input| input.1 == 0) {
-            self.due = Some(Instant::now() + Duration::from_secs(3600));
-        }
+    fn work(&mut self, inputs: &mut VecDeque<Self::Input>) {
         self.kept.extend(inputs.drain(..));
-        true
     }
 
-    fn deadline(&self) -> Option<Instant> {
-        self.due
+    fn deadline(&self) -> Instant {
+        Instant::now() + Duration::from_secs(3600)
     }
 }
 
 #[test]
 fn every_input_is_taken_once_and_in_order_whoever_runs_the_stage() {
     orders(2_000, || {
-        let stage = SharedStage::new(Queue::new(100), Keeper::default());
+        let queue = Queue::new(100);
+        let stage = SharedStage::new(queue.clone(), Keeper::default());
         let own = stage.clone();
-        let own = thread::spawn(move || own.run(|| {}).map(|keeper| keeper.kept));
+        let own = thread::spawn(move || own.run().map(|keeper| keeper.kept));
         let givers: Vec<_> = (0..2u32)
             .map(|giver| {
-                let stage = stage.clone();
+                let (stage, queue) = (stage.clone(), queue.clone());
                 thread::spawn(move || {
                     for item in 0..3 {
-                        stage.queue().add_all([(giver, item)]);
-                        stage.run_here_if(|_| item != 1);
+                        match item {
+                            1 => queue.push((giver, item)),
+                            _ => stage.push_all(vec![(giver, item)]),
+                        }
                     }
                 })
             })
@@ -53,10 +51,10 @@ fn every_input_is_taken_once_and_in_order_whoever_runs_the_stage() {
             giver.join().unwrap();
         }
         // If a wake-up were lost, the stage's own thread would sleep while an input waits.
-        while !stage.queue().is_empty() {
+        while !queue.is_empty() {
             thread::yield_now();
         }
-        stage.queue().close();
+        queue.close();
         let kept = own.join().unwrap().expect("the stage goes on");
         for giver in 0..2 {
             let own: Vec<u32> = kept.iter().filter(|i| i.0 == giver).map(|i| i.1).collect();

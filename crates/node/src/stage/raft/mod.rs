@@ -5,7 +5,6 @@
 //! apply stage. Both report completion as inputs.
 
 mod early_votes;
-mod gathering;
 mod leadership;
 mod proposals;
 mod reads;
@@ -26,13 +25,11 @@ use ferrite_raft::{
 
 use crate::state::status::Leadership;
 use early_votes::EarlyVotes;
-use gathering::{Gathering, can_gather};
 use proposals::Held;
 use reads::ReadRound;
 use succession::Succession;
 use unconfirmed::Unconfirmed;
 
-pub use gathering::Grouping;
 pub use unconfirmed::Proposal;
 
 /// Most membership changes held back while there is no leader; further ones are refused. They have no time limit:
@@ -243,15 +240,14 @@ pub struct RaftStage<R> {
     raw: RawNode<MemStorage>,
     params: Params,
     last_hard_state: HardState,
+    /// A hard state in which only the commit index has changed. It needs no sync, so it goes to the log with the next job.
+    deferred: Option<HardState>,
     leadership: Leadership,
     last_leader: u64,
     held: VecDeque<Held>,
     held_changes: VecDeque<ConfChange>,
     held_forwarded: Vec<Message>,
     proposals: Vec<Proposal>,
-    gathering: Gathering,
-    /// See [`RaftStage::delayed`].
-    delayed: usize,
     unconfirmed: Unconfirmed,
     succession: Option<Succession>,
     early_votes: EarlyVotes,
@@ -271,14 +267,13 @@ impl<R> RaftStage<R> {
             early_votes: EarlyVotes::new(params.election_ticks),
             params,
             last_hard_state: hard_state,
+            deferred: None,
             leadership: Leadership::default(),
             last_leader: 0,
             held: VecDeque::new(),
             held_changes: VecDeque::new(),
             held_forwarded: Vec::new(),
             proposals: Vec::new(),
-            gathering: Gathering::default(),
-            delayed: 0,
             unconfirmed: Unconfirmed::default(),
             succession: None,
             unsent_reads: Vec::new(),
@@ -304,15 +299,12 @@ impl<R> RaftStage<R> {
         self.unconfirmed.retain(is_waiting);
     }
 
-    /// Sets when a busy leader lets proposals wait, so that it appends them in larger groups.
-    pub fn set_grouping(&mut self, grouping: Grouping) {
-        self.gathering.grouping = grouping;
-    }
-
-    /// Number of proposals that wait for others although no entry is being committed. Unless it is 0, the caller must soon
-    /// call [`RaftStage::step`] without [`Grouping::AfterCommits`].
-    pub fn delayed(&self) -> usize {
-        self.delayed
+    /// Returns a job for the commit index that the log has not got yet. Call it before the member stops.
+    pub fn take_deferred(&mut self) -> Option<PersistJob> {
+        self.deferred.take().map(|hard_state| PersistJob {
+            hard_state: Some(hard_state),
+            ..PersistJob::default()
+        })
     }
 
     /// Handles a batch of inputs and returns their effects.
@@ -321,7 +313,7 @@ impl<R> RaftStage<R> {
         for input in inputs {
             self.handle_input(input, &mut effects);
         }
-        self.append_or_wait(&mut effects);
+        self.flush_proposals(&mut effects);
         self.flush_reads();
         while self.raw.has_ready() {
             self.drain_ready(&mut effects);
@@ -345,11 +337,6 @@ impl<R> RaftStage<R> {
                 if self.held_forwarded.len() < HELD_FORWARDED_MAX {
                     self.held_forwarded.push(message);
                 }
-            }
-            Input::Peer(message)
-                if self.raw.is_leader() && can_gather(&message, self.raw.term()) =>
-            {
-                self.gathering.add(message.entries, self.raw.term());
             }
             Input::Peer(message) => {
                 if self.early_votes.admits(&message) {
@@ -493,8 +480,7 @@ impl<R> RaftStage<R> {
         self.tick_leadership(disk_stalled);
         self.tick_proposals(effects);
         self.tick_reads(effects);
-        // No proposal waits for a commit longer than a tick.
-        self.flush_proposals(effects);
+        effects.persist.extend(self.take_deferred());
     }
 
     fn drain_ready(&mut self, effects: &mut Effects<R>) {
@@ -515,7 +501,7 @@ impl<R> RaftStage<R> {
         for mut message in ready.messages {
             self.early_votes.mark(&mut message);
             match message.to {
-                LOCAL_APPEND_THREAD => effects.persist.push(self.persist_job(message)),
+                LOCAL_APPEND_THREAD => effects.persist.extend(self.persist_job(message)),
                 LOCAL_APPLY_THREAD => effects.apply.push(ApplyJob {
                     entries: message.entries,
                     responses: message.responses,
@@ -523,10 +509,10 @@ impl<R> RaftStage<R> {
                 _ => effects.send.push(message),
             }
         }
-        self.append_or_wait(effects);
+        self.flush_proposals(effects);
     }
 
-    fn persist_job(&mut self, message: Message) -> PersistJob {
+    fn persist_job(&mut self, message: Message) -> Option<PersistJob> {
         debug_assert_eq!(message.msg_type(), MessageType::MsgStorageAppend);
         let hard_state =
             (message.term != 0 || message.vote != 0 || message.commit != 0).then_some(HardState {
@@ -540,13 +526,14 @@ impl<R> RaftStage<R> {
                 state.term != self.last_hard_state.term || state.vote != self.last_hard_state.vote;
             self.last_hard_state = *state;
         }
-        PersistJob {
-            hard_state,
+        self.deferred = hard_state.or(self.deferred);
+        (must_sync || !message.responses.is_empty()).then(|| PersistJob {
+            hard_state: self.deferred.take(),
             entries: message.entries,
             snapshot: message.snapshot,
             responses: message.responses,
             must_sync,
-        }
+        })
     }
 }
 
@@ -590,6 +577,7 @@ mod tests {
             disable_proposal_forwarding: false,
             forward_in_term: true,
             skip_repeated_acks: true,
+            requester_confirms_reads: true,
             disable_conf_change_validation: false,
             step_down_on_removal: false,
             seed: id,

@@ -48,28 +48,6 @@ impl<R> RaftStage<R> {
         }
     }
 
-    /// Appends the proposals, unless they should wait for the commit of earlier entries or for other proposals.
-    pub(super) fn append_or_wait(&mut self, effects: &mut Effects<R>) {
-        self.delayed = 0;
-        // The log thread of an only voter groups its writes itself.
-        if !self.raw.is_leader() || self.leadership.local_reads_safe {
-            return self.flush_proposals(effects);
-        }
-        let status = self.raw.basic_status();
-        let is_committing = status.last_index > status.hard_state.commit;
-        let count = self.proposals.len() + self.gathering.forwarded();
-        let waits = self.gathering.should_wait(&self.proposals, is_committing);
-        match (waits, is_committing) {
-            (true, true) => {}
-            (true, false) => self.delayed = count,
-            (false, true) => self.flush_proposals(effects),
-            (false, false) => {
-                self.gathering.note_append(count);
-                self.flush_proposals(effects);
-            }
-        }
-    }
-
     pub(super) fn flush_proposals(&mut self, effects: &mut Effects<R>) {
         self.release_forwarded(effects);
         if !self.knows_leader() || self.is_transferring() {
@@ -87,18 +65,12 @@ impl<R> RaftStage<R> {
                 .extend(self.held.drain(..).map(|held| held.proposal));
             self.proposals.extend(newer);
         }
-        let forwarded = match self.raw.is_leader() {
-            true => self.gathering.release(self.raw.term()),
-            false => Vec::new(),
-        };
-        if self.proposals.is_empty() && forwarded.is_empty() {
+        if self.proposals.is_empty() {
             return;
         }
-        let mut batch = Vec::with_capacity(forwarded.len() + self.proposals.len());
+        let mut batch = Vec::with_capacity(self.proposals.len());
         let mut bytes = 0;
-        // No client of this member waits for what others have forwarded.
-        let forwarded = forwarded.into_iter().map(|data| Proposal { id: 0, data });
-        for proposal in forwarded.chain(std::mem::take(&mut self.proposals)) {
+        for proposal in std::mem::take(&mut self.proposals) {
             if bytes > 0 && bytes + proposal.data.len() > PROPOSAL_BATCH_BYTES_MAX {
                 self.propose(std::mem::take(&mut batch), effects);
                 bytes = 0;
@@ -113,11 +85,10 @@ impl<R> RaftStage<R> {
         let data = batch.iter().map(|proposal| proposal.data.clone()).collect();
         let term = self.raw.term();
         if self.raw.propose_batch(data).is_err() {
-            let own = batch.iter().map(|proposal| proposal.id);
-            effects.dropped.extend(own.filter(|id| *id != 0));
+            (effects.dropped).extend(batch.iter().map(|proposal| proposal.id));
             return;
         }
-        for proposal in batch.into_iter().filter(|proposal| proposal.id != 0) {
+        for proposal in batch {
             self.unconfirmed.push(term, proposal);
         }
     }

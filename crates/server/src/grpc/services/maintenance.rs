@@ -1,6 +1,5 @@
 //! `etcdserverpb.Maintenance`.
 
-use std::sync::Arc;
 use std::time::Instant;
 
 use ferrite_apply::Response as Applied;
@@ -220,7 +219,7 @@ impl Maintenance for MaintenanceService {
         .await?
         .map_err(|error| Status::internal(format!("etcdserver: {error}")))?;
         let (sender, receiver) = tokio::sync::mpsc::channel(SNAPSHOT_CHUNKS_MAX);
-        let (metrics, started) = (Arc::clone(self.member.node.metrics()), Instant::now());
+        let (node, started) = (self.member.node.clone(), Instant::now());
         tokio::task::spawn_blocking(move || {
             let mut stream = SnapshotStream {
                 remaining: view.tx().size(),
@@ -231,7 +230,7 @@ impl Maintenance for MaintenanceService {
             };
             let sent = view
                 .tx()
-                .write_to(&mut stream)
+                .write_to(&mut node.paced(&mut stream))
                 .map_err(|error| error.to_string());
             // If the client disconnected, the copy ends with a broken pipe, and there is no one to report the error
             // to.
@@ -242,7 +241,7 @@ impl Maintenance for MaintenanceService {
                     .blocking_send(Err(Status::unknown(error)))
                     .map_err(|_| std::io::ErrorKind::BrokenPipe.into()),
             };
-            metrics.snapshot.observe(started.elapsed());
+            node.metrics().snapshot.observe(started.elapsed());
         });
         Ok(Response::new(tokio_stream::wrappers::ReceiverStream::new(
             receiver,

@@ -44,6 +44,7 @@ fn member(node: &Node, page: &mut MetricFamilies) {
     plain(page, &on_scrape::PENDING, node.pending_proposals() as f64);
     let (in_raft, waiting) = node.proposal_costs();
     plain(page, &on_scrape::PACING_IN_RAFT, in_raft as f64);
+    plain(page, &on_scrape::PACING_LOAD, node.write_load());
     plain(page, &on_scrape::PACING_WAITING, waiting as f64);
     for (stage, load) in node.loads() {
         let busy = load.since.as_secs_f64() * flag(load.is_working);

@@ -1,0 +1,122 @@
+//! When the apply stage runs the next batch of a compaction.
+//!
+//! Deleting a revision costs little until the commit stage removes it from the file. So a compaction fills one commit with
+//! deletions and waits for it, and the pacer is charged for both. Its deletions never fill the buffer that clients need.
+
+use std::time::{Duration, Instant};
+
+use ferrite_mvcc::{CompactionProgress, Error, Store};
+
+use super::pacer::{Pacer, Work};
+
+/// Interval between two checks whether a compaction still waits for its hash or for readers.
+const COMPACTION_POLL: Duration = Duration::from_millis(10);
+/// Time for which a compaction waits for responses that still read compacted revisions.
+const READER_WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// The sizes and the shortest pause that the operator has set.
+#[derive(Debug, Clone, Copy)]
+pub struct Settings {
+    /// Keys that one batch may examine.
+    pub batch_limit: usize,
+    /// Shortest pause between two batches.
+    pub pause: Duration,
+    /// Number of deletions that fill a commit.
+    pub commit_limit: usize,
+}
+
+/// The schedule of the compactions that a member has applied and not finished.
+pub(super) struct Schedule {
+    settings: Settings,
+    pacer: Pacer,
+    /// When the next batch is due; `None` without a compaction.
+    due: Option<Instant>,
+    awaits_readers_since: Option<Instant>,
+    /// Number of deletions that no commit has taken.
+    buffered: usize,
+    /// When the commit in progress began, if deletions filled it.
+    commit_started: Option<Instant>,
+}
+
+impl Schedule {
+    pub(super) fn new(settings: Settings, pacer: Pacer) -> Self {
+        Schedule {
+            settings,
+            pacer,
+            due: None,
+            awaits_readers_since: None,
+            buffered: 0,
+            commit_started: None,
+        }
+    }
+
+    /// Schedules the unfinished compactions of a store that was just loaded.
+    pub(super) fn restart(&mut self, store: &Store, now: Instant) {
+        *self = Schedule::new(self.settings, self.pacer.clone());
+        self.due = store.compaction_pending().then_some(now);
+    }
+
+    /// Schedules a compaction that was just applied.
+    pub(super) fn begin(&mut self, now: Instant) {
+        self.due.get_or_insert(now);
+    }
+
+    pub(super) fn is_active(&self) -> bool {
+        self.due.is_some()
+    }
+
+    /// Whether the compaction goes on only after the buffered changes are committed.
+    pub(super) fn needs_commit(&self) -> bool {
+        self.buffered >= self.settings.commit_limit.max(1)
+    }
+
+    /// When the next batch may run; `None` while it waits for a commit.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.due
+            .filter(|_| !self.needs_commit() && self.commit_started.is_none())
+    }
+
+    pub(super) fn begin_commit(&mut self, now: Instant) {
+        self.commit_started = self.needs_commit().then_some(now);
+        self.buffered = 0;
+    }
+
+    pub(super) fn end_commit(&mut self, now: Instant) {
+        if let (Some(started), Some(due)) = (self.commit_started.take(), &mut self.due) {
+            *due = (now + self.pacer.charge(Work::Compaction, started, now)).max(*due);
+        }
+    }
+
+    /// Runs one batch, and schedules the next one.
+    pub(super) fn step(
+        &mut self,
+        store: &Store,
+        clock: impl Fn() -> Instant,
+    ) -> Result<CompactionProgress, Error> {
+        let (started, changes) = (clock(), store.backend().live().0);
+        let progress = store.compaction_step(self.settings.batch_limit)?;
+        self.buffered += store.backend().live().0.saturating_sub(changes);
+        let now = clock();
+        let waiting_since = self.awaits_readers_since.take();
+        let pause = match progress {
+            // The next compaction, if there is one, starts at once.
+            CompactionProgress::Finished(_) | CompactionProgress::Idle => Duration::ZERO,
+            CompactionProgress::AwaitingHash => COMPACTION_POLL,
+            CompactionProgress::AwaitingReaders => {
+                let since = waiting_since.unwrap_or(now);
+                if now < since + READER_WAIT_MAX {
+                    self.awaits_readers_since = Some(since);
+                } else {
+                    tracing::warn!("ending the responses that still read compacted revisions");
+                    store.end_old_reads();
+                }
+                COMPACTION_POLL
+            }
+            CompactionProgress::Working => {
+                (self.pacer.charge(Work::Compaction, started, now)).max(self.settings.pause)
+            }
+        };
+        self.due = store.compaction_pending().then_some(now + pause);
+        Ok(progress)
+    }
+}
