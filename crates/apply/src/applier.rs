@@ -547,12 +547,14 @@ impl Applier {
     }
 
     fn put(&mut self, request: &pb::PutRequest) -> Result<Response, ApplyError> {
-        let (mut response, mut changes) = kv::apply_put(&self.store, request, &mut self.lessor)?;
+        let mut deferred = kv::Deferred::default();
+        let mut put = || kv::apply_put(&self.store, request, &mut self.lessor, &mut deferred);
+        let (mut response, mut changes) = put()?;
         if injected_bug!("apply-twice") && self.progress.index.is_multiple_of(64) {
-            (response, changes) = kv::apply_put(&self.store, request, &mut self.lessor)?;
+            (response, changes) = put()?;
         }
         self.changes = changes;
-        Ok(Response::Put(response))
+        Ok(Response::Put(response).with(deferred))
     }
 
     fn txn(&mut self, request: &pb::TxnRequest, skip_ranges: bool) -> Result<Response, ApplyError> {

@@ -16,7 +16,7 @@ pub enum Response {
     DeleteRange(pb::DeleteRangeResponse),
     /// Response to a transaction.
     Txn(pb::TxnResponse),
-    /// Response to a delete or a transaction, and the pairs that it lacks.
+    /// Response to a put, a delete or a transaction, and the pairs that it lacks.
     Partial(Box<Response>, Deferred),
     /// Response to a compaction. The second field tells whether the client waits until the compaction is complete on
     /// disk.

@@ -92,6 +92,8 @@ const BINARY: u8 = 2;
 const CLOSE: u8 = 8;
 const PING: u8 = 9;
 const PONG: u8 = 10;
+/// The bit that marks the last frame of a message.
+const LAST: u8 = 0x80;
 
 impl FrameDecoder {
     /// Creates a decoder with a size limit for a message.
@@ -191,9 +193,10 @@ impl FrameDecoder {
     }
 }
 
-fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
+/// Encodes a frame whose first byte is `first`.
+fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     let mut frame = Vec::with_capacity(10 + payload.len());
-    frame.push(0x80 | kind);
+    frame.push(first);
     match (u8::try_from(payload.len()), u16::try_from(payload.len())) {
         (Ok(length @ ..126), _) => frame.push(length),
         (_, Ok(length)) => {
@@ -209,21 +212,22 @@ fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// Encodes a text message.
-pub fn text_frame(payload: &[u8]) -> Vec<u8> {
-    frame(TEXT, payload)
+/// Encodes a part of a text message. A whole message is its first and its last part.
+pub fn text_fragment(payload: &[u8], is_first: bool, is_last: bool) -> Vec<u8> {
+    let kind = if is_first { TEXT } else { CONTINUED };
+    frame(if is_last { LAST | kind } else { kind }, payload)
 }
 
 /// Encodes the response to a ping.
 pub fn pong_frame(payload: &[u8]) -> Vec<u8> {
-    frame(PONG, payload)
+    frame(LAST | PONG, payload)
 }
 
 /// Encodes a close frame with an optional status code.
 pub fn close_frame(reason: Option<u16>) -> Vec<u8> {
     match reason {
-        Some(reason) => frame(CLOSE, &reason.to_be_bytes()),
-        None => frame(CLOSE, &[]),
+        Some(reason) => frame(LAST | CLOSE, &reason.to_be_bytes()),
+        None => frame(LAST | CLOSE, &[]),
     }
 }
 
@@ -332,12 +336,12 @@ mod tests {
 
     #[test]
     fn outgoing_frames_have_a_length_prefix() {
-        assert_eq!(text_frame(b"ab"), [0x81, 2, b'a', b'b']);
+        assert_eq!(text_fragment(b"ab", true, true), [0x81, 2, b'a', b'b']);
         assert_eq!(
-            text_frame(&[0; 126]).get(..4),
+            text_fragment(&[0; 126], true, true).get(..4),
             Some(&[0x81, 126, 0, 126][..])
         );
-        let long = text_frame(&[0; 65536]);
+        let long = text_fragment(&[0; 65536], true, true);
         assert_eq!(
             long.get(..10),
             Some(&[0x81, 127, 0, 0, 0, 0, 0, 1, 0, 0][..])

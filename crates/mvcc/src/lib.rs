@@ -23,6 +23,7 @@ mod memfile;
 mod pairs;
 mod pin;
 mod prefix_sizes;
+mod previous_values;
 mod range;
 mod released;
 mod restore;
@@ -45,6 +46,7 @@ pub use kv::RequestError;
 #[cfg(feature = "simulated-disk")]
 pub use memfile::MemFile;
 pub use pairs::Pairs;
+pub use previous_values::PreviousValues;
 pub use range::{RangeOptions, RangeResult};
 pub use revision_batch::RevisionBatch;
 pub use store::{LeaseAttachments, NoLeases, RestoreOptions, Store, StoreStats};

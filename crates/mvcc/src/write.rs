@@ -42,6 +42,13 @@ pub struct Event {
     pub kv: KeyValue,
 }
 
+impl Event {
+    /// Whether the event is the first put of its key, so that it has no previous value.
+    pub fn creates_key(&self) -> bool {
+        self.kind == EventKind::Put && self.kv.create_revision == self.kv.mod_revision
+    }
+}
+
 impl From<Event> for ferrite_proto::mvccpb::Event {
     fn from(event: Event) -> Self {
         use ferrite_proto::mvccpb::event::EventType;

@@ -413,7 +413,13 @@ fn kv09_keys_only_comes_from_the_index() {
         lease: 5,
         ..put("a", "v")
     };
-    kv::apply_put(&m.store, &request, &mut m.leases).unwrap();
+    kv::apply_put(
+        &m.store,
+        &request,
+        &mut m.leases,
+        &mut kv::Deferred::default(),
+    )
+    .unwrap();
     let keys_only = RangeRequest {
         keys_only: true,
         ..range("a", "")
@@ -434,7 +440,13 @@ fn kv14_15_puts_keep_or_change_values_and_leases() {
     let mut m = Member::new();
     m.leases.granted.extend([1, 2]);
     let apply = |m: &mut Member, request: &PutRequest| {
-        kv::apply_put(&m.store, request, &mut m.leases).map(|(r, c)| (r, c.revision))
+        kv::apply_put(
+            &m.store,
+            request,
+            &mut m.leases,
+            &mut kv::Deferred::default(),
+        )
+        .map(|(r, c)| (r, c.revision))
     };
     let missing = PutRequest {
         ignore_value: true,
@@ -514,7 +526,13 @@ fn kb23_restart_attaches_to_existing_leases_only() {
             lease,
             ..put(key, "v")
         };
-        kv::apply_put(&m.store, &request, &mut m.leases).unwrap();
+        kv::apply_put(
+            &m.store,
+            &request,
+            &mut m.leases,
+            &mut kv::Deferred::default(),
+        )
+        .unwrap();
     }
     m.delete("c");
     m.commit_all();
@@ -527,7 +545,13 @@ fn kb23_restart_attaches_to_existing_leases_only() {
         ignore_lease: true,
         ..put("b", "w")
     };
-    kv::apply_put(&m.store, &request, &mut m.leases).unwrap();
+    kv::apply_put(
+        &m.store,
+        &request,
+        &mut m.leases,
+        &mut kv::Deferred::default(),
+    )
+    .unwrap();
     assert_eq!(m.leases.attached, [(b"a".to_vec(), 1)].into());
     assert_eq!(m.store.get(b"b", 0).unwrap().unwrap().lease, 2);
 }
@@ -890,8 +914,20 @@ fn dk13_stored_records_have_etcds_bytes() {
         lease: 300,
         ..put("k", "v")
     };
-    kv::apply_put(&m.store, &request, &mut m.leases).unwrap();
-    kv::apply_put(&m.store, &put("k", ""), &mut m.leases).unwrap();
+    kv::apply_put(
+        &m.store,
+        &request,
+        &mut m.leases,
+        &mut kv::Deferred::default(),
+    )
+    .unwrap();
+    kv::apply_put(
+        &m.store,
+        &put("k", ""),
+        &mut m.leases,
+        &mut kv::Deferred::default(),
+    )
+    .unwrap();
     m.delete("k");
     m.commit_all();
     use ferrite_mvcc::FileView;

@@ -520,7 +520,7 @@ fn complete(mut response: Response, deferred: kv::Deferred, m: &Member) -> Respo
                     .flat_map(|op| &mut op.response)
                     .for_each(|response| fill(response, next));
             }
-            Response::ResponsePut(_) => {}
+            Response::ResponsePut(put) => put.prev_kv = next().pop().or(put.prev_kv.take()),
         }
     }
     let mut positions = deferred.into_positions();
@@ -539,8 +539,11 @@ fn apply(m: &mut Member, request: &Request, skip_range: bool) -> Refused<(Respon
     Ok(match request {
         Request::RequestRange(_) => unreachable!("ranges are not applied"),
         Request::RequestPut(r) => {
-            let (response, changes) = kv::apply_put(&m.store, r, &mut m.leases)?;
-            (Response::ResponsePut(response), changes)
+            let (response, changes) = kv::apply_put(&m.store, r, &mut m.leases, &mut deferred)?;
+            (
+                complete(Response::ResponsePut(response), deferred, m),
+                changes,
+            )
         }
         Request::RequestDeleteRange(r) => {
             let (response, changes) =

@@ -112,7 +112,13 @@ fn record() -> walpb::Snapshot {
 /// Returns the log after the snapshot record; `None` if there is no such record.
 fn behind_record(fs: &MemFs, disk: &Disk) -> Option<Recovered> {
     let dir = config().wal_dir();
-    let open = || Wal::open(&dir, &record(), disk.wal_options(&config()));
+    let open = || {
+        Wal::open(
+            &dir,
+            &record(),
+            disk.wal_options(&config(), std::time::Duration::ZERO),
+        )
+    };
     let opened = match open() {
         Err(error) if error.is_repairable() => {
             Wal::repair_on(fs, &dir).expect("a torn tail is cut off");
@@ -135,7 +141,11 @@ fn a_snapshot_is_durable_before_its_record_and_both_before_it_is_acknowledged() 
                 node_id: 1,
                 cluster_id: 7,
             };
-            let wal = Wal::create(&config().wal_dir(), &metadata, disk.wal_options(&config()));
+            let wal = Wal::create(
+                &config().wal_dir(),
+                &metadata,
+                disk.wal_options(&config(), std::time::Duration::ZERO),
+            );
             let snaps = disk.snap_dir(&config().snap_dir());
             let mut stage = LogStage::new(wal.expect("a log"), snaps.clone(), 1, 0, 0);
             fs.fail_after(Some(operations));

@@ -73,7 +73,7 @@ impl Batch {
     pub fn select<'a>(
         &'a self,
         selection: &'a Selection,
-    ) -> impl Iterator<Item = (usize, &'a Event)> {
+    ) -> impl Iterator<Item = (usize, &'a Event)> + Clone {
         let (all, indexes): (&[Event], &[u32]) = match selection {
             Selection::All => (&self.events, &[]),
             Selection::Indexes(indexes) => (&[], indexes),
@@ -83,6 +83,14 @@ impl Batch {
                 .iter()
                 .filter_map(|index| Some((*index as usize, self.events.get(*index as usize)?))),
         )
+    }
+
+    /// The selected events.
+    pub fn selected_events<'a>(
+        &'a self,
+        selection: &'a Selection,
+    ) -> impl Iterator<Item = &'a Event> + Clone + Send {
+        self.select(selection).map(|(_, event)| event)
     }
 
     /// Approximate memory of the selected events in bytes.
@@ -99,46 +107,37 @@ impl Batch {
             .collect()
     }
 
-    /// Converts the selected events to protobuf, with the previous value of each. `previous` returns a key's value
-    /// just before a revision. The result is kept for all watchers, so each event is looked up successfully at most
-    /// once.
+    /// Converts the selected events to protobuf, with the previous value of each. Returns `None` if these values take more than
+    /// `bytes_max`. `find` returns a key's value at a revision. The results are kept for all watchers.
     ///
     /// # Errors
-    /// The error of `previous`. An unreadable value must not look like a missing one.
+    /// The error of `find`. An unreadable value must not look like a missing one.
     pub fn to_proto_with_previous<E>(
         &self,
         selection: &Selection,
-        previous: &PrevKvLookup<'_, E>,
-    ) -> Result<Vec<mvccpb::Event>, E> {
-        self.select(selection)
-            .map(|(index, event)| {
-                let mut sent = mvccpb::Event::from(event.clone());
-                sent.prev_kv = self.previous(index, event, previous)?;
-                Ok(sent)
-            })
-            .collect()
-    }
-
-    fn previous<E>(
-        &self,
-        index: usize,
-        event: &Event,
         find: &PrevKvLookup<'_, E>,
-    ) -> Result<Option<KeyValue>, E> {
-        let kv = &event.kv;
-        if event.kind == EventKind::Put && kv.create_revision == kv.mod_revision {
-            return Ok(None);
+        bytes_max: usize,
+    ) -> Result<Option<Vec<mvccpb::Event>>, E> {
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        for (index, event) in self.select(selection) {
+            let mut sent = mvccpb::Event::from(event.clone());
+            if !event.creates_key() {
+                let cells = || self.events.iter().map(|_| OnceLock::new()).collect();
+                let cell = &self.previous.get_or_init(cells)[index];
+                let previous = match cell.get() {
+                    Some(known) => known.clone(),
+                    None => find(&event.kv.key, event.kv.mod_revision - 1)?,
+                };
+                bytes += previous
+                    .as_ref()
+                    .map_or(0, |kv| kv.key.len() + kv.value.len());
+                if bytes > bytes_max {
+                    return Ok(None);
+                }
+                sent.prev_kv = cell.get_or_init(|| previous).clone();
+            }
+            events.push(sent);
         }
-        let cells = self
-            .previous
-            .get_or_init(|| self.events.iter().map(|_| OnceLock::new()).collect());
-        let Some(cell) = cells.get(index) else {
-            return Ok(None);
-        };
-        if let Some(known) = cell.get() {
-            return Ok(known.clone());
-        }
-        let found = find(&kv.key, kv.mod_revision - 1)?;
-        Ok(cell.get_or_init(|| found).clone())
+        Ok(Some(events))
     }
 }

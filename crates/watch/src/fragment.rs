@@ -23,56 +23,74 @@ pub fn split_between_revisions(
     mut response: WatchResponse,
     limit: usize,
 ) -> impl Iterator<Item = WatchResponse> {
-    let mut counts = Vec::new();
+    let mut earlier = Vec::new();
     // A live response has one revision, and is not measured.
-    if response.events.first().map(revision) != response.events.last().map(revision) {
-        let (mut count, mut size) = (0, 0);
-        for events in response.events.chunk_by(|a, b| revision(a) == revision(b)) {
-            let bytes: usize = events.iter().map(field_len).sum();
-            if count > 0 && size + bytes > limit {
-                counts.push(count);
-                (count, size) = (0, 0);
-            }
-            count += events.len();
-            size += bytes;
+    while response.events.first().map(revision) != response.events.last().map(revision) {
+        let mut sizer = MessageSizer::new(limit, false);
+        if (response.events.iter()).all(|event| sizer.add(revision(event), field_len(event))) {
+            break;
         }
-    }
-    let earlier: Vec<WatchResponse> = counts
-        .into_iter()
-        .map(|count| WatchResponse {
+        earlier.push(WatchResponse {
             header: response.header,
             watch_id: response.watch_id,
-            events: response.events.drain(..count).collect(),
+            events: response.events.drain(..sizer.extent().events).collect(),
             ..WatchResponse::default()
-        })
-        .collect();
+        });
+    }
     earlier.into_iter().chain([response])
 }
 
-/// Splits a response of at least `limit` encoded bytes into smaller fragments. Every fragment except the last is
-/// marked as incomplete. A fragment has at least one event, even if that exceeds the limit.
-pub fn fragments(mut response: WatchResponse, limit: usize) -> Vec<WatchResponse> {
-    if response.events.len() < 2 || response.encoded_len() < limit {
-        return vec![response];
-    }
-    let events = std::mem::take(&mut response.events);
-    response.fragment = true;
-    let empty = response.encoded_len();
-    let mut pieces = Vec::new();
-    let mut piece = response.clone();
-    let mut size = empty;
-    for event in events {
-        let field = field_len(&event);
-        if !piece.events.is_empty() && size + field >= limit {
-            pieces.push(std::mem::replace(&mut piece, response.clone()));
-            size = empty;
+/// A number of events, and the bytes that they add to an encoded response.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Extent {
+    /// Number of events.
+    pub events: usize,
+    /// Their size in bytes.
+    pub bytes: usize,
+}
+
+/// Finds the end of one message from the sizes of its events, before any of them is encoded.
+#[derive(Debug)]
+pub struct MessageSizer {
+    limit: usize,
+    splits_revisions: bool,
+    revision: i64,
+    /// The events before the last position at which the message may end.
+    fitting: Extent,
+    all: Extent,
+}
+
+impl MessageSizer {
+    /// Begins a message with at most `limit` bytes of events. It takes at least one revision, or one event if `splits_revisions`
+    /// is set, which only a fragment may do.
+    pub fn new(limit: usize, splits_revisions: bool) -> Self {
+        MessageSizer {
+            limit,
+            splits_revisions,
+            revision: 0,
+            fitting: Extent::default(),
+            all: Extent::default(),
         }
-        size += field;
-        piece.events.push(event);
     }
-    piece.fragment = false;
-    pieces.push(piece);
-    pieces
+
+    /// Adds an event of this revision and size. Returns false if the message is full; no further event may be added then.
+    pub fn add(&mut self, revision: i64, bytes: usize) -> bool {
+        if std::mem::replace(&mut self.revision, revision) != revision || self.splits_revisions {
+            self.fitting = self.all;
+        }
+        self.all.events += 1;
+        self.all.bytes += bytes;
+        let is_full = self.all.bytes > self.limit && self.fitting.events > 0;
+        if is_full {
+            self.all = self.fitting;
+        }
+        !is_full
+    }
+
+    /// The events of the message. In a full message, they are fewer than were added.
+    pub fn extent(&self) -> Extent {
+        self.all
+    }
 }
 
 #[cfg(test)]
@@ -97,22 +115,6 @@ mod tests {
     }
 
     #[test]
-    fn fragments_stay_below_the_limit_and_keep_every_event() {
-        let whole = response(&[400; 10]);
-        let pieces = fragments(whole.clone(), 1000);
-        assert_eq!(pieces.len(), 5);
-        assert!(
-            pieces
-                .iter()
-                .all(|piece| piece.encoded_len() < 1000 && piece.watch_id == 3)
-        );
-        let flags: Vec<bool> = pieces.iter().map(|piece| piece.fragment).collect();
-        assert_eq!(flags, [true, true, true, true, false]);
-        let events: Vec<Event> = pieces.into_iter().flat_map(|piece| piece.events).collect();
-        assert_eq!(events, whole.events);
-    }
-
-    #[test]
     fn responses_end_between_revisions_and_count_previous_values() {
         let mut whole = response(&[400, 400, 400, 400, 400, 400, 1, 1]);
         for (event, revision) in whole.events.iter_mut().zip([2, 3, 4, 4, 4, 5, 6, 7]) {
@@ -131,16 +133,14 @@ mod tests {
     }
 
     #[test]
-    fn small_responses_and_single_events_are_not_fragmented() {
-        assert_eq!(fragments(response(&[10, 10]), 1000).len(), 1);
-        assert_eq!(fragments(response(&[5000]), 1000).len(), 1);
-        let pieces = fragments(response(&[5000, 5000, 1]), 1000);
-        assert_eq!(
-            pieces
-                .iter()
-                .map(|piece| piece.events.len())
-                .collect::<Vec<_>>(),
-            [1, 1, 1]
-        );
+    fn a_fragment_ends_within_a_revision_and_has_at_least_one_event() {
+        let events = |sizes: &[usize]| {
+            let mut sizer = MessageSizer::new(1000, true);
+            let _ = sizes.iter().all(|bytes| sizer.add(2, *bytes));
+            sizer.extent().events
+        };
+        assert_eq!(events(&[500, 500, 1]), 2);
+        assert_eq!(events(&[10, 10]), 2);
+        assert_eq!(events(&[5000, 1]), 1);
     }
 }

@@ -19,7 +19,7 @@ pub mod registry;
 mod slab;
 
 pub use batch::{Batch, Filters, Selection};
-pub use fragment::{MESSAGE_BYTES_MAX, fragments, split_between_revisions};
+pub use fragment::{Extent, MESSAGE_BYTES_MAX, MessageSizer, split_between_revisions};
 pub use key_range::KeyRange;
 pub use matcher::Matcher;
 pub use registry::{

@@ -164,8 +164,8 @@ impl World {
                 }
                 if prev {
                     let find = |key: &[u8], revision| stream.previous(key, revision);
-                    let sent = match batch.to_proto_with_previous(selection, &find) {
-                        Ok(sent) => sent,
+                    let sent = match batch.to_proto_with_previous(selection, &find, usize::MAX) {
+                        Ok(sent) => sent.unwrap_or_default(),
                         // None of these events was sent, so the stream ends.
                         Err(error) if self.is_read_failure(member_index, &error.to_string()) => {
                             self.stats.count("streams that the disk ended");

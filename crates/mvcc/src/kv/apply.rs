@@ -27,7 +27,7 @@ use crate::range::{RangeOptions, RangeResult};
 use crate::store::{LeaseAttachments, Store};
 use crate::write::{Changes, WriteTxn};
 
-/// Executes a put.
+/// Executes a put. A large previous pair goes to `deferred`.
 ///
 /// # Errors
 /// The lease or, with `ignore_*`, the key does not exist, or the database is damaged.
@@ -35,6 +35,7 @@ pub fn apply_put(
     store: &Store,
     put: &PutRequest,
     leases: &mut dyn LeaseAttachments,
+    deferred: &mut Deferred,
 ) -> Result<(PutResponse, Changes), RequestError> {
     check_lease(put, leases)?;
     let mut txn = store.write();
@@ -42,7 +43,7 @@ pub fn apply_put(
     if needs_key(put) && previous.is_none() {
         return Err(RequestError::KeyNotFound);
     }
-    let response = execute_put(&mut txn, put, previous, leases);
+    let response = execute_put(&mut txn, put, previous, leases, Some(deferred))?;
     Ok((response, txn.end()))
 }
 
@@ -62,7 +63,7 @@ pub fn apply_delete_range(
 }
 
 /// Executes a transaction. Many pairs of its response go to `deferred`. Without it, ranges are checked but not read, and
-/// deletes return no pairs: no client of this member waits for the response.
+/// puts and deletes return no pairs: no client of this member waits for the response.
 ///
 /// # Errors
 /// A check of a selected branch fails, and nothing is changed; or the database is damaged.
@@ -355,9 +356,8 @@ fn execute_plan(
             })),
             PlannedOp::Put(put) => {
                 let previous = previous_of(put, |key, options| txn.range(key, &[], options))?;
-                Some(Response::ResponsePut(execute_put(
-                    txn, put, previous, leases,
-                )))
+                let response = execute_put(txn, put, previous, leases, deferred.as_deref_mut())?;
+                Some(Response::ResponsePut(response))
             }
             PlannedOp::Delete(delete) => Some(Response::ResponseDeleteRange(execute_delete(
                 txn,
@@ -429,7 +429,8 @@ fn execute_put(
     put: &PutRequest,
     previous: Option<KeyValue>,
     leases: &mut dyn LeaseAttachments,
-) -> PutResponse {
+    deferred: Option<&mut Deferred>,
+) -> Result<PutResponse, RequestError> {
     let value = match &previous {
         Some(previous) if put.ignore_value => previous.value.clone(),
         None if put.ignore_value => Bytes::new(),
@@ -440,11 +441,16 @@ fn execute_put(
         None if put.ignore_lease => 0,
         _ => put.lease,
     };
+    let wanted = previous.filter(|_| put.prev_kv);
+    let prev_kv = match deferred {
+        Some(deferred) => deferred.previous((txn.store(), txn.revision()), wanted)?,
+        None => None,
+    };
     let revision = txn.put(&put.key, &value, lease, leases);
-    PutResponse {
+    Ok(PutResponse {
         header: header(revision),
-        prev_kv: previous.filter(|_| put.prev_kv),
-    }
+        prev_kv,
+    })
 }
 
 fn execute_delete(

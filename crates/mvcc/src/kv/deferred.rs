@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use ferrite_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use ferrite_proto::mvccpb::KeyValue;
 
 use super::RequestError;
 use super::range::execute_if_short;
@@ -15,13 +16,13 @@ use crate::store::Store;
 /// Most bytes of pairs that a response usually holds itself.
 pub const INLINE_BYTES: usize = 64 << 10;
 
-/// The pairs of one response that are read later. Each range, and each delete, of the response has a position: they are counted
+/// The pairs of one response that are read later. Each range, put and delete of the response has a position: they are counted
 /// in the order of the response's encoding.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Deferred {
     /// Bytes of pairs that the response can still take.
     inline_bytes: usize,
-    /// The position of the next range or delete.
+    /// The position of the next operation.
     position: usize,
     pairs: VecDeque<(usize, Pairs)>,
 }
@@ -84,6 +85,31 @@ impl Deferred {
     /// Passes a position that has no pairs.
     pub(super) fn skip(&mut self) {
         self.position += 1;
+    }
+
+    /// Returns the previous pair of the put at the next position, or defers it. The pair is visible at the revision `current`.
+    pub(super) fn previous(
+        &mut self,
+        (store, current): (&Store, i64),
+        pair: Option<KeyValue>,
+    ) -> Result<Option<KeyValue>, RequestError> {
+        let position = self.position;
+        self.skip();
+        let Some(pair) = pair else {
+            return Ok(None);
+        };
+        if let Some(rest) = (self.inline_bytes).checked_sub(pair.key.len() + pair.value.len()) {
+            self.inline_bytes = rest;
+            return Ok(Some(pair));
+        }
+        let request = RangeRequest {
+            // A slice of the stored pair would keep its value in memory.
+            key: pair.key.to_vec().into(),
+            ..RangeRequest::default()
+        };
+        let (_, pairs) = Selection::begin_at(store, &request, Some(current))?.run(store)?;
+        self.pairs.push_back((position, pairs));
+        Ok(None)
     }
 
     /// Executes the range at the next position. `read` reads at the revision `current`.

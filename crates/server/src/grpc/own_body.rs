@@ -3,11 +3,14 @@
 //! The library keeps one buffer for each stream, which stays as large as the largest message. For thousands of watch streams that
 //! would be gigabytes. Here each frame has its own buffer, which is freed when the frame is sent.
 
+use std::io::Write as _;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use http::HeaderMap;
 use http_body::Frame;
 use parking_lot::Mutex;
@@ -55,33 +58,77 @@ pub fn trailers(outcome: Result<(), Status>) -> Result<Frame<Bytes>, Status> {
     Ok(Frame::trailers(headers))
 }
 
-/// Encodes a stream of messages, without compression.
-pub fn of_stream<M: Message>(
-    messages: impl Stream<Item = Result<M, Status>> + Unpin + Send + 'static,
-) -> Body {
-    Body::new(EncodedStream {
+/// What a stream sends next.
+pub enum Outgoing<M> {
+    /// A whole message.
+    Message(M),
+    /// A part of an encoded message. The first part begins with the gRPC prefix.
+    Piece(Vec<u8>),
+}
+
+/// The stream that the gRPC library gets for a call with its own body.
+pub type NoMessages<M> = tokio_stream::Empty<Result<M, Status>>;
+
+/// Creates the response of a streaming call. If `compressed` is set, whole messages are compressed.
+pub fn stream_response<M: Message>(
+    messages: impl Stream<Item = Result<Outgoing<M>, Status>> + Unpin + Send + 'static,
+    compressed: bool,
+) -> Response<NoMessages<M>> {
+    let body = Body::new(EncodedStream {
         messages: Some(messages),
+        compressed,
         outcome: None,
-    })
+    });
+    OwnBody::response(body, tokio_stream::empty())
+}
+
+/// Compresses an encoded message, and adds the gRPC prefix.
+///
+/// # Errors
+/// The message is too long for gRPC.
+pub fn compress(message: &[u8]) -> Result<Vec<u8>, Status> {
+    let mut encoder = GzEncoder::new(vec![1; PREFIX_BYTES], Compression::default());
+    encoder.write_all(message)?;
+    let mut framed = encoder.finish()?;
+    let length = response_length(framed.len() - PREFIX_BYTES)?;
+    framed[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
+    Ok(framed)
 }
 
 struct EncodedStream<S> {
     /// `None` after its end.
     messages: Option<S>,
+    compressed: bool,
     /// Set from the end of the stream until the trailers are sent.
     outcome: Option<Result<(), Status>>,
 }
 
-fn append(frame: &mut BytesMut, message: &impl Message) -> Result<(), Status> {
-    let length = message.encoded_len();
-    let prefix = response_length(length)?;
-    frame.reserve(PREFIX_BYTES + length);
-    put_prefix(frame, prefix);
-    message.encode_raw(frame);
+fn append(
+    frame: &mut BytesMut,
+    outgoing: Outgoing<impl Message>,
+    compressed: bool,
+) -> Result<(), Status> {
+    match outgoing {
+        Outgoing::Piece(piece) if frame.is_empty() => *frame = Bytes::from(piece).into(),
+        Outgoing::Piece(piece) => frame.extend_from_slice(&piece),
+        Outgoing::Message(message) if compressed => {
+            frame.extend_from_slice(&compress(&message.encode_to_vec())?);
+        }
+        Outgoing::Message(message) => {
+            let length = message.encoded_len();
+            let prefix = response_length(length)?;
+            frame.reserve(PREFIX_BYTES + length);
+            put_prefix(frame, prefix);
+            message.encode_raw(frame);
+        }
+    }
     Ok(())
 }
 
-impl<M: Message, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body for EncodedStream<S> {
+impl<M: Message, S> http_body::Body for EncodedStream<S>
+where
+    S: Stream<Item = Result<Outgoing<M>, Status>> + Unpin,
+{
     type Data = Bytes;
     type Error = Status;
 
@@ -94,7 +141,7 @@ impl<M: Message, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body fo
             && let Some(messages) = &mut self.messages
             && let Poll::Ready(next) = Pin::new(messages).poll_next(cx)
         {
-            let appended = next.map(|message| append(&mut frame, &message?));
+            let appended = next.map(|message| append(&mut frame, message?, self.compressed));
             if !matches!(appended, Some(Ok(()))) {
                 self.messages = None;
                 self.outcome = appended.or(Some(Ok(())));

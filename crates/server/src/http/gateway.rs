@@ -33,13 +33,13 @@ use crate::grpc::services::CallBudget;
 use crate::grpc::status;
 use crate::http::Handler;
 use crate::telemetry::slow_requests::RemoteAddr;
-use grpc_response::{JsonLines, ResponseMessages};
+use grpc_response::ResponseMessages;
 use json_input::JsonInput;
 use json_messages::JsonMessages;
 
 /// Maximum size of JSON input, as a multiple of the size limit for its message.
 const JSON_FACTOR: usize = 8;
-/// Responses larger than this many bytes are converted to JSON in pieces. For a WebSocket, a blocking thread converts them at once.
+/// Responses larger than this many bytes are converted to JSON in pieces.
 const INLINE_JSON_MAX: usize = 256 << 10;
 /// Upper bound for the number in `grpc-timeout`, which has at most eight digits.
 const TIMEOUT_VALUE_LIMIT: i64 = 100_000_000;
@@ -137,8 +137,6 @@ async fn call_method(
     remote: &RemoteAddr,
     budget: CallBudget,
 ) -> Result<Response<Body>, RpcStatus> {
-    // Each frame of the body becomes a message of the WebSocket.
-    let is_one_frame = matches!(json, JsonInput::Socket(_));
     let (inner, deadline) = inner_headers(headers)?;
     let limit = handler.services.receive_max().saturating_mul(JSON_FACTOR);
     let (source, gone) = if route.method.client_streaming {
@@ -183,7 +181,7 @@ async fn call_method(
     };
     let output = route.method.output;
     let length = answers.next_length().await.map_err(refused)?;
-    if let Some(length) = length.filter(|length| *length > INLINE_JSON_MAX && !is_one_frame) {
+    if let Some(length) = length.filter(|length| *length > INLINE_JSON_MAX) {
         return Ok(json_response(answers.into_json_body(output, length)));
     }
     let message = answers
@@ -201,19 +199,7 @@ async fn call_method(
         return Err(deadline_exceeded());
     }
     drop(answers);
-    let written = if message.len() > INLINE_JSON_MAX {
-        tokio::task::spawn_blocking(move || to_json(&message, output, JsonTarget::Body))
-            .await
-            .map_err(|_| RpcStatus {
-                code: Code::Internal.into(),
-                message: status::status(&ferrite_node::Error::Stopped)
-                    .message()
-                    .to_owned(),
-            })?
-    } else {
-        to_json(&message, output, JsonTarget::Body)
-    };
-    let body = written.map_err(|broken| RpcStatus {
+    let body = to_json(&message, output, JsonTarget::Body).map_err(|broken| RpcStatus {
         code: Code::Internal.into(),
         message: broken.to_string(),
     })?;
@@ -263,8 +249,8 @@ async fn stream(
     headers: &HeaderMap,
 ) -> Response<Body> {
     let output = route.method.output;
-    match answers.next().await {
-        Ok(Some(message)) => json_response(Body::new(JsonLines::new(message, answers, output))),
+    match answers.next_length().await {
+        Ok(Some(_)) => json_response(answers.into_json_lines(output)),
         Ok(None) => Response::new(Body::empty()),
         Err(status) => {
             let line = error_line(status.code().into(), status.message());

@@ -415,6 +415,7 @@ async fn serve_connection<H: RequestHandler>(
                 let _counted = CountGuard::new(&load, |load| &load.calls);
                 tokio::select! {
                     () = rest => {}
+                    () = slot.activity.close_requested.notified() => {}
                     _stopping = async { stopped.wait_for(|stop| *stop).await.is_ok() } => {}
                 }
             }

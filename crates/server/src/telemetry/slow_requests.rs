@@ -10,7 +10,7 @@ use ferrite_proto::etcdserverpb::{
 };
 use ferrite_proto::loggable;
 use prost::Message;
-use tonic::{Request, Response, Status};
+use tonic::Request;
 
 use crate::telemetry::log;
 use crate::telemetry::log::local_time::local_offset_seconds;
@@ -163,13 +163,8 @@ impl<M: LoggedRequest> LoggedCall<M> {
         }
     }
 
-    /// Records the end of the call and logs it if necessary.
-    pub fn end(self, answer: &Result<Response<M::Answer>, Status>) {
-        self.end_in_parts(answer.as_ref().ok().map(Response::get_ref), 0);
-    }
-
-    /// Like [`LoggedCall::end`], for a response of which `encoded_bytes` are not in the message `answer`.
-    pub fn end_in_parts(self, answer: Option<&M::Answer>, encoded_bytes: usize) {
+    /// Records the end of the call and logs it if necessary. `encoded_bytes` of the response are not in the message `answer`.
+    pub fn end(self, answer: Option<&M::Answer>, encoded_bytes: usize) {
         let Some((message, RemoteAddr(remote))) = self.asked else {
             return;
         };

@@ -146,6 +146,12 @@ fn frame_seeds() -> Vec<Vec<u8>> {
         .map(|frame| [&[7], &frame[..]].concat())
         .collect();
     seeds.push([&[255], &whole.concat()[..]].concat());
-    seeds.push([&[3], &websocket::text_frame(b"as a server")[..]].concat());
+    seeds.push(
+        [
+            &[3],
+            &websocket::text_fragment(b"as a server", true, true)[..],
+        ]
+        .concat(),
+    );
     seeds
 }

@@ -11,10 +11,11 @@ use ferrite_proto::etcdserverpb::kv_server::Kv;
 use ferrite_proto::etcdserverpb::response_op::Response as OpResponse;
 use ferrite_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
-    InternalRaftRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, TxnRequest,
-    TxnResponse,
+    InternalRaftRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, RangeStreamResponse,
+    TxnRequest, TxnResponse,
 };
 use ferrite_proto::loggable;
+use tokio_stream::StreamExt as _;
 use tonic::{Request, Response, Status};
 
 use super::access::ReadPermission;
@@ -24,6 +25,7 @@ use super::range_stream::RangeChunks;
 use super::{CallBudget, LocalMember, is_compressed, reads, requires_leader, unexpected_response};
 use crate::grpc::credentials::Caller;
 use crate::grpc::limits::Demand;
+use crate::grpc::own_body::{NoMessages, Outgoing, stream_response};
 use crate::grpc::status;
 use crate::telemetry::metrics::ReadTimer;
 use crate::telemetry::slow_requests::{LoggedCall, LoggedRequest};
@@ -105,6 +107,31 @@ impl KvService {
         found
     }
 
+    /// Checks a request for a stream of chunks, and returns the stream.
+    pub(super) async fn open_range_stream(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<RangeChunks, Status> {
+        self.member.require_capability()?;
+        self.member.admit_stream(request.metadata(), false)?;
+        let leader_lost = requires_leader(request.metadata()).then(|| {
+            let mut lost = self.leader_lost.subscribe();
+            Box::pin(async move { lost.wait().await }) as _
+        });
+        let caller = Caller::of(&request);
+        let budget = CallBudget::of(&request);
+        let request = request.into_inner();
+        kv::check_range_stream(&request).map_err(|error| status::request(&error))?;
+        let permission = self.begin_range(&caller, &request).await?;
+        Ok(RangeChunks::new(
+            self.member.clone(),
+            request,
+            permission,
+            leader_lost,
+            budget,
+        ))
+    }
+
     /// Executes a read-only transaction.
     async fn find_txn(
         &self,
@@ -148,7 +175,7 @@ impl KvService {
     async fn answer_put(
         &self,
         request: Request<PutRequest>,
-    ) -> Result<Response<PutResponse>, Status> {
+    ) -> Result<PartialResponse<PutResponse>, Status> {
         self.member.require_capability()?;
         self.member.admit(request.metadata(), false)?;
         let caller = Caller::of(&request);
@@ -160,11 +187,11 @@ impl KvService {
             ..InternalRaftRequest::default()
         };
         let applied = self.member.propose(&caller, request).await?;
-        let Applied::Put(mut response) = applied else {
+        let (Applied::Put(mut response), deferred) = applied.into_parts() else {
             return Err(unexpected_response());
         };
         response.header = self.member.complete_header(response.header);
-        Ok(Response::new(response))
+        Ok(PartialResponse::new(response, deferred))
     }
 
     /// Executes a delete.
@@ -243,7 +270,7 @@ impl KvService {
         let answer = answer(request).await;
         let found = answer.as_ref().ok();
         let deferred_bytes = found.map_or(0, |found| found.deferred.bytes());
-        call.end_in_parts(found.map(|found| &found.message), deferred_bytes);
+        call.end(found.map(|found| &found.message), deferred_bytes);
         answer?
             .into_response(self.member.node.store(), budget, compressed)
             .await
@@ -275,37 +302,21 @@ impl Kv for KvService {
             .await
     }
 
-    type RangeStreamStream = RangeChunks;
+    type RangeStreamStream = NoMessages<RangeStreamResponse>;
 
     async fn range_stream(
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        self.member.require_capability()?;
-        self.member.admit_stream(request.metadata(), false)?;
-        let leader_lost = requires_leader(request.metadata()).then(|| {
-            let mut lost = self.leader_lost.subscribe();
-            Box::pin(async move { lost.wait().await }) as _
-        });
-        let caller = Caller::of(&request);
-        let budget = CallBudget::of(&request);
-        let request = request.into_inner();
-        kv::check_range_stream(&request).map_err(|error| status::request(&error))?;
-        let permission = self.begin_range(&caller, &request).await?;
-        Ok(Response::new(RangeChunks::new(
-            self.member.clone(),
-            request,
-            permission,
-            leader_lost,
-            budget,
-        )))
+        let compressed = is_compressed(request.metadata());
+        let chunks = self.open_range_stream(request).await?;
+        let messages = chunks.map(|chunk| chunk.map(Outgoing::Message));
+        Ok(stream_response(messages, compressed))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        let call = LoggedCall::begin(self.warn_unary, &request);
-        let answer = self.answer_put(request).await;
-        call.end(&answer);
-        answer
+        self.with_pairs(request, |request| self.answer_put(request))
+            .await
     }
 
     async fn delete_range(

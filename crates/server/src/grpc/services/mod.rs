@@ -7,6 +7,7 @@ pub mod election;
 pub mod health;
 pub mod internal_client;
 pub mod kv;
+mod large_events;
 pub mod leader;
 pub mod lease;
 pub mod lock;
@@ -34,7 +35,7 @@ use crate::grpc::credentials::Authenticator;
 use crate::grpc::headers;
 use crate::grpc::limits::Limiter;
 use crate::grpc::status;
-use crate::net::send_budget::ConnectionBudget;
+use crate::net::send_budget::{ConnectionBudget, Reservation};
 
 /// This member as every service uses it: the checks of a call, permissions, proposals and response headers.
 #[derive(Clone)]
@@ -233,7 +234,7 @@ pub fn unexpected_response() -> Status {
     Status::internal("the answer does not belong to the request")
 }
 
-/// The send budget of a call's connection. A call that came over a WebSocket has none.
+/// The send budget of a call's connection. A call that the member makes itself has none.
 #[derive(Clone, Default)]
 pub struct CallBudget(pub Option<Arc<ConnectionBudget>>);
 
@@ -252,6 +253,19 @@ impl CallBudget {
     pub async fn wait_for_room(&self) {
         if let Some(budget) = &self.0 {
             budget.wait_for_room().await;
+        }
+    }
+
+    /// Counts `bytes` as unsent until the result is dropped.
+    pub fn reserve(&self, bytes: usize) -> Option<Reservation> {
+        self.0.as_ref().map(|budget| budget.reserve(bytes))
+    }
+
+    /// Waits for the call's next turn on the thread, whatever the state of the budget.
+    pub async fn wait_for_thread(&self) {
+        match &self.0 {
+            Some(budget) => budget.wait_for_thread().await,
+            None => next_turn().await,
         }
     }
 

@@ -10,7 +10,7 @@ use ferrite_http2::next_turn;
 use ferrite_mvcc::kv::Deferred;
 use ferrite_mvcc::{Pairs, RequestError, Store};
 use ferrite_proto::etcdserverpb::response_op::Response as Operation;
-use ferrite_proto::etcdserverpb::{DeleteRangeResponse, RangeResponse, ResponseOp, TxnResponse};
+use ferrite_proto::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse, TxnResponse};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use prost::Message;
@@ -49,7 +49,8 @@ fn length_of(segments: &[Segment]) -> usize {
     lengths.sum()
 }
 
-fn put_field_head(out: &mut Vec<u8>, number: u32, length: usize) {
+/// Encodes what precedes a nested message of this length in the field with this number.
+pub(super) fn put_field_head(out: &mut Vec<u8>, number: u32, length: usize) {
     encode_key(number, WireType::LengthDelimited, out);
     encode_varint(length as u64, out);
 }
@@ -85,6 +86,14 @@ impl Segmented for RangeResponse {
     }
 }
 
+impl Segmented for PutResponse {
+    fn into_segments(self, deferred: &mut dyn FnMut() -> Option<Pairs>) -> Vec<Segment> {
+        let mut segments = vec![encoded(&self)];
+        segments.extend(deferred().map(|pairs| Segment::Pairs(2, pairs)));
+        segments
+    }
+}
+
 impl Segmented for DeleteRangeResponse {
     fn into_segments(self, deferred: &mut dyn FnMut() -> Option<Pairs>) -> Vec<Segment> {
         let mut segments = vec![encoded(&self)];
@@ -100,11 +109,12 @@ impl Segmented for TxnResponse {
         for operation in operations {
             let operation = match operation.response {
                 Some(Operation::ResponseRange(range)) => nested(1, range.into_segments(deferred)),
+                Some(Operation::ResponsePut(put)) => nested(2, put.into_segments(deferred)),
                 Some(Operation::ResponseDeleteRange(delete)) => {
                     nested(3, delete.into_segments(deferred))
                 }
                 Some(Operation::ResponseTxn(txn)) => nested(4, txn.into_segments(deferred)),
-                response => vec![encoded(&ResponseOp { response })],
+                None => Vec::new(),
             };
             segments.extend(nested(3, operation));
         }
@@ -185,19 +195,15 @@ impl<M: Segmented> PartialResponse<M> {
     fn into_body(self, store: Arc<Store>, budget: CallBudget) -> Result<Body, Status> {
         // A long list of sorted keys is this call's share of the budget. Waiting for more could block the call behind itself.
         let list_bytes = self.deferred.memory();
-        let for_list = budget
-            .0
-            .as_ref()
-            .filter(|_| list_bytes >= TRACKED_MIN_BYTES);
-        let reservation = for_list.map(|budget| budget.reserve(list_bytes));
+        let has_share = list_bytes >= TRACKED_MIN_BYTES;
+        let reservation = has_share.then(|| budget.reserve(list_bytes));
         let segments = self.into_segments();
         let length = response_length(length_of(&segments))?;
         let frames = ResponseStream::new(|mut frames| async move {
-            let has_share = reservation.is_some();
             let turn = || async {
-                match budget.0.as_ref().filter(|_| has_share) {
-                    Some(budget) => budget.wait_for_thread().await,
-                    None => budget.wait_for_turn().await,
+                match has_share {
+                    true => budget.wait_for_thread().await,
+                    false => budget.wait_for_turn().await,
                 }
             };
             let outcome = send(segments, length, &store, turn, &mut frames).await;

@@ -17,12 +17,14 @@ use ferrite_proto::etcdserverpb::{
     TxnRequest, TxnResponse, WatchRequest, WatchResponse,
 };
 use ferrite_proto::opentelemetry_proto_collector_trace_v1::KeyValue;
-use tokio_stream::Stream;
+use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::is_compressed;
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::range_stream::RangeChunks;
+use crate::grpc::own_body::{Outgoing, stream_response};
 use crate::telemetry::spans::{Span, SpanContext, bytes, flag, length, number, text};
 
 /// A service that creates spans.
@@ -50,7 +52,7 @@ async fn run_in_span<T>(
 }
 
 /// The messages of a range stream. The span ends with the stream.
-pub struct TracedRangeChunks {
+struct TracedRangeChunks {
     pieces: RangeChunks,
     span: Option<Span>,
 }
@@ -145,15 +147,18 @@ impl Kv for Traced<KvService> {
         run_in_span(span, self.0.range(request)).await
     }
 
-    type RangeStreamStream = TracedRangeChunks;
+    type RangeStreamStream = <KvService as Kv>::RangeStreamStream;
 
     async fn range_stream(
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         let span = child_span(&request, "range_streaming", range_attributes);
-        let answer = self.0.range_stream(request).await;
-        answer.map(|answer| answer.map(|pieces| TracedRangeChunks { pieces, span }))
+        let compressed = is_compressed(request.metadata());
+        let pieces = self.0.open_range_stream(request).await?;
+        let chunks = TracedRangeChunks { pieces, span };
+        let messages = chunks.map(|chunk| chunk.map(Outgoing::Message));
+        Ok(stream_response(messages, compressed))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {

@@ -5,26 +5,27 @@
 
 use crate::config::PROGRESS_INTERVAL_MIN;
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_http2::next_turn;
+use ferrite_mvcc::kv::INLINE_BYTES;
 use ferrite_node::failpoint_in_call;
 use ferrite_node::state::watch_hub::{WatchError, WatchStream};
 use ferrite_proto::etcdserverpb::watch_request::RequestUnion;
 use ferrite_proto::etcdserverpb::watch_server::Watch;
 use ferrite_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use ferrite_watch::{
-    Delivery, Filters, MESSAGE_BYTES_MAX, WatcherRequest, fragments, split_between_revisions,
-};
+use ferrite_watch::{Delivery, Filters, MESSAGE_BYTES_MAX, WatcherRequest};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use super::large_events::{LargeEvents, unreadable};
 use super::leader::LeaderLost;
 use super::response_stream::{ResponseSender, ResponseStream};
 use super::traced::WatchSpans;
 use super::{CallBudget, LocalMember, is_compressed, is_failure, requires_leader};
 use crate::grpc::credentials::Caller;
-use crate::grpc::own_body::{self, OwnBody};
+use crate::grpc::own_body::{NoMessages, Outgoing, stream_response};
 use crate::grpc::status;
 use crate::net::send_budget::TRACKED_MIN_BYTES;
 
@@ -32,6 +33,8 @@ use crate::net::send_budget::TRACKED_MIN_BYTES;
 const INVALID_WATCH_ID: i64 = -1;
 /// A response may exceed the limit for requests by this many bytes before it is fragmented.
 const FRAGMENT_OVERHEAD: usize = 512 << 10;
+/// Most bytes of events that are encoded at once, without their previous values. No limit for messages is as low.
+const SMALL_EVENTS_BYTES: usize = 256 << 10;
 /// Number of deliveries after which other calls on the thread get a turn. An event may concern thousands of watchers.
 const DELIVERIES_PER_TURN: usize = 16;
 
@@ -43,14 +46,24 @@ pub struct WatchService {
     pub(crate) leader_lost: LeaderLost,
 }
 
-async fn send(responses: &mut ResponseSender<WatchResponse>, response: WatchResponse) {
+type Responses = ResponseSender<Outgoing<WatchResponse>>;
+
+/// What a call's headers and its connection determine.
+struct Call {
+    caller: Caller,
+    needs_leader: bool,
+    compressed: bool,
+    budget: CallBudget,
+}
+
+async fn send(responses: &mut Responses, response: WatchResponse) {
     failpoint_in_call("beforeSendWatchResponse").await;
-    responses.send(response).await;
+    responses.send(Outgoing::Message(response)).await;
 }
 
 #[tonic::async_trait]
 impl Watch for WatchService {
-    type WatchStream = ResponseStream<WatchResponse>;
+    type WatchStream = NoMessages<WatchResponse>;
 
     async fn watch(
         &self,
@@ -58,30 +71,20 @@ impl Watch for WatchService {
     ) -> Result<Response<Self::WatchStream>, Status> {
         self.member.require_capability()?;
         self.member.admit_stream(request.metadata(), false)?;
-        let needs_leader = requires_leader(request.metadata());
-        let caller = Caller::of(&request);
-        let budget = CallBudget::of(&request);
         let compressed = is_compressed(request.metadata());
+        let call = Call {
+            caller: Caller::of(&request),
+            needs_leader: requires_leader(request.metadata()),
+            compressed,
+            budget: CallBudget::of(&request),
+        };
         let service = self.clone();
         let spans = WatchSpans::new(request.extensions().get().cloned());
         let incoming = request.into_inner();
         let stream = ResponseStream::new(|mut responses| async move {
-            service
-                .serve(
-                    incoming,
-                    &caller,
-                    &mut responses,
-                    needs_leader,
-                    spans,
-                    &budget,
-                )
-                .await
+            service.serve(incoming, &call, &mut responses, spans).await
         });
-        if compressed {
-            return Ok(Response::new(stream));
-        }
-        let placeholder = ResponseStream::new(|_| async { Ok(()) });
-        Ok(OwnBody::response(own_body::of_stream(stream), placeholder))
+        Ok(stream_response(stream, compressed))
     }
 }
 
@@ -110,11 +113,9 @@ impl WatchService {
     async fn serve(
         &self,
         mut incoming: Streaming<WatchRequest>,
-        caller: &Caller,
-        responses: &mut ResponseSender<WatchResponse>,
-        needs_leader: bool,
+        call: &Call,
+        responses: &mut Responses,
         mut spans: WatchSpans,
-        budget: &CallBudget,
     ) -> Result<(), Status> {
         let metrics = self.member.node.metrics();
         let mut stream = self.member.node.watch_hub().open();
@@ -129,7 +130,7 @@ impl WatchService {
                 request = incoming.message(), if half_open => match request {
                     Ok(Some(request)) => {
                         let span = spans.start(&request);
-                        if let Some(response) = self.request(&stream, caller, request).await {
+                        if let Some(response) = self.request(&stream, &call.caller, request).await {
                             spans.record_response(span, &response);
                             let started = Instant::now();
                             send(responses, response).await;
@@ -145,7 +146,7 @@ impl WatchService {
                         return Err(status);
                     }
                 },
-                deliveries = stream.next_within(|| budget.wait_for_turn()) => {
+                deliveries = stream.next_within(|| call.budget.wait_for_turn()) => {
                     let deliveries = deliveries.map_err(|error| watch_error_status(&error))?;
                     for (index, delivery) in deliveries.into_iter().enumerate() {
                         // A stream that gave way to the writers of its keys would fall further and further behind them.
@@ -156,8 +157,7 @@ impl WatchService {
                             next_turn().await;
                         }
                         let started = Instant::now();
-                        let delivered = self.deliver(&stream, delivery, responses, budget).await;
-                        let events = delivered.map_err(|error| watch_error_status(&error))?;
+                        let events = self.deliver(&stream, delivery, responses, call).await?;
                         let took = started.elapsed();
                         metrics.watch_send.observe(took);
                         metrics.watch_send_event.observe(took / events.max(1));
@@ -168,7 +168,7 @@ impl WatchService {
                     stream.tick();
                     metrics.watch_progress.observe(started.elapsed());
                 }
-                () = leader_lost.wait(), if needs_leader => return Err(status::no_leader()),
+                () = leader_lost.wait(), if call.needs_leader => return Err(status::no_leader()),
             }
         }
     }
@@ -273,9 +273,9 @@ impl WatchService {
         &self,
         stream: &WatchStream,
         delivery: Delivery,
-        responses: &mut ResponseSender<WatchResponse>,
-        budget: &CallBudget,
-    ) -> Result<u32, WatchError> {
+        responses: &mut Responses,
+        call: &Call,
+    ) -> Result<u32, Status> {
         let response = match delivery {
             Delivery::Events {
                 watch_id,
@@ -285,29 +285,42 @@ impl WatchService {
                 prev_kv,
                 fragment,
             } => {
-                if !budget.has_room() && batch.bytes(&selection) >= TRACKED_MIN_BYTES {
-                    budget.wait_for_room().await;
-                }
-                let previous = |key: &[u8], revision| stream.previous(key, revision);
-                let events = match prev_kv {
-                    true => batch.to_proto_with_previous(&selection, &previous)?,
-                    false => batch.to_proto(&selection),
-                };
-                let response = WatchResponse {
+                let head = WatchResponse {
                     header: Some(self.member.header(revision)),
                     watch_id,
-                    events,
                     ..WatchResponse::default()
                 };
-                if fragment {
-                    let limit = self.member.node.config().max_request_bytes + FRAGMENT_OVERHEAD;
-                    let events = self.count(&response);
-                    for piece in fragments(response, limit.min(MESSAGE_BYTES_MAX)) {
-                        send(responses, piece).await;
-                    }
-                    return Ok(events);
+                let bytes = batch.bytes(&selection);
+                if bytes >= TRACKED_MIN_BYTES && !call.budget.has_room() {
+                    call.budget.wait_for_room().await;
                 }
-                response
+                let find = |key: &[u8], revision| stream.previous(key, revision);
+                let small = match prev_kv {
+                    _ if bytes > SMALL_EVENTS_BYTES => None,
+                    true => (batch.to_proto_with_previous(&selection, &find, INLINE_BYTES))
+                        .map_err(|error| watch_error_status(&error))?,
+                    false => Some(batch.to_proto(&selection)),
+                };
+                if let Some(events) = small {
+                    WatchResponse { events, ..head }
+                } else {
+                    let node = &self.member.node;
+                    let events = batch.selected_events(&selection);
+                    let first = events.clone().next().filter(|_| prev_kv);
+                    let previous = first.map(|it| node.store().previous_values(it.kv.mod_revision));
+                    let limit = node.config().max_request_bytes + FRAGMENT_OVERHEAD;
+                    let large = LargeEvents {
+                        head,
+                        previous: previous.transpose().map_err(unreadable)?,
+                        fragment_limit: fragment.then_some(limit.min(MESSAGE_BYTES_MAX)),
+                        compressed: call.compressed,
+                        budget: &call.budget,
+                    };
+                    let count = self.count(events.clone().count());
+                    // The watchers that still hold the batch share its memory.
+                    let memory = bytes / Arc::strong_count(&batch);
+                    return large.send(events, memory, responses).await.map(|()| count);
+                }
             }
             Delivery::Progress { watch_id, revision } => WatchResponse {
                 header: Some(self.member.header(revision)),
@@ -326,15 +339,12 @@ impl WatchService {
                 ..WatchResponse::default()
             },
         };
-        let events = self.count(&response);
-        for piece in split_between_revisions(response, MESSAGE_BYTES_MAX) {
-            send(responses, piece).await;
-        }
+        let events = self.count(response.events.len());
+        send(responses, response).await;
         Ok(events)
     }
 
-    fn count(&self, response: &WatchResponse) -> u32 {
-        let events = response.events.len();
+    fn count(&self, events: usize) -> u32 {
         self.member.node.metrics().events.add(events as u64);
         u32::try_from(events).unwrap_or(u32::MAX)
     }

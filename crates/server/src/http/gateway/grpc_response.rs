@@ -6,14 +6,14 @@ use std::task::{Context, Poll, ready};
 
 use ::http::Response;
 use bytes::{Buf, Bytes, BytesMut};
-use ferrite_gateway::{JsonEncoder, JsonTarget, Message, error_line, to_json};
+use ferrite_gateway::{JsonEncoder, JsonTarget, Message, error_line};
 use http_body::{Body as _, Frame};
 use http_body_util::StreamBody;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::grpc::services::response_stream::ResponseStream;
+use crate::grpc::services::response_stream::{ResponseSender, ResponseStream};
 use crate::telemetry::metrics::calls::CountedResponseBody;
 
 /// Length of gRPC's message prefix: a compression flag, which is never set here, and the message length.
@@ -69,25 +69,62 @@ impl ResponseMessages {
     /// Converts the only message, which has this length, to JSON while it arrives. An error ends the body early.
     pub fn into_json_body(mut self, output: &'static Message, length: usize) -> Body {
         let frames = ResponseStream::new(|mut frames| async move {
-            let mut json = Vec::new();
-            let mut encoder = JsonEncoder::begin(output, length, JsonTarget::Body, &mut json);
-            self.pieces.advance(PREFIX);
-            loop {
-                let used = encoder.write(&self.pieces, &mut json);
-                let used = used.map_err(|broken| Status::internal(broken.to_string()))?;
-                // A new buffer is not as large as the largest value was.
-                self.pieces = BytesMut::from(&self.pieces[used..]);
-                frames
-                    .send(Frame::data(Bytes::from(std::mem::take(&mut json))))
-                    .await;
-                if !poll_fn(|cx| self.poll_piece(cx)).await? {
-                    let incomplete = || Status::internal("the response ended early");
-                    return encoder.is_complete().then_some(()).ok_or_else(incomplete);
-                }
-                json.reserve(self.pieces.len() / 2 * 3);
-            }
+            (self.send_json(output, length, JsonTarget::Body, &mut frames)).await?;
+            self.next().await.map(drop)
         });
         Body::new(StreamBody::new(frames))
+    }
+
+    /// Converts each message to a line of JSON while it arrives. An error becomes the last line.
+    pub fn into_json_lines(mut self, output: &'static Message) -> Body {
+        let frames = ResponseStream::new(|mut frames| async move {
+            let (status, mut line) = loop {
+                let length = match self.next_length().await {
+                    Ok(Some(length)) => length,
+                    Ok(None) => return Ok(()),
+                    Err(status) => break (status, Vec::new()),
+                };
+                let sent = self.send_json(output, length, JsonTarget::Line, &mut frames);
+                if let Err(status) = sent.await {
+                    break (status, b"\n".to_vec());
+                }
+            };
+            line.extend(error_line(status.code().into(), status.message()));
+            frames.send(Frame::data(line.into())).await;
+            Ok(())
+        });
+        Body::new(StreamBody::new(frames))
+    }
+
+    /// Sends the next message, which has this length, as JSON: one frame for each piece of it.
+    async fn send_json(
+        &mut self,
+        output: &'static Message,
+        length: usize,
+        target: JsonTarget,
+        frames: &mut ResponseSender<Frame<Bytes>>,
+    ) -> Result<(), Status> {
+        let mut json = Vec::new();
+        let mut encoder = JsonEncoder::begin(output, length, target, &mut json);
+        self.pieces.advance(PREFIX);
+        loop {
+            json.reserve(self.pieces.len().min(length) / 2 * 3);
+            let used = encoder.write(&self.pieces, &mut json);
+            let used = used.map_err(|broken| Status::internal(broken.to_string()))?;
+            self.pieces.advance(used);
+            if self.pieces.is_empty() {
+                // The buffer would stay as large as the largest value was.
+                self.pieces = BytesMut::new();
+            }
+            let frame = Frame::data(Bytes::from(std::mem::take(&mut json)));
+            frames.send(frame).await;
+            if encoder.is_complete() {
+                return Ok(());
+            }
+            if !poll_fn(|cx| self.poll_piece(cx)).await? {
+                return Err(Status::internal("the response ended early"));
+            }
+        }
     }
 
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
@@ -151,66 +188,5 @@ impl ResponseMessages {
             .filter(|length| self.pieces.len() >= PREFIX + length)?;
         self.pieces.advance(PREFIX);
         Some(self.pieces.split_to(length).freeze())
-    }
-}
-
-/// The responses of a stream as JSON, one per line.
-pub struct JsonLines {
-    /// The first message. It is read before the response headers are sent.
-    first: Option<Bytes>,
-    answers: ResponseMessages,
-    output: &'static Message,
-    over: bool,
-}
-
-impl JsonLines {
-    /// Converts these messages to lines.
-    pub fn new(first: Bytes, answers: ResponseMessages, output: &'static Message) -> Self {
-        JsonLines {
-            first: Some(first),
-            answers,
-            output,
-            over: false,
-        }
-    }
-}
-
-impl http_body::Body for JsonLines {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let this = self.get_mut();
-        if this.over {
-            return Poll::Ready(None);
-        }
-        let message = match this.first.take() {
-            Some(first) => Ok(Some(first)),
-            None => ready!(this.answers.poll_next(cx)),
-        };
-        let line = match message {
-            Ok(Some(message)) => {
-                to_json(&message, this.output, JsonTarget::Line).unwrap_or_else(|broken| {
-                    this.over = true;
-                    error_line(Code::Internal.into(), &broken.to_string())
-                })
-            }
-            Ok(None) => {
-                this.over = true;
-                return Poll::Ready(None);
-            }
-            Err(status) => {
-                this.over = true;
-                error_line(status.code().into(), status.message())
-            }
-        };
-        Poll::Ready(Some(Ok(Frame::data(line.into()))))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.over
     }
 }

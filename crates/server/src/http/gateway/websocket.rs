@@ -4,6 +4,7 @@
 //! As in etcd, they are accepted for every path. If the call ends first, the connection is closed without a close
 //! frame, also as in etcd.
 
+use std::io;
 use std::sync::Arc;
 
 use ::http::header::{
@@ -13,8 +14,9 @@ use ::http::header::{
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use bytes::Bytes;
 use ferrite_gateway::websocket::{
-    Event, FrameDecoder, FrameError, accept_key, close_frame, is_key, pong_frame, text_frame,
+    Event, FrameDecoder, FrameError, accept_key, close_frame, is_key, pong_frame, text_fragment,
 };
+use http_body::Body as _;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
@@ -27,6 +29,7 @@ use super::{JSON_FACTOR, answer, with_authorization};
 use crate::grpc::services::CallBudget;
 use crate::http::Handler;
 use crate::net::client_listener::UpgradeTask;
+use crate::net::send_budget::TRACKED_MIN_BYTES;
 use crate::telemetry::slow_requests::RemoteAddr;
 
 /// The only version of the protocol.
@@ -35,6 +38,8 @@ const VERSION: HeaderValue = HeaderValue::from_static("13");
 const BEARER: &str = "Bearer";
 /// Name of the cookie that holds a token.
 const COOKIE_NAME: &str = "token";
+/// Most bytes of text in one frame. Control frames can be sent between two frames.
+const FRAME_BYTES: usize = 256 << 10;
 /// Number of bytes read at a time.
 const READ: usize = 16 << 10;
 
@@ -85,11 +90,13 @@ pub fn handshake(
     let Some(afterwards) = request.extensions().get::<UpgradeTask>().cloned() else {
         return refused(StatusCode::INTERNAL_SERVER_ERROR);
     };
+    let budget = CallBudget(request.extensions().get().cloned());
     let upgrade = hyper::upgrade::on(request);
     let (handler, path, remote) = (Arc::clone(handler), path.to_owned(), remote.clone());
     afterwards.set(async move {
         if let Ok(connection) = upgrade.await {
-            serve_connection(&handler, &path, &inner, TokioIo::new(connection), &remote).await;
+            let connection = TokioIo::new(connection);
+            serve_connection(&handler, &path, &inner, connection, &remote, budget).await;
         }
     });
     let mut response = Response::new(Body::empty());
@@ -163,6 +170,7 @@ async fn serve_connection(
     headers: &HeaderMap,
     connection: Connection,
     remote: &RemoteAddr,
+    budget: CallBudget,
 ) {
     let (reader, writer) = tokio::io::split(connection);
     let writer = Mutex::new(writer);
@@ -171,35 +179,52 @@ async fn serve_connection(
     let (messages, json) = mpsc::channel(1);
     let answering = async {
         let json = JsonInput::Socket(json);
-        let budget = CallBudget::default();
-        let response = answer(handler, path, &Method::POST, headers, json, remote, budget).await;
-        let mut body = response.into_body();
-        while let Some(Ok(frame)) = body.frame().await {
-            let Ok(lines) = frame.into_data() else {
-                continue;
-            };
-            for line in lines.split(|byte| *byte == b'\n') {
-                if !line.is_empty()
-                    && writer
-                        .lock()
-                        .await
-                        .write_all(&text_frame(line))
-                        .await
-                        .is_err()
-                {
-                    return;
-                }
-            }
-            if writer.lock().await.flush().await.is_err() {
-                return;
-            }
-        }
+        let call = answer(
+            handler,
+            path,
+            &Method::POST,
+            headers,
+            json,
+            remote,
+            budget.clone(),
+        );
+        write_messages(call.await.into_body(), &writer, &budget).await
     };
     tokio::select! {
-        () = answering => {}
+        _ = answering => {}
         () = read_messages(reader, &writer, messages, limit) => {}
     }
     let _gone = writer.lock().await.shutdown().await;
+}
+
+/// Sends each line of the body as a message, in several frames if it is long. Returns at the first error.
+async fn write_messages(mut body: Body, writer: &Writer, budget: &CallBudget) -> io::Result<()> {
+    let mut is_first = true;
+    while let Some(frame) = body.frame().await {
+        let Ok(text) = frame.map_err(io::Error::other)?.into_data() else {
+            continue;
+        };
+        let _unsent = (text.len() >= TRACKED_MIN_BYTES).then(|| budget.reserve(text.len()));
+        for line in text.split_inclusive(|byte| *byte == b'\n') {
+            let ends_message = line.ends_with(b"\n") || body.is_end_stream();
+            let mut rest = line.strip_suffix(b"\n").unwrap_or(line);
+            while !rest.is_empty() || (ends_message && !is_first) {
+                let (part, after) = rest.split_at(rest.len().min(FRAME_BYTES));
+                let is_last = ends_message && after.is_empty();
+                let frame = text_fragment(part, is_first, is_last);
+                // The reservation's end tells the budget that the client reads.
+                let _progress = (!after.is_empty()).then(|| budget.reserve(frame.len()));
+                writer.lock().await.write_all(&frame).await?;
+                (rest, is_first) = (after, is_last);
+            }
+        }
+        writer.lock().await.flush().await?;
+    }
+    if !is_first {
+        let frame = text_fragment(&[], false, true);
+        writer.lock().await.write_all(&frame).await?;
+    }
+    Ok(())
 }
 
 /// Passes on the client's messages until the connection closes.

@@ -224,6 +224,108 @@ async fn the_gateway_and_watches_from_history_stay_within_the_limit() {
     assert_within_limit(&cluster);
 }
 
+/// Watches all keys with their previous values. Returns after the watcher is created.
+async fn watch_with_previous(
+    cluster: &Cluster,
+    start_revision: i64,
+    fragment: bool,
+) -> tonic::Streaming<pb::WatchResponse> {
+    let create = pb::watch_request::RequestUnion::CreateRequest(pb::WatchCreateRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        prev_kv: true,
+        start_revision,
+        fragment,
+        ..Default::default()
+    });
+    let request = tokio_stream::once(pb::WatchRequest {
+        request_union: Some(create),
+    });
+    let responses = connect(cluster).watch().watch(request).await;
+    let mut responses = responses.expect("a stream").into_inner();
+    let created = responses.message().await.expect("no error");
+    assert!(created.expect("a response").created);
+    responses
+}
+
+/// Checks that the deletion of all keys arrives as one response, or as its fragments.
+async fn assert_deletion(mut responses: tonic::Streaming<pb::WatchResponse>, fragment: bool) {
+    let (mut pairs, mut messages) = (Vec::new(), 0);
+    loop {
+        let response = tokio::time::timeout(2 * WAIT_TIMEOUT, responses.message()).await;
+        let response = response.expect("in time").expect("no error");
+        let response = response.expect("a response");
+        messages += 1;
+        pairs.extend(response.events.into_iter().flat_map(|event| event.prev_kv));
+        if !response.fragment {
+            break;
+        }
+    }
+    assert_pairs(&pairs, 0..);
+    assert_eq!(messages > 1, fragment);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watchers_get_the_previous_values_of_a_large_deletion_within_the_limit() {
+    let _turn = beside_others().await;
+    let cluster = filled_member().await;
+    let mut watchers = JoinSet::new();
+    for fragment in (0..CALLS).map(|call| call == 0) {
+        let live = watch_with_previous(&cluster, 0, fragment).await;
+        watchers.spawn(assert_deletion(live, fragment));
+    }
+    let delete = pb::DeleteRangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        ..Default::default()
+    };
+    let deleted = connect(&cluster).kv().delete_range(delete).await;
+    let header = deleted.expect("a delete").into_inner().header;
+    let late = watch_with_previous(&cluster, header.expect("a header").revision, false).await;
+    watchers.spawn(assert_deletion(late, false));
+    watchers.join_all().await;
+    assert_within_limit(&cluster);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn small_puts_get_their_large_previous_values_within_the_limit() {
+    const PUTS_EACH: usize = 30;
+    let _turn = beside_others().await;
+    let limit = format!("--memory-limit-bytes={LIMIT_BYTES}");
+    let cluster = Cluster::builder().extra_args(&[&limit]).start().await;
+    let (client, large) = (connect(&cluster), "v".repeat(1 << 20));
+    for number in 0..=CALLS * PUTS_EACH {
+        put(&client, &key(number), &large).await;
+    }
+    let replace = |number| pb::PutRequest {
+        key: key(number).into(),
+        prev_kv: true,
+        ..Default::default()
+    };
+    let is_previous = |response: &pb::PutResponse, number| {
+        (response.prev_kv.as_ref()).is_some_and(|it| it.key == key(number) && it.value == large)
+    };
+    let calls = (0..CALLS).map(|call| {
+        let numbers = (0..PUTS_EACH).map(|number| call * PUTS_EACH + number);
+        let request = txn(numbers.map(|number| Request::RequestPut(replace(number))));
+        let mut kv = connect(&cluster).kv();
+        async move { (call, kv.txn(request).await.expect("puts").into_inner()) }
+    });
+    for (call, answer) in calls.collect::<JoinSet<_>>().join_all().await {
+        assert_eq!(answer.responses.len(), PUTS_EACH);
+        for (operation, number) in answer.responses.iter().zip(call * PUTS_EACH..) {
+            let found = &operation.response;
+            assert!(matches!(found, Some(Response::ResponsePut(put)) if is_previous(put, number)));
+        }
+    }
+    let single = client.kv().put(replace(CALLS * PUTS_EACH)).await;
+    assert!(is_previous(
+        single.expect("a put").get_ref(),
+        CALLS * PUTS_EACH
+    ));
+    assert_within_limit(&cluster);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_reader_gets_its_revision_although_it_is_compacted() {
     let _turn = beside_others().await;

@@ -2,6 +2,7 @@
 
 use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, pb};
 use tokio_stream::StreamExt;
+use tonic::codec::CompressionEncoding::Gzip;
 
 use crate::proxies::grpc_proxy::Proxy;
 use crate::{beside_others, put};
@@ -24,7 +25,7 @@ async fn write_history(client: &Client) {
     }
 }
 
-async fn reads_history(client: &Client, fragment: bool) {
+async fn reads_history(client: &Client, fragment: bool, compressed: bool) {
     let create = pb::WatchCreateRequest {
         key: "k".into(),
         range_end: "l".into(),
@@ -38,6 +39,9 @@ async fn reads_history(client: &Client, fragment: bool) {
     };
     let requests = tokio_stream::once(request).chain(tokio_stream::pending());
     let mut stub = client.watch().max_decoding_message_size(CLIENT_LIMIT_BYTES);
+    if compressed {
+        stub = stub.send_compressed(Gzip).accept_compressed(Gzip);
+    }
     let mut stream = stub.watch(requests).await.expect("a stream").into_inner();
     let mut events = Vec::new();
     while events.len() < 2 * KEYS {
@@ -58,8 +62,9 @@ async fn history_arrives_in_messages_below_the_default_limit() {
     let cluster = Cluster::builder().extra_args(&flags).start().await;
     let client = cluster.client(0);
     write_history(&client).await;
-    reads_history(&client, false).await;
-    reads_history(&client, true).await;
+    reads_history(&client, false, false).await;
+    reads_history(&client, true, false).await;
+    reads_history(&client, false, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -71,5 +76,5 @@ async fn the_proxy_splits_large_watch_messages_of_etcd() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let endpoints = [cluster.member(0).endpoint()];
     let proxy = Proxy::start(ServerKind::Ferrite, &dir, &endpoints, &[]).await;
-    reads_history(&proxy.client(), false).await;
+    reads_history(&proxy.client(), false, false).await;
 }

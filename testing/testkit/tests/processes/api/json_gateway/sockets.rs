@@ -12,6 +12,7 @@ use crate::support::wire::{Answer, asked, connect};
 /// The client's side of a WebSocket.
 struct Socket(TcpStream);
 
+const LAST: u8 = 0x80;
 const TEXT: u8 = 0x81;
 const CLOSE: u8 = 0x88;
 const PING: u8 = 0x89;
@@ -68,8 +69,14 @@ impl Socket {
     }
 
     async fn json(&mut self) -> Value {
-        let (kind, text) = self.hear().await.expect("a message");
-        assert_eq!(kind, TEXT);
+        let (mut kind, mut text) = self.hear().await.expect("a message");
+        assert_eq!(kind | LAST, TEXT);
+        while kind & LAST == 0 {
+            let part;
+            (kind, part) = self.hear().await.expect("the message continues");
+            assert_eq!(kind & !LAST, 0);
+            text.extend(part);
+        }
         json(&String::from_utf8_lossy(&text))
     }
 }
@@ -199,4 +206,41 @@ async fn websockets_carry_tokens_and_enforce_the_protocol() {
     // An open WebSocket does not delay the server's shutdown.
     let (_socket, _) = Socket::open(endpoint, "/v3/watch", "").await;
     cluster.member(0).terminate().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_response_is_one_message_of_several_frames() {
+    const KEYS: usize = 5;
+    const VALUE_BYTES: usize = 300_000;
+    let _turn = beside_others().await;
+    let cluster = one(ServerKind::Ferrite, &[]).await;
+    let (endpoint, client) = (cluster.member(0).endpoint(), cluster.client(0));
+    for number in 0..KEYS {
+        crate::put(&client, &format!("k{number}"), &"v".repeat(VALUE_BYTES)).await;
+    }
+    let is_whole =
+        |pair: &&Value| pair["value"].as_str().map(str::len) == Some(VALUE_BYTES / 3 * 4);
+    let (mut socket, _) = Socket::open(endpoint, "/v3/kv/range", "").await;
+    socket
+        .say(TEXT, br#"{"key":"aw==","range_end":"bA=="}"#)
+        .await;
+    let range = socket.json().await;
+    let pairs = range["kvs"].as_array().expect("pairs");
+    assert_eq!(pairs.iter().filter(is_whole).count(), KEYS);
+
+    let (mut socket, _) = Socket::open(endpoint, "/v3/watch", "").await;
+    let create = br#"{"create_request":{"key":"aw==","range_end":"bA==","prev_kv":true}}"#;
+    socket.say(TEXT, create).await;
+    assert_eq!(socket.json().await["result"]["created"], true);
+    let all = r#"{"key":"aw==","range_end":"bA=="}"#;
+    post(endpoint, "/v3/kv/deleterange", all).await;
+    crate::put(&client, "k", "after").await;
+    let deletion = socket.json().await;
+    let events = deletion["result"]["events"].as_array().expect("events");
+    let previous = events.iter().map(|event| &event["prev_kv"]);
+    assert_eq!(previous.filter(is_whole).count(), KEYS);
+    assert_eq!(
+        socket.json().await["result"]["events"][0]["kv"]["key"],
+        "aw=="
+    );
 }

@@ -1,0 +1,73 @@
+//! The previous values of a watcher's events, which are measured first and read while the events are sent.
+
+use bytes::Bytes;
+
+use crate::error::Error;
+use crate::pairs::{Entry, read_stored};
+use crate::pin::Pin;
+use crate::store::Store;
+use crate::write::Event;
+
+/// Looks up the pair that each event has replaced. A compaction does not change the results while this value exists.
+pub struct PreviousValues<'a> {
+    store: &'a Store,
+    pin: Pin,
+    /// The oldest revision that can be read. An event of this revision or an older one has no previous value.
+    oldest: i64,
+}
+
+impl Store {
+    /// Pins the previous values of the events from `revision` on, except those that are compacted.
+    ///
+    /// # Errors
+    /// None in practice: the pinned revision is never a compacted one.
+    pub fn previous_values(&self, revision: i64) -> Result<PreviousValues<'_>, Error> {
+        let state = self.state.read();
+        let oldest = (revision - 1).max(state.compacted);
+        Ok(PreviousValues {
+            store: self,
+            pin: self.pins.pin(&state, oldest)?,
+            oldest,
+        })
+    }
+}
+
+impl PreviousValues<'_> {
+    /// The length of what [`PreviousValues::read`] returns.
+    ///
+    /// # Errors
+    /// As for [`PreviousValues::read`].
+    pub fn length(&self, event: &Event) -> Result<Option<usize>, Error> {
+        let Some(entry) = self.find(event)? else {
+            return Ok(None);
+        };
+        match entry.1.length.exact() {
+            Some(length) => Ok(Some(length)),
+            None => Ok(self.read(event)?.map(|pair| pair.len())),
+        }
+    }
+
+    /// Reads the previous pair of an event, as an encoded `KeyValue`.
+    ///
+    /// # Errors
+    /// [`Error::Compacted`] if the member has stopped waiting for this reader, or the file is damaged.
+    pub fn read(&self, event: &Event) -> Result<Option<Bytes>, Error> {
+        let Some(entry) = self.find(event)? else {
+            return Ok(None);
+        };
+        self.store.counters.ranges.inc();
+        Ok(read_stored(self.store, &self.pin, &[entry])?.pop())
+    }
+
+    fn find(&self, event: &Event) -> Result<Option<Entry>, Error> {
+        let (key, revision) = (&event.kv.key[..], event.kv.mod_revision - 1);
+        if event.creates_key() || revision < self.oldest {
+            return Ok(None);
+        }
+        let state = self.store.state.read();
+        self.pin.check(&state)?;
+        let version = state.index.version_at(key, revision);
+        let live = version.filter(|version| !version.tombstone);
+        Ok(live.map(|version| (key.into(), *version)))
+    }
+}

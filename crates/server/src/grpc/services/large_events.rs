@@ -1,0 +1,151 @@
+//! Sends events that are too large to encode at once: a page of history, or a revision that deletes many keys.
+//!
+//! Each message takes two passes. The first adds up the lengths of its events; the index knows those of the previous values. The
+//! second reads the previous values and encodes the events, one piece at a time while the client receives them.
+
+use ferrite_mvcc::{Error, Event, PreviousValues};
+use ferrite_node::failpoint_in_call;
+use ferrite_node::state::watch_hub::WatchError;
+use ferrite_proto::etcdserverpb::WatchResponse;
+use ferrite_proto::mvccpb;
+use ferrite_watch::{Extent, MESSAGE_BYTES_MAX, MessageSizer};
+use prost::Message as _;
+use tonic::Status;
+
+use super::CallBudget;
+use super::partial_response::put_field_head;
+use super::response_stream::ResponseSender;
+use crate::grpc::own_body::{Outgoing, compress};
+use crate::grpc::request_body::{PREFIX_BYTES, put_prefix};
+use crate::grpc::status;
+use crate::grpc::unary::response_length;
+
+/// Size in bytes at which a piece ends.
+const PIECE_BYTES: usize = 64 << 10;
+/// Number of events that are measured before other calls get a turn.
+const MEASURED_PER_TURN: usize = 1024;
+/// The number of the field `events` in a response.
+const EVENTS_FIELD: u32 = 11;
+/// The number of the field `prev_kv` in an event.
+const PREV_KV_FIELD: u32 = 3;
+
+/// How the events of one delivery are sent.
+pub struct LargeEvents<'a> {
+    /// The response without its events.
+    pub head: WatchResponse,
+    /// Set if the watcher wants previous values.
+    pub previous: Option<PreviousValues<'a>>,
+    /// The size in bytes that a message must stay below, if the watcher accepts fragments.
+    pub fragment_limit: Option<usize>,
+    /// Whether the call is compressed. A message above [`MESSAGE_BYTES_MAX`] never is.
+    pub compressed: bool,
+    /// The budget of the call.
+    pub budget: &'a CallBudget,
+}
+
+/// The size of a nested message of this length, in a field whose number is below 16.
+fn field_bytes(length: usize) -> usize {
+    1 + prost::length_delimiter_len(length) + length
+}
+
+/// Returns the status for a previous value that cannot be read.
+pub fn unreadable(error: Error) -> Status {
+    match error {
+        Error::Damaged(reason) => super::watch::watch_error_status(&WatchError::Damaged(reason)),
+        // The client opens the stream again, and learns then which of its watchers are compacted.
+        _ => Status::unavailable(status::request(&error.into()).message()),
+    }
+}
+
+impl LargeEvents<'_> {
+    /// Sends the events in as many messages as they need. `memory` is the call's share of the memory that the events take.
+    ///
+    /// # Errors
+    /// Returns the status that ends the stream.
+    pub async fn send<'e>(
+        mut self,
+        mut events: impl Iterator<Item = &'e Event> + Clone,
+        memory: usize,
+        responses: &mut ResponseSender<Outgoing<WatchResponse>>,
+    ) -> Result<(), Status> {
+        // With its share of the budget the call waits for no more room, because it could wait for itself.
+        self.budget.wait_for_room().await;
+        let _share = self.budget.reserve(memory + PIECE_BYTES);
+        loop {
+            self.head.fragment = self.fragment_limit.is_some();
+            let (extent, is_last) = self.measure(events.clone()).await?;
+            self.head.fragment &= !is_last;
+            failpoint_in_call("beforeSendWatchResponse").await;
+            self.send_message(&mut events, extent, responses).await?;
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns the extent of the next message, and whether it takes all events.
+    async fn measure(
+        &self,
+        events: impl Iterator<Item = &Event>,
+    ) -> Result<(Extent, bool), Status> {
+        let mut sizer = match self.fragment_limit {
+            Some(limit) => MessageSizer::new(limit - 1 - self.head.encoded_len(), true),
+            None => MessageSizer::new(MESSAGE_BYTES_MAX, false),
+        };
+        for (index, event) in events.enumerate() {
+            let previous = self.previous.as_ref().map(|values| values.length(event));
+            let previous = previous.transpose().map_err(unreadable)?.flatten();
+            let length =
+                mvccpb::Event::from(event.clone()).encoded_len() + previous.map_or(0, field_bytes);
+            if !sizer.add(event.kv.mod_revision, field_bytes(length)) {
+                return Ok((sizer.extent(), false));
+            }
+            if (index + 1) % MEASURED_PER_TURN == 0 {
+                self.budget.wait_for_thread().await;
+            }
+        }
+        Ok((sizer.extent(), true))
+    }
+
+    async fn send_message(
+        &self,
+        events: &mut impl Iterator<Item = &Event>,
+        extent: Extent,
+        responses: &mut ResponseSender<Outgoing<WatchResponse>>,
+    ) -> Result<(), Status> {
+        let compresses = self.compressed && extent.bytes <= MESSAGE_BYTES_MAX;
+        let mut piece = Vec::new();
+        let length = response_length(self.head.encoded_len() + extent.bytes)?;
+        put_prefix(&mut piece, length);
+        self.head.encode_raw(&mut piece);
+        for event in events.take(extent.events) {
+            if piece.len() >= PIECE_BYTES && !compresses {
+                let full = std::mem::take(&mut piece);
+                responses.send(Outgoing::Piece(full)).await;
+                self.budget.wait_for_thread().await;
+            }
+            self.put_event(&mut piece, event)?;
+        }
+        if compresses {
+            piece = compress(&piece[PREFIX_BYTES..])?;
+        }
+        responses.send(Outgoing::Piece(piece)).await;
+        Ok(())
+    }
+
+    fn put_event(&self, piece: &mut Vec<u8>, event: &Event) -> Result<(), Status> {
+        let previous = self.previous.as_ref().map(|values| values.read(event));
+        let previous = previous.transpose().map_err(unreadable)?.flatten();
+        let event = mvccpb::Event::from(event.clone());
+        let length =
+            event.encoded_len() + previous.as_ref().map_or(0, |pair| field_bytes(pair.len()));
+        piece.reserve(field_bytes(length));
+        put_field_head(piece, EVENTS_FIELD, length);
+        event.encode_raw(piece);
+        if let Some(pair) = previous {
+            put_field_head(piece, PREV_KV_FIELD, pair.len());
+            piece.extend_from_slice(&pair);
+        }
+        Ok(())
+    }
+}
