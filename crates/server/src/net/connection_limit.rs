@@ -16,6 +16,8 @@ use crate::net::keepalive::Activity;
 
 /// File descriptors that client connections cannot use; the same number as in etcd.
 pub const RESERVED_DESCRIPTORS: u64 = 150;
+/// File descriptors of a thread that serves connections: those with which its runtime waits and is woken.
+pub const DESCRIPTORS_PER_THREAD: u64 = 4;
 /// Minimum number of descriptors for other members, part of [`RESERVED_DESCRIPTORS`]: twelve for each of eight
 /// members.
 const PEER_DESCRIPTORS_MIN: u64 = 100;

@@ -26,7 +26,8 @@ use crate::http::gateway::Gateway;
 use crate::http::{HttpContext, endpoints};
 use crate::net::client_listener::{ClientServer, ServeError, ServerOptions, client_thread_count};
 use crate::net::connection_limit::{
-    ConnectionLimit, DescriptorBudget, raise_descriptor_limit, split_descriptors,
+    ConnectionLimit, DESCRIPTORS_PER_THREAD, DescriptorBudget, RESERVED_DESCRIPTORS,
+    raise_descriptor_limit, split_descriptors,
 };
 use crate::net::listeners::{BoundListener, bind_client_listeners, bind_metrics_listeners};
 use crate::net::{send_budget, tls};
@@ -77,12 +78,13 @@ pub enum RunError {
     Serve(#[from] ServeError),
     /// The limit of file descriptors is too low.
     #[error(
-        "the limit of open files is {limit}, and more than {} are needed: raise it (LimitNOFILE, ulimit -n)",
-        crate::net::connection_limit::RESERVED_DESCRIPTORS
+        "the limit of open files is {limit}, and more than {reserved} are needed: raise it (LimitNOFILE, ulimit -n)"
     )]
     Descriptors {
         /// The limit.
         limit: u64,
+        /// The descriptors that clients cannot use.
+        reserved: u64,
     },
     /// The async runtime could not be created.
     #[error("cannot start the runtime: {0}")]
@@ -459,7 +461,13 @@ fn other_peer_urls(config: &ferrite_node::Config) -> Vec<String> {
 /// Divides the available file descriptors between clients and members.
 fn descriptor_budget() -> Result<DescriptorBudget, RunError> {
     let limit = raise_descriptor_limit().unwrap_or(u64::MAX);
-    split_descriptors(limit).ok_or(RunError::Descriptors { limit })
+    // The reserve covers one thread for clients and one for members.
+    let further_threads =
+        crate::net::client_listener::client_thread_count() + peer_threads::count() - 2;
+    let for_threads = DESCRIPTORS_PER_THREAD * further_threads as u64;
+    let reserved = RESERVED_DESCRIPTORS + for_threads;
+    split_descriptors(limit.saturating_sub(for_threads))
+        .ok_or(RunError::Descriptors { limit, reserved })
 }
 
 /// State that the client listeners share.

@@ -9,10 +9,15 @@ use crate::config::processors;
 /// There is one thread for this many processors. Clients get half of the processors, and the stages the rest.
 const PROCESSORS_PER_THREAD: usize = 4;
 
+/// Returns the number of these threads.
+pub(super) fn count() -> usize {
+    (processors::used() / PROCESSORS_PER_THREAD).max(1)
+}
+
 /// Returns the runtimes of these threads. The first is that of the caller. The others run until the process ends.
 pub(super) fn start() -> io::Result<Vec<Handle>> {
     let mut runtimes = vec![Handle::current()];
-    for index in 1..processors::used() / PROCESSORS_PER_THREAD {
+    for index in 1..count() {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         runtimes.push(runtime.handle().clone());
         std::thread::Builder::new()

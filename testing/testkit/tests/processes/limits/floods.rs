@@ -14,8 +14,8 @@ use crate::support::wire::{
 };
 use crate::{beside_others, put};
 
-/// The file descriptors of a member that is to run out of them: the member reserves 150 for itself, the rest is for
-/// clients.
+/// The file descriptors of a member that is to run out of them. With two processors it reserves 150 for itself, and the rest
+/// is for clients.
 const DESCRIPTORS: u64 = 250;
 const PLACES: usize = 100;
 
@@ -34,7 +34,11 @@ async fn served(client: &Client, what: &str, times: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_flood_evicts_only_idle_connections() {
     let _turn = beside_others().await;
-    let cluster = Cluster::builder().descriptors(DESCRIPTORS).start().await;
+    let cluster = Cluster::builder()
+        .descriptors(DESCRIPTORS)
+        .variable("GOMAXPROCS", "2")
+        .start()
+        .await;
     let member = cluster.member(0);
     let client = cluster.client(0);
     put(&client, "before", "v").await;
@@ -79,6 +83,7 @@ async fn a_connection_that_renews_a_lease_keeps_its_slot() {
     let metrics = format!("http://127.0.0.1:{}", ports.take());
     let cluster = Cluster::builder()
         .descriptors(200)
+        .variable("GOMAXPROCS", "2")
         .extra_args(&[&format!("--listen-metrics-urls={metrics}")])
         .start()
         .await;
@@ -128,7 +133,10 @@ async fn a_connection_that_renews_a_lease_keeps_its_slot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn too_few_descriptors_are_refused_at_start() {
     let _turn = beside_others().await;
-    let cluster = Cluster::builder().descriptors(150).build();
+    let cluster = Cluster::builder()
+        .descriptors(150)
+        .variable("GOMAXPROCS", "2")
+        .build();
     cluster.member(0).start();
     let status = cluster.member(0).exit(WAIT_TIMEOUT).await;
     assert_eq!(status.code(), Some(1));
@@ -205,9 +213,11 @@ async fn an_idle_peer_connection_is_closed_after_the_read_timeout() {
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_connections_are_limited() {
     let _turn = beside_others().await;
+    // Each thread takes descriptors too.
     let cluster = Cluster::builder()
         .members(3)
         .descriptors(DESCRIPTORS)
+        .variable("GOMAXPROCS", "16")
         .start()
         .await;
     let member = cluster.member(0);
