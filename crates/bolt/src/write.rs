@@ -10,7 +10,7 @@ use crate::format::{
     PageHeader,
 };
 use crate::freelist::Run;
-use crate::page::Kind;
+use crate::page::{Kind, Page};
 use crate::page_file::read_bytes;
 use crate::read::Visit;
 use crate::rebuild::{Action, NewRoot, Rebuild, TreeOp};
@@ -560,18 +560,7 @@ impl WriteTx {
         let started = Instant::now();
         let inner = self.pin.inner.clone();
         let old = self.pin.meta;
-        let (slot, txid) = {
-            let state = inner.state.lock();
-            // Never overwrite the current meta page: if the next transaction ID maps to its slot, as it can in a
-            // snapshot file, skip one ID.
-            let next = old.txid + 1;
-            let txid = if next % 2 == state.slot {
-                next + 1
-            } else {
-                next
-            };
-            (txid % 2, txid)
-        };
+        let (slot, txid) = next_slot(&inner, &old);
 
         let mut rebuild = Rebuild::new(&self.pin, std::mem::take(&mut self.freed));
         let state = std::mem::replace(&mut self.root, BucketState::loaded(Root::Empty, 0));
@@ -657,41 +646,65 @@ impl WriteTx {
             return Err(e);
         }
 
-        // No reader can reach the new pages before the meta record is published, so remove outdated pages from the
-        // cache first. Of the new pages, only those of branches enter the cache here: most leaves are never read again.
-        for (id, page) in pages {
-            (id..id + page.span()).for_each(|p| inner.cache.forget(p));
-            if page.kind() == Kind::Branch {
-                inner.cache.insert(id, page);
-            }
-        }
-        if let Some((id, n)) = freelist_page {
-            (id..id + n).for_each(|p| inner.cache.forget(p));
-        }
-        let mut allocator = inner.allocator.lock();
-        let mut state = inner.state.lock();
-        state.other_high_water = if state.slot == slot {
-            state.other_high_water
-        } else {
-            old.high_water
-        };
-        state.meta = meta;
-        state.slot = slot;
-        allocator.allocated.clear();
-        allocator.free.add_pending(txid, freed);
-        drop(allocator);
-        let page_size = inner.page_size as u64;
-        state.file_len = state.file_len.max(meta.high_water * page_size);
-        let readers = state.readers.values().map(|r| r.1).max().unwrap_or(0);
-        let keep = meta.high_water.max(state.other_high_water).max(readers) * page_size;
-        let cut = state.file_len >= keep + CUT_PAGES_MIN * page_size;
-        drop(state);
-        // No new reader can need a page beyond this size. If truncating fails, the file only stays larger, and the
-        // next commit tries again.
-        if cut && inner.file.set_len(keep).is_ok() {
-            inner.state.lock().file_len = keep;
-        }
+        update_cache(&inner, pages, freelist_page);
+        publish(&inner, &old, meta, slot, freed);
         Ok(stats)
+    }
+}
+
+/// Returns the meta page and the transaction ID of the commit that follows `old`.
+fn next_slot(inner: &Inner, old: &Meta) -> (u64, u64) {
+    let state = inner.state.lock();
+    // Never overwrite the current meta page: if the next transaction ID maps to its slot, as it can in a
+    // snapshot file, skip one ID.
+    let next = old.txid + 1;
+    let txid = if next % 2 == state.slot {
+        next + 1
+    } else {
+        next
+    };
+    (txid % 2, txid)
+}
+
+/// Replaces the cached pages that a commit has written.
+fn update_cache(inner: &Inner, pages: Vec<(u64, Arc<Page>)>, freelist_page: Option<(u64, u64)>) {
+    // No reader can reach the new pages before the meta record is published, so remove outdated pages from the
+    // cache first. Of the new pages, only those of branches enter the cache here: most leaves are never read again.
+    for (id, page) in pages {
+        (id..id + page.span()).for_each(|p| inner.cache.forget(p));
+        if page.kind() == Kind::Branch {
+            inner.cache.insert(id, page);
+        }
+    }
+    if let Some((id, n)) = freelist_page {
+        (id..id + n).for_each(|p| inner.cache.forget(p));
+    }
+}
+
+/// Makes a written commit visible to new readers, and cuts off the end of the file that no state needs.
+fn publish(inner: &Inner, old: &Meta, meta: Meta, slot: u64, freed: Vec<(u64, u64)>) {
+    let mut allocator = inner.allocator.lock();
+    let mut state = inner.state.lock();
+    state.other_high_water = if state.slot == slot {
+        state.other_high_water
+    } else {
+        old.high_water
+    };
+    state.meta = meta;
+    state.slot = slot;
+    allocator.allocated.clear();
+    allocator.free.add_pending(meta.txid, freed);
+    drop(allocator);
+    let page_size = inner.page_size as u64;
+    state.file_len = state.file_len.max(meta.high_water * page_size);
+    let readers = state.readers.values().map(|r| r.1).max().unwrap_or(0);
+    let keep = meta.high_water.max(state.other_high_water).max(readers) * page_size;
+    let cut = state.file_len >= keep + CUT_PAGES_MIN * page_size;
+    drop(state);
+    // No new reader can need a page beyond this size. If truncating fails, the file only stays larger, and the
+    // next commit tries again.
+    if cut && inner.file.set_len(keep).is_ok() {
+        inner.state.lock().file_len = keep;
     }
 }
 

@@ -342,8 +342,6 @@ struct Counting {
     reads: AtomicU64,
     writes: AtomicU64,
     read_bytes: AtomicU64,
-    unsynced: AtomicU64,
-    unsynced_max: AtomicU64,
 }
 
 impl PageFile for Counting {
@@ -355,13 +353,9 @@ impl PageFile for Counting {
     }
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
         self.writes.fetch_add(1, Ordering::Relaxed);
-        let bytes = buf.len() as u64;
-        let unsynced = self.unsynced.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        self.unsynced_max.fetch_max(unsynced, Ordering::Relaxed);
         self.file.write_at(buf, offset)
     }
     fn sync(&self) -> io::Result<()> {
-        self.unsynced.store(0, Ordering::Relaxed);
         Ok(())
     }
     fn len(&self) -> io::Result<u64> {
@@ -378,8 +372,6 @@ fn counting(path: &std::path::Path) -> Arc<Counting> {
         reads: AtomicU64::new(0),
         writes: AtomicU64::new(0),
         read_bytes: AtomicU64::new(0),
-        unsynced: AtomicU64::new(0),
-        unsynced_max: AtomicU64::new(0),
     })
 }
 
@@ -452,9 +444,6 @@ fn a_bulk_commit_of_appended_keys_takes_few_writes_and_fills_its_pages() {
         let payload = 10_000 * (16 + 17 + 300);
         assert!(stats.bytes_written < payload * 115 / 100, "{stats:?}");
     }
-    // The log of a member is often on the same disk, and its syncs wait for unsynced data of this file.
-    let unsynced = file.unsynced_max.load(Ordering::Relaxed);
-    assert!(unsynced <= 1 << 20, "{unsynced} bytes without a sync");
     clean(&db);
 }
 

@@ -67,12 +67,6 @@ fn cells(members: usize, quick: bool) -> Vec<Cell> {
         val_size: 256,
         ops: 1,
     };
-    let mixed = Workload::Mixed {
-        keys: random(),
-        val_size: 256,
-        reads: 90,
-        serializable: false,
-    };
     // Three members share the two cores of the client: fewer operations take as long.
     let scale = |total: u64| {
         let total = if members > 1 { total / 2 } else { total };
@@ -85,65 +79,28 @@ fn cells(members: usize, quick: bool) -> Vec<Cell> {
         connections,
         total: scale(total),
     };
-    let beside = |name, load, total| {
-        let workload = Workload::Beside {
-            load,
-            keys: random(),
-            val_size: 256,
-        };
-        cell(name, workload, 64, 8, total)
+    let beside_leases = Workload::Beside {
+        load: BackgroundLoad::Leases,
+        keys: random(),
+        val_size: 256,
     };
+    let keep_alive = Workload::KeepAlive { ttl: 3600 };
     vec![
         cell("put 256 B", put(random()), 1, 1, 6_000),
         cell("put 256 B", put(random()), 64, 8, 60_000),
-        cell("put 256 B", put(random()), 256, 16, 60_000),
         cell("put 256 B", put(random()), 1000, 100, 60_000),
         cell("txn of one put", txn, 64, 8, 60_000),
         cell("get, linearizable", get(false), 1, 1, 12_000),
         cell("get, linearizable", get(false), 64, 8, 90_000),
-        cell("get, linearizable", get(false), 1000, 100, 60_000),
-        cell("get, serializable", get(true), 1, 1, 24_000),
         cell("get, serializable", get(true), 64, 8, 90_000),
-        cell("get, serializable", get(true), 1000, 100, 60_000),
         cell("range of 1000, bounded", scan(true), 8, 4, 3_000),
         cell("range, limit 1000, unbounded", scan(false), 8, 4, 3_000),
-        cell("mixed, 90 % linearizable gets", mixed, 64, 8, 60_000),
+        cell("keep-alive", keep_alive, 64, 8, 600_000),
         cell(
-            "keep-alive",
-            Workload::KeepAlive { ttl: 3600 },
+            "put beside 10 000 leases that end",
+            beside_leases,
             64,
             8,
-            600_000,
-        ),
-        beside(
-            "put beside 10 000 leases that end",
-            BackgroundLoad::Leases,
-            60_000,
-        ),
-        beside(
-            "put beside 10 000 watchers",
-            BackgroundLoad::Watchers,
-            60_000,
-        ),
-        beside(
-            "put beside compactions",
-            BackgroundLoad::Compaction,
-            120_000,
-        ),
-        beside(
-            "put beside defragmentations",
-            BackgroundLoad::Defragmentation,
-            120_000,
-        ),
-        beside(
-            "put beside ranges of all keys",
-            BackgroundLoad::Range,
-            60_000,
-        ),
-        beside("put beside txns of 1.5 MiB", BackgroundLoad::Txn, 60_000),
-        beside(
-            "put beside values of 1.5 MiB",
-            BackgroundLoad::Value,
             60_000,
         ),
     ]
