@@ -153,7 +153,7 @@ fn logs_are_interchangeable_with_etcd() {
     assert!(
         read.entries
             .iter()
-            .any(|e| e.data.windows(8).any(|w| w == b"etcd24"))
+            .any(|e| e.data.windows(6).any(|w| w == b"etcd24"))
     );
     let append = |wal: &mut Wal, key: &str| {
         let index = wal.last_index() + 1;

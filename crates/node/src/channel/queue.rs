@@ -141,7 +141,7 @@ impl<T> Queue<T> {
             inner.waiting = true;
             match deadline {
                 Some(at) => {
-                    if self.0.ready.wait_until(&mut inner, at).timed_out() {
+                    if at <= Instant::now() || self.0.ready.wait_until(&mut inner, at).timed_out() {
                         break;
                     }
                 }

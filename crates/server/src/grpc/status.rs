@@ -5,6 +5,7 @@ use ferrite_auth::Error as AuthError;
 use ferrite_membership::version_policy::DowngradeError;
 use ferrite_mvcc::RequestError;
 use ferrite_node::Error;
+use ferrite_node::state::watch_hub::WatchError;
 use tonic::{Code, Status};
 
 use crate::grpc::credentials::AuthenticatorError;
@@ -22,6 +23,14 @@ pub fn watch_canceled() -> Status {
 /// The client's deadline has passed.
 pub fn deadline_exceeded() -> Status {
     status(&Error::DeadlineExceeded)
+}
+
+/// Returns the status that ends a watch stream.
+pub fn watch_ended(error: &WatchError) -> Status {
+    match error {
+        WatchError::Stopped => status(&Error::Stopped),
+        WatchError::Damaged(_) => Status::new(Code::DataLoss, format!("etcdserver: {error}")),
+    }
 }
 
 /// Like [`deadline_exceeded`], for a range that was partly read.

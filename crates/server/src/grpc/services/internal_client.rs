@@ -22,7 +22,6 @@ use tonic::{Code, Extensions, Request, Status};
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::partial_response::{PartialResponse, Segmented};
-use super::watch;
 use crate::grpc::credentials::Caller;
 use crate::grpc::status;
 
@@ -192,7 +191,7 @@ impl Watcher {
     pub async fn next(&mut self) -> Result<Vec<WatchUpdate>, Status> {
         let deliveries = self.stream.next().await;
         let deliveries = deliveries
-            .map_err(|error| status::from_internal_client(watch::watch_error_status(&error)))?;
+            .map_err(|error| status::from_internal_client(status::watch_ended(&error)))?;
         Ok(deliveries
             .into_iter()
             .filter_map(|delivery| match delivery {

@@ -51,7 +51,7 @@ fn field_bytes(length: usize) -> usize {
 /// Returns the status for a previous value that cannot be read.
 pub fn unreadable(error: Error) -> Status {
     match error {
-        Error::Damaged(reason) => super::watch::watch_error_status(&WatchError::Damaged(reason)),
+        Error::Damaged(reason) => status::watch_ended(&WatchError::Damaged(reason)),
         // The client opens the stream again, and learns then which of its watchers are compacted.
         _ => Status::unavailable(status::request(&error.into()).message()),
     }

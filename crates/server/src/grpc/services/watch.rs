@@ -11,7 +11,7 @@ use std::time::Duration;
 use ferrite_http2::next_turn;
 use ferrite_mvcc::kv::INLINE_BYTES;
 use ferrite_node::failpoint_in_call;
-use ferrite_node::state::watch_hub::{WatchError, WatchStream};
+use ferrite_node::state::watch_hub::WatchStream;
 use ferrite_proto::etcdserverpb::watch_request::RequestUnion;
 use ferrite_proto::etcdserverpb::watch_server::Watch;
 use ferrite_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -101,14 +101,6 @@ fn with_jitter(interval: Duration) -> Duration {
     interval + interval * u32::try_from(drawn).unwrap_or(0) / 10_000
 }
 
-/// Returns the status that ends a watch stream.
-pub fn watch_error_status(error: &WatchError) -> Status {
-    match error {
-        WatchError::Stopped => status::status(&ferrite_node::Error::Stopped),
-        WatchError::Damaged(_) => Status::new(Code::DataLoss, format!("etcdserver: {error}")),
-    }
-}
-
 impl WatchService {
     async fn serve(
         &self,
@@ -147,7 +139,7 @@ impl WatchService {
                     }
                 },
                 deliveries = stream.next_within(|| call.budget.wait_for_turn()) => {
-                    let deliveries = deliveries.map_err(|error| watch_error_status(&error))?;
+                    let deliveries = deliveries.map_err(|error| status::watch_ended(&error))?;
                     for (index, delivery) in deliveries.into_iter().enumerate() {
                         // A stream that gave way to the writers of its keys would fall further and further behind them.
                         if (index + 1) % DELIVERIES_PER_TURN == 0
@@ -298,7 +290,7 @@ impl WatchService {
                 let small = match prev_kv {
                     _ if bytes > SMALL_EVENTS_BYTES => None,
                     true => (batch.to_proto_with_previous(&selection, &find, INLINE_BYTES))
-                        .map_err(|error| watch_error_status(&error))?,
+                        .map_err(|error| status::watch_ended(&error))?,
                     false => Some(batch.to_proto(&selection)),
                 };
                 if let Some(events) = small {

@@ -1,6 +1,7 @@
-//! The memory use of an idle member, of one after a large response, and of one whose database is several times larger than its memory limit.
+//! The memory use of an idle member, of one after unsent responses, and of one whose database is several times larger than its memory limit.
 
 use ferrite_testkit::{Cluster, Member, WAIT_TIMEOUT, eventually, pb};
+use tokio::io::AsyncWriteExt as _;
 
 use crate::{beside_others, get, measuring};
 
@@ -42,7 +43,7 @@ async fn an_idle_member_is_small_and_has_no_huge_pages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_idle_member_returns_the_memory_of_a_large_response() {
+async fn an_idle_member_returns_the_memory_of_unsent_responses() {
     const VALUES: u64 = 96;
     const LARGE_VALUE_BYTES: usize = 1 << 20;
     // The cache of pages may keep up to 32 MiB.
@@ -57,31 +58,28 @@ async fn an_idle_member_returns_the_memory_of_a_large_response() {
         };
         cluster.client(0).kv().put(request).await.expect("a put");
     }
-    // After a restart, the process has no free memory that the response could use.
+    // After a restart, the process has no free memory that the responses could use.
     let member = cluster.member(0);
     member.terminate().await;
     member.start();
     member.ready(WAIT_TIMEOUT).await;
     let before = own_bytes(member);
 
-    // The previous values of puts are whole in memory, unlike those of a range.
-    let puts = (0..VALUES).map(|n| pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
-            key: format!("key/{n}").into(),
-            prev_kv: true,
-            ..Default::default()
-        })),
-    });
-    let replace_all = pb::TxnRequest {
-        success: puts.collect(),
-        ..Default::default()
-    };
-    let replaced = cluster.client(0).kv().txn(replace_all).await;
-    assert_eq!(
-        replaced.expect("a transaction").get_ref().responses.len() as u64,
-        VALUES
-    );
-    assert!(member.peak_bytes() > before + KEPT_BYTES_MAX);
+    // Each client asks for all values in JSON and reads nothing, so the member holds a piece for it.
+    let body = r#"{"key":"a2V5Lw==","range_end":"a2V5MA=="}"#;
+    let length = body.len();
+    let request = format!("POST /v3/kv/range HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{body}");
+    let mut clients = Vec::new();
+    for _ in 0..VALUES {
+        let mut stream = crate::support::wire::connect(member.endpoint()).await;
+        stream.write_all(request.as_bytes()).await.expect("sent");
+        clients.push(stream);
+    }
+    eventually("the pieces take memory", WAIT_TIMEOUT, || async {
+        (own_bytes(member) > before + 2 * KEPT_BYTES_MAX).then_some(())
+    })
+    .await;
+    drop(clients);
     eventually("the memory is returned", WAIT_TIMEOUT, || async {
         (own_bytes(member) < before + KEPT_BYTES_MAX).then_some(())
     })

@@ -7,6 +7,7 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 
 use crate::durability::failpoints;
+use crate::limits::fairness::sample;
 use crate::{beside_others, put};
 
 /// Returns the database that `snapshot save` would write, without its digest.
@@ -46,6 +47,43 @@ async fn snapshots_and_defragmentations_end_under_steady_writes() {
     }
     defragment(&client).await;
     load.stop().await.check(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn background_work_pauses_only_while_clients_write() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().in_cloud().start().await;
+    let client = cluster.client(0);
+    let pauses = async |work: &str| {
+        let name = format!("ferrite_pacing_{work}_pause_seconds_count");
+        sample(&cluster, 0, &name).await
+    };
+    let load = Workload::new().value_bytes(10_000).start(&cluster);
+    load.wait_for(300).await;
+    eventually("each kind of work pauses", WAIT_TIMEOUT, async || {
+        let request = pb::CompactionRequest {
+            revision: put(&client, "k", "v").await,
+            physical: true,
+        };
+        client.kv().compact(request).await.expect("a compaction");
+        defragment(&client).await;
+        save_snapshot(&client).await;
+        let mut counts = Vec::new();
+        for work in ["compaction", "defragmentation", "transfer"] {
+            counts.push(pauses(work).await);
+        }
+        counts.iter().all(|count| *count > 0.0).then_some(())
+    })
+    .await;
+    drop(load.stop().await);
+    eventually("the load is gone", WAIT_TIMEOUT, async || {
+        (sample(&cluster, 0, "ferrite_pacing_load").await < 1e-4).then_some(())
+    })
+    .await;
+    let before = pauses("defragmentation").await;
+    defragment(&client).await;
+    // Short pauses from the time of the load may add up to one more.
+    assert!(pauses("defragmentation").await <= before + 1.0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

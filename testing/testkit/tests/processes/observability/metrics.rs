@@ -324,8 +324,13 @@ const SECOND_STORE: &str = "etcd_debugging_store_";
 /// Families that are newer than 3.5.1 (marked [3.6] and [3.7] in the contract) or come from newer libraries, and
 /// Ferrite's own.
 const NEW: &[&str] = &[
+    "ferrite_pacing_compaction_pause_seconds",
+    "ferrite_pacing_defragmentation_pause_seconds",
+    "ferrite_pacing_hash_pause_seconds",
     "ferrite_pacing_in_raft_bytes",
+    "ferrite_pacing_load",
     "ferrite_pacing_refusals_total",
+    "ferrite_pacing_transfer_pause_seconds",
     "ferrite_pacing_wait_seconds",
     "ferrite_pacing_waiting_bytes",
     "ferrite_pacing_waits_total",

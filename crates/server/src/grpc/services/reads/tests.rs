@@ -95,3 +95,16 @@ fn the_serving_thread_answers_other_calls_instead_of_sorting() {
         assert_eq!(sorted.expect("pairs").kvs[0].key, "k19999");
     });
 }
+
+#[tokio::test]
+async fn a_long_range_ends_at_its_deadline_with_etcds_message() {
+    let request = RangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        ..RangeRequest::default()
+    };
+    let (store, budget) = (store(KEYS), CallBudget::default());
+    let late = range(&store, &request, &budget, Some(Instant::now())).await;
+    let status = late.err().expect("the deadline has passed");
+    assert!(status.message().starts_with("rangeKeys: context cancelled"));
+}

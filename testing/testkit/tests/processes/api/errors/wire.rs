@@ -262,18 +262,15 @@ async fn a_call_ends_at_its_callers_deadline() {
             ..range("many")
         };
         let mut said = Vec::new();
-        for timeout in ["1m", "2m", "4m", "8m", "16m", "32m", "64m"] {
+        for timeout in ["1u", "1m", "2m", "4m", "8m", "16m", "32m", "64m"] {
             let answer = call(endpoint, RANGE, GRPC, Some(timeout), &all).await;
             said.push(answer.status);
         }
-        let begun = (
-            4,
-            "rangeKeys: context cancelled: context deadline exceeded".to_owned(),
-        );
-        if kind == ServerKind::Ferrite {
-            assert!(said.contains(&begun), "{said:?}");
-        }
         let known = |status: &(u32, String)| status.0 == 0 || status.0 == 4;
         assert!(said.iter().all(known), "{kind:?}: {said:?}");
+        assert!(
+            said.iter().any(|status| status.0 == 4),
+            "{kind:?}: {said:?}"
+        );
     }
 }
