@@ -63,7 +63,7 @@ enum What {
     Oracle,
     /// Measure Ferrite and etcd side by side, and write the tables of BENCHMARKS.md
     Bench {
-        /// A third of the operations: half an hour instead of an hour and a half
+        /// Shorter measurements: half an hour instead of an hour
         #[arg(long)]
         quick: bool,
     },

@@ -1,9 +1,12 @@
 //! Each kind of request for a short time. A compiler that optimises with a profile learns from this load which code runs often.
 
+use std::time::Duration;
+
 use crate::background_load::BackgroundLoad;
 use crate::closed_loop::Measurement;
 use crate::compare::{KEY_SPACE, fill};
 use crate::error::Result;
+use crate::kubernetes::{ApiServers, Size};
 use crate::proxies;
 use crate::report::say;
 use crate::servers::{Cluster, Program};
@@ -88,7 +91,22 @@ pub async fn run(program: &Program) -> Result<()> {
         }
         cluster.restart().await?;
     }
+    send_kubernetes_load(program).await?;
     proxies::exercise(program).await
+}
+
+/// Sends the requests of API servers over TLS: values of kilobytes, at their own pace.
+async fn send_kubernetes_load(program: &Program) -> Result<()> {
+    let mut program = program.clone();
+    program.conditions.tls = true;
+    let cluster = Cluster::start(&program, 3).await?;
+    let size = Size {
+        nodes: 2_000,
+        pods_per_node: 1,
+    };
+    let servers = ApiServers::start(&cluster.endpoints(), size).await?;
+    servers.run(Duration::from_secs(10)).await;
+    Ok(())
 }
 
 async fn send(cluster: &Cluster, load: &Load) -> Result<()> {

@@ -47,19 +47,6 @@ pub fn programs(static_linking: bool, profile: Profile) -> Result<PathBuf> {
     Ok(build.programs())
 }
 
-/// Builds the `etcd` of the packages without the other programs, and returns its directory.
-///
-/// # Errors
-/// The same as for [`programs`].
-pub fn server() -> Result<PathBuf> {
-    let build = Build::new(false)?;
-    match profile_reader() {
-        Some(reader) => build.run_guided(&reader)?,
-        None => build.run(&[SERVER], &[])?,
-    }
-    Ok(build.programs())
-}
-
 /// The compiler's options for a program that counts. The counts are in a mapped file, because a member ends by a signal.
 fn counting(counts: &Path) -> [String; 3] {
     [
