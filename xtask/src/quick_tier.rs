@@ -17,12 +17,14 @@ const SELECTED: [(&str, &[&str]); 1] = [(
 )];
 
 /// Test programs, or their directories, that take long, or that need the programs of other projects.
-const LEFT_OUT: [&str; 11] = [
+const LEFT_OUT: [&str; 13] = [
     "crates/bolt/tests/corrupt.rs",
     "crates/bolt/tests/oracle.rs",
     "crates/bolt/tests/scale.rs",
     "crates/console/tests",
     "crates/ctl/tests",
+    "crates/node/tests/background_tasks.rs",
+    "crates/peer/tests/members.rs",
     "crates/peer/tests/oracle.rs",
     "crates/utl/tests",
     "crates/wal/tests/oracle.rs",
