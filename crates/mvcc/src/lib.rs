@@ -45,7 +45,7 @@ pub use history::History;
 pub use kv::RequestError;
 #[cfg(feature = "simulated-disk")]
 pub use memfile::MemFile;
-pub use pairs::Pairs;
+pub use pairs::{Pairs, field_bytes};
 pub use previous_values::PreviousValues;
 pub use range::{RangeOptions, RangeResult};
 pub use revision_batch::RevisionBatch;

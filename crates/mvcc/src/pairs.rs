@@ -89,8 +89,8 @@ pub struct Pairs {
     pub(crate) bytes: usize,
 }
 
-/// The size of a pair of this length as a field of a message: a tag of one byte, the length, and the pair.
-pub(crate) fn field_bytes(length: usize) -> usize {
+/// The size of a message of this length as a field of another one: a tag of one byte, the length, and the message.
+pub fn field_bytes(length: usize) -> usize {
     1 + prost::length_delimiter_len(length) + length
 }
 

@@ -20,7 +20,7 @@ impl Store {
     /// Pins the previous values of the events from `revision` on, except those that are compacted.
     ///
     /// # Errors
-    /// None in practice: the pinned revision is never a compacted one.
+    /// The revision cannot be pinned.
     pub fn previous_values(&self, revision: i64) -> Result<PreviousValues<'_>, Error> {
         let state = self.state.read();
         let oldest = (revision - 1).max(state.compacted);

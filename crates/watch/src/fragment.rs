@@ -9,8 +9,7 @@ pub const MESSAGE_BYTES_MAX: usize = 2 << 20;
 
 /// The bytes that an event adds to an encoded response.
 fn field_len(event: &Event) -> usize {
-    let len = event.encoded_len();
-    1 + prost::length_delimiter_len(len) + len
+    ferrite_mvcc::field_bytes(event.encoded_len())
 }
 
 fn revision(event: &Event) -> i64 {

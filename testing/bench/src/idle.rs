@@ -1,5 +1,4 @@
-//! What a cluster costs that nobody asks anything: processor time and memory of each member, Ferrite's and etcd's side by
-//! side.
+//! The CPU time and memory of each member of a cluster without clients, for Ferrite and etcd at the same time.
 
 use std::fmt::Write as _;
 use std::time::Duration;

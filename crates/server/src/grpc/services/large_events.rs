@@ -3,7 +3,7 @@
 //! Each message takes two passes. The first adds up the lengths of its events; the index knows those of the previous values. The
 //! second reads the previous values and encodes the events, one piece at a time while the client receives them.
 
-use ferrite_mvcc::{Error, Event, PreviousValues};
+use ferrite_mvcc::{Error, Event, PreviousValues, field_bytes};
 use ferrite_node::failpoint_in_call;
 use ferrite_node::state::watch_hub::WatchError;
 use ferrite_proto::etcdserverpb::WatchResponse;
@@ -43,11 +43,6 @@ pub struct LargeEvents<'a> {
     pub budget: &'a CallBudget,
 }
 
-/// The size of a nested message of this length, in a field whose number is below 16.
-fn field_bytes(length: usize) -> usize {
-    1 + prost::length_delimiter_len(length) + length
-}
-
 /// Returns the status for a previous value that cannot be read.
 pub fn unreadable(error: Error) -> Status {
     match error {
@@ -68,7 +63,7 @@ impl LargeEvents<'_> {
         memory: usize,
         responses: &mut ResponseSender<Outgoing<WatchResponse>>,
     ) -> Result<(), Status> {
-        // With its share of the budget the call waits for no more room, because it could wait for itself.
+        // The call waits for room only here. Later its own reservation could fill the budget, and it would wait for ever.
         self.budget.wait_for_room().await;
         let _share = self.budget.reserve(memory + PIECE_BYTES);
         loop {

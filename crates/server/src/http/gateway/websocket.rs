@@ -212,9 +212,10 @@ async fn write_messages(mut body: Body, writer: &Writer, budget: &CallBudget) ->
                 let (part, after) = rest.split_at(rest.len().min(FRAME_BYTES));
                 let is_last = ends_message && after.is_empty();
                 let frame = text_fragment(part, is_first, is_last);
-                // The reservation's end tells the budget that the client reads.
-                let _progress = (!after.is_empty()).then(|| budget.reserve(frame.len()));
                 writer.lock().await.write_all(&frame).await?;
+                if let Some(budget) = budget.0.as_ref().filter(|_| !after.is_empty()) {
+                    budget.record_progress();
+                }
                 (rest, is_first) = (after, is_last);
             }
         }

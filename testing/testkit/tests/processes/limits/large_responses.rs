@@ -1,6 +1,6 @@
 //! Responses that are larger together than the member's memory limit. All arrive, and the member stays within the limit.
 
-use ferrite_testkit::{Client, ClientConfig, Cluster, WAIT_TIMEOUT, pb};
+use ferrite_testkit::{Builder, Client, ClientConfig, Cluster, WAIT_TIMEOUT, pb};
 use pb::range_request::{SortOrder, SortTarget};
 use pb::request_op::Request;
 use pb::response_op::Response;
@@ -46,14 +46,18 @@ fn txn(requests: impl IntoIterator<Item = Request>) -> pb::TxnRequest {
 
 /// Returns a client whose calls have time for a large response on a busy machine.
 fn connect(cluster: &Cluster) -> Client {
-    let mut config = ClientConfig::new(cluster.endpoints());
+    let mut config = ClientConfig::new([cluster.member(0).endpoint()]);
     config.call_timeout = Some(2 * WAIT_TIMEOUT);
     Client::new(config).expect("a client")
 }
 
 async fn filled_member() -> Cluster {
+    filled(Cluster::builder()).await
+}
+
+async fn filled(builder: Builder) -> Cluster {
     let limit = format!("--memory-limit-bytes={LIMIT_BYTES}");
-    let cluster = Cluster::builder().extra_args(&[&limit]).start().await;
+    let cluster = builder.extra_args(&[&limit]).start().await;
     for first in (0..KEYS).step_by(50) {
         let puts = (first..first + 50).map(|number| {
             Request::RequestPut(pb::PutRequest {
@@ -268,7 +272,7 @@ async fn assert_deletion(mut responses: tonic::Streaming<pb::WatchResponse>, fra
 #[tokio::test(flavor = "multi_thread")]
 async fn watchers_get_the_previous_values_of_a_large_deletion_within_the_limit() {
     let _turn = beside_others().await;
-    let cluster = filled_member().await;
+    let cluster = filled(Cluster::builder().members(3).in_cloud()).await;
     let mut watchers = JoinSet::new();
     for fragment in (0..CALLS).map(|call| call == 0) {
         let live = watch_with_previous(&cluster, 0, fragment).await;
