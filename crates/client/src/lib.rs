@@ -38,6 +38,7 @@ pub use error::{
 };
 pub use ferrite_net::srv;
 pub use ferrite_proto::etcdserverpb as pb;
+pub use ferrite_proto::ferritepb;
 pub use ferrite_tls as tls;
 pub use observer::{ClientEvent, Observer};
 pub use prefix::prefix_end;
@@ -50,6 +51,7 @@ use ferrite_proto::etcdserverpb::{
     kv_client::KvClient, lease_client::LeaseClient, maintenance_client::MaintenanceClient,
     watch_client::WatchClient,
 };
+use ferrite_proto::ferritepb::insight_client::InsightClient;
 use ferrite_proto::grpc_health_v1::health_client::HealthClient;
 use ferrite_proto::v3electionpb::election_client::ElectionClient;
 use ferrite_proto::v3lockpb::lock_client::LockClient;
@@ -162,6 +164,10 @@ impl Client {
     stub!(
         /// Manages users and roles.
         auth, AuthClient
+    );
+    stub!(
+        /// What fills the database, and who loads a member. Members of etcd answer with [`Code::Unimplemented`].
+        insight, InsightClient
     );
     stub!(
         /// gRPC health checks.

@@ -54,6 +54,8 @@ pub(crate) fn lookup(path: &str) -> Method {
         | "/etcdserverpb.Auth/UserList"
         | "/etcdserverpb.Auth/RoleGet"
         | "/etcdserverpb.Auth/RoleList"
+        | "/ferritepb.Insight/Usage"
+        | "/ferritepb.Insight/Load"
         | "/v3electionpb.Election/Leader"
         | "/grpc.health.v1.Health/Check" => (Flow::Unary, RepeatEffect::Read),
         "/etcdserverpb.Lease/LeaseGrant"

@@ -22,6 +22,13 @@ pub mod etcdserverpb {
     include!("gen/etcdserverpb.grpc.rs");
 }
 
+/// Ferrite's own service: what fills the database, and who loads a member.
+pub mod ferritepb {
+    include!("gen/ferritepb.rs");
+    #[cfg(feature = "grpc")]
+    include!("gen/ferritepb.grpc.rs");
+}
+
 /// gRPC health checking.
 pub mod grpc_health_v1 {
     include!("gen/grpc_health_v1.rs");

@@ -14,6 +14,7 @@ use prost_types::FileDescriptorSet;
 pub const PACKAGES: &[&str] = &[
     "authpb",
     "etcdserverpb",
+    "ferritepb",
     "grpc.health.v1",
     "leasepb",
     "membershippb",
