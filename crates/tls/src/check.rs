@@ -3,9 +3,6 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
-
 use crate::error::TlsError;
 use crate::load;
 use crate::x509::{Certificate, Names};
@@ -16,14 +13,8 @@ use crate::x509::{Certificate, Names};
 /// The file cannot be read or contains no certificate.
 pub fn common_name(path: &str) -> Result<String, TlsError> {
     let bytes = load::read(path)?;
-    let mut found = CertificateDer::pem_slice_iter(&bytes);
-    match found.next() {
-        Some(Ok(der)) => Ok(Certificate::names_in(&der).common_name),
-        Some(Err(_)) | None => Err(TlsError::InvalidFile {
-            what: "tls: failed to find any PEM data in certificate input".to_owned(),
-            path: path.to_owned(),
-        }),
-    }
+    let chain = load::chain(path, &bytes)?;
+    Ok(Certificate::names_in(&chain[0]).common_name)
 }
 
 /// The allowed names. A certificate needs at least one of them.

@@ -17,6 +17,8 @@ use crate::short_rsa::ShortRsaKey;
 use crate::x509::Certificate;
 
 const MALFORMED_PEM: &str = "tls: malformed PEM data";
+const INDENTED_PEM: &str =
+    "tls: the PEM data is indented: remove the white space at the beginning of its lines";
 
 /// Maximum file size. A bundle of all public CAs has about a quarter of it.
 const FILE_MAX: u64 = 1 << 20;
@@ -71,6 +73,7 @@ pub(crate) fn chain(path: &str, text: &[u8]) -> Result<Vec<CertificateDer<'stati
         .map_err(|_| wrong(MALFORMED_PEM.to_owned()))?;
     if chain.is_empty() {
         return Err(wrong(match sections(text).as_slice() {
+            _ if is_indented(text) => INDENTED_PEM.to_owned(),
             [] => "tls: failed to find any PEM data in certificate input".to_owned(),
             other => format!(
                 "tls: failed to find \"CERTIFICATE\" PEM block in certificate input after skipping PEM blocks of the following types: [{}]",
@@ -98,6 +101,7 @@ fn private_key(provider: &CryptoProvider, text: &[u8]) -> Result<Arc<dyn Signing
         Ok(der) => der,
         Err(_) => {
             return Err(match found.as_slice() {
+                _ if is_indented(text) => INDENTED_PEM.to_owned(),
                 [] => "tls: failed to find any PEM data in key input".to_owned(),
                 [one] if one == "CERTIFICATE" => {
                     "tls: found a certificate rather than a key in the PEM for the private key"
@@ -120,6 +124,13 @@ fn private_key(provider: &CryptoProvider, text: &[u8]) -> Result<Arc<dyn Signing
         .key_provider
         .load_private_key(der)
         .map_err(|_| "tls: failed to parse private key".to_owned())
+}
+
+/// Whether a PEM block does not begin in the first column, as after copying it from a YAML file. etcd skips such a block, too.
+fn is_indented(text: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(text);
+    text.lines()
+        .any(|line| line.starts_with([' ', '\t']) && line.trim_start().starts_with("-----BEGIN "))
 }
 
 /// Returns the types of the PEM blocks in a text.
@@ -174,6 +185,9 @@ pub(crate) fn parse_cas(path: &str, bytes: &[u8]) -> Result<CaCerts, TlsError> {
     for der in CertificateDer::pem_slice_iter(bytes) {
         let der = der.map_err(|_| wrong(MALFORMED_PEM))?;
         certificates.push(Certificate::parse(&der).map_err(wrong)?);
+    }
+    if certificates.is_empty() && is_indented(bytes) {
+        return Err(wrong(INDENTED_PEM));
     }
     if certificates.is_empty() {
         return Err(TlsError::NoCa(path.to_owned()));

@@ -227,11 +227,18 @@ fn parse_line(environment: &Environment, line: &[u8]) -> Result<Line, Failure> {
         Some(b"watch") if words.len() < 2 && environment.key.is_empty() => Line::Wrong(format!(
             "Invalid command {typed} (command type or key is not provided)"
         )),
-        Some(b"watch") => Line::Watch(parse_watch_args(
-            environment,
-            WATCH.iter().collect(),
-            &words[1..],
-        )?),
+        Some(b"watch") => {
+            match parse_watch_args(environment, WATCH.iter().collect(), &words[1..]) {
+                // As in etcd, a command without a key is the only mistake in the arguments that ends no other watch.
+                Err(failure)
+                    if failure.message.as_deref() == Some(COUNT)
+                        && words.iter().any(|word| word == b"--") =>
+                {
+                    Line::Wrong(format!("Invalid command {typed} ({COUNT})"))
+                }
+                parsed => Line::Watch(parsed?),
+            }
+        }
         Some(b"progress") => Line::Progress,
         Some(_) => Line::Wrong(format!("Invalid command {typed} (only support watch)")),
     })

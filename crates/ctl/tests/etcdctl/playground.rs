@@ -227,9 +227,10 @@ fn a_terminal_shows_a_status_that_is_updated_in_place() {
     );
     assert!(!screen.contains("standing in"), "{screen}");
     keys.write_all(b"l").expect("a key");
-    until(&mut screen, "l closes it\r\n");
+    until(&mut screen, "l closes it · q ends all\r\n");
     assert!(screen.contains("\x1b[?1049h"), "{screen}");
-    keys.write_all(b"lq").expect("keys");
+    // The log is closed and opened again. `q` ends the playground from there, too.
+    keys.write_all(b"llq").expect("keys");
     until(&mut screen, "all members have ended\r\n");
     assert!(child.wait().expect("it ends").success());
 }

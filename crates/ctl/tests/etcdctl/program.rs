@@ -282,6 +282,40 @@ fn invalid_tls_files_are_reported() {
 }
 
 #[test]
+fn an_indented_pem_file_is_called_so() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let pki = ferrite_testkit::Pki::new(dir.path(), "ca");
+    let files = pki.issue("client", &ferrite_testkit::CertParams::hosts(&["client"]));
+    let indented = dir.path().join("indented.pem").display().to_string();
+    let flags = [
+        ("cacert", pki.ca()),
+        ("cert", files.cert),
+        ("key", files.key),
+    ];
+    for (wrong, source) in &flags {
+        let text = std::fs::read_to_string(source).expect("a file");
+        let text: String = text.lines().flat_map(|line| ["    ", line, "\n"]).collect();
+        std::fs::write(&indented, text).expect("a file");
+        let given = flags.each_ref().map(|(flag, path)| {
+            format!("--{flag}={}", if flag == wrong { &indented } else { path })
+        });
+        let run = run(
+            &ferrite_etcdctl(),
+            &[],
+            &[&given[0], &given[1], &given[2], "get", "a"],
+            b"",
+        );
+        assert_eq!(
+            run.stderr,
+            format!(
+                "Error: tls: the PEM data is indented: remove the white space at the beginning of its lines ({indented})\n"
+            ),
+            "--{wrong}"
+        );
+    }
+}
+
+#[test]
 fn a_closed_output_pipe_is_no_error() {
     let mut child = Command::new(ferrite_etcdctl())
         .arg("options")

@@ -120,6 +120,8 @@ fn both_print_the_same(dir: &Path, etcd: &Path) {
         "\nfoo\nwatch\nprogress\nwatch a b --prefix\n",
         "watch a --bogus\n",
         "watch a --\n",
+        "watch -- echo x\nwatch --rev 1 -- echo x\nfoo\n",
+        "watch --prefix\nfoo\n",
         "watch\n",
         "watch a",
     ] {

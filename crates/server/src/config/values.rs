@@ -148,6 +148,12 @@ fn flag_of_variable(variable: &str) -> Option<String> {
 }
 
 fn closest_flag(name: &str) -> Option<&'static str> {
+    // By their spelling, these names of etcd 2 are closer to the flags for a member's own certificate.
+    match name {
+        "ca-file" => return Some("trusted-ca-file"),
+        "peer-ca-file" => return Some("peer-trusted-ca-file"),
+        _ => {}
+    }
     let shown = FLAGS.iter().filter(|flag| !flag.help.is_empty());
     ferrite_cli::closest(shown.map(|flag| flag.name), name)
 }
@@ -593,6 +599,14 @@ mod tests {
             parse(&["--datadir", "x"], &[]),
             usage("flag provided but not defined: -datadir\nDid you mean --data-dir?")
         );
+        for side in ["", "peer-"] {
+            assert_eq!(
+                parse(&[&format!("--{side}ca-file"), "x"], &[]),
+                usage(&format!(
+                    "flag provided but not defined: -{side}ca-file\nDid you mean --{side}trusted-ca-file?"
+                ))
+            );
+        }
         assert_eq!(
             parse(&["--pre-vote", "false"], &[]),
             invalid("\"false\" is not a valid flag: write --pre-vote=false")

@@ -42,9 +42,9 @@ impl LogView {
         }
     }
 
-    /// Prints the title, which names the key that closes the log.
+    /// Prints the title, which names the keys.
     pub fn print_title(&self) {
-        console::line("log of all members; l closes it");
+        console::line("log of all members; l closes it · q ends all");
     }
 
     /// Prints the last lines of each member, in the order of their times.

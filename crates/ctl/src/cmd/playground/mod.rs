@@ -248,7 +248,7 @@ impl Playground {
                 log.print_last();
                 self.log = self.screen.then_some(log);
             }
-            b'q' | b'Q' if self.log.is_some() => self.close_log(terminal),
+
             b'q' | b'Q' | CTRL_C | terminal::CTRL_D => return false,
             _ => {}
         }
