@@ -9,6 +9,7 @@
 mod access;
 mod api;
 mod codec;
+mod kubernetes;
 mod members;
 mod page;
 mod service;

@@ -9,13 +9,13 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, LOCATION};
 use hyper::{HeaderMap, Method, Request, StatusCode};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::Options;
 use crate::access::{Access, Admission};
 use crate::api::{self, Response};
 use crate::members::Members;
-use crate::page;
+use crate::{kubernetes, page};
 
 /// Maximum size of a request in bytes. It is large enough for etcd's largest request in base64.
 const REQUEST_BYTES_MAX: usize = 16 << 20;
@@ -94,9 +94,23 @@ impl Service {
                 "Only GET and POST are served.\n",
             );
         }
-        self.call(path, body)
-            .await
-            .unwrap_or_else(|status| api::failure(&status))
+        let response = match path.strip_prefix("console/") {
+            Some(name) => self.compute(name, body).await,
+            None => self.call(path, body).await,
+        };
+        response.unwrap_or_else(|status| api::failure(&status))
+    }
+
+    /// Answers a request for which etcd's JSON API has no method (`console/…`).
+    async fn compute(&self, name: &str, body: Incoming) -> Result<Response, Status> {
+        let request: Value = serde_json::from_slice(&read(body).await?)
+            .map_err(|e| Status::invalid_argument(format!("the request is not JSON: {e}")))?;
+        let response = match name {
+            "kubernetes/object" => kubernetes::object(&request)?,
+            "kubernetes/titles" => kubernetes::titles(&request)?,
+            _ => return Err(Status::not_found("the console has no such method")),
+        };
+        Ok(api::json_body(response.to_string().into_bytes()))
     }
 
     /// Forwards a call to the cluster (`v3/…`) or to one member (`members/<ID>/v3/…`).
@@ -110,11 +124,7 @@ impl Service {
         };
         let path = path.strip_prefix("v3/").unwrap_or_default();
         let route = api::route(path, self.options.write)?;
-        let json = Limited::new(body, REQUEST_BYTES_MAX)
-            .collect()
-            .await
-            .map_err(|e| Status::invalid_argument(format!("cannot read the request: {e}")))?
-            .to_bytes();
+        let json = read(body).await?;
         let Some(id) = member else {
             return Ok(api::call(&self.client, route, &json, None).await);
         };
@@ -141,13 +151,22 @@ impl Service {
     }
 
     /// Returns the settings of this process that the page needs.
-    fn session(&self) -> serde_json::Value {
+    fn session(&self) -> Value {
         json!({
             "endpoints": self.options.endpoints,
             "user": self.options.user,
             "write": self.options.write,
             "version": env!("CARGO_PKG_VERSION"),
         })
+    }
+}
+
+async fn read(body: Incoming) -> Result<Bytes, Status> {
+    match Limited::new(body, REQUEST_BYTES_MAX).collect().await {
+        Ok(body) => Ok(body.to_bytes()),
+        Err(e) => Err(Status::invalid_argument(format!(
+            "cannot read the request: {e}"
+        ))),
     }
 }
 

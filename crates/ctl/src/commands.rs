@@ -401,6 +401,8 @@ pub static COMMANDS: [Command; 30] = [
             switch("keys-only", "read keys without values"),
             switch("count-only", "only count"),
             switch("print-value-only", "print values only (simple output)"),
+            switch("kubernetes", "print the objects of Kubernetes as YAML"),
+            switch("show-secrets", "with --kubernetes, do not mask Secrets"),
             flag(
                 "min-create-rev",
                 Int,

@@ -15,6 +15,10 @@ pub static EXAMPLES: &Table = &[
             example("Everything, as JSON", "etcdctl get '' --prefix -w json"),
             example("As it was at a revision", "etcdctl get foo --rev=42"),
             example(
+                "An object of Kubernetes",
+                "etcdctl get --kubernetes /registry/pods/default/web",
+            ),
+            example(
                 "How many keys there are",
                 "etcdctl get '' --prefix --count-only -w fields",
             ),
@@ -254,7 +258,7 @@ pub static EXAMPLES: &Table = &[
     (
         "auth enable",
         &[example(
-            "There has to be a user root first",
+            "Running clients need a user first, and there has to be a user root",
             "etcdctl user add root; etcdctl auth enable",
         )],
     ),

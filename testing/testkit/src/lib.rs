@@ -25,6 +25,7 @@
 
 mod cluster;
 mod contents;
+mod control_plane;
 mod dir_snapshot;
 mod file_lock;
 mod member;
@@ -40,6 +41,7 @@ mod workload;
 
 pub use cluster::{Builder, Cluster};
 pub use contents::{Contents, dump};
+pub use control_plane::ControlPlane;
 pub use dir_snapshot::DirSnapshot;
 pub use ferrite_client::tls;
 pub use ferrite_client::{Client, Config as ClientConfig, pb};

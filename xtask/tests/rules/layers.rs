@@ -19,6 +19,7 @@ pub const PURE_CRATES: &[&str] = &[
     "injected_bugs",
     "gateway",
     "go_text",
+    "kubernetes",
 ];
 /// Crates that do I/O. They do not depend on each other, except on `net`, which opens the sockets for all.
 pub const IO_CRATES: &[&str] = &["net", "wal", "bolt", "peer", "http2", "tls", "token"];
@@ -41,7 +42,7 @@ const NEVER_SHIPPED: &[&str] = &[
 ];
 
 /// External crates that a pure crate may use. `parking_lot` provides the lock of a shared view, which is held only
-/// briefly. `bcrypt` is a pure function that gets the salt as an argument. The stubs of `tonic` are behind a
+/// briefly. `bcrypt` is a pure function that gets the salt as an argument. `time` only converts dates. The stubs of `tonic` are behind a
 /// feature that no pure crate enables.
 const PURE: &[&str] = &[
     "base64",
@@ -54,6 +55,7 @@ const PURE: &[&str] = &[
     "serde_json",
     "sha1",
     "thiserror",
+    "time",
 ];
 
 /// The features that only tests and the simulator enable, for what only they call.

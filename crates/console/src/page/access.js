@@ -42,7 +42,7 @@ export function show(main, _path, signal) {
     try {
       // Members before 3.5 do not report whether authentication is enabled.
       const enabled = await call("auth/status").then((found) => found.enabled === true, () => undefined);
-      if (enabled === false) status.replaceChildren(note("Authentication is disabled: every client that can connect may do everything. Enable it with etcdctl auth enable.", "warn"));
+      if (enabled === false) status.replaceChildren(note("Authentication is disabled: every client that can connect may do everything. Before you run etcdctl auth enable, give each running client a user and a role: clients without one, such as the API server of Kubernetes, are refused from that moment on.", "warn"));
       else status.replaceChildren();
       const all = await call("auth/user/list").then((found) => found.users ?? [], (error) => {
         if (!error.denied || !session.user) throw error;

@@ -45,6 +45,9 @@ export async function call(method, body = {}, member = undefined) {
   return Object.defineProperty(await response.json(), "taken", { value: taken(response) });
 }
 
+/** Requests something that the local process computes. */
+export const compute = (name, body, signal = undefined) => send(`console/${name}`, body, { signal }).then((response) => response.json());
+
 /** Whether the cluster has no quorum, so that only serializable reads succeed. The sampler updates it. */
 export const quorum = { lost: false };
 

@@ -2,14 +2,16 @@
 
 import { range, session } from "./api.js";
 import { show as text, toPath } from "./bytes.js";
-import { view as difference } from "./diff.js";
+import { compare as difference } from "./compare.js";
 import { h, hex, note, number, size } from "./dom.js";
 import { deletions, previous } from "./history.js";
-import { format, forms } from "./value.js";
+import { read } from "./value.js";
 import { deleteKey, editor } from "./write.js";
 
 /** Number of revisions that are loaded at once. */
 const REVISIONS = 10;
+/** Number of characters of a value that are shown until the user asks for the rest. More would make the page slow. */
+const SHOWN = 500_000;
 /** The form that the user chose last. Values that have this form are shown in it. */
 let preferred;
 
@@ -58,7 +60,7 @@ function present(place, kv, changed) {
     session.write && h("button", { type: "button", class: "danger", onclick: () => deleteKey(kv, () => { reload(); changed(); }) }, "Delete"),
   ];
   const fact = (title, value) => h("div", {}, h("dt", {}, title), h("dd", {}, value));
-  body.append(valueView(kv.value));
+  body.append(valueView(kv));
   place.replaceChildren(
     heading(kv.key, actions),
     h("dl", { class: "key-facts" },
@@ -70,20 +72,32 @@ function present(place, kv, changed) {
     h("div", { class: "wide" }, body, history(place, kv.key, [kv])));
 }
 
-/** Shows a value, with a choice of its forms. */
-function valueView(value) {
-  if (value === "") return note("The value is empty.");
-  const names = forms(value);
-  const pre = h("pre", { class: "value", tabindex: 0 });
-  const choose = (name) => {
-    pre.textContent = format(value, name);
-    pre.dataset.form = name;
-    for (const button of choice.children) button.ariaPressed = String(button.textContent === name);
-  };
-  const choice = h("div", { class: "forms", role: "group", "aria-label": "Form of the value" },
-    names.map((name) => h("button", { type: "button", onclick: () => { preferred = name; choose(name); } }, name)));
-  choose(names.includes(preferred) ? preferred : names[0]);
-  return h("div", {}, choice, pre);
+/** Returns an element that is filled when its content is ready. */
+function later(content) {
+  const place = h("div");
+  content.catch((error) => note(error.message, "error")).then((element) => place.append(element));
+  return place;
+}
+
+/** Shows the value of a key, with a choice of its forms. */
+function valueView(kv, reveal = false) {
+  if (kv.value === "") return note("The value is empty.");
+  const place = later(read(kv.value, { revision: kv.modified, reveal }).then(({ masked, forms, format }) => {
+    const pre = h("pre", { class: "value", tabindex: 0 });
+    const rest = h("button", { type: "button", onclick: () => choose(pre.dataset.form, Infinity) }, "Show the rest");
+    const choose = (name, limit = SHOWN) => {
+      const whole = format(name);
+      pre.textContent = whole.slice(0, limit);
+      pre.dataset.form = name;
+      rest.hidden = whole.length <= limit;
+      for (const button of buttons) button.ariaPressed = String(button.textContent === name);
+    };
+    const buttons = forms.map((name) => h("button", { type: "button", onclick: () => { preferred = name; choose(name); } }, name));
+    const secret = (masked || reveal) && h("button", { type: "button", class: "link", onclick: () => place.replaceWith(valueView(kv, masked)) }, masked ? "Show the secret" : "Mask the secret");
+    choose(forms.includes(preferred) ? preferred : forms[0]);
+    return h("div", {}, h("div", { class: "forms", role: "group", "aria-label": "Form of the value" }, buttons, secret), pre, rest);
+  }));
+  return place;
 }
 
 /** Shows the revisions of a key, of which two can be compared. `versions` are the newest ones. */
@@ -95,14 +109,12 @@ function history(place, key, versions) {
   const compare = () => {
     const [before, after] = [chosen("before"), chosen("after")];
     if (!before || !after || before === after) {
-      output.replaceChildren(...(after ? [after.deleted ? note("The key was deleted at this revision.") : valueView(after.value)] : []));
+      output.replaceChildren(...(after ? [after.deleted ? note("The key was deleted at this revision.") : valueView(after)] : []));
       return;
     }
-    const form = forms(after.value).filter((name) => forms(before.value).includes(name))[0] ?? "Hex";
-    const lines = ({ deleted, value }) => (deleted || value === "" ? "" : format(value, form));
     output.replaceChildren(
       h("p", { class: "quiet" }, `From revision ${number(before.modified)} to ${number(after.modified)}`),
-      difference(lines(before), lines(after)));
+      later(difference(before.value, after.value)));
   };
   const choice = (name, version) => h("input", { type: "radio", name, value: version.modified, onchange: compare, "aria-label": `${name === "before" ? "From" : "To"} revision ${version.modified}` });
   const add = (version) => list.append(h("li", {},

@@ -56,7 +56,6 @@ function shortest(a, b) {
 /** Shows the difference with a few equal lines around each change. */
 export function view(before, after) {
   const lines = diff(before, after);
-  if (lines.every(([sign]) => sign === " ")) return h("p", { class: "note" }, "The values are equal.");
   const near = (at) => lines.slice(Math.max(0, at - CONTEXT), at + CONTEXT + 1).some(([sign]) => sign !== " ");
   const rows = [];
   let hidden = 0;
@@ -68,7 +67,9 @@ export function view(before, after) {
     if (hidden > 0) rows.push(h("span", { class: "quiet" }, `  … ${hidden} equal\n`));
     hidden = 0;
     const tag = { "-": "del", "+": "ins", " ": "span" }[sign];
-    rows.push(h(tag, {}, `${sign} ${line}\n`));
+    // Adjacent lines share an element, so that a large difference does not make the page slow.
+    if (sign !== " " && rows.at(-1)?.localName === tag) rows.at(-1).append(`${sign} ${line}\n`);
+    else rows.push(h(tag, {}, `${sign} ${line}\n`));
   });
   if (hidden > 0) rows.push(h("span", { class: "quiet" }, `  … ${hidden} equal\n`));
   return h("pre", { class: "diff", tabindex: 0 }, rows);

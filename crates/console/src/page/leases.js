@@ -3,7 +3,7 @@
 import { call, range } from "./api.js";
 import { fromBase64, prefixEnd, show as text, toPath } from "./bytes.js";
 import { duration, h, hex, note, number, plural } from "./dom.js";
-import { summary } from "./value.js";
+import { summaries } from "./value.js";
 
 /** Number of leases that are requested at once. */
 const PAGE = 100;
@@ -31,9 +31,10 @@ function queues(leases) {
 async function queue(prefix, leases) {
   const { kvs } = await range(prefix, prefixEnd(prefix), { sort_target: "CREATE", sort_order: "ASCEND" });
   const clients = kvs.filter((kv) => kv.lease !== "0" && kv.key === `${prefix}${hex(kv.lease)}`);
+  const values = await summaries(clients.map((kv) => kv.value));
   const person = (kv) => {
     const lease = leases.find((one) => one.id === kv.lease);
-    return [link(kv.key, hex(kv.lease)), kv.value && [" ", h("span", { class: "summary" }, summary(kv.value))],
+    return [link(kv.key, hex(kv.lease)), kv.value && [" ", h("span", { class: "summary" }, values[clients.indexOf(kv)])],
       lease && h("span", { class: "quiet" }, ` ends in ${duration(lease.left)} unless renewed`)];
   };
   const [holder, ...waiting] = clients;

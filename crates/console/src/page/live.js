@@ -3,7 +3,7 @@
 import { ApiError, watch } from "./api.js";
 import { fromPath, parse, prefixEnd, show as text, toBase64, toPath } from "./bytes.js";
 import { h, note, number, short, time } from "./dom.js";
-import { summary } from "./value.js";
+import { summaries } from "./value.js";
 
 /** Number of events that are shown. Older ones are only counted. */
 const SHOWN = 500;
@@ -12,7 +12,7 @@ const RETRY = 1000;
 
 export function show(main, path, signal) {
   const prefix = fromPath(path);
-  const state = { count: 0, drawn: 0, pausedAt: 0, events: [], paused: false, times: [], next: 0, message: "Connecting…" };
+  const state = { count: 0, drawn: 0, pausedAt: 0, events: [], paused: false, reading: false, times: [], next: 0, message: "Connecting…" };
   const input = h("input", { value: text(prefix), placeholder: "all keys", "aria-label": "Prefix to watch", spellcheck: "false", autocomplete: "off", autocapitalize: "off" });
   const pause = h("button", { type: "button", "aria-pressed": "false", onclick: () => {
     state.paused = !state.paused;
@@ -30,15 +30,15 @@ export function show(main, path, signal) {
     h("div", { class: "scroll" }, h("table", { class: "events" },
       h("thead", {}, h("tr", {}, ["Time", "Revision", "Event", "Key", "Value"].map((title) => h("th", { scope: "col" }, title)))), list)));
 
-  const row = (event) => h("tr", { class: event.deleted ? "deleted" : "" },
+  const row = (event, summary) => h("tr", { class: event.deleted ? "deleted" : "" },
     h("td", { class: "quiet" }, time(event.at)),
     h("td", { class: "number" }, number(event.modified)),
     h("td", {}, h("span", { class: `tag ${event.deleted ? "bad" : event.version === 1 ? "good" : ""}` }, event.deleted ? "delete" : event.version === 1 ? "create" : "change")),
     h("td", {}, h("a", { class: "key", href: `#keys/${toPath(event.key)}` }, text(event.key))),
-    h("td", { class: "summary" }, event.deleted ? "" : summary(event.value)));
+    h("td", { class: "summary" }, summary));
 
   /** Draws at most once for each frame of the screen, regardless of the number of events. */
-  function draw() {
+  async function draw() {
     if (signal.aborted) return;
     requestAnimationFrame(draw);
     const now = Date.now();
@@ -46,11 +46,14 @@ export function show(main, path, signal) {
     const rate = state.times.reduce((sum, { count }) => sum + count, 0) / 5;
     const line = state.message || (state.count === 0 && "Waiting for events…") || `${number(state.count)} events · ${short(rate)}/s${state.paused ? ` · paused, ${number(state.count - state.pausedAt)} not shown` : ""}`;
     if (figures.textContent !== line) figures.textContent = line;
-    if (state.paused || state.drawn === state.count) return;
+    if (state.paused || state.reading || state.drawn === state.count) return;
     // Create only the new rows.
     const fresh = state.events.slice(-Math.min(SHOWN, state.count - state.drawn));
     state.drawn = state.count;
-    list.prepend(...fresh.reverse().map(row));
+    state.reading = true;
+    const values = await summaries(fresh.map((event) => event.value));
+    state.reading = false;
+    list.prepend(...fresh.map((event, at) => row(event, values[at])).reverse());
     while (list.childElementCount > SHOWN) list.lastElementChild.remove();
   }
 

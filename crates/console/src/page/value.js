@@ -1,13 +1,10 @@
 // The forms in which a value can be shown.
 
-import { toHex, toText } from "./bytes.js";
-import { kubernetes } from "./protobuf.js";
+import { compute } from "./api.js";
+import { toBase64, toHex, toText } from "./bytes.js";
 
-/** Maximum length of text in characters. Longer text would make the page slow. */
-const TEXT_MAX = 1_000_000;
-/** Maximum number of bytes that are shown in hexadecimal. */
-const HEX_MAX = 100_000;
-const REST = "\n… The rest is not shown.";
+/** Number of bytes above which the values of a list are sent in another request. */
+const BATCH_BYTES = 2_000_000;
 
 function json(bytes) {
   const text = toText(bytes);
@@ -38,26 +35,47 @@ function indent(text) {
   }).join("");
 }
 
-const READERS = {
-  Kubernetes: (bytes) => kubernetes(bytes)?.text,
-  JSON: json,
-  Text: toText,
-};
+/** Whether a value is worth sending to the local process, which decides whether it is an object of Kubernetes. */
+const mayBeObject = (bytes) => bytes.startsWith("k8s\0") || (/^\s*\{/.test(bytes) && bytes.includes('"apiVersion"'));
 
-/** Returns the names of the forms that the value has; the most readable one is first. */
-export const forms = (bytes) => [...Object.keys(READERS).filter((form) => READERS[form](bytes) !== undefined), "Hex"];
-
-/** Returns the value in this form, or in hexadecimal if it does not have it. */
-export function format(bytes, form) {
-  const text = READERS[form]?.(bytes);
-  if (text === undefined) return toHex(bytes.slice(0, HEX_MAX)) + (bytes.length > HEX_MAX ? REST : "");
-  return text.length > TEXT_MAX ? text.slice(0, TEXT_MAX) + REST : text;
+/**
+ * Reads a value. `forms` are the names of its forms, the most readable one first, and `format` returns one of them.
+ * A Secret is `masked` unless `reveal` is set. It then has no other form, because these would show its content.
+ * @param {string} bytes
+ * @param {{ revision?: number, reveal?: boolean }} options
+ * @returns {Promise<{ masked: boolean, forms: string[], format: (form: string) => string }>}
+ */
+export async function read(bytes, options) {
+  const object = mayBeObject(bytes) ? await compute("kubernetes/object", { value: toBase64(bytes), ...options }) : null;
+  const masked = object?.masked === true;
+  const texts = { Kubernetes: object?.yaml.slice(0, -1), JSON: json(bytes), Text: toText(bytes) };
+  return {
+    masked,
+    forms: masked ? ["Kubernetes"] : [...Object.keys(texts).filter((form) => texts[form] !== undefined), "Hex"],
+    format: (form) => texts[form] ?? toHex(bytes),
+  };
 }
 
-/** Returns a short description for lists: the kind and name of an object, or the beginning of the text. */
-export function summary(bytes) {
-  const object = kubernetes(bytes);
-  if (object) return `${object.kind} ${object.name}`;
+function beginning(bytes) {
   const text = toText(bytes.slice(0, 200)) ?? toText(bytes.slice(0, 197));
   return text === undefined ? `${bytes.length} bytes` : text.replace(/\s+/g, " ");
+}
+
+/**
+ * Returns a short description of each value, for lists: the kind and name of an object, or the beginning of the text.
+ * @param {string[]} values
+ * @returns {Promise<string[]>}
+ */
+export async function summaries(values) {
+  const found = values.map(beginning);
+  const waiting = [...values.keys()].filter((at) => mayBeObject(values[at]));
+  while (waiting.length > 0) {
+    let bytes = 0;
+    const last = waiting.findIndex((at) => (bytes += values[at].length) > BATCH_BYTES);
+    const batch = waiting.splice(0, last < 0 ? waiting.length : last + 1);
+    // Without an answer only the size is shown: the value may be a Secret.
+    const titles = await compute("kubernetes/titles", batch.map((at) => toBase64(values[at]))).catch(() => batch.map((at) => `${values[at].length} bytes`));
+    batch.forEach((at, index) => { found[at] = titles[index] ?? found[at]; });
+  }
+  return found;
 }

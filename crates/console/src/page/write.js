@@ -3,9 +3,8 @@
 
 import { call, range } from "./api.js";
 import { fromBase64, fromText, parse, prefixEnd, show, toBase64, toText } from "./bytes.js";
-import { view as difference } from "./diff.js";
+import { compare } from "./compare.js";
 import { h, note, number, plural } from "./dom.js";
-import { format, forms } from "./value.js";
 
 /** Number of keys in a transaction. Larger transactions would delay the writes of other clients. */
 const DELETED_AT_ONCE = 1000;
@@ -56,7 +55,7 @@ export function editor(kv, done) {
           done();
           return;
         }
-        conflict(newer, value);
+        await conflict(newer, value);
       } catch (error) {
         messages.replaceChildren(note(error.message, "error"));
       }
@@ -73,13 +72,12 @@ export function editor(kv, done) {
    * Reports that the key has changed in the meantime. The next save replaces the newer value, which the user has now
    * seen.
    */
-  function conflict(newer, mine) {
-    const shared = forms(mine).filter((name) => forms(newer.value).includes(name))[0] ?? "Hex";
+  async function conflict(newer, mine) {
     messages.replaceChildren(
       note(newer.modified === 0
         ? "Not saved: the key was deleted while you were editing it. Save again to create it."
         : `Not saved: the key was changed at revision ${number(newer.modified)}, while you were editing revision ${number(base.modified)}. Compare their value (−) with yours (+), then save again to replace it.`, "error"),
-      difference(format(newer.value, shared), format(mine, shared)));
+      await compare(newer.value, mine, true));
     base = newer;
     save.textContent = newer.modified === 0 ? "Create it again" : `Replace revision ${number(newer.modified)}`;
   }

@@ -1,6 +1,7 @@
 //! Tests the page of `etcdctl console` in a browser, with clusters of real processes.
 
 mod chromium;
+mod objects;
 mod support;
 
 use std::path::PathBuf;

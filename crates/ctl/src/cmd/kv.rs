@@ -11,7 +11,7 @@ use super::{Words, serializable, text};
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::go_text::{parse_int, quote};
-use crate::output::OutputFormat;
+use crate::output::{OutputFormat, kubernetes};
 use crate::session::Session;
 use ferrite_cli::flags::ParsedFlags;
 
@@ -177,6 +177,7 @@ pub fn get_request(values: &ParsedFlags, words: &Words) -> Result<pb::RangeReque
 
 /// `get`.
 pub async fn get(session: &Session, request: pb::RangeRequest) -> Result<(), Failure> {
+    let style = kubernetes::Style::from_flags(&session.values, session.printer)?;
     let client = session.client().await?;
     let response = if session.values.bool("stream") {
         get_stream(session, &client, request).await?
@@ -198,7 +199,13 @@ pub async fn get(session: &Session, request: pb::RangeRequest) -> Result<(), Fai
         }
         printer.value_only = true;
     }
-    printer.get(&response)
+    let Some(style) = style else {
+        return printer.get(&response);
+    };
+    for pair in &response.kvs {
+        console::out(style.document(pair).as_bytes());
+    }
+    Ok(())
 }
 
 /// Receives a range in chunks and joins them.

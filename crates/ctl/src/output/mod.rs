@@ -2,6 +2,7 @@
 
 pub mod fields;
 pub mod json;
+pub mod kubernetes;
 pub mod simple;
 pub mod table;
 

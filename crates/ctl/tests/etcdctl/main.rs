@@ -8,6 +8,7 @@ mod debian;
 mod discovery;
 mod drill;
 mod endpoint;
+mod kubernetes;
 mod lock;
 mod maintenance;
 mod mirror;

@@ -3,6 +3,7 @@
 //! `foreign/python/conversation.py` describes the messages between a test and its script.
 
 mod kubernetes;
+mod kubernetes_objects;
 mod official;
 mod otel;
 

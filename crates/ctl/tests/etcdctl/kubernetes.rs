@@ -1,0 +1,47 @@
+//! `get --kubernetes`. `testing/testkit` compares its output with that of a real API server.
+
+use crate::common::{cluster_of, ferrite_etcdctl, run};
+
+#[test]
+fn objects_and_other_values_become_yaml_documents() {
+    let (_data, members) = cluster_of(&ferrite_testkit::ferrite_program("etcd"), 1, &[]);
+    let etcdctl = |line: &str, stdin: &[u8]| {
+        let arguments = ["--endpoints", &members[0].endpoint]
+            .into_iter()
+            .chain(line.split(' '));
+        run(
+            &ferrite_etcdctl(),
+            &[],
+            &arguments.collect::<Vec<_>>(),
+            stdin,
+        )
+    };
+    etcdctl(
+        "put /a",
+        b"k8s\0\n\x0c\n\x02v1\x12\x06Secret\x12\x10\n\x03\n\x01a\x12\x09\n\x02pw\x12\x03abc",
+    );
+    etcdctl("put /b\nkind:", b"k8s:enc:\xff");
+    let secret = "apiVersion: v1\ndata:\n  pw: YWJj\nkind: Secret\nmetadata:\n  name: a\n  resourceVersion: \"2\"\n";
+    assert_eq!(
+        etcdctl("get --kubernetes --prefix /", b"").stdout,
+        format!(
+            "---\n# \"/a\"\n# --show-secrets shows what is masked.\n{}---\n# \"/b\\nkind:\"\n!!binary azhzOmVuYzr/\n",
+            secret.replace("YWJj", "(masked, length 3)")
+        )
+    );
+    let shown = etcdctl("get --kubernetes --show-secrets --print-value-only /a", b"");
+    assert_eq!(shown.stdout, format!("---\n{secret}"));
+    for line in [
+        "get /a --show-secrets",
+        "get /a --kubernetes -w json",
+        "get /a --kubernetes --keys-only",
+    ] {
+        let refused = etcdctl(line, b"");
+        assert_eq!(
+            (refused.code, refused.stdout.as_str()),
+            (Some(128), ""),
+            "{line}"
+        );
+        assert!(refused.stderr.contains("`--kubernetes`"), "{refused:?}");
+    }
+}
