@@ -64,6 +64,35 @@ services:
       - --initial-cluster-token=etcd-cluster-1
       - --initial-cluster-state=new
 
+  # The client ports of the members on this machine's loopback, only with `docker compose --profile ports up`. The members
+  # themselves publish nothing. See docs/applications.md.
+  port-00:
+    <<: *etcd
+    container_name: etcd-port-00-1
+    profiles:
+      - ports
+    ports:
+      - 127.0.0.1:2379:2379
+    command: etcd gateway start --listen-addr=0.0.0.0:2379 --retry-delay=1s --endpoints=etcd-00:2379
+
+  port-01:
+    <<: *etcd
+    container_name: etcd-port-01-1
+    profiles:
+      - ports
+    ports:
+      - 127.0.0.1:22379:2379
+    command: etcd gateway start --listen-addr=0.0.0.0:2379 --retry-delay=1s --endpoints=etcd-01:2379
+
+  port-02:
+    <<: *etcd
+    container_name: etcd-port-02-1
+    profiles:
+      - ports
+    ports:
+      - 127.0.0.1:32379:2379
+    command: etcd gateway start --listen-addr=0.0.0.0:2379 --retry-delay=1s --endpoints=etcd-02:2379
+
   # A page that shows the cluster, only with `docker compose --profile console up`. Its address is in the output.
   console:
     <<: *etcd

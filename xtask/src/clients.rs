@@ -33,6 +33,7 @@ pub fn ensure() -> Result<PathBuf> {
         warn_if_missing(library, python(library, &dir));
     }
     warn_if_missing("clientv3", go(&dir));
+    warn_if_missing("of the examples", go_examples(&dir));
     warn_if_missing("jetcd", java(&dir));
     warn_if_missing("etcd-client", rust(&dir));
     warn_if_missing("etcdctl", etcdctl(&dir));
@@ -90,6 +91,17 @@ fn go(dir: &Path) -> Result<()> {
             .arg(dir.join("go-client"))
             .arg("./client")
             .current_dir(sources().join("go")),
+    )
+}
+
+/// Builds the examples in Go into `examples`.
+fn go_examples(dir: &Path) -> Result<()> {
+    run_visible(
+        setup::go_command(&setup::go()?, "build")
+            .arg("-o")
+            .arg(dir.join("examples/"))
+            .arg("./...")
+            .current_dir(root().join("examples/go")),
     )
 }
 

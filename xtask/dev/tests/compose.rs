@@ -89,8 +89,24 @@ fn the_compose_file_uses_keys_of_both_compose_versions() {
     let services = file["services"].mapping();
     assert_eq!(
         keys(&services),
-        [&["backup", "console"], &names[..]].concat()
+        [
+            &["backup", "console"],
+            &names[..],
+            &["port-00", "port-01", "port-02"]
+        ]
+        .concat()
     );
+    // The ports are those of the playground, and only this machine reaches them.
+    for (name, port) in names.iter().zip([2379, 22379, 32379]) {
+        let service = services[&name.replace("etcd", "port")].mapping();
+        assert_eq!(service["profiles"].list(), ["ports"]);
+        assert_eq!(service["ports"].list(), [format!("127.0.0.1:{port}:2379")]);
+        assert!(
+            service["command"]
+                .beside
+                .ends_with(&format!("--endpoints={name}:2379"))
+        );
+    }
     // The console has a profile, so that the README's commands only start the members.
     let console = services["console"].mapping();
     assert_eq!(console["profiles"].list(), ["console"]);
