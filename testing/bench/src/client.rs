@@ -142,6 +142,18 @@ impl Client {
     }
 
     unary!(
+        /// `Cluster.MemberAdd`.
+        member_add, "/etcdserverpb.Cluster/MemberAdd", pb::MemberAddRequest, pb::MemberAddResponse
+    );
+    unary!(
+        /// `Cluster.MemberRemove`.
+        member_remove, "/etcdserverpb.Cluster/MemberRemove", pb::MemberRemoveRequest, pb::MemberRemoveResponse
+    );
+    unary!(
+        /// `Lease.LeaseRevoke`.
+        lease_revoke, "/etcdserverpb.Lease/LeaseRevoke", pb::LeaseRevokeRequest, pb::LeaseRevokeResponse
+    );
+    unary!(
         /// Puts one key.
         put, "/etcdserverpb.KV/Put", pb::PutRequest, pb::PutResponse
     );

@@ -16,7 +16,7 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 
 /// How long a cluster may take until it serves.
-pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
+pub(crate) const READY_MAX: Duration = Duration::from_secs(180);
 /// How long a member may take to end when told to.
 const STOP_MAX: Duration = Duration::from_secs(30);
 /// Both servers run with their defaults but for this: 64 GiB, so that no run fills the database.
@@ -152,6 +152,9 @@ struct Member {
 /// A cluster of one program.
 pub struct Cluster {
     program: Program,
+quota_bytes: u64,
+/// Number of the members that have bootstrapped the cluster.
+voters: usize,
     // Members end before their data is deleted.
     members: Vec<Member>,
     surroundings: Surroundings,
@@ -164,6 +167,14 @@ impl Cluster {
     /// # Errors
     /// They cannot be started or do not serve in time.
     pub async fn start(program: &Program, size: usize) -> Result<Self> {
+Cluster::start_with_quota(program, size, QUOTA_BYTES).await
+}
+
+/// Like [`Cluster::start`], with another quota.
+///
+/// # Errors
+/// As for [`Cluster::start`].
+pub async fn start_with_quota(program: &Program, size: usize, quota_bytes: u64) -> Result<Self> {
         let surroundings = Surroundings::new(program.conditions)?;
         let mut members = Vec::new();
         for (index, ports) in free_ports(size * 3)?.chunks_exact(3).enumerate() {
@@ -177,8 +188,7 @@ impl Cluster {
             });
         }
         let mut cluster = Self {
-            program: program.clone(),
-            members,
+            program: program.clone(), quota_bytes, voters: size, members,
             surroundings,
         };
         for member in 0..size {
@@ -188,7 +198,30 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The program's name.
+    /// Adds a learner, and returns the time until it serves. Then removes it with its data.
+///
+/// # Errors
+/// The cluster refuses it, or it does not serve in time.
+pub async fn time_learner(&mut self) -> Result<Duration> {
+    let (ports, index) = (free_ports(2)?, self.members.len());
+    let (client, peer, name) = (ports[0], ports[1], format!("m{index}"));
+    let mut voter = Client::connect(&self.endpoints()[0]).await?;
+    let request = pb::MemberAddRequest { peer_urls: vec![self.program.conditions.url(peer)], is_learner: true };
+    let added = voter.member_add(request).await.map_err(Error::call("adding a learner"))?;
+    let data_dir = self.surroundings.dir().join(&name);
+    self.members.push(Member { name, client, peer, advertised: peer, child: None });
+    let begun = Instant::now();
+    self.spawn(index)?;
+    self.ready().await?;
+    let took = begun.elapsed();
+    self.members.pop();
+    let id = added.member.unwrap_or_default().id;
+    voter.member_remove(pb::MemberRemoveRequest { id }).await.map_err(Error::call("removing a learner"))?;
+    std::fs::remove_dir_all(data_dir).map_err(Error::io("removing the data of a learner"))?;
+    Ok(took)
+}
+
+/// The program's name.
     pub fn name(&self) -> &'static str {
         self.program.name
     }
@@ -315,7 +348,7 @@ impl Cluster {
             .args(["--listen-peer-urls", &peer])
             .args(["--initial-advertise-peer-urls", &advertised])
             .args(["--initial-cluster", &initial.join(",")])
-            .args(["--quota-backend-bytes", &QUOTA_BYTES.to_string()])
+            .args(["--quota-backend-bytes", &self.quota_bytes.to_string()])
             .stdin(Stdio::null())
             .stdout(log)
             .stderr(err);
@@ -327,7 +360,8 @@ impl Cluster {
         if let Some(processors) = conditions.processors {
             command.env("GOMAXPROCS", processors.to_string());
         }
-        if conditions.tls {
+        if index >= self.voters { command.arg("--initial-cluster-state=existing"); }
+if conditions.tls {
             command.args(["--auto-tls", "--peer-auto-tls"]);
         }
         member.child = Some(self.surroundings.spawn(command)?);
@@ -338,7 +372,7 @@ impl Cluster {
     async fn ready(&mut self) -> Result<()> {
         let begun = Instant::now();
         for (index, endpoint) in self.endpoints().into_iter().enumerate() {
-            while !serves(&endpoint).await {
+            while !serves_as(&endpoint, index >= self.voters).await {
                 if let Some(child) = &mut self.members[index].child
                     && let Ok(Some(status)) = child.0.try_wait()
                 {
@@ -372,10 +406,15 @@ impl Cluster {
 }
 
 pub(crate) async fn serves(endpoint: &str) -> bool {
+serves_as(endpoint, false).await
+}
+
+/// Like [`serves`]. A learner takes only serializable reads.
+async fn serves_as(endpoint: &str, is_learner: bool) -> bool {
     let ask = async {
         let mut client = Client::connect(endpoint).await.ok()?;
         let request = pb::RangeRequest {
-            key: "ready".into(),
+            key: "ready".into(), serializable: is_learner,
             ..Default::default()
         };
         client.range(request).await.ok()
