@@ -1,4 +1,4 @@
-# Alert rules for clusters of Ferrite, of etcd and of both; etcd 3.7 has all these metrics, too. The rules apply to jobs whose
+# Alert rules for clusters of Ferrite, of etcd and of both; etcd 3.7 lacks only the metrics `ferrite_*`. The rules apply to jobs whose
 # name matches `.*etcd.*`. The severity `critical` needs a reaction at once, `warning` on the next working day.
 #
 #   rule_files:
@@ -29,6 +29,32 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: one more member down, and the quorum is lost"
           description: "{{ $value }} members cannot be scraped. See disaster-recovery.md, \"One member is lost\"."
+      - alert: EtcdDatabaseDamaged
+        expr: ferrite_database_damaged{job=~".*etcd.*"} == 1
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }}: the database is damaged, and no member has repaired it"
+          description: "The member's log names the keys. See healing.md, \"When no member can help\"."
+      - alert: EtcdDamageFound
+        expr: |
+          time() - ferrite_repair_last_timestamp_seconds{job=~".*etcd.*"} < 86400
+            or ferrite_scrub_last_damaged_files{job=~".*etcd.*"} > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has found damage or has healed itself"
+          description: "Check its disk and its memory. See healing.md."
+      - alert: EtcdScrubOverdue
+        expr: |
+          time() - ferrite_scrub_last_completed_timestamp_seconds{job=~".*etcd.*"} > 3 * 86400
+            and time() - process_start_time_seconds{job=~".*etcd.*"} > 3 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }}: no scrub has ended for three days"
+          description: "The member's log says why, unless --scrub-interval switches scrubs off. See healing.md."
       - alert: EtcdQuorumLost
         expr: |
           count by (job) (up{job=~".*etcd.*"} == 0)

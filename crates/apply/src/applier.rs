@@ -10,9 +10,7 @@ use ferrite_membership::{
 };
 use ferrite_metrics::Operation;
 use ferrite_mvcc::schema::{self, Bucket};
-use ferrite_mvcc::{
-    Backend, Changes, FileView, ReadError, RequestError, RestoreOptions, Store, kv,
-};
+use ferrite_mvcc::{Backend, Changes, FileView, ReadError, RequestError, Store, kv};
 use ferrite_proto::etcdserverpb::{self as pb, AlarmType, InternalRaftRequest};
 use ferrite_proto::membershippb;
 use ferrite_proto::raftpb::{ConfChange, ConfState, Entry, EntryType};
@@ -194,19 +192,15 @@ impl Applier {
         Ok(self.replace_auth(&auth))
     }
 
-    /// Reads everything in `file` that [`Applier::install`] reads, and changes nothing.
+    /// Reads what [`Applier::install`] reads in `file`, except the revisions, and changes nothing.
     ///
     /// # Errors
     /// The error with which the installation would fail.
-    pub fn check_installable(file: Arc<dyn FileView>) -> Result<(), ReadError> {
+    pub fn check_loadable(file: Arc<dyn FileView>) -> Result<(), ReadError> {
         let backend = Backend::new(file);
-        let mut lessor = Lessor::load(&backend, 0)?;
+        Lessor::load(&backend, 0)?;
         Alarms::load(&backend)?;
-        AuthStore::load(&backend)?;
-        let restored = Store::restore(backend, &mut lessor, RestoreOptions::default());
-        restored
-            .map(drop)
-            .map_err(|error| ReadError(error.to_string()))
+        AuthStore::load(&backend).map(drop)
     }
 
     /// The ID of this member.

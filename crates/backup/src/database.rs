@@ -301,7 +301,7 @@ mod tests {
                 let revision = store.current_revision() - random(6) as i64;
                 store.compact(revision).expect("a compaction");
                 // An unfinished compaction leaves some of the revisions that it removes.
-                store.compaction_step(random(20) as usize).expect("a step");
+                store.compaction_step(random(20) as usize);
             }
         }
         if seed.is_multiple_of(3) {

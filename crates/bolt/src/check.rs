@@ -2,14 +2,15 @@
 //!
 //! The check changes nothing. It collects the problems and stops only at I/O errors.
 
-use crate::db::{Db, Options};
+use crate::db::Db;
 use crate::error::Error;
 use crate::format::{DEPTH_MAX, FLAG_META, Meta, PAGE_HEADER, PageHeader};
 use crate::freelist::FreeList;
 use crate::meta::choose_meta;
+use crate::opening::Options;
 use crate::page::{Kind, Page};
 use crate::page_file::read_bytes;
-use crate::shared::Inner;
+use crate::shared::{Inner, Pin};
 use crate::tree::{Root, parse_bucket};
 use crate::walk::{PageSet, read_stored_freelist};
 use std::path::Path;
@@ -66,7 +67,7 @@ pub fn check(path: impl AsRef<Path>) -> Result<CheckReport, Error> {
         },
     )?;
     let tx = db.begin_read()?;
-    let mut check = Check::new(&db.0, tx.pin().meta);
+    let mut check = Check::new(tx.pin());
     check.metas()?;
     check.tree()?;
     check.stored_freelist()?;
@@ -94,7 +95,7 @@ impl Db {
             }
             break (tx, free);
         };
-        let mut check = Check::new(&self.0, tx.pin().meta);
+        let mut check = Check::new(tx.pin());
         // A writer may be changing the meta pages.
         if self.0.read_only {
             check.metas()?;
@@ -114,13 +115,14 @@ impl Db {
     /// The same as for [`Db::check`].
     pub fn check_trees(&self) -> Result<Option<Problem>, Error> {
         let tx = self.begin_read()?;
-        let mut check = Check::new(&self.0, tx.pin().meta);
+        let mut check = Check::new(tx.pin());
         check.tree()?;
         Ok(check.finish().problems.into_iter().next())
     }
 }
 
 struct Check<'a> {
+    pin: &'a Pin,
     inner: &'a Inner,
     meta: Meta,
     used: PageSet,
@@ -136,11 +138,13 @@ struct Visit {
 }
 
 impl Check<'_> {
-    fn new(inner: &Inner, meta: Meta) -> Check<'_> {
+    fn new(pin: &Pin) -> Check<'_> {
+        let (inner, meta) = (&*pin.inner, pin.meta);
         let mut used = PageSet::new(meta.high_water);
         used.insert(0);
         used.insert(1);
         Check {
+            pin,
             inner,
             meta,
             used,
@@ -230,7 +234,7 @@ impl Check<'_> {
                 high: None,
             }];
             while let Some(visit) = todo.pop() {
-                let loaded = self.inner.load(visit.id, self.meta.high_water);
+                let loaded = self.pin.load(visit.id);
                 let Some(page) = self.note(loaded)? else {
                     if visit.id < self.meta.high_water {
                         self.used.insert(visit.id);

@@ -98,12 +98,10 @@ impl<'a> Cursor<'a> {
             }
             let page = match way {
                 SeekTarget::To(_) => self.pin.page(id)?,
-                SeekTarget::First | SeekTarget::Last => {
-                    match self.run.page(id, self.pin.inner.page_size)? {
-                        Some(page) => Arc::new(page),
-                        None => self.pin.page_for_scan(id)?,
-                    }
-                }
+                SeekTarget::First | SeekTarget::Last => match self.run.page(self.pin, id)? {
+                    Some(page) => Arc::new(page),
+                    None => self.pin.page_for_scan(id)?,
+                },
             };
             let (index, child) = match page.kind() {
                 Kind::Leaf => {

@@ -2,50 +2,18 @@
 //!
 //! Only write transactions change data pages.
 
-use crate::cache::PageCache;
+use crate::checksums::Checksums;
 use crate::error::Error;
-use crate::format::{PAGE_SIZE_DEFAULT, page_size_ok};
-use crate::freelist::FreeList;
-use crate::meta::{choose_meta, create_if_new, length};
+use crate::opening::{Opening, Options};
 use crate::read::ReadTx;
-use crate::shared::{Inner, PageAllocator, State};
-use crate::storage::{DiskFile, PageFile};
-use crate::walk::{self, Threads};
+use crate::shared::{Damage, Inner};
+use crate::storage::PageFile;
+use crate::walk::{Threads, compute_checksums};
 use crate::write::WriteTx;
-use parking_lot::{Condvar, Mutex};
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-/// Options for opening a database.
-#[derive(Debug, Clone)]
-pub struct Options {
-    /// Open with a shared lock and without changes. Free pages are not counted.
-    pub read_only: bool,
-    /// Do not sync. This is fast, but a power failure may destroy the file.
-    pub no_sync: bool,
-    /// Store the free list with every commit. etcd does not do this; the list is then rebuilt when the file is
-    /// opened.
-    pub store_freelist: bool,
-    /// Page size for a new file, in bytes; 4096 by default. An existing file keeps its page size.
-    pub page_size: Option<usize>,
-    /// Maximum size of the page cache, in bytes.
-    pub cache_bytes: usize,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Options {
-            read_only: false,
-            no_sync: false,
-            store_freelist: false,
-            page_size: None,
-            cache_bytes: 64 << 20,
-        }
-    }
-}
 
 /// The open read transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,9 +62,7 @@ impl Db {
         options: Options,
         on_wait: impl FnMut(Duration) -> bool,
     ) -> Result<Db, Error> {
-        let path = path.as_ref();
-        let file = DiskFile::open(path, options.read_only, on_wait)?;
-        Db::open_at(Arc::new(file), options, Some(path.to_path_buf()))
+        Db::new(Opening::at(path.as_ref(), options, on_wait)?)
     }
 
     /// Opens or creates a database on any [`PageFile`].
@@ -104,64 +70,58 @@ impl Db {
     /// # Errors
     /// The same as for [`Db::open`], except [`Error::Locked`].
     pub fn open_on(file: Arc<dyn PageFile>, options: Options) -> Result<Db, Error> {
-        Db::open_at(file, options, None)
+        Db::new(Opening::on(file, options)?)
     }
 
-    fn open_at(
-        file: Arc<dyn PageFile>,
-        options: Options,
-        path: Option<PathBuf>,
-    ) -> Result<Db, Error> {
-        let new_page_size = options.page_size.unwrap_or(PAGE_SIZE_DEFAULT);
-        if !page_size_ok(new_page_size) {
-            return Err(Error::PageSize(new_page_size));
-        }
-        if !options.read_only {
-            create_if_new(&*file, new_page_size, options.no_sync)?;
-            if !options.no_sync {
-                // After a `kill -9`, the newest meta page may only be in the page cache. From here on, pages that
-                // only the previous commit uses count as free, so make the newest commit durable before anything is
-                // written.
-                file.sync()
-                    .map_err(|e| Error::io("sync after opening", e))?;
-            }
-        }
-        let file_len = length(&*file)?;
-        let chosen = choose_meta(&*file, file_len)?;
-        let meta = chosen.meta;
-        let free = if options.read_only {
-            FreeList::default()
-        } else {
-            // A file without a path may be on a simulated disk, which only the simulator's thread may use.
-            let threads = match path {
-                Some(_) => Threads::Two,
-                None => Threads::One,
-            };
-            walk::rebuild_freelist(&*file, &meta, threads)?
+    /// Opens a database without checksums. Its commits have no stamp.
+    fn new(opening: Opening) -> Result<Db, Error> {
+        opening.without_checksums().map(Db)
+    }
+
+    /// Opens a database whose pages are verified whenever they are read. If `known` are the checksums of the last commit, no
+    /// page is read now. Otherwise all pages are read, and compared with the commit's stamp if it has one.
+    ///
+    /// # Errors
+    /// An I/O error or damage.
+    pub fn with_checksums(opening: Opening, known: Option<Checksums>) -> Result<Db, Error> {
+        opening.with_checksums(known).map(Db)
+    }
+
+    /// Writes the last commit's meta page again: with the stamp of its checksums, or without a stamp if the database was opened
+    /// without them. Do not call it during a write transaction.
+    ///
+    /// # Errors
+    /// The I/O error.
+    pub fn rewrite_stamp(&self) -> Result<(), Error> {
+        let (meta, slot) = {
+            let mut state = self.0.state.lock();
+            state.meta.stamp = state.checksums.as_deref().map(Checksums::stamp);
+            (state.meta, state.slot)
         };
-        Ok(Db(Arc::new(Inner {
-            file,
-            path,
-            page_size: meta.page_size as usize,
-            read_only: options.read_only,
-            no_sync: AtomicBool::new(options.no_sync),
-            store_freelist: options.store_freelist,
-            cache: PageCache::new(options.cache_bytes),
-            allocator: Mutex::new(PageAllocator {
-                free,
-                allocated: Vec::new(),
-            }),
-            state: Mutex::new(State {
-                meta,
-                slot: chosen.slot,
-                other_high_water: chosen.other_high_water,
-                readers: BTreeMap::new(),
-                writing: false,
-                file_len,
-                failed: None,
-            }),
-            writer_done: Condvar::new(),
-        })))
+        let written = self
+            .0
+            .file
+            .write_at(&meta.page(slot), slot * self.0.page_size as u64);
+        written
+            .and_then(|()| self.0.file.sync())
+            .map_err(|error| Error::io("write a meta page", error))
+    }
+
+    /// Reads all pages of the last commit and compares them with its stamp, if it has one.
+    ///
+    /// # Errors
+    /// An I/O error or damage.
+    pub fn verify_stamp(&self) -> Result<(), Error> {
+        let tx = self.begin_read()?;
+        match tx.stamp() {
+            Some(_) => compute_checksums(&*self.0.file, &tx.pin().meta, Threads::One).map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// The first damage that a read has met since the database was opened.
+    pub fn damage(&self) -> Option<&Damage> {
+        self.0.damage.get()
     }
 
     /// Begins a read transaction: a consistent view of the last commit that exists until the transaction and all its

@@ -38,6 +38,11 @@ pub enum Error {
         /// The inconsistency.
         reason: String,
     },
+    /// The pages do not match the stamp of their commit. Without their checksums it is unknown which page is damaged.
+    #[error(
+        "database damaged: its pages do not have the checksums with which they were written; see etcdutl verify"
+    )]
+    Altered,
     /// A write transaction was requested on a read-only database.
     #[error("database was opened read-only")]
     ReadOnly,
@@ -92,6 +97,20 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether the file has lost data. That includes a sector that the disk cannot read, and a file that ends too early.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Error::Damage { .. } | Error::Altered | Error::NotADatabase { .. } => true,
+            Error::Io { action, source } => {
+                let is_bad_sector =
+                    source.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error());
+                action.starts_with("read")
+                    && (is_bad_sector || source.kind() == io::ErrorKind::UnexpectedEof)
+            }
+            _ => false,
+        }
+    }
+
     pub(crate) fn io(action: impl Into<String>, source: io::Error) -> Error {
         Error::Io {
             action: action.into(),

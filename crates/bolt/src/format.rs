@@ -10,6 +10,8 @@ pub(crate) const ELEMENT: usize = 16;
 pub(crate) const BUCKET_HEADER: usize = 16;
 /// Size of a meta record, including its checksum.
 pub(crate) const META: usize = 64;
+/// Size of the stamp that may follow a meta record: digest u64, checksum u64.
+pub(crate) const STAMP: usize = 16;
 
 pub(crate) const FLAG_BRANCH: u16 = 0x01;
 pub(crate) const FLAG_LEAF: u16 = 0x02;
@@ -97,6 +99,8 @@ pub(crate) struct Meta {
     /// High water mark: one more than the highest allocated page number.
     pub high_water: u64,
     pub txid: u64,
+    /// The digest of the checksums of this commit's pages, if its writer has kept them.
+    pub stamp: Option<u64>,
 }
 
 impl Meta {
@@ -120,14 +124,28 @@ impl Meta {
                 "checksum {stored:#018x}, computed {computed:#018x}"
             ));
         }
-        Ok(Meta {
+        let mut meta = Meta {
             page_size: u32_at(buf, 8),
             root: u64_at(buf, 16),
             sequence: u64_at(buf, 24),
             freelist: u64_at(buf, 32),
             high_water: u64_at(buf, 40),
             txid: u64_at(buf, 48),
-        })
+            stamp: None,
+        };
+        meta.stamp = (buf.get(META..META + STAMP))
+            .map(|stored| (u64_at(stored, 0), stored))
+            .filter(|(stamp, stored)| meta.encode_stamp(*stamp) == **stored)
+            .map(|(stamp, _)| stamp);
+        Ok(meta)
+    }
+
+    /// Encodes a stamp with a checksum that ties it to this commit's tree.
+    fn encode_stamp(&self, stamp: u64) -> Vec<u8> {
+        let covered = [stamp, self.root, self.high_water].map(u64::to_le_bytes);
+        [stamp, fnv1a64(covered.as_flattened())]
+            .map(u64::to_le_bytes)
+            .concat()
     }
 
     /// Encodes the whole meta page for slot 0 or 1, padded with zeros.
@@ -151,6 +169,9 @@ impl Meta {
         m[48..56].copy_from_slice(&self.txid.to_le_bytes());
         let sum = fnv1a64(&m[..56]);
         m[56..64].copy_from_slice(&sum.to_le_bytes());
+        if let Some(stamp) = self.stamp {
+            page[PAGE_HEADER + META..][..STAMP].copy_from_slice(&self.encode_stamp(stamp));
+        }
         page
     }
 }
@@ -177,6 +198,7 @@ pub(crate) fn initial_image(page_size: usize) -> Vec<u8> {
             freelist: 2,
             high_water: 4,
             txid,
+            stamp: None,
         };
         image.extend_from_slice(&meta.page(txid));
     }

@@ -38,18 +38,23 @@ impl LeafRun {
             .count();
         if pages > 1 {
             let offset = first * page_size as u64;
-            self.bytes = read_bytes(&*pin.inner.file, offset, pages * page_size, first)?.into();
+            let bytes = read_bytes(&*pin.inner.file, offset, pages * page_size, first);
+            self.bytes = pin.inner.watch(first, bytes)?.into();
             self.first = first;
         }
         Ok(())
     }
 
     /// Returns page `id` if the last read contains all of it.
-    pub fn page(&self, id: u64, page_size: usize) -> Result<Option<Page>, Error> {
+    pub fn page(&self, pin: &Pin, id: u64) -> Result<Option<Page>, Error> {
+        let page_size = pin.inner.page_size;
         self.offset_of(id, page_size)
             .map(|at| self.bytes.slice(at..at + page_size))
             .filter(|bytes| PageHeader::read(bytes).overflow == 0)
-            .map(|bytes| Page::parse(bytes, id))
+            .map(|bytes| {
+                pin.verify(id, &bytes)
+                    .and_then(|()| pin.inner.watch(id, Page::parse(bytes, id)))
+            })
             .transpose()
     }
 

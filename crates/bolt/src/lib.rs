@@ -10,6 +10,8 @@
 
 mod cache;
 mod check;
+mod checksums;
+mod copy;
 mod cursor;
 mod db;
 mod error;
@@ -17,9 +19,11 @@ mod format;
 mod freelist;
 mod inspect;
 mod leaf_run;
+mod locate;
 #[cfg(feature = "simulated-disk")]
 mod mem;
 mod meta;
+mod opening;
 mod page;
 mod page_file;
 mod read;
@@ -33,13 +37,18 @@ mod write;
 mod write_out;
 
 pub use check::{CheckReport, Problem, check};
-pub use db::{Db, OpenReaders, Options};
+pub use checksums::{Checksums, UNUSED};
+pub use copy::CopyCheck;
+pub use db::{Db, OpenReaders};
 pub use error::Error;
 pub use format::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 pub use inspect::{BucketUsage, Element, MetaView, PageContent, PageView, Pages};
+pub use locate::PageKeys;
 #[cfg(feature = "simulated-disk")]
 pub use mem::{Fault, MemFile};
+pub use opening::{Opening, Options};
 pub use read::{Bucket, BucketStats, ReadTx, Visit};
+pub use shared::Damage;
 pub use storage::{DiskFile, PageFile};
 pub use write::{BucketMut, WriteTx};
 pub use write_out::CommitStats;

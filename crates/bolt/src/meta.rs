@@ -2,7 +2,8 @@
 
 use crate::error::Error;
 use crate::format::{
-    META, Meta, NO_FREELIST, PAGE_HEADER, PAGE_SIZE_MAX, PAGE_SIZE_MIN, initial_image, page_size_ok,
+    META, Meta, NO_FREELIST, PAGE_HEADER, PAGE_SIZE_MAX, PAGE_SIZE_MIN, STAMP, initial_image,
+    page_size_ok,
 };
 use crate::page_file::read_bytes;
 use crate::storage::PageFile;
@@ -49,13 +50,13 @@ pub(crate) struct ChosenMeta {
 }
 
 fn meta_at(file: &dyn PageFile, offset: u64, file_len: u64) -> Result<Result<Meta, String>, Error> {
-    if offset + (PAGE_HEADER + META) as u64 > file_len {
+    if offset + (PAGE_HEADER + META + STAMP) as u64 > file_len {
         return Ok(Err("beyond the end of the file".into()));
     }
     let buf = read_bytes(
         file,
         offset + PAGE_HEADER as u64,
-        META,
+        META + STAMP,
         u64::from(offset > 0),
     )?;
     Ok(Meta::read(&buf).and_then(|m| {

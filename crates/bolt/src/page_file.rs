@@ -29,12 +29,14 @@ pub(crate) fn read_into(
         .map_err(|e| Error::io(format!("read page {id}"), e))
 }
 
-/// Reads a leaf or branch page, with only those overflow pages that its elements use.
+/// Reads a leaf or branch page, with only those overflow pages that its elements use. `verify` gets every page,
+/// with the number of the first one, before its content is relied on.
 pub(crate) fn read_tree_page(
     file: &dyn PageFile,
     page_size: usize,
     id: u64,
     high_water: u64,
+    verify: impl Fn(u64, &[u8]) -> Result<(), Error>,
 ) -> Result<Bytes, Error> {
     if id < 2 || id >= high_water {
         return Err(Error::damage(
@@ -44,6 +46,7 @@ pub(crate) fn read_tree_page(
     }
     let offset = id * page_size as u64;
     let mut buf = read_bytes(file, offset, page_size, id)?;
+    verify(id, &buf)?;
     let header = PageHeader::read(&buf);
     if header.overflow == 0 {
         return Ok(buf.into());
@@ -68,7 +71,8 @@ pub(crate) fn read_tree_page(
         ));
     }
     if table > page_size {
-        buf = read_bytes(file, offset, table, id)?;
+        buf = read_bytes(file, offset, table.next_multiple_of(page_size), id)?;
+        verify(id, &buf)?;
     }
     let used = used_bytes(&buf, kind, count);
     if used > run {
@@ -78,13 +82,14 @@ pub(crate) fn read_tree_page(
         ));
     }
     let have = buf.len();
-    let want = (used as usize).max(have);
+    let want = (used as usize).next_multiple_of(page_size);
     if want > have {
         // The allocator often has zeroed memory of this size, so that `vec!` does not need to fill it.
         let mut whole = vec![0; want];
         whole[..have].copy_from_slice(&buf);
         file.read_at(&mut whole[have..], offset + have as u64)
             .map_err(|e| Error::io(format!("read overflow of page {id}"), e))?;
+        verify(id + (have / page_size) as u64, &whole[have..])?;
         buf = whole;
     }
     Ok(buf.into())

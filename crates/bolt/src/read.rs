@@ -2,22 +2,21 @@
 //!
 //! This module reads buckets. It never blocks the writer.
 
+use crate::checksums::Checksums;
 use crate::cursor::{Cursor, Direction};
 use crate::error::Error;
 use crate::format::ELEMENT_BUCKET;
+use crate::locate::{PageKeys, locate};
 use crate::page::Kind;
 use crate::shared::{Inner, Pin};
 use crate::tree::{Found, Root, find};
 use bytes::Bytes;
-use std::io::Write;
+
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 /// Callback of a scan for each key and value. [`ControlFlow::Break`] ends the scan.
 pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
-
-/// Buffer size of [`ReadTx::write_to`].
-const COPY_BYTES: usize = 256 << 10;
 
 /// Returns the names of the buckets in the tree at `root` in ascending order.
 pub(crate) fn bucket_names(pin: &Pin, root: &Root) -> Result<Vec<Vec<u8>>, Error> {
@@ -93,38 +92,19 @@ impl ReadTx {
         self.pin.meta.high_water.saturating_sub(free) * self.pin.inner.page_size as u64
     }
 
-    /// Writes a complete copy of the database as of this commit and returns its size. The copy is streamed and does
-    /// not block the writer.
-    ///
-    /// # Errors
-    /// Reading the file or writing to `w` failed.
-    pub fn write_to(&self, w: &mut dyn Write) -> Result<u64, Error> {
-        let inner = &self.pin.inner;
-        let out = |e| Error::io("write a copy of the database", e);
-        let mut meta = self.pin.meta;
-        let txid = meta.txid;
-        for slot in 0..2 {
-            // Both meta pages refer to the same tree, so that either of them shows this commit.
-            meta.txid = if txid % 2 == slot {
-                txid
-            } else {
-                txid.saturating_sub(1)
-            };
-            w.write_all(&meta.page(slot)).map_err(out)?;
-        }
-        let end = self.size();
-        let mut at = 2 * inner.page_size as u64;
-        let mut buf = vec![0; COPY_BYTES];
-        while at < end {
-            let n = (end - at).min(COPY_BYTES as u64) as usize;
-            inner
-                .file
-                .read_at(&mut buf[..n], at)
-                .map_err(|e| Error::io(format!("read {n} bytes at {at}"), e))?;
-            w.write_all(&buf[..n]).map_err(out)?;
-            at += n as u64;
-        }
-        Ok(end)
+    /// The checksums of this commit's pages, if the database was opened with them.
+    pub fn checksums(&self) -> Option<&Checksums> {
+        self.pin.checksums.as_deref()
+    }
+
+    /// Page size in bytes.
+    pub fn page_size(&self) -> usize {
+        self.pin.inner.page_size
+    }
+
+    /// The stamp in this commit's meta page; see [`Checksums`].
+    pub fn stamp(&self) -> Option<u64> {
+        self.pin.meta.stamp
     }
 }
 
@@ -245,6 +225,18 @@ impl Bucket {
     /// An I/O error or damage.
     pub fn buckets(&self) -> Result<Vec<Vec<u8>>, Error> {
         bucket_names(&self.pin, &self.root)
+    }
+
+    /// Returns the range of keys that page `wanted` holds or leads to, if it is a part of this bucket's tree. It does not
+    /// read that page, which may be damaged.
+    ///
+    /// # Errors
+    /// An I/O error.
+    pub fn keys_of_page(&self, wanted: u64) -> Result<Option<PageKeys>, Error> {
+        match self.root {
+            Root::Page(root) => locate(&self.pin, root, wanted),
+            Root::Empty | Root::Inline(_) => Ok(None),
+        }
     }
 
     /// The bucket's sequence counter.

@@ -1,17 +1,19 @@
 //! The state that all transactions of an open database share, and the pins that keep pages from being reused.
 
 use crate::cache::PageCache;
+use crate::checksums::Checksums;
 use crate::error::Error;
 use crate::format::Meta;
 use crate::freelist::{FreeList, Run};
 use crate::page::{Kind, Page};
 use crate::page_file::read_tree_page;
 use crate::storage::PageFile;
+use ferrite_injected_bugs::injected_bug;
 use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
 /// An open database.
 pub(crate) struct Inner {
@@ -25,6 +27,17 @@ pub(crate) struct Inner {
     pub allocator: Mutex<PageAllocator>,
     pub state: Mutex<State>,
     pub writer_done: Condvar,
+    /// The first damage that any read has met.
+    pub damage: OnceLock<Damage>,
+}
+
+/// A page that could not be read as it was written.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Damage {
+    /// The page's number.
+    pub page: u64,
+    /// What is wrong with it.
+    pub reason: String,
 }
 
 /// The free pages. They have their own lock, so that readers do not wait while a large deletion is processed. If both
@@ -42,6 +55,8 @@ pub(crate) struct State {
     pub meta: Meta,
     /// The meta page that contains it: 0 or 1.
     pub slot: u64,
+    /// The checksums of its pages, if the database was opened with them.
+    pub checksums: Option<Arc<Checksums>>,
     /// High water mark in the other meta page. The file is never truncated below it.
     pub other_high_water: u64,
     /// By transaction ID: the number of its readers and its high water mark.
@@ -53,19 +68,23 @@ pub(crate) struct State {
 }
 
 impl Inner {
-    /// Reads and checks a page without using the cache. References to pages at or above `high_water` are damage.
-    pub fn load(&self, id: u64, high_water: u64) -> Result<Page, Error> {
-        let bytes = read_tree_page(&*self.file, self.page_size, id, high_water)?;
-        Page::parse(bytes, id)
-    }
-
-    pub fn page(&self, id: u64, high_water: u64) -> Result<Arc<Page>, Error> {
-        if let Some(page) = self.cache.get(id) {
-            return Ok(page);
+    /// Passes on the result of a read of page `page`, and remembers damage.
+    pub fn watch<T>(&self, page: u64, result: Result<T, Error>) -> Result<T, Error> {
+        if let Err(error) = &result
+            && error.is_damage()
+        {
+            self.damage.get_or_init(|| match error {
+                Error::Damage { page, reason } => Damage {
+                    page: *page,
+                    reason: reason.clone(),
+                },
+                other => Damage {
+                    page,
+                    reason: other.to_string(),
+                },
+            });
         }
-        let page = Arc::new(self.load(id, high_water)?);
-        self.cache.insert(id, page.clone());
-        Ok(page)
+        result
     }
 }
 
@@ -73,6 +92,7 @@ impl Inner {
 pub(crate) struct Pin {
     pub inner: Arc<Inner>,
     pub meta: Meta,
+    pub checksums: Option<Arc<Checksums>>,
     registered: bool,
 }
 
@@ -92,22 +112,52 @@ impl Pin {
         Ok(Pin {
             inner: inner.clone(),
             meta,
+            checksums: state.checksums.clone(),
             registered: true,
         })
     }
 
     /// Returns the view of the write transaction. It needs no registration, because only this transaction's own
     /// commit can free pages.
-    pub fn writer(inner: &Arc<Inner>, meta: Meta) -> Pin {
+    pub fn writer(inner: &Arc<Inner>, state: &State) -> Pin {
         Pin {
             inner: inner.clone(),
-            meta,
+            meta: state.meta,
+            checksums: state.checksums.clone(),
             registered: false,
         }
     }
 
+    /// Verifies whole pages, which begin with page `first`, if there are checksums.
+    pub fn verify(&self, first: u64, bytes: &[u8]) -> Result<(), Error> {
+        let Some(checksums) = &self.checksums else {
+            return Ok(());
+        };
+        if injected_bug!("checksums-are-ignored") {
+            return Ok(());
+        }
+        self.inner
+            .watch(first, checksums.verify(first, bytes, self.inner.page_size))
+    }
+
+    /// Reads and checks a page without using the cache.
+    pub fn load(&self, id: u64) -> Result<Page, Error> {
+        let Inner {
+            file, page_size, ..
+        } = &*self.inner;
+        let verify = |first, bytes: &[u8]| self.verify(first, bytes);
+        let bytes = read_tree_page(&**file, *page_size, id, self.meta.high_water, verify);
+        self.inner
+            .watch(id, bytes.and_then(|bytes| Page::parse(bytes, id)))
+    }
+
     pub fn page(&self, id: u64) -> Result<Arc<Page>, Error> {
-        self.inner.page(id, self.meta.high_water)
+        if let Some(page) = self.inner.cache.get(id) {
+            return Ok(page);
+        }
+        let page = Arc::new(self.load(id)?);
+        self.inner.cache.insert(id, page.clone());
+        Ok(page)
     }
 
     /// Like [`Pin::page`], but does not add a leaf to the cache. A long scan would otherwise evict the pages that other readers use.
@@ -116,7 +166,7 @@ impl Pin {
         if let Some(page) = cache.get(id) {
             return Ok(page);
         }
-        let page = Arc::new(self.inner.load(id, self.meta.high_water)?);
+        let page = Arc::new(self.load(id)?);
         if page.kind() == Kind::Branch {
             cache.insert(id, page.clone());
         }

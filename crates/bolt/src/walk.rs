@@ -1,9 +1,10 @@
 //! Finds the used pages of a file by walking the trees level by level, in page order.
 //!
-//! This module rebuilds the free list when a database is opened. It reads only headers and element tables, never
-//! values, and reads adjacent pages together. It needs one bit of memory per page and thread, and eight bytes for each
+//! This module rebuilds the free list when a database is opened. It reads adjacent pages together, and
+//! values only if it computes checksums. It needs one bit of memory per page and thread, and eight bytes for each
 //! page of the current level.
 
+use crate::checksums::{Checksums, UNUSED, of_pages};
 use crate::error::Error;
 use crate::format::{
     BUCKET_HEADER, ELEMENT, ELEMENT_BUCKET, FLAG_FREELIST, Meta, NO_FREELIST, PAGE_HEADER,
@@ -74,30 +75,57 @@ struct Walk<'a> {
     high_water: u64,
     used: PageSet,
     next_level: Vec<u64>,
+    /// The checksums of the visited pages, if they are wanted.
+    checksums: Option<Checksums>,
 }
 
-/// Rebuilds the free list for the commit of `meta`. A stored list is compared with the tree, because a page that is
+/// Rebuilds the free list for the commit of `meta`, and fills `checksums` if they are given. A stored list is compared with the tree, because a page that is
 /// both free and in use would be overwritten.
 pub(crate) fn rebuild_freelist(
     file: &dyn PageFile,
     meta: &Meta,
     threads: Threads,
+    checksums: &mut Option<Checksums>,
 ) -> Result<FreeList, Error> {
-    let mut used = pages_in_use(file, meta, threads)?;
+    let mut walk = walk_trees(file, meta, threads, checksums.take())?;
     if let Some(((first, span), ids)) = read_stored_freelist(file, meta)? {
+        walk.add_checksums((first, span), &[])?;
         for id in first..first + span {
-            if !used.insert(id) {
+            if !walk.used.insert(id) {
                 return Err(Error::damage(id, "used by the free list and by the tree"));
             }
         }
-        if let Some(id) = ids.into_iter().find(|&id| used.contains(id)) {
+        if let Some(id) = ids.into_iter().find(|&id| walk.used.contains(id)) {
             return Err(Error::damage(id, "listed as free, but in use"));
         }
     }
+    *checksums = walk.checksums;
+    Ok(unused_pages(meta, |id| walk.used.contains(id)))
+}
+
+/// Computes the checksums of a commit, and compares them with its stamp if it has one.
+pub(crate) fn compute_checksums(
+    file: &dyn PageFile,
+    meta: &Meta,
+    threads: Threads,
+) -> Result<Checksums, Error> {
+    let mut computed = Some(Checksums::default());
+    rebuild_freelist(file, meta, threads, &mut computed)?;
+    let is_expected =
+        |computed: &Checksums| meta.stamp.is_none_or(|stamp| stamp == computed.stamp());
+    computed.filter(is_expected).ok_or(Error::Altered)
+}
+
+/// Returns the free list of a commit whose checksums are known.
+pub(crate) fn freelist_of(checksums: &Checksums, meta: &Meta) -> FreeList {
+    unused_pages(meta, |id| checksums.get(id) != UNUSED)
+}
+
+fn unused_pages(meta: &Meta, is_used: impl Fn(u64) -> bool) -> FreeList {
     let mut free = FreeList::default();
     let mut start = None;
     for id in 2..=meta.high_water {
-        let is_free = id < meta.high_water && !used.contains(id);
+        let is_free = id < meta.high_water && !is_used(id);
         match (start, is_free) {
             (None, true) => start = Some(id),
             (Some(s), false) => {
@@ -107,12 +135,18 @@ pub(crate) fn rebuild_freelist(
             _ => {}
         }
     }
-    Ok(free)
+    free
 }
 
-/// Returns all pages that are reachable from the root bucket, including overflow pages, and both meta pages.
-fn pages_in_use(file: &dyn PageFile, meta: &Meta, threads: Threads) -> Result<PageSet, Error> {
+/// Finds all pages that are reachable from the root bucket, including overflow pages, and both meta pages.
+fn walk_trees<'a>(
+    file: &'a dyn PageFile,
+    meta: &Meta,
+    threads: Threads,
+    checksums: Option<Checksums>,
+) -> Result<Walk<'a>, Error> {
     let mut walk = Walk {
+        checksums,
         file,
         page_size: meta.page_size as usize,
         high_water: meta.high_water,
@@ -131,7 +165,7 @@ fn pages_in_use(file: &dyn PageFile, meta: &Meta, threads: Threads) -> Result<Pa
             walk.read_level(&level)?;
         }
     }
-    Ok(walk.used)
+    Ok(walk)
 }
 
 impl Walk<'_> {
@@ -159,6 +193,7 @@ impl Walk<'_> {
         let mut other = Walk {
             used: PageSet::new(self.high_water),
             next_level: Vec::new(),
+            checksums: self.checksums.as_ref().map(|_| Checksums::default()),
             ..*self
         };
         std::thread::scope(|scope| {
@@ -176,6 +211,11 @@ impl Walk<'_> {
             return Err(Error::damage(id, "referred to twice"));
         }
         self.next_level.append(&mut other.next_level);
+        if let (Some(own), Some(other)) = (&mut self.checksums, &other.checksums) {
+            other
+                .iter()
+                .for_each(|(page, checksum)| own.set(page, checksum));
+        }
         Ok(())
     }
 
@@ -199,8 +239,34 @@ impl Walk<'_> {
             for &id in &rest[..n] {
                 let at = (id - first) as usize * self.page_size;
                 self.visit(id, &buf[at..at + self.page_size])?;
+                let span = u64::from(PageHeader::read(&buf[at..]).overflow) + 1;
+                self.add_checksums((id, span), &buf[at..])?;
             }
             rest = &rest[n..];
+        }
+        Ok(())
+    }
+
+    /// Computes the checksums of a run of pages. `read` holds its first pages, and possibly later ones.
+    fn add_checksums(&mut self, (first, span): Run, read: &[u8]) -> Result<(), Error> {
+        let Some(checksums) = &mut self.checksums else {
+            return Ok(());
+        };
+        let (page_size, end) = (self.page_size, first + span);
+        let mut add = |first, bytes: &[u8]| {
+            of_pages(first, bytes, page_size)
+                .for_each(|(page, checksum)| checksums.set(page, checksum))
+        };
+        let read = &read[..read.len().min(span as usize * page_size)];
+        add(first, read);
+        for next in
+            (first + (read.len() / page_size) as u64..end).step_by(READ_BYTES_MAX / page_size)
+        {
+            let length = READ_BYTES_MAX.min((end - next) as usize * page_size);
+            add(
+                next,
+                &read_bytes(self.file, next * page_size as u64, length, next)?,
+            );
         }
         Ok(())
     }

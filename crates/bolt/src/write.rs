@@ -3,6 +3,7 @@
 //! A commit becomes visible once [`write_out`] has made it durable. Then the pages that it freed become pending in the
 //! free list. A transaction dropped without a commit has no effect.
 
+use crate::checksums::{Checksums, UNUSED, of_pages};
 use crate::cursor::{Cursor, Direction};
 use crate::error::Error;
 use crate::format::{
@@ -460,11 +461,12 @@ impl WriteTx {
         // durable, because it is not later than the last commit.
         let oldest = state.readers.keys().next().copied();
         let oldest = oldest.filter(|_| !injected_bug!("reuse-under-readers"));
-        let meta = state.meta;
+        let pin = Pin::writer(inner, &state);
+        let meta = pin.meta;
         drop(state);
         inner.allocator.lock().free.release(oldest);
         Ok(WriteTx {
-            pin: Pin::writer(inner, meta),
+            pin,
             root: BucketState::loaded(Root::Page(meta.root), meta.sequence),
             freed: Vec::new(),
         })
@@ -553,7 +555,19 @@ impl WriteTx {
     /// Damage, or a key that is a bucket: nothing was written, and the database can still be used. After an I/O
     /// error, it is unknown what has reached the disk. Every later call returns the same error until the database is
     /// opened again. It then contains either this commit or the previous one.
-    pub fn commit(mut self) -> Result<CommitStats, Error> {
+    pub fn commit(self) -> Result<CommitStats, Error> {
+        self.commit_recording(|_| {})
+    }
+
+    /// Like [`WriteTx::commit`]. Before anything is written, `record` gets the changes of the [`Checksums`], if the database
+    /// keeps them.
+    ///
+    /// # Errors
+    /// As for [`WriteTx::commit`].
+    pub fn commit_recording(
+        mut self,
+        record: impl FnOnce(&[(u64, u32)]),
+    ) -> Result<CommitStats, Error> {
         if !self.is_changed() {
             return Ok(CommitStats::default());
         }
@@ -569,16 +583,7 @@ impl WriteTx {
             Some((NewRoot::Page(id), _)) => id,
             Some((NewRoot::Inline(_), _)) | None => old.root,
         };
-        if old.freelist != NO_FREELIST {
-            let head = read_bytes(
-                &*inner.file,
-                old.freelist * inner.page_size as u64,
-                PAGE_HEADER,
-                old.freelist,
-            )?;
-            let span = u64::from(PageHeader::read(&head).overflow) + 1;
-            rebuild.freed.push((old.freelist, span));
-        }
+        rebuild.freed.extend(stored_freelist_run(&inner, &old)?);
         let freelist_page = inner.store_freelist.then(|| {
             // Reserve one more entry for a large count. Allocating pages for the list can only shorten it.
             let entries = {
@@ -630,10 +635,11 @@ impl WriteTx {
             }
         }
         pages.sort_unstable_by_key(|p| p.0);
+        let pages_written =
+            pages.iter().map(|p| p.1.span()).sum::<u64>() + freelist_page.map_or(0, |f| f.1);
         let mut stats = CommitStats {
             txid,
-            pages_written: pages.iter().map(|p| p.1.span()).sum::<u64>()
-                + freelist_page.map_or(0, |f| f.1),
+            pages_written,
             pages_freed: freed.iter().map(|r| r.1).sum(),
             splits,
             merges,
@@ -641,15 +647,54 @@ impl WriteTx {
             ..CommitStats::default()
         };
         let extra = freelist_page.map(|(id, _)| (id, extra.as_slice()));
+        let checksums = self.pin.checksums.as_deref().map(|before| {
+            let changes = checksum_changes(&pages, extra, &freed, inner.page_size);
+            record(&changes);
+            Arc::new(before.with(&changes))
+        });
+        meta.stamp = checksums.as_deref().map(Checksums::stamp);
         if let Err(e) = write_out(&inner, &pages, extra, &meta, slot, &mut stats) {
             inner.state.lock().failed = Some(e.clone());
             return Err(e);
         }
 
         update_cache(&inner, pages, freelist_page);
-        publish(&inner, &old, meta, slot, freed);
+        publish(&inner, &old, (meta, checksums), slot, freed);
         Ok(stats)
     }
+}
+
+/// Returns the new checksum of each page that a commit writes or frees, in page order.
+fn checksum_changes(
+    pages: &[(u64, Arc<Page>)],
+    freelist: Option<(u64, &[u8])>,
+    freed: &[Run],
+    page_size: usize,
+) -> Vec<(u64, u32)> {
+    let written = pages
+        .iter()
+        .map(|(id, page)| (*id, &page.raw()[..]))
+        .chain(freelist);
+    let written = written.flat_map(|(id, bytes)| of_pages(id, bytes, page_size));
+    let freed = freed
+        .iter()
+        .flat_map(|&(first, count)| first..first + count);
+    let mut changes: Vec<_> = written.chain(freed.map(|page| (page, UNUSED))).collect();
+    changes.sort();
+    changes
+}
+
+/// Returns the pages of the free list that the commit `meta` has stored, if any.
+fn stored_freelist_run(inner: &Inner, meta: &Meta) -> Result<Option<Run>, Error> {
+    if meta.freelist == NO_FREELIST {
+        return Ok(None);
+    }
+    let offset = meta.freelist * inner.page_size as u64;
+    let head = read_bytes(&*inner.file, offset, PAGE_HEADER, meta.freelist)?;
+    Ok(Some((
+        meta.freelist,
+        u64::from(PageHeader::read(&head).overflow) + 1,
+    )))
 }
 
 /// Returns the meta page and the transaction ID of the commit that follows `old`.
@@ -682,7 +727,13 @@ fn update_cache(inner: &Inner, pages: Vec<(u64, Arc<Page>)>, freelist_page: Opti
 }
 
 /// Makes a written commit visible to new readers, and cuts off the end of the file that no state needs.
-fn publish(inner: &Inner, old: &Meta, meta: Meta, slot: u64, freed: Vec<(u64, u64)>) {
+fn publish(
+    inner: &Inner,
+    old: &Meta,
+    (meta, checksums): (Meta, Option<Arc<Checksums>>),
+    slot: u64,
+    freed: Vec<(u64, u64)>,
+) {
     let mut allocator = inner.allocator.lock();
     let mut state = inner.state.lock();
     state.other_high_water = if state.slot == slot {
@@ -691,6 +742,7 @@ fn publish(inner: &Inner, old: &Meta, meta: Meta, slot: u64, freed: Vec<(u64, u6
         old.high_water
     };
     state.meta = meta;
+    state.checksums = checksums;
     state.slot = slot;
     allocator.allocated.clear();
     allocator.free.add_pending(meta.txid, freed);

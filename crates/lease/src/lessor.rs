@@ -19,7 +19,8 @@ pub const TTL_MAX_SECONDS: i64 = 9_000_000_000;
 struct Lease {
     ttl_seconds: i64,
     remaining_seconds: i64,
-    keys: BTreeSet<Box<[u8]>>,
+    /// The attached keys. They share their memory with the index of the store.
+    keys: BTreeSet<Arc<[u8]>>,
 }
 
 /// The TTL of a lease, in seconds.
@@ -58,7 +59,7 @@ impl View {
         self.0
             .read()
             .get(&id)
-            .map(|lease| lease.keys.iter().cloned().collect())
+            .map(|lease| lease.keys.iter().map(|key| key[..].into()).collect())
     }
 
     /// All leases, sorted by ID.
@@ -88,7 +89,6 @@ fn lease_ttl(lease: &Lease) -> LeaseTtl {
 pub struct Lessor {
     /// Only written here, and only by requests that concern a lease: a plain put takes no lock.
     shared: View,
-    keys: BTreeMap<Box<[u8]>, i64>,
 }
 
 impl Lessor {
@@ -128,7 +128,6 @@ impl Lessor {
             Some(text) => Err(ReadError(text)),
             None => Ok(Lessor {
                 shared: View(Arc::new(RwLock::new(leases))),
-                keys: BTreeMap::new(),
             }),
         }
     }
@@ -142,7 +141,7 @@ impl Lessor {
     pub fn replace(&mut self, other: Lessor) {
         let leases = std::mem::take(&mut *other.shared.0.write());
         let before = std::mem::replace(&mut *self.shared.0.write(), leases);
-        self.keys = other.keys;
+
         drop(before);
     }
 
@@ -180,10 +179,7 @@ impl Lessor {
     /// Removes a lease. Its keys must be deleted already.
     pub fn remove(&mut self, id: i64, backend: &Backend) {
         let removed = self.shared.0.write().remove(&id);
-        if let Some(lease) = removed {
-            for key in lease.keys {
-                self.keys.remove(&key);
-            }
+        if removed.is_some() {
             backend.delete(Bucket::Lease, &id.to_be_bytes());
         }
     }
@@ -208,17 +204,9 @@ impl LeaseAttachments for Lessor {
         self.shared.0.read().contains_key(&id)
     }
 
-    fn lease_of(&self, key: &[u8]) -> i64 {
-        if self.keys.is_empty() {
-            return 0;
-        }
-        self.keys.get(key).copied().unwrap_or(0)
-    }
-
-    fn attach(&mut self, id: i64, key: &[u8]) {
+    fn attach(&mut self, id: i64, key: Arc<[u8]>) {
         if let Some(lease) = self.shared.0.write().get_mut(&id) {
-            lease.keys.insert(key.into());
-            self.keys.insert(key.into(), id);
+            lease.keys.insert(key);
         }
     }
 
@@ -228,10 +216,6 @@ impl LeaseAttachments for Lessor {
         }
         if let Some(lease) = self.shared.0.write().get_mut(&id) {
             lease.keys.remove(key);
-        }
-        // Only if the key is still attached to this lease: a put attaches the key to its new lease first.
-        if self.keys.get(key) == Some(&id) {
-            self.keys.remove(key);
         }
     }
 }

@@ -29,8 +29,8 @@ fn a_lease_view_follows_changes_and_survives_a_restore() {
     let mut lessor = Lessor::load(&backend, 2).unwrap();
     let view = lessor.view();
     lessor.grant(7, 60, &backend);
-    lessor.attach(7, b"b");
-    lessor.attach(7, b"a");
+    lessor.attach(7, b"b"[..].into());
+    lessor.attach(7, b"a"[..].into());
     assert_eq!(view.keys(7).unwrap(), [Box::from(*b"a"), Box::from(*b"b")]);
     assert_eq!(view.ids(), [7]);
     lessor.checkpoint(7, 20, true, &backend);
@@ -40,7 +40,7 @@ fn a_lease_view_follows_changes_and_survives_a_restore() {
 
     let mut other = Lessor::load(&backend, 100).unwrap();
     other.grant(8, 5, &backend);
-    other.attach(8, b"c");
+    other.attach(8, b"c"[..].into());
     lessor.replace(other);
     assert_eq!(view.ids(), [7, 8]);
     assert_eq!(
@@ -48,9 +48,12 @@ fn a_lease_view_follows_changes_and_survives_a_restore() {
         100,
         "raised to the minimum"
     );
-    assert_eq!((lessor.lease_of(b"c"), lessor.lease_of(b"a")), (8, 0));
+    assert_eq!(
+        (view.keys(8), view.keys(7)),
+        (Some(vec![Box::from(*b"c")]), Some(Vec::new()))
+    );
     lessor.remove(8, &backend);
-    assert_eq!((view.keys(8), lessor.lease_of(b"c")), (None, 0));
+    assert_eq!(view.keys(8), None);
     assert_eq!(stored(&backend), [7]);
 }
 
@@ -60,13 +63,13 @@ fn a_key_is_attached_to_one_existing_lease() {
     let mut lessor = Lessor::default();
     lessor.grant(1, 10, &backend);
     lessor.grant(2, 10, &backend);
-    lessor.attach(1, b"k");
+    lessor.attach(1, b"k"[..].into());
     lessor.detach(1, b"k");
-    lessor.attach(2, b"k");
+    lessor.attach(2, b"k"[..].into());
     assert_eq!(lessor.keys(1).unwrap().len(), 0);
-    assert_eq!(lessor.lease_of(b"k"), 2);
+    assert_eq!(lessor.keys(2).unwrap(), [Box::from(*b"k")]);
     lessor.remove(1, &backend);
-    assert_eq!(lessor.lease_of(b"k"), 2);
-    lessor.attach(1, b"late");
-    assert_eq!((lessor.lease_of(b"late"), lessor.exists(1)), (0, false));
+    assert_eq!(lessor.keys(2).unwrap(), [Box::from(*b"k")]);
+    lessor.attach(1, b"late"[..].into());
+    assert_eq!((lessor.keys(1), lessor.exists(1)), (None, false));
 }

@@ -261,6 +261,24 @@ cells! {
         "Pauses that defragmentations took because clients were writing.";
     pacing_transfer: Histogram = sending(), Histogram, "ferrite_pacing_transfer_pause_seconds",
         "Pauses that transfers of the database took because clients were writing.";
+    pacing_scrub: Histogram = sending(), Histogram, "ferrite_pacing_scrub_pause_seconds",
+        "Pauses that scrubs took because clients were writing.";
+    transfer_sent: Gauge, Gauge, "ferrite_transfer_sent_bytes",
+        "Bytes sent so far by the transfers of the database that are in progress.";
+    transfer_send_size: Gauge, Gauge, "ferrite_transfer_send_size_bytes",
+        "Total size of the transfers of the database that this member is sending.";
+    transfer_received: Gauge, Gauge, "ferrite_transfer_received_bytes",
+        "Bytes received so far by the transfer of a database that is in progress.";
+    transfer_receive_size: Gauge, Gauge, "ferrite_transfer_receive_size_bytes",
+        "Size of the transfer that this member is receiving; 0 if its sender has not announced it.";
+    database_damaged: Gauge, Gauge, "ferrite_database_damaged",
+        "1 if this member has found damage in its database and has not repaired it. 0 if not.";
+    repaired_at: Gauge, Gauge, "ferrite_repair_last_timestamp_seconds",
+        "When this process last replaced its database, its ID or a log segment because of damage; 0 if never.";
+    scrub_completed_at: Gauge, Gauge, "ferrite_scrub_last_completed_timestamp_seconds",
+        "When the last complete scrub of the database and the log ended; 0 if none has since the start.";
+    scrub_damaged_files: Gauge, Gauge, "ferrite_scrub_last_damaged_files",
+        "The number of damaged files that the last scrub found.";
     pacing_refusals: Counter, Counter, "ferrite_pacing_refusals_total",
         "The number of proposals refused because those that wait took too much memory.";
     scrapes_in_flight: Gauge, Gauge, "promhttp_metric_handler_requests_in_flight",

@@ -12,7 +12,8 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::changes::{self, Change, Changes};
-use crate::file::{FileView, ReadError, Visit};
+use crate::error::ReadError;
+use crate::file::{FileView, Visit};
 use crate::schema::{BUCKETS, Bucket};
 use crate::sync::{Arc, RwLock};
 

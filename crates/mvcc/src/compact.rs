@@ -33,7 +33,7 @@ pub enum CompactionProgress {
     Working,
     /// A reader needs revisions that the compaction removes. Call again later, or end it with [`Store::end_old_reads`].
     AwaitingReaders,
-    /// All old revisions are removed, but a [`HashJob`] on another thread is not finished. Call again later.
+    /// A [`HashJob`] on another thread still needs the old revisions. Call again later.
     AwaitingHash,
     /// The compaction at this revision is finished. Its old revisions are no longer visible, and the next commit
     /// removes them from the file.
@@ -63,7 +63,7 @@ impl Store {
         let is_skipped = injected_bug!("hash-needs-idle-store") && !writer.compactions.is_empty();
         let hash = (self.options.compaction_hash && !is_skipped).then_some(PendingHash {
             previous,
-            view: None,
+
             progress: HashProgress::NotStarted,
         });
         self.mark(schema::SCHEDULED_COMPACT, revision);
@@ -102,21 +102,17 @@ impl Store {
 
     /// Runs a step of the oldest unfinished compaction: hashes or removes up to `max` revisions. The apply thread
     /// calls this between batches.
-    ///
-    /// # Errors
-    /// [`Error::Damaged`] if the file is unreadable. The hash is then abandoned, and the next call continues without
-    /// it.
-    pub fn compaction_step(&self, max: usize) -> Result<CompactionProgress, Error> {
+    pub fn compaction_step(&self, max: usize) -> CompactionProgress {
         let mut writer = self.writer.lock();
         let Some(compaction) = writer.compactions.front_mut() else {
-            return Ok(CompactionProgress::Idle);
+            return CompactionProgress::Idle;
         };
-        if self.hash_step(compaction, max)? {
-            return Ok(CompactionProgress::Working);
+        if let Some(progress) = self.hash_step(compaction, max) {
+            return progress;
         }
         let revision = compaction.revision;
         if (self.pins).any_between(self.state.read().kept_from, revision) {
-            return Ok(CompactionProgress::AwaitingReaders);
+            return CompactionProgress::AwaitingReaders;
         }
         failpoint("compactAfterAcquiredBatchTxLock");
         let more = match compaction.released.next_to_delete(max) {
@@ -132,49 +128,41 @@ impl Store {
         failpoint("compactBeforeCommitBatch");
         failpoint("compactAfterCommitBatch");
         if more {
-            return Ok(CompactionProgress::Working);
+            return CompactionProgress::Working;
         }
-        if compaction.hash.is_some() {
-            return Ok(CompactionProgress::AwaitingHash);
-        }
+
         writer.compactions.pop_front();
         failpoint("compactBeforeSetFinishedCompact");
         self.mark(schema::FINISHED_COMPACT, revision);
         failpoint("compactAfterSetFinishedCompact");
-        Ok(CompactionProgress::Finished(revision))
+        CompactionProgress::Finished(revision)
     }
 
-    /// Advances the hash of a compaction. Returns false if the compaction may delete.
-    fn hash_step(&self, compaction: &mut Compaction, max: usize) -> Result<bool, Error> {
+    /// Advances the hash of a compaction. Returns `None` if the compaction may delete.
+    fn hash_step(&self, compaction: &mut Compaction, max: usize) -> Option<CompactionProgress> {
         let scan = self.first_scan(compaction);
-        let Some(hash) = &mut compaction.hash else {
-            return Ok(false);
-        };
+        let hash = compaction.hash.as_mut()?;
         if let Some(scan) = scan {
-            hash.progress = HashProgress::InSteps(scan);
+            hash.progress = HashProgress::InSteps(Box::new(scan));
         }
-        let stepped = match &mut hash.progress {
-            HashProgress::InSteps(scan) => scan.step(&self.state, max),
-            HashProgress::InJob(done) if done.load(Ordering::Acquire) => {
-                compaction.hash = None;
-                return Ok(false);
+        match &mut hash.progress {
+            HashProgress::InSteps(scan) => match scan.step(&self.state, max) {
+                Ok(None) => return Some(CompactionProgress::Working),
+                Ok(Some(result)) => self.hashes.lock().store(result),
+                // The state was replaced, so the hash is of no use.
+                Err(_) => {}
+            },
+            HashProgress::InJob(done) if !done.load(Ordering::Acquire) => {
+                return Some(CompactionProgress::AwaitingHash);
             }
-            HashProgress::InJob(_) | HashProgress::NotStarted => return Ok(false),
-        };
-        match stepped {
-            Ok(None) => return Ok(true),
-            Ok(Some(result)) => self.hashes.lock().store(result),
-            Err(_) => {}
+            HashProgress::InJob(_) | HashProgress::NotStarted => {}
         }
         compaction.hash = None;
-        match stepped {
-            Ok(_) | Err(Error::Compacted) => Ok(true),
-            Err(error) => Err(error),
-        }
+        None
     }
 
     /// Returns the scan for a hash whose computation has not started.
-    fn first_scan(&self, compaction: &mut Compaction) -> Option<HashScan> {
+    fn first_scan(&self, compaction: &Compaction) -> Option<HashScan> {
         match compaction.hash.as_ref()?.progress {
             HashProgress::NotStarted => self.compaction_scan(compaction),
             HashProgress::InSteps(_) | HashProgress::InJob(_) => None,

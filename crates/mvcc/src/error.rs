@@ -2,7 +2,10 @@
 
 use thiserror::Error;
 
-use crate::file::ReadError;
+/// The file is unreadable or contains invalid data. The text says what is wrong and where.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("{0}")]
+pub struct ReadError(pub String);
 
 /// Why an operation on the store failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -5,15 +5,11 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use thiserror::Error;
 
+use crate::error::ReadError;
 use crate::revision_batch::RevisionBatch;
 use crate::schema::Bucket;
-
-/// The file is unreadable or contains invalid data. The text says what is wrong and where.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{0}")]
-pub struct ReadError(pub String);
+use crate::summary::{Summary, VisitSummary};
 
 /// Callback for each key and value. [`ControlFlow::Break`] ends the scan.
 pub type Visit<'v> = &'v mut (dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'v);
@@ -44,6 +40,14 @@ pub trait FileView: Send + Sync + 'static {
         visit: Visit<'_>,
     ) -> Result<(), ReadError>;
 
+    /// Visits the summaries of all revisions, the oldest first. An implementation may know them without reading the values.
+    ///
+    /// # Errors
+    /// The file is unreadable or damaged.
+    fn summaries(&self, visit: VisitSummary<'_>) -> Result<(), ReadError> {
+        read_summaries(self, visit)
+    }
+
     /// Runs `read` and passes its batches to `visit`, in order. An implementation may run `read` on another thread.
     ///
     /// # Errors
@@ -57,4 +61,28 @@ pub trait FileView: Send + Sync + 'static {
 
     /// Size of the used part of the file, in bytes.
     fn size_in_use(&self) -> u64;
+}
+
+/// Visits the summaries of all revisions by reading every value.
+///
+/// # Errors
+/// The file is unreadable or damaged.
+pub fn read_summaries(
+    file: &(impl FileView + ?Sized),
+    visit: VisitSummary<'_>,
+) -> Result<(), ReadError> {
+    let mut outcome = Ok(());
+    file.scan(
+        Bucket::Key,
+        &[],
+        None,
+        &mut |key, value| match Summary::of(key, value) {
+            Ok(summary) => visit(summary),
+            Err(error) => {
+                outcome = Err(error);
+                ControlFlow::Break(())
+            }
+        },
+    )?;
+    outcome
 }

@@ -4,10 +4,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::backend::View;
 use crate::error::Error;
 use crate::hash_scan::{HashKv, HashScan, KeepRule};
-use crate::schema::{self, Bucket, Revision};
+use crate::schema::{self, Bucket};
 use crate::state::SLICE_KEYS;
 use crate::store::{Compaction, Store};
 
@@ -25,7 +24,7 @@ impl HashJob {
     /// Computes the hash and stores it for [`Store::hash_kv`]. Dropping the job abandons the hash.
     ///
     /// # Errors
-    /// The file is damaged, or the state was replaced in the meantime.
+    /// The state was replaced in the meantime.
     pub fn run(mut self, store: &Store) -> Result<HashKv, Error> {
         loop {
             if let Some(hash) = self.step(store)? {
@@ -63,7 +62,7 @@ impl Store {
     /// compaction, returns the hash of that compaction, however far this member has deleted.
     ///
     /// # Errors
-    /// The revision is compacted or in the future, or the file is damaged.
+    /// The revision is compacted or in the future.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, Error> {
         if let Some(scan) = self.pending_hash(revision) {
             let hash = scan.run(&self.state);
@@ -92,24 +91,21 @@ impl Store {
         if revision > self.compact_revision() || self.hashes.lock().get(revision).is_some() {
             return None;
         }
-        let mut writer = self.writer.lock();
-        let mut compactions = writer.compactions.iter_mut();
+        let writer = self.writer.lock();
+        let mut compactions = writer.compactions.iter();
         self.compaction_scan(compactions.find(|compaction| compaction.revision == revision)?)
     }
 
     /// Returns a scan for the pending hash of a compaction. Its result does not depend on how far earlier compactions have
     /// deleted, because the scan skips what they delete.
-    pub(crate) fn compaction_scan(&self, compaction: &mut Compaction) -> Option<HashScan> {
-        let (revision, hash) = (compaction.revision, compaction.hash.as_mut()?);
-        let view = hash.view.get_or_insert_with(|| self.view_up_to(revision));
-        let (rule, epoch) = (KeepRule::Compaction, self.state.read().epoch);
-        let view = Arc::clone(view);
-        Some(HashScan::new(view, hash.previous, revision, rule, epoch))
-    }
-
-    fn view_up_to(&self, revision: i64) -> Arc<View> {
-        let to = Revision::new(revision.saturating_add(1), 0).encode();
-        Arc::new(self.backend.view_of(Bucket::Key, &[], Some(&to)))
+    pub(crate) fn compaction_scan(&self, compaction: &Compaction) -> Option<HashScan> {
+        let previous = compaction.hash.as_ref()?.previous;
+        Some(HashScan::new(
+            &self.state.read(),
+            previous,
+            compaction.revision,
+            KeepRule::Compaction,
+        ))
     }
 
     fn hash_now(&self, revision: i64) -> Result<HashKv, Error> {
@@ -135,8 +131,8 @@ impl Store {
                     current_revision: state.current,
                 });
             }
-            let view = self.view_up_to(at);
-            let scan = HashScan::new(view, state.compacted, at, KeepRule::Read, state.epoch);
+            let rule = KeepRule::Read(self.pins.pin(&state, state.compacted)?);
+            let scan = HashScan::new(&state, state.compacted, at, rule);
             (scan, state.current)
         };
         Ok(HashKv {

@@ -1,25 +1,21 @@
-//! The computation of a hash, in steps over an unchanging view.
+//! The computation of a hash, in steps and without reading a value.
+//!
+//! etcd's hash is the CRC-32C of the stored revisions in their order. The index knows the length and the checksum of each. So
+//! a scan collects those from the index, sorts them by revision, and combines them.
 
-use std::borrow::Cow;
-use std::ops::{ControlFlow, Range};
-use std::sync::Arc;
-
-use ferrite_proto::mvccpb::KeyValue;
 use parking_lot::RwLock;
-use prost::Message;
 
-use crate::backend::View;
+use crate::crc;
 use crate::error::Error;
-use crate::index::{KeyRange, Resume};
+use crate::index::{KeyRange, ResumeVersions};
+use crate::key_history::KeyHistory;
+use crate::pin::Pin;
 use crate::schema::{Bucket, BucketKey, Revision};
 use crate::state::{SLICE_KEYS, State};
+use crate::version::Version;
 
 /// Maximum number of stored compaction hashes.
 pub(crate) const KEPT_HASHES: usize = 10;
-/// Size in bytes at which a step ends, however few revisions it has read.
-const SLICE_BYTES: usize = 128 << 10;
-/// First byte of an encoded `KeyValue` that begins with its key: the number and the type of that field.
-const KEY_FIELD: u8 = 1 << 3 | 2;
 
 /// A hash of the key bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,62 +53,81 @@ impl HashCache {
 }
 
 /// Selects which revisions up to the compacted one are hashed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) enum KeepRule {
-    /// Revisions that are visible at the hash's revision.
-    Read,
-    /// Revisions that remain after a compaction at the hash's revision.
+    /// Revisions that are visible at the hash's revision. The pin keeps later compactions from removing any meanwhile.
+    Read(Pin),
+    /// Revisions that remain after a compaction at the hash's revision. That compaction waits for the scan.
     Compaction,
 }
 
-/// The revisions that one step hashes.
-struct Slice {
-    /// The key and the value of each revision, without gaps. The checksum of one long run takes less time than those of its parts.
-    bytes: Vec<u8>,
-    revisions: Vec<StoredRevision>,
-    /// Whether no revision follows.
-    is_last: bool,
+/// What one revision contributes to a hash.
+struct Part {
+    main: i64,
+    sub: u32,
+    length: u32,
+    checksum: u32,
+    tombstone: bool,
 }
 
-/// A revision, and where its key and value are in [`Slice::bytes`].
-struct StoredRevision {
-    at: BucketKey,
-    key: Range<usize>,
-    value: Range<usize>,
+impl Part {
+    fn of(version: &Version) -> Self {
+        let Version {
+            main,
+            sub,
+            length,
+            checksum,
+            tombstone,
+            ..
+        } = *version;
+        Part {
+            main,
+            sub,
+            length,
+            checksum,
+            tombstone,
+        }
+    }
+
+    fn append_to(&self, crc: u32) -> u32 {
+        let key = BucketKey {
+            revision: Revision::new(self.main, i64::from(self.sub)),
+            tombstone: self.tombstone,
+        };
+        crc::combine(
+            crc32c::crc32c_append(crc, &key.encode()),
+            self.checksum,
+            self.length,
+        )
+    }
 }
 
-/// A hash computation in progress, over an unchanging view.
+/// A hash computation in progress.
 pub(crate) struct HashScan {
-    view: Arc<View>,
     compacted: i64,
     revision: i64,
     rule: KeepRule,
     epoch: u64,
-    /// Whether any revision is kept at all. This is determined first.
-    keeps_any: Option<bool>,
-    search: Resume,
-    /// The key at which the scan continues.
-    from: Vec<u8>,
+    /// Where the walk over the index continues; `None` after it.
+    walk: Option<ResumeVersions>,
+    /// The revisions to hash. After the walk, they are sorted from the newest to the oldest.
+    parts: Vec<Part>,
+    /// What the last compaction left, as long as no key is known to be kept. If none is, etcd hashes these revisions too.
+    left_by_compaction: Option<Vec<Part>>,
     crc: u32,
 }
 
 impl HashScan {
-    pub(crate) fn new(
-        view: Arc<View>,
-        compacted: i64,
-        revision: i64,
-        rule: KeepRule,
-        epoch: u64,
-    ) -> Self {
+    pub(crate) fn new(state: &State, compacted: i64, revision: i64, rule: KeepRule) -> Self {
         Self {
-            view,
             compacted,
             revision,
             rule,
-            epoch,
-            keeps_any: None,
-            search: None,
-            from: Vec::new(),
+            epoch: state.epoch,
+            walk: Some(None),
+            // The list must not be copied under the lock of the index.
+            parts: Vec::with_capacity(state.index.keys() + state.index.garbage()),
+            left_by_compaction: Some(Vec::new()),
             crc: crc32c::crc32c(Bucket::Key.name().as_bytes()),
         }
     }
@@ -126,42 +141,32 @@ impl HashScan {
         }
     }
 
-    /// Processes up to `max` keys or revisions; returns the hash when it is complete.
+    /// Processes up to `max` revisions; returns the hash when it is complete.
     ///
     /// # Errors
-    /// The hash's revision was compacted, the state was replaced, or the file is damaged.
+    /// The hash's revision was compacted, or the state was replaced.
     pub(crate) fn step(
         &mut self,
         state: &RwLock<State>,
         max: usize,
     ) -> Result<Option<HashKv>, Error> {
         let max = max.clamp(1, SLICE_KEYS);
-        let Some(keeps_any) = self.keeps_any else {
-            self.search_kept(state, max)?;
-            return Ok(None);
-        };
-        let slice = self.read_slice(max)?;
-        // Up to the compacted revision, the view may contain revisions that a compaction has yet to remove.
-        let is_old = |stored: &&StoredRevision| stored.at.revision.main <= self.compacted;
-        let mut old = slice.revisions.iter().take_while(is_old).peekable();
-        let mut skipped = Vec::new();
-        if old.peek().is_some() {
-            let state = state.read();
-            self.check(&state)?;
-            for stored in old {
-                let key = key_of(stored.at, &slice.bytes[stored.value.clone()])?;
-                if !self.is_hashed(&state, keeps_any, stored.at, &key) {
-                    skipped.push(stored);
-                }
+        if let Some(resume) = &self.walk.clone() {
+            self.collect(&state.read(), resume, max)?;
+            if self.walk.is_none() {
+                self.parts
+                    .extend(self.left_by_compaction.take().into_iter().flatten());
+                self.parts
+                    .sort_unstable_by_key(|part| std::cmp::Reverse((part.main, part.sub)));
             }
+            return Ok(None);
         }
-        let mut start = 0;
-        for stored in skipped {
-            self.crc = crc32c::crc32c_append(self.crc, &slice.bytes[start..stored.key.start]);
-            start = stored.value.end;
-        }
-        self.crc = crc32c::crc32c_append(self.crc, &slice.bytes[start..]);
-        Ok(slice.is_last.then(|| HashKv {
+        let oldest = self
+            .parts
+            .drain(self.parts.len().saturating_sub(max)..)
+            .rev();
+        self.crc = oldest.fold(self.crc, |crc, part| part.append_to(crc));
+        Ok(self.parts.is_empty().then(|| HashKv {
             hash: self.crc,
             compact_revision: self.compacted,
             hash_revision: self.revision,
@@ -169,136 +174,43 @@ impl HashScan {
         }))
     }
 
-    /// Reads the next revisions, at most `max`.
-    fn read_slice(&mut self, max: usize) -> Result<Slice, Error> {
-        let mut slice = Slice {
-            bytes: Vec::with_capacity(2 * SLICE_BYTES),
-            revisions: Vec::with_capacity(max),
-            is_last: true,
-        };
-        let mut damage = None;
-        let to = Revision::new(self.revision.saturating_add(1), 0).encode();
-        self.view
-            .scan(Bucket::Key, &self.from, Some(&to), &mut |key, value| {
-                let at = match BucketKey::decode(key) {
-                    Ok(at) => at,
-                    Err(error) => {
-                        damage = Some(error);
-                        return ControlFlow::Break(());
-                    }
-                };
-                let [key, value] = [key, value].map(|part| {
-                    let start = slice.bytes.len();
-                    slice.bytes.extend_from_slice(part);
-                    start..slice.bytes.len()
-                });
-                slice.revisions.push(StoredRevision { at, key, value });
-                if slice.revisions.len() < max && slice.bytes.len() < SLICE_BYTES {
-                    return ControlFlow::Continue(());
-                }
-                slice.is_last = false;
-                ControlFlow::Break(())
-            })?;
-        if let Some(damage) = damage {
-            return Err(Error::Damaged(damage.to_string()));
-        }
-        if let Some(last) = slice.revisions.last() {
-            self.from = [&slice.bytes[last.key.clone()], &[0]].concat();
-        }
-        Ok(slice)
-    }
-
-    /// Whether a revision up to the compacted one is hashed.
-    fn is_hashed(&self, state: &State, keeps_any: bool, at: BucketKey, key: &[u8]) -> bool {
-        if at.tombstone {
-            return false;
-        }
-        let seen_at = match (keeps_any, self.rule) {
-            (true, _) => self.revision,
-            // If no key is visible at the hash's revision, etcd hashes every revision that is still stored, that is,
-            // what the last compaction left.
-            (false, KeepRule::Read) => self.compacted,
-            (false, KeepRule::Compaction) => return true,
-        };
-        let seen = state.index.version_at(key, seen_at);
-        seen.is_some_and(|v| v.revision() == at.revision)
-    }
-
-    /// Continues the search for a key that is kept.
-    fn search_kept(&mut self, state: &RwLock<State>, max: usize) -> Result<(), Error> {
-        let state = state.read();
-        self.check(&state)?;
-        if self.compacted < 0 {
-            // Without a compaction, all revisions are hashed.
-            self.keeps_any = Some(true);
-            return Ok(());
-        }
-        let mut found = false;
-        let search = state.index.walk(
-            KeyRange::From(&[]),
-            &self.search,
-            self.revision,
-            max,
-            |_, _| {
-                found = true;
-                false
-            },
-        );
-        if self.rule == KeepRule::Compaction && !found && self.search.is_none() {
-            // A compaction also keeps a tombstone exactly at its revision.
-            drop(state);
-            found = self.has_tombstone_at_revision()?;
-        }
-        if found || search.is_none() {
-            self.keeps_any = Some(found);
-        }
-        self.search = search;
-        Ok(())
-    }
-
-    fn has_tombstone_at_revision(&self) -> Result<bool, Error> {
-        let from = Revision::new(self.revision, 0).encode();
-        let to = Revision::new(self.revision.saturating_add(1), 0).encode();
-        let mut found = false;
-        self.view
-            .scan(Bucket::Key, &from, Some(&to), &mut |key, _| {
-                found = BucketKey::decode(key).is_ok_and(|k| k.tombstone);
-                if found {
-                    ControlFlow::Break(())
-                } else {
-                    ControlFlow::Continue(())
-                }
-            })?;
-        Ok(found)
-    }
-
-    /// Checks that the index still contains everything that was visible at the hash's revision.
-    fn check(&self, state: &State) -> Result<(), Error> {
-        let readable = match self.rule {
-            KeepRule::Read => self.revision,
-            // Compactions are processed in order, so a later one has not removed anything yet.
-            KeepRule::Compaction => i64::MAX,
-        };
+    fn collect(&mut self, state: &State, resume: &ResumeVersions, max: usize) -> Result<(), Error> {
         if state.epoch != self.epoch {
             return Err(Error::Compacted);
         }
-        state.check_readable(readable)
+        if let KeepRule::Read(pin) = &self.rule {
+            pin.check(state)?;
+            state.check_readable(self.revision)?;
+        }
+        let select = |history: &KeyHistory, version: &Version| self.select(history, version);
+        self.walk = (state.index)
+            .walk_versions(KeyRange::From(&[]), resume, max, select)
+            .map(Some);
+        Ok(())
     }
-}
 
-/// Returns the key of an encoded `KeyValue`. Both Ferrite and etcd write it first, so the other fields are usually not decoded.
-fn key_of(at: BucketKey, value: &[u8]) -> Result<Cow<'_, [u8]>, Error> {
-    if let Some(mut rest) = value.strip_prefix(&[KEY_FIELD])
-        && let Ok(length) = prost::decode_length_delimiter(&mut rest)
-        && let Some(key) = rest.get(..length)
-    {
-        return Ok(Cow::Borrowed(key));
-    }
-    match KeyValue::decode(value) {
-        Ok(kv) => Ok(Cow::Owned(kv.key.into())),
-        Err(e) => Err(Error::Damaged(format!(
-            "revision {}.{} holds no key-value: {e}",
-            at.revision.main, at.revision.sub
-        ))),
+    /// Adds a version to the hash if etcd would still store and hash it.
+    fn select(&mut self, history: &KeyHistory, version: &Version) {
+        if version.main > self.revision {
+            return;
+        }
+        let is_visible_at = |at| !version.tombstone && history.at(at) == Some(version);
+        // The search in the key's versions is skipped where its result changes nothing.
+        let is_undecided = self.left_by_compaction.is_some() || version.main <= self.compacted;
+        let is_visible = is_undecided && is_visible_at(self.revision);
+        // A compaction also keeps a tombstone exactly at its revision.
+        let is_last_tombstone = matches!(self.rule, KeepRule::Compaction)
+            && version.tombstone
+            && version.main == self.revision;
+        if is_visible || is_last_tombstone {
+            self.left_by_compaction = None;
+        }
+        if is_visible || version.main > self.compacted {
+            self.parts.push(Part::of(version));
+        } else if let Some(left) = &mut self.left_by_compaction
+            && is_visible_at(self.compacted)
+        {
+            left.push(Part::of(version));
+        }
     }
 }

@@ -1,26 +1,19 @@
 //! The in-memory index: the revisions of each key, ordered by key, and the queue of revisions that a compaction can
 //! remove.
 //!
-//! The keys are in sorted leaves below a single sorted list of separators. Each leaf counts its existing keys, so
-//! that a range can be counted without visiting its keys. A key with one revision, which is the usual case, needs
-//! no allocation except for the key itself. The index must never hold a slice of a request, which would keep the
-//! request's buffer in memory.
+//! The index must never hold a slice of a request, which would keep the request's buffer in memory.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use ferrite_injected_bugs::injected_bug;
 
+use crate::key_history::KeyHistory;
+use crate::key_tree::{KeyTree, Position};
 use crate::prefix_sizes::PrefixSizes;
-use crate::schema::BucketKey;
-use crate::version::{StoredLength, Version};
-
-/// Maximum number of keys in a leaf. An insertion moves half of them (7 KiB), a split moves the separators.
-const LEAF_MAX: usize = 256;
-/// A leaf with fewer keys is merged with its neighbour.
-const LEAF_MIN: usize = LEAF_MAX / 4;
-/// The capacity of a leaf grows by this number of keys. A small step wastes little memory.
-const LEAF_STEP: usize = 64;
+use crate::schema::{BucketKey, Revision};
+use crate::summary::Summary;
+use crate::version::Version;
 
 /// A key range, as etcd defines it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,168 +55,11 @@ impl<'a> KeyRange<'a> {
 /// A walk continues strictly after this key.
 pub(crate) type Resume = Option<Arc<[u8]>>;
 
-struct Entry {
-    key: Arc<[u8]>,
-    newest: Version,
-    older: Option<Box<Older>>,
-}
+/// A walk over all versions continues strictly after this version of this key.
+pub(crate) type ResumeVersions = Option<(Arc<[u8]>, Revision)>;
 
-/// Older versions of a key, oldest first. For most keys there are none, which costs only a pointer.
-#[derive(Default)]
-struct Older(VecDeque<Version>);
-
-const _: () = assert!(size_of::<Entry>() == 56);
-
-impl Entry {
-    /// Returns the newest version at or before main revision `at`. It may be a tombstone.
-    fn at(&self, at: i64) -> Option<&Version> {
-        if self.newest.main <= at {
-            return Some(&self.newest);
-        }
-        let older = &self.older.as_deref()?.0;
-        let after = older.partition_point(|v| v.main <= at);
-        older.get(after.checked_sub(1)?)
-    }
-
-    fn push(&mut self, next: Version) {
-        assert!(
-            (self.newest.main, self.newest.sub) < (next.main, next.sub),
-            "revision {}.{} of a key does not follow {}.{}",
-            next.main,
-            next.sub,
-            self.newest.main,
-            self.newest.sub
-        );
-        let old = std::mem::replace(&mut self.newest, next);
-        let older = &mut self.older.get_or_insert_default().0;
-        if older.len() == older.capacity() {
-            // Most keys have only one or two older versions: start with one instead of four.
-            older.reserve_exact(older.len().max(1));
-        }
-        older.push_back(old);
-    }
-}
-
-/// A leaf with sorted keys. A search compares eight bytes of each key, those after the leaf's common prefix. They are
-/// stored together, while each key has its own memory, which is rarely in the CPU cache.
-#[derive(Default)]
-struct Leaf {
-    entries: Vec<Entry>,
-    /// For each key: the eight bytes after the first `skip` bytes, as a number.
-    heads: Vec<u64>,
-    /// Length of the keys' common prefix.
-    skip: usize,
-}
-
-impl Leaf {
-    fn new(entries: Vec<Entry>) -> Self {
-        let mut leaf = Leaf {
-            entries,
-            ..Leaf::default()
-        };
-        leaf.rebuild();
-        leaf
-    }
-
-    fn rebuild(&mut self) {
-        self.skip = match (self.entries.first(), self.entries.last()) {
-            (Some(first), Some(last)) => common(&first.key, &last.key),
-            _ => 0,
-        };
-        self.refill();
-    }
-
-    fn refill(&mut self) {
-        self.heads.clear();
-        self.heads.reserve_exact(self.entries.len());
-        let skip = self.skip;
-        self.heads
-            .extend(self.entries.iter().map(|e| head(&e.key, skip)));
-    }
-
-    fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        let wanted = head(key, self.skip);
-        let mut at = below(&self.heads, wanted);
-        // The heads are only comparable for keys with the common prefix. Any entry shows what the prefix is.
-        let Some(near) = self.entries.get(at).or(self.entries.last()) else {
-            return Err(0);
-        };
-        if common(key, &near.key) < self.skip {
-            return Err(if *key < near.key[..] {
-                0
-            } else {
-                self.entries.len()
-            });
-        }
-        let same = self.heads[at..]
-            .iter()
-            .take_while(|&&h| h == wanted)
-            .count();
-        match self.entries[at..at + same].binary_search_by(|e| e.key[..].cmp(key)) {
-            Ok(position) => {
-                at += position;
-                Ok(at)
-            }
-            Err(position) => Err(at + position),
-        }
-    }
-
-    fn insert(&mut self, at: usize, entry: Entry) {
-        if self.entries.len() == self.entries.capacity() {
-            self.entries.reserve_exact(LEAF_STEP);
-            self.heads.reserve_exact(LEAF_STEP);
-        }
-        let shared = match self.entries.first() {
-            Some(first) => common(&first.key, &entry.key),
-            None => entry.key.len(),
-        };
-        if self.entries.is_empty() || shared < self.skip {
-            self.skip = shared;
-            self.entries.insert(at, entry);
-            self.refill();
-        } else {
-            self.heads.insert(at, head(&entry.key, self.skip));
-            self.entries.insert(at, entry);
-        }
-    }
-
-    fn remove(&mut self, at: usize) {
-        self.entries.remove(at);
-        self.heads.remove(at);
-    }
-}
-
-/// Returns how many of the sorted `heads` are less than `wanted`. First compares one value of each cache line: unlike
-/// in a binary search, these loads do not depend on each other.
-fn below(heads: &[u64], wanted: u64) -> usize {
-    const LINE: usize = 8;
-    let whole = heads
-        .chunks_exact(LINE)
-        .filter(|line| line.last().is_some_and(|&h| h < wanted))
-        .count();
-    let rest = heads.get(whole * LINE..).unwrap_or_default();
-    let rest = rest.iter().take(LINE);
-    whole * LINE + rest.filter(|&&h| h < wanted).count()
-}
-
-/// Length of the common prefix.
-fn common(a: &[u8], b: &[u8]) -> usize {
-    a.iter().zip(b).take_while(|(a, b)| a == b).count()
-}
-
-/// Returns the eight bytes after the first `skip` bytes as a number, padded with zeros. If two numbers differ, they
-/// have the same order as their keys.
-fn head(key: &[u8], skip: usize) -> u64 {
-    let rest = key.get(skip..).unwrap_or_default();
-    match rest.first_chunk::<8>() {
-        Some(bytes) => u64::from_be_bytes(*bytes),
-        None => {
-            let mut bytes = [0; 8];
-            bytes[..rest.len()].copy_from_slice(rest);
-            u64::from_be_bytes(bytes)
-        }
-    }
-}
+/// The place of a key in the index: `Ok` if the key is there. It is valid until the index changes.
+pub(crate) type Place = Result<Position, Position>;
 
 /// A version that a compaction can remove.
 struct Garbage {
@@ -235,15 +71,7 @@ struct Garbage {
 /// The index of all keys.
 #[derive(Default)]
 pub(crate) struct Index {
-    leaves: Vec<Leaf>,
-    /// For each leaf: a key that is not above its first key, but above the last key of the previous leaf. The first
-    /// leaf takes all keys below the second separator. So its separator may be out of order, and only shows the common prefix.
-    separators: Vec<Arc<[u8]>>,
-    /// For each separator: the eight bytes after the common prefix, as in a leaf.
-    separator_heads: Vec<u64>,
-    separator_skip: usize,
-    /// For each leaf: the number of keys whose newest version is not a tombstone.
-    live_keys: Vec<u32>,
+    tree: KeyTree,
     /// The highest main revision in the index.
     newest_main: i64,
     /// Versions with a successor, except tombstones, ordered by the successor's revision.
@@ -255,53 +83,13 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// Returns the leaf that contains `key` or into which it would be inserted.
-    fn leaf_of(&self, key: &[u8]) -> usize {
-        let skip = self.separator_skip;
-        let shared = match self.separators.first() {
-            Some(first) => common(key, first),
-            None => return 0,
-        };
-        if shared < skip {
-            let first = &self.separators[0];
-            return if *key < first[..] {
-                0
-            } else {
-                self.separators.len() - 1
-            };
-        }
-        let wanted = head(key, skip);
-        let (separators, heads) = (&self.separators[1..], &self.separator_heads[1..]);
-        let from = heads.partition_point(|&h| h < wanted);
-        if heads.get(from) != Some(&wanted) {
-            return from;
-        }
-        let same = heads[from..].partition_point(|&h| h == wanted);
-        from + separators[from..from + same].partition_point(|s| &s[..] <= key)
-    }
-
-    fn find(&self, key: &[u8]) -> Result<(usize, usize), (usize, usize)> {
-        self.find_in(self.leaf_of(key), key)
-    }
-
-    fn find_in(&self, leaf: usize, key: &[u8]) -> Result<(usize, usize), (usize, usize)> {
-        let Some(found) = self.leaves.get(leaf) else {
-            return Err((0, 0));
-        };
-        match found.search(key) {
-            Ok(at) => Ok((leaf, at)),
-            Err(at) => Err((leaf, at)),
-        }
-    }
-
-    fn entry(&self, key: &[u8]) -> Option<&Entry> {
-        let (leaf, at) = self.find(key).ok()?;
-        self.leaves.get(leaf)?.entries.get(at)
+    pub(crate) fn find(&self, key: &[u8]) -> Place {
+        self.tree.find(key)
     }
 
     /// Returns the newest version of `key` at or before main revision `at`. It may be a tombstone.
     pub(crate) fn version_at(&self, key: &[u8], at: i64) -> Option<&Version> {
-        self.entry(key)?.at(at)
+        self.tree.get(self.find(key).ok()?).at(at)
     }
 
     /// The highest main revision in the index; 0 if it is empty.
@@ -311,12 +99,12 @@ impl Index {
 
     /// Number of keys whose newest version is not a tombstone.
     pub(crate) fn live_keys(&self) -> usize {
-        self.live_keys.iter().map(|&n| n as usize).sum()
+        self.tree.live()
     }
 
     /// Number of keys, including deleted ones that are not compacted yet.
     pub(crate) fn keys(&self) -> usize {
-        self.leaves.iter().map(|l| l.entries.len()).sum()
+        self.tree.len()
     }
 
     /// Number of versions that a compaction can remove.
@@ -324,33 +112,47 @@ impl Index {
         self.superseded.len() + self.tombstones.len()
     }
 
-    /// Records a put at revision `main`.`sub`; returns the key's create revision and version. `length_of` computes the length
-    /// of the stored pair from these two.
-    pub(crate) fn put(
-        &mut self,
-        key: &[u8],
-        (main, sub): (i64, u32),
-        length_of: impl FnOnce(i64, i64) -> usize,
-    ) -> (i64, i64) {
-        let position = self.find(key);
-        let before = position.map(|(leaf, at)| self.leaves[leaf].entries[at].newest);
-        let (created, version) = match before {
+    /// Returns the create revision and the version that a put at main revision `main` gives the key at `place`.
+    pub(crate) fn numbers_of_put(&self, place: Place, main: i64) -> (i64, i64) {
+        match place.map(|position| &self.tree.get(position).newest) {
             Ok(before) if !before.tombstone => (before.created, before.version.saturating_add(1)),
             _ => (main, 1),
-        };
-        let newest = Version {
-            main,
-            created,
-            version,
-            sub,
-            tombstone: false,
-            length: StoredLength::new(length_of(created, version)),
-        };
-        match position {
-            Ok((leaf, at)) => self.update(leaf, at, newest),
-            Err((leaf, at)) => self.insert(leaf, at, key, newest),
         }
-        (created, version)
+    }
+
+    /// Adds a version of the key at `place`. Returns the index's copy of the key, and the lease that the key had before.
+    pub(crate) fn add(&mut self, place: Place, summary: Summary<'_>) -> (Arc<[u8]>, i64) {
+        let Summary {
+            key,
+            version,
+            lease,
+        } = summary;
+        let (key, before, previous_lease) = match place {
+            Ok(position) => {
+                let history = self.tree.get(position);
+                let before = Some(history.newest).filter(|before| !before.tombstone);
+                let found = (history.key.clone(), before, history.lease);
+                self.tree.push(position, version, lease);
+                found
+            }
+            Err(position) => {
+                let key: Arc<[u8]> = key.into();
+                self.tree
+                    .insert(position, KeyHistory::new(key.clone(), version, lease));
+                (key, None, 0)
+            }
+        };
+        self.newest_main = self.newest_main.max(version.main);
+        let bytes_before = before.map_or(0, |before| before.live_bytes());
+        self.prefix_sizes
+            .replace(&key, bytes_before, version.live_bytes());
+        let garbage = || Garbage {
+            at: version.main,
+            key: key.clone(),
+        };
+        self.superseded.extend(before.map(|_| garbage()));
+        self.tombstones.extend(version.tombstone.then(garbage));
+        (key, previous_lease)
     }
 
     /// Adds versions from the file, which are sorted by key and then by revision. All of them are newer than those of earlier
@@ -360,30 +162,15 @@ impl Index {
     /// The first version that is not newer than its key's newest one.
     pub(crate) fn restore<'k>(
         &mut self,
-        versions: impl Iterator<Item = (&'k [u8], Version)>,
+        summaries: impl Iterator<Item = Summary<'k>>,
     ) -> Result<(), Version> {
         let (superseded, tombstones) = (self.superseded.len(), self.tombstones.len());
-        let mut leaf = 0;
-        for (key, version) in versions {
-            // The keys ascend, so a key belongs to the leaf of the previous one unless it has reached the next separator.
-            if self
-                .separators
-                .get(leaf + 1)
-                .is_some_and(|next| next[..] <= *key)
-            {
-                leaf = self.leaf_of(key);
-            }
-            match self.find_in(leaf, key) {
-                Ok((leaf, at)) => {
-                    let newest = &self.leaves[leaf].entries[at].newest;
-                    if version.revision() <= newest.revision() {
-                        return Err(version);
-                    }
-                    if !(version.tombstone && newest.tombstone) {
-                        self.update(leaf, at, version);
-                    }
-                }
-                Err((leaf, at)) => self.insert(leaf, at, key, version),
+        for summary in summaries {
+            let (place, version) = (self.find(summary.key), summary.version);
+            match place.map(|position| &self.tree.get(position).newest) {
+                Ok(newest) if version.revision() <= newest.revision() => return Err(version),
+                Ok(newest) if version.tombstone && newest.tombstone => {}
+                _ => drop(self.add(place, summary)),
             }
         }
         // The garbage was added in the order of the keys. A compaction needs it in the order of the revisions.
@@ -392,130 +179,18 @@ impl Index {
         Ok(())
     }
 
-    fn update(&mut self, leaf: usize, at: usize, next: Version) {
-        let entry = &mut self.leaves[leaf].entries[at];
-        let before = entry.newest;
-        entry.push(next);
-        (self.prefix_sizes).replace(&entry.key, before.length, next.length);
-        self.newest_main = self.newest_main.max(next.main);
-        if !before.tombstone {
-            self.superseded.push_back(Garbage {
-                at: next.main,
-                key: entry.key.clone(),
-            });
-        }
-        if next.tombstone {
-            self.tombstones.push_back(Garbage {
-                at: next.main,
-                key: entry.key.clone(),
-            });
-        }
-        match (before.tombstone, next.tombstone) {
-            (true, false) => self.live_keys[leaf] += 1,
-            (false, true) => self.live_keys[leaf] -= 1,
-            _ => {}
-        }
-    }
-
-    fn insert(&mut self, mut leaf: usize, mut at: usize, key: &[u8], version: Version) {
-        let key: Arc<[u8]> = key.into();
-        if self.leaves.is_empty() {
-            self.leaves.push(Leaf::default());
-            self.separators.push(key.clone());
-            self.separator_skip = key.len();
-            self.separator_heads = vec![0];
-            self.live_keys.push(0);
-        }
-        if self.leaves[leaf].entries.len() >= LEAF_MAX {
-            let is_last = leaf + 1 == self.leaves.len();
-            if is_last && at == LEAF_MAX {
-                // Start a new leaf, so that leaves are full if keys are inserted in order.
-                self.add_leaf(leaf + 1, Leaf::default(), key.clone());
-            } else {
-                let full = &mut self.leaves[leaf].entries;
-                let tail = full.split_off(LEAF_MAX / 2);
-                full.shrink_to(LEAF_MAX / 2 + LEAF_STEP);
-                let separator = tail[0].key.clone();
-                self.leaves[leaf].rebuild();
-                self.add_leaf(leaf + 1, Leaf::new(tail), separator);
-                self.recount(leaf);
-                self.recount(leaf + 1);
-            }
-            if at > self.leaves[leaf].entries.len() || self.separators[leaf + 1][..] <= key[..] {
-                at -= self.leaves[leaf].entries.len();
-                leaf += 1;
-            }
-        }
-        self.newest_main = self.newest_main.max(version.main);
-        (self.prefix_sizes).replace(&key, StoredLength::default(), version.length);
-        if version.tombstone {
-            self.tombstones.push_back(Garbage {
-                at: version.main,
-                key: key.clone(),
-            });
-        } else {
-            self.live_keys[leaf] += 1;
-        }
-        let entry = Entry {
-            key,
-            newest: version,
-            older: None,
-        };
-        self.leaves[leaf].insert(at, entry);
-    }
-
-    fn add_leaf(&mut self, at: usize, leaf: Leaf, separator: Arc<[u8]>) {
-        self.leaves.insert(at, leaf);
-        let shared = self.separators.first().map_or(0, |s| common(s, &separator));
-        self.separator_heads
-            .insert(at, head(&separator, self.separator_skip));
-        self.separators.insert(at, separator);
-        if shared < self.separator_skip {
-            self.separator_skip = shared;
-            let heads = self.separators.iter().map(|s| head(s, shared));
-            self.separator_heads = heads.collect();
-        }
-        self.live_keys.insert(at, 0);
-    }
-
-    fn recount(&mut self, leaf: usize) {
-        let live_keys = self.leaves[leaf].entries.iter();
-        self.live_keys[leaf] = live_keys.filter(|e| !e.newest.tombstone).count() as u32;
-    }
-
-    fn remove(&mut self, leaf: usize, at: usize) {
-        self.leaves[leaf].remove(at);
-        let len = self.leaves[leaf].entries.len();
-        if len == 0 {
-            self.drop_leaf(leaf);
-        } else if len < LEAF_MIN
-            && let Some(next) = self.leaves.get(leaf + 1)
-            && len + next.entries.len() <= LEAF_MAX / 2
-        {
-            let next = std::mem::take(&mut self.leaves[leaf + 1].entries);
-            self.leaves[leaf].entries.extend(next);
-            self.leaves[leaf].rebuild();
-            self.drop_leaf(leaf + 1);
-            self.recount(leaf);
-        }
-    }
-
-    fn drop_leaf(&mut self, leaf: usize) {
-        self.leaves.remove(leaf);
-        self.separators.remove(leaf);
-        self.separator_heads.remove(leaf);
-        self.live_keys.remove(leaf);
+    /// Returns the existing keys that have a lease, each with that lease.
+    pub(crate) fn leased_keys(&self) -> impl Iterator<Item = (&Arc<[u8]>, i64)> {
+        let keys = self.tree.iter_from(Position::default());
+        keys.filter(|history| history.lease != 0)
+            .map(|history| (&history.key, history.lease))
     }
 
     /// Returns the first position of a walk over `span` that continues after `resume`.
-    fn seek(&self, span: KeyRange<'_>, resume: &Resume) -> (usize, usize) {
-        let (key, skip) = match resume {
-            Some(last) => (&last[..], true),
-            None => (span.start(), false),
-        };
-        match self.find(key) {
-            Ok((leaf, at)) => (leaf, at + usize::from(skip)),
-            Err(position) => position,
+    fn seek(&self, span: KeyRange<'_>, resume: &Resume) -> Position {
+        match (self.find(resume.as_deref().unwrap_or(span.start())), resume) {
+            (Ok(position), Some(_)) => position.next(),
+            (Ok(position) | Err(position), _) => position,
         }
     }
 
@@ -529,25 +204,46 @@ impl Index {
         max: usize,
         mut visit: impl FnMut(&Arc<[u8]>, &Version) -> bool,
     ) -> Resume {
-        let (leaf, mut from) = self.seek(span, resume);
-        let mut left = max;
-        for leaf in self.leaves.get(leaf..)? {
-            for entry in leaf.entries.get(from..).unwrap_or_default() {
-                if span.is_past(&entry.key) {
-                    return None;
-                }
-                if let Some(version) = entry.at(at)
-                    && !version.tombstone
-                    && !visit(&entry.key, version)
-                {
-                    return Some(entry.key.clone());
-                }
-                left = left.saturating_sub(1);
-                if left == 0 {
-                    return Some(entry.key.clone());
+        for (history, checked) in self.tree.iter_from(self.seek(span, resume)).zip(1..) {
+            if span.is_past(&history.key) {
+                break;
+            }
+            let version = history.at(at).filter(|version| !version.tombstone);
+            if version.is_some_and(|version| !visit(&history.key, version)) || checked >= max {
+                return Some(history.key.clone());
+            }
+        }
+        None
+    }
+
+    /// Visits up to `max` versions of the keys of `span`, by key and then by revision. Returns where to continue, or `None` at
+    /// the end.
+    pub(crate) fn walk_versions(
+        &self,
+        span: KeyRange<'_>,
+        resume: &ResumeVersions,
+        max: usize,
+        mut visit: impl FnMut(&KeyHistory, &Version),
+    ) -> ResumeVersions {
+        let place = self.find(resume.as_ref().map_or(span.start(), |(key, _)| key));
+        let mut after = place
+            .ok()
+            .and(resume.as_ref())
+            .map(|(_, revision)| *revision);
+        let (Ok(start) | Err(start)) = place;
+        let mut visited = 0;
+        for history in self
+            .tree
+            .iter_from(start)
+            .take_while(|history| !span.is_past(&history.key))
+        {
+            for version in history.after(after.take()) {
+                visit(history, version);
+                visited += 1;
+                if visited >= max {
+                    return Some((history.key.clone(), version.revision()));
                 }
             }
-            from = 0;
         }
         None
     }
@@ -562,7 +258,7 @@ impl Index {
         let last = self.walk(span, last, i64::MAX, max, |key, version| {
             is_inside = key.starts_with(prefix);
             if is_inside {
-                bytes += version.length.at_least() as u64;
+                bytes += u64::from(version.length);
             }
             is_inside
         });
@@ -572,82 +268,53 @@ impl Index {
 
     /// Returns the number of keys in `span` that exist now, without visiting all of them.
     pub(crate) fn count(&self, span: KeyRange<'_>) -> usize {
-        let (first, last_end) = match span {
-            KeyRange::Key(key) => {
-                let newest = self.entry(key).map(|e| &e.newest);
-                return usize::from(newest.is_some_and(|v| !v.tombstone));
-            }
-            KeyRange::Until(from, end) if end <= from => return 0,
-            KeyRange::Until(from, end) => {
-                let (Ok(end) | Err(end)) = self.find(end);
-                (from, Some(end))
-            }
-            KeyRange::From(from) => (from, None),
+        let live_before = |key| {
+            let (Ok(position) | Err(position)) = self.find(key);
+            self.tree.live_before(position)
         };
-        let (Ok(start) | Err(start)) = self.find(first);
-        let part = |leaf: usize, from: usize, to: Option<usize>| -> usize {
-            let Some(leaf) = self.leaves.get(leaf) else {
-                return 0;
-            };
-            let to = to.unwrap_or(leaf.entries.len());
-            let entries = leaf.entries.get(from..to).unwrap_or_default();
-            entries.iter().filter(|e| !e.newest.tombstone).count()
-        };
-        let sum = |from: usize, to: usize| -> usize {
-            let counts = self.live_keys.get(from..to).unwrap_or_default();
-            counts.iter().map(|&n| n as usize).sum()
-        };
-        match last_end {
-            Some((leaf, at)) if leaf == start.0 => part(leaf, start.1, Some(at)),
-            Some((leaf, at)) => {
-                part(start.0, start.1, None) + sum(start.0 + 1, leaf) + part(leaf, 0, Some(at))
-            }
-            None => part(start.0, start.1, None) + sum(start.0 + 1, self.live_keys.len()),
+        match span {
+            KeyRange::Key(key) => usize::from(
+                self.find(key)
+                    .is_ok_and(|position| self.tree.get(position).is_live()),
+            ),
+            KeyRange::Until(from, end) => live_before(end).saturating_sub(live_before(from)),
+            KeyRange::From(from) => self.tree.live() - live_before(from),
         }
     }
 
-    /// Deletes up to `max` existing keys of `span` at main revision `main`. `each` is called with every deleted key
-    /// and returns the sub-revision of its deletion. Returns where to continue.
+    /// Deletes the existing keys among up to `max` keys of `span`. `each` is called with every such key and its lease, and
+    /// returns the tombstone. Returns where to continue.
     pub(crate) fn delete(
         &mut self,
         span: KeyRange<'_>,
         resume: &Resume,
-        main: i64,
         max: usize,
-        mut each: impl FnMut(&Arc<[u8]>) -> u32,
+        mut each: impl FnMut(&Arc<[u8]>, i64) -> Version,
     ) -> Resume {
-        let (mut leaf, mut at) = self.seek(span, resume);
-        let mut left = max;
-        while leaf < self.leaves.len() {
-            while let Some(entry) = self.leaves[leaf].entries.get(at) {
-                if span.is_past(&entry.key) {
-                    return None;
-                }
-                if !entry.newest.tombstone {
-                    let sub = each(&entry.key);
-                    self.update(
-                        leaf,
-                        at,
-                        Version {
-                            main,
-                            created: 0,
-                            version: 0,
-                            sub,
-                            tombstone: true,
-                            length: StoredLength::default(),
-                        },
-                    );
-                }
-                left = left.saturating_sub(1);
-                if left == 0 {
-                    return Some(self.leaves[leaf].entries[at].key.clone());
-                }
-                at += 1;
+        let (mut next, mut checked) = (self.seek(span, resume), 0);
+        loop {
+            let position = self.tree.settle(next)?;
+            let history = self.tree.get(position);
+            if span.is_past(&history.key) {
+                return None;
             }
-            leaf += 1;
-            at = 0;
+            let key = history.key.clone();
+            if history.is_live() {
+                let version = each(&key, history.lease);
+                self.add(
+                    Ok(position),
+                    Summary {
+                        key: &key,
+                        version,
+                        lease: 0,
+                    },
+                );
+            }
+            (next, checked) = (position.next(), checked + 1);
+            if checked >= max {
+                return Some(key);
+            }
         }
-        None
     }
 
     /// Removes up to `max` versions that no reader at or after main revision `compacted` needs; returns whether there
@@ -686,25 +353,17 @@ impl Index {
     /// Removes the oldest version of the key that is a tombstone or, with `tombstone` false, is none.
     fn take_oldest(&mut self, key: &[u8], tombstone: bool) -> BucketKey {
         let position = self.find(key);
-        let (leaf, at) = position.unwrap_or_else(|_| panic!("a key with garbage is in the index"));
-        let entry = &mut self.leaves[leaf].entries[at];
-        if let Some(Older(older)) = entry.older.as_deref_mut()
-            && let Some(oldest) = older.iter().position(|v| v.tombstone == tombstone)
-            && let Some(version) = older.remove(oldest)
-        {
-            if older.is_empty() {
-                entry.older = None;
-            } else if older.capacity() > 64 && older.len() < older.capacity() / 4 {
-                older.shrink_to(older.len() * 2);
-            }
+        let position = position.unwrap_or_else(|_| panic!("a key with garbage is in the index"));
+        if let Some(version) = self.tree.take_oldest(position, tombstone) {
             return version.key();
         }
-        let newest = entry.newest;
+        let history = self.tree.get(position);
+        let newest = history.newest;
         assert!(
-            tombstone && newest.tombstone && entry.older.is_none(),
+            tombstone && newest.tombstone && history.has_one_version(),
             "only a key's last tombstone is garbage without a successor"
         );
-        self.remove(leaf, at);
+        self.tree.remove(position);
         newest.key()
     }
 }
@@ -754,39 +413,43 @@ mod tests {
         }
     }
 
-    fn shape(index: &Index) {
-        assert_eq!(index.leaves.len(), index.separators.len());
-        assert_eq!(index.leaves.len(), index.live_keys.len());
-        let heads = index
-            .separators
-            .iter()
-            .map(|s| head(s, index.separator_skip));
-        assert!(heads.eq(index.separator_heads.iter().copied()));
-        for (i, leaf) in index.leaves.iter().enumerate() {
-            assert!(!leaf.entries.is_empty() && leaf.entries.len() <= LEAF_MAX);
-            assert!(leaf.entries.is_sorted_by(|a, b| a.key < b.key));
-            let heads = leaf.entries.iter().map(|e| head(&e.key, leaf.skip));
-            assert!(heads.eq(leaf.heads.iter().copied()));
-            if i > 0 {
-                assert!(index.separators[i] <= leaf.entries[0].key);
-                let before = index.leaves[i - 1].entries.last();
-                assert!(before.is_some_and(|e| e.key < index.separators[i]));
-            }
-        }
+    fn put(index: &mut Index, key: &[u8], main: i64) -> (i64, i64) {
+        let place = index.find(key);
+        let numbers = index.numbers_of_put(place, main);
+        let version = Version::new((main, 0), Some(numbers), &[]);
+        index.add(
+            place,
+            Summary {
+                key,
+                version,
+                lease: 0,
+            },
+        );
+        numbers
     }
 
     #[test]
-    fn keys_below_the_first_separator_are_found() {
+    fn keys_that_are_removed_from_the_front_can_be_inserted_again() {
         let mut index = Index::default();
-        let key = |main: i64| (3000 - main).to_string().into_bytes();
-        for main in 1..3000 {
-            index.put(&key(main), (main, 0), |_, _| 0);
-        }
-        assert!(index.separators[0] > index.separators[1]);
-        shape(&index);
-        for main in 1..3000 {
-            let found = index.version_at(&key(main), 3000);
-            assert_eq!(found.map(|version| version.main), Some(main));
+        let key = |n: i64| format!("{n:04}").into_bytes();
+        (1..3000).for_each(|n| _ = put(&mut index, &key(n), n));
+        for (end, main) in [(2000, 3000), (9999, 6000)] {
+            let tombstone = |_: &Arc<[u8]>, _| Version::new((main, 0), None, &[]);
+            index.delete(
+                KeyRange::Until(b"", &key(end)),
+                &None,
+                usize::MAX,
+                tombstone,
+            );
+            while index.collect(main + 1, 1, &mut Vec::new()) {
+                index.tree.assert_shape();
+            }
+            (1..2000).for_each(|n| _ = put(&mut index, &key(2000 - n), main + n));
+            index.tree.assert_shape();
+            for n in 1..2000 {
+                let found = index.version_at(&key(2000 - n), i64::MAX);
+                assert_eq!(found.map(|version| version.main), Some(main + n));
+            }
         }
     }
 
@@ -810,22 +473,22 @@ mod tests {
                         next() % 20_000
                     };
                     let key = format!("k{n:05}").into_bytes();
-                    let (created, version) = index.put(&key, (main, 0), |_, _| 0);
+                    let (created, version) = put(&mut index, &key, main);
                     let before = model.insert(key, main);
                     assert_eq!(version == 1, before.is_none());
                     assert!(created <= main);
                 }
-                shape(&index);
+                index.tree.assert_shape();
                 check(&index, &model, main);
                 // Delete a large range in slices.
                 let from = format!("k{:05}", next() % 20_000).into_bytes();
                 main += 1;
                 let (mut resume, mut sub) = (None, 0);
                 loop {
-                    resume = index.delete(KeyRange::From(&from), &resume, main, 64, |key| {
+                    resume = index.delete(KeyRange::From(&from), &resume, 64, |key, _| {
                         assert!(model.remove(&key[..]).is_some());
                         sub += 1;
-                        sub - 1
+                        Version::new((main, sub - 1), None, &[])
                     });
                     if resume.is_none() {
                         break;
@@ -834,17 +497,17 @@ mod tests {
                 check(&index, &model, main);
                 let mut gone = Vec::new();
                 while index.collect(main, 500, &mut gone) {}
-                shape(&index);
+                index.tree.assert_shape();
                 check(&index, &model, main);
                 // Only the tombstones of the deletion remain.
                 assert_eq!(index.garbage(), sub as usize);
                 assert_eq!(index.keys(), model.len() + sub as usize);
             }
             main += 1;
-            index.put(b"last", (main, 0), |_, _| 0);
+            put(&mut index, b"last", main);
             while index.collect(main, 1, &mut Vec::new()) {}
             assert_eq!(index.keys(), model.len() + 1);
-            shape(&index);
+            index.tree.assert_shape();
         }
     }
 }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::backend::Batch;
-use crate::file::{FileView, ReadError, Visit};
+use crate::error::ReadError;
+use crate::file::{FileView, Visit};
 use crate::schema::{BUCKETS, Bucket};
 
 /// A state of an in-memory database file. Clones share unchanged buckets.

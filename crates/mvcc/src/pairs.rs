@@ -126,7 +126,7 @@ impl Pairs {
             bytes += if keys_only {
                 key.len()
             } else {
-                version.length.at_least()
+                version.stored_bytes()
             };
             entries.push((key, version));
             entries.len() < keys_max && bytes < PAGE_BYTES
@@ -205,12 +205,7 @@ pub(crate) fn read_stored(
             }
         };
         let has_key = IndexedFields::decode(&stored).is_ok_and(|fields| fields.key == &key[..]);
-        if !has_key
-            || version
-                .length
-                .exact()
-                .is_some_and(|length| length != stored.len())
-        {
+        if !has_key || version.stored_bytes() != stored.len() {
             return Err(Error::Damaged(format!(
                 "revision {}.{} holds another pair than the index says",
                 revision.main, revision.sub

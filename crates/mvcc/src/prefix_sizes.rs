@@ -5,8 +5,6 @@
 
 use std::sync::Arc;
 
-use crate::version::StoredLength;
-
 /// The last key that a count has reached, if any.
 type Resume = Option<Arc<[u8]>>;
 
@@ -37,9 +35,9 @@ impl PrefixSize {
 
 impl PrefixSizes {
     /// Records a new version of a key. An absent or deleted key has the length 0.
-    pub(crate) fn replace(&mut self, key: &[u8], before: StoredLength, after: StoredLength) {
+    pub(crate) fn replace(&mut self, key: &[u8], before: usize, after: usize) {
         for size in self.0.iter_mut().filter(|size| size.includes(key)) {
-            size.bytes = size.bytes + after.at_least() as u64 - before.at_least() as u64;
+            size.bytes = size.bytes + after as u64 - before as u64;
         }
     }
 

@@ -38,13 +38,7 @@ impl PreviousValues<'_> {
     /// # Errors
     /// As for [`PreviousValues::read`].
     pub fn length(&self, event: &Event) -> Result<Option<usize>, Error> {
-        let Some(entry) = self.find(event)? else {
-            return Ok(None);
-        };
-        match entry.1.length.exact() {
-            Some(length) => Ok(Some(length)),
-            None => Ok(self.read(event)?.map(|pair| pair.len())),
-        }
+        Ok(self.find(event)?.map(|(_, version)| version.stored_bytes()))
     }
 
     /// Reads the previous pair of an event, as an encoded `KeyValue`.

@@ -245,7 +245,7 @@ impl RangePage {
             .iter()
             .map(|(key, version)| match options.keys_only {
                 true => key.len(),
-                false => version.length.at_least(),
+                false => version.stored_bytes(),
             });
         is_complete && self.found.len() <= SHORT_KEYS_MAX && lengths.sum::<usize>() <= bytes_max
     }

@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 
+use crate::summary::Summary;
 use crate::version::Version;
 
 /// Number of revisions in a full batch: enough that several of them go to the same leaf of a large index.
@@ -12,29 +13,22 @@ const REVISIONS_MAX: usize = 64 << 10;
 /// A batch is also full when its keys reach this size in bytes.
 const KEY_BYTES_MAX: usize = 4 << 20;
 
-/// What the index and the leases need of one revision.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct StoredRevision {
-    pub(crate) version: Version,
-    /// The lease of the key; 0 if it has none, and in a tombstone.
-    pub(crate) lease: i64,
-}
-
 /// Consecutive revisions with their keys.
 #[derive(Debug, Default)]
 pub struct RevisionBatch {
     /// All keys, one after the other.
     keys: Vec<u8>,
-    /// Each revision, and the range of its key in `keys`.
-    revisions: Vec<(StoredRevision, Range<usize>)>,
+    /// Each revision with its lease, and the range of its key in `keys`.
+    revisions: Vec<((Version, i64), Range<usize>)>,
     is_sorted: bool,
 }
 
 impl RevisionBatch {
-    pub(crate) fn push(&mut self, key: &[u8], revision: StoredRevision) {
+    pub(crate) fn push(&mut self, summary: Summary<'_>) {
         let start = self.keys.len();
-        self.keys.extend_from_slice(key);
-        self.revisions.push((revision, start..self.keys.len()));
+        self.keys.extend_from_slice(summary.key);
+        self.revisions
+            .push(((summary.version, summary.lease), start..self.keys.len()));
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -60,8 +54,12 @@ impl RevisionBatch {
         }
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], &StoredRevision)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Summary<'_>> {
         let revisions = self.revisions.iter();
-        revisions.map(|(revision, place)| (&self.keys[place.clone()], revision))
+        revisions.map(|((version, lease), place)| Summary {
+            key: &self.keys[place.clone()],
+            version: *version,
+            lease: *lease,
+        })
     }
 }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use ferrite_metrics::{Counter, ShardedCounter};
 use parking_lot::{Mutex, RwLock};
 
-use crate::backend::{Backend, View};
+use crate::backend::Backend;
 use crate::error::Error;
 use crate::file::FileView;
 use crate::hash_scan::{HashCache, HashScan};
@@ -24,11 +24,10 @@ use crate::state::{SLICE_KEYS, State};
 pub trait LeaseAttachments {
     /// Whether the lease exists.
     fn exists(&self, id: i64) -> bool;
-    /// Returns the lease to which `key` is attached, or 0.
-    fn lease_of(&self, key: &[u8]) -> i64;
-    /// Attaches `key` to a lease. It is not attached to another one. `key` must be copied, not kept as a slice.
-    fn attach(&mut self, id: i64, key: &[u8]);
-    /// Detaches `key`.
+    /// Attaches `key` to a lease if that exists. The key may be attached to it already, but not to another one. `key` is the
+    /// index's copy, so that keeping it takes no further memory.
+    fn attach(&mut self, id: i64, key: Arc<[u8]>);
+    /// Detaches `key` if it is attached to this lease.
     fn detach(&mut self, id: i64, key: &[u8]);
 }
 
@@ -40,10 +39,7 @@ impl LeaseAttachments for NoLeases {
     fn exists(&self, _: i64) -> bool {
         false
     }
-    fn lease_of(&self, _: &[u8]) -> i64 {
-        0
-    }
-    fn attach(&mut self, _: i64, _: &[u8]) {}
+    fn attach(&mut self, _: i64, _: Arc<[u8]>) {}
     fn detach(&mut self, _: i64, _: &[u8]) {}
 }
 
@@ -52,7 +48,7 @@ impl LeaseAttachments for NoLeases {
 pub struct RestoreOptions {
     /// Continue a compaction that was scheduled but not finished. Tools that only read disable this.
     pub resume_compaction: bool,
-    /// Compute and store the hash of each compaction. This reads all revisions up to the compacted one.
+    /// Compute and store the hash of each compaction. This walks the whole index.
     pub compaction_hash: bool,
 }
 
@@ -128,8 +124,7 @@ impl Compaction {
 pub(crate) struct PendingHash {
     /// The revision of the compaction before it.
     pub(crate) previous: i64,
-    /// The revisions before the compaction deletes any. The first scan sets it.
-    pub(crate) view: Option<Arc<View>>,
+
     pub(crate) progress: HashProgress,
 }
 
@@ -137,7 +132,7 @@ pub(crate) struct PendingHash {
 pub(crate) enum HashProgress {
     NotStarted,
     /// In the steps of the compaction, before it deletes.
-    InSteps(HashScan),
+    InSteps(Box<HashScan>),
     /// On another thread, which sets the flag when it is done or has given up.
     InJob(Arc<AtomicBool>),
 }
@@ -163,7 +158,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// Restores the store from `backend`: scans all revisions, rebuilds the index, attaches existing keys to their
+    /// Restores the store from `backend`: reads the summaries of all revisions, rebuilds the index, attaches existing keys to their
     /// leases in `leases` if those exist, and schedules the rest of an unfinished compaction.
     ///
     /// # Errors
@@ -248,11 +243,8 @@ impl Store {
         if restored.unfinished && self.options.resume_compaction {
             writer.compactions.push_back(Compaction::resumed(compacted));
         }
-        for (key, lease) in restored.attachments {
-            // Do not attach a key to a lease that no longer exists.
-            if leases.exists(lease) {
-                leases.attach(lease, &key);
-            }
+        for (key, lease) in self.state.read().index.leased_keys() {
+            leases.attach(lease, Arc::clone(key));
         }
     }
 

@@ -4,45 +4,55 @@ use crate::schema::{BucketKey, Revision};
 
 /// A version of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Version {
-    pub(crate) main: i64,
+pub struct Version {
+    /// Main revision of the change.
+    pub main: i64,
     /// Main revision at which the key was created; 0 in a tombstone.
-    pub(crate) created: i64,
+    pub created: i64,
     /// Number of puts since the key was created; 0 in a tombstone.
-    pub(crate) version: i64,
-    pub(crate) sub: u32,
-    pub(crate) tombstone: bool,
-    pub(crate) length: StoredLength,
+    pub version: i64,
+    /// Position of the change in its transaction.
+    pub sub: u32,
+    /// Length of the stored key-value pair in bytes.
+    pub length: u32,
+    /// CRC-32C of the stored key-value pair.
+    pub checksum: u32,
+    /// Whether the change is a deletion.
+    pub tombstone: bool,
 }
 
-/// The length of a stored key-value pair. It takes the three bytes that would be padding in a [`Version`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct StoredLength([u8; 3]);
-
-impl StoredLength {
-    /// Stands for this length and all greater ones.
-    const MAX: usize = (1 << 24) - 1;
-
-    pub(crate) fn new(bytes: usize) -> Self {
-        let [low, middle, high, ..] = bytes.min(Self::MAX).to_le_bytes();
-        StoredLength([low, middle, high])
-    }
-
-    /// The length in bytes, or a lower bound of it.
-    pub(crate) fn at_least(self) -> usize {
-        let [low, middle, high] = self.0;
-        u32::from_le_bytes([low, middle, high, 0]) as usize
-    }
-
-    /// The length in bytes; `None` if it is too great for three bytes.
-    pub(crate) fn exact(self) -> Option<usize> {
-        Some(self.at_least()).filter(|bytes| *bytes < Self::MAX)
-    }
-}
-
-const _: () = assert!(size_of::<Version>() == 32);
+const _: () = assert!(size_of::<Version>() == 40);
 
 impl Version {
+    /// The version of a put with its create revision and its number, or of a deletion if `put` is `None`.
+    pub(crate) fn new((main, sub): (i64, u32), put: Option<(i64, i64)>, stored: &[u8]) -> Self {
+        let (created, version) = put.unwrap_or_default();
+        Version {
+            main,
+            created,
+            version,
+            sub,
+            // The database file holds no value of 2 GiB.
+            length: u32::try_from(stored.len()).unwrap_or(u32::MAX),
+            checksum: crc32c::crc32c(stored),
+            tombstone: put.is_none(),
+        }
+    }
+
+    /// Length of the stored key-value pair in bytes.
+    pub(crate) fn stored_bytes(&self) -> usize {
+        self.length as usize
+    }
+
+    /// Like [`Version::stored_bytes`], but 0 for a deletion.
+    pub(crate) fn live_bytes(&self) -> usize {
+        if self.tombstone {
+            0
+        } else {
+            self.stored_bytes()
+        }
+    }
+
     pub(crate) fn key(&self) -> BucketKey {
         BucketKey {
             revision: self.revision(),

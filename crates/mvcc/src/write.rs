@@ -10,15 +10,16 @@ use bytes::{BufMut, Bytes};
 use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::etcdserverpb::PutRequest;
 use ferrite_proto::mvccpb::KeyValue;
-use parking_lot::MutexGuard;
+use parking_lot::{MutexGuard, RwLockUpgradableReadGuard};
 use prost::Message;
 
 use crate::error::Error;
 use crate::index::KeyRange;
 use crate::range::{RangeOptions, RangeResult};
-use crate::schema::{Bucket, BucketKey, Revision};
+use crate::schema::Bucket;
 use crate::store::{LeaseAttachments, Store, Writer};
-use crate::version::StoredLength;
+use crate::summary::Summary;
+use crate::version::Version;
 
 /// Maximum number of keys deleted under one lock, which blocks readers.
 const DELETE_SLICE: usize = 256;
@@ -98,11 +99,11 @@ impl Store {
         let state = self.state.read();
         let existing = state.index.version_at(&put.key, i64::MAX);
         let (before, [created, main, version]) = match existing.filter(|old| !old.tombstone) {
-            Some(old) => (old.length.at_least(), [old.created, old.main, old.version]),
+            Some(old) => (old.stored_bytes(), [old.created, old.main, old.version]),
             None => (0, [state.current + 1, state.current + 1, 1]),
         };
         let after = stored_length(&put.key, &put.value, [created, main, version, put.lease]);
-        StoredLength::new(after).at_least() as i64 - before as i64
+        after as i64 - before as i64
     }
 
     /// Starts a write transaction. Waits while another one or a compaction step runs.
@@ -145,34 +146,32 @@ impl WriteTxn<'_> {
         self.put_bytes += (key.len() + value.len()) as u64;
         let main = self.begin + 1;
         let sub = self.next_sub();
-        let at = Revision::new(main, i64::from(sub));
-        let length_of =
-            |created, version| stored_length(key, value, [created, main, version, lease]);
-        let (created, version) = self
-            .store
-            .state
-            .write()
+        // This lock lets readers continue while the value is copied.
+        let state = self.store.state.upgradable_read();
+        let place = state.index.find(key);
+        let (created, number) = state.index.numbers_of_put(place, main);
+        let (stored, kv) = encode(key, value, created, main, number, lease);
+        let version = Version::new((main, sub), Some((created, number)), &stored);
+        let summary = Summary {
+            key,
+            version,
+            lease,
+        };
+        let (key, before) = RwLockUpgradableReadGuard::upgrade(state)
             .index
-            .put(key, (main, sub), length_of);
-        // Readers do not use this revision before the transaction ends, so the value is copied without the lock.
-        let (stored, kv) = encode(key, value, created, main, version, lease);
+            .add(place, summary);
         self.store
             .backend
-            .put_owned(Bucket::Key, &at.encode(), stored);
+            .put_owned(Bucket::Key, &version.key().encode(), stored);
         self.events.push(Event {
             kind: EventKind::Put,
             kv,
         });
-
-        let before = if version > 1 { leases.lease_of(key) } else { 0 };
-        if before != lease {
-            if before != 0 {
-                leases.detach(before, key);
-            }
-            // Do not attach a key to a lease that no longer exists.
-            if lease != 0 && leases.exists(lease) {
-                leases.attach(lease, key);
-            }
+        if before != 0 && before != lease {
+            leases.detach(before, &key);
+        }
+        if lease != 0 {
+            leases.attach(lease, key);
         }
         main
     }
@@ -190,32 +189,26 @@ impl WriteTxn<'_> {
         let first = self.events.len();
         let mut resume = None;
         loop {
-            let before = self.events.len();
+            let mut leased = Vec::new();
             let mut state = self.store.state.write();
             resume = state
                 .index
-                .delete(span, &resume, main, DELETE_SLICE, |key| {
-                    let sub = sub_of(self.events.len());
+                .delete(span, &resume, DELETE_SLICE, |key, lease| {
                     let (stored, kv) = encode_tombstone(key, main);
-                    let at = BucketKey {
-                        revision: Revision::new(main, i64::from(sub)),
-                        tombstone: true,
-                    };
+                    let version = Version::new((main, sub_of(self.events.len())), None, &stored);
                     self.store
                         .backend
-                        .put_owned(Bucket::Key, &at.encode(), stored);
+                        .put_owned(Bucket::Key, &version.key().encode(), stored);
                     self.events.push(Event {
                         kind: EventKind::Delete,
                         kv,
                     });
-                    sub
+                    leased.extend((lease != 0).then(|| (lease, Arc::clone(key))));
+                    version
                 });
             drop(state);
-            for event in &self.events[before..] {
-                let lease = leases.lease_of(&event.kv.key);
-                if lease != 0 {
-                    leases.detach(lease, &event.kv.key);
-                }
+            for (lease, key) in leased {
+                leases.detach(lease, &key);
             }
             if resume.is_none() || matches!(span, KeyRange::Key(_)) {
                 break;

@@ -189,7 +189,7 @@ fn interrupt_compactions(rounds: u32, batch: usize, interrupted_after: impl Iter
         let expected = read(&m);
         m.store.compact(compacted).unwrap();
         for _ in 0..steps {
-            m.store.compaction_step(batch).unwrap();
+            m.store.compaction_step(batch);
         }
         m.restart();
         assert_eq!(read(&m), expected, "after {steps} steps");
@@ -221,7 +221,7 @@ fn compactions_keep_their_hashes() {
             let store = &m.store;
             let job = store.take_hash_job().expect("not begun");
             let progress = loop {
-                match store.compaction_step(100).unwrap() {
+                match store.compaction_step(100) {
                     CompactionProgress::Working => {}
                     other => break other,
                 }
@@ -251,7 +251,7 @@ fn compactions_keep_their_hashes() {
     let hashes = || revisions.map(|revision| m.store.hash_kv(revision).unwrap());
     let before = hashes();
     assert_eq!(before.map(|hash| hash.compact_revision), [20, 21, 22]);
-    while m.store.compaction_step(1).unwrap() != CompactionProgress::Idle {
+    while m.store.compaction_step(1) != CompactionProgress::Idle {
         assert_eq!(hashes(), before);
     }
 

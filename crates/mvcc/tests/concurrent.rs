@@ -77,7 +77,7 @@ fn readers_see_whole_transactions() {
                 store.compact(revision - 2).expect("not compacted");
             }
             for _ in 0..4 {
-                store.compaction_step(1000).expect("sound");
+                store.compaction_step(1000);
             }
         }
         // Wait until every reader has run, also on a machine with one core.
@@ -312,7 +312,7 @@ fn a_read_during_a_compaction_is_consistent_or_refused() {
                 set_all(&store, b"3"); // 4
                 store.compact(compacted).expect("not compacted");
                 while store.compaction_pending() {
-                    store.compaction_step(1000).expect("sound");
+                    store.compaction_step(1000);
                 }
             }),
         };

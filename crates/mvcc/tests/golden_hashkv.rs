@@ -111,7 +111,7 @@ fn hashes_equal_etcds_whatever_the_physical_state() {
             n if n == period => member.freeze(),
             n if n == period * 2 => member.commit_done(),
             n if n == period * 3 => {
-                member.store.compaction_step(3).expect("sound");
+                member.store.compaction_step(3);
             }
             0 => member.restart(),
             _ => {}

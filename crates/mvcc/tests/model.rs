@@ -575,9 +575,7 @@ fn disturb(rng: &mut Rng, m: &mut Member) {
         2 | 3 => m.commit_done(),
         4 if rng.one_in(4) => m.restart(),
         5 | 6 => {
-            m.store
-                .compaction_step(1 + rng.below(5) as usize)
-                .expect("sound");
+            m.store.compaction_step(1 + rng.below(5) as usize);
         }
         7 if rng.one_in(3) => m.finish_compactions(),
         8 if rng.one_in(8) => {

@@ -97,7 +97,7 @@ fn print_store_throughput() {
     let (start, mut slowest) = (Instant::now(), 0);
     while m.store.compaction_pending() {
         let step = Instant::now();
-        m.store.compaction_step(1000).expect("steps");
+        m.store.compaction_step(1000);
         slowest = slowest.max(step.elapsed().as_micros());
         forget(&m);
     }

@@ -8,6 +8,8 @@ use ferrite_membership::Version;
 use ferrite_metrics::Metrics;
 use ferrite_peer::Dialer;
 
+use crate::files::DatabaseFiles;
+
 /// The configuration of a node. The paths need not exist yet.
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -114,6 +116,10 @@ pub struct MaintenanceConfig {
     pub compaction_pause: Duration,
     /// Highest cluster version to allow, so that a rollback to an older server stays possible.
     pub hold_cluster_version: Option<Version>,
+    /// Interval between two scrubs; zero for none.
+    pub scrub_interval: Duration,
+    /// Get a new ID from the cluster after the log is lost.
+    pub auto_rejoin: bool,
 }
 
 impl Default for MaintenanceConfig {
@@ -134,6 +140,8 @@ impl Default for MaintenanceConfig {
             compaction_batch_limit: 1_000,
             compaction_pause: Duration::ZERO,
             hold_cluster_version: None,
+            scrub_interval: Duration::ZERO,
+            auto_rejoin: false,
         }
     }
 }
@@ -175,6 +183,8 @@ pub struct Budget {
     pub buffer_bytes: usize,
     /// Events that are queued for slow watch streams.
     pub watch_bytes: usize,
+    /// Log entries that a leader keeps for a member to which it sends the database. They exist only during such a transfer.
+    pub catch_up_bytes: usize,
 }
 
 impl Budget {
@@ -183,6 +193,8 @@ impl Budget {
     const BATCH_MAX: usize = 8 << 20;
     const BUFFER_MAX: usize = 64 << 20;
     const WATCH_MAX: usize = 256 << 20;
+    /// What 100,000 nodes write in two and a half minutes.
+    const CATCH_UP_MAX: usize = 8 << 30;
     /// Smallest useful share.
     const SHARE_MIN: usize = 1 << 20;
 
@@ -200,6 +212,7 @@ impl Budget {
             batch_bytes: share(64, Self::BATCH_MAX),
             buffer_bytes: share(32, Self::BUFFER_MAX),
             watch_bytes: share(8, Self::WATCH_MAX),
+            catch_up_bytes: share(4, Self::CATCH_UP_MAX),
         }
     }
 }
@@ -237,7 +250,12 @@ impl Config {
 
     /// The database file.
     pub fn database(&self) -> PathBuf {
-        self.snap_dir().join("db")
+        self.files().database
+    }
+
+    /// The database file and the files that belong to it.
+    pub fn files(&self) -> DatabaseFiles {
+        DatabaseFiles::of(&self.data_dir)
     }
 
     /// The election timeout.

@@ -19,6 +19,7 @@ pub mod channel;
 pub mod config;
 pub mod database;
 mod error;
+pub mod files;
 pub mod handle;
 pub mod pacing;
 pub mod recovery;

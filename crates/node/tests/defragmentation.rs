@@ -51,7 +51,9 @@ fn filled(path: &Path) -> Engine {
 }
 
 fn filled_on(disk: &Disk, path: &Path) -> Engine {
-    let engine = disk.open_database(path, OPTIONS).expect("a database");
+    let engine = disk
+        .open_database(path, path.with_extension("index"), OPTIONS)
+        .expect("a database");
     let first = batch(&engine, |backend| {
         for n in 0..KEYS {
             backend.put(Bucket::Key, &key(n), &[b'v'; 100]);
@@ -167,7 +169,9 @@ fn a_copy_and_later_commits_survive_a_power_loss() {
         new.commit(&more).expect("a commit");
         let before = contents(&new);
         fs.crash();
-        let found = disk.open_database(path, OPTIONS).expect("a database");
+        let found = disk
+            .open_database(path, path.with_extension("index"), OPTIONS)
+            .expect("a database");
         assert!(contents(&found) == before, "seed {seed}");
     }
 }

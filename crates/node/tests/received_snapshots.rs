@@ -178,7 +178,11 @@ fn a_snapshot_is_durable_before_its_record_and_both_before_it_is_acknowledged() 
 /// Creates a database that has applied all entries up to `index`.
 fn database(disk: &Disk, path: &Path, index: u64) -> ferrite_node::database::engine::Engine {
     let engine = disk
-        .open_database(path, config().database_options())
+        .open_database(
+            path,
+            path.with_extension("index"),
+            config().database_options(),
+        )
         .expect("a database");
     let backend = Backend::new(engine.view().expect("a view"));
     for (name, number) in [(schema::CONSISTENT_INDEX, index), (schema::TERM, TERM)] {

@@ -65,7 +65,7 @@ fn every_revision_is_restored() {
     // Each later revision replaces a version that this compaction must keep.
     store.compact(150_000).expect("a compaction");
     while store.compaction_pending() {
-        store.compaction_step(10_000).expect("a step");
+        store.compaction_step(10_000);
     }
     assert_eq!(store.stats().garbage, (150_001..REVISIONS.end).count());
 }

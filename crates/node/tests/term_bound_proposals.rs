@@ -31,6 +31,10 @@ fn stage(voters: Vec<u64>) -> Stage {
         log_bytes_max: 1 << 20,
         pre_vote: true,
         first_read_context: 1,
+        catch_up: ferrite_node::stage::raft::CatchUpLimits {
+            bytes: u64::MAX,
+            idle_ticks: 300,
+        },
     };
     RaftStage::new(core, HardState::default(), params)
 }

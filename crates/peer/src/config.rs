@@ -54,9 +54,9 @@ pub struct SnapshotSource {
     /// The message to send, with `snapshot.data` filled with the membership in the version-2
     /// store's JSON (members up to 3.6 need it).
     pub message: Message,
-    /// Length of the database in bytes. The transfer fails unless `read` yields exactly this many.
+    /// Length of what follows the message, in bytes. The transfer fails unless `read` yields exactly this many.
     pub size: u64,
-    /// The bytes of the database file.
+    /// Those bytes. They end with the database file.
     pub read: Box<dyn Read + Send>,
 }
 
@@ -86,12 +86,32 @@ pub trait Handler: Send + Sync + 'static {
     /// # Errors
     /// A message for the log. The transfer is reported as failed.
     fn open_snapshot(&self, msg: &Message) -> Result<SnapshotSource, String>;
-    /// Checks that a received database matches its message, before the file gets its final name. Called on a thread
-    /// that may block.
+    /// Returns the check for the bytes that follow a `MsgSnap`.
+    fn check_snapshot(&self, _msg: &Message) -> Box<dyn SnapshotCheck> {
+        Box::new(|_: &Path| Ok(()))
+    }
+}
+
+/// Checks a received database. Its methods are called on a thread that may block. After an error the file is removed, and raft
+/// is not notified. The text of the error is for the log and the sender.
+pub trait SnapshotCheck: Send {
+    /// Sees the next bytes. Returns how many of them precede the database, and are not saved.
     ///
     /// # Errors
-    /// A message for the log and the sender. The file is removed, and raft is not notified.
-    fn check_snapshot(&self, _file: &Path, _msg: &Message) -> Result<(), String> {
-        Ok(())
+    /// The bytes are damaged.
+    fn inspect(&mut self, _bytes: &[u8]) -> Result<usize, String> {
+        Ok(0)
+    }
+
+    /// Checks the complete file before it gets its final name.
+    ///
+    /// # Errors
+    /// The file is damaged, or does not match its message.
+    fn finish(self: Box<Self>, file: &Path) -> Result<(), String>;
+}
+
+impl<F: FnOnce(&Path) -> Result<(), String> + Send> SnapshotCheck for F {
+    fn finish(self: Box<Self>, file: &Path) -> Result<(), String> {
+        self(file)
     }
 }

@@ -21,6 +21,7 @@ mod prober;
 mod queue;
 mod serve;
 mod shared_task;
+mod snapshot_fetch;
 mod snapshot_recv;
 mod snapshot_send;
 mod stats;
@@ -33,7 +34,7 @@ mod url;
 
 pub use body::{Body, BoxError, full_body};
 pub use client::{FetchError, HttpClient, HttpReply, get_json};
-pub use config::{Config, Handler, ReceiveError, SnapshotSource};
+pub use config::{Config, Handler, ReceiveError, SnapshotCheck, SnapshotSource};
 pub use conn::{
     Acceptor, BoxFuture, Connector, Dialer, PlainAcceptor, PlainConnector, RejectedConnection,
 };
@@ -41,6 +42,10 @@ pub use contact::Contact;
 pub use ferrite_go_text::duration as go_duration;
 pub use ferrite_net::BoxedIo;
 pub use serve::{Fallback, serve};
+pub use snapshot_fetch::{
+    FETCH_PATH, SnapshotOffer, SnapshotRequest, ask_snapshot_offer, fetch_snapshot,
+};
+pub use snapshot_send::snapshot_body;
 pub use stats::{HistogramSnapshot, PeerStats, TransportStats};
 pub use transport::Transport;
 pub use url::PeerUrl;

@@ -28,6 +28,7 @@ use crate::format::{hex, parse_hex, rfc3339, type_name};
 use crate::headers::{self, CLUSTER_ID, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_VERSION};
 use crate::peer::{Rejected, check_receiver, receive};
 use crate::shared_task::SharedTask;
+use crate::snapshot_fetch::FETCH_PATH;
 use crate::snapshot_recv::Saver;
 use crate::stats::{Inflight, add};
 use crate::stream_out::StreamBody;
@@ -319,8 +320,16 @@ impl Server {
             conn.set_mode(ReadMode::Waiting);
             return plain(StatusCode::NOT_FOUND, "404 page not found");
         }
-        let response = (self.fallback)(request).await;
-        conn.set_mode(ReadMode::Waiting);
+        let is_download = path == FETCH_PATH;
+        let mut response = (self.fallback)(request).await;
+        if is_download {
+            // The response may take minutes, in which the connection must not count as idle.
+            response
+                .headers_mut()
+                .insert(CONNECTION, HeaderValue::from_static("close"));
+        } else {
+            conn.set_mode(ReadMode::Waiting);
+        }
         response
     }
 
@@ -579,8 +588,8 @@ impl Server {
     ) -> Result<u64, String> {
         let core = &self.transport.shared.core;
         let dir = core.config.snap_dir.clone();
-        let (handler, msg) = (Arc::clone(&core.handler), msg.clone());
-        let mut saver = Saver::start(dir, index, move |file| handler.check_snapshot(file, &msg));
+
+        let mut saver = Saver::start(dir, index, core.handler.check_snapshot(msg));
         let mut chunk = first;
         loop {
             if !chunk.is_empty() && !saver.write(chunk).await {

@@ -9,8 +9,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::config::SnapshotCheck;
+
 /// Most chunks that wait for the disk. Together with the HTTP read buffer this limits the memory of a transfer.
 const CHUNKS: usize = 4;
+
+/// A sync begins whenever this many more bytes are written. A log on the same disk then never waits for gigabytes.
+const SYNC_BYTES: u64 = 32 << 20;
 
 static TEMPORARY: AtomicU64 = AtomicU64::new(0);
 
@@ -101,12 +106,8 @@ pub(crate) struct Saver {
 }
 
 impl Saver {
-    /// Starts the thread. `check` examines the complete file before it gets its final name.
-    pub(crate) fn start(
-        dir: PathBuf,
-        index: u64,
-        check: impl FnOnce(&Path) -> Result<(), String> + Send + 'static,
-    ) -> Saver {
+    /// Starts the thread.
+    pub(crate) fn start(dir: PathBuf, index: u64, check: Box<dyn SnapshotCheck>) -> Saver {
         let (chunks, rx) = mpsc::channel(CHUNKS);
         let (tx, done) = oneshot::channel();
         tokio::task::spawn_blocking(move || {
@@ -135,20 +136,40 @@ impl Saver {
     }
 }
 
+fn finish_sync(thread: Option<std::thread::JoinHandle<io::Result<()>>>) -> io::Result<()> {
+    thread.map_or(Ok(()), |thread| {
+        thread
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
 fn save(
     dir: &Path,
     name: &str,
     mut chunks: mpsc::Receiver<Option<Bytes>>,
-    check: impl FnOnce(&Path) -> Result<(), String>,
+    mut check: Box<dyn SnapshotCheck>,
 ) -> io::Result<Saved> {
     let started = Instant::now();
     let mut temporary = Temporary::create(dir)?;
-    let mut written = 0;
+    let (mut written, mut syncing) = (0, None);
     loop {
         match chunks.blocking_recv() {
             Some(Some(chunk)) => {
-                temporary.file.write_all(&chunk)?;
-                written += chunk.len() as u64;
+                let database = &chunk[check.inspect(&chunk).map_err(io::Error::other)?..];
+                temporary.file.write_all(database)?;
+                let syncs = written / SYNC_BYTES;
+                written += database.len() as u64;
+                if written / SYNC_BYTES > syncs {
+                    // The disk writes this part while the next one arrives.
+                    finish_sync(syncing.take())?;
+                    let file = temporary.file.try_clone()?;
+                    syncing = Some(
+                        std::thread::Builder::new()
+                            .name("sync-db".into())
+                            .spawn(move || file.sync_data())?,
+                    );
+                }
             }
             Some(None) => break,
             None => {
@@ -159,7 +180,8 @@ fn save(
             }
         }
     }
-    check(&temporary.path).map_err(io::Error::other)?;
+    finish_sync(syncing)?;
+    check.finish(&temporary.path).map_err(io::Error::other)?;
     let synced = temporary.keep_as(dir, name, sync_dir)?;
     Ok(Saved {
         bytes: written,

@@ -12,7 +12,7 @@ use http::Method;
 use http_body_util::BodyExt;
 use tokio::sync::mpsc;
 
-use crate::body::ChannelBody;
+use crate::body::{Body, ChannelBody};
 use crate::client::{Conn, FetchError, HttpReply, Timeouts};
 use crate::codec::encode_message;
 use crate::config::SnapshotSource;
@@ -25,11 +25,11 @@ const PATH: &str = "/raft/snapshot";
 /// Most databases that this member sends at once, as in etcd.
 const MAX_IN_FLIGHT: u64 = 16;
 /// Bytes read from the file at a time, and most chunks that wait for the socket.
-const CHUNK: usize = 128 << 10;
+const CHUNK: usize = 256 << 10;
 const CHUNKS: usize = 4;
 /// A transfer fails if the receiver accepts no data for this long. It may be waiting for its disk or for another
 /// transfer.
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// After the last byte, the receiver has this long to sync the file and respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time limit for the rest of a response that has begun.
@@ -137,7 +137,7 @@ async fn run(mut transfer: Transfer, msg: Message) {
     }
 }
 
-fn snapshot_index(msg: &Message) -> u64 {
+pub(crate) fn snapshot_index(msg: &Message) -> u64 {
     msg.snapshot
         .as_ref()
         .and_then(|s| s.metadata.as_ref())
@@ -173,13 +173,12 @@ async fn post(
         write: Some(STALL_TIMEOUT),
     };
     let mut conn = Conn::open(&*core.connector, url, limits).await?;
-    let (chunks, body) = mpsc::channel(CHUNKS);
-    tokio::task::spawn_blocking(move || read_out(source, &chunks));
+
     let request = core
         .headers
         .request(Method::POST, url, PATH)
         .header(http::header::CONTENT_TYPE, "application/octet-stream")
-        .body(ChannelBody::new(body).boxed_unsync())
+        .body(snapshot_body(source))
         .map_err(FetchError::from)?;
     let (parts, mut body) = conn.send(request).await?.into_parts();
     let text = match tokio::time::timeout(RESPONSE_BODY_TIMEOUT, conn.collect(&mut body, 64 << 10))
@@ -207,6 +206,13 @@ async fn post(
         ))),
         other => other,
     }
+}
+
+/// Returns a body with the message of `source` and the bytes that follow it.
+pub fn snapshot_body(source: SnapshotSource) -> Body {
+    let (chunks, body) = mpsc::channel(CHUNKS);
+    tokio::task::spawn_blocking(move || read_out(source, &chunks));
+    ChannelBody::new(body).boxed_unsync()
 }
 
 /// Reads the database on a blocking thread. Ends when the receiver of `chunks` is dropped.

@@ -22,6 +22,8 @@ pub enum Action {
     HashKv,
     /// Changes the storage version.
     Migrate,
+    /// Looks for damage.
+    Verify,
     /// Creates a data directory from a snapshot.
     SnapshotRestore,
     /// Describes a snapshot.
@@ -103,6 +105,21 @@ static HASHKV: [Flag; 1] = [flag(
     "0",
     "revision to hash up to; the latest if not set",
 )];
+
+static VERIFY: [Flag; 2] = [
+    flag(
+        "accept-damage",
+        Kind::Bool,
+        "false",
+        "remove the checksums of a damaged database, so that it is used as it is; only if no sound copy exists",
+    ),
+    flag(
+        "wal-dir",
+        Kind::Text,
+        "",
+        "the directory of the log, if it is not in the data directory",
+    ),
+];
 
 static MIGRATE: [Flag; 3] = [
     flag("data-dir", Kind::Text, "", "required: the data directory"),
@@ -573,7 +590,7 @@ static BACKUP: [Command; 7] = [
 ];
 
 /// The top-level commands.
-pub static COMMANDS: [Command; 10] = [
+pub static COMMANDS: [Command; 11] = [
     Command {
         children: &BACKUP,
         ..leaf(
@@ -655,6 +672,13 @@ pub static COMMANDS: [Command; 10] = [
             Action::Group,
         )
     },
+    leaf(
+        "verify",
+        "<data directory or file>",
+        "Looks for damage in a stopped member's database and log, or in a snapshot",
+        &VERIFY,
+        Action::Verify,
+    ),
     leaf(
         "version",
         "",

@@ -44,6 +44,7 @@ fn rewrite(path: &Path, timeout: Duration) -> Result<(), Error> {
     file::must_exist(path)?;
     let started = Instant::now();
     let old = file::open_to_write(path, timeout)?;
+    old.verify_stamp().map_err(Error::database(path))?;
     let (size, used) = (old.size(), old.in_use_bytes());
     log::info(
         "defragmenting",

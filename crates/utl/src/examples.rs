@@ -175,6 +175,10 @@ pub static EXAMPLES: &Table = &[
             "etcdutl snapshot status backup.db -w table",
         )],
     ),
+    (
+        "verify",
+        &[example("A stopped member", "etcdutl verify /var/lib/etcd")],
+    ),
     ("version", &[example("Of this program", "etcdutl version")]),
 ];
 

@@ -20,6 +20,7 @@ mod printer;
 mod restore;
 mod status;
 mod takeover;
+mod verify;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -165,6 +166,23 @@ fn dispatch(
             let form = form()?;
             let hash = hashkv::hash_kv(&file, values.int("rev"), timeout)?;
             printer::hash_kv(form, &hash)
+        }
+        Action::Verify => {
+            let Some(path) = only(words) else {
+                return Err(Failure::new(
+                    BAD_ARGS,
+                    "verify requires exactly one argument",
+                ));
+            };
+            let wal_dir = Some(values.text("wal-dir"))
+                .filter(|dir| !dir.is_empty())
+                .map(PathBuf::from);
+            verify::Verification {
+                path,
+                wal_dir,
+                accepts_damage: values.bool("accept-damage"),
+            }
+            .run(timeout)
         }
         Action::Migrate => {
             let migration = migrate::Migration {

@@ -363,6 +363,7 @@ impl Restore {
                 problems: problems.iter().map(ToString::to_string).collect(),
             });
         }
+        db.verify_stamp().map_err(&damage)?;
         let tx = db.begin_read().map_err(&damage)?;
         let bucket = |bucket: Bucket| {
             let found = tx.bucket(bucket.name().as_bytes()).map_err(&damage)?;

@@ -36,6 +36,7 @@ pub struct Status {
 pub fn status(path: &Path, timeout: Duration) -> Result<Status, Error> {
     file::must_exist(path)?;
     let db = file::open_read_only(path, timeout)?;
+    db.verify_stamp().map_err(Error::database(path))?;
     let damage = Error::database(path);
     let problems = db.check().map_err(&damage)?;
     if !problems.is_empty() {

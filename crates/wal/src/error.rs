@@ -197,6 +197,20 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether the files of the log have lost data.
+    pub fn is_damage(&self) -> bool {
+        use Error::{BrokenSnap, ConfStateMissing, Exists, Io, Locked, Poisoned};
+        !matches!(
+            self,
+            Io { .. }
+                | Exists { .. }
+                | Locked { .. }
+                | ConfStateMissing { .. }
+                | Poisoned { .. }
+                | BrokenSnap { .. }
+        )
+    }
+
     /// Whether a single `Wal::repair_on` may make the log readable.
     pub fn is_repairable(&self) -> bool {
         matches!(self, Error::UnexpectedEof { .. })

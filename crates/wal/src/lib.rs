@@ -23,11 +23,13 @@ pub mod reader;
 pub mod record;
 mod repair;
 pub mod snap;
+mod verify;
 mod wal;
 
 pub use error::Error;
 pub use options::{FileUpkeep, Options};
 pub use reader::Recovered;
+pub use verify::{DamagedSegment, verify};
 pub use wal::{Wal, must_sync};
 
 /// A segment is closed at this length in bytes. The decimal number is etcd's.

@@ -15,6 +15,9 @@ use crate::record::{self, FRAME_BYTES, Record};
 /// Bytes read at once. A larger record is read in one piece.
 const READ_BYTES: usize = 256 * 1024;
 
+/// Number of the types of entries.
+const ENTRY_TYPES: u64 = 3;
+
 /// The contents of a log after a snapshot.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Recovered {
@@ -98,14 +101,44 @@ pub(crate) struct Item<'a> {
 }
 
 impl Item<'_> {
-    fn message<M: Message + Default>(&self, what: &'static str) -> Result<M, Error> {
-        // Decoding from a plain slice copies the data, so that an entry does not keep the whole read buffer alive.
-        M::decode(self.record.data).map_err(|error| Error::Malformed {
+    /// Decodes an entry that follows a hard state. No checksum covers the type of a record, and one bit turns a hard state into
+    /// an entry without data whose term is the vote: 0, or the ID of a member.
+    pub(crate) fn entry(&self, before: &raftpb::HardState) -> Result<raftpb::Entry, Error> {
+        let entry: raftpb::Entry = self.message("entry")?;
+        let is_vote = entry.term == 0 || entry.term.saturating_sub(before.term) > u32::MAX.into();
+        match entry.data.is_empty() && entry.entry_type != 0 && is_vote {
+            true => Err(self.malformed("entry", format!("it has the term {}", entry.term))),
+            false => Ok(entry),
+        }
+    }
+
+    /// Decodes a hard state that follows another one. One bit turns an entry into a hard state whose term is the entry's type.
+    pub(crate) fn hard_state(
+        &self,
+        before: &raftpb::HardState,
+    ) -> Result<raftpb::HardState, Error> {
+        let state: raftpb::HardState = self.message("hard state")?;
+        match state.term < before.term.min(ENTRY_TYPES) {
+            true => Err(self.malformed(
+                "hard state",
+                format!("term {} follows term {}", state.term, before.term),
+            )),
+            false => Ok(state),
+        }
+    }
+
+    fn malformed(&self, what: &'static str, detail: String) -> Error {
+        Error::Malformed {
             file: self.file.to_path_buf(),
             offset: self.offset,
             what,
-            detail: error.to_string(),
-        })
+            detail,
+        }
+    }
+
+    pub(crate) fn message<M: Message + Default>(&self, what: &'static str) -> Result<M, Error> {
+        // Decoding from a plain slice copies the data, so that an entry does not keep the whole read buffer alive.
+        M::decode(self.record.data).map_err(|error| self.malformed(what, error.to_string()))
     }
 }
 
@@ -155,6 +188,39 @@ impl Segment {
         let start = (offset - self.block_at) as usize;
         let end = (start + len).min(self.block.len());
         &self.block[start..end]
+    }
+
+    /// Fails if the frame at `offset`, which seems to end the log, is followed by a whole record of another length. A crash
+    /// cannot cause that, and cutting the log there would lose what was acknowledged.
+    fn check_last_frame(&mut self, offset: u64, field: u64, crc: u32) -> Result<(), Error> {
+        let body_at = offset + FRAME_BYTES as u64;
+        let left = self.len.saturating_sub(body_at);
+        // A crash may lose the sector of the frame and keep the next one.
+        if !self.last || left == 0 || (field == 0 && body_at.is_multiple_of(record::SECTOR_BYTES)) {
+            return Ok(());
+        }
+        let length = record::announced_length(
+            self.bytes(body_at, record::HEAD_BYTES_MAX.min(left as usize))?,
+        );
+        let expected = |length: u64| (length, length.wrapping_neg() % 8);
+        let Some(length) = length.filter(|length| {
+            *length <= left && expected(*length) != record::decode_frame_size(field)
+        }) else {
+            return Ok(());
+        };
+        match record::decode(self.bytes(body_at, length as usize)?) {
+            Ok(found) if crc32c::crc32c_append(crc, found.data) == found.crc => {
+                Err(Error::Malformed {
+                    file: self.path.to_path_buf(),
+                    offset,
+                    what: "frame",
+                    detail: format!(
+                        "its length field is {field:#x}, and its record has {length} bytes"
+                    ),
+                })
+            }
+            _ => Ok(()),
+        }
     }
 
     fn cut_short(&self, offset: u64, length: u64, left: u64) -> Error {
@@ -259,6 +325,7 @@ impl LogReader {
                 break u64::from_le_bytes(field);
             }
             if segment.last {
+                segment.check_last_frame(self.good, 0, self.crc)?;
                 // Keep the segment: appending continues at this position.
                 return Ok(None);
             }
@@ -269,6 +336,7 @@ impl LogReader {
         let Some(segment) = &mut self.current else {
             return Ok(None);
         };
+        segment.check_last_frame(offset, field, self.crc)?;
         let left = segment.len - offset - FRAME_BYTES as u64;
         let whole = len + padding;
         if whole > left {
@@ -357,7 +425,7 @@ pub(crate) fn read_all(
         };
         match item.record.kind {
             record::ENTRY => {
-                let entry: raftpb::Entry = item.message("entry")?;
+                let entry = item.entry(&hard_state)?;
                 last_index = entry.index.max(from.index);
                 let Some(position) = entry.index.checked_sub(from.index + 1) else {
                     continue;
@@ -376,7 +444,7 @@ pub(crate) fn read_all(
                 entries.truncate(position);
                 entries.push(entry);
             }
-            record::STATE => hard_state = item.message("hard state")?,
+            record::STATE => hard_state = item.hard_state(&hard_state)?,
             record::METADATA => match &metadata {
                 Some((bytes, _)) if bytes != item.record.data => {
                     return Err(Error::MetadataConflict {
@@ -481,7 +549,7 @@ fn valid_snapshots_in(
     Ok(snapshots)
 }
 
-fn unknown(item: &Item<'_>, kind: i64) -> Error {
+pub(crate) fn unknown(item: &Item<'_>, kind: i64) -> Error {
     Error::UnknownRecordType {
         file: item.file.to_path_buf(),
         offset: item.offset,

@@ -157,6 +157,20 @@ pub fn looks_torn(bytes: &[u8], offset: u64) -> bool {
     false
 }
 
+/// Most bytes of a record before its data: three tags and three numbers.
+pub(crate) const HEAD_BYTES_MAX: usize = 33;
+
+/// Returns the length of a record with data from its first bytes, whatever its frame says.
+pub(crate) fn announced_length(head: &[u8]) -> Option<u64> {
+    let (mut rest, mut last) = (head, 0);
+    // The tags of the type, the checksum and the data.
+    for tag in [0x08, 0x10, 0x1a] {
+        rest = rest.strip_prefix(&[tag])?;
+        last = prost::encoding::decode_varint(&mut rest).ok()?;
+    }
+    last.checked_add((head.len() - rest.len()) as u64)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -314,8 +314,8 @@ impl Wal {
         reader::valid_snapshots(fs, dir)
     }
 
-    /// The newest snapshot record up to the commit index of the last hard state. Reads only the end of the log: damage in
-    /// segments before that record, which no start needs, is not noticed.
+    /// The newest snapshot record up to the commit index of the last hard state. Reads only the end of the log.
+    /// [`verify`](crate::verify()) finds damage in the segments before that record.
     pub fn newest_valid_snapshot(dir: &Path) -> Result<Option<walpb::Snapshot>, Error> {
         Wal::newest_valid_snapshot_on(&RealFs, dir)
     }
@@ -441,6 +441,16 @@ impl Wal {
         Ok(removed)
     }
 
+    /// Removes the unlocked segments up to the one with this sequence number.
+    pub fn discard_through(&mut self, seq: u64) -> Result<(), Error> {
+        let kept = self.seq.saturating_sub(seq).max(1);
+        self.purge(usize::try_from(kept).unwrap_or(usize::MAX))?;
+        self.options
+            .fs
+            .sync_dir(&self.dir)
+            .map_err(io("sync", &self.dir))
+    }
+
     /// Writes and syncs the buffered records, then closes the log. Dropping a log also writes them, but cannot report
     /// an error.
     pub fn close(mut self) -> Result<(), Error> {
@@ -560,7 +570,9 @@ impl Wal {
         Ok(())
     }
 
-    fn cut(&mut self) -> Result<(), Error> {
+    /// Closes the last segment and begins a new one.
+    pub fn cut(&mut self) -> Result<(), Error> {
+        self.check()?;
         let cut = self.try_cut();
         self.poison(cut)
     }

@@ -320,7 +320,7 @@ fn run(seed: u64, steps: u64, compact: bool) -> World {
                 if world.store.compact(to).is_ok() {
                     world.compacted = to;
                     while !matches!(
-                        world.store.compaction_step(1000).unwrap(),
+                        world.store.compaction_step(1000),
                         ferrite_mvcc::CompactionProgress::Idle
                     ) {}
                 }

@@ -210,8 +210,7 @@ impl SingleMember {
                 let effects = self.stages.commit.step(input).map_err(Stopped::Disk)?;
                 self.committed(effects);
             } else {
-                let effects =
-                    (self.stages.apply.handle_timeout(|| self.now)).map_err(Stopped::Apply)?;
+                let effects = self.stages.apply.handle_timeout(|| self.now);
                 let idle = effects.commit.is_empty()
                     && effects.raft.is_empty()
                     && effects.hashes.is_empty()
@@ -243,7 +242,6 @@ impl SingleMember {
             self.raft_in.push_back(raft::Input::DatabaseDurable {
                 index: durable.index,
                 conf_state: durable.conf_state,
-                keep_log: false,
             });
         }
         self.log_in

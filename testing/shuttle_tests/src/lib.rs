@@ -19,6 +19,16 @@ pub mod backend;
 #[path = "../../../crates/mvcc/src/changes.rs"]
 mod changes;
 
+#[path = "../../../crates/mvcc/src/error.rs"]
+#[allow(dead_code)] // the tests use a part of the file
+pub mod error;
+
+#[path = "../../../crates/mvcc/src/indexed_fields.rs"]
+mod indexed_fields;
+
+#[path = "../../../crates/mvcc/src/summary.rs"]
+pub mod summary;
+
 #[path = "../../../crates/mvcc/src/file.rs"]
 pub mod file;
 
@@ -34,6 +44,6 @@ pub mod threads;
 
 #[path = "../../../crates/mvcc/src/version.rs"]
 #[expect(dead_code, reason = "the rest of the store uses all of it")]
-mod version;
+pub mod version;
 
 pub use ferrite_node::{database, stage};

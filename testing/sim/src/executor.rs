@@ -120,6 +120,7 @@ impl World {
             self.crash(member_index);
         } else if self.is_read_failure(member_index, reason) {
             self.stats.count("crashes at a read");
+            self.remember_damage(member_index);
             self.crash(member_index);
         } else {
             self.fail(format!("{}: {reason}", name(member_index)));
@@ -209,7 +210,7 @@ impl World {
     /// restored from a copy.
     fn log_fault(&mut self, member_index: usize, fault: &ferrite_raft::Error) {
         let member = &self.members[member_index];
-        if !member.went_back {
+        if !member.went_back && !member.flipped_in_log {
             return self.fail(format!("{}: {fault}", name(member_index)));
         }
         let marker = Marker::of(&member.faulty_disk, &member.config);
@@ -510,10 +511,8 @@ impl World {
         let Some(running) = self.running(member_index) else {
             return;
         };
-        match running.stages.apply.handle_timeout(|| now) {
-            Ok(effects) => self.execute_apply(member_index, effects),
-            Err(reason) => self.cannot_apply(member_index, &reason),
-        }
+        let effects = running.stages.apply.handle_timeout(|| now);
+        self.execute_apply(member_index, effects);
     }
 
     /// The apply stage writes nothing, so only a failed read may stop it.
@@ -733,7 +732,7 @@ impl World {
             _ => None,
         };
         let outcome = running.stages.commit.step(input);
-        self.members[member_index].commit_interrupted = outcome.is_err();
+
         match outcome {
             Ok(effects) => {
                 if self.mutation == Some(InjectedBug::LoseAppliedIndex)
@@ -768,7 +767,6 @@ impl World {
     }
 
     fn end_commit(&mut self, member_index: usize) {
-        let now = self.instant(member_index);
         let Some(running) = self.running(member_index) else {
             return;
         };
@@ -780,7 +778,7 @@ impl World {
         let (Some(effects), Some(running)) = (effects, self.running(member_index)) else {
             return;
         };
-        let keep_log = running.transfers.busy(now);
+
         if !running.commit_in.is_empty() {
             self.schedule(member_index, Stage::Commit, 5, 1_000);
         }
@@ -801,14 +799,7 @@ impl World {
                 let ids = conf_state.voters.iter().chain(&conf_state.learners);
                 running.durable_members = ids.copied().collect();
             }
-            self.push_raft(
-                member_index,
-                Input::DatabaseDurable {
-                    index,
-                    conf_state,
-                    keep_log,
-                },
-            );
+            self.push_raft(member_index, Input::DatabaseDurable { index, conf_state });
         }
         for record in effects.snapshots {
             if !self.continue_or_crash(member_index) {

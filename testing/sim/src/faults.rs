@@ -1,7 +1,5 @@
 //! Injects faults.
 
-use ferrite_wal::fs::Fs;
-
 use crate::member::{EarlierDisk, Unfinished};
 use crate::plan::Fault;
 use crate::world::{Event, MEMBERS_MAX, World};
@@ -99,8 +97,9 @@ impl World {
                 self.stats.count("read errors armed");
                 self.fail_reads(member_index, 300);
             }
-            Fault::FlipLog if running => self.flip(member_index, true),
-            Fault::FlipDatabase if running => self.flip(member_index, false),
+            Fault::FlipLog if running => self.flip_in_log(member_index),
+            Fault::FlipDatabase if running => self.flip_in_database(member_index),
+            Fault::LoseDisk if running => self.lose_disk(member_index),
             Fault::GoBack => self.members[member_index].goes_back = true,
             _ => {}
         }
@@ -140,9 +139,11 @@ impl World {
     }
 
     /// Whether the error is an injected read failure. Such an error must be reported as it is, and not as a missing
-    /// or damaged file.
+    /// or damaged file. After a flipped bit, an error that names damage counts too.
     pub(crate) fn is_read_failure(&self, member_index: usize, reason: &str) -> bool {
-        self.members[member_index].armed.reads && reason.contains(READ_FAILURE)
+        let member = &self.members[member_index];
+        (member.armed.reads && reason.contains(READ_FAILURE))
+            || (member.flipped && reason.contains("database damaged at page"))
     }
 
     /// Splits the network into two parts.
@@ -199,7 +200,7 @@ impl World {
     }
 
     /// Whether the leader knows that every voter has its whole log.
-    fn all_voters_are_level(&self) -> bool {
+    pub(crate) fn all_voters_are_level(&self) -> bool {
         let leader = self
             .leader()
             .and_then(|member_index| self.members[member_index].running.as_ref());
@@ -219,10 +220,12 @@ impl World {
     }
 
     /// Whether the other members have a quorum without this member, and no other member is about to leave.
-    fn may_lose_a_disk(&self, member_index: usize) -> bool {
+    pub(crate) fn may_lose_a_disk(&self, member_index: usize) -> bool {
         let voters = self.model.members().values().filter(|learner| !**learner);
         let lost = self.members.iter().any(|member| {
-            member.flipped
+            member.suspect_since.is_some()
+                || member.flipped_in_log
+                || member.is_rejoining
                 || member.went_back
                 || (member.retired && self.model.members().contains_key(&member.id))
         });
@@ -231,71 +234,4 @@ impl World {
             && !lost
             && !self.members[member_index].armed.writes
     }
-
-    /// Kills a member and flips a bit on its disk: in a record of its log, or in the newest meta page of its
-    /// database. Both have checksums, unlike the database's other pages.
-    fn flip(&mut self, member_index: usize, log: bool) {
-        let is_fragile = !log && self.members[member_index].commit_interrupted;
-        if is_fragile || !self.may_lose_a_disk(member_index) {
-            return;
-        }
-        self.crash_as(member_index, false);
-        let member = &mut self.members[member_index];
-        let done = if log {
-            let folder = member.config.wal_dir();
-            let names = member.disk.list(&folder).unwrap_or_default();
-            let segments: Vec<&String> =
-                names.iter().filter(|name| name.ends_with(".wal")).collect();
-            let Some(name) = segments.get(self.rng.below(segments.len().max(1))) else {
-                return;
-            };
-            let path = folder.join(name);
-            let content = member.disk.content(&path).unwrap_or_default();
-            let records = payloads(&content);
-            let Some((at, len)) = records.get(self.rng.below(records.len().max(1))) else {
-                return;
-            };
-            let offset = at + self.rng.range(0, *len);
-            let bit = self.rng.range(0, 8) as u8;
-            member.disk.flip_bit(&path, offset, bit)
-        } else {
-            let path = member.config.database();
-            let page = self.rng.range(0, 2) * 4096;
-            let offset = page + 16 + self.rng.range(0, 64);
-            let bit = self.rng.range(0, 8) as u8;
-            member.disk.flip_bit(&path, offset, bit)
-        };
-        if done {
-            self.members[member_index].flipped = true;
-            self.members[member_index].flipped_in_log |= log;
-            self.stats.count(if log {
-                "bits flipped in a log"
-            } else {
-                "bits flipped in a database header"
-            });
-        }
-    }
-}
-
-/// Returns offset and length of the checksummed data in each record of a segment. The second half of a record
-/// contains only data.
-fn payloads(segment: &[u8]) -> Vec<(u64, u64)> {
-    let mut found = Vec::new();
-    let mut at = 0;
-    while let Some(Ok(field)) = segment.get(at..at + 8).map(<[u8; 8]>::try_from) {
-        let field = u64::from_le_bytes(field);
-        let len = field & 0x00ff_ffff_ffff_ffff;
-        let padding = match field >> 63 {
-            1 => (field >> 56) & 7,
-            _ => 0,
-        };
-        if field == 0 || at as u64 + 8 + len + padding > segment.len() as u64 {
-            break;
-        }
-        if len >= 40 {
-            found.push((at as u64 + 8 + len - len / 2, len / 2));
-        }
-        at += 8 + (len + padding) as usize;
-    }
-    found
 }

@@ -53,7 +53,7 @@ const EXECUTOR_BUGS: [InjectedBug; 11] = [
 ];
 
 /// The bugs inside the production crates, by the name in `injected_bug!`.
-const PRODUCTION_BUGS: [&str; 51] = [
+const PRODUCTION_BUGS: [&str; 53] = [
     "append-without-term-check",
     "vote-twice",
     "vote-for-shorter-log",
@@ -76,6 +76,8 @@ const PRODUCTION_BUGS: [&str; 51] = [
     "renewal-lost",
     "never-expires",
     "keys-stay-attached",
+    "checksums-are-ignored",
+    "index-forgets-tombstones",
     "tombstone-too-early",
     "compaction-takes-pinned",
     "catch-up-skips",

@@ -8,11 +8,13 @@
 
 mod clients;
 mod clock;
+mod damage;
 mod digest;
 mod executor;
 mod faults;
 mod final_check;
 mod firewall;
+mod healing;
 mod history;
 pub mod injected_bug;
 mod leases;

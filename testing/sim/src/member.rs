@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use ferrite_node::Status;
 use ferrite_node::database::disk::Disk;
-use ferrite_node::database::snapshot::{self, Transfers};
+use ferrite_node::database::incoming::Incoming;
 use ferrite_node::recovery::assemble::{Stages, assemble};
 use ferrite_node::recovery::recover::recover_on;
 use ferrite_node::stage::{apply, commit, log, raft};
@@ -18,6 +18,7 @@ use ferrite_node::state::tokens::Tokens;
 use ferrite_node::state::wait::AppliedIndex;
 use ferrite_node::state::watch_hub::WatchHub;
 use ferrite_node::{Config, MaintenanceConfig, RemoteCluster, StartError};
+use ferrite_peer::SnapshotCheck as _;
 use ferrite_proto::raftpb::Message;
 use ferrite_wal::fs::Fs;
 use ferrite_wal::memfs::{MemFs, VolumeCopy};
@@ -33,8 +34,6 @@ use crate::turns::Turns;
 pub const TICK_US: u64 = 100_000;
 /// Election timeout in ticks.
 pub const ELECTION_TICKS: usize = 10;
-/// The log is kept for this long after a transfer, for the receiver.
-const KEEP_LOG: Duration = Duration::from_millis(700);
 
 /// Conditions for the next crash of a member.
 #[derive(Debug, Clone, Copy, Default)]
@@ -85,14 +84,18 @@ pub struct Member {
     pub starting: bool,
     /// The disk is full.
     pub full: bool,
-    /// A bit on the disk was flipped, and a start may find it.
+    /// A bit on the disk was flipped since the last repair, so a read or a start may report damage.
     pub flipped: bool,
+    /// The transaction of the database at the last flip, until a scrub after a later one has found nothing.
+    pub suspect_since: Option<u64>,
+    /// The member has lost its log, and does not vote again yet.
+    pub is_rejoining: bool,
+    /// Its request for a new ID, until it has got one.
+    pub rejoin: Option<ferrite_membership::rejoin::Request>,
     /// The bit is in the log. A start that does not need the segment does not find it, but a later one may: a power cut can take
     /// away the newest snapshot.
     pub flipped_in_log: bool,
-    /// The last commit of the database failed before its end. It may have written over pages of the commit before the last
-    /// complete one, so only the newest header is reliable.
-    pub commit_interrupted: bool,
+
     /// The disk will be restored from `copy`, once there is one.
     pub goes_back: bool,
     /// An earlier state of its disk.
@@ -101,7 +104,7 @@ pub struct Member {
     pub went_back: bool,
     /// The member has found proof of that and marked its data directory, so it must not start again.
     pub faulted: bool,
-    /// The member is damaged or was removed, so it never starts again.
+    /// The member was removed, so it never starts again.
     pub retired: bool,
 }
 
@@ -169,8 +172,7 @@ pub struct Running {
     pub waiting: BTreeSet<u64>,
     /// The proposals of clients that wait for their turn or have it.
     pub turns: Turns,
-    /// Database transfers in progress.
-    pub transfers: Arc<Transfers>,
+
     /// The log as the raft stage has last written it.
     pub shadow: Shadow,
     /// The highest durable index so far.
@@ -259,8 +261,11 @@ impl Member {
             starting: false,
             full: false,
             flipped: false,
+            suspect_since: None,
+            is_rejoining: false,
+            rejoin: None,
             flipped_in_log: false,
-            commit_interrupted: false,
+
             goes_back: false,
             copy: None,
             went_back: false,
@@ -324,7 +329,7 @@ impl Member {
             ids,
             waiting: BTreeSet::new(),
             turns: Turns::new(seed, now),
-            transfers: Arc::new(Transfers::new(KEEP_LOG)),
+
             shadow,
             revision,
             led: None,
@@ -343,6 +348,19 @@ impl Member {
             gave_up_leader: None,
         });
         Ok(())
+    }
+
+    /// Whether a read of the running member has met damage.
+    pub fn knows_of_damage(&self) -> bool {
+        self.running
+            .as_ref()
+            .is_some_and(|running| running.stages.commit.engine.lock().db().damage().is_some())
+    }
+
+    /// Whether the damage that was done to the disk explains the error of a start.
+    pub fn explains(&self, error: &StartError) -> bool {
+        let is_log_damaged = self.flipped_in_log || self.faulted;
+        (error.is_lost_log() && is_log_damaged) || (error.is_damaged_database() && self.flipped)
     }
 
     /// Ends the process. A power failure also loses unsynced writes.
@@ -378,9 +396,16 @@ impl Member {
         let folder = self.config.snap_dir();
         let temporary = folder.join("tmp1");
         let file = fs.open(&temporary, ferrite_wal::fs::OpenMode::Create)?;
-        file.write_at(0, database)?;
-        snapshot::check(&self.faulty_disk, &temporary, self.id, message)
-            .map_err(|reason| std::io::Error::new(std::io::ErrorKind::InvalidData, reason))?;
+        let refused = |reason| std::io::Error::new(std::io::ErrorKind::InvalidData, reason);
+        let mut check = Box::new(Incoming::new(
+            &self.faulty_disk,
+            &self.config,
+            self.id,
+            message,
+        ));
+        let start = check.inspect(database).map_err(refused)?;
+        file.write_at(0, &database[start..])?;
+        check.finish(&temporary).map_err(refused)?;
         file.sync()?;
         let target = self.received(index);
         if !self.faulty_disk.exists(&target)? {

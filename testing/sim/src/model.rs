@@ -320,6 +320,8 @@ impl Model {
                 }
                 None => Some("IdNotFound"),
             }
+        } else if change.change_type() == ConfChangeType::ConfChangeUpdateNode {
+            (!self.members.contains_key(&id)).then_some("IdNotFound")
         } else {
             let context =
                 ConfChangeContext::from_json(&change.context).map_err(|error| error.to_string())?;

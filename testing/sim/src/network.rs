@@ -1,10 +1,10 @@
 //! The network: delays, losses and duplicates of messages, lost responses, and database transfers.
 
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Read as _};
 use std::sync::Arc;
 
 use ferrite_node::database::engine::DatabaseView;
-use ferrite_node::database::snapshot::prepare;
+use ferrite_node::database::snapshot::{prepare, source};
 use ferrite_node::stage::raft::Input;
 use ferrite_proto::raftpb::{Message, MessageType};
 
@@ -13,10 +13,6 @@ use crate::world::{Event, World};
 
 /// Size of a page of the database.
 const PAGE_BYTES: usize = 4096;
-/// Size of a page's header: ID, type, number of elements and number of overflow pages.
-const PAGE_HEADER_BYTES: usize = 16;
-/// The type of a leaf page, as it is stored after the ID.
-const LEAF_TYPE: [u8; 2] = [2, 0];
 
 impl World {
     /// A member passes a message to its transport.
@@ -103,7 +99,7 @@ impl World {
         let Some(running) = &self.members[from].running else {
             return;
         };
-        running.transfers.begin();
+
         let engine = running.stages.commit.engine.lock().clone();
         let id = message.to;
         match prepare(&engine, self.cluster_id, message) {
@@ -152,7 +148,10 @@ impl World {
         let id = message.to;
         let mut database = Vec::new();
         let mut unread = false;
-        if let Err(error) = view.tx().write_to(&mut database) {
+        // Some transfers are like those to or from etcd.
+        let mut source = source(message, view, self.rng.per_mille(700));
+        let message = source.message;
+        if let Err(error) = source.read.read_to_end(&mut database) {
             if !self.is_read_failure(from, &error.to_string()) {
                 self.fail(format!("copying the database to a member: {error}"));
                 return;
@@ -185,7 +184,7 @@ impl World {
         let is_damaged =
             self.faults_ended_at.is_none() && self.rng.per_mille(self.plan.damaged_transfers);
         if is_damaged {
-            self.flip_bit_in_leaf_header(&mut database);
+            self.flip_bit_in_transfer(&mut database);
         }
         let Err(error) = self.members[to].receive(&message, &database) else {
             self.stats.count("databases received");
@@ -208,14 +207,10 @@ impl World {
         false
     }
 
-    fn flip_bit_in_leaf_header(&mut self, database: &mut [u8]) {
-        let pages = database.chunks_exact_mut(PAGE_BYTES).zip(0u64..);
-        let mut leaves: Vec<_> = pages
-            .filter(|(page, id)| page[..8] == id.to_le_bytes() && page[8..10] == LEAF_TYPE)
-            .collect();
-        let chosen = self.rng.below(leaves.len().max(1));
-        if let Some((page, _)) = leaves.get_mut(chosen) {
-            page[self.rng.below(PAGE_HEADER_BYTES)] ^= 1 << self.rng.below(8);
-        }
+    /// Flips a bit at the start of a page, where there is data. The database is the end of the transfer.
+    fn flip_bit_in_transfer(&mut self, transfer: &mut [u8]) {
+        let page = self.rng.below(transfer.len().div_ceil(PAGE_BYTES));
+        let start = transfer.len().saturating_sub((page + 1) * PAGE_BYTES);
+        transfer[start + self.rng.below(300)] ^= 1 << self.rng.below(8);
     }
 }

@@ -1,5 +1,5 @@
 //! The operator: adds, promotes and removes members, transfers leadership, defragments databases, creates users,
-//! switches authentication, disarms alarms, and replaces damaged members.
+//! switches authentication, and disarms alarms.
 
 use bytes::Bytes;
 use ferrite_membership::{ConfChangeContext, Member as ClusterMember, member_id};
@@ -28,9 +28,7 @@ impl World {
         if self.operator.asked.is_some() {
             return;
         }
-        if self.replace_damaged() {
-            return;
-        }
+
         // After the faults have ended, only do what is necessary for the final checks.
         if self.faults_ended_at.is_some() {
             self.lift_alarms();
@@ -99,7 +97,13 @@ impl World {
         }
     }
 
-    fn change(&mut self, member_index: usize, kind: ConfChangeType, node_id: u64, context: String) {
+    pub(crate) fn change(
+        &mut self,
+        member_index: usize,
+        kind: ConfChangeType,
+        node_id: u64,
+        context: String,
+    ) {
         let id = self.expect(member_index, Owner::Operator, None, None);
         self.operator.asked = Some(id);
         if let Some(running) = &mut self.members[member_index].running {
@@ -160,7 +164,7 @@ impl World {
     }
 
     /// Promotes a learner like the production code: only the leader knows whether it has caught up.
-    fn promote(&mut self) {
+    pub(crate) fn promote(&mut self) {
         let Some(member_index) = self.leader() else {
             return;
         };
@@ -236,21 +240,6 @@ impl World {
         self.stats.count("removals asked for");
         let kind = ConfChangeType::ConfChangeRemoveNode;
         self.change(member_index, kind, id, String::new());
-    }
-
-    /// Removes a damaged member. Returns false if there is none.
-    fn replace_damaged(&mut self) -> bool {
-        let damaged = self
-            .members
-            .iter()
-            .find(|member| member.retired && self.model.members().contains_key(&member.id));
-        let Some(id) = damaged.map(|member| member.id) else {
-            return false;
-        };
-        if let Some(member_index) = self.some_running() {
-            self.remove(member_index, id);
-        }
-        true
     }
 
     fn lift_alarms(&mut self) {

@@ -19,7 +19,7 @@ pub struct Plan {
     pub duplicate: u64,
     /// Rate of messages and databases that arrive, but whose response is lost.
     pub lost_responses: u64,
-    /// Rate of sent databases with a flipped bit in the header of a leaf.
+    /// Rate of sent databases with a flipped bit.
     pub damaged_transfers: u64,
     /// Rate of messages with ten times the delay.
     pub straggle: u64,
@@ -88,7 +88,7 @@ pub struct Plan {
 }
 
 /// Number of kinds of faults.
-pub const FAULTS: usize = 18;
+pub const FAULTS: usize = 19;
 
 /// A fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -121,7 +121,7 @@ pub enum Fault {
     FullDisk,
     /// Kills a member and flips a bit of its log.
     FlipLog,
-    /// Kills a member and flips a bit in a meta page of its database.
+    /// Flips a bit in a member's database, index file or `.snap` files.
     FlipDatabase,
     /// A few reads of a member's disk fail.
     BadReads,
@@ -129,6 +129,8 @@ pub enum Fault {
     GoBack,
     /// Rejects connections to a member, or those in both directions.
     Reject,
+    /// Kills a member and empties its disk.
+    LoseDisk,
 }
 
 const KINDS: [Fault; FAULTS] = [
@@ -150,6 +152,7 @@ const KINDS: [Fault; FAULTS] = [
     Fault::BadReads,
     Fault::GoBack,
     Fault::Reject,
+    Fault::LoseDisk,
 ];
 
 impl Plan {

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use ferrite_membership::{Cluster, parse_initial_cluster};
+use ferrite_node::RemoteCluster;
 use ferrite_node::stage::raft::Input;
-use ferrite_node::{RemoteCluster, StartError};
 
 use crate::Report;
 use crate::clock::Clock;
@@ -187,7 +187,11 @@ impl World {
                 }
                 // A removed member gets this as a response, and ends.
                 if self.knows_as_removed(to, message.from) {
-                    if self.is_known_as_removed(message.from) {
+                    // The sender may have another ID by now.
+                    if self.is_known_as_removed(message.from)
+                        && self.members[from].id == message.from
+                        && self.members[from].rejoin.is_none()
+                    {
                         self.retire(from);
                     }
                     return;
@@ -204,10 +208,6 @@ impl World {
             } => self.transfer(from, life, to, *message, &view),
             Event::TransferEnded { from, life, id, ok } => {
                 if self.is_current_run(from, life) {
-                    let now = self.instant(from);
-                    if let Some(running) = &self.members[from].running {
-                        running.transfers.end(now);
-                    }
                     self.push_raft(from, Input::SnapshotSent { id, ok });
                 }
             }
@@ -301,6 +301,7 @@ impl World {
             self.after(paused - self.now, Event::Tick(member_index, life));
             return;
         }
+        self.look_after(member_index);
         self.go_back(member_index);
         if !self.is_current_run(member_index, life) {
             return;
@@ -332,13 +333,18 @@ impl World {
         self.members.iter().find_map(|other| {
             let running = other.running.as_ref().filter(|_| other.id != id)?;
             let cluster = running.stages.apply.applier().cluster();
-            cluster.member(id)?;
+            cluster
+                .member(id)
+                .filter(|own| own.peer_urls == [member::peer_url(member_index)])?;
             Some(cluster.clone())
         })
     }
 
     fn start(&mut self, member_index: usize) {
         self.members[member_index].starting = false;
+        if self.waits_for_new_id(member_index) {
+            return;
+        }
         let id = self.members[member_index].id;
         if self.model.is_removed(id) && self.is_known_as_removed(id) {
             self.members[member_index].retired = true;
@@ -350,7 +356,9 @@ impl World {
         let disk = &self.members[member_index].disk;
         let wal = self.members[member_index].config.wal_dir();
         let founded = ferrite_wal::Wal::exists_on(disk, &wal);
-        if member_index >= self.plan.initial_members && !founded.unwrap_or(false) {
+        let is_new =
+            member_index >= self.plan.initial_members || self.members[member_index].is_rejoining;
+        if is_new && !founded.unwrap_or(false) {
             let Some(cluster) = self.remote(member_index) else {
                 self.start_after(member_index, 200_000);
                 return;
@@ -392,10 +400,11 @@ impl World {
                     member::name(member_index)
                 ));
             }
+            Ok(()) if self.members[member_index].knows_of_damage() => {
+                self.heal_at_start(member_index, None)
+            }
             Ok(()) => {
                 self.stats.count("starts");
-                let member = &mut self.members[member_index];
-                member.flipped = member.flipped_in_log;
                 let life = self.members[member_index].run;
                 let first = self.rng.range(0, TICK_US);
                 self.after(first, Event::Tick(member_index, life));
@@ -403,6 +412,9 @@ impl World {
                 self.after(first + 500_000, Event::LeasePass(member_index, life));
                 self.after(first + 400_000, Event::Versions(member_index, life));
                 self.schedule_turn(member_index);
+            }
+            Err(error) if self.members[member_index].explains(&error) => {
+                self.heal_at_start(member_index, Some(error))
             }
             Err(error) if self.is_read_failure(member_index, &format!("{error:?}")) => {
                 self.stats.count("starts refused by a read");
@@ -415,13 +427,6 @@ impl World {
             Err(_) if self.members[member_index].full => {
                 self.stats.count("starts refused by a full disk");
                 self.crash(member_index);
-            }
-            Err(StartError::LogFault(_)) if self.members[member_index].faulted => {
-                self.members[member_index].retired = true;
-            }
-            Err(_) if self.members[member_index].flipped => {
-                self.stats.count("damage named at a start");
-                self.members[member_index].retired = true;
             }
             Err(error) => self.fail(format!(
                 "{} cannot start: {error}",
@@ -513,6 +518,7 @@ impl World {
         let mut leader = None;
         self.answered_when_calm
             && self.pending.is_empty()
+            && self.members.iter().all(|member| !member.is_rejoining)
             && self.model.leases().is_empty()
             && self.model.members().keys().all(|id| {
                 let running = self

@@ -189,7 +189,7 @@ impl Group {
             .as_mut()
             .expect("it runs")
             .stages;
-        let due: apply::Effects<u64> = stages.apply.handle_timeout(|| now).expect("it is frozen");
+        let due: apply::Effects<u64> = stages.apply.handle_timeout(|| now);
         assert!(!due.commit.is_empty(), "nothing to write");
         for input in due.commit {
             let written = stages.commit.step(input).expect("a disk");

@@ -8,11 +8,18 @@ mod common;
 use ferrite_sim::{Stats, replay, run};
 
 /// Events that must occur in a run of many seeds. Without them, the run would test too little.
-const MUST_HAPPEN: [&str; 66] = [
+const MUST_HAPPEN: [&str; 73] = [
     "I/O errors armed",
     "acts of the operator",
     "alarms lifted",
-    "bits flipped in a database header",
+    "bits flipped in a .snap file",
+    "bits flipped in a database",
+    "bits flipped in an index file",
+    "damage found while running",
+    "databases repaired",
+    "disks lost",
+    "members that rejoined",
+    "scrubs that found nothing",
     "bits flipped in a log",
     "blackouts",
     "changes of users asked for",

@@ -16,7 +16,7 @@ const SERVER: &[&str] = &[
     "config",
 ];
 
-/// The same for `crates/node/src`, in which the last two are files.
+/// The same for `crates/node/src`, in which the last three are files.
 const NODE: &[&str] = &[
     "background",
     "handle",
@@ -29,6 +29,7 @@ const NODE: &[&str] = &[
     "channel",
     "config",
     "error",
+    "files",
 ];
 
 /// Returns the imports that point up in `order`. Only the files in `roots` have no place in it.

@@ -14,7 +14,7 @@ use super::value_order::sort_by_value;
 use super::{RequestError, header};
 use crate::error::Error;
 use crate::index::KeyRange;
-use crate::pairs::{Entry, Pairs, Source, Walk, field_bytes, read_one, read_stored};
+use crate::pairs::{Entry, Pairs, Source, Walk, field_bytes, read_one};
 use crate::pin::Pin;
 use crate::range::resolve_revision;
 use crate::state::SLICE_KEYS;
@@ -103,7 +103,7 @@ impl Selection {
     /// The member has stopped waiting for this reader, or the file is damaged.
     pub fn step(&mut self, store: &Store) -> Result<bool, RequestError> {
         let (filter, limit) = (self.walk.filter, limit_of(&self.request));
-        let mut unmeasured = Vec::new();
+
         let has_more = self.walk.step(store, &self.pin, |key, version| {
             self.visited += 1;
             if self.passed == self.candidates_max || !filter.passes(version.main, version.created) {
@@ -113,14 +113,11 @@ impl Selection {
             if self.needs_list {
                 self.list.push((key.clone(), *version));
             } else if self.passed <= limit {
-                match known_length(key, version, self.request.keys_only) {
-                    Some(length) => self.bytes += field_bytes(length),
-                    None => unmeasured.push((key.clone(), *version)),
-                }
+                self.bytes += size_in_response(key, version, self.request.keys_only);
             }
             true
         })?;
-        self.bytes += self.measure(store, &unmeasured)?;
+
         if self.list.len() > limit.saturating_mul(2).saturating_add(SLICE_KEYS)
             && !self.is_by_value()
         {
@@ -151,7 +148,9 @@ impl Selection {
             self.bytes = encoded.iter().map(|pair| field_bytes(pair.len())).sum();
             Source::Encoded(encoded)
         } else {
-            self.bytes = self.measure(store, &self.list)?;
+            let size =
+                |(key, version): &Entry| size_in_response(key, version, self.request.keys_only);
+            self.bytes = self.list.iter().map(size).sum();
             Source::List(self.list.into())
         };
         let pairs = Pairs {
@@ -202,23 +201,6 @@ impl Selection {
         Ok(())
     }
 
-    /// Returns the size of these pairs in the response.
-    fn measure(&self, store: &Store, entries: &[Entry]) -> Result<usize, Error> {
-        let mut bytes = 0;
-        for entry in entries {
-            bytes += field_bytes(
-                match known_length(&entry.0, &entry.1, self.request.keys_only) {
-                    Some(length) => length,
-                    None => {
-                        let stored = read_stored(store, &self.pin, std::slice::from_ref(entry))?;
-                        stored.first().map_or(0, Bytes::len)
-                    }
-                },
-            );
-        }
-        Ok(bytes)
-    }
-
     /// As in etcd, keys that are sorted by value come with their leases, which the index does not know.
     fn encode_without_values(&self, store: &Store) -> Result<VecDeque<Bytes>, Error> {
         let encode = |entry| {
@@ -235,14 +217,14 @@ fn limit_of(request: &RangeRequest) -> usize {
     limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX)
 }
 
-/// The length of a pair in the response, if the index knows it.
-fn known_length(key: &[u8], version: &Version, keys_only: bool) -> Option<usize> {
-    match keys_only {
-        true => Some(stored_length(
+/// The size of a pair in the response, in bytes.
+fn size_in_response(key: &[u8], version: &Version, keys_only: bool) -> usize {
+    field_bytes(match keys_only {
+        true => stored_length(
             key,
             &[],
             [version.created, version.main, version.version, 0],
-        )),
-        false => version.length.exact(),
-    }
+        ),
+        false => version.stored_bytes(),
+    })
 }

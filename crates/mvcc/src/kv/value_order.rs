@@ -22,7 +22,7 @@ pub(super) fn sort_by_value(
     while entries.peek().is_some() {
         let (mut run, mut bytes) = (Vec::new(), 0);
         while let Some(entry) = entries.next_if(|_| bytes < RUN_BYTES) {
-            bytes += entry.1.length.at_least();
+            bytes += entry.1.stored_bytes();
             // A slice of the stored pair would keep its whole page in memory.
             run.push((value_of(&entry)?.to_vec(), entry));
         }

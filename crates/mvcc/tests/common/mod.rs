@@ -19,16 +19,14 @@ impl LeaseAttachments for TestLeases {
     fn exists(&self, id: i64) -> bool {
         self.granted.contains(&id)
     }
-    fn lease_of(&self, key: &[u8]) -> i64 {
-        self.attached.get(key).copied().unwrap_or(0)
-    }
-    fn attach(&mut self, id: i64, key: &[u8]) {
-        assert!(self.exists(id), "attached to a lease that is gone");
-        let before = self.attached.insert(key.to_vec(), id);
-        assert_eq!(before, None, "attached twice");
+    fn attach(&mut self, id: i64, key: Arc<[u8]>) {
+        if self.exists(id) {
+            let before = self.attached.insert(key.to_vec(), id);
+            assert_eq!(before.unwrap_or(id), id, "attached to two leases");
+        }
     }
     fn detach(&mut self, id: i64, key: &[u8]) {
-        assert_eq!(self.attached.remove(key), Some(id));
+        assert_eq!(self.attached.remove(key).unwrap_or(id), id);
     }
 }
 
@@ -108,7 +106,7 @@ impl Member {
 
     pub fn finish_compactions(&self) {
         for _ in 0..1_000_000 {
-            match self.store.compaction_step(7).expect("the file is sound") {
+            match self.store.compaction_step(7) {
                 CompactionProgress::Idle => return,
                 CompactionProgress::AwaitingReaders => std::thread::yield_now(),
                 CompactionProgress::AwaitingHash => panic!("nobody computes the hash"),

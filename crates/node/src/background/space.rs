@@ -96,7 +96,7 @@ async fn defragment(node: &Node, usage: Usage) -> bool {
 
 /// Returns the space that this process can still use on the disk of a directory; `None` if the system does not
 /// report it.
-fn available_bytes(dir: &Path) -> Option<u64> {
+pub(super) fn available_bytes(dir: &Path) -> Option<u64> {
     let disk = rustix::fs::statvfs(dir).ok()?;
     Some(disk.f_bavail.saturating_mul(disk.f_frsize))
 }

@@ -202,6 +202,8 @@ impl Defrag {
                 DefragError::RenameUncertain(format!("syncing {}: {error}", folder.display()))
             })?;
         }
+        let uncertain = |error: BoltError| DefragError::RenameUncertain(error.to_string());
+        self.new.take_index(old).map_err(uncertain)?;
         // Pages that the last commit freed count as free only after the next transaction has begun.
         drop(self.new.db().begin_write().map_err(kept)?);
         let (size, before) = (self.new.db().size(), old.db().size());

@@ -4,17 +4,19 @@
 //! real disk the database file is locked. On any other disk it is opened through the same [`Fs`] as the log.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ferrite_bolt::{Db, Error as BoltError, Options, PageFile};
+use ferrite_bolt::{Db, Error as BoltError, Opening, Options, PageFile};
 use ferrite_wal::fs::{Fs, LogFile, OpenMode, RealFs};
 use ferrite_wal::snap::SnapDir;
 use ferrite_wal::{FileUpkeep, Options as WalOptions};
 
-use super::engine::Engine;
+use super::engine::{self, Engine};
+use super::index_file::Location;
 use crate::config::{Config, DatabaseOptions};
+use crate::files::DatabaseFiles;
 
 /// A check reads each page once, so its page cache need only hold the branches above the current leaf.
 const READ_ONLY_CACHE_BYTES: usize = 1 << 20;
@@ -136,24 +138,51 @@ impl Disk {
         }
     }
 
-    /// Opens the database, or creates it if it does not exist.
+    /// Returns the place of an index file. The slack is a share of a log segment, so that simulated disks rewrite it often.
+    pub fn index_at(&self, path: PathBuf) -> Location {
+        Location {
+            fs: Arc::clone(&self.fs),
+            path,
+            slack_bytes: self.segment_bytes / 16,
+        }
+    }
+
+    /// Opens a database, or creates it if it does not exist. `index` is the path of its index file.
     ///
     /// # Errors
     /// The file is damaged or unreadable.
     pub fn open_database(
         &self,
         path: &Path,
+        index: PathBuf,
         options: DatabaseOptions,
     ) -> Result<Engine, BoltError> {
-        let options = self.cached(options);
+        Engine::indexed(
+            self.lock(path, self.cached(options).engine())?,
+            self.index_at(index),
+        )
+    }
+
+    fn lock(&self, path: &Path, options: Options) -> Result<Opening, BoltError> {
         if self.real {
-            return Engine::open(path, options);
+            return engine::lock(path, options);
         }
         let pages = self.pages(path).map_err(|error| BoltError::Io {
             action: format!("open {}", path.display()),
             source: Arc::new(error),
         })?;
-        Engine::open_on(Arc::new(pages), options)
+        Opening::on(Arc::new(pages), options)
+    }
+
+    /// Renames a received database over the member's own, and its index file too.
+    ///
+    /// # Errors
+    /// As for [`Disk::rename`].
+    pub fn install_database(&self, received: &Path, files: &DatabaseFiles) -> io::Result<()> {
+        self.rename(received, &files.database)?;
+        // Without it, the index file is built again.
+        let _absent = self.fs.rename(&files.received_index(), &files.index());
+        Ok(())
     }
 
     /// Opens a database that no process uses, for reading.
@@ -201,13 +230,7 @@ impl Disk {
             cache_bytes: self.cached(options).cache_bytes,
             ..Options::default()
         };
-        let db = if self.real {
-            Db::open(path, options)?
-        } else {
-            let pages = self.pages(path).map_err(failed)?;
-            Db::open_on(Arc::new(pages), options)?
-        };
-        Engine::with(db)
+        Engine::with(Db::with_checksums(self.lock(path, options)?, None)?)
     }
 
     fn pages(&self, path: &Path) -> io::Result<Pages> {

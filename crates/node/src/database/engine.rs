@@ -1,6 +1,7 @@
 //! Implements the store's database traits on a file in bbolt's format.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
@@ -8,17 +9,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ferrite_bolt::{
-    Bucket as BoltBucket, CommitStats, Db, Error as BoltError, Options, PageFile, ReadTx, WriteTx,
+    Bucket as BoltBucket, CommitStats, Db, Error as BoltError, Opening, Options, ReadTx, WriteTx,
 };
 use ferrite_failpoints::failpoint;
 use ferrite_mvcc::schema::Bucket;
-use ferrite_mvcc::{Batch, FileView, ReadBatches, ReadError, VisitBatch};
+use ferrite_mvcc::{Batch, FileView, ReadBatches, ReadError, VisitBatch, VisitSummary};
+use ferrite_wal::fs::OpenMode;
+use parking_lot::Mutex;
 
+use super::index_file::{IndexFile, LiveRevisions, Location, Section};
 use super::read_ahead;
 use crate::config::DatabaseOptions;
 
 impl DatabaseOptions {
-    fn engine(self) -> Options {
+    pub(super) fn engine(self) -> Options {
         Options {
             no_sync: self.no_sync,
             cache_bytes: self.cache_bytes,
@@ -36,6 +40,8 @@ pub struct DatabaseView {
     buckets: BTreeMap<Bucket, BoltBucket>,
     /// Whether the file is on a simulated disk, which only the simulator's thread may use.
     is_simulated: bool,
+    /// The part of the index file that describes this commit.
+    index: Option<Section>,
 }
 
 impl DatabaseView {
@@ -55,11 +61,17 @@ impl DatabaseView {
             tx,
             buckets,
             is_simulated: db.path().is_none(),
+            index: None,
         })
     }
 
     fn bucket(&self, bucket: Bucket) -> Option<&BoltBucket> {
         self.buckets.get(&bucket)
+    }
+
+    /// The part of the index file that describes this commit, if there is one.
+    pub fn index(&self) -> Option<Section> {
+        self.index.clone()
     }
 
     /// The underlying read transaction, used to copy the file.
@@ -93,6 +105,28 @@ impl FileView for DatabaseView {
         }
     }
 
+    fn summaries(&self, visit: VisitSummary<'_>) -> Result<(), ReadError> {
+        let Some(index) = self.index() else {
+            return ferrite_mvcc::file::read_summaries(self, visit);
+        };
+        let (mut revisions, mut flow) = (LiveRevisions::new(index), ControlFlow::Continue(()));
+        while flow.is_continue() {
+            let step = revisions.step(|summary| {
+                if flow.is_continue() {
+                    flow = visit(summary);
+                }
+                Ok(())
+            });
+            if step
+                .map_err(|error| ReadError(format!("index file: {error}")))?
+                .is_none()
+            {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     fn read_ahead(&self, read: ReadBatches<'_>, visit: VisitBatch<'_>) -> Result<(), ReadError> {
         match self.is_simulated {
             true => read(visit),
@@ -113,40 +147,47 @@ impl FileView for DatabaseView {
 #[derive(Clone)]
 pub struct Engine {
     db: Db,
+    /// The index file, unless it could not be written.
+    index: Arc<Mutex<Option<IndexFile>>>,
 }
 
 impl Engine {
-    /// Opens the file and creates missing buckets. Waits while another process holds its lock.
+    /// Opens a file without an index file, and creates missing buckets.
     ///
     /// # Errors
     /// The file is damaged or unreadable.
+    #[cfg(feature = "simulated-disk")]
     pub fn open(path: &Path, options: DatabaseOptions) -> Result<Self, BoltError> {
-        let mut told = false;
-        let db = Db::open_waiting(path, options.engine(), |waited| {
-            if waited >= Duration::from_secs(10) && !told {
-                told = true;
-                tracing::warn!(
-                    path = %path.display(),
-                    took = ?waited,
-                    "db file is flocked by another process, or taking too long"
-                );
-            }
-            true
-        })?;
-        Engine::with(db)
+        Engine::with(Db::with_checksums(lock(path, options.engine())?, None)?)
     }
 
-    /// Opens a database on other page storage and creates missing buckets.
-    ///
-    /// # Errors
-    /// The pages are damaged or unreadable.
-    pub fn open_on(pages: Arc<dyn PageFile>, options: DatabaseOptions) -> Result<Self, BoltError> {
-        Engine::with(Db::open_on(pages, options.engine())?)
+    /// Opens a file with its index file, and creates missing buckets. If the index file does not describe the last commit, it
+    /// is built again.
+    pub(super) fn indexed(opening: Opening, location: Location) -> Result<Self, BoltError> {
+        let found = location.search(opening.stamp(), OpenMode::Write);
+        let known = found.as_ref().map(|found| found.checksums.clone());
+        let engine = Engine::with(Db::with_checksums(opening, known)?)?;
+        let view = DatabaseView::open(&engine.db)?;
+        let index = match (found, view.tx.checksums()) {
+            (Some(found), _) => IndexFile::resume(location.clone(), found),
+            (None, Some(checksums)) => {
+                tracing::info!(path = %location.path.display(), "db-size-bytes" = view.size(), "building the index file from the database");
+                IndexFile::build(location.clone(), &view, checksums)
+            }
+            (None, None) => return Ok(engine),
+        };
+        *engine.index.lock() = index
+            .inspect_err(|error| abandon_index(&location, error))
+            .ok();
+        Ok(engine)
     }
 
     /// Takes an open database and creates missing buckets.
     pub(crate) fn with(db: Db) -> Result<Self, BoltError> {
-        let engine = Engine { db };
+        let engine = Engine {
+            db,
+            index: Arc::default(),
+        };
         engine.create_buckets()?;
         Ok(engine)
     }
@@ -175,7 +216,11 @@ impl Engine {
     /// # Errors
     /// The file is damaged or unreadable.
     pub fn view(&self) -> Result<Arc<DatabaseView>, BoltError> {
-        DatabaseView::open(&self.db).map(Arc::new)
+        let mut view = DatabaseView::open(&self.db)?;
+        if let (Some(index), Some(checksums)) = (&*self.index.lock(), view.tx.checksums()) {
+            view.index = index.section(checksums.stamp());
+        }
+        Ok(Arc::new(view))
     }
 
     /// Writes a batch in one durable commit.
@@ -190,9 +235,32 @@ impl Engine {
         write_changes(&mut tx, batch, |_, _| true)?;
         failpoint("afterWritebackBuf");
         failpoint("beforeCommit");
-        let stats = tx.commit()?;
+        let stats =
+            tx.commit_recording(|pages| self.update_index(|index| index.append(batch, pages)))?;
         failpoint("afterCommit");
+        if let Some(checksums) = self.db.begin_read()?.checksums() {
+            self.update_index(|index| index.committed(checksums));
+        }
         Ok(stats)
+    }
+
+    /// Takes over the index file of a database with the same content, which this one has replaced.
+    pub(crate) fn take_index(&self, old: &Engine) -> Result<(), BoltError> {
+        *self.index.lock() = old.index.lock().take();
+        if let Some(checksums) = self.db.begin_read()?.checksums() {
+            self.update_index(|index| index.replace_pages(checksums));
+        }
+        Ok(())
+    }
+
+    /// Changes the index file. If that fails, the member continues without the file.
+    fn update_index(&self, update: impl FnOnce(&mut IndexFile) -> io::Result<()>) {
+        let mut index = self.index.lock();
+        if let Some(Err(error)) = index.as_mut().map(update)
+            && let Some(failed) = index.take()
+        {
+            abandon_index(&failed.location, &error);
+        }
     }
 
     /// Commits the changes that `wanted` accepts to the copy of a defragmentation. It passes no failpoints, because the batch
@@ -211,6 +279,22 @@ impl Engine {
     pub fn db(&self) -> &Db {
         &self.db
     }
+}
+
+fn abandon_index(location: &Location, error: &io::Error) {
+    tracing::warn!(path = %location.path.display(), %error, "cannot keep the index file; the next start reads the whole database");
+    location.remove();
+}
+
+/// Locks the file at `path`. Waits while another process holds the lock.
+pub(super) fn lock(path: &Path, options: Options) -> Result<Opening, BoltError> {
+    let mut told = false;
+    Opening::at(path, options, |waited| {
+        if waited >= Duration::from_secs(10) && !std::mem::replace(&mut told, true) {
+            tracing::warn!(path = %path.display(), took = ?waited, "db file is flocked by another process, or taking too long");
+        }
+        true
+    })
 }
 
 fn write_changes(

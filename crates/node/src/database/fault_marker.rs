@@ -38,6 +38,14 @@ impl Marker {
         }
     }
 
+    /// A marker with the same form and another meaning.
+    pub(super) fn at(disk: &Disk, path: PathBuf) -> Marker {
+        Marker {
+            fs: Arc::clone(disk.fs()),
+            path,
+        }
+    }
+
     /// The path of the marker, whether it exists or not.
     pub fn path(&self) -> &Path {
         &self.path

@@ -1,9 +1,14 @@
-//! The database file of a member: access to it, its metadata, defragmentation and copies for other members.
+//! The database file of a member: access to it, its metadata, its index file, damage,
+//! defragmentation and copies for other members.
 
+pub mod damage;
 pub mod defrag;
 pub mod disk;
 pub mod engine;
 pub mod fault_marker;
+
+pub mod incoming;
+pub mod index_file;
 pub mod metadata;
 mod read_ahead;
 pub mod snapshot;

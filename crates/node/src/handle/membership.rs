@@ -17,7 +17,7 @@ use crate::stage::raft::Input;
 use crate::state::ProposalResult;
 
 /// A member counts as healthy once it has been connected this long.
-const HEALTHY_AFTER: Duration = Duration::from_secs(5);
+pub(super) const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 /// A learner can be promoted once it has this percentage of the leader's log.
 const READY_PERCENT: u64 = 90;
 
@@ -132,7 +132,7 @@ impl Node {
             .await
     }
 
-    async fn configure(
+    pub(super) async fn configure(
         &self,
         kind: ConfChangeType,
         node_id: u64,

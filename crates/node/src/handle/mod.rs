@@ -2,6 +2,7 @@
 
 mod admission;
 pub mod decision;
+pub mod healing;
 mod leadership;
 pub mod leases;
 mod maintenance;
@@ -70,6 +71,8 @@ struct Inner {
     raft: SharedStage<RaftThread>,
     threads: Mutex<Option<Threads>>,
     no_space: Arc<NoSpaceAlarm>,
+    /// Held while this leader replaces a member.
+    rejoining: tokio::sync::Mutex<()>,
 }
 
 impl Node {

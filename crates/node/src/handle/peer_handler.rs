@@ -1,27 +1,29 @@
 //! Handles what the transport receives from other members, and opens the database for one that needs it.
 
-use std::io::Write as _;
-use std::path::Path;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ferrite_membership::v2store;
-use ferrite_peer::{Handler, ReceiveError, SnapshotSource};
+use ferrite_peer::{Handler, ReceiveError, SnapshotCheck, SnapshotSource, ask_snapshot_offer};
 use ferrite_proto::raftpb::Message;
 use ferrite_raft::{is_local_msg, is_local_target};
 
 use crate::channel::mailbox;
+use crate::config::Config;
 use crate::database::disk::Disk;
-use crate::database::snapshot::{check, prepare};
+use crate::database::incoming::Incoming;
+use crate::database::snapshot::{prepare, source};
 use crate::stage::raft::Input;
 use crate::state::Event;
+use crate::state::progress::Progress;
 use crate::threads::links::Links;
-use crate::threads::transfer::PacedWriter;
+use crate::threads::transfer::PacedReader;
 
 /// Handles the transport's callbacks.
 pub struct PeerHandler {
     /// The ID of this member.
     pub member_id: u64,
+    /// Its configuration.
+    pub config: Config,
     /// The queues and the shared state.
     pub links: Links,
 }
@@ -49,7 +51,6 @@ impl Handler for PeerHandler {
     }
 
     fn report_snapshot(&self, id: u64, ok: bool) {
-        self.links.transfers.end(Instant::now());
         self.links.raft.push(Input::SnapshotSent { id, ok });
     }
 
@@ -58,8 +59,14 @@ impl Handler for PeerHandler {
     }
 
     fn open_snapshot(&self, msg: &Message) -> Result<SnapshotSource, String> {
-        self.links.transfers.begin();
-        open(&self.links, msg)
+        let cluster = self.links.published.cluster();
+        let urls = cluster
+            .member(msg.to)
+            .map_or(&[][..], |member| &member.peer_urls);
+        // A member that offers its own database also takes an index file.
+        let offer = tokio::runtime::Handle::current()
+            .block_on(ask_snapshot_offer(&self.config.dialer, urls));
+        open(&self.links, msg, matches!(offer, Ok(Some(_))))
     }
 
     fn saved_database(&self, took: Duration, synced: Duration) {
@@ -67,34 +74,41 @@ impl Handler for PeerHandler {
         self.links.metrics.snap_db_fsync.observe(synced);
     }
 
-    fn check_snapshot(&self, file: &Path, msg: &Message) -> Result<(), String> {
-        check(&Disk::real(), file, self.member_id, msg)
+    fn check_snapshot(&self, msg: &Message) -> Box<dyn SnapshotCheck> {
+        Box::new(Incoming::new(
+            &Disk::real(),
+            &self.config,
+            self.member_id,
+            msg,
+        ))
     }
 }
 
-fn open(links: &Links, msg: &Message) -> Result<SnapshotSource, String> {
+/// Opens the database for the receiver of a `MsgSnap`.
+pub(super) fn open(
+    links: &Links,
+    msg: &Message,
+    takes_index: bool,
+) -> Result<SnapshotSource, String> {
     let (engine, metrics) = (links.engine.lock().clone(), &links.metrics);
     let cluster = links.published.cluster();
     let (message, view) = prepare(&engine, cluster.id, msg)?;
     let written = v2store::writes(&cluster);
     metrics.v2_store_written(written.created, written.set);
-    let size = view.tx().size();
-    let (metrics, started) = (Arc::clone(metrics), Instant::now());
-    let (reader, writer) = std::io::pipe().map_err(|error| error.to_string())?;
-    let mut writer = PacedWriter::new(writer, links.pacer.clone());
-    std::thread::Builder::new()
-        .name("send-db".into())
-        .spawn(move || {
-            // A broken pipe means that the transfer was aborted. The receiving end of the pipe reports it.
-            if view.tx().write_to(&mut writer).is_ok() {
-                let _given_up = writer.flush();
-            }
-            metrics.snapshot.observe(started.elapsed());
-        })
-        .map_err(|error| error.to_string())?;
+    let SnapshotSource {
+        message,
+        size,
+        read: reader,
+    } = source(message, &view, takes_index);
+    let progress = Progress::sending(metrics, msg.to, size);
+    let read = Box::new(PacedReader {
+        reader,
+        pacer: links.pacer.clone(),
+        progress,
+    });
     Ok(SnapshotSource {
         message,
         size,
-        read: Box::new(reader),
+        read,
     })
 }

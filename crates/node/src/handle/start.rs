@@ -108,6 +108,7 @@ impl Node {
             raft,
             threads: Mutex::new(Some(threads)),
             no_space: Arc::default(),
+            rejoining: tokio::sync::Mutex::default(),
         }));
         Ok((node, event_receiver))
     }
@@ -168,6 +169,7 @@ fn connect(
     let member_id = peers.member_id;
     let handler = Arc::new(PeerHandler {
         member_id,
+        config: config.clone(),
         links: links.clone(),
     });
     let transport = Transport::start(peers, handler, runtimes, &config.dialer);
@@ -216,7 +218,7 @@ fn commit_thread(
         raft: links.raft.clone(),
         apply: links.apply.clone(),
         wal: links.wal.clone(),
-        transfers: Arc::clone(&links.transfers),
+
         defragmentations: Arc::clone(&links.defragmentations),
         pacer: links.pacer.clone(),
         metrics: Arc::clone(&links.metrics),

@@ -1,4 +1,4 @@
-//! The budget that compactions, hashes, defragmentations and transfers share.
+//! The budget that compactions, hashes, defragmentations, transfers and scrubs share.
 //!
 //! There is one signal of load: the share of the recent time in which the log wrote entries. Each slice of background work
 //! is followed by a pause in proportion to the slice and to that load. So background work runs at full speed on a member

@@ -14,7 +14,7 @@ use crate::stage::commit::{CommitStage, DefragQueue};
 use crate::stage::compaction;
 use crate::stage::log::LogStage;
 use crate::stage::pacer::Pacer;
-use crate::stage::raft::{Params, RaftStage};
+use crate::stage::raft::{CatchUpLimits, Params, RaftStage};
 
 /// Write a `.snap` file after this many times `Budget::log_bytes` of database changes, even if fewer than
 /// `snapshot_count` entries were applied.
@@ -25,6 +25,8 @@ const APPEND_BYTES_MAX: u64 = 1 << 20;
 const INFLIGHT_MESSAGES_MAX: usize = 512;
 /// Most bytes of entries passed to the apply stage at once.
 const APPLY_BYTES_MAX: u64 = 16 << 20;
+/// The log is kept for a member that has received a database until it has made no progress for this many milliseconds.
+const CATCH_UP_IDLE_MS: u128 = 30_000;
 /// An unanswered read-index message is sent again after this many milliseconds.
 pub(crate) const READ_RETRY_MS: u128 = 500;
 
@@ -76,6 +78,10 @@ pub fn assemble<R>(
             hold_ticks: ticks(config.request_timeout().as_millis()),
             catchup_entries: config.snapshot_catchup_entries,
             log_bytes_max: config.budget().log_bytes as u64,
+            catch_up: CatchUpLimits {
+                bytes: config.budget().catch_up_bytes as u64,
+                idle_ticks: ticks(CATCH_UP_IDLE_MS),
+            },
             pre_vote: config.pre_vote,
             first_read_context,
         },
@@ -92,7 +98,7 @@ pub fn assemble<R>(
         engine: Arc::new(Mutex::new(recovered.engine)),
         disk: recovered.disk,
         snaps,
-        database: config.database(),
+        files: config.files(),
         database_options: config.database_options(),
         snapshot_bytes: config.budget().log_bytes * SNAPSHOT_LOG_FACTOR,
         bytes_since_snapshot: 0,

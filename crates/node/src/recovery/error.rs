@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use ferrite_go_text as go_text;
 
+use super::log_fault::ONLY_COPY;
 use crate::database::defrag::DefragError;
 use crate::database::metadata::Incompatible;
 
@@ -143,6 +144,35 @@ pub enum StartError {
     /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
     Thread(std::io::Error),
+}
+
+impl StartError {
+    /// Whether the database has lost data, so that another member's database can repair it.
+    pub fn is_damaged_database(&self) -> bool {
+        match self {
+            StartError::Database { source, .. } => source.is_damage(),
+            other => matches!(
+                other,
+                StartError::Damaged(_)
+                    | StartError::DatabaseMissing(_)
+                    | StartError::SnapshotMissing { .. }
+            ),
+        }
+    }
+
+    /// Whether the log has lost entries which the other members have, so that the member needs a new ID.
+    pub fn is_lost_log(&self) -> bool {
+        match self {
+            StartError::Wal(error) => error.is_damage(),
+            StartError::LogFault(reason) => !reason.contains(ONLY_COPY),
+            other => matches!(
+                other,
+                StartError::LogMissing { .. }
+                    | StartError::AppliedBeyondLog { .. }
+                    | StartError::CommitBeyondLog { .. }
+            ),
+        }
+    }
 }
 
 /// Turns an I/O error into a [`StartError`] that names the operation and its path.

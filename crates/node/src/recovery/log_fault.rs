@@ -4,6 +4,9 @@ use std::path::Path;
 
 use ferrite_raft::Error as RaftError;
 
+/// The words in a marker which say that the data directory may hold the only copy of acknowledged writes.
+pub(super) const ONLY_COPY: &str = "other members have lost acknowledged writes";
+
 /// The last log line of the member: what is wrong and how to repair it.
 pub fn explain(fault: &RaftError, member_id: u64, data_dir: &Path) -> String {
     let dir = data_dir.display();
@@ -21,7 +24,7 @@ pub fn explain(fault: &RaftError, member_id: u64, data_dir: &Path) -> String {
         ),
         RaftError::CommittedConflict { index, .. } => format!(
             "entry {index} is committed in the log of this member, and the cluster has another entry in its \
-             place: other members have lost acknowledged writes, which may be in {dir} only. Keep a copy of it; \
+             place: {ONLY_COPY}, which may be in {dir} only. Keep a copy of it; \
              then either rebuild the cluster from it (--force-new-cluster), or accept the loss and replace this \
              member: etcdctl member remove {member_id:x}, delete the data directory, etcdctl member add. \
              {after_restore}"

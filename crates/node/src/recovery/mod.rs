@@ -7,7 +7,9 @@ pub mod assemble;
 mod error;
 mod force_new_cluster;
 pub mod log_fault;
+pub mod lost_log;
 pub mod recover;
+pub mod repair;
 mod resolve;
 
 pub use error::StartError;

@@ -40,11 +40,11 @@ use super::error::{StartError, io};
 use super::force_new_cluster::force_new_cluster;
 use super::resolve;
 use crate::config::Config;
-use crate::database::defrag;
 use crate::database::disk::Disk;
 use crate::database::engine::Engine;
 use crate::database::fault_marker::Marker;
 use crate::database::metadata::DatabaseMetadata;
+use crate::database::{damage, defrag};
 use crate::pacing::constants::ZEROING_PAUSE;
 use crate::state::ids::IdGenerator;
 
@@ -222,6 +222,9 @@ pub fn recover_on(
         }
         bootstrap(disk, config, engine, remote)?
     };
+    let files = config.files();
+    damage::recall(disk, &files, recovered.engine.db())
+        .map_err(io("read", &files.damage_marker()))?;
     if marked {
         // The marker concerned a log that no longer exists, or a cluster that this one replaces.
         marker
@@ -233,7 +236,7 @@ pub fn recover_on(
 
 fn open_engine(disk: &Disk, config: &Config) -> Result<Engine, StartError> {
     let path = config.database();
-    disk.open_database(&path, config.database_options())
+    disk.open_database(&path, config.files().index(), config.database_options())
         .map_err(|source| StartError::Database { path, source })
 }
 
@@ -435,7 +438,7 @@ fn append(storage: &mut MemStorage, entries: &[Entry]) -> Result<(), StartError>
         .map_err(|error| StartError::Damaged(format!("the log has a gap: {error}")))
 }
 
-fn with_wal_repair<T>(
+pub(super) fn with_wal_repair<T>(
     disk: &Disk,
     wal_dir: &Path,
     mut run: impl FnMut() -> Result<T, ferrite_wal::Error>,
@@ -667,7 +670,7 @@ fn incomplete_bootstrap(
     Ok((cluster.id == cluster_id && cluster.member(member_id).is_some()).then_some(cluster))
 }
 
-fn term_of(entries: &[Entry], index: u64) -> Option<u64> {
+pub(super) fn term_of(entries: &[Entry], index: u64) -> Option<u64> {
     entries
         .iter()
         .find(|entry| entry.index == index)
@@ -693,13 +696,13 @@ fn install_received_database(
     }
     tracing::info!("snapshot-index" = index, "Recovering from snapshot backend");
     drop(engine);
-    disk.rename(&received, &config.database())
+    disk.install_database(&received, &config.files())
         .map_err(io("rename over the database", &received))?;
     open_engine(disk, config)
 }
 
 /// Restores the membership that the database lacks, from the `.snap` file and the log.
-fn membership_from_log(
+pub(super) fn membership_from_log(
     disk: &Disk,
     config: &Config,
     record: &walpb::Snapshot,

@@ -48,6 +48,8 @@ pub enum Input {
     Committed(u64),
     /// Write this storage version to the database.
     StorageVersion(Version),
+    /// Write a `.snap` file with the next commit.
+    ForceSnapshot,
     /// Commit the changes that are buffered now, then reply.
     Flush(mpsc::Sender<()>),
     /// The same after a compaction in progress.
@@ -273,20 +275,17 @@ impl ApplyStage {
     }
 
     /// Performs the work that is due. Call it after every batch of inputs and at the deadline.
-    ///
-    /// # Errors
-    /// Why the member must stop.
-    pub fn handle_timeout<R>(&mut self, clock: impl Fn() -> Instant) -> Result<Effects<R>, String> {
+    pub fn handle_timeout<R>(&mut self, clock: impl Fn() -> Instant) -> Effects<R> {
         let now = clock();
         let mut effects = Effects::default();
         if matches!(self.waiting, BlockedOn::Install { .. }) {
-            return Ok(effects);
+            return effects;
         }
         if self.freeze_at.is_some_and(|at| at <= now) {
             self.freeze(now, &mut effects);
         }
-        self.compact_if_due(clock, &mut effects)?;
-        Ok(effects)
+        self.compact_if_due(clock, &mut effects);
+        effects
     }
 
     fn is_blocked(&self) -> bool {
@@ -323,6 +322,10 @@ impl ApplyStage {
                     self.applier.set_storage_version(version);
                 }
                 self.dirty(now);
+                Ok(())
+            }
+            Input::ForceSnapshot => {
+                self.force_snapshot = true;
                 Ok(())
             }
             Input::FlushAfterCompaction(reply) if self.compaction.is_active() => {
@@ -588,19 +591,15 @@ impl ApplyStage {
         }));
     }
 
-    fn compact_if_due<R>(
-        &mut self,
-        clock: impl Fn() -> Instant,
-        effects: &mut Effects<R>,
-    ) -> Result<(), String> {
+    fn compact_if_due<R>(&mut self, clock: impl Fn() -> Instant, effects: &mut Effects<R>) {
         let now = clock();
         if self.compaction.deadline().is_none_or(|at| at > now) {
-            return Ok(());
+            return;
         }
         let store = self.applier.store();
         effects.hashes.extend(store.take_hash_job());
         let progress = self.compaction.step(store, clock);
-        let progress = progress.map_err(|error| format!("compaction: {error}"))?;
+
         effects.compacted = Some(progress);
         self.dirty(now);
         if let CompactionProgress::Finished(revision) = progress {
@@ -611,7 +610,6 @@ impl ApplyStage {
             self.waiters.compacted(revision);
         }
         self.flush(now, effects);
-        Ok(())
     }
 
     /// Starts to install the database of a raft snapshot. Clients with older requests get no reply from this member:
@@ -699,7 +697,6 @@ impl ApplyStage {
         effects.raft.push(RaftInput::DatabaseDurable {
             index: progress.index,
             conf_state: self.applier.cluster().conf_state(),
-            keep_log: false,
         });
         tracing::info!(
             "incoming-leader-snapshot-index" = progress.index,

@@ -25,6 +25,7 @@ use crate::config::DatabaseOptions;
 use crate::database::defrag::{Defrag, DefragError};
 use crate::database::disk::Disk;
 use crate::database::engine::{DatabaseView, Engine};
+use crate::files::DatabaseFiles;
 
 /// Changes to commit, and the position that they bring the file to.
 pub struct CommitJob {
@@ -109,8 +110,8 @@ pub struct CommitStage {
     pub disk: Disk,
     /// The `.snap` files.
     pub snaps: SnapDir,
-    /// Path of the database file.
-    pub database: PathBuf,
+    /// The paths of the database file and its index file.
+    pub files: DatabaseFiles,
     /// Options for opening the database file.
     pub database_options: DatabaseOptions,
     /// Bytes of changes that trigger a `.snap` file before the apply stage asks for one. A restart reads the log since the last one into memory.
@@ -174,12 +175,13 @@ impl CommitStage {
         state.current.append(&mut state.waiting);
         let old = self.engine.lock().clone();
         let options = self.database_options;
-        let begun = Defrag::begin(&self.disk, &self.database, &old, options).and_then(|rewrite| {
-            if !options.no_sync {
-                rewrite.sync_each_batch()?;
-            }
-            Ok(rewrite)
-        });
+        let begun =
+            Defrag::begin(&self.disk, &self.files.database, &old, options).and_then(|rewrite| {
+                if !options.no_sync {
+                    rewrite.sync_each_batch()?;
+                }
+                Ok(rewrite)
+            });
         match begun {
             Ok(rewrite) => {
                 state.rewrite = Some(rewrite);
@@ -212,7 +214,12 @@ impl CommitStage {
                 })
             }
             Ok(true) => {
-                let done = rewrite.finish(&self.disk, &self.database, &old, self.database_options);
+                let done = rewrite.finish(
+                    &self.disk,
+                    &self.files.database,
+                    &old,
+                    self.database_options,
+                );
                 match done {
                     Ok(new) => {
                         let view = new.view().map_err(|error| error.to_string())?;
@@ -349,12 +356,16 @@ impl CommitStage {
             rewrite.abandon(&self.disk);
         }
         self.disk
-            .rename(&received, &self.database)
+            .install_database(&received, &self.files)
             .map_err(|error| format!("renaming {}: {error}", received.display()))?;
         failpoint("applyBeforeOpenSnapshot");
         let engine = self
             .disk
-            .open_database(&self.database, self.database_options)
+            .open_database(
+                &self.files.database,
+                self.files.index(),
+                self.database_options,
+            )
             .map_err(|error| error.to_string())?;
         failpoint("applyAfterOpenSnapshot");
         let view = engine.view().map_err(|error| error.to_string())?;

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use ferrite_mvcc::{CompactionProgress, Error, Store};
+use ferrite_mvcc::{CompactionProgress, Store};
 
 use super::pacer::{Pacer, Work};
 
@@ -92,9 +92,9 @@ impl Schedule {
         &mut self,
         store: &Store,
         clock: impl Fn() -> Instant,
-    ) -> Result<CompactionProgress, Error> {
+    ) -> CompactionProgress {
         let (started, changes) = (clock(), store.backend().live().0);
-        let progress = store.compaction_step(self.settings.batch_limit)?;
+        let progress = store.compaction_step(self.settings.batch_limit);
         self.buffered += store.backend().live().0.saturating_sub(changes);
         let now = clock();
         let waiting_since = self.awaits_readers_since.take();
@@ -117,6 +117,6 @@ impl Schedule {
             }
         };
         self.due = store.compaction_pending().then_some(now + pause);
-        Ok(progress)
+        progress
     }
 }

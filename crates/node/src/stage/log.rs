@@ -23,6 +23,10 @@ pub enum Input {
     Persist(PersistJob),
     /// The database file and a `.snap` file cover the log up to this snapshot.
     Snapshot(walpb::Snapshot),
+    /// Begin a new segment, because the last one is damaged.
+    Cut,
+    /// Remove the segments up to this sequence number, as far as no start needs them.
+    DiscardThrough(u64),
     /// This member has proof that its log contradicts the cluster's.
     Fault {
         /// Prevents the next start.
@@ -103,6 +107,8 @@ impl LogStage {
                     self.persist(job, &mut effects)?;
                 }
                 Input::Snapshot(record) => self.snapshot(&record)?,
+                Input::Cut => self.wal.cut()?,
+                Input::DiscardThrough(seq) => self.wal.discard_through(seq)?,
                 Input::Fault { marker, reason } => {
                     let reason = match marker.write(&reason) {
                         Ok(()) => reason,

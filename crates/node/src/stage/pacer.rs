@@ -19,6 +19,8 @@ pub enum Work {
     Defragmentation,
     /// Sends the database to a member or a client.
     Transfer,
+    /// Verifies the database and the log.
+    Scrub,
 }
 
 /// A handle to the budget. Clones share it.
@@ -56,6 +58,7 @@ impl Pacer {
                 Work::Hash => &self.metrics.pacing_hash,
                 Work::Defragmentation => &self.metrics.pacing_defragmentation,
                 Work::Transfer => &self.metrics.pacing_transfer,
+                Work::Scrub => &self.metrics.pacing_scrub,
             };
             pauses.observe(pause);
         }

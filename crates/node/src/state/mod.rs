@@ -3,6 +3,7 @@
 pub mod applied_state;
 pub mod ids;
 pub mod leases;
+pub mod progress;
 pub mod status;
 pub mod tokens;
 pub mod version;

@@ -101,7 +101,7 @@ impl ApplyThread {
             self.execute(effects);
         }
         let started = Instant::now();
-        let effects = self.stage.handle_timeout(Instant::now)?;
+        let effects = self.stage.handle_timeout(Instant::now);
         if let Some(progress) = effects.compacted {
             self.count_compaction(progress, started);
         }

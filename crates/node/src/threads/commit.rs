@@ -9,7 +9,7 @@ use ferrite_metrics::Metrics;
 use super::OnFatal;
 use crate::channel::queue::{Queue, QueueState};
 use crate::channel::sync::Arc;
-use crate::database::snapshot::Transfers;
+
 use crate::stage::apply::Input as ApplyInput;
 use crate::stage::commit::{CommitStage, Effects, Input as CommitInput};
 use crate::stage::log::Input as LogInput;
@@ -32,8 +32,7 @@ pub struct CommitThread<R> {
     pub apply: Queue<ApplyInput>,
     /// Learns which part of the log can be released.
     pub wal: Queue<LogInput>,
-    /// Snapshot transfers to other members. The log in memory is kept while there are any.
-    pub transfers: Arc<Transfers>,
+
     /// Clients that wait for a defragmentation.
     pub defragmentations: Arc<Waiters<Result<(), String>>>,
     /// Decides the pauses of a defragmentation.
@@ -69,7 +68,7 @@ impl<R: Send + 'static> CommitThread<R> {
                         self.execute(effects, started);
                     }
                     Err(reason) => {
-                        let path = self.stage.database.display();
+                        let path = self.stage.files.database.display();
                         self.on_fatal
                             .report(format!("the database {path} cannot be written: {reason}"));
                         return;
@@ -112,7 +111,6 @@ impl<R: Send + 'static> CommitThread<R> {
             self.raft.push(Input::DatabaseDurable {
                 index: durable.index,
                 conf_state: durable.conf_state,
-                keep_log: self.transfers.busy(now),
             });
         }
         for record in effects.snapshots {

@@ -7,7 +7,7 @@ use ferrite_mvcc::{Error, HashJob, HashKv, Store};
 
 use crate::stage::pacer::{Pacer, Work};
 
-/// Computes the hash on its own thread, because the computation reads every revision up to the compacted one.
+/// Computes the hash on its own thread, because the computation walks the whole index.
 pub(super) fn spawn(job: HashJob, store: Arc<Store>, pacer: Pacer) {
     let spawned = std::thread::Builder::new()
         .name("hash".into())
@@ -18,7 +18,7 @@ pub(super) fn spawn(job: HashJob, store: Arc<Store>, pacer: Pacer) {
                 "compact-revision" = found.compact_revision,
                 "storing new hash"
             ),
-            // Either a snapshot has replaced the data, or it is unreadable and other reads will report that too.
+            // A snapshot has replaced the data.
             Err(error) => tracing::warn!(error = %error, "gave up the hash of a compaction"),
         });
     if let Err(error) = spawned {

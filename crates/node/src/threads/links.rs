@@ -12,7 +12,7 @@ use super::wal::SyncTimer;
 use crate::channel::queue::Queue;
 use crate::config::Config;
 use crate::database::engine::Engine;
-use crate::database::snapshot::Transfers;
+
 use crate::recovery::assemble::Stages;
 use crate::stage::apply::Input as ApplyInput;
 use crate::stage::commit::Input as CommitInput;
@@ -57,8 +57,7 @@ pub struct Links {
     pub tokens: Arc<Tokens>,
     /// The watchers.
     pub hub: WatchHub,
-    /// The transfers of the database to other members.
-    pub transfers: Arc<Transfers>,
+
     /// The current database file.
     pub engine: Arc<Mutex<Engine>>,
     /// The budget of background work.
@@ -107,7 +106,7 @@ impl Links {
             leases: Arc::new(leases),
             tokens: Arc::new(Tokens::new(config.token_ttl)),
             hub: WatchHub::new(Arc::clone(applier.store()), watch_limits),
-            transfers: Arc::default(),
+
             engine: Arc::clone(&stages.commit.engine),
             pacer: stages.pacer.clone(),
             sync_timer: SyncTimer::new(now),

@@ -1,9 +1,10 @@
 //! Copies the database to a member or a client, within the budget of background work.
 
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::time::Instant;
 
 use crate::stage::pacer::{Pacer, Work};
+use crate::state::progress::Progress;
 
 /// A writer that pauses before each write, for the time that its caller took to produce the bytes.
 pub struct PacedWriter<W> {
@@ -33,5 +34,22 @@ impl<W: Write> Write for PacedWriter<W> {
 
     fn flush(&mut self) -> io::Result<()> {
         self.writer.flush()
+    }
+}
+
+/// A reader that pauses after each read, for the time that the read took, and publishes its progress.
+pub(crate) struct PacedReader<R> {
+    pub(crate) reader: R,
+    pub(crate) pacer: Pacer,
+    pub(crate) progress: Progress,
+}
+
+impl<R: Read> Read for PacedReader<R> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        let started = Instant::now();
+        let bytes = self.reader.read(buf)?;
+        self.progress.add(bytes);
+        std::thread::sleep(self.pacer.charge(Work::Transfer, started, Instant::now()));
+        Ok(bytes)
     }
 }

@@ -37,8 +37,8 @@ pub struct Node {
     pub count: AtomicU64,
     /// Duration of the check of a received database, number of checks in progress, and whether two ever overlapped.
     pub look: Mutex<Duration>,
-    pub looking: AtomicU64,
-    pub overlapped: AtomicBool,
+    pub looking: Arc<AtomicU64>,
+    pub overlapped: Arc<AtomicBool>,
 }
 
 impl Handler for Node {
@@ -65,16 +65,23 @@ impl Handler for Node {
     fn removed_by_cluster(&self) {
         self.told_removed.store(true, Ordering::Relaxed);
     }
-    fn check_snapshot(&self, _: &std::path::Path, _: &Message) -> Result<(), String> {
-        let until = Instant::now() + *self.look.lock();
-        let first = self.looking.fetch_add(1, Ordering::SeqCst) == 0;
-        while first && Instant::now() < until && self.looking.load(Ordering::SeqCst) == 1 {
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        if self.looking.fetch_sub(1, Ordering::SeqCst) > 1 {
-            self.overlapped.store(true, Ordering::SeqCst);
-        }
-        Ok(())
+    fn check_snapshot(&self, _: &Message) -> Box<dyn ferrite_peer::SnapshotCheck> {
+        let (look, looking, overlapped) = (
+            *self.look.lock(),
+            self.looking.clone(),
+            self.overlapped.clone(),
+        );
+        Box::new(move |_: &std::path::Path| {
+            let until = Instant::now() + look;
+            let first = looking.fetch_add(1, Ordering::SeqCst) == 0;
+            while first && Instant::now() < until && looking.load(Ordering::SeqCst) == 1 {
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            if looking.fetch_sub(1, Ordering::SeqCst) > 1 {
+                overlapped.store(true, Ordering::SeqCst);
+            }
+            Ok(())
+        })
     }
     fn open_snapshot(&self, msg: &Message) -> Result<SnapshotSource, String> {
         let (bytes, size) = self.source.lock().clone().ok_or("no database")?;

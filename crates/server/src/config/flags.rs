@@ -414,6 +414,13 @@ pub const FLAGS: &[Flag] = &[
         "Only in Ferrite: maximum cluster version, such as 3.5, so that members can return to an older program.",
     ),
     flag(
+        "auto-rejoin",
+        Kind::Bool,
+        "false",
+        CLUSTERING,
+        "Only in Ferrite: if this member has lost its log or its whole data directory, get a new ID from the leader and join again. A first start then waits for all members.",
+    ),
+    flag(
         "max-learners",
         Kind::Signed,
         "1",
@@ -837,6 +844,13 @@ pub const FLAGS: &[Flag] = &[
         "0",
         TRACING,
         "Number of traced requests per million; applies if the caller does not decide.",
+    ),
+    flag(
+        "scrub-interval",
+        Kind::Duration,
+        "24h0m0s",
+        FEATURES,
+        "Only in Ferrite: time between two readings of the whole database and log that look for damage; 0 disables them.",
     ),
     flag(
         "corrupt-check-time",

@@ -45,8 +45,8 @@ const METRICS: [&str; 2] = ["basic", METRICS_EXTENSIVE];
 pub const METRICS_EXTENSIVE: &str = "extensive";
 /// Default database quota in bytes; the same as in etcd.
 const QUOTA_DEFAULT_BYTES: u64 = 2 << 30;
-/// Largest recommended quota in bytes; above it, etcd logs a warning.
-const QUOTA_ADVISED_BYTES: u64 = 8 << 30;
+/// Size in bytes of the largest database in BENCHMARKS.md. A higher quota is logged as a warning, as in etcd above 8 GiB.
+const QUOTA_ADVISED_BYTES: u64 = 20 << 30;
 /// Minimum read and write timeout of connections between members.
 pub const PEER_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 /// Minimum value of `--watch-progress-notify-interval`.
@@ -334,7 +334,7 @@ fn warn_about_values(values: &Values, warnings: &mut Vec<String>) {
         ));
     }
     if quota_bytes(values).is_some_and(|bytes| bytes > QUOTA_ADVISED_BYTES) {
-        warnings.push("quota-backend-bytes is above the advised maximum of 8 GiB".into());
+        warnings.push("quota-backend-bytes is above 20 GiB, the largest database with which Ferrite is tested".into());
     }
     if values.is_set("max-snapshots") {
         warnings
@@ -658,6 +658,8 @@ fn maintenance_config(
             .saturating_mul(1 << 20),
         auto_defrag: values.bool("auto-defrag"),
         auto_disarm: values.bool("auto-disarm"),
+        auto_rejoin: values.bool("auto-rejoin"),
+        scrub_interval: values.duration("scrub-interval"),
         lease_checkpoint_interval: features
             .enabled(Feature::LeaseCheckpoint)
             .then_some(LEASE_CHECKPOINT_INTERVAL),
@@ -726,14 +728,14 @@ mod tests {
     fn the_quota_flag_selects_the_default_no_limit_or_a_size() {
         let quota = |bytes: &str| {
             let config = config(&[&format!("--quota-backend-bytes={bytes}")]).expect("valid");
-            let warned = config.warnings.iter().any(|line| line.contains("8 GiB"));
+            let warned = config.warnings.iter().any(|line| line.contains("20 GiB"));
             (config.node.quota_bytes, warned)
         };
         assert_eq!(quota("0"), (Some(2 << 30), false));
         assert_eq!(quota("-1"), (None, false));
         assert_eq!(quota("1000"), (Some(1_000), false));
-        assert_eq!(quota("8589934592"), (Some(8 << 30), false));
-        assert_eq!(quota("8589934593"), (Some((8 << 30) + 1), true));
+        assert_eq!(quota("21474836480"), (Some(20 << 30), false));
+        assert_eq!(quota("21474836481"), (Some((20 << 30) + 1), true));
     }
 
     #[test]

@@ -29,7 +29,8 @@ pub fn deadline_exceeded() -> Status {
 pub fn watch_ended(error: &WatchError) -> Status {
     match error {
         WatchError::Stopped => status(&Error::Stopped),
-        WatchError::Damaged(_) => Status::new(Code::DataLoss, format!("etcdserver: {error}")),
+        // Clients then try another member.
+        WatchError::Damaged(_) => Status::new(Code::Unavailable, format!("etcdserver: {error}")),
     }
 }
 
@@ -132,7 +133,7 @@ pub fn request(error: &RequestError) -> Status {
             return Status::new(Code::Unimplemented, error.to_string());
         }
         RequestError::Damaged(reason) => {
-            return Status::new(Code::DataLoss, format!("etcdserver: {reason}"));
+            return Status::new(Code::Unavailable, format!("etcdserver: {reason}"));
         }
         RequestError::EmptyKey
         | RequestError::ValueProvided

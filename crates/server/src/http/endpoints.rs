@@ -34,9 +34,9 @@ const DRAIN_BYTES_MAX: usize = 256 << 10;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum size of a peer's request body in bytes.
-const PEER_BODY_MAX: usize = 64 << 10;
+pub(super) const PEER_BODY_MAX: usize = 64 << 10;
 /// Time limit for receiving a peer's request body.
-const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn answer(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Response<Bytes> {
     let mut response = Response::new(body.into());

@@ -14,6 +14,7 @@ pub mod debug;
 pub mod endpoints;
 pub mod gateway;
 pub mod handler;
+pub mod healing;
 mod held_up;
 pub mod router;
 

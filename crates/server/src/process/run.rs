@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ferrite_node::background::{compactor, corruption, leases, space, tasks, versions};
+use ferrite_node::background::{
+    compactor, corruption, kept_files, leases, rejoin, scrub, space, tasks, versions,
+};
 use ferrite_node::config::ETCD_VERSION;
 use ferrite_node::recovery::recover;
-use ferrite_node::{Node, OnFatal, StartError, hex};
+use ferrite_node::{Node, StartError, hex};
 use ferrite_tls::{CertUsage, TlsInfo};
 use tokio::sync::{Notify, oneshot};
 
-use crate::bootstrap::discovery;
 use crate::bootstrap::dns;
 use crate::config::Config;
 use crate::config::feature_gates::Feature;
@@ -35,13 +36,18 @@ use crate::process::sd_notify;
 use crate::process::signals::{self, SignalTargets, Signals};
 use crate::process::startup;
 use crate::process::{allocator, memory};
-use crate::telemetry::log;
+
 use crate::telemetry::metrics;
 use crate::telemetry::spans::Tracer;
 
+mod bootstrap;
+mod error;
+mod healing;
 mod peer_port;
 mod peer_threads;
 
+pub use error::RunError;
+use healing::Healer;
 use peer_port::PeerEndpoint;
 
 /// Why the process ended.
@@ -51,44 +57,6 @@ pub enum Outcome {
     Signal(i32),
     /// The member was removed from the cluster.
     Removed,
-}
-
-/// Why a member could not start.
-#[derive(Debug, thiserror::Error)]
-pub enum RunError {
-    /// An address could not be bound.
-    #[error("{0}")]
-    Listen(String),
-    /// A self-signed certificate could not be created.
-    #[error("{error}")]
-    SelfSigned {
-        /// What the certificate is for.
-        what: &'static str,
-        /// The reason.
-        error: ferrite_tls::TlsError,
-    },
-    /// The members did not find each other through discovery.
-    #[error("failed to join discovery cluster ({0})")]
-    Discovery(#[from] discovery::DiscoveryError),
-    /// The member could not start.
-    #[error(transparent)]
-    Start(#[from] StartError),
-    /// The client listeners could not start.
-    #[error(transparent)]
-    Serve(#[from] ServeError),
-    /// The limit of file descriptors is too low.
-    #[error(
-        "the limit of open files is {limit}, and more than {reserved} are needed: raise it (LimitNOFILE, ulimit -n)"
-    )]
-    Descriptors {
-        /// The limit.
-        limit: u64,
-        /// The descriptors that clients cannot use.
-        reserved: u64,
-    },
-    /// The async runtime could not be created.
-    #[error("cannot start the runtime: {0}")]
-    Runtime(std::io::Error),
 }
 
 /// Runs a member until a signal arrives or it is removed from the cluster.
@@ -131,16 +99,16 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
     startup::log_limits(config);
     let recovered = tokio::select! {
         recovered = async {
-            let recovered = bootstrap(config, &node_config, &ports.peer).await?;
+            let recovered = bootstrap::recover_or_heal(config, &node_config, &ports.peer).await?;
             check_initial_corruption(&node_config, &recovered).await?;
             Ok::<_, RunError>(recovered)
         } => recovered?,
         number = signals.recv() => return Ok(Outcome::Signal(number)),
     };
-    let on_fatal =
-        OnFatal::new(|reason| log::fatal("the member cannot go on", &[("error", &reason)]));
+    let healer = Arc::new(Healer::default());
     let runtimes = peer_threads::start().map_err(RunError::Runtime)?;
-    let (node, events) = Node::start(node_config, recovered, &runtimes, on_fatal)?;
+    let (node, events) = Node::start(node_config, recovered, &runtimes, healer.on_fatal())?;
+    tokio::spawn(healer.run(node.clone()));
     subjects.set_node(&node);
     announce_start(config, &node);
     for runtime in runtimes {
@@ -275,6 +243,8 @@ fn spawn_background_tasks(node: &Node) {
     tokio::spawn(compactor::run(node.clone()));
     tokio::spawn(leases::run_expiry(node.clone()));
     tokio::spawn(space::run(node.clone()));
+    tokio::spawn(scrub::run(node.clone()));
+    tokio::spawn(kept_files::run(node.clone()));
     let first_election = node.clone();
     tokio::spawn(async move { tasks::advance_first_election(&first_election).await });
 }
@@ -337,93 +307,6 @@ async fn resolve_srv(
     Ok(dialed)
 }
 
-/// Recovers or creates the member's data. Recovery reads files and may wait for a lock, so it runs outside the
-/// runtime, where a signal can still end the process.
-async fn bootstrap(
-    config: &Config,
-    node_config: &ferrite_node::Config,
-    peer_ports: &[PeerEndpoint],
-) -> Result<recover::Recovered, RunError> {
-    let initialized = recover::is_initialized(node_config)?;
-    if !initialized && config.discovery.is_none() {
-        // Check the list of members before waiting for any of them.
-        let node_config = node_config.clone();
-        on_recovery_thread(move || recover::check_initial_cluster(&node_config)).await?;
-    }
-    let remote = if initialized {
-        None
-    } else {
-        // Log unreachable members only when joining a cluster: while a new one bootstraps, they are normal.
-        let tell = !node_config.new_cluster;
-        let others = other_peer_urls(node_config);
-        // The other members may be sending this one the same request, and would wait for the response.
-        tokio::select! {
-            found = tasks::fetch_remote_cluster(&node_config.dialer, &others, tell) => found,
-            never = peer_port::answer_unready(peer_ports) => match never {},
-        }
-    };
-    let mut node_config = node_config.clone();
-    match &config.discovery {
-        Some(meeting) if initialized => tracing::warn!(
-            "discovery-token" = meeting.token,
-            "discovery-endpoints" = ?meeting.endpoints,
-            "discovery token is ignored since cluster already initialized; valid logs are found"
-        ),
-        Some(meeting) if node_config.new_cluster => {
-            tracing::info!("Bootstrapping cluster using v3 discovery.");
-            node_config.initial_cluster =
-                discovery::join(meeting, &node_config.initial_cluster).await?;
-        }
-        Some(_) | None => {}
-    }
-    // As in etcd, a wrong list of members is reported before an incompatible version.
-    let (node_config, remote) = on_recovery_thread(move || {
-        recover::check_join(&node_config, remote.as_ref())?;
-        Ok((node_config, remote))
-    })
-    .await?;
-    if let Some(found) = &remote
-        && !config.node.new_cluster
-        && !versions::is_compatible_with_cluster(
-            &found.cluster,
-            &config.node.peer_urls,
-            &node_config.dialer,
-        )
-        .await
-    {
-        return Err(StartError::Config(
-            "incompatible with current running cluster: its version is not one that this program can join, or a downgrade is under way (see etcdctl endpoint status)".into(),
-        )
-        .into());
-    }
-    on_recovery_thread(move || {
-        recover::create_data_dirs(&node_config)?;
-        recover::recover(&node_config, remote)
-    })
-    .await
-}
-
-/// Runs `work` on a thread of its own, because it reads files or resolves names.
-async fn on_recovery_thread<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, StartError> + Send + 'static,
-) -> Result<T, RunError> {
-    let (sender, receiver) = oneshot::channel();
-    std::thread::Builder::new()
-        .name("recover".into())
-        .spawn(move || {
-            // The receiver has been dropped if a signal arrived first.
-            let _nobody = sender.send(work());
-            allocator::purge();
-        })
-        .map_err(RunError::Runtime)?;
-    match receiver.await {
-        Ok(outcome) => Ok(outcome?),
-        Err(_) => Err(RunError::Runtime(std::io::Error::other(
-            "recovery ended without a result",
-        ))),
-    }
-}
-
 /// With the initial corruption check enabled, a restarted member only serves if its data matches that of the other
 /// members.
 async fn check_initial_corruption(
@@ -445,17 +328,6 @@ async fn check_initial_corruption(
             tracing::error!(error, "checkInitialHashKV failed");
             StartError::Inconsistent(error).into()
         })
-}
-
-/// Returns the peer URLs of the other members in `--initial-cluster`.
-fn other_peer_urls(config: &ferrite_node::Config) -> Vec<String> {
-    config
-        .initial_cluster
-        .split(',')
-        .filter_map(|pair| pair.split_once('='))
-        .filter(|(name, _)| name.trim() != config.name)
-        .map(|(_, url)| url.trim().to_owned())
-        .collect()
 }
 
 /// Divides the available file descriptors between clients and members.
@@ -565,6 +437,7 @@ async fn publish_and_serve(
         // The member is stopping; the caller's other branch returns the reason.
         std::future::pending::<()>().await;
     }
+    tokio::spawn(rejoin::promote(frontend.http.node.clone()));
     let served: Vec<_> = ports
         .iter()
         .map(|port| {
@@ -607,7 +480,12 @@ fn serve_peers(node: &Node, ports: Vec<PeerEndpoint>) -> Result<PeerServers, Run
         let answering = node.clone();
         let fallback: ferrite_peer::Fallback = Arc::new(move |request| {
             let node = answering.clone();
-            Box::pin(async move { endpoints::serve_peer(&node, request).await.map(peer_body) })
+            Box::pin(async move {
+                match crate::http::healing::serves(request.uri().path()) {
+                    true => crate::http::healing::serve(&node, request).await,
+                    false => endpoints::serve_peer(&node, request).await.map(peer_body),
+                }
+            })
         });
         let transport = node.transport().clone();
         let stop = Arc::clone(&stop);

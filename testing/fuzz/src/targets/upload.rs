@@ -5,8 +5,9 @@ use std::path::Path;
 
 use ferrite_node::database::disk::Disk;
 use ferrite_node::database::engine::DatabaseView;
+use ferrite_node::database::incoming::Incoming;
 use ferrite_node::database::metadata::DatabaseMetadata;
-use ferrite_node::database::snapshot;
+use ferrite_peer::SnapshotCheck as _;
 use ferrite_peer::codec::MessageDecoder;
 use ferrite_proto::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 use ferrite_wal::fs::{Fs, OpenMode, read_all};
@@ -105,7 +106,11 @@ fn run(bytes: &[u8]) {
     if let Err(error) = std::fs::write(&path, &file) {
         panic!("the file is written: {error}");
     }
-    match snapshot::check(&Disk::real(), &path, *member, &message) {
+    let config = ferrite_node::Config {
+        data_dir: folder.path().to_owned(),
+        ..single_member::config()
+    };
+    match Box::new(Incoming::new(&Disk::real(), &config, *member, &message)).finish(&path) {
         Err(reason) => feature(&reason),
         Ok(()) => {
             feature("accepted");

@@ -8,7 +8,7 @@ use ferrite_mvcc::schema::Bucket;
 use ferrite_node::OnFatal;
 use ferrite_node::config::DatabaseOptions;
 use ferrite_node::database::disk::Disk;
-use ferrite_node::database::snapshot::Transfers;
+
 use ferrite_node::stage::apply::Input as ApplyInput;
 use ferrite_node::stage::commit::{CommitJob, CommitStage, DefragQueue, Input as CommitInput};
 use ferrite_node::stage::log::Input as LogInput;
@@ -29,17 +29,19 @@ const OPTIONS: DatabaseOptions = DatabaseOptions {
 
 fn run() {
     let fs = MemFs::new(5);
-    fs.put(Path::new("/snap/.keep"), b"");
+    fs.put(Path::new("/member/snap/.keep"), b"");
     let disk = Disk::with_fs(Arc::new(fs.clone()), 64 << 10);
-    let database = Path::new("/snap/db");
-    let engine = disk.open_database(database, OPTIONS).expect("a database");
+    let database = Path::new("/member/snap/db");
+    let engine = disk
+        .open_database(database, database.with_extension("index"), OPTIONS)
+        .expect("a database");
     let backend = ferrite_mvcc::Backend::new(engine.view().expect("a view"));
     let stage = CommitStage {
         backend: backend.clone(),
         engine: Arc::new(parking_lot::Mutex::new(engine)),
-        snaps: disk.snap_dir(Path::new("/snap")),
+        snaps: disk.snap_dir(Path::new("/member/snap")),
         disk,
-        database: database.to_owned(),
+        files: ferrite_node::files::DatabaseFiles::of(Path::new("/")),
         database_options: OPTIONS,
         snapshot_bytes: 1 << 20,
         bytes_since_snapshot: 0,
@@ -58,7 +60,7 @@ fn run() {
         raft: raft.clone(),
         apply: apply.clone(),
         wal: log.clone(),
-        transfers: Arc::new(Transfers::default()),
+
         defragmentations: Arc::clone(&defragmentations),
         pacer: Pacer::new(Default::default(), std::time::Instant::now()),
         metrics: Default::default(),
@@ -118,7 +120,9 @@ fn run() {
     // Everything is durable.
     fs.crash();
     let disk = Disk::with_fs(Arc::new(fs), 64 << 10);
-    let engine = disk.open_database(database, OPTIONS).expect("the database");
+    let engine = disk
+        .open_database(database, database.with_extension("index"), OPTIONS)
+        .expect("the database");
     let view = engine.view().expect("a view");
     for index in 1..=4u64 {
         use ferrite_mvcc::FileView as _;

@@ -104,6 +104,10 @@ fn stage() -> RaftStage<()> {
         log_bytes_max: 1 << 20,
         pre_vote: true,
         first_read_context: 1,
+        catch_up: ferrite_node::stage::raft::CatchUpLimits {
+            bytes: u64::MAX,
+            idle_ticks: 300,
+        },
     };
     RaftStage::new(core, HardState::default(), params)
 }

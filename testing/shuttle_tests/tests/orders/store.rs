@@ -8,7 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ferrite_shuttle_tests::backend::{Backend, Batch};
 use ferrite_shuttle_tests::channel::queue::{Queue, QueueState};
-use ferrite_shuttle_tests::file::{FileView, ReadError, Visit};
+use ferrite_shuttle_tests::error::ReadError;
+use ferrite_shuttle_tests::file::{FileView, Visit};
 use ferrite_shuttle_tests::schema::Bucket;
 use shuttle::thread;
 

@@ -4,6 +4,7 @@
 mod api;
 mod configuration;
 mod durability;
+mod healing;
 mod limits;
 mod maintenance;
 mod membership;

@@ -4,6 +4,7 @@
 //! Proposals and messages arrive as inputs. [`Effects::persist`] goes to the log stage and [`Effects::apply`] to the
 //! apply stage. Both report completion as inputs.
 
+mod catch_up;
 mod early_votes;
 mod leadership;
 mod proposals;
@@ -24,12 +25,14 @@ use ferrite_raft::{
 };
 
 use crate::state::status::Leadership;
+use catch_up::CatchUp;
 use early_votes::EarlyVotes;
 use proposals::Held;
 use reads::ReadRound;
 use succession::Succession;
 use unconfirmed::Unconfirmed;
 
+pub use catch_up::CatchUpLimits;
 pub use unconfirmed::Proposal;
 
 /// Most membership changes held back while there is no leader; further ones are refused. They have no time limit:
@@ -110,8 +113,6 @@ pub enum Input<R> {
         index: u64,
         /// Membership inside the file.
         conf_state: ConfState,
-        /// A snapshot is being sent to a follower, which will need the entries after it: keep them.
-        keep_log: bool,
     },
     /// Transfer leadership to this member.
     TransferLeader(u64),
@@ -228,6 +229,8 @@ pub struct Params {
     /// Bytes of durable entries kept in memory for slow followers. A follower that needs older entries gets a
     /// snapshot.
     pub log_bytes_max: u64,
+    /// Limits of the log that is kept for a member that receives the database.
+    pub catch_up: CatchUpLimits,
     /// Whether members ask for a pre-vote before an election.
     pub pre_vote: bool,
     /// The first read-index context. It must be far from those of earlier runs, which the clock alone does not
@@ -251,6 +254,7 @@ pub struct RaftStage<R> {
     unconfirmed: Unconfirmed,
     succession: Option<Succession>,
     early_votes: EarlyVotes,
+    catch_up: CatchUp,
     unsent_reads: Vec<R>,
     rounds: VecDeque<ReadRound<R>>,
     read_context: u64,
@@ -276,6 +280,7 @@ impl<R> RaftStage<R> {
             proposals: Vec::new(),
             unconfirmed: Unconfirmed::default(),
             succession: None,
+            catch_up: CatchUp::default(),
             unsent_reads: Vec::new(),
             rounds: VecDeque::new(),
             read_context,
@@ -385,11 +390,7 @@ impl<R> RaftStage<R> {
                         .push(format!("a committed membership change: {error}"));
                 }
             }
-            Input::DatabaseDurable {
-                index,
-                conf_state,
-                keep_log,
-            } => self.durable(index, conf_state, keep_log),
+            Input::DatabaseDurable { index, conf_state } => self.durable(index, conf_state),
             Input::TransferLeader(to) => self.raw.transfer_leader(to),
             Input::Unreachable(id) => self.raw.report_unreachable(id),
             Input::Stopped(id) => self.member_stopped(id),
@@ -400,6 +401,7 @@ impl<R> RaftStage<R> {
                     SnapshotStatus::Failure
                 };
                 self.raw.report_snapshot(id, status);
+                self.catch_up.end_transfer(id);
             }
             Input::Tick { disk_stalled } => self.tick(disk_stalled, effects),
             Input::AdvanceTicks(ticks) => {
@@ -452,13 +454,12 @@ impl<R> RaftStage<R> {
         }
     }
 
-    fn durable(&mut self, index: u64, conf_state: ConfState, keep_log: bool) {
+    fn durable(&mut self, index: u64, conf_state: ConfState) {
         let storage = self.raw.storage_mut();
         // A later snapshot may have overtaken this index. That is not an error.
         if storage
             .create_snapshot(index, Some(conf_state), Bytes::new())
             .is_err()
-            || keep_log
         {
             return;
         }
@@ -471,6 +472,9 @@ impl<R> RaftStage<R> {
             bytes -= entry.data.len() as u64;
             keep_from = keep_from.max(entry.index);
         }
+        let keep_from = self
+            .catch_up
+            .keep_after(keep_from, storage.bytes(), self.params.catch_up);
         if keep_from > 0 {
             let _already_compacted = storage.compact(keep_from);
         }
@@ -480,6 +484,11 @@ impl<R> RaftStage<R> {
         self.tick_leadership(disk_stalled);
         self.tick_proposals(effects);
         self.tick_reads(effects);
+        let raw = &self.raw;
+        self.catch_up.tick(self.params.catch_up, |id| {
+            let (_, progress) = raw.progress().find(|(of, _)| *of == id)?;
+            raw.is_leader().then_some(progress.matched)
+        });
         effects.persist.extend(self.take_deferred());
     }
 
@@ -500,6 +509,14 @@ impl<R> RaftStage<R> {
         }
         for mut message in ready.messages {
             self.early_votes.mark(&mut message);
+            if message.msg_type() == MessageType::MsgSnap
+                && let Some(metadata) = message
+                    .snapshot
+                    .as_ref()
+                    .and_then(|snapshot| snapshot.metadata.as_ref())
+            {
+                self.catch_up.begin_transfer(message.to, metadata.index);
+            }
             match message.to {
                 LOCAL_APPEND_THREAD => effects.persist.extend(self.persist_job(message)),
                 LOCAL_APPLY_THREAD => effects.apply.push(ApplyJob {
@@ -592,6 +609,10 @@ mod tests {
             log_bytes_max: 1,
             pre_vote: true,
             first_read_context: 1,
+            catch_up: CatchUpLimits {
+                bytes: u64::MAX,
+                idle_ticks: 300,
+            },
         };
         RaftStage::new(raw, HardState::default(), params)
     }

@@ -228,17 +228,20 @@ impl Maintenance for MaintenanceService {
                 version,
                 sender,
             };
-            let sent = view
-                .tx()
-                .write_to(&mut node.paced(&mut stream))
-                .map_err(|error| error.to_string());
+            let sent =
+                view.tx()
+                    .write_to(&mut node.paced(&mut stream))
+                    .map_err(|error| match error.is_damage() {
+                        true => Status::unavailable(format!("etcdserver: {error}")),
+                        false => Status::unknown(error.to_string()),
+                    });
             // If the client disconnected, the copy ends with a broken pipe, and there is no one to report the error
             // to.
             let _gone = match sent {
                 Ok(_) => stream.finish(),
                 Err(error) => stream
                     .sender
-                    .blocking_send(Err(Status::unknown(error)))
+                    .blocking_send(Err(error))
                     .map_err(|_| std::io::ErrorKind::BrokenPipe.into()),
             };
             node.metrics().snapshot.observe(started.elapsed());

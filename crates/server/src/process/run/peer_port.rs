@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_net::{Remote, Socket};
+use ferrite_node::background::rejoin::EMPTY_HEADER;
 use ferrite_peer::Acceptor;
 use ferrite_tls::TlsInfo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,9 +16,9 @@ use crate::config::urls::Url;
 use crate::net::listeners::{Listener, bind_url};
 use crate::net::tls;
 
-/// Response to every request while this member has no cluster.
-const UNREADY: &[u8] =
-    b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
+/// The response to every request while this member has no cluster, without the empty line at its end.
+const UNREADY: &str =
+    "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n";
 /// Time limit for a request and its response.
 const UNREADY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of a request's headers in bytes.
@@ -52,8 +53,9 @@ pub fn bind_all(
 }
 
 /// Answers every request with "service unavailable", because this member has no cluster yet. Members of a new cluster
-/// that start together send each other requests, and would otherwise all wait for a response.
-pub async fn answer_unready(ports: &[PeerEndpoint]) -> Infallible {
+/// that start together send each other requests, and would otherwise all wait for a response. `is_empty`
+/// tells them that this member has no data.
+pub async fn answer_unready(ports: &[PeerEndpoint], is_empty: bool) -> Infallible {
     let mut listening = JoinSet::new();
     for port in ports {
         // If a listener cannot be cloned, the other members wait until their timeout.
@@ -67,7 +69,7 @@ pub async fn answer_unready(ports: &[PeerEndpoint]) -> Infallible {
                 let acceptor = Arc::clone(&acceptor);
                 answering.spawn(tokio::time::timeout(
                     UNREADY_TIMEOUT,
-                    refuse(acceptor, socket, remote),
+                    refuse(acceptor, socket, remote, is_empty),
                 ));
                 while answering.try_join_next().is_some() {}
             }
@@ -77,7 +79,12 @@ pub async fn answer_unready(ports: &[PeerEndpoint]) -> Infallible {
 }
 
 /// Rejects one request. Ignores errors, which the other member notices itself.
-async fn refuse(acceptor: Arc<dyn Acceptor>, socket: Socket, remote: Remote) -> Option<()> {
+async fn refuse(
+    acceptor: Arc<dyn Acceptor>,
+    socket: Socket,
+    remote: Remote,
+    is_empty: bool,
+) -> Option<()> {
     let mut stream = acceptor.accept(socket, remote).await.ok()?;
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") && head.len() < HEAD_BYTES_MAX {
@@ -85,6 +92,10 @@ async fn refuse(acceptor: Arc<dyn Acceptor>, socket: Socket, remote: Remote) -> 
             return None;
         }
     }
-    stream.write_all(UNREADY).await.ok()?;
+    let response = match is_empty {
+        true => format!("{UNREADY}{EMPTY_HEADER}: true\r\n\r\n"),
+        false => format!("{UNREADY}\r\n"),
+    };
+    stream.write_all(response.as_bytes()).await.ok()?;
     stream.shutdown().await.ok()
 }

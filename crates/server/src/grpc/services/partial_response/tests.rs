@@ -153,7 +153,7 @@ async fn a_compaction_waits_for_a_partial_response_until_it_is_forced() {
         }
         store.compact(store.current_revision()).expect("compacted");
         let waits = || loop {
-            match store.compaction_step(1_000).expect("a step") {
+            match store.compaction_step(1_000) {
                 CompactionProgress::Working => {}
                 progress => return progress == CompactionProgress::AwaitingReaders,
             }

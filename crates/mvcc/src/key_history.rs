@@ -1,0 +1,102 @@
+//! The versions of one key. A key with one version, which is the usual case, needs no allocation except for the key itself.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use crate::schema::Revision;
+use crate::sorted_list::Keyed;
+use crate::version::Version;
+
+/// A key with all its versions.
+pub(crate) struct KeyHistory {
+    pub(crate) key: Arc<[u8]>,
+    pub(crate) newest: Version,
+    /// The lease of the newest version; 0 if it has none.
+    pub(crate) lease: i64,
+    older: Option<Box<Older>>,
+}
+
+/// Older versions of a key, oldest first. For most keys there are none, which costs only a pointer.
+#[derive(Default)]
+struct Older(VecDeque<Version>);
+
+const _: () = assert!(size_of::<KeyHistory>() == 72);
+
+impl Keyed for KeyHistory {
+    fn key(&self) -> &[u8] {
+        &self.key
+    }
+}
+
+impl KeyHistory {
+    pub(crate) fn new(key: Arc<[u8]>, newest: Version, lease: i64) -> Self {
+        KeyHistory {
+            key,
+            newest,
+            lease,
+            older: None,
+        }
+    }
+
+    /// Whether the key exists now.
+    pub(crate) fn is_live(&self) -> bool {
+        !self.newest.tombstone
+    }
+
+    /// Returns the newest version at or before main revision `at`. It may be a tombstone.
+    pub(crate) fn at(&self, at: i64) -> Option<&Version> {
+        if self.newest.main <= at {
+            return Some(&self.newest);
+        }
+        let older = &self.older.as_deref()?.0;
+        let after = older.partition_point(|v| v.main <= at);
+        older.get(after.checked_sub(1)?)
+    }
+
+    /// Returns the versions after a revision, or all of them, oldest first.
+    pub(crate) fn after(&self, revision: Option<Revision>) -> impl Iterator<Item = &Version> {
+        let is_after = move |version: &Version| Some(version.revision()) > revision;
+        let older = self.older.iter().flat_map(move |older| {
+            older
+                .0
+                .range(older.0.partition_point(|version| !is_after(version))..)
+        });
+        older.chain(is_after(&self.newest).then_some(&self.newest))
+    }
+
+    pub(crate) fn push(&mut self, next: Version, lease: i64) {
+        assert!(
+            self.newest.revision() < next.revision(),
+            "revision {}.{} of a key does not follow {}.{}",
+            next.main,
+            next.sub,
+            self.newest.main,
+            self.newest.sub
+        );
+        self.lease = lease;
+        let old = std::mem::replace(&mut self.newest, next);
+        let older = &mut self.older.get_or_insert_default().0;
+        if older.len() == older.capacity() {
+            // Most keys have only one or two older versions: start with one instead of four.
+            older.reserve_exact(older.len().max(1));
+        }
+        older.push_back(old);
+    }
+
+    /// Removes the oldest version that is a tombstone or, with `tombstone` false, is none. Never removes the newest version.
+    pub(crate) fn take_oldest(&mut self, tombstone: bool) -> Option<Version> {
+        let Older(older) = self.older.as_deref_mut()?;
+        let version = older.remove(older.iter().position(|v| v.tombstone == tombstone)?);
+        if older.is_empty() {
+            self.older = None;
+        } else if older.capacity() > 64 && older.len() < older.capacity() / 4 {
+            older.shrink_to(older.len() * 2);
+        }
+        version
+    }
+
+    /// Whether the key has only its newest version.
+    pub(crate) fn has_one_version(&self) -> bool {
+        self.older.is_none()
+    }
+}

@@ -1,0 +1,149 @@
+//! Looks for damage that no request has met: reads the whole database and the log, within the budget of background work.
+//!
+//! A damaged page is left to [`super::repair`]. A damaged log segment is replaced here: the running member has its entries in
+//! memory, so it needs only a snapshot after that segment.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use ferrite_metrics::Gauge;
+use ferrite_wal::fs::{Fs as _, RealFs};
+use ferrite_wal::names::parse_wal_name;
+
+use super::tasks::publish;
+use crate::Node;
+use crate::database::damage::Scrub;
+
+/// The first scrub begins after one to two times this time, so that members which start together do not scrub together.
+const FIRST_SCRUB: Duration = Duration::from_secs(30 * 60);
+/// Interval between two attempts to remove a damaged segment.
+const DISCARD_POLL: Duration = Duration::from_millis(250);
+
+/// Sets a gauge to the current time.
+pub fn set_to_now(gauge: &Gauge) {
+    let seconds = SystemTime::UNIX_EPOCH
+        .elapsed()
+        .map_or(0, |since| since.as_secs());
+    gauge.set(seconds.cast_signed());
+}
+
+/// Verifies the log at once, and then scrubs regularly. Returns only if scrubs are switched off.
+pub async fn run(node: Node) {
+    let interval = node.config().maintenance.scrub_interval;
+    if let Err(error) = scrub_log(&node).await {
+        tracing::warn!(error, "cannot verify the write-ahead log");
+    }
+    let spread = FIRST_SCRUB.mul_f64(f64::from(node.member_id() as u8) / 256.0);
+    let mut pause = interval.min(FIRST_SCRUB + spread);
+    while !pause.is_zero() {
+        tokio::time::sleep(pause).await;
+        pause = interval;
+        let started = Instant::now();
+        match (scrub_database(&node).await, scrub_log(&node).await) {
+            (Ok(database), Ok(segments)) => {
+                node.metrics()
+                    .scrub_damaged_files
+                    .set((database + segments) as i64);
+                set_to_now(&node.metrics().scrub_completed_at);
+                tracing::info!(took = ?started.elapsed(), "damaged-files" = database + segments, "finished scrub");
+            }
+            (Err(error), _) | (_, Err(error)) => tracing::warn!(error, "cannot finish the scrub"),
+        }
+    }
+}
+
+/// Runs `work` on a thread. Its argument pauses for the time that the work since the last pause has earned.
+async fn paced<T: Send + 'static>(
+    node: &Node,
+    work: impl FnOnce(&Node, &mut dyn FnMut()) -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let (node, (sender, result)) = (node.clone(), tokio::sync::oneshot::channel());
+    // A blocking task of the runtime would delay the end of the process.
+    let thread = std::thread::Builder::new()
+        .name("scrub".into())
+        .spawn(move || {
+            let mut started = Instant::now();
+            let _stopping = sender.send(work(&node, &mut || {
+                std::thread::sleep(node.scrub_pause(started));
+                started = Instant::now();
+            }));
+        });
+    thread.map_err(|error| error.to_string())?;
+    result.await.map_err(|error| error.to_string())?
+}
+
+/// Returns 1 if the database is damaged, and otherwise 0.
+async fn scrub_database(node: &Node) -> Result<usize, String> {
+    paced(node, |node, pause| {
+        let mut scrub = Scrub::default();
+        loop {
+            match scrub.step(node.engine().db()) {
+                Ok(true) => pause(),
+                Ok(false) => return Ok(0),
+                Err(error) if error.is_damage() => return Ok(1),
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+    })
+    .await
+}
+
+/// Returns the number of damaged segments, and has them replaced.
+async fn scrub_log(node: &Node) -> Result<usize, String> {
+    let damaged = paced(node, |node, pause| {
+        let mut verify = || {
+            let verified = ferrite_wal::verify(
+                &RealFs,
+                &node.config().wal_dir(),
+                node.applied_index(),
+                pause,
+            );
+            verified.map_err(|error| error.to_string())
+        };
+        // A record that was read while it was appended is sound at the second reading.
+        let mut suspected = verify()?;
+        if !suspected.is_empty() {
+            let again = verify()?;
+            suspected.retain(|first| {
+                again
+                    .iter()
+                    .any(|second| second.error.to_string() == first.error.to_string())
+            });
+        }
+        Ok(suspected)
+    })
+    .await?;
+    for segment in &damaged {
+        tracing::error!(error = %segment.error, "a segment of the write-ahead log is damaged; replacing it by a snapshot");
+    }
+    if let Some(newest) = damaged.last() {
+        node.metrics().scrub_damaged_files.set(damaged.len() as i64);
+        discard_through(node, newest.seq).await?;
+        set_to_now(&node.metrics().repaired_at);
+        tracing::info!(
+            "last-removed-sequence" = newest.seq,
+            "removed the damaged segments of the write-ahead log"
+        );
+    }
+    Ok(damaged.len())
+}
+
+/// Makes the segments up to `seq` unnecessary, and removes them.
+async fn discard_through(node: &Node, seq: u64) -> Result<(), String> {
+    node.cut_log();
+    loop {
+        node.discard_log_through(seq);
+        tokio::time::sleep(DISCARD_POLL).await;
+        let names = RealFs
+            .list(&node.config().wal_dir())
+            .map_err(|error| error.to_string())?;
+        if names
+            .iter()
+            .filter_map(|name| parse_wal_name(name))
+            .all(|(of, _)| of > seq)
+        {
+            return Ok(());
+        }
+        // The snapshot needs an entry in the new segment, also in an idle cluster. This one changes nothing.
+        publish(node).await.map_err(|error| error.to_string())?;
+    }
+}

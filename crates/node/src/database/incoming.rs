@@ -1,0 +1,159 @@
+//! Checks a database from another member before it replaces this member's own: after that there is no way back.
+//!
+//! If the index file comes first, each page is compared with its checksum as it arrives, and nothing is read again. A database
+//! without one, such as etcd's, is read and indexed when it is complete.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use ferrite_apply::Applier;
+use ferrite_bolt::CopyCheck;
+use ferrite_injected_bugs::injected_bug;
+use ferrite_mvcc::{Backend, NoLeases, RestoreOptions, Store};
+use ferrite_peer::SnapshotCheck;
+use ferrite_proto::raftpb::Message;
+use ferrite_wal::fs::{LogFile, OpenMode};
+
+use super::disk::Disk;
+use super::engine::DatabaseView;
+use super::index_file::Location;
+use super::metadata::DatabaseMetadata;
+use super::snapshot::Manifest;
+use crate::config::{Config, DatabaseOptions};
+use crate::state::progress::Progress;
+
+/// The check of one transfer.
+pub struct Incoming {
+    disk: Disk,
+    options: DatabaseOptions,
+    member_id: u64,
+    /// The applied index that the raft message promises.
+    applied: u64,
+    manifest: Option<Manifest>,
+    index: Location,
+    index_file: Option<Box<dyn LogFile>>,
+    index_bytes_received: u64,
+    /// Verifies the pages, once the index file is complete and has proved to be sound.
+    pages: Option<CopyCheck>,
+    progress: Progress,
+}
+
+fn damaged(reason: impl std::fmt::Display) -> String {
+    format!("the received database is damaged, so this member keeps its own: {reason}")
+}
+
+impl Incoming {
+    /// Begins to check what follows `message`.
+    pub fn new(disk: &Disk, config: &Config, member_id: u64, message: &Message) -> Self {
+        let metadata = message
+            .snapshot
+            .as_ref()
+            .and_then(|snapshot| snapshot.metadata.as_ref());
+        let manifest = Manifest::decode(&message.context);
+        let size = manifest.map_or(0, |manifest| {
+            manifest.index_bytes.saturating_add(manifest.database_bytes)
+        });
+        Incoming {
+            disk: disk.clone(),
+            options: config.database_options(),
+            member_id,
+            applied: metadata.map_or(0, |metadata| metadata.index),
+            manifest,
+            index: disk.index_at(config.files().received_index()),
+            index_file: None,
+            index_bytes_received: 0,
+            pages: None,
+            progress: Progress::receiving(&config.metrics, message.from, size),
+        }
+    }
+
+    /// Saves the next part of the index file.
+    fn save_index(&mut self, manifest: Manifest, bytes: &[u8]) -> std::io::Result<()> {
+        let file = match &self.index_file {
+            Some(file) => file,
+            None => self
+                .index_file
+                .insert(self.index.fs.open(&self.index.path, OpenMode::Create)?),
+        };
+        file.write_at(self.index_bytes_received, bytes)?;
+        self.index_bytes_received += bytes.len() as u64;
+        if self.index_bytes_received == manifest.index_bytes {
+            let found = self.index.search(Some(manifest.stamp), OpenMode::Read);
+            self.pages = found.map(|found| CopyCheck::new(found.checksums, manifest.page_size));
+        }
+        Ok(())
+    }
+
+    fn check_metadata(&self, view: &DatabaseView) -> Result<(), String> {
+        let facts = DatabaseMetadata::read(view).map_err(damaged)?;
+        if facts.progress.index != self.applied {
+            return Err(format!(
+                "the database holds applied index {}, the raft snapshot it came with {}",
+                facts.progress.index, self.applied
+            ));
+        }
+        facts.check_versions().map_err(|error| error.to_string())?;
+        let cluster = facts.cluster(0);
+        // Databases of etcd 3.4 hold no members.
+        if !cluster.members.is_empty() && cluster.member(self.member_id).is_none() {
+            return Err(format!(
+                "the database is that of a cluster without this member ({:x})",
+                self.member_id
+            ));
+        }
+        Ok(())
+    }
+
+    /// Builds the index file, and checks that the store can be loaded from it. The stamp lets the installation use it.
+    fn build_index(&self, file: &Path) -> Result<(), String> {
+        let engine = self
+            .disk
+            .open_database(file, self.index.path.clone(), self.options)
+            .map_err(damaged)?;
+        let backend = Backend::new(engine.view().map_err(damaged)?);
+        Store::restore(backend, &mut NoLeases, RestoreOptions::default()).map_err(damaged)?;
+        engine
+            .db()
+            .rewrite_stamp()
+            .map_err(|error| error.to_string())
+    }
+}
+
+impl SnapshotCheck for Incoming {
+    fn inspect(&mut self, bytes: &[u8]) -> Result<usize, String> {
+        self.progress.add(bytes.len());
+        let missing = self.manifest.map_or(0, |manifest| {
+            manifest.index_bytes - self.index_bytes_received
+        });
+        let (index, database) = bytes.split_at(missing.min(bytes.len() as u64) as usize);
+        if let Some(manifest) = self.manifest.filter(|_| !index.is_empty()) {
+            self.save_index(manifest, index)
+                .map_err(|error| format!("saving {}: {error}", self.index.path.display()))?;
+        }
+        if let Some(pages) = self
+            .pages
+            .as_mut()
+            .filter(|_| !injected_bug!("only-metadata-is-checked"))
+        {
+            pages.push(database).map_err(damaged)?;
+        }
+        Ok(index.len())
+    }
+
+    fn finish(self: Box<Self>, file: &Path) -> Result<(), String> {
+        let db = self.disk.open_read_only(file).map_err(damaged)?;
+        let view = DatabaseView::open(&db).map_err(damaged)?;
+        self.check_metadata(&view)?;
+        let is_verified = self.pages.is_some()
+            && view.tx().stamp() == self.manifest.map(|manifest| manifest.stamp);
+        Applier::check_loadable(Arc::new(view)).map_err(damaged)?;
+        if is_verified {
+            return Ok(());
+        }
+        if let Some(problem) = db.check_trees().map_err(damaged)? {
+            return Err(damaged(problem));
+        }
+        drop(db);
+        self.build_index(file)
+    }
+}

@@ -1,0 +1,45 @@
+//! The paths of the files that belong to a member's database.
+
+use std::path::{Path, PathBuf};
+
+/// The end of the name of a file that a repair or a rejoin has replaced, and keeps for a while.
+pub const DAMAGED_SUFFIX: &str = ".damaged";
+
+/// The files of one data directory.
+#[derive(Debug, Clone)]
+pub struct DatabaseFiles {
+    /// The database file.
+    pub database: PathBuf,
+    member_dir: PathBuf,
+}
+
+impl DatabaseFiles {
+    /// Returns the files in a data directory.
+    pub fn of(data_dir: &Path) -> Self {
+        let member_dir = data_dir.join("member");
+        DatabaseFiles {
+            database: member_dir.join("snap").join("db"),
+            member_dir,
+        }
+    }
+
+    /// The index file. It lies outside the directory of the database, where etcd warns of unknown files.
+    pub fn index(&self) -> PathBuf {
+        self.member_dir.join("index")
+    }
+
+    /// The index file of the database that was received last.
+    pub fn received_index(&self) -> PathBuf {
+        self.member_dir.join("index.received")
+    }
+
+    /// The marker that names a damaged page.
+    pub fn damage_marker(&self) -> PathBuf {
+        self.member_dir.join("database-fault")
+    }
+
+    /// The database that a repair has replaced.
+    pub fn damaged_database(&self) -> PathBuf {
+        self.member_dir.join(format!("db{DAMAGED_SUFFIX}"))
+    }
+}

@@ -1,0 +1,119 @@
+//! Which log a leader keeps for members that receive its database, so that one transfer is enough.
+
+use std::collections::BTreeMap;
+
+/// When a leader stops keeping the log for a member.
+#[derive(Debug, Clone, Copy)]
+pub struct CatchUpLimits {
+    /// Size of the log in memory, in bytes.
+    pub bytes: u64,
+    /// Ticks after the transfer in which the member has acknowledged nothing new.
+    pub idle_ticks: usize,
+}
+
+/// A member that needs the entries after an index.
+#[derive(Debug)]
+struct Follower {
+    index: u64,
+    /// Ticks without progress; `None` during the transfer.
+    idle_ticks: Option<usize>,
+}
+
+/// The members that are catching up, by ID.
+#[derive(Debug, Default)]
+pub(super) struct CatchUp(BTreeMap<u64, Follower>);
+
+impl CatchUp {
+    pub(super) fn begin_transfer(&mut self, id: u64, index: u64) {
+        self.0.insert(
+            id,
+            Follower {
+                index,
+                idle_ticks: None,
+            },
+        );
+    }
+
+    /// A transfer that has failed counts too, because only its response may have been lost.
+    pub(super) fn end_transfer(&mut self, id: u64) {
+        if let Some(follower) = self.0.get_mut(&id) {
+            follower.idle_ticks = Some(0);
+        }
+    }
+
+    /// Follows the progress of the members. `matched` returns the last index of a member, if this member leads it.
+    pub(super) fn tick(&mut self, limits: CatchUpLimits, matched: impl Fn(u64) -> Option<u64>) {
+        self.0.retain(|id, follower| {
+            let Some(matched) = matched(*id) else {
+                return false;
+            };
+            if matched > follower.index {
+                *follower = Follower {
+                    index: matched,
+                    idle_ticks: Some(0),
+                };
+            }
+            follower.idle_ticks = follower.idle_ticks.map(|ticks| ticks + 1);
+            follower
+                .idle_ticks
+                .is_none_or(|ticks| ticks <= limits.idle_ticks)
+        });
+    }
+
+    /// Returns the index after which the log must be kept, if it would otherwise be kept after `usual`.
+    pub(super) fn keep_after(&mut self, usual: u64, log_bytes: u64, limits: CatchUpLimits) -> u64 {
+        if log_bytes > limits.bytes && !self.0.is_empty() {
+            tracing::warn!(
+                "log-bytes" = log_bytes,
+                "the log for a member that catches up exceeds its share of the memory; the member will need another snapshot"
+            );
+            self.0.clear();
+        }
+        // After its transfer, a member has caught up when it has acknowledged entries that would be kept anyway.
+        self.0
+            .retain(|_, follower| follower.idle_ticks.is_none() || follower.index < usual);
+        self.0
+            .values()
+            .map(|follower| follower.index)
+            .fold(usual, u64::min)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMITS: CatchUpLimits = CatchUpLimits {
+        bytes: 1000,
+        idle_ticks: 3,
+    };
+
+    fn after_ticks(catch_up: &mut CatchUp, ticks: usize, matched: u64) -> u64 {
+        (0..ticks).for_each(|_| catch_up.tick(LIMITS, |_| Some(matched)));
+        catch_up.keep_after(500, 0, LIMITS)
+    }
+
+    #[test]
+    fn the_log_is_kept_while_a_member_receives_or_advances() {
+        let mut catch_up = CatchUp::default();
+        catch_up.begin_transfer(2, 100);
+        assert_eq!(after_ticks(&mut catch_up, 1000, 0), 100);
+        catch_up.end_transfer(2);
+        for matched in [150, 200, 250] {
+            assert_eq!(after_ticks(&mut catch_up, 3, matched), matched);
+        }
+        assert_eq!(
+            after_ticks(&mut catch_up, 1, 250),
+            500,
+            "the member has stalled"
+        );
+    }
+
+    #[test]
+    fn the_log_is_released_at_the_memory_limit() {
+        let mut catch_up = CatchUp::default();
+        catch_up.begin_transfer(2, 100);
+        assert_eq!(catch_up.keep_after(500, 1000, LIMITS), 100);
+        assert_eq!(catch_up.keep_after(500, 1001, LIMITS), 500);
+    }
+}

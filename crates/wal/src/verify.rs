@@ -1,0 +1,103 @@
+//! Verifies every record of a log, also in the segments that no start reads. Changes nothing, and takes no lock.
+
+use std::path::Path;
+
+use ferrite_proto::{raftpb, walpb};
+
+use crate::error::Error;
+use crate::fs::Fs;
+use crate::reader::{self, LogReader, SegmentName};
+use crate::record;
+
+/// The caller may pause after this many bytes of records.
+const PAUSE_BYTES: usize = 1 << 20;
+
+/// A segment that has lost data.
+#[derive(Debug)]
+pub struct DamagedSegment {
+    /// Its sequence number.
+    pub seq: u64,
+    /// The first damage in it.
+    pub error: Error,
+}
+
+/// Returns the damaged segments, oldest first. The log may be in use. It must reach `durable_index`: after that index, an
+/// incomplete record is an append in progress.
+///
+/// # Errors
+/// The directory or a segment cannot be read, or a segment is missing.
+pub fn verify(
+    fs: &dyn Fs,
+    dir: &Path,
+    durable_index: u64,
+    pause: &mut dyn FnMut(),
+) -> Result<Vec<DamagedSegment>, Error> {
+    let segments = reader::segments(fs, dir)?;
+    let mut damaged = Vec::new();
+    for (at, segment) in segments.iter().enumerate() {
+        let with_next = &segments[at..segments.len().min(at + 2)];
+        match verify_segment(fs, dir, with_next, durable_index, pause) {
+            Ok(()) => {}
+            Err(error) if error.is_damage() => damaged.push(DamagedSegment {
+                seq: segment.seq,
+                error,
+            }),
+            // The segment was purged meanwhile.
+            Err(Error::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(damaged)
+}
+
+/// Reads the first of `segments`. The first record of the second one proves that the first one is complete.
+fn verify_segment(
+    fs: &dyn Fs,
+    dir: &Path,
+    segments: &[SegmentName],
+    durable_index: u64,
+    pause: &mut dyn FnMut(),
+) -> Result<(), Error> {
+    let path = dir.join(&segments[0].name);
+    let mut reader = LogReader::open(fs, dir, segments)?;
+    let (mut state, mut last, mut bytes) = (
+        raftpb::HardState::default(),
+        segments[0].index.saturating_sub(1),
+        0,
+    );
+    let end = loop {
+        let item = match reader.next() {
+            Ok(Some(item)) if *item.file == *path => item,
+            Ok(Some(_)) => return Ok(()),
+            end => break end.map(drop),
+        };
+        match item.record.kind {
+            record::ENTRY => last = last.max(item.entry(&state)?.index),
+            record::STATE => state = item.hard_state(&state)?,
+            record::SNAPSHOT => last = last.max(item.message::<walpb::Snapshot>("snapshot")?.index),
+            record::METADATA | record::CRC => {}
+            kind => return Err(reader::unknown(&item, kind)),
+        }
+        bytes += item.record.data.len();
+        if bytes >= PAUSE_BYTES {
+            bytes = 0;
+            pause();
+        }
+    };
+    match end {
+        Ok(()) | Err(Error::UnexpectedEof { .. })
+            if segments.len() == 1 && last >= durable_index =>
+        {
+            Ok(())
+        }
+        Ok(()) => Err(Error::Malformed {
+            file: path,
+            offset: reader.position().0,
+            what: "frame",
+            detail: format!(
+                "the log ends at entry {last}, and it must reach entry {durable_index}"
+            ),
+        }),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,260 @@
+//! A flipped bit in a database or a log of a member that keeps its ID.
+
+use std::time::Duration;
+
+use ferrite_testkit::ServerKind::{Etcd, Ferrite};
+use ferrite_testkit::{Cluster, WAIT_TIMEOUT, eventually, ferrite_program, pb, run};
+
+use super::{
+    damage_value, database, etcdutl, fill, key, listed, metric, read, refuses_range, restart,
+    segment, serves_all, value,
+};
+use crate::{beside_others, put};
+
+const DAMAGED: usize = 20;
+const REPAIRED: &str = "repaired the database with that of another member";
+
+#[tokio::test]
+async fn a_leader_that_reads_a_damaged_value_repairs_itself_under_its_id() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder()
+        .members(3)
+        .encrypted_peers()
+        .extra_args(&["--peer-auto-tls"])
+        .relayed(Duration::from_millis(1))
+        .sync_time(Duration::from_millis(5))
+        .start()
+        .await;
+    fill(&cluster.client(0)).await;
+    put(&cluster.client(0), "large", &"x".repeat(1 << 20)).await;
+    let victim = cluster.member(0);
+    restart(victim).await;
+    cluster.move_leader(0).await;
+    let (id, pid) = (
+        listed(&cluster, 1, victim).await.expect("a member").id,
+        victim.pid(),
+    );
+    damage_value(&database(victim), DAMAGED);
+    assert!(refuses_range(victim).await);
+    victim.wait_for_log(REPAIRED, WAIT_TIMEOUT).await;
+    serves_all(&cluster, 0).await;
+    assert!(
+        victim.log_contains("leadership transfer starting") && victim.log_contains(&key(DAMAGED))
+    );
+    assert_eq!(
+        (
+            listed(&cluster, 1, victim).await.expect("a member").id,
+            victim.pid()
+        ),
+        (id, pid)
+    );
+    let kept = victim.data_dir().join("member/db.damaged");
+    assert_eq!(etcdutl(&["verify"], &kept).code(), Some(1));
+    cluster.hash_kv_all(cluster.wait_healthy().await).await;
+}
+
+#[tokio::test]
+async fn a_member_that_meets_damage_in_a_transaction_gets_the_result_of_the_others() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().members(3).start().await;
+    fill(&cluster.client(0)).await;
+    restart(cluster.member(2)).await;
+    damage_value(&database(cluster.member(2)), DAMAGED);
+    let compare = pb::Compare {
+        key: key(DAMAGED).into(),
+        target: pb::compare::CompareTarget::Value as i32,
+        target_union: Some(pb::compare::TargetUnion::Value(value(DAMAGED).into())),
+        ..Default::default()
+    };
+    let write = pb::PutRequest {
+        key: "compared".into(),
+        value: "equal".into(),
+        ..Default::default()
+    };
+    let success = vec![pb::RequestOp {
+        request: Some(pb::request_op::Request::RequestPut(write)),
+    }];
+    cluster.move_leader(0).await;
+    let txn = pb::TxnRequest {
+        compare: vec![compare],
+        success,
+        failure: Vec::new(),
+    };
+    assert!(
+        cluster
+            .client(0)
+            .kv()
+            .txn(txn)
+            .await
+            .expect("a response")
+            .into_inner()
+            .succeeded
+    );
+    cluster.member(2).wait_for_log(REPAIRED, WAIT_TIMEOUT).await;
+    serves_all(&cluster, 2).await;
+    cluster.hash_kv_all(cluster.wait_healthy().await).await;
+}
+
+#[tokio::test]
+async fn a_member_without_a_database_waits_for_another_one_to_start() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder()
+        .members(3)
+        .snapshot_count(10)
+        .start()
+        .await;
+    fill(&cluster.client(0)).await;
+    cluster.wait_healthy().await;
+    cluster.members().iter().for_each(|member| member.kill9());
+    std::fs::remove_file(database(cluster.member(0))).expect("a database");
+    cluster.member(0).start();
+    cluster
+        .member(0)
+        .wait_for_log("no member has sent a database", WAIT_TIMEOUT)
+        .await;
+    cluster.member(1).start();
+    serves_all(&cluster, 0).await;
+}
+
+#[tokio::test]
+async fn a_scrub_finds_damage_in_the_database_and_in_the_log() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder()
+        .members(3)
+        .extra_args(&["--scrub-interval=300ms"])
+        .start()
+        .await;
+    fill(&cluster.client(0)).await;
+    let (first, second) = (cluster.member(0), cluster.member(1));
+    restart(first).await;
+    damage_value(&database(first), DAMAGED);
+    first.wait_for_log(REPAIRED, WAIT_TIMEOUT).await;
+    serves_all(&cluster, 0).await;
+    let damaged = segment(second);
+    damage_value(&damaged, DAMAGED);
+    second
+        .wait_for_log("removed the damaged segments", WAIT_TIMEOUT)
+        .await;
+    assert!(!damaged.exists());
+    for name in [
+        "ferrite_scrub_last_completed_timestamp_seconds",
+        "ferrite_repair_last_timestamp_seconds",
+    ] {
+        eventually(name, WAIT_TIMEOUT, async || {
+            metric(second, name).await.filter(|time| *time > 0.0)
+        })
+        .await;
+    }
+    second.kill9();
+    let verified = etcdutl(&["verify"], second.data_dir());
+    assert_eq!(verified.code(), Some(0), "{}", verified.text());
+    second.start();
+    serves_all(&cluster, 1).await;
+}
+
+#[tokio::test]
+async fn a_start_notices_damage_in_a_segment_that_it_does_not_need() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().snapshot_count(10).start().await;
+    let (member, client) = (cluster.member(0), cluster.client(0));
+    fill(&client).await;
+    let old = segment(member);
+    while segment(member) == old {
+        put(&client, "large", &"x".repeat(1 << 20)).await;
+    }
+    for _ in 0..30 {
+        put(&client, "small", "1").await;
+    }
+    member.terminate().await;
+    damage_value(&old, DAMAGED);
+    assert!(
+        etcdutl(&["verify"], member.data_dir())
+            .stdout
+            .contains("crc mismatch")
+    );
+    member.start();
+    member
+        .wait_for_log("removed the damaged segments", WAIT_TIMEOUT)
+        .await;
+    serves_all(&cluster, 0).await;
+}
+
+#[tokio::test]
+async fn a_single_member_names_the_damage_and_serves_the_rest() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().start().await;
+    let member = cluster.member(0);
+    fill(&cluster.client(0)).await;
+    restart(member).await;
+    damage_value(&database(member), DAMAGED);
+    let saved = cluster.scratch().join("saved.db");
+    for command in [
+        &["snapshot", "save", saved.to_str().expect("a path")][..],
+        &["defrag"],
+        &["get", &key(DAMAGED)],
+    ] {
+        let arguments = [
+            &["--endpoints", member.endpoint(), "--command-timeout=3s"],
+            command,
+        ]
+        .concat();
+        let outcome = run(&ferrite_program("etcdctl"), &arguments, WAIT_TIMEOUT);
+        assert!(
+            outcome.code() != Some(0) && outcome.text().contains("damaged"),
+            "{command:?}: {}",
+            outcome.text()
+        );
+    }
+    member
+        .wait_for_log("No other member can repair it", WAIT_TIMEOUT)
+        .await;
+    assert!(member.log_contains(&key(DAMAGED)) && !saved.exists());
+    restart(member).await;
+    eventually("the damage is still known", WAIT_TIMEOUT, async || {
+        metric(member, "ferrite_database_damaged")
+            .await
+            .filter(|value| *value > 0.0)
+    })
+    .await;
+    read(&cluster.client(0), 0).await.expect("a sound key");
+    member.terminate().await;
+
+    assert_eq!(
+        etcdutl(&["snapshot", "status"], &database(member)).code(),
+        Some(1)
+    );
+    let verified = etcdutl(&["verify"], member.data_dir());
+    assert!(
+        verified.code() == Some(1) && verified.stdout.contains(&key(DAMAGED)),
+        "{}",
+        verified.text()
+    );
+    assert_eq!(
+        etcdutl(&["verify", "--accept-damage"], member.data_dir()).code(),
+        Some(0)
+    );
+    member.start();
+    member.ready(WAIT_TIMEOUT).await;
+    put(&cluster.client(0), &key(DAMAGED), &value(DAMAGED)).await;
+    serves_all(&cluster, 0).await;
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_member_beside_etcd_keeps_its_damaged_database() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder()
+        .kinds(&[Ferrite, Etcd, Etcd])
+        .start()
+        .await;
+    fill(&cluster.client(0)).await;
+    let member = cluster.member(0);
+    restart(member).await;
+    damage_value(&database(member), DAMAGED);
+    assert!(refuses_range(member).await);
+    member
+        .wait_for_log("No other member can repair it", WAIT_TIMEOUT)
+        .await;
+    read(&cluster.client(0), 0).await.expect("a sound key");
+    assert!(database(member).exists() && !member.log_contains("starting again"));
+}
