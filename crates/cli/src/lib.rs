@@ -8,11 +8,13 @@ pub mod completion;
 pub mod console;
 pub mod examples;
 pub mod flags;
+pub mod key_text;
 pub mod outages;
 pub mod progress;
 pub mod removed_flags;
 mod similar;
 pub mod table;
+pub mod usage;
 mod wrap;
 
 pub use ferrite_go_text as go_text;

@@ -57,6 +57,29 @@ pub fn render_within(header: &[&str], rows: &[Vec<String>], limit: usize) -> Str
     tables.collect()
 }
 
+/// Formats rows as columns without borders. The columns for which `is_number` holds are aligned to the right.
+pub fn plain(rows: &[Vec<String>], is_number: impl Fn(usize) -> bool) -> String {
+    let widest = |column: usize| {
+        let cells = rows.iter().filter_map(|row| row.get(column));
+        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+    };
+    let widths: Vec<usize> = (0..rows.first().map_or(0, Vec::len)).map(widest).collect();
+    let mut out = String::new();
+    for row in rows {
+        for (column, (cell, width)) in row.iter().zip(&widths).enumerate() {
+            let padding = " ".repeat(width - cell.chars().count());
+            let is_last = column + 1 == row.len();
+            out.extend(match (is_number(column), is_last) {
+                (true, _) => [&padding[..], cell],
+                (false, false) => [&cell[..], &padding],
+                (false, true) => [&cell[..], ""],
+            });
+            out.push_str(if is_last { "\n" } else { "  " });
+        }
+    }
+    out
+}
+
 /// Formats a table. The header is centred and in capitals, the cells are aligned to the right.
 pub fn render(header: &[&str], rows: &[Vec<String>]) -> String {
     let header: Vec<String> = header

@@ -19,6 +19,7 @@ mod dial;
 mod endpoint;
 mod error;
 mod http_proxy;
+pub mod insight;
 mod method;
 pub mod metrics;
 mod observer;

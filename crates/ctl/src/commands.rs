@@ -98,6 +98,7 @@ pub enum Action {
     CheckPerf,
     CheckDatascale,
     MakeMirror,
+    Du,
     Top,
     Drill,
     Console,
@@ -374,7 +375,7 @@ static PERF: [Flag; 5] = {
 static DATASCALE: [Flag; 4] = load_flags("/etcdctl-check-datascale/");
 
 /// All commands.
-pub static COMMANDS: [Command; 30] = [
+pub static COMMANDS: [Command; 31] = [
     leaf(
         "get",
         KeyValue,
@@ -1008,10 +1009,21 @@ pub static COMMANDS: [Command; 30] = [
     ),
     with_more(
         leaf(
+            "du",
+            Maintenance,
+            "[options] [prefix]",
+            "Lists what fills the database, by prefix, the largest first",
+            &ferrite_cli::usage::FLAGS,
+            Action::Du,
+        ),
+        "LIVE is the size of the current values with their keys. HISTORY is that of older versions and deletions,\nwhich a compaction removes. With authentication the command needs the role root. A member of etcd does not\ntell its history, and has to send all values under the prefix.",
+    ),
+    with_more(
+        leaf(
             "top",
             Utility,
             "[options]",
-            "Shows the members live: who leads, rates, delays, sizes, and what is wrong",
+            "Shows the members live: who leads, rates, sizes, what is wrong, and who causes the load",
             &[
                 flag(
                     "cluster",
@@ -1024,10 +1036,22 @@ pub static COMMANDS: [Command; 30] = [
                     "once",
                     "print one look and end; rates are those of one interval",
                 ),
+                flag(
+                    "rows",
+                    Uint,
+                    "5",
+                    "lines for each of clients, prefixes, keys and slow requests; 0 leaves them out",
+                ),
+                flag(
+                    "window",
+                    Text,
+                    "minute",
+                    "the time that these lines cover: minute or hour",
+                ),
             ],
             Action::Top,
         ),
-        "READ is how long a read through the quorum took just now. REQ/S, FSYNC P99 and MEMORY come from a\nmember's /metrics, where those can be had. Without a terminal every look is printed;\n-w json prints an object for each.",
+        "READ is how long a read through the quorum took just now. REQ/S, FSYNC P99 and MEMORY come from a\nmember's /metrics, where those can be had. Without a terminal every look is printed;\n-w json prints an object for each.\n\nMembers of Ferrite also tell who loads them; with authentication only to the role root. On a terminal,\nc, p, k and s show only clients, prefixes, keys or slow requests, a shows all, and w changes the window.",
     ),
     with_more(
         leaf(
@@ -1246,7 +1270,7 @@ pub static COMMANDS: [Command; 30] = [
 ];
 
 /// Top-level commands that etcd's etcdctl does not have.
-const NOT_IN_ETCD: [&str; 5] = ["console", "context", "drill", "playground", "top"];
+const NOT_IN_ETCD: [&str; 6] = ["console", "context", "drill", "du", "playground", "top"];
 
 /// Finds a command by its name or by an unambiguous prefix of it. A prefix that is unambiguous among etcd's commands
 /// stands for etcd's command, because scripts use it.

@@ -385,10 +385,24 @@ pub static EXAMPLES: &Table = &[
         &[example("Stay where we are", "etcdctl downgrade cancel")],
     ),
     (
+        "du",
+        &[
+            example("What fills the database", "etcdctl du"),
+            example(
+                "Two levels below a prefix, and the ten largest keys",
+                "etcdctl du /registry/ --depth 2 --largest 10",
+            ),
+        ],
+    ),
+    (
         "top",
         &[
             example("Watch the cluster; q ends it", "etcdctl top"),
             example("Look once, for a script", "etcdctl top --once -w json"),
+            example(
+                "Who caused the load of the last hour",
+                "etcdctl top --once --window hour --rows 20",
+            ),
         ],
     ),
     (

@@ -348,6 +348,10 @@ async fn dispatch(
             let plan = mirror::plan(&values, words)?;
             mirror::run(&open(values)?, plan).await
         }
+        Action::Du => {
+            let request = cmd::du::plan(&values, words)?;
+            cmd::du::run(&open(values)?, request).await
+        }
         Action::Top => {
             let plan = top::plan(&values, words)?;
             top::run(&open(values)?, plan).await

@@ -36,7 +36,7 @@ use CallType::{BidiStream, ServerStream, Unary};
 type Methods = &'static [(&'static str, CallType)];
 
 /// The methods of every service. The flag tells whether they are shown before their first call. It is false for the
-/// services that etcd registers last.
+/// services that etcd registers last or does not have.
 const SERVICES: &[(&str, bool, Methods)] = &[
     (
         "etcdserverpb.KV",
@@ -131,6 +131,11 @@ const SERVICES: &[(&str, bool, Methods)] = &[
             ("Resign", Unary),
         ],
     ),
+    (
+        "ferritepb.Insight",
+        false,
+        &[("Usage", Unary), ("Load", Unary)],
+    ),
 ];
 
 /// Names of the gRPC status codes in Go, by number.
@@ -155,6 +160,11 @@ const CODES: [&str; 17] = [
 ];
 /// The index that is used for invalid codes.
 const UNKNOWN: usize = 2;
+
+/// Returns Go's name of a gRPC status code.
+pub fn code_name(code: usize) -> &'static str {
+    CODES.get(code).unwrap_or(&CODES[UNKNOWN])
+}
 
 const STARTED: Family = Family {
     name: "grpc_server_started_total",
@@ -196,7 +206,8 @@ struct Tally {
 #[derive(Debug)]
 pub struct Method {
     service: &'static str,
-    name: &'static str,
+    /// Its name without the service, such as `Put`.
+    pub name: &'static str,
     /// Which side sends a stream.
     pub call: CallType,
     shown_unused: bool,

@@ -37,6 +37,7 @@ mod state;
 pub mod store;
 mod summary;
 mod sync;
+mod usage;
 mod version;
 mod write;
 

@@ -8,7 +8,9 @@
 #![allow(missing_docs, clippy::all)] // generated code carries no comments of its own
 
 mod entry;
+mod load;
 pub mod loggable;
+pub mod usage;
 
 /// Users, roles and permissions.
 pub mod authpb {

@@ -17,6 +17,7 @@ use ferrite_server::process::run::{Outcome, RunError, run};
 use ferrite_server::process::startup;
 use ferrite_server::process::startup::GIT_SHA;
 use ferrite_server::proxy;
+use ferrite_server::telemetry::audit;
 use ferrite_server::telemetry::log;
 use ferrite_server::telemetry::log::output::open_targets;
 
@@ -119,6 +120,9 @@ fn main() -> ExitCode {
     };
     for warning in &config.warnings {
         tracing::warn!("{warning}");
+    }
+    if let Err(text) = audit::start(&values) {
+        return refused(&text);
     }
     if config.lock_memory
         && let Err(text) = lock_memory()

@@ -18,6 +18,8 @@ pub enum Action {
     Completion,
     /// Defragments a database.
     Defrag,
+    /// Lists what fills a database.
+    Du,
     /// Hashes the key space.
     HashKv,
     /// Changes the storage version.
@@ -590,7 +592,7 @@ static BACKUP: [Command; 7] = [
 ];
 
 /// The top-level commands.
-pub static COMMANDS: [Command; 11] = [
+pub static COMMANDS: [Command; 12] = [
     Command {
         children: &BACKUP,
         ..leaf(
@@ -628,6 +630,13 @@ pub static COMMANDS: [Command; 11] = [
             Action::Defrag,
         )
     },
+    leaf(
+        "du",
+        "<file or data directory> [prefix]",
+        "Lists what fills a snapshot or a stopped member, by prefix",
+        &ferrite_cli::usage::FLAGS,
+        Action::Du,
+    ),
     leaf(
         "hashkv",
         "<filename>",
@@ -693,7 +702,10 @@ pub fn find(commands: &'static [Command], name: &str) -> Option<&'static Command
     if let Some(command) = commands.iter().find(|c| c.name == name) {
         return Some(command);
     }
-    let mut matching = commands.iter().filter(|c| c.name.starts_with(name));
+    // As in etcd, `d` stands for `defrag`.
+    let mut matching = commands
+        .iter()
+        .filter(|c| c.name.starts_with(name) && c.name != "du");
     match (matching.next(), matching.next()) {
         (Some(command), None) => Some(command),
         _ => None,
@@ -728,6 +740,7 @@ mod tests {
         assert_eq!(name("snap"), Some("snapshot"));
         assert_eq!(name("h"), None);
         assert_eq!(name("ha"), Some("hashkv"));
+        assert_eq!(name("d"), Some("defrag"));
         assert_eq!(name("archive"), None);
     }
 }

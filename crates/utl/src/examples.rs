@@ -134,6 +134,16 @@ pub static EXAMPLES: &Table = &[
         )],
     ),
     (
+        "du",
+        &[
+            example("What fills a snapshot", "etcdutl du snapshot.db --depth 2"),
+            example(
+                "The largest keys under a prefix, while the member does not run",
+                "etcdutl du /var/lib/etcd /registry/ --largest 10",
+            ),
+        ],
+    ),
+    (
         "hashkv",
         &[example(
             "To compare with \"etcdctl endpoint hashkv\"",

@@ -9,6 +9,7 @@ mod bbolt;
 mod commands;
 mod completion;
 mod defrag;
+mod du;
 mod error;
 mod examples;
 mod file;
@@ -154,6 +155,7 @@ fn dispatch(
             let data_dir = PathBuf::from(values.text("data-dir"));
             Ok(defrag::defrag(&data_dir, timeout)?)
         }
+        Action::Du => du::run(&words, values, form()?, timeout),
         Action::HashKv => {
             let received = words.len();
             let Some(file) = only(words) else {

@@ -23,6 +23,6 @@ pub use fragment::{Extent, MESSAGE_BYTES_MAX, MessageSizer, split_between_revisi
 pub use key_range::KeyRange;
 pub use matcher::Matcher;
 pub use registry::{
-    CatchUp, CreateError, Delivery, HistoryPage, Limits, Registry, Stats, StreamId, WatcherRequest,
-    Work,
+    CatchUp, CreateError, Delivery, HistoryPage, Limits, Registry, Stats, StreamId, WatcherLag,
+    WatcherRequest, Work,
 };

@@ -208,6 +208,17 @@ pub struct Stats {
     pub published_events: u64,
 }
 
+/// How far a watcher is behind.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WatcherLag {
+    /// Its key, or the start of its range.
+    pub key: bytes::Bytes,
+    /// Whether it watches a range.
+    pub is_range: bool,
+    /// Published revisions, from the first one that its stream has not taken for it.
+    pub revisions: u64,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Synced,
@@ -739,6 +750,45 @@ impl Registry {
             !stream.behind.is_empty()
                 || matches!(newest, Some(Delivery::Events { revision: newest, .. }) if *newest > revision)
         })
+    }
+
+    /// Returns the key, or the start of the range, of the watcher of a stream that needs the oldest history.
+pub fn furthest_behind(&self, id: StreamId) -> Option<bytes::Bytes> {
+    let (_, number) = self.streams.get(id.0)?.behind.first()?;
+    Some(self.watchers.get(*number)?.key_range.start().clone())
+}
+
+/// Returns how far each watcher of a stream is behind.
+    pub fn lags(&self, id: StreamId) -> Vec<WatcherLag> {
+        let Some(stream) = self.streams.get(id.0) else {
+            return Vec::new();
+        };
+        let mut oldest_queued = BTreeMap::new();
+        for queued in &stream.queue {
+            if let (
+                Some(number),
+                Delivery::Events {
+                    batch, selection, ..
+                },
+            ) = (queued.watcher, &queued.delivery)
+                && let Some(event) = batch.selected_events(selection).next()
+            {
+                oldest_queued.entry(number).or_insert(event.kv.mod_revision);
+            }
+        }
+        let lag = |number: &u32| {
+            let watcher = self.watchers.get(*number)?;
+            let unread = (watcher.state == State::Unsynced).then_some(watcher.next);
+            let first = oldest_queued.get(number).copied().or(unread);
+            
+            Some(WatcherLag {
+                key: watcher.key_range.start().clone(), is_range: !matches!(watcher.key_range, KeyRange::Key(_)),
+                revisions: first.map_or(0, |first| {
+                    u64::try_from(self.published - first + 1).unwrap_or(0)
+                }),
+            })
+        };
+        stream.watchers.values().filter_map(lag).collect()
     }
 
     /// Selects the watchers that are furthest behind and whose queued events are all sent.

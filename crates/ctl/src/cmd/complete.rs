@@ -48,6 +48,7 @@ fn values(flag: Option<&'static Flag>, typed: &str) -> Answer {
     match flag.name {
         name if FILES.contains(&name) => (Vec::new(), Directive::Files),
         "context" => contexts(typed),
+        "window" => fixed(&["hour", "minute"], typed),
         "write-out" => fixed(&["fields", "json", "protobuf", "simple", "table"], typed),
         "consistency" => fixed(&["l", "s"], typed),
         "order" => fixed(&["ASCEND", "DESCEND"], typed),

@@ -9,6 +9,7 @@ pub mod console;
 pub mod context;
 pub mod downgrade;
 pub mod drill;
+pub mod du;
 pub mod elect;
 pub mod endpoint;
 pub mod kv;

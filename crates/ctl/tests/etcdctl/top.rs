@@ -36,7 +36,12 @@ fn top_shows_every_member_of_a_cluster() {
     }
     assert_eq!(text.stdout.matches("  leader    ").count(), 1, "{text:?}");
     assert_eq!(text.stdout.matches("  follower  ").count(), 2, "{text:?}");
-    assert_eq!(lines.len(), 7, "a healthy cluster needs no word: {text:?}");
+    assert!(
+        !text.stdout.contains("Note: "),
+        "a healthy cluster needs no word: {text:?}"
+    );
+    assert!(text.stdout.contains("\nCLIENT "), "{text:?}");
+    assert!(!top(&["--once", "--rows=0"]).stdout.contains("CLIENT"));
 
     members[2].kill();
     // If the killed member was the leader, another must be elected first.
@@ -73,6 +78,7 @@ fn top_restores_the_terminal_on_exit() {
                 "top",
                 "--interval=100ms",
             ])
+            .env("NO_COLOR", if key == b"q" { "1" } else { "" })
             .stdin(terminal.slave())
             .stdout(terminal.slave())
             .stderr(Stdio::null())
@@ -91,6 +97,14 @@ fn top_restores_the_terminal_on_exit() {
             screen.contains("1 of 1 members answer   leader m0"),
             "{screen:?}"
         );
+        let is_styled = ["\x1b[7m", "\x1b[1m", "\x1b[0m"].map(|style| screen.contains(style));
+        assert_eq!(is_styled, [key != b"q"; 3], "{screen:?}");
+        terminal.master.write_all(b"s").unwrap();
+        eventually("only the slowest requests", || {
+            let mut page = String::new();
+            terminal.until(&mut page, "\x1b[J");
+            page.contains("SLOWEST ") && !page.contains("WATCHERS")
+        });
         if key == b"\x03" {
             // The terminal does not control the test's processes, so it does not turn Ctrl-C into a signal.
             let pid = child.id().to_string();
@@ -159,6 +173,8 @@ fn tables_fit_the_terminal() {
 fn top_reports_unsupported_options() {
     for (args, code, error) in [
         (&["x"][..], 128, "top command accepts no arguments"),
+        (&["--window=day"], 128, "--window must be minute or hour"),
+        (&["--rows=101"], 128, "--rows must be 100 at most"),
         (
             &["--interval=1ms"],
             128,

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ferrite_apply::ApplyError;
+use ferrite_apply::{ApplyError, Response};
 use ferrite_proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpointRequest, LeaseRevokeRequest,
 };
@@ -121,7 +121,18 @@ pub fn revoke_request(id: i64) -> InternalRaftRequest {
 }
 
 async fn revoke(node: &Node, term: u64, id: i64) {
+    let observer = node.expiry_observer();
+    let keys = observer.and_then(|_| node.leases().keys(id));
     match node.propose_in_term(term, revoke_request(id)).await {
+        Ok(Response::LeaseRevoke(response)) => {
+            if let Some(observer) = observer {
+                observer(
+                    id,
+                    keys.unwrap_or_default(),
+                    response.header.unwrap_or_default().revision,
+                );
+            }
+        }
         // The lease was revoked by a client in the meantime.
         Ok(_) | Err(Error::Apply(ApplyError::LeaseNotFound)) => {}
         Err(error) => {

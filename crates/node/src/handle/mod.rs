@@ -2,6 +2,7 @@
 
 mod admission;
 pub mod decision;
+mod expiry_observer;
 pub mod healing;
 mod leadership;
 pub mod leases;
@@ -14,7 +15,7 @@ mod propose;
 mod read;
 mod start;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -28,6 +29,7 @@ use crate::channel::queue;
 use crate::channel::shared_stage::SharedStage;
 use crate::config::Config;
 use crate::database::engine::Engine;
+use crate::state::ExpiryObserver;
 use crate::state::applied_state::AppliedState;
 use crate::state::ids::IdGenerator;
 use crate::state::status::Status;
@@ -73,6 +75,7 @@ struct Inner {
     no_space: Arc<NoSpaceAlarm>,
     /// Held while this leader replaces a member.
     rejoining: tokio::sync::Mutex<()>,
+    expiry_observer: OnceLock<ExpiryObserver>,
 }
 
 impl Node {

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use ferrite_apply::ApplyError;
+use ferrite_go_text::{quote, size};
 use ferrite_proto::etcdserverpb::alarm_request::AlarmAction;
 use ferrite_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest};
+use ferrite_proto::ferritepb::Usage;
 use parking_lot::Mutex;
 
 use super::Node;
@@ -57,10 +59,9 @@ impl NoSpaceAlarm {
         *waiting = Some(vec![request]);
         let (alarm, node) = (Arc::clone(self), node.clone());
         tokio::spawn(async move {
-            tracing::warn!(
-                "quota-size-bytes" = node.config().quota_bytes,
-                "message exceeded backend quota; raising alarm"
-            );
+            // Counting the prefixes must not delay the alarm.
+            let counted = node.clone();
+            tokio::task::spawn_blocking(move || log_alarm(&counted));
             node.raise_alarm(node.member_id(), AlarmType::Nospace).await;
             let waiting = alarm.waiting.lock().take();
             for request in waiting.into_iter().flatten() {
@@ -68,6 +69,28 @@ impl NoSpaceAlarm {
             }
         });
     }
+}
+
+fn log_alarm(node: &Node) {
+    let describe = |usage: &Usage| {
+        let (live, history) = (size(usage.live_bytes), size(usage.history_bytes));
+        format!(
+            "{}: {} keys, {live} live, {history} history",
+            quote(&usage.name),
+            usage.keys
+        )
+    };
+    let largest: Vec<String> = node
+        .store()
+        .largest_prefixes()
+        .iter()
+        .map(describe)
+        .collect();
+    tracing::warn!(
+        "quota-size-bytes" = node.config().quota_bytes,
+        "largest-prefixes" = largest.join("; "),
+        "message exceeded backend quota; raising alarm"
+    );
 }
 
 fn answer(node: &Node, request: u64) {

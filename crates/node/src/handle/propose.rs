@@ -13,7 +13,7 @@ use crate::channel::mailbox;
 use crate::error::Error;
 use crate::pacing::fair_queue::{self, ConnectionId, Ending};
 use crate::stage::raft::{Input, Proposal};
-use crate::state::{ProposalResult, ReadWaiter};
+use crate::state::{ProposalResult, ProposalStage, ReadWaiter};
 
 /// Most committed but unapplied entries before proposals are refused.
 const BACKLOG_MAX: u64 = 5_000;
@@ -52,11 +52,11 @@ impl Node {
         &self,
         request: InternalRaftRequest,
     ) -> impl Future<Output = ProposalResult> + Send {
-        self.propose_until(request, None, None)
+        self.propose_until(request, None, None, |_, _| {})
     }
 
     /// Like [`Node::propose`], with an earlier deadline. A request from a client's `connection` first waits for its
-    /// turn, as [`crate::pacing`] decides.
+    /// turn, as [`crate::pacing`] decides. `observe` is told when each stage began.
     ///
     /// # Errors
     /// [`Error`]. After a timeout the request may still be applied.
@@ -65,6 +65,7 @@ impl Node {
         mut request: InternalRaftRequest,
         connection: Option<ConnectionId>,
         deadline: Option<Instant>,
+        observe: impl Fn(ProposalStage, Instant) + Send + Sync,
     ) -> impl Future<Output = ProposalResult> + Send {
         let physical_revision = (request.compaction.as_ref())
             .and_then(|compaction| compaction.physical.then_some(compaction.revision));
@@ -81,13 +82,14 @@ impl Node {
         };
         async move {
             let (asked, proposal) = taken?;
+            observe(ProposalStage::Commit, asked.started);
             let outcome = match (proposal, physical_revision) {
                 (Ok(proposal), Some(revision)) => {
                     // Boxed, so that the futures of all other requests stay small.
                     Box::pin(self.compact_physically(proposal, revision, deadline)).await
                 }
                 (Ok(proposal), None) => {
-                    self.propose_in_turn(proposal, connection, asked.started, deadline)
+                    self.propose_in_turn(proposal, connection, asked.started, deadline, &observe)
                         .await
                 }
                 (Err(error), _) => Err(error),
@@ -103,25 +105,33 @@ impl Node {
         connection: Option<ConnectionId>,
         started: Instant,
         deadline: Option<Instant>,
+        observe: &(impl Fn(ProposalStage, Instant) + Sync),
     ) -> ProposalResult {
         let mut timeout = self.0.config.request_timeout();
         let cost = fair_queue::cost(proposal.data.len());
         let mut turn = connection.map(|from| self.0.admission.arrive(from, cost, started));
         if let Some(turn) = &mut turn {
             if turn.is_waiting() {
+                observe(ProposalStage::Queue, started);
                 // Boxed, so that the futures of requests that do not wait stay small.
                 match Box::pin(turn.wait(timeout, deadline)).await {
                     Err(Error::Timeout) => return Err(self.timeout_cause(started)),
                     waited => waited?,
                 }
+                observe(ProposalStage::Commit, Instant::now());
             }
             turn.ending = Ending::Abandoned;
         }
         if let Some(deadline) = deadline {
             timeout = timeout.min(deadline.saturating_duration_since(Instant::now()));
         }
-        let answer = self.wait_for(proposal.id, Input::Propose(proposal), Some(timeout));
-        let outcome = answer.await;
+        let id = proposal.id;
+        let outcome = self
+            .wait_for(id, Input::Propose(proposal), Some(timeout))
+            .await;
+        if let Some(committed) = self.0.links.commit_times.of(id) {
+            observe(ProposalStage::Apply, committed);
+        }
         if let Some(turn) = &mut turn {
             turn.ending = match outcome {
                 Ok(_) | Err(Error::Apply(_)) => Ending::Applied,

@@ -109,6 +109,7 @@ impl Node {
             threads: Mutex::new(Some(threads)),
             no_space: Arc::default(),
             rejoining: tokio::sync::Mutex::default(),
+            expiry_observer: Default::default(),
         }));
         Ok((node, event_receiver))
     }

@@ -1,6 +1,7 @@
 //! What the stages publish for other threads, and what callers wait for.
 
 pub mod applied_state;
+pub mod commit_times;
 pub mod ids;
 pub mod leases;
 pub mod progress;
@@ -17,6 +18,19 @@ use crate::error::Error;
 
 /// The result of a proposal.
 pub type ProposalResult = Result<Response, Error>;
+/// What a proposal waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProposalStage {
+    /// Its connection's turn.
+    Queue,
+    /// A quorum that has it on disk.
+    Commit,
+    /// The apply stage of this member.
+    Apply,
+}
+
+/// Is told the ID of a lease that this leader has revoked at its expiry, its keys, and the revision of their deletion.
+pub type ExpiryObserver = fn(i64, Vec<Box<[u8]>>, i64);
 /// A waiting linearizable read.
 pub type ReadWaiter = Reply<Result<(), Error>>;
 

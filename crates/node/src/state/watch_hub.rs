@@ -10,7 +10,7 @@ use ferrite_injected_bugs::injected_bug;
 use ferrite_mvcc::{Changes, Error as StoreError, Store};
 use ferrite_proto::mvccpb::KeyValue;
 use ferrite_watch::{
-    CreateError, Delivery, Limits, Registry, Stats, StreamId, WatcherRequest, Work,
+    CreateError, Delivery, Limits, Registry, Stats, StreamId, WatcherLag, WatcherRequest, Work,
 };
 
 use crate::channel::mailbox::{ReplyBatch, Signal};
@@ -137,7 +137,17 @@ impl WatchHub {
         }
     }
 
-    /// The current numbers for the metrics.
+    /// Returns how far each watcher of a stream is behind.
+    pub fn lags(&self, stream: StreamId) -> Vec<WatcherLag> {
+        self.0.state.lock().registry.lags(stream)
+    }
+
+    /// Returns the key of the watcher for which a stream reads history next.
+pub fn furthest_behind(&self, stream: StreamId) -> Option<bytes::Bytes> {
+    self.0.state.lock().registry.furthest_behind(stream)
+}
+
+/// The current numbers for the metrics.
     pub fn stats(&self) -> Stats {
         self.0.state.lock().registry.stats()
     }
@@ -178,6 +188,11 @@ impl WatchStream {
         drop(state);
         wake(woken);
         (id, current)
+    }
+
+    /// The ID of the stream, which is reused after it is closed.
+    pub fn id(&self) -> StreamId {
+        self.id
     }
 
     /// Cancels a watcher. Returns false if the ID is unknown.

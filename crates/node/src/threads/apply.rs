@@ -191,6 +191,8 @@ impl ApplyThread {
         }
         if let Some(progress) = effects.progress {
             self.links.published.set_position(progress);
+            let answered = effects.answers.iter().map(|(id, _)| *id);
+            self.links.commit_times.applied(progress.index, answered);
         }
         if !effects.leases.is_empty() {
             self.count_leases(&effects.leases);

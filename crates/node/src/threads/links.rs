@@ -20,6 +20,7 @@ use crate::stage::log::Input as LogInput;
 use crate::stage::pacer::Pacer;
 use crate::stage::raft::Input as RaftInput;
 use crate::state::applied_state::AppliedState;
+use crate::state::commit_times::CommitTimes;
 use crate::state::leases::LeaseManager;
 use crate::state::status::Status;
 use crate::state::tokens::Tokens;
@@ -49,6 +50,8 @@ pub struct Links {
     pub applied: Arc<AppliedIndex<ReadWaiter>>,
     /// Clients that wait for their request.
     pub waiters: Arc<Waiters<ProposalResult>>,
+    /// When their entries reached the apply stage.
+    pub commit_times: Arc<CommitTimes>,
     /// Clients that wait for a defragmentation.
     pub defragmentations: Arc<Waiters<Result<(), String>>>,
     /// The deadlines of leases.
@@ -102,6 +105,7 @@ impl Links {
             published: Arc::new(AppliedState::new(applier)),
             applied: Arc::new(AppliedIndex::new(applier.progress().index)),
             waiters: Arc::default(),
+            commit_times: Arc::default(),
             defragmentations: Arc::default(),
             leases: Arc::new(leases),
             tokens: Arc::new(Tokens::new(config.token_ttl)),

@@ -300,6 +300,11 @@ impl RaftThread {
                 .wal
                 .push_all(effects.persist.into_iter().map(LogInput::Persist));
         }
+        for last in effects.apply.iter().filter_map(|job| job.entries.last()) {
+            self.links
+                .commit_times
+                .handed_over(last.index, Instant::now());
+        }
         if !effects.apply.is_empty() {
             self.links
                 .apply

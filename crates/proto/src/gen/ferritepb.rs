@@ -121,6 +121,9 @@ pub struct Load {
     /// Revisions by which the slowest of them is behind.
     #[prost(uint64, tag = "7")]
     pub watcher_lag: u64,
+    /// Batches of up to 1,000 old events that were read for watchers.
+    #[prost(uint64, tag = "8")]
+    pub history_reads: u64,
 }
 /// One user on one connection.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -184,7 +187,8 @@ pub struct SlowRequest {
     #[prost(message, repeated, tag = "10")]
     pub stages: ::prost::alloc::vec::Vec<Stage>,
 }
-/// Lists are sorted, the heaviest or slowest first. A row weighs its requests, plus one for each 1,024 bytes in and out.
+/// Lists are sorted, the heaviest or slowest first. A row weighs its requests and watchers, plus one for each 1,024 bytes
+/// in and out, plus 100 for each history read. The last client is the one that lags most, if it is not among the others.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LoadResponse {
     #[prost(message, optional, tag = "1")]

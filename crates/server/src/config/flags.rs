@@ -811,6 +811,27 @@ pub const FLAGS: &[Flag] = &[
         "Maximum size in MB, age in days and number of old files (0: no limit); local time in file names; gzip.",
     ),
     flag(
+        "audit-log",
+        Kind::Text,
+        "",
+        LOGGING,
+        "Only in Ferrite: file that gets a JSON line for each change, login and refusal; or 'stdout' or 'stderr'.",
+    ),
+    flag(
+        "audit-log-reads",
+        Kind::Bool,
+        "false",
+        LOGGING,
+        "Only in Ferrite: also write reads and new watchers to the audit log.",
+    ),
+    flag(
+        "audit-log-exclude-prefixes",
+        Kind::Text,
+        "",
+        LOGGING,
+        "Only in Ferrite: comma-separated key prefixes that the audit log leaves out, except for refusals.",
+    ),
+    flag(
         "enable-distributed-tracing",
         Kind::Bool,
         "false",

@@ -226,6 +226,8 @@ pub fn read_log_config(values: &Values) -> Result<LogConfig, String> {
         return Err("multi logoutput for \"default\" is not supported yet".into());
     }
     let rotation = match values.bool("enable-log-rotation") {
+        // The audit log may be the only file.
+        true if !values.text("audit-log").is_empty() && !names.iter().copied().any(is_file) => None,
         true => Some(rotation(&names, values.text("log-rotation-config-json"))?),
         false => None,
     };
@@ -291,6 +293,10 @@ fn sink(name: &str) -> Result<&str, String> {
             "file URLs must leave host empty or use localhost: got {name}"
         )),
     }
+}
+
+fn is_file(name: &str) -> bool {
+    !matches!(name, "default" | "stderr" | "stdout" | "systemd/journal")
 }
 
 /// Parses the settings for rotation, which requires exactly one file.

@@ -1,5 +1,6 @@
 //! Reads and validates the configuration of the node and the listeners.
 
+pub mod audit;
 pub mod auth;
 pub mod discovery;
 pub mod dns;

@@ -5,6 +5,7 @@
 use crate::config::auth::TokenProvider;
 use crate::grpc::headers;
 use crate::net::connection::CertificateName;
+use crate::telemetry::call_record::CallRecord;
 use crate::telemetry::slow_requests::RemoteAddr;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -13,10 +14,9 @@ use ferrite_auth::{AuthInfo, Error as AuthError, password};
 use ferrite_node::pacing::fair_queue::ConnectionId;
 use ferrite_node::state::tokens::{TokenContext, TokenLookup};
 use ferrite_node::{Error, Node};
-use http::HeaderValue;
 use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderValue};
 use tokio::sync::Semaphore;
-use tonic::metadata::MetadataMap;
 
 /// Number of letters in a simple token.
 const PREFIX_LEN: usize = 16;
@@ -32,6 +32,7 @@ pub struct Caller {
     certificate: Option<CertificateName>,
     deadline: Option<Deadline>,
     connection: ConnectionId,
+    record: CallRecord,
 }
 
 /// The caller's deadline, passed as an extension of the request.
@@ -48,11 +49,21 @@ pub fn connection_of(extensions: &http::Extensions) -> ConnectionId {
 impl Caller {
     /// Reads the credentials and deadline of a request.
     pub fn of<T>(request: &tonic::Request<T>) -> Self {
-        let extensions = request.extensions();
-        let mut caller = Self::from_parts(request.metadata(), extensions.get::<CertificateName>());
+        Self::of_headers(request.metadata().as_ref(), request.extensions())
+    }
+
+    /// Like [`Caller::of`], for a request that is not decoded yet.
+    pub fn of_headers(headers: &HeaderMap, extensions: &http::Extensions) -> Self {
+        let mut caller = Self::from_parts(headers, extensions.get::<CertificateName>());
         caller.deadline = extensions.get::<Deadline>().copied();
         caller.connection = connection_of(extensions);
+        caller.record = extensions.get().cloned().unwrap_or_default();
         caller
+    }
+
+    /// Returns the record of the call.
+    pub fn record(&self) -> &CallRecord {
+        &self.record
     }
 
     /// Returns the connection over which the call came.
@@ -67,8 +78,7 @@ impl Caller {
 
     /// A token takes precedence over a certificate. The JSON gateway calls with the server's own certificate, which
     /// does not identify the user, so it is ignored.
-    fn from_parts(metadata: &MetadataMap, certificate: Option<&CertificateName>) -> Self {
-        let headers = metadata.as_ref();
+    fn from_parts(headers: &HeaderMap, certificate: Option<&CertificateName>) -> Self {
         let token = headers
             .get(&headers::TOKEN)
             .or_else(|| headers.get(AUTHORIZATION));
@@ -78,6 +88,7 @@ impl Caller {
             certificate: certificate.filter(|_| !gateway).cloned(),
             deadline: None,
             connection: ConnectionId::default(),
+            record: CallRecord::default(),
         }
     }
 
@@ -298,7 +309,7 @@ async fn simple_token_user(node: &Node, token: &str) -> Result<Option<String>, E
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tonic::metadata::MetadataValue;
+    use tonic::metadata::{MetadataMap, MetadataValue};
 
     fn caller(pairs: &[(&'static str, &'static str)], certificate: Option<&str>) -> Caller {
         let mut metadata = MetadataMap::new();
@@ -306,7 +317,7 @@ mod tests {
             metadata.append(*key, MetadataValue::from_static(value));
         }
         let certificate = certificate.map(|name| CertificateName(name.into()));
-        Caller::from_parts(&metadata, certificate.as_ref())
+        Caller::from_parts(metadata.as_ref(), certificate.as_ref())
     }
 
     #[test]

@@ -5,6 +5,7 @@ pub mod deadline;
 pub mod headers;
 pub mod limits;
 pub mod own_body;
+mod recording;
 pub mod request_body;
 pub mod request_memory;
 pub mod router;

@@ -18,6 +18,7 @@ use ferrite_proto::etcdserverpb::kv_server::{Kv as _, KvServer};
 use ferrite_proto::etcdserverpb::lease_server::LeaseServer;
 use ferrite_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use ferrite_proto::etcdserverpb::watch_server::WatchServer;
+use ferrite_proto::ferritepb::insight_server::InsightServer;
 use ferrite_proto::grpc_health_v1::health_server::HealthServer;
 use ferrite_proto::v3electionpb::election_server::ElectionServer;
 use ferrite_proto::v3lockpb::lock_server::LockServer;
@@ -35,6 +36,7 @@ use crate::grpc::services::auth::AuthService;
 use crate::grpc::services::cluster::ClusterService;
 use crate::grpc::services::election::ElectionService;
 use crate::grpc::services::health::HealthService;
+use crate::grpc::services::insight::{Activity, InsightService};
 use crate::grpc::services::kv::KvService;
 use crate::grpc::services::leader::LeaderLost;
 use crate::grpc::services::lease::LeaseService;
@@ -44,8 +46,9 @@ use crate::grpc::services::traced::Traced;
 use crate::grpc::services::watch::WatchService;
 use crate::grpc::services::{HealthStatus, LocalMember};
 use crate::grpc::unary::{self, Resumed};
-use crate::grpc::{deadline, status};
+use crate::grpc::{deadline, recording, status};
 use crate::net::authority_rewrite::malformed_path;
+use crate::telemetry::load::ThreadLoad;
 use crate::telemetry::metrics::calls::{self, CountedRequestBody, CountedResponseBody};
 use crate::telemetry::slow_requests::{self, RemoteAddr, RequestStats};
 use crate::telemetry::spans::{SpanBody, Tracer};
@@ -74,6 +77,7 @@ const SERVICES: &[&str] = &[
     "grpc.health.v1.Health",
     "v3lockpb.Lock",
     "v3electionpb.Election",
+    "ferritepb.Insight",
 ];
 
 /// The services that create a span for each call.
@@ -89,6 +93,8 @@ type CallRequest = Request<Resumed<CountedRequestBody<RequestBody>>>;
 pub struct ServiceParts {
     /// The member that serves the calls.
     pub member: LocalMember,
+    /// The load summary, and the open watch streams.
+    pub activity: Arc<Activity>,
     /// Bounds the memory of large writes.
     pub request_memory: Arc<RequestMemory>,
     /// Idle time after which watchers that ask for progress notifications get one.
@@ -105,6 +111,7 @@ pub struct ServiceParts {
 
 /// The gRPC services of one serving thread.
 pub struct Services {
+    load: Arc<ThreadLoad>,
     metrics: Arc<Metrics>,
     request_memory: Arc<RequestMemory>,
     tracer: Option<Arc<Tracer>>,
@@ -120,6 +127,7 @@ pub struct Services {
     health: HealthServer<HealthService>,
     lock: LockServer<LockService>,
     election: ElectionServer<ElectionService>,
+    insight: InsightServer<InsightService>,
     /// For traced requests; `None` if tracing is disabled.
     traced: Option<TracedServices>,
     receive_max: usize,
@@ -153,6 +161,7 @@ impl Services {
         let watch = WatchService {
             member: member(),
             progress_interval: parts.progress_interval,
+            activity: Arc::clone(&parts.activity),
             leader_lost: leader_lost(),
         };
         let maintenance = MaintenanceService {
@@ -175,6 +184,10 @@ impl Services {
             lease: lease.clone(),
             leader_lost: leader_lost(),
         };
+        let insight = InsightService {
+            member: member(),
+            activity: Arc::clone(&parts.activity),
+        };
         let max = parts.member.node.config().max_request_bytes + RECEIVE_OVERHEAD;
         Services {
             kv: server!(KvServer, kv.clone(), max),
@@ -186,6 +199,8 @@ impl Services {
             health: server!(HealthServer, health, max),
             lock: server!(LockServer, lock, max),
             election: server!(ElectionServer, election, max),
+            insight: server!(InsightServer, insight, max),
+            load: parts.activity.load.add_thread(),
             traced: parts.tracer.as_ref().map(|_| {
                 (
                     server!(KvServer, Traced(kv.clone()), max),
@@ -212,10 +227,21 @@ impl Services {
         request: Request<RequestBody>,
         remote: &'a RemoteAddr,
     ) -> impl Future<Output = Response<CountedResponseBody<Body>>> + 'a {
-        let (request, call) = calls::begin(&self.metrics, request);
+        let (mut request, call) = calls::begin(&self.metrics, request, |method, request| {
+            recording::begin(&self.load, method, request, remote)
+        });
+        let audited = call
+            .record()
+            .and_then(|record| recording::attach(record, &mut request));
         // The other futures of the call borrow the request. An `async fn` that took it by value would hold two copies.
         let mut request = request.map(Resumed::unread);
-        async move { call.wrap_response(self.handle_call(&mut request, &remote.0).await) }
+        async move {
+            let response = self.handle_call(&mut request, &remote.0).await;
+            if let Some(caller) = audited {
+                recording::audit(&self.kv_service.member, &caller, response.headers());
+            }
+            call.wrap_response(response)
+        }
     }
 
     /// Handles a call, including logging, tracing and limits.
@@ -293,6 +319,7 @@ impl Services {
             ("grpc.health.v1.Health", _) => self.health.clone().call(request),
             ("v3lockpb.Lock", _) => self.lock.clone().call(request),
             ("v3electionpb.Election", _) => self.election.clone().call(request),
+            ("ferritepb.Insight", _) => self.insight.clone().call(request),
             _ => return None,
         })
     }

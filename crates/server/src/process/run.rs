@@ -357,6 +357,7 @@ impl Frontend {
         connection_limit: ConnectionLimit,
         tracer: Option<Arc<Tracer>>,
     ) -> Self {
+        crate::telemetry::audit::follow_expiries(node);
         let member = LocalMember {
             node: node.clone(),
             authenticator: Arc::new(Authenticator::new(
@@ -368,6 +369,7 @@ impl Frontend {
         };
         let services = ServiceParts {
             member,
+            activity: Arc::default(),
             request_memory: Arc::new(RequestMemory::new(config.node.memory_limit)),
             progress_interval: config.watch_progress_interval,
             warn_unary: config.warn_unary,

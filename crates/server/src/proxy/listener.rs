@@ -34,6 +34,7 @@ use crate::net::connection::{Established, Protocol, establish};
 use crate::net::http2;
 use crate::net::keepalive::{Activity, KeepaliveStream};
 use crate::net::listeners::{Traffic, TransportSecurity};
+use crate::telemetry::call_record::CallRecord;
 use crate::telemetry::metrics::calls::{self, CountedRequestBody, CountedResponseBody};
 
 /// Delay after a failed accept. The process is probably out of file descriptors.
@@ -221,7 +222,7 @@ impl Server {
             return Ok(refused.map(CountedResponseBody::uncounted));
         }
         let counted = CountGuard::new(&self.load, |load| &load.calls);
-        let (request, ongoing) = calls::begin(&self.metrics, request);
+        let (request, ongoing) = calls::begin(&self.metrics, request, |_, _| CallRecord::default());
         let answer = self.handle_call(request, remote).await?;
         drop(counted);
         Ok(ongoing.wrap_response(answer))

@@ -39,6 +39,8 @@ struct Logger {
 }
 
 static LOGGER: OnceLock<Logger> = OnceLock::new();
+/// The queue of the audit log, which is reopened and flushed with the others.
+pub(super) static AUDIT_QUEUE: OnceLock<Arc<Queue>> = OnceLock::new();
 /// Least severe level that is written. It can change while the process runs.
 static MIN_LEVEL: AtomicU8 = AtomicU8::new(Severity::Info as u8);
 
@@ -54,7 +56,7 @@ pub fn start(outputs: Vec<Output>, least: Severity, format: Format) {
     let terminal = outputs.iter().any(Output::is_terminal);
     let queues: Vec<_> = outputs
         .into_iter()
-        .filter_map(|output| Queue::start(output).ok())
+        .filter_map(|output| Queue::start(output, None).ok())
         .collect();
     let logger = Logger {
         queues,
@@ -96,10 +98,10 @@ pub fn set_level(least: Severity) {
 /// Reopens the log files, and reads the level from the configuration file again, if there are any. Called on SIGHUP.
 pub fn reopen(config_file: Option<&std::path::Path>) {
     let files = LOGGER.get().is_some_and(|logger| logger.files);
-    if !files && config_file.is_none() {
+    if !files && AUDIT_QUEUE.get().is_none() && config_file.is_none() {
         return;
     }
-    for queue in LOGGER.get().iter().flat_map(|logger| &logger.queues) {
+    for queue in all_queues() {
         queue.reopen();
     }
     tracing::info!(signal = "hangup", "opened log files again");
@@ -113,6 +115,11 @@ pub fn reopen(config_file: Option<&std::path::Path>) {
             );
         }
     }
+}
+
+fn all_queues() -> impl Iterator<Item = &'static Arc<Queue>> {
+    let logs = LOGGER.get().into_iter().flat_map(|logger| &logger.queues);
+    AUDIT_QUEUE.get().into_iter().chain(logs)
 }
 
 fn level_in(path: &std::path::Path) -> Result<Severity, String> {
@@ -134,7 +141,7 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 /// Waits until all previous lines are written, at most one second.
 pub fn flush() {
     let deadline = std::time::Instant::now() + Duration::from_secs(1);
-    for queue in LOGGER.get().iter().flat_map(|logger| &logger.queues) {
+    for queue in all_queues() {
         queue.flush(deadline);
     }
 }

@@ -1,5 +1,8 @@
-//! Logs, metrics and traces.
+//! Logs, metrics, traces, the load summary and the audit log.
 
+pub mod audit;
+pub mod call_record;
+pub mod load;
 pub mod log;
 pub mod metrics;
 pub mod slow_requests;

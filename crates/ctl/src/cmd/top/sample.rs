@@ -3,12 +3,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use ferrite_client::ferritepb::{LoadRequest, LoadResponse};
+use ferrite_client::insight::{ClusterLoad, merge_loads};
 use ferrite_client::tls::ClientTls;
-use ferrite_client::{Client, Status, describe, pb};
+use ferrite_client::{Client, Code, Status, describe, pb};
 use tokio::task::JoinSet;
 
+use super::database::Database;
 use crate::cmd::endpoint::is_denied;
 use crate::connect_advice::explain;
 use crate::exit::Failure;
@@ -26,6 +29,8 @@ const CALL_LIMIT: Duration = Duration::from_millis(1500);
 pub struct Sample {
     /// When the sample was taken.
     pub at: Instant,
+    /// The same as a Unix time, in seconds.
+    pub unix_time: u64,
     /// Members sorted by name.
     pub members: Vec<Member>,
 }
@@ -54,6 +59,8 @@ pub struct Answer {
     pub revision: i64,
     /// The member's metrics, if they are accessible.
     pub metrics: Option<Metrics>,
+    /// Who loads the member, or why that is unknown. `None` if it was not asked.
+    pub load: Option<Result<LoadResponse, String>>,
 }
 
 /// The values taken from `/metrics`.
@@ -65,9 +72,33 @@ pub struct Metrics {
     pub syncs: Vec<(f64, f64)>,
     /// Resident memory of the process, in bytes.
     pub resident: Option<f64>,
+    /// Damage, scrubs and transfers.
+    pub database: Database,
+}
+
+impl Member {
+    /// Its name, or else its endpoint.
+    pub fn label(&self) -> String {
+        if self.name.is_empty() {
+            &self.endpoint
+        } else {
+            &self.name
+        }
+        .clone()
+    }
 }
 
 impl Sample {
+    /// Returns the load of all members that tell it, with `rows` rows in each list. `None` if no member does.
+    pub fn load(&self, rows: usize) -> Option<ClusterLoad> {
+        let load = |member: &Member| {
+            let load = member.answer.as_ref().ok()?.load.clone()?.ok()?;
+            Some((member.label(), load))
+        };
+        let loads: Vec<_> = self.members.iter().filter_map(load).collect();
+        (!loads.is_empty()).then(|| merge_loads(loads, rows))
+    }
+
     /// Number of members that responded.
     pub fn answering(&self) -> usize {
         self.members.iter().filter(|m| m.answer.is_ok()).count()
@@ -81,6 +112,8 @@ pub struct Sampler<'a> {
     tls: Option<Arc<ClientTls>>,
     clients: BTreeMap<String, Client>,
     known: Vec<(String, u64, String)>,
+    /// What each member is asked about its load, if anything.
+    pub load: Option<LoadRequest>,
 }
 
 impl<'a> Sampler<'a> {
@@ -92,6 +125,7 @@ impl<'a> Sampler<'a> {
             tls: session.http_tls()?,
             clients: BTreeMap::new(),
             known: Vec::new(),
+            load: None,
         })
     }
 
@@ -151,9 +185,13 @@ impl<'a> Sampler<'a> {
                     client
                 }
             };
-            let tls = self.tls.clone();
+            let (tls, load) = (self.tls.clone(), self.load);
             asking.spawn(async move {
-                let answer = fetch_status(&client, &endpoint, tls.as_deref());
+                let answer = async {
+                    let status = fetch_status(&client, &endpoint, tls.as_deref());
+                    let (answer, load) = tokio::join!(status, fetch_load(&client, load));
+                    answer.map(|answer| Answer { load, ..answer })
+                };
                 let answer = tokio::time::timeout(LIMIT, answer).await;
                 let answer = answer
                     .unwrap_or_else(|_| Err(format!("no answer within {} s", LIMIT.as_secs())));
@@ -170,7 +208,15 @@ impl<'a> Sampler<'a> {
                 member.answer = answer;
             }
         }
-        Ok(Sample { at, members: seen })
+        let unix_time = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs();
+        Ok(Sample {
+            at,
+            unix_time,
+            members: seen,
+        })
     }
 }
 
@@ -183,6 +229,22 @@ fn reason(status: &Status) -> String {
             lines.join("; ")
         }
     }
+}
+
+async fn fetch_load(
+    client: &Client,
+    request: Option<LoadRequest>,
+) -> Option<Result<LoadResponse, String>> {
+    let answer = client.insight().load(request?).await;
+    Some(
+        answer
+            .map(tonic::Response::into_inner)
+            .map_err(|status| match status.code() {
+                Code::Unimplemented => "etcd, proxies and Ferrite 0.1 do not tell it".to_owned(),
+                _ if is_denied(&status) => "it needs the role root".to_owned(),
+                _ => reason(&status),
+            }),
+    )
 }
 
 async fn fetch_status(
@@ -217,11 +279,13 @@ async fn fetch_status(
         requests: metrics::sum(&page, "grpc_server_handled_total"),
         syncs: metrics::histogram(&page, "etcd_disk_wal_fsync_duration_seconds"),
         resident: metrics::sum(&page, "process_resident_memory_bytes"),
+        database: Database::from_page(&page),
     });
     Ok(Answer {
         status,
         read,
         revision,
         metrics,
+        load: None,
     })
 }

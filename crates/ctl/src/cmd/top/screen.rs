@@ -17,13 +17,18 @@ const ENTER: &str = "\x1b[?1049h\x1b[?25l";
 /// Shows the cursor and leaves the alternate screen.
 const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
 
+/// The beginnings of the tables' headers.
+const HEADERS: [&str; 5] = ["NAME ", "CLIENT ", "PREFIX ", "KEY ", "SLOWEST "];
+
 /// A key press.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Key {
     /// Quit.
     Quit,
     /// Any other key.
-    Other,
+    Other(u8),
+    /// The size of the terminal has changed.
+    Resize,
 }
 
 /// The terminal screen.
@@ -33,6 +38,8 @@ pub struct Screen {
     terminate: Signal,
     hangup: Signal,
     resize: Signal,
+    /// False if `NO_COLOR` is set.
+    styled: bool,
 }
 
 impl Screen {
@@ -47,25 +54,28 @@ impl Screen {
             terminate: signal(SignalKind::terminate())?,
             hangup: signal(SignalKind::hangup())?,
             resize: signal(SignalKind::window_change())?,
+            styled: std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()),
         };
         write(ENTER);
         Ok(screen)
     }
 
-    /// Returns the width of the terminal in characters.
-    pub fn width() -> usize {
-        size().1
+    /// Returns the lines below the title, and the width in characters.
+    pub fn page_size() -> (usize, usize) {
+        let (rows, columns) = size();
+        (rows - 1, columns)
     }
 
     /// Draws a page and cuts off what does not fit.
     pub fn draw(&mut self, text: &str, interval: Duration) {
         let (rows, columns) = size();
         let title = format!(
-            "etcdctl top   every {}   q ends it",
+            "etcdctl top   every {}   q ends it   lists: c p k s a   window: w",
             crate::go_text::duration(interval)
         );
         let mut out = String::from("\x1b[H");
         let continued = " ".repeat(NOTE.len());
+        let mut is_in_note = false;
         for (number, line) in std::iter::once(title.as_str())
             .chain(text.lines())
             .take(rows)
@@ -75,18 +85,16 @@ impl Screen {
                 out.push_str("\r\n");
             }
             let cut: String = line.chars().take(columns).collect();
+            is_in_note = line.starts_with(NOTE) || (is_in_note && line.starts_with(&continued));
             let style = match number {
+                _ if !self.styled => "",
                 0 => "\x1b[7m",
-                _ if line.starts_with("NAME ") => "\x1b[1m",
-                _ if line.starts_with(NOTE)
-                    || line.starts_with(&continued)
-                    || line.ends_with(" AWAY") =>
-                {
-                    "\x1b[31m"
-                }
+                _ if HEADERS.iter().any(|header| line.starts_with(header)) => "\x1b[1m",
+                _ if is_in_note || line.ends_with(" AWAY") => "\x1b[31m",
                 _ => "",
             };
-            out.push_str(&format!("{style}{cut}\x1b[0m\x1b[K"));
+            let reset = if self.styled { "\x1b[0m" } else { "" };
+            out.push_str(&format!("{style}{cut}{reset}\x1b[K"));
         }
         out.push_str("\x1b[J");
         write(&out);
@@ -97,12 +105,11 @@ impl Screen {
         tokio::select! {
             key = self.keys.next() => match key {
                 Some(b'q' | b'Q' | CTRL_C) => Key::Quit,
-                _ => Key::Other,
-            },
+                Some(key) => Key::Other(key), None => Key::Other(0), },
             _ = self.interrupt.recv() => Key::Quit,
             _ = self.terminate.recv() => Key::Quit,
             _ = self.hangup.recv() => Key::Quit,
-            _ = self.resize.recv() => Key::Other,
+            _ = self.resize.recv() => Key::Resize,
         }
     }
 }

@@ -1,10 +1,13 @@
 //! Formats two successive samples as text for people and as JSON for scripts. This module does not access the
 //! terminal.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ferrite_cli::table::column_groups;
 
+use super::format::short;
+use super::load;
 use super::sample::{Answer, Member, Metrics, Sample};
 use crate::diagnosis;
 use crate::go_text::{self, json_string};
@@ -16,6 +19,8 @@ const SYNC_PART: f64 = 0.99;
 
 /// Prefix of each problem. The continuation lines of a long one are indented by the length of this prefix.
 pub const NOTE: &str = "Note: ";
+/// Prefix of each line that needs no action. It is as long as [`NOTE`].
+const INFO: &str = "Info: ";
 /// Space between two columns.
 const GAP: &str = "  ";
 
@@ -127,28 +132,8 @@ fn role(summary: &ClusterSummary<'_>, answer: &Answer, member: &Member) -> &'sta
     }
 }
 
-fn name(member: &Member) -> String {
-    if member.name.is_empty() {
-        member.endpoint.clone()
-    } else {
-        member.name.clone()
-    }
-}
-
 fn size(bytes: i64) -> String {
     go_text::size(u64::try_from(bytes).unwrap_or(0))
-}
-
-/// Formats a duration with two significant digits.
-fn short(duration: Duration) -> String {
-    let micros = duration.as_micros();
-    if micros < 1000 {
-        format!("{micros}µs")
-    } else if micros < 1_000_000 {
-        format!("{:.1}ms", duration.as_secs_f64() * 1e3)
-    } else {
-        format!("{:.1}s", duration.as_secs_f64())
-    }
 }
 
 fn known(figure: Option<String>) -> String {
@@ -168,12 +153,12 @@ fn row(
     };
     let answer = match &member.answer {
         Ok(answer) => answer,
-        Err(_) => return vec![name(member), id, "AWAY".to_owned()],
+        Err(_) => return vec![member.label(), id, "AWAY".to_owned()],
     };
     let status = &answer.status;
     let memory = answer.metrics.as_ref().and_then(|m| m.resident);
     vec![
-        name(member),
+        member.label(),
         id,
         role(summary, answer, member).to_owned(),
         answer
@@ -206,7 +191,7 @@ fn problems(now: &Sample) -> Vec<String> {
         .iter()
         .filter_map(|member| {
             Some(EndpointResponse {
-                endpoint: name(member),
+                endpoint: member.label(),
                 response: member.answer.as_ref().ok()?.status.clone(),
             })
         })
@@ -218,7 +203,10 @@ fn problems(now: &Sample) -> Vec<String> {
             Err(why) => notes.push(format!("{} ({}): {why}", member.name, member.endpoint)),
             Ok(answer) => {
                 if let Err(why) = &answer.read {
-                    notes.push(format!("{} cannot be read from: {why}", name(member)));
+                    notes.push(format!("{} cannot be read from: {why}", member.label()));
+                }
+                if let Some(metrics) = &answer.metrics {
+                    notes.extend(metrics.database.problems(&member.label(), now.unix_time));
                 }
             }
         }
@@ -226,11 +214,35 @@ fn problems(now: &Sample) -> Vec<String> {
     notes
 }
 
+/// Describes what goes on in the members, and what they do not tell.
+fn infos(now: &Sample) -> Vec<String> {
+    let mut infos = Vec::new();
+    let mut without_load = BTreeMap::<&str, Vec<String>>::new();
+    for member in &now.members {
+        let Ok(answer) = &member.answer else { continue };
+        if let Some(metrics) = &answer.metrics {
+            infos.extend(metrics.database.infos(&member.label(), now.unix_time));
+        }
+        if let Some(Err(why)) = &answer.load {
+            without_load.entry(why).or_default().push(member.label());
+        }
+    }
+    for (why, members) in without_load {
+        infos.push(format!(
+            "who loads {} is not available: {why}",
+            members.join(", ")
+        ));
+    }
+    infos
+}
+
 /// Formats the samples for people: a summary line, a table, and the problems. With a `width`, the table has several
 /// parts if it does not fit, and long notes are broken.
 pub fn text(before: &Sample, now: &Sample, width: Option<usize>) -> String {
     let summary = summary(before, now);
-    let leader = summary.leader.map_or_else(|| "NONE".to_owned(), name);
+    let leader = summary
+        .leader
+        .map_or_else(|| "NONE".to_owned(), Member::label);
     let mut out = format!(
         "cluster {:x}   {} of {} members answer   leader {leader}   term {}   revision {}\n\
          writes {:.1}/s   log entries {:.1}/s\n\n",
@@ -270,12 +282,16 @@ pub fn text(before: &Sample, now: &Sample, width: Option<usize>) -> String {
             out.push('\n');
         }
     }
-    let notes = problems(now);
+    let notes = problems(now)
+        .into_iter()
+        .map(|note| format!("{NOTE}{note}"));
+    let notes: Vec<_> = notes
+        .chain(infos(now).iter().map(|info| format!("{INFO}{info}")))
+        .collect();
     if !notes.is_empty() {
         out.push('\n');
     }
     for note in notes {
-        let note = format!("{NOTE}{note}");
         let lines = match width {
             Some(width) => ferrite_cli::wrap(&note, width, NOTE.len()),
             None => vec![note],
@@ -293,7 +309,7 @@ fn number(figure: Option<f64>) -> String {
 }
 
 /// Formats the samples for scripts: one JSON object on one line. IDs are hexadecimal, as in other output.
-pub fn json(before: &Sample, now: &Sample) -> String {
+pub fn json(before: &Sample, now: &Sample, rows: usize) -> String {
     let summary = summary(before, now);
     let members: Vec<String> = now
         .members
@@ -301,18 +317,22 @@ pub fn json(before: &Sample, now: &Sample) -> String {
         .map(|member| member_json(before, now, &summary, member))
         .collect();
     let notes: Vec<String> = problems(now).iter().map(|note| json_string(note)).collect();
+    let infos: Vec<String> = infos(now).iter().map(|info| json_string(info)).collect();
     format!(
         "{{\"cluster\":\"{:x}\",\"leader\":{},\"term\":{},\"revision\":{},\"writesPerSecond\":{:.3},\
-         \"entriesPerSecond\":{:.3},\"members\":[{}],\"notes\":[{}]}}\n",
+         \"entriesPerSecond\":{:.3},\"members\":[{}],\"load\":{},\"infos\":[{}],\"notes\":[{}]}}\n",
         summary.cluster,
         summary
             .leader
-            .map_or("null".to_owned(), |l| json_string(&name(l))),
+            .map_or("null".to_owned(), |l| json_string(&l.label())),
         summary.term,
         summary.revision,
         summary.writes,
         summary.entries,
         members.join(","),
+        now.load(rows)
+            .map_or("null".to_owned(), |all| load::json(&all)),
+        infos.join(","),
         notes.join(","),
     )
 }
@@ -391,7 +411,9 @@ mod tests {
                     requests: Some(requests),
                     syncs: vec![(0.001, requests), (f64::INFINITY, requests)],
                     resident: Some(3e7),
+                    ..Metrics::default()
                 }),
+                load: None,
             }),
         }
     }
@@ -400,10 +422,12 @@ mod tests {
         let at = Instant::now();
         let before = Sample {
             at,
+            unix_time: 0,
             members: vec![member("a", 1, 100, 10, 50.0), member("b", 2, 100, 10, 0.0)],
         };
         let now = Sample {
             at: at + Duration::from_secs(2),
+            unix_time: 2,
             members: vec![
                 member("a", 1, 300, 110, 150.0),
                 member("b", 2, 290, 110, 0.0),
@@ -452,7 +476,7 @@ mod tests {
     fn top_prints_one_json_object() {
         let (before, mut now) = looks();
         now.members[1].answer = Err("gone \"away\"".to_owned());
-        let json: String = json(&before, &now);
+        let json: String = json(&before, &now, 5);
         assert!(
             json.starts_with(
                 "{\"cluster\":\"abc\",\"leader\":\"a\",\"term\":4,\"revision\":110,\

@@ -3,13 +3,16 @@
 use ferrite_apply::Response as Applied;
 use ferrite_auth::{AuthInfo, Checker, Error as AuthError, State};
 use ferrite_node::Error;
+use ferrite_node::state::ProposalStage;
 use ferrite_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
+use futures_util::FutureExt as _;
 use tonic::Status;
 
-use super::LocalMember;
+use super::{LocalMember, audited};
 use crate::grpc::credentials::Caller;
 use crate::grpc::limits::{Demand, Reservation};
 use crate::grpc::status;
+use crate::telemetry::call_record::Stage;
 use crate::telemetry::spans;
 
 /// Checks permissions on leases.
@@ -37,7 +40,16 @@ impl ReadPermission {
 
 impl LocalMember {
     async fn auth_info(&self, caller: &Caller) -> Result<Option<AuthInfo>, Error> {
-        self.authenticator.auth_info(&self.node, caller).await
+        let auth_info = self.authenticator.auth_info(&self.node, caller).await?;
+        if let Some(auth_info) = &auth_info {
+            caller.record().set_user(&auth_info.username);
+        }
+        Ok(auth_info)
+    }
+
+    /// Tells the call's record the user, if this takes no waiting. For a call that was refused before its user was needed.
+    pub fn identify(&self, caller: &Caller) {
+        let _unknown = self.auth_info(caller).now_or_never();
     }
 
     /// Requires any authenticated user. Allows every caller while authentication is disabled.
@@ -80,6 +92,7 @@ impl LocalMember {
         if !self.node.auth().enabled() {
             return Ok(ReadPermission { revision: 0 });
         }
+        caller.record().enter(Stage::Auth);
         let auth_info = self.authorize(caller, check).await?;
         Ok(ReadPermission {
             revision: auth_info.revision,
@@ -130,19 +143,17 @@ impl LocalMember {
     /// Proposes a request on behalf of the caller.
     pub fn propose<'a>(
         &'a self,
-        caller: &Caller,
+        caller: &'a Caller,
         request: InternalRaftRequest,
     ) -> impl Future<Output = Result<Applied, Status>> + Send + use<'a> {
+        let record = caller.record();
+
         // Without authentication and limits, the request is encoded before the future is created: it is a large struct, and the
         // call should not hold it.
         let named = if self.node.auth().enabled() || self.limiter.is_some() {
-            let caller = caller.clone();
-            Err(Box::pin(async move {
-                self.propose_limited(&caller, request).await
-            }))
+            Err(Box::pin(self.propose_limited(caller, request)))
         } else {
-            let connection = Some(caller.connection());
-            Ok((self.node).propose_until(request, connection, caller.deadline()))
+            Ok(self.propose_for(caller, request))
         };
         async move {
             spans::event("Send raft proposal");
@@ -151,6 +162,10 @@ impl LocalMember {
                 Err(answer) => answer.await,
             };
             spans::event("Receive raft result");
+            record.enter(Stage::Respond);
+            if let Ok(applied) = &answer {
+                record.audit(|entry| audited::applied(entry, applied, &self.node));
+            }
             answer
         }
     }
@@ -174,6 +189,7 @@ impl LocalMember {
             {
                 return Ok(Reservation::default());
             }
+            caller.record().enter(Stage::Limits);
             limiter.admit(&auth_info.username, demand).await
         })
         .await
@@ -201,6 +217,7 @@ impl LocalMember {
         if self.node.exceeds_backlog(&request) {
             return Err(Error::TooManyRequests);
         }
+        caller.record().enter(Stage::Auth);
         if let Some(auth_info) = self.auth_info(caller).await? {
             request.header = Some(RequestHeader {
                 id: 0,
@@ -208,8 +225,27 @@ impl LocalMember {
                 auth_revision: auth_info.revision,
             });
         }
-        let connection = Some(caller.connection());
-        let answer = (self.node).propose_until(request, connection, caller.deadline());
-        answer.await
+        self.propose_for(caller, request).await
+    }
+
+    fn propose_for<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: InternalRaftRequest,
+    ) -> impl Future<Output = Result<Applied, Error>> + Send + use<'a> {
+        let observe = |stage, at| {
+            let stage = match stage {
+                ProposalStage::Queue => Stage::Queue,
+                ProposalStage::Commit => Stage::Commit,
+                ProposalStage::Apply => Stage::Apply,
+            };
+            caller.record().enter_at(stage, at);
+        };
+        (self.node).propose_until(
+            request,
+            Some(caller.connection()),
+            caller.deadline(),
+            observe,
+        )
     }
 }

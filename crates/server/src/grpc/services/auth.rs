@@ -18,9 +18,10 @@ use ferrite_proto::etcdserverpb::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{LocalMember, unexpected_response};
+use super::{LocalMember, audited, unexpected_response};
 use crate::grpc::credentials::{AuthenticatorError, Caller};
 use crate::grpc::status;
+use crate::telemetry::call_record::CallRecord;
 
 /// Implements `etcdserverpb.Auth`.
 #[derive(Clone)]
@@ -42,6 +43,9 @@ impl AuthService {
         caller: &Caller,
         request: InternalRaftRequest,
     ) -> Result<(Option<ResponseHeader>, AuthResponse), Status> {
+        caller
+            .record()
+            .audit(|entry| audited::auth_change(entry, &request));
         match self.member.propose(caller, request).await? {
             Applied::Auth { revision, answer } => Ok((Some(self.member.header(revision)), answer)),
             _ => Err(unexpected_response()),
@@ -130,6 +134,8 @@ impl Auth for AuthService {
         &self,
         request: Request<AuthenticateRequest>,
     ) -> Result<Response<AuthenticateResponse>, Status> {
+        let record = CallRecord::of(&request);
+        record.audit(|entry| entry.text("name", &request.get_ref().name));
         let (_, AuthenticateRequest { name, password }) = self.admit(request)?;
         let node = &self.member.node;
         let read = node.linearizable().await;
@@ -168,6 +174,7 @@ impl Auth for AuthService {
             };
             // If users changed since the check, try again: the password may have changed too.
             if revision == node.auth().revision() {
+                record.set_user(&user);
                 let token = self
                     .member
                     .authenticator

@@ -17,6 +17,7 @@ use super::LocalMember;
 use crate::config::urls::parse_url_list;
 use crate::grpc::credentials::Caller;
 use crate::grpc::status;
+use crate::telemetry::call_record::CallRecord;
 
 /// Maximum size in bytes of the leader's response to a promotion: a list of members.
 const PROMOTE_ANSWER_MAX: usize = 1 << 20;
@@ -109,6 +110,9 @@ impl Cluster for ClusterService {
         self.member.admit(request.metadata(), false)?;
         let caller = Caller::of(&request);
         let request = request.into_inner();
+        caller
+            .record()
+            .audit(|entry| entry.text("peerURLs", &request.peer_urls.join(",")));
         let peer_urls = peer_urls(&request.peer_urls)?;
         self.member.require_admin(&caller).await?;
         let id = member_id(&peer_urls, "", Some(unix_seconds()));
@@ -118,6 +122,7 @@ impl Cluster for ClusterService {
             is_learner: request.is_learner,
             ..ClusterMember::default()
         };
+        caller.record().audit(|entry| entry.id("member", id));
         let shown = to_proto(&member);
         let members = self
             .member
@@ -136,6 +141,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
+        CallRecord::of(&request).audit(|entry| entry.id("member", request.get_ref().id));
         self.member.admit(request.metadata(), false)?;
         self.member.require_admin(&Caller::of(&request)).await?;
         let members = self
@@ -154,6 +160,10 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
+        CallRecord::of(&request).audit(|entry| {
+            entry.id("member", request.get_ref().id);
+            entry.text("peerURLs", &request.get_ref().peer_urls.join(","));
+        });
         self.member.admit(request.metadata(), false)?;
         self.member.require_admin(&Caller::of(&request)).await?;
         let request = request.into_inner();
@@ -173,6 +183,7 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
+        CallRecord::of(&request).audit(|entry| entry.id("member", request.get_ref().id));
         self.member.admit(request.metadata(), false)?;
         self.member.require_admin(&Caller::of(&request)).await?;
         let members = self.promote(request.get_ref().id).await?;

@@ -24,6 +24,7 @@ use super::lease::LeaseService;
 use super::partial_response::{PartialResponse, Segmented};
 use crate::grpc::credentials::Caller;
 use crate::grpc::status;
+use crate::telemetry::call_record::CallRecord;
 
 /// TTL in seconds of a lease that is created for a client that names none.
 const SESSION_TTL_SECONDS: i64 = 60;
@@ -56,10 +57,18 @@ impl InternalClient {
         Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
     }
 
+    /// Gives each call its own line in the audit log, because a lock may wait long after its key was written.
+    fn audit_result<T>(&self, answer: &Result<T, Status>) {
+        if let Some(record) = self.extensions.get::<CallRecord>() {
+            record.audit_result(answer.as_ref().err());
+        }
+    }
+
     async fn whole<M: Segmented>(
         &self,
         answer: Result<PartialResponse<M>, Status>,
     ) -> Result<M, Status> {
+        self.audit_result(&answer);
         let whole = async { answer?.into_whole(self.kv.member.node.store()).await };
         whole.await.map_err(status::from_internal_client)
     }
@@ -87,6 +96,7 @@ impl InternalClient {
                     if status.code() == Code::Unavailable
                         && status.message() != stopped.message() =>
                 {
+                    self.audit_result(&Err::<(), _>(status));
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
                 answer => return self.whole(answer).await,
@@ -130,6 +140,7 @@ impl InternalClient {
             id: 0,
         };
         let answer = self.lease.lease_grant(self.request(grant)).await;
+        self.audit_result(&answer);
         Ok(answer
             .map_err(status::from_internal_client)?
             .into_inner()

@@ -2,12 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use ferrite_apply::Response as Applied;
 use ferrite_auth::Checker;
 use ferrite_metrics::Operation;
 use ferrite_mvcc::kv;
 use ferrite_node::stage::slow_requests as slow;
 use ferrite_proto::etcdserverpb::kv_server::Kv;
+use ferrite_proto::etcdserverpb::request_op::Request as Op;
 use ferrite_proto::etcdserverpb::response_op::Response as OpResponse;
 use ferrite_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
@@ -27,6 +29,8 @@ use crate::grpc::credentials::Caller;
 use crate::grpc::limits::Demand;
 use crate::grpc::own_body::{NoMessages, Outgoing, stream_response};
 use crate::grpc::status;
+use crate::telemetry::audit::Access;
+use crate::telemetry::call_record::{CallRecord, Stage};
 use crate::telemetry::metrics::ReadTimer;
 use crate::telemetry::slow_requests::{LoggedCall, LoggedRequest};
 
@@ -39,7 +43,8 @@ pub struct KvService {
 }
 
 impl KvService {
-    async fn linearizable(&self) -> Result<(), Status> {
+    async fn linearizable(&self, caller: &Caller) -> Result<(), Status> {
+        caller.record().enter(Stage::Quorum);
         self.member
             .node
             .linearizable()
@@ -55,7 +60,7 @@ impl KvService {
     ) -> Result<ReadPermission, Status> {
         self.member.limit(caller, Demand::Range(request)).await?;
         if !request.serializable {
-            self.linearizable().await?;
+            self.linearizable(caller).await?;
         }
         self.member
             .authorize_read(caller, |state, auth_info| {
@@ -69,10 +74,10 @@ impl KvService {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<PartialResponse<RangeResponse>, Status> {
+        let (caller, asked) = (Caller::of(&request), request.get_ref());
+        record_access(caller.record(), Access::Range, &asked.key, &asked.range_end);
         self.member.require_capability()?;
-        self.member
-            .admit(request.metadata(), request.get_ref().serializable)?;
-        let caller = Caller::of(&request);
+        self.member.admit(request.metadata(), asked.serializable)?;
         let budget = CallBudget::of(&request);
         let request = request.into_inner();
         kv::check_range(&request).map_err(|error| status::request(&error))?;
@@ -88,6 +93,8 @@ impl KvService {
         });
         let mut response = found?;
         response.message.header = self.member.complete_header(response.message.header);
+        let revision = response.message.header.unwrap_or_default().revision;
+        caller.record().audit(|entry| entry.set_revision(revision));
         Ok(response)
     }
 
@@ -100,9 +107,12 @@ impl KvService {
         let node = &self.member.node;
         let permission = self.begin_range(caller, request).await?;
         let started = Instant::now();
+        caller.record().enter_at(Stage::Read, started);
         let found = reads::range(node.store(), request, budget, caller.deadline()).await;
         let metrics = node.metrics();
-        metrics.observe_range(found.is_ok(), started.elapsed());
+        let ended = Instant::now();
+        caller.record().enter_at(Stage::Respond, ended);
+        metrics.observe_range(found.is_ok(), ended - started);
         permission.still_holds(&self.member)?;
         found
     }
@@ -112,17 +122,19 @@ impl KvService {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<RangeChunks, Status> {
+        let (caller, asked) = (Caller::of(&request), request.get_ref());
+        record_access(caller.record(), Access::Range, &asked.key, &asked.range_end);
         self.member.require_capability()?;
         self.member.admit_stream(request.metadata(), false)?;
         let leader_lost = requires_leader(request.metadata()).then(|| {
             let mut lost = self.leader_lost.subscribe();
             Box::pin(async move { lost.wait().await }) as _
         });
-        let caller = Caller::of(&request);
         let budget = CallBudget::of(&request);
         let request = request.into_inner();
         kv::check_range_stream(&request).map_err(|error| status::request(&error))?;
         let permission = self.begin_range(&caller, &request).await?;
+        caller.record().enter(Stage::Respond);
         Ok(RangeChunks::new(
             self.member.clone(),
             request,
@@ -141,14 +153,16 @@ impl KvService {
     ) -> Result<PartialResponse<TxnResponse>, Status> {
         self.member.limit(caller, Demand::Txn(request)).await?;
         if !kv::is_txn_serializable(request) {
-            self.linearizable().await?;
+            self.linearizable(caller).await?;
         }
         let reading = ReadTimer::begin(&self.member.node, Operation::ReadonlyTxn);
         let permission = self.member.authorize_read(caller, |state, auth_info| {
             Checker::new(state, auth_info, |_| None).txn(request)
         });
         let permission = permission.await?;
+        caller.record().enter(Stage::Read);
         let found = reads::txn(self.member.node.store(), request, budget).await;
+        caller.record().enter(Stage::Respond);
         permission.still_holds(&self.member)?;
         let found = found?;
         reading.end(true);
@@ -176,9 +190,15 @@ impl KvService {
         &self,
         request: Request<PutRequest>,
     ) -> Result<PartialResponse<PutResponse>, Status> {
+        let (caller, asked) = (Caller::of(&request), request.get_ref());
+        record_access(caller.record(), Access::Put, &asked.key, &Bytes::new());
+        if asked.lease != 0 {
+            caller
+                .record()
+                .audit(|entry| entry.id("lease", asked.lease.cast_unsigned()));
+        }
         self.member.require_capability()?;
         self.member.admit(request.metadata(), false)?;
-        let caller = Caller::of(&request);
         let request = request.into_inner();
         self.member.check_quota(kv::put_cost(&request))?;
         kv::check_put(&request).map_err(|error| status::request(&error))?;
@@ -199,9 +219,15 @@ impl KvService {
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<PartialResponse<DeleteRangeResponse>, Status> {
+        let (caller, asked) = (Caller::of(&request), request.get_ref());
+        record_access(
+            caller.record(),
+            Access::DeleteRange,
+            &asked.key,
+            &asked.range_end,
+        );
         self.member.require_capability()?;
         self.member.admit(request.metadata(), false)?;
-        let caller = Caller::of(&request);
         let request = request.into_inner();
         kv::check_delete(&request).map_err(|error| status::request(&error))?;
         let request = InternalRaftRequest {
@@ -221,9 +247,10 @@ impl KvService {
         &self,
         request: Request<TxnRequest>,
     ) -> Result<PartialResponse<TxnResponse>, Status> {
+        let caller = Caller::of(&request);
+        let audited = record_txn(caller.record(), request.get_ref());
         self.member.require_capability()?;
         self.member.admit(request.metadata(), false)?;
-        let caller = Caller::of(&request);
         let budget = CallBudget::of(&request);
         let request = request.into_inner();
         self.member.check_quota(kv::txn_cost(&request))?;
@@ -248,6 +275,13 @@ impl KvService {
             }
         };
         response.message.header = self.member.complete_header(response.message.header);
+        if let Some(request) = audited {
+            caller.record().audit(|entry| {
+                entry.txn(&request, Some(&response.message));
+                entry.literal("succeeded", response.message.succeeded);
+                entry.set_revision(response.message.header.unwrap_or_default().revision);
+            });
+        }
         debug_assert!(response.message.responses.iter().all(|op| !matches!(
             &op.response,
             Some(OpResponse::ResponsePut(put)) if put.header.is_none()
@@ -275,6 +309,37 @@ impl KvService {
             .into_response(self.member.node.store(), budget, compressed)
             .await
     }
+}
+
+fn record_access(record: &CallRecord, access: Access, key: &Bytes, range_end: &Bytes) {
+    record.set_keys(key, range_end);
+    record.audit(|entry| entry.access(access, key, range_end));
+}
+
+/// Records a transaction under its first key. Returns a copy if the audit log needs the executed branch later.
+fn record_txn(record: &CallRecord, request: &TxnRequest) -> Option<Box<TxnRequest>> {
+    if let Some((key, range_end)) = first_keys(request) {
+        record.set_keys(key, range_end);
+    }
+    let mut copy = None;
+    record.audit(|entry| {
+        entry.txn(request, None);
+        copy = Some(Box::new(request.clone()));
+    });
+    copy
+}
+
+/// Returns the key or range of a transaction's first operation, or else of its first comparison.
+fn first_keys(request: &TxnRequest) -> Option<(&Bytes, &Bytes)> {
+    static NO_END: Bytes = Bytes::new();
+    let mut operations = request.success.iter().chain(&request.failure);
+    let found = operations.find_map(|op| match op.request.as_ref()? {
+        Op::RequestRange(range) => Some((&range.key, &range.range_end)),
+        Op::RequestPut(put) => Some((&put.key, &NO_END)),
+        Op::RequestDeleteRange(delete) => Some((&delete.key, &delete.range_end)),
+        Op::RequestTxn(nested) => first_keys(nested),
+    });
+    found.or_else(|| request.compare.first().map(|it| (&it.key, &it.range_end)))
 }
 
 /// Describes how many keys each range of a transaction returned.
@@ -339,6 +404,9 @@ impl Kv for KvService {
         self.member.require_capability()?;
         self.member.admit(request.metadata(), false)?;
         let caller = Caller::of(&request);
+        caller
+            .record()
+            .audit(|entry| entry.literal("compactRevision", request.get_ref().revision));
         self.member.require_admin(&caller).await?;
         let request = InternalRaftRequest {
             compaction: Some(request.into_inner()),

@@ -60,7 +60,13 @@ impl LeaseService {
     async fn keep_alive(&self, caller: &Caller, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
         // Read the revision before the renewal, so that the lease still existed at it.
         let header = Some(self.member.header_now());
-        self.authorize_renewal(caller, id).await?;
+        if let Err(refused) = self.authorize_renewal(caller, id).await {
+            caller
+                .record()
+                .audit(|entry| entry.id("lease", id.cast_unsigned()));
+            caller.record().audit_result(Some(&refused));
+            return Err(refused);
+        }
         let ttl = match self.member.node.renew_lease(id).await {
             Ok(ttl) => ttl,
             Err(Error::Apply(ApplyError::LeaseNotFound)) => 0,
@@ -133,6 +139,10 @@ impl Lease for LeaseService {
         if request.id == 0 {
             request.id = self.new_id();
         }
+        caller.record().audit(|entry| {
+            entry.id("lease", request.id.cast_unsigned());
+            entry.literal("ttl", request.ttl);
+        });
         let request = InternalRaftRequest {
             lease_grant: Some(request),
             ..InternalRaftRequest::default()
@@ -152,6 +162,10 @@ impl Lease for LeaseService {
         self.member.require_capability()?;
         self.member.admit(request.metadata(), false)?;
         let caller = Caller::of(&request);
+        let (id, leases) = (request.get_ref().id, self.member.node.leases());
+        caller
+            .record()
+            .audit(|entry| entry.revocation(id, leases.keys(id).unwrap_or_default()));
         self.member.require_user(&caller).await?;
         let request = InternalRaftRequest {
             lease_revoke: Some(request.into_inner()),

@@ -21,6 +21,7 @@ use tonic::{Code, Request, Response, Status};
 use super::{HealthStatus, LocalMember, unexpected_response};
 use crate::grpc::credentials::Caller;
 use crate::grpc::status;
+use crate::telemetry::call_record::CallRecord;
 
 /// Implements `etcdserverpb.Maintenance`.
 #[derive(Clone)]
@@ -55,6 +56,12 @@ impl Maintenance for MaintenanceService {
         self.member.admit(request.metadata(), false)?;
         let caller = Caller::of(&request);
         let request = request.into_inner();
+        caller.record().audit(|entry| {
+            entry.set_read(request.action() == AlarmAction::Get);
+            entry.text("action", request.action().as_str_name());
+            entry.text("alarm", request.alarm().as_str_name());
+            entry.id("member", request.member_id);
+        });
         match request.action() {
             AlarmAction::Get => self.member.require_user(&caller).await?,
             AlarmAction::Activate | AlarmAction::Deactivate => {
@@ -169,6 +176,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
+        CallRecord::of(&request).audit(|entry| entry.id("member", request.get_ref().target_id));
         self.member.admit(request.metadata(), false)?;
         self.member.require_admin(&Caller::of(&request)).await?;
         let caller = Caller::of(&request);
@@ -255,6 +263,10 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<DowngradeRequest>,
     ) -> Result<Response<DowngradeResponse>, Status> {
+        CallRecord::of(&request).audit(|entry| {
+            entry.text("action", request.get_ref().action().as_str_name());
+            entry.text("version", &request.get_ref().version);
+        });
         self.member.admit(request.metadata(), false)?;
         self.member.require_admin(&Caller::of(&request)).await?;
         let node = &self.member.node;

@@ -1,10 +1,12 @@
 //! The gRPC services, one file each. They check the request, call the node and fill in the response header.
 
 pub mod access;
+mod audited;
 pub mod auth;
 pub mod cluster;
 pub mod election;
 pub mod health;
+pub mod insight;
 pub mod internal_client;
 pub mod kv;
 mod large_events;
@@ -19,6 +21,7 @@ pub mod reads;
 pub mod response_stream;
 pub mod traced;
 pub mod watch;
+mod watch_load;
 
 use std::sync::Arc;
 use std::time::Instant;

@@ -15,19 +15,23 @@ use ferrite_node::state::watch_hub::WatchStream;
 use ferrite_proto::etcdserverpb::watch_request::RequestUnion;
 use ferrite_proto::etcdserverpb::watch_server::Watch;
 use ferrite_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use ferrite_proto::ferritepb::Load;
 use ferrite_watch::{Delivery, Filters, MESSAGE_BYTES_MAX, WatcherRequest};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use super::insight::Activity;
 use super::large_events::{LargeEvents, unreadable};
 use super::leader::LeaderLost;
 use super::response_stream::{ResponseSender, ResponseStream};
 use super::traced::WatchSpans;
+use super::watch_load::{count_events, count_history_read};
 use super::{CallBudget, LocalMember, is_compressed, is_failure, requires_leader};
 use crate::grpc::credentials::Caller;
 use crate::grpc::own_body::{NoMessages, Outgoing, stream_response};
 use crate::grpc::status;
 use crate::net::send_budget::TRACKED_MIN_BYTES;
+use crate::telemetry::audit::Access;
 
 /// Watch ID of responses that concern no watcher or all of them.
 const INVALID_WATCH_ID: i64 = -1;
@@ -44,6 +48,7 @@ pub struct WatchService {
     pub(crate) member: LocalMember,
     pub(crate) progress_interval: Duration,
     pub(crate) leader_lost: LeaderLost,
+    pub(crate) activity: Arc<Activity>,
 }
 
 type Responses = ResponseSender<Outgoing<WatchResponse>>;
@@ -88,6 +93,14 @@ impl Watch for WatchService {
     }
 }
 
+/// Returns the load that the response to a request adds: an error if it refuses a watcher.
+fn outcome(response: Option<&WatchResponse>) -> Load {
+    Load {
+        errors: response.is_some_and(|it| it.created && it.canceled).into(),
+        ..Load::default()
+    }
+}
+
 fn every(period: Duration) -> Interval {
     let mut interval = interval_at(Instant::now() + period, period);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -111,6 +124,13 @@ impl WatchService {
     ) -> Result<(), Status> {
         let metrics = self.member.node.metrics();
         let mut stream = self.member.node.watch_hub().open();
+        let record = call.caller.record();
+        let _registration = self.activity.streams.register(&stream, record);
+        let id = stream.id();
+let history_turn = || async {
+            call.budget.wait_for_turn().await;
+            count_history_read(record, self.member.node.watch_hub(), id);
+        };
         let mut progress = every(with_jitter(
             self.progress_interval.max(PROGRESS_INTERVAL_MIN),
         ));
@@ -122,7 +142,9 @@ impl WatchService {
                 request = incoming.message(), if half_open => match request {
                     Ok(Some(request)) => {
                         let span = spans.start(&request);
-                        if let Some(response) = self.request(&stream, &call.caller, request).await {
+                        let response = self.request(&stream, &call.caller, request).await;
+                        record.count(outcome(response.as_ref()));
+                        if let Some(response) = response {
                             spans.record_response(span, &response);
                             let started = Instant::now();
                             send(responses, response).await;
@@ -138,8 +160,9 @@ impl WatchService {
                         return Err(status);
                     }
                 },
-                deliveries = stream.next_within(|| call.budget.wait_for_turn()) => {
+                deliveries = stream.next_within(history_turn) => {
                     let deliveries = deliveries.map_err(|error| status::watch_ended(&error))?;
+                    count_events(record, &deliveries);
                     for (index, delivery) in deliveries.into_iter().enumerate() {
                         // A stream that gave way to the writers of its keys would fall further and further behind them.
                         if (index + 1) % DELIVERIES_PER_TURN == 0
@@ -174,7 +197,12 @@ impl WatchService {
     ) -> Option<WatchResponse> {
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => {
-                Some(match self.authorize_watch(caller, &request).await {
+                let (record, key, end) = (caller.record(), &request.key, &request.range_end);
+                record.set_keys(key, end);
+                record.audit(|entry| entry.access(Access::Range, key, end));
+                let permitted = self.authorize_watch(caller, &request).await;
+                record.audit_result(permitted.as_ref().err());
+                Some(match permitted {
                     Ok(()) => self.create(stream, request),
                     Err(refused) => self.refuse(&refused),
                 })

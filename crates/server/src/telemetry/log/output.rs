@@ -4,6 +4,7 @@
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
@@ -29,8 +30,8 @@ pub enum Output {
     Stdout,
     /// Standard error or standard output, if it is a terminal. Its lines are formatted for people.
     Terminal(Box<Output>),
-    /// A file that is appended to.
-    File(LineFile<File>, PathBuf),
+    /// A file that is appended to, its path, and the permissions with which it is created.
+    File(LineFile<File>, PathBuf, u32),
     /// A file that is rotated when it reaches its maximum size.
     Rotating(RotatingFile),
     /// systemd's journal.
@@ -41,8 +42,12 @@ pub enum Output {
 ///
 /// # Errors
 /// Returns the system's error.
-pub fn open(path: &std::path::Path) -> std::io::Result<File> {
-    File::options().append(true).create(true).open(path)
+pub fn open(path: &Path, mode: u32) -> io::Result<File> {
+    File::options()
+        .append(true)
+        .create(true)
+        .mode(mode)
+        .open(path)
 }
 
 /// Opens the configured outputs.
@@ -50,14 +55,21 @@ pub fn open(path: &std::path::Path) -> std::io::Result<File> {
 /// # Errors
 /// Returns etcd's message for the first output that cannot be opened.
 pub fn open_targets(config: &LogConfig) -> Result<Vec<Output>, String> {
-    let targets = config.targets.iter().map(open_target);
+    let targets = config
+        .targets
+        .iter()
+        .map(|target| open_target(target, 0o666));
     match config.format {
         Format::Console => targets.map(|output| output.map(Output::readable)).collect(),
         Format::Json => targets.collect(),
     }
 }
 
-fn open_target(target: &LogTarget) -> Result<Output, String> {
+/// Opens an output. A file that is not rotated is created with the permissions `mode`.
+///
+/// # Errors
+/// Returns etcd's message.
+pub fn open_target(target: &LogTarget, mode: u32) -> Result<Output, String> {
     let (name, path, rotation) = match target {
         LogTarget::Stderr => return Ok(Output::Stderr),
         LogTarget::Stdout => return Ok(Output::Stdout),
@@ -72,7 +84,7 @@ fn open_target(target: &LogTarget) -> Result<Output, String> {
     };
     let opened = match rotation {
         Some(rotation) => RotatingFile::open(path, rotation.clone()).map(Output::Rotating),
-        None => open(path).map(|file| Output::File(LineFile::new(file), path.clone())),
+        None => open(path, mode).map(|file| Output::File(LineFile::new(file), path.clone(), mode)),
     };
     opened.map_err(|error| {
         format!(
@@ -131,7 +143,7 @@ impl Output {
                 for line in lines {
                     buffer.extend_from_slice(line.text.as_bytes());
                 }
-                if let Output::File(file, _) = self {
+                if let Output::File(file, ..) = self {
                     diverted = file.write(buffer).err().map(divert);
                 } else {
                     self.write_bytes(buffer);
@@ -152,7 +164,7 @@ impl Output {
     /// Reopens the file by its name. If that fails, continues with the file that is open.
     fn reopen(&mut self) {
         let failed = match self {
-            Output::File(file, path) => match open(path) {
+            Output::File(file, path, mode) => match open(path, *mode) {
                 Ok(opened) => {
                     *file = LineFile::new(opened);
                     return;
@@ -247,8 +259,12 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// Starts the thread that writes the lines.
-    pub fn start(mut output: Output) -> std::io::Result<Arc<Self>> {
+    /// Starts the thread that writes the lines. `loss_notice` formats the line with which the output itself reports
+    /// how many lines it lacks.
+    pub fn start(
+        mut output: Output,
+        loss_notice: Option<fn(u64) -> Line>,
+    ) -> std::io::Result<Arc<Self>> {
         let queue = Arc::new(Queue::default());
         let shared = Arc::clone(&queue);
         std::thread::Builder::new()
@@ -257,17 +273,31 @@ impl Queue {
                 let mut batch = Vec::new();
                 let mut buffer = Vec::new();
                 let mut outage = Outage::default();
+                let mut lost = 0;
                 loop {
                     shared.take(&mut batch);
                     if shared.reopen.swap(false, Ordering::Relaxed) {
                         output.reopen();
                     }
                     if !batch.is_empty() {
-                        outage.update(output.write(&batch, &mut buffer));
+                        let diverted = output.write(&batch, &mut buffer);
+                        lost += diverted.as_ref().map_or(0, |(lines, _)| *lines as u64);
+                        outage.update(diverted);
                     }
                     batch.clear();
                     let dropped = shared.dropped.swap(0, Ordering::Relaxed);
-                    if dropped > 0 {
+                    lost += dropped;
+                    if let Some(notice) = loss_notice {
+                        if lost > 0
+                            && outage.lines == 0
+                            && output
+                                .write(&[Arc::new(notice(lost))], &mut buffer)
+                                .is_none()
+                        {
+                            tracing::warn!(lines = lost, "the audit log lacks lines");
+                            lost = 0;
+                        }
+                    } else if dropped > 0 {
                         tracing::warn!(
                             lines = dropped,
                             "log lines were dropped: the log output is too slow"

@@ -14,6 +14,8 @@ use ferrite_metrics::Metrics;
 use ferrite_metrics::grpc::{CallType, Method};
 use http_body::{Body, Frame, SizeHint};
 
+use crate::telemetry::call_record::CallRecord;
+
 /// The header with the time that the client gives the call.
 pub static GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// The header or trailer with the status code of the response.
@@ -83,6 +85,9 @@ struct Call {
     /// The client's timeout.
     timeout: Option<Duration>,
     open: bool,
+    record: CallRecord,
+    /// Bytes of a unary response, which the record counts at the end.
+    unary_bytes: u64,
 }
 
 impl Call {
@@ -102,6 +107,7 @@ impl Call {
             let took = self.started.map(|started| started.elapsed());
             method.handled(code, took);
         }
+        self.record.end(code, self.unary_bytes);
     }
 }
 
@@ -118,20 +124,25 @@ impl Drop for Call {
 /// A call whose response has not started.
 pub struct StartedCall(Option<Call>);
 
-/// Starts to count a call. Ignores requests for unknown methods.
+/// Starts to count a call. Ignores requests for unknown methods. `record` begins the record of a known one.
 pub fn begin<B>(
     metrics: &Arc<Metrics>,
     request: Request<B>,
+    record: impl FnOnce(&Method, &Request<B>) -> CallRecord,
 ) -> (Request<CountedRequestBody<B>>, StartedCall) {
     let method = metrics.calls.find(request.uri().path());
     let timeout = grpc_timeout(request.headers());
     let timed = timeout.is_some() || metrics.calls.timed();
+    let known = method.and_then(|method| metrics.calls.get(method));
+    let record = known.map_or_else(CallRecord::default, |method| record(method, &request));
     let call = method.map(|method| Call {
         metrics: Arc::clone(metrics),
         method,
         started: timed.then(Instant::now),
         timeout,
         open: true,
+        record: record.clone(),
+        unary_bytes: 0,
     });
     let counted = method.map(|method| (Arc::clone(metrics), method));
     if let Some(method) = call.as_ref().and_then(Call::method) {
@@ -140,6 +151,7 @@ pub fn begin<B>(
     let request = request.map(|body| CountedRequestBody {
         body,
         counted,
+        record,
         messages: MessageScanner::default(),
     });
     (request, StartedCall(call))
@@ -162,6 +174,11 @@ fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
 }
 
 impl StartedCall {
+    /// Returns the record of the call, unless its method is unknown.
+    pub fn record(&self) -> Option<&CallRecord> {
+        self.0.as_ref().map(|call| &call.record)
+    }
+
     /// Wraps the response, so that it is counted while it is sent.
     pub fn wrap_response<B>(mut self, response: Response<B>) -> Response<CountedResponseBody<B>> {
         let mut call = self.0.take();
@@ -192,6 +209,7 @@ pub struct CountedRequestBody<B> {
     body: B,
     /// The metrics, and the index of the method.
     counted: Option<(Arc<Metrics>, usize)>,
+    record: CallRecord,
     messages: MessageScanner,
 }
 
@@ -223,6 +241,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for CountedRequestBody<B> {
                     let method = metrics.calls.get(*method);
                     this.messages.pass(piece, |bytes| {
                         metrics.received_bytes.add(bytes);
+                        this.record.received(bytes);
                         if let Some(method) = method {
                             method.received();
                         }
@@ -293,6 +312,11 @@ impl<B: Body<Data = Bytes> + Unpin> Body for CountedResponseBody<B> {
                             method.sent();
                         }
                     });
+                    if method.is_some_and(|method| method.call == CallType::Unary) {
+                        call.unary_bytes += piece.len() as u64;
+                    } else {
+                        call.record.streamed(piece.len() as u64);
+                    }
                 } else if let Some(trailers) = frame.trailers_ref() {
                     call.end(code(trailers).unwrap_or(UNKNOWN));
                 }

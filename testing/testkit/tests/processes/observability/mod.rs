@@ -1,5 +1,7 @@
 //! Logs and metrics.
 
+mod audit_log;
+mod insight;
 mod log_files;
 mod logs;
 mod metrics;
