@@ -2,10 +2,11 @@
 //! may contain the secrets of a cluster.
 
 use std::fs::File;
-use std::os::fd::AsRawFd;
+
 use std::path::{Path, PathBuf};
 
 use ferrite_bolt::{Db, Options};
+pub use ferrite_os::path_of;
 
 use crate::error::Error;
 
@@ -52,12 +53,6 @@ impl WorkDir {
     pub fn path(&self) -> &Path {
         &self.0
     }
-}
-
-/// Returns a path by which this process can open a file without a name again. It is valid while the file is open.
-#[must_use]
-pub fn path_of(file: &File) -> PathBuf {
-    PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 
 /// Opens a database in a file without a name. The file must stay open as long as the database.

@@ -9,11 +9,7 @@
 #[cfg_attr(target_os = "linux", unsafe(link_section = ".init_array.00099"))]
 static DISABLE_THP: extern "C" fn() = {
     extern "C" fn small() {
-        #[cfg(target_os = "linux")]
-        // SAFETY: the call only takes and returns integers. A kernel that does not support it changes nothing.
-        unsafe {
-            libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0);
-        }
+        ferrite_os::allow_huge_pages(false);
     }
     small
 };

@@ -103,7 +103,7 @@ impl LogFile for RealFile {
     }
 
     fn try_lock(&self) -> io::Result<()> {
-        crate::lock::try_lock(&self.0)
+        ferrite_os::try_lock(&self.0)
     }
 }
 

@@ -13,7 +13,6 @@
 
 pub mod error;
 pub mod fs;
-mod lock;
 #[cfg(feature = "simulated-disk")]
 pub mod memfs;
 pub mod names;

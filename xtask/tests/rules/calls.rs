@@ -11,16 +11,14 @@ const UNSAFE: &[&str] = &[
     "xtask/dev/src/sys.rs",
     "testing/fuzz/src/memory.rs",
     "crates/node/src/handle/mod.rs",
-    "crates/server/src/disable_thp.rs",
     "crates/server/src/main.rs",
     "crates/server/src/process/allocator.rs",
-    "crates/server/src/process/memory.rs",
-    "crates/server/src/process/lock_memory.rs",
     "crates/server/src/telemetry/log/local_time.rs",
     "testing/testkit/src/member.rs",
     "testing/testkit/src/ports.rs",
     "testing/testkit/tests/faults/net.rs",
-    "crates/wal/src/lock.rs",
+    "crates/os/src/linux.rs",
+    "crates/os/src/macos.rs",
 ];
 
 /// The order of their entries differs from run to run.
@@ -137,4 +135,27 @@ test_rule!(
     unsafe_code_is_listed_and_has_its_proof,
     ["crates/raft/src/log.rs" => "// SAFETY: it is fast.\nunsafe { read() }"] is "does not list",
     [super::UNSAFE[0] => "unsafe { read() }"] is "no `SAFETY:`",
+);
+
+/// On macOS, only the syncs of `std::fs::File` flush the cache of the disk. `cargo xtask cross macos` finds other calls.
+fn calls_of_one_system_are_in_the_crate_os(files: &[File]) -> Vec<String> {
+    let is_portable = |path: &str| {
+        path.starts_with("crates/") && path.contains("/src/") && !path.starts_with("crates/os/")
+    };
+    uses(
+        lines(files, is_portable),
+        &[
+            "fs::fsync",
+            "libc::fsync",
+            "fs::fdatasync",
+            "libc::fdatasync",
+            "os::linux",
+            "libc::prctl",
+        ],
+    )
+}
+
+test_rule!(
+    calls_of_one_system_are_in_the_crate_os,
+    ["crates/os/src/linux.rs" => "use std::os::linux::net;", "crates/wal/src/fs.rs" => "rustix::fs::fdatasync(&file)?;"] is "fs.rs:1: fs::fdatasync",
 );

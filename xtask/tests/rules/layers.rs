@@ -21,8 +21,8 @@ pub const PURE_CRATES: &[&str] = &[
     "go_text",
     "kubernetes",
 ];
-/// Crates that do I/O. They do not depend on each other, except on `net`, which opens the sockets for all.
-pub const IO_CRATES: &[&str] = &["net", "wal", "bolt", "peer", "http2", "tls", "token"];
+/// Crates that do I/O. They do not depend on each other, except on `net`, which opens the sockets for all, and on `os`.
+pub const IO_CRATES: &[&str] = &["os", "net", "wal", "bolt", "peer", "http2", "tls", "token"];
 /// The programs and their libraries.
 const PROGRAM_CRATES: &[&str] = &[
     "node", "server", "client", "cli", "console", "ctl", "utl", "proxy", "backup",
@@ -115,7 +115,9 @@ fn crates_depend_inwards_only(files: &[File]) -> Vec<String> {
             let Some(to) = layer(&other_directory) else {
                 continue;
             };
-            let is_between_io = from == IO_CRATES && to == IO_CRATES && other_directory != "net";
+            let is_between_io = from == IO_CRATES
+                && to == IO_CRATES
+                && !["net", "os"].contains(&other_directory.as_str());
             if depth(to) > depth(from) || is_between_io {
                 violations.push(format!("{name} must not depend on {other}"));
             }

@@ -1,5 +1,7 @@
 //! Locks the process's memory in RAM (`--memory-mlock`).
 
+use rustix::process::{Resource, getrlimit};
+
 /// Locks current and future memory in RAM, each page when it is first used.
 ///
 /// # Errors
@@ -10,27 +12,13 @@ pub fn lock_memory() -> Result<(), String> {
             "--memory-mlock: {what}: allow it (CAP_IPC_LOCK, or LimitMEMLOCK=infinity, ulimit -l unlimited), or leave the flag out"
         )
     };
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
-    // SAFETY: the pointer is valid for the call, which writes a structure of that type there.
-    let known = unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &raw mut limit) };
-    if known == 0 && limit.rlim_cur != libc::RLIM_INFINITY && !may_lock() {
+    if let Some(limit) = getrlimit(Resource::Memlock).current
+        && !may_lock()
+    {
         // An allocation beyond the limit would fail and abort the process at any time.
-        return Err(why(format!(
-            "this process may lock only {} bytes",
-            limit.rlim_cur
-        )));
+        return Err(why(format!("this process may lock only {limit} bytes")));
     }
-    // SAFETY: mlockall only takes flags. It keeps pages in RAM and does not change their contents.
-    let locked =
-        unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) };
-    if locked == 0 {
-        return Ok(());
-    }
-    let error = std::io::Error::last_os_error();
-    Err(why(format!("memory cannot be locked: {error}")))
+    ferrite_os::lock_memory().map_err(|error| why(format!("memory cannot be locked: {error}")))
 }
 
 /// Whether the process may lock memory without a limit (CAP_IPC_LOCK, capability 14).

@@ -25,80 +25,14 @@ pub async fn manage_huge_pages() {
         looks.tick().await;
         // If the size is unknown, assume that the process is large.
         if anonymous_rss_bytes().is_none_or(|bytes| bytes >= HUGE_PAGES_MIN_BYTES) {
-            let _kept = rustix::thread::disable_transparent_huge_pages(false);
+            ferrite_os::allow_huge_pages(true);
             return;
         }
         looked = looked.saturating_add(1);
         if looked == STARTUP_CHECKS {
-            drop_clean_code_pages();
+            ferrite_os::drop_clean_code_pages();
         }
     }
-}
-
-/// Removes the pages of the program file from this process. Pages that are still used are mapped again from the page
-/// cache on the next access, which takes some microseconds each; those that only the startup used are not mapped again.
-/// If the kernel refuses, for example because memory is locked, nothing changes.
-fn drop_clean_code_pages() {
-    let Ok(maps) = std::fs::read_to_string("/proc/self/smaps") else {
-        return;
-    };
-    let Ok(program) = std::fs::read_link("/proc/self/exe") else {
-        return;
-    };
-    for (start, end) in clean_mappings(&maps, &program.to_string_lossy()) {
-        // SAFETY: the kernel has just reported the range as one mapping of this program's file. It is not writable,
-        // and none of its pages differs from the file (breakpoints of a debugger and relocated tables are anonymous
-        // pages). The program is never unmapped. For such a mapping, DONTNEED means that the next access by any
-        // thread reads the same bytes from the file again (madvise(2)). The contents do not change, only the time of
-        // the next access.
-        let _left = unsafe {
-            rustix::mm::madvise(
-                std::ptr::with_exposed_provenance_mut(start),
-                end - start,
-                rustix::mm::Advice::LinuxDontNeed,
-            )
-        };
-    }
-}
-
-/// Returns the start and end of the unmodified, read-only mappings of the file `program`, parsed from
-/// `/proc/self/smaps`.
-fn clean_mappings(smaps: &str, program: &str) -> Vec<(usize, usize)> {
-    let mut found = Vec::new();
-    let mut candidate = None;
-    for line in smaps.lines() {
-        let mut words = line.split_ascii_whitespace();
-        let (Some(first), Some(second)) = (words.next(), words.next()) else {
-            continue;
-        };
-        if first == "Anonymous:" {
-            found.extend(candidate.take().filter(|_| second == "0"));
-        } else if !first.ends_with(':') {
-            let unwritable = second.starts_with("r-") && second.ends_with('p');
-            candidate = range_of(first).filter(|_| unwritable && path_of(line) == program);
-        }
-    }
-    found
-}
-
-/// Returns the sixth column: a path, which may contain spaces.
-fn path_of(line: &str) -> &str {
-    let mut rest = line;
-    for _ in 0..5 {
-        rest = rest.trim_start();
-        rest = rest.split_once(' ').map_or("", |(_, rest)| rest);
-    }
-    rest.trim_start()
-}
-
-/// Parses a hexadecimal range like `1000-2000`.
-fn range_of(text: &str) -> Option<(usize, usize)> {
-    let (start, end) = text.split_once('-')?;
-    let (start, end) = (
-        usize::from_str_radix(start, 16).ok()?,
-        usize::from_str_radix(end, 16).ok()?,
-    );
-    (start < end).then_some((start, end))
 }
 
 /// Returns the resident memory that is not backed by files, in bytes.
@@ -114,8 +48,7 @@ fn anonymous_rss_bytes() -> Option<u64> {
 
 /// Returns the memory that this process may use, in bytes: `limit`, but never more than the machine has.
 pub fn usable(limit: Option<u64>) -> Option<u64> {
-    let info = rustix::system::sysinfo();
-    let all = (info.totalram as u64).checked_mul(u64::from(info.mem_unit));
+    let all = ferrite_os::machine_memory();
     match (limit, all.filter(|bytes| *bytes > 0)) {
         (Some(limit), Some(all)) => Some(limit.min(all)),
         (limit, all) => limit.or(all),
@@ -164,78 +97,13 @@ fn candidates(groups: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
-    const SMAPS: &str = "\
-55d0-55e0 r--p 00000000 fe:00 531                    /usr/bin/etcd
-Size:               1332 kB
-Anonymous:             0 kB
-VmFlags: rd mr mw me sd
-55e0-55f0 r-xp 002c7000 fe:00 531                    /usr/bin/etcd
-Anonymous:             0 kB
-5600-5610 r--p 00e02000 fe:00 531                    /usr/bin/etcd
-Anonymous:           424 kB
-5610-5620 rw-p 00e02000 fe:00 531                    /usr/bin/etcd
-Anonymous:             0 kB
-7f00-7f10 r-xp 00000000 fe:00 777                    /lib/libc.so.6
-Anonymous:             0 kB
-7f20-7f30 rw-p 00000000 00:00 0
-Anonymous:             0 kB
-7f30-7f40 r-xp 00000000 fe:00 778                    /opt/usr/bin/etcd
-Anonymous:             0 kB
-7f50-7f60 r--s 00000000 fe:00 531                    /usr/bin/etcd
-Anonymous:             0 kB
-";
-
-    #[test]
-    fn only_pages_equal_to_the_executable_file_are_unloaded() {
-        assert_eq!(
-            clean_mappings(SMAPS, "/usr/bin/etcd"),
-            [(0x55d0, 0x55e0), (0x55e0, 0x55f0)]
-        );
-    }
-
-    /// Removes code and constants repeatedly while other threads use them.
-    #[test]
-    #[cfg(target_os = "linux")]
-    fn unloaded_code_is_paged_in_on_use() {
-        use std::sync::atomic::{AtomicBool, Ordering};
-        let smaps = std::fs::read_to_string("/proc/self/smaps").expect("Linux tells");
-        let program = std::fs::read_link("/proc/self/exe").expect("Linux tells");
-        assert!(!clean_mappings(&smaps, &program.to_string_lossy()).is_empty());
-        let over = AtomicBool::new(false);
-        std::thread::scope(|scope| {
-            let users: Vec<_> = (0..3u32)
-                .map(|seed| {
-                    let over = &over;
-                    scope.spawn(move || {
-                        let mut rounds = 0u32;
-                        while !over.load(Ordering::Relaxed) {
-                            let text = format!("{{\"{seed}\": [{rounds}, 1.5, null]}}");
-                            let value: serde_json::Value =
-                                serde_json::from_str(&text).expect("it is JSON");
-                            assert_eq!(value[seed.to_string()][0], rounds);
-                            rounds += 1;
-                        }
-                        rounds
-                    })
-                })
-                .collect();
-            for _ in 0..300 {
-                drop_clean_code_pages();
-            }
-            over.store(true, Ordering::Relaxed);
-            for user in users {
-                assert!(user.join().expect("no user panics") > 0);
-            }
-        });
-    }
-
     #[tokio::test]
     async fn a_large_process_gets_huge_pages() {
         let is_enabled = || {
             let status = std::fs::read_to_string("/proc/self/status").expect("Linux tells");
             status.contains("THP_enabled:\t1")
         };
-        rustix::thread::disable_transparent_huge_pages(true).expect("the kernel allows it");
+        ferrite_os::allow_huge_pages(false);
         assert!(!is_enabled());
         let size = usize::try_from(HUGE_PAGES_MIN_BYTES).expect("it fits");
         let memory = std::hint::black_box(vec![1_u8; size]);

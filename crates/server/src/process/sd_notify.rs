@@ -2,8 +2,7 @@
 
 use std::ffi::OsStr;
 use std::io;
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::net::UnixDatagram;
 
 const READY: &[u8] = b"READY=1";
 
@@ -20,20 +19,6 @@ pub fn ready() {
 
 fn send_to(socket: &OsStr) -> io::Result<()> {
     let sender = UnixDatagram::unbound()?;
-    sender.send_to_addr(READY, &address(socket)?)?;
+    sender.send_to_addr(READY, &ferrite_os::socket_address(socket)?)?;
     Ok(())
-}
-
-#[cfg(target_os = "linux")]
-fn address(socket: &OsStr) -> io::Result<SocketAddr> {
-    use std::os::linux::net::SocketAddrExt;
-    match socket.as_bytes().strip_prefix(b"@") {
-        Some(name) => SocketAddr::from_abstract_name(name),
-        None => SocketAddr::from_pathname(socket),
-    }
-}
-
-#[cfg(not(target_os = "linux"))]
-fn address(socket: &OsStr) -> io::Result<SocketAddr> {
-    SocketAddr::from_pathname(socket)
 }

@@ -237,19 +237,7 @@ fn data_dir_flag(data_dir: &Path) -> String {
 
 /// Finds a running process with this data directory on its command line.
 fn find(data_dir: &Path) -> Option<Pid> {
-    let flag = data_dir_flag(data_dir);
-    std::fs::read_dir("/proc")
-        .ok()?
-        .flatten()
-        .find_map(|process| {
-            let id = process.file_name().to_str()?.parse().ok()?;
-            // A zombie process has an empty command line, so it is not found.
-            let words = std::fs::read(process.path().join("cmdline")).ok()?;
-            words
-                .split(|byte| *byte == 0)
-                .any(|word| word == flag.as_bytes())
-                .then(|| pid(id))?
-        })
+    ferrite_os::find_process(&data_dir_flag(data_dir)).and_then(pid)
 }
 
 /// A shell that kills the members when its standard input is closed. This happens whenever this program ends, even

@@ -1,0 +1,14 @@
+//! The calls that differ between Linux and macOS. Both modules have the same functions.
+//!
+//! Syncs need no function here: on macOS, `File::sync_data` and `File::sync_all` use `F_FULLFSYNC`, which also flushes the
+//! cache of the disk. Other crates may read `/proc`, if they work without it.
+
+#[cfg(target_os = "linux")]
+mod linux;
+#[cfg(target_os = "macos")]
+mod macos;
+
+#[cfg(target_os = "linux")]
+pub use linux::*;
+#[cfg(target_os = "macos")]
+pub use macos::*;

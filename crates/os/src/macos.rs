@@ -1,0 +1,75 @@
+//! macOS. It has no huge pages to manage, and cannot lock all memory of a process.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, Seek};
+use std::os::fd::AsRawFd;
+use std::os::unix::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Takes the write lock on a whole file without waiting, with flock(2) as etcd does. Closing the file releases the lock.
+///
+/// # Errors
+/// `WouldBlock` if another open file holds the lock.
+pub fn try_lock(file: &File) -> io::Result<()> {
+    Ok(file.try_lock()?)
+}
+
+/// Returns a path by which this process can open a file without a name again. It is valid while the file is open.
+#[must_use]
+pub fn path_of(mut file: &File) -> PathBuf {
+    // Opening this path duplicates the descriptor, with its position. A regular file can always be rewound.
+    let _rewound = file.rewind();
+    PathBuf::from(format!("/dev/fd/{}", file.as_raw_fd()))
+}
+
+/// Returns the address of a unix socket.
+///
+/// # Errors
+/// The name is too long.
+pub fn socket_address(name: &OsStr) -> io::Result<SocketAddr> {
+    SocketAddr::from_pathname(Path::new(name))
+}
+
+/// Returns the ID of a running process that has this argument.
+#[must_use]
+pub fn find_process(argument: &str) -> Option<u32> {
+    let listed = Command::new("/bin/ps")
+        .args(["-axwwo", "pid=,args="])
+        .output()
+        .ok()?;
+    let word = format!(" {argument} ");
+    String::from_utf8_lossy(&listed.stdout)
+        .lines()
+        .find_map(|line| {
+            let (id, arguments) = line.trim_start().split_once(' ')?;
+            format!("{arguments} ")
+                .contains(&word)
+                .then(|| id.parse().ok())?
+        })
+}
+
+/// Returns the memory of the machine in bytes.
+#[must_use]
+pub fn machine_memory() -> Option<u64> {
+    // SAFETY: the call only takes and returns integers.
+    let pages = unsafe { libc::sysconf(libc::_SC_PHYS_PAGES) };
+    u64::try_from(pages)
+        .ok()?
+        .checked_mul(u64::try_from(rustix::param::page_size()).ok()?)
+}
+
+/// Does nothing.
+pub fn allow_huge_pages(_is_allowed: bool) {}
+
+/// Does nothing.
+pub fn drop_clean_code_pages() {}
+
+/// Refuses to lock the memory of the process.
+///
+/// # Errors
+/// Always.
+pub fn lock_memory() -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
