@@ -31,9 +31,13 @@ RUN set -eu; \
         apt-get install --yes --no-install-recommends ca-certificates; \
     fi; \
     install -m 0644 "$cas" /ca-certificates.crt
+# A new volume gets the mode of this directory, so that any user can create the data directory in it. etcd creates
+# that with mode 0700.
+RUN mkdir /volume && mkdir -m 1777 /volume/etcd
 
+# No command runs in this stage, so that it may be for another processor.
 FROM ${BASE}
-ARG VERSION=0.1.0
+ARG VERSION=0.2.0
 LABEL org.opencontainers.image.title="Ferrite" \
       org.opencontainers.image.description="etcd, rebuilt in Rust" \
       org.opencontainers.image.licenses="Apache-2.0" \
@@ -42,9 +46,7 @@ LABEL org.opencontainers.image.title="Ferrite" \
 ENV ETCDCTL_API=2
 COPY --from=build /out/ /usr/local/bin/
 COPY --from=build /ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
-# A new volume gets the mode of this directory, so that any user can create the data directory in it. etcd creates
-# that with mode 0700.
-RUN mkdir -p /var/lib/etcd && chmod 1777 /var/lib/etcd
+COPY --from=build /volume/ /var/lib/
 WORKDIR /var/lib/etcd
 EXPOSE 2379 2380
 # The same user as in etcd's images. If this image replaces one of them, as in a static pod of kubeadm, keys and data belong to

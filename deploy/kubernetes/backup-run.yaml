@@ -6,12 +6,16 @@
 #
 # For a bucket, replace the path in `args` by s3://bucket/path, and give the pod the credentials: a service account with
 # a role, or a secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. The volume then holds temporary files only.
+#
+# Written by `cargo xtask manifests` from the chart in deploy/helm.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: etcd-backup-run
   labels:
     app: etcd-backup-run
+  annotations:
+    helm.sh/resource-policy: keep
 spec:
   accessModes:
     - ReadWriteOnce
@@ -41,29 +45,38 @@ spec:
         prometheus.io/port: "2389"
     spec:
       automountServiceAccountToken: false
-      # Without this, the service `etcd` would set variables such as ETCD_PORT, which etcd takes for flags.
+      # Without this, a service `etcd` would set variables such as ETCD_PORT, which etcd takes for flags.
       enableServiceLinks: false
-      # Before it stops, the backup saves the last changes.
-      terminationGracePeriodSeconds: 60
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
         seccompProfile:
           type: RuntimeDefault
+      # Before it stops, the backup saves the last changes.
+      terminationGracePeriodSeconds: 60
       containers:
         - name: backup
-          image: ferrite-etcd:0.1.0
+          image: "ferrite-etcd:0.2.0"
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop:
+                - ALL
           command:
             - etcdutl
             - backup
             - run
           args:
-            - /var/lib/etcd-backup
+            - "/var/lib/etcd-backup"
             - --listen-metrics=0.0.0.0:2389
           env:
+            - name: ETCDCTL_API
+              value: "3"
             - name: ETCDCTL_ENDPOINTS
               value: https://etcd:2379
             - name: ETCDCTL_CACERT
@@ -80,17 +93,11 @@ spec:
               containerPort: 2389
           # No liveness probe: a restart does not help if the store or the cluster cannot be reached.
           resources:
+            limits:
+              memory: 512Mi
             requests:
               cpu: 100m
               memory: 64Mi
-            limits:
-              memory: 512Mi
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop:
-                - ALL
           volumeMounts:
             - name: backups
               mountPath: /var/lib/etcd-backup
@@ -102,6 +109,15 @@ spec:
           persistentVolumeClaim:
             claimName: etcd-backup-run
         - name: pki
-          secret:
-            secretName: etcd-tls
+          projected:
             defaultMode: 0440
+            sources:
+              - secret:
+                  name: "etcd-tls"
+                  items:
+                    - key: ca.crt
+                      path: ca.crt
+                    - key: root.crt
+                      path: root.crt
+                    - key: root.key
+                      path: root.key

@@ -1,5 +1,5 @@
 # Saves a backup of all keys every six hours to a separate volume, and keeps the files for two weeks. For etcd-tls.yaml. With
-# etcd.yaml, use http:// in the endpoint, and remove the three variables after it and the volume pki.
+# etcd.yaml, use http:// in the endpoint, and remove the three variables of certificates and the volume pki.
 #
 #   kubectl apply -f backup.yaml
 #   kubectl create job --from=cronjob/etcd-backup etcd-backup-now
@@ -7,12 +7,16 @@
 #
 # Copy the files to another place. To be alerted when backups stop, use kube-state-metrics and
 # `time() - kube_cronjob_status_last_successful_time{cronjob="etcd-backup"} > 86400`.
+#
+# Written by `cargo xtask manifests` from the chart in deploy/helm.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: etcd-backup
   labels:
     app: etcd-backup
+  annotations:
+    helm.sh/resource-policy: keep
 spec:
   accessModes:
     - ReadWriteOnce
@@ -42,20 +46,27 @@ spec:
             app: etcd-backup
         spec:
           automountServiceAccountToken: false
-          # Without this, the service `etcd` would set variables such as ETCD_PORT, which etcd takes for flags.
+          # Without this, a service `etcd` would set variables such as ETCD_PORT, which etcd takes for flags.
           enableServiceLinks: false
-          restartPolicy: Never
           securityContext:
-            runAsNonRoot: true
-            runAsUser: 65532
-            runAsGroup: 65532
             fsGroup: 65532
             fsGroupChangePolicy: OnRootMismatch
+            runAsGroup: 65532
+            runAsNonRoot: true
+            runAsUser: 65532
             seccompProfile:
               type: RuntimeDefault
+          restartPolicy: Never
           containers:
             - name: backup
-              image: ferrite-etcd:0.1.0
+              image: "ferrite-etcd:0.2.0"
+              imagePullPolicy: IfNotPresent
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities:
+                  drop:
+                    - ALL
               # The file is renamed when it is complete, so that every .db file is.
               command:
                 - /bin/sh
@@ -63,11 +74,11 @@ spec:
                 - |
                   now=$(date -u +%Y%m%dT%H%M%SZ)
                   cd /var/lib/etcd-backup
-                  find . -name "*.part" -mtime +0 -delete
+                  find . -maxdepth 1 -name "*.part" -mtime +0 -delete
                   etcdctl snapshot save "$now.part"
                   etcdutl snapshot status "$now.part"
                   mv "$now.part" "$now.db"
-                  find . -name "*.db" -mtime +14 -delete
+                  find . -maxdepth 1 -name "*.db" -mtime +14 -delete
               env:
                 - name: ETCDCTL_API
                   value: "3"
@@ -80,17 +91,11 @@ spec:
                 - name: ETCDCTL_KEY
                   value: /etc/etcd/pki/root.key
               resources:
+                limits:
+                  memory: 512Mi
                 requests:
                   cpu: 100m
                   memory: 64Mi
-                limits:
-                  memory: 512Mi
-              securityContext:
-                allowPrivilegeEscalation: false
-                readOnlyRootFilesystem: true
-                capabilities:
-                  drop:
-                    - ALL
               volumeMounts:
                 - name: backups
                   mountPath: /var/lib/etcd-backup
@@ -102,6 +107,15 @@ spec:
               persistentVolumeClaim:
                 claimName: etcd-backup
             - name: pki
-              secret:
-                secretName: etcd-tls
+              projected:
                 defaultMode: 0440
+                sources:
+                  - secret:
+                      name: "etcd-tls"
+                      items:
+                        - key: ca.crt
+                          path: ca.crt
+                        - key: root.crt
+                          path: root.crt
+                        - key: root.key
+                          path: root.key

@@ -19,16 +19,27 @@
 #
 # Clients in the cluster: https://etcd:2379. Adapt the namespace, image, storage, memory and quota.
 #
-# Leave --initial-cluster-state=new as it is: members with data ignore it, and a pod that has lost its volume cannot start with
-# its old identity. Such a pod logs `has already been bootstrapped`. To replace its member, follow disaster-recovery.md, "In
-# Kubernetes". Backups: backup.yaml.
+# A pod that has lost its volume rejoins by itself. Backups: backup-run.yaml. The manual is docs/kubernetes.md.
+#
+# Written by `cargo xtask manifests` from the chart in deploy/helm.
 apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
 metadata:
-  name: etcd
+  name: "etcd"
 # On a full node, pods with a lower priority are evicted first. This object is shared by all namespaces.
 value: 1000000
 description: Members of etcd
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: etcd
+spec:
+  # `kubectl drain` evicts one member at a time, and waits until it is ready on another node.
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app: etcd
 ---
 apiVersion: v1
 kind: Service
@@ -37,8 +48,7 @@ metadata:
   labels:
     app: etcd
 spec:
-  # Gives each pod a DNS name, such as etcd-0.etcd-peers, before it is ready. Members need these names to find each
-  # other, and are ready only after that.
+  # Gives each pod a DNS name before it is ready. Members need these names to find each other, and are ready only after that.
   clusterIP: None
   publishNotReadyAddresses: true
   selector:
@@ -62,17 +72,6 @@ spec:
     - name: clients
       port: 2379
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: etcd
-spec:
-  # `kubectl drain` evicts one member at a time, and waits until it is ready on another node: two of three are a quorum.
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      app: etcd
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -82,7 +81,7 @@ metadata:
 spec:
   serviceName: etcd-peers
   replicas: 3
-  # Start all pods at once: the first one is not ready before there is a quorum.
+  # Start all pods at once: a new cluster waits for all its members.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
@@ -94,22 +93,29 @@ spec:
       labels:
         app: etcd
       annotations:
-        prometheus.io/scrape: "true"
         prometheus.io/port: "2381"
+        prometheus.io/scrape: "true"
     spec:
       automountServiceAccountToken: false
-      # Without this, the service `etcd` would set variables such as ETCD_PORT, which etcd takes for flags.
+      # Without this, a service `etcd` would set variables such as ETCD_PORT, which etcd takes for flags.
       enableServiceLinks: false
-      priorityClassName: etcd
+      securityContext:
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
+      priorityClassName: "etcd"
       terminationGracePeriodSeconds: 30
-      # Never run two members on one node.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
+            - labelSelector:
                 matchLabels:
                   app: etcd
+              topologyKey: kubernetes.io/hostname
       # Also use different zones, where there are any.
       topologySpreadConstraints:
         - maxSkew: 1
@@ -118,30 +124,31 @@ spec:
           labelSelector:
             matchLabels:
               app: etcd
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
       containers:
         - name: etcd
-          image: ferrite-etcd:0.1.0
+          image: "ferrite-etcd:0.2.0"
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop:
+                - ALL
           command:
             - etcd
           args:
             - --name=$(POD_NAME)
+            - --initial-advertise-peer-urls=https://$(POD_NAME).etcd-peers.$(NAMESPACE).svc:2380
+            - --initial-cluster=etcd-0=https://etcd-0.etcd-peers.$(NAMESPACE).svc:2380,etcd-1=https://etcd-1.etcd-peers.$(NAMESPACE).svc:2380,etcd-2=https://etcd-2.etcd-peers.$(NAMESPACE).svc:2380
+            - --initial-cluster-token=etcd-in-kubernetes
+            # Members with data ignore this flag, and with --auto-rejoin so does a member whose cluster exists.
+            - --initial-cluster-state=new
+            - --auto-rejoin=true
             - --data-dir=/var/lib/etcd/data
             - --listen-client-urls=https://0.0.0.0:2379
             - --advertise-client-urls=https://$(POD_NAME).etcd-peers.$(NAMESPACE).svc:2379
             - --listen-peer-urls=https://0.0.0.0:2380
-            - --initial-advertise-peer-urls=https://$(POD_NAME).etcd-peers.$(NAMESPACE).svc:2380
             - --listen-metrics-urls=http://0.0.0.0:2381
-            - --initial-cluster=etcd-0=https://etcd-0.etcd-peers.$(NAMESPACE).svc:2380,etcd-1=https://etcd-1.etcd-peers.$(NAMESPACE).svc:2380,etcd-2=https://etcd-2.etcd-peers.$(NAMESPACE).svc:2380
-            - --initial-cluster-token=etcd-in-kubernetes
-            - --initial-cluster-state=new
             - --cert-file=/etc/etcd/pki/member.crt
             - --key-file=/etc/etcd/pki/member.key
             - --client-cert-auth=true
@@ -197,7 +204,7 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 120
-          # Readiness means that the member has a leader and that its disk responds.
+          # Readiness means that the member votes, has a leader, and that its disk responds.
           readinessProbe:
             httpGet:
               path: /readyz
@@ -205,19 +212,13 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 3
+          # The member derives the sizes of its buffers from the memory limit.
           resources:
+            limits:
+              memory: 2Gi
             requests:
               cpu: 500m
               memory: 1Gi
-            limits:
-              # The member derives the sizes of its buffers from this limit.
-              memory: 2Gi
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop:
-                - ALL
           volumeMounts:
             - name: data
               mountPath: /var/lib/etcd
@@ -226,10 +227,25 @@ spec:
               readOnly: true
       volumes:
         - name: pki
-          secret:
-            secretName: etcd-tls
-            # Readable only for the group of the pod.
+          projected:
             defaultMode: 0440
+            sources:
+              - secret:
+                  name: "etcd-tls"
+                  items:
+                    - key: ca.crt
+                      path: ca.crt
+                    - key: member.crt
+                      path: member.crt
+                    - key: member.key
+                      path: member.key
+              - secret:
+                  name: "etcd-tls"
+                  items:
+                    - key: root.crt
+                      path: root.crt
+                    - key: root.key
+                      path: root.key
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -6,16 +6,27 @@
 #
 # Clients in the cluster: http://etcd:2379. Adapt the namespace, image, storage, memory and quota.
 #
-# Leave --initial-cluster-state=new as it is: members with data ignore it, and a pod that has lost its volume cannot start with
-# its old identity. Such a pod logs `has already been bootstrapped`. To replace its member, follow disaster-recovery.md, "In
-# Kubernetes". Backups: backup.yaml.
+# A pod that has lost its volume rejoins by itself. Backups: backup-run.yaml. The manual is docs/kubernetes.md.
+#
+# Written by `cargo xtask manifests` from the chart in deploy/helm.
 apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
 metadata:
-  name: etcd
+  name: "etcd"
 # On a full node, pods with a lower priority are evicted first. This object is shared by all namespaces.
 value: 1000000
 description: Members of etcd
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: etcd
+spec:
+  # `kubectl drain` evicts one member at a time, and waits until it is ready on another node.
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app: etcd
 ---
 apiVersion: v1
 kind: Service
@@ -24,8 +35,7 @@ metadata:
   labels:
     app: etcd
 spec:
-  # Gives each pod a DNS name, such as etcd-0.etcd-peers, before it is ready. Members need these names to find each
-  # other, and are ready only after that.
+  # Gives each pod a DNS name before it is ready. Members need these names to find each other, and are ready only after that.
   clusterIP: None
   publishNotReadyAddresses: true
   selector:
@@ -49,17 +59,6 @@ spec:
     - name: clients
       port: 2379
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: etcd
-spec:
-  # `kubectl drain` evicts one member at a time, and waits until it is ready on another node: two of three are a quorum.
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      app: etcd
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -69,7 +68,7 @@ metadata:
 spec:
   serviceName: etcd-peers
   replicas: 3
-  # Start all pods at once: the first one is not ready before there is a quorum.
+  # Start all pods at once: a new cluster waits for all its members.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
@@ -81,22 +80,29 @@ spec:
       labels:
         app: etcd
       annotations:
-        prometheus.io/scrape: "true"
         prometheus.io/port: "2381"
+        prometheus.io/scrape: "true"
     spec:
       automountServiceAccountToken: false
-      # Without this, the service `etcd` would set variables such as ETCD_PORT, which etcd takes for flags.
+      # Without this, a service `etcd` would set variables such as ETCD_PORT, which etcd takes for flags.
       enableServiceLinks: false
-      priorityClassName: etcd
+      securityContext:
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
+      priorityClassName: "etcd"
       terminationGracePeriodSeconds: 30
-      # Never run two members on one node.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
+            - labelSelector:
                 matchLabels:
                   app: etcd
+              topologyKey: kubernetes.io/hostname
       # Also use different zones, where there are any.
       topologySpreadConstraints:
         - maxSkew: 1
@@ -105,30 +111,31 @@ spec:
           labelSelector:
             matchLabels:
               app: etcd
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
       containers:
         - name: etcd
-          image: ferrite-etcd:0.1.0
+          image: "ferrite-etcd:0.2.0"
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop:
+                - ALL
           command:
             - etcd
           args:
             - --name=$(POD_NAME)
+            - --initial-advertise-peer-urls=http://$(POD_NAME).etcd-peers.$(NAMESPACE).svc:2380
+            - --initial-cluster=etcd-0=http://etcd-0.etcd-peers.$(NAMESPACE).svc:2380,etcd-1=http://etcd-1.etcd-peers.$(NAMESPACE).svc:2380,etcd-2=http://etcd-2.etcd-peers.$(NAMESPACE).svc:2380
+            - --initial-cluster-token=etcd-in-kubernetes
+            # Members with data ignore this flag, and with --auto-rejoin so does a member whose cluster exists.
+            - --initial-cluster-state=new
+            - --auto-rejoin=true
             - --data-dir=/var/lib/etcd/data
             - --listen-client-urls=http://0.0.0.0:2379
             - --advertise-client-urls=http://$(POD_NAME).etcd-peers.$(NAMESPACE).svc:2379
             - --listen-peer-urls=http://0.0.0.0:2380
-            - --initial-advertise-peer-urls=http://$(POD_NAME).etcd-peers.$(NAMESPACE).svc:2380
             - --listen-metrics-urls=http://0.0.0.0:2381
-            - --initial-cluster=etcd-0=http://etcd-0.etcd-peers.$(NAMESPACE).svc:2380,etcd-1=http://etcd-1.etcd-peers.$(NAMESPACE).svc:2380,etcd-2=http://etcd-2.etcd-peers.$(NAMESPACE).svc:2380
-            - --initial-cluster-token=etcd-in-kubernetes
-            - --initial-cluster-state=new
             - --quota-backend-bytes=8589934592
             - --auto-compaction-mode=periodic
             - --auto-compaction-retention=1h
@@ -143,6 +150,8 @@ spec:
                   fieldPath: metadata.namespace
             - name: ETCDCTL_API
               value: "3"
+            - name: ETCDCTL_ENDPOINTS
+              value: http://localhost:2379
           ports:
             - name: clients
               containerPort: 2379
@@ -165,7 +174,7 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 120
-          # Readiness means that the member has a leader and that its disk responds.
+          # Readiness means that the member votes, has a leader, and that its disk responds.
           readinessProbe:
             httpGet:
               path: /readyz
@@ -173,19 +182,13 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 3
+          # The member derives the sizes of its buffers from the memory limit.
           resources:
+            limits:
+              memory: 2Gi
             requests:
               cpu: 500m
               memory: 1Gi
-            limits:
-              # The member derives the sizes of its buffers from this limit.
-              memory: 2Gi
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop:
-                - ALL
           volumeMounts:
             - name: data
               mountPath: /var/lib/etcd

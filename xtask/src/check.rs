@@ -6,7 +6,7 @@ use clap::ValueEnum;
 
 use crate::error::{Error, Result};
 use crate::run::{cargo, run_visible, say};
-use crate::{FEATURES, PROFILE, in_ci, manifests, root, setup};
+use crate::{FEATURES, PROFILE, clients, in_ci, manifests, root, setup, target_dir, tools};
 
 /// One of the checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -21,8 +21,12 @@ pub enum Check {
     HouseRules,
     /// gofmt and go vet
     Go,
-    /// The Kubernetes manifests
+    /// ruff and mypy, on the examples
+    Python,
+    /// The chart, and the Kubernetes manifests
     Manifests,
+    /// actionlint
+    Workflows,
 }
 
 impl Check {
@@ -48,6 +52,11 @@ impl Check {
                 workspace("test").args(["--quiet", "--test", "tidy", "--test", "contract"]),
             ),
             Self::Go => go(),
+            Self::Python => python(),
+            Self::Workflows => match tools::ACTIONLINT.for_check()? {
+                Some(actionlint) => run_visible(Command::new(actionlint).current_dir(root())),
+                None => Ok(()),
+            },
             Self::Manifests => manifests::validate(),
         }
     }
@@ -85,7 +94,7 @@ pub fn check(only: &[Check]) -> Result<()> {
     }
 }
 
-/// Formatting and lints of the Go programs that tests use. Without Go they are skipped; CI installs it.
+/// Formatting and lints of the examples in Go, and of the programs that tests use. Without Go they are skipped; CI installs it.
 fn go() -> Result<()> {
     let go = match setup::go() {
         Ok(go) => go,
@@ -95,12 +104,12 @@ fn go() -> Result<()> {
         }
         Err(why) => return Err(why),
     };
-    let programs = root().join("testing/testkit/foreign");
+
     // `gofmt` prints the names of files that it would change, and succeeds.
     let gofmt = go.with_file_name("gofmt");
     let output = Command::new(&gofmt)
-        .args(["-l", "."])
-        .current_dir(&programs)
+        .args(["-l", "testing/testkit/foreign", "examples/go"])
+        .current_dir(root())
         .output()
         .map_err(Error::io(gofmt.display()))?;
     let unformatted = String::from_utf8_lossy(&output.stdout);
@@ -112,10 +121,37 @@ fn go() -> Result<()> {
         )));
     }
     // Not in `kubernetes`: `go vet` would compile all of Kubernetes.
+    for module in ["testing/testkit/foreign/go", "examples/go"] {
+        run_visible(
+            setup::go_command(&go, "vet")
+                .arg("./...")
+                .current_dir(root().join(module)),
+        )?;
+    }
+    Ok(())
+}
+
+/// Formatting, lints and types of the examples in Python.
+fn python() -> Result<()> {
+    let (Some(ruff), Some(mypy)) = (tools::RUFF.for_check()?, tools::MYPY.for_check()?) else {
+        return Ok(());
+    };
+    let examples = root().join("examples/python");
+    for words in [["check", "."], ["format", "--check"]] {
+        run_visible(
+            Command::new(&ruff)
+                .args(words)
+                .arg("--no-cache")
+                .current_dir(&examples),
+        )?;
+    }
+    let libraries = target_dir().join(clients::DIR);
+    clients::python("aetcd", &libraries)?;
     run_visible(
-        setup::go_command(&go, "vet")
-            .arg("./...")
-            .current_dir(programs.join("go")),
+        Command::new(mypy)
+            .args(["--cache-dir=/dev/null", "."])
+            .env("PYTHONPATH", libraries.join("aetcd"))
+            .current_dir(examples),
     )
 }
 

@@ -52,7 +52,7 @@ fn sources() -> PathBuf {
 
 /// Installs a library and its dependencies, pinned by hashes, unless that was done for this list and Python
 /// version.
-fn python(library: &str, dir: &Path) -> Result<()> {
+pub(crate) fn python(library: &str, dir: &Path) -> Result<()> {
     let list = sources().join("python").join(format!("{library}.txt"));
     let wanted = std::fs::read_to_string(&list).map_err(Error::io(list.display()))?;
     let target = dir.join(library);

@@ -1,20 +1,24 @@
 //! The commands of `cargo xtask`, for CI and contributors. See `CONTRIBUTING.md`.
 //!
 //! - [`check`]: formatting, lints and docs; [`check::fix`] applies the corrections.
-//! - [`manifests`]: validates the Kubernetes manifests against the schemas of Kubernetes.
+//! - [`manifests`]: renders the Kubernetes manifests from the chart, and validates them.
 //! - [`dependencies`]: licences, bans, sources and advisories of the dependencies.
 //! - [`suite`]: runs tests. [`quick_tier`] lists the quick ones, and [`walkthroughs`] runs the walkthrough.
-//! - [`needs`]: what tests need. [`oracle`] provides etcd's programs, [`clients`] and [`kubernetes`] those of other projects.
+//! - [`needs`]: what tests need. [`oracle`] provides etcd's programs, [`previous`] an older Ferrite, and [`clients`]
+//!   and [`kubernetes`] those of other projects.
 //! - [`engine`]: the Docker engine, which CI installs and starts if it is missing.
 //! - [`known_bugs`]: bugs injected into a copy of the source. A test must find each.
-//! - [`package`]: the Debian package, the tar file and the container image.
-//! - Used by these: [`run`] (child processes), [`setup`] (installing packages), [`tools`] (nextest and cargo-deny).
+//! - [`package`]: the Debian package, the tar file and the container image, for an [`architecture`]. [`release`] makes all.
+//! - [`cross`]: checks arm64 and macOS.
+//! - Used by these: [`run`] (child processes), [`setup`] (installing packages), [`tools`] (downloaded programs).
 //!
 //! `tests/tidy.rs` checks the house rules. Nothing here ships, and this crate does not know how a member works.
 
+pub mod architecture;
 pub mod bench;
 pub mod check;
 pub mod clients;
+pub mod cross;
 pub mod dependencies;
 pub mod engine;
 pub mod error;
@@ -24,7 +28,9 @@ pub mod manifests;
 pub mod needs;
 pub mod oracle;
 pub mod package;
+pub mod previous;
 pub mod quick_tier;
+pub mod release;
 pub mod run;
 pub mod setup;
 pub mod suite;

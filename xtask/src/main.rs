@@ -4,11 +4,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand, ValueEnum};
+use xtask::architecture::Architecture;
 use xtask::package::build::Profile;
 use xtask::run::{cargo, run_visible, say};
 use xtask::suite::{Selection, Tier};
 use xtask::{
-    PROFILE, bench, check, clients, dependencies, known_bugs, oracle, package, root, suite,
+    PROFILE, bench, check, clients, cross, dependencies, known_bugs, manifests, oracle, package,
+    previous, release, root, suite,
 };
 
 #[derive(Parser)]
@@ -71,6 +73,9 @@ enum What {
     Package {
         /// Kind of package
         kind: Packed,
+        /// The processor; another one than this machine's is built without a profile [default: this machine's]
+        #[arg(long)]
+        arch: Option<Architecture>,
         /// Directory with etcd, etcdctl and etcdutl [default: a release build]
         #[arg(long, value_name = "DIR")]
         bin_dir: Option<PathBuf>,
@@ -87,6 +92,14 @@ enum What {
         #[arg(long)]
         tag: Option<String>,
     },
+    /// Make all files of a release, with their checksums, in target/release-files
+    Release(release::Options),
+    /// Check another system than this machine's
+    Cross { system: cross::System },
+    /// Write deploy/kubernetes from the chart
+    Manifests,
+    /// Build etcd of the previous version of Ferrite, for the tests of upgrades, and print its path
+    Previous,
     /// Download and build the etcd clients of other projects, and print their directory
     Clients,
     /// Make the pictures in docs/images; needs Chromium
@@ -146,10 +159,15 @@ fn main() -> ExitCode {
         What::Check { only } => check::check(&only),
         What::Fix => check::fix(),
         What::Broken { rows } => known_bugs::all(&rows),
+        What::Previous => previous::program().map(|path| say(&path.display().to_string())),
         What::Deny => dependencies::check(),
         What::Clients => clients::ensure().map(|dir| say(&format!("{}", dir.display()))),
+        What::Release(options) => release::make(&options),
+        What::Cross { system } => cross::check(system),
+        What::Manifests => manifests::write(),
         What::Package {
             kind,
+            arch,
             bin_dir,
             is_static,
             quick,
@@ -157,6 +175,7 @@ fn main() -> ExitCode {
             tag,
         } => {
             let options = package::Options {
+                architecture: arch.unwrap_or_default(),
                 bin_dir,
                 static_linking: is_static,
                 profile: if quick {

@@ -1,13 +1,23 @@
-//! Validates the Kubernetes manifests against the published schemas of Kubernetes, as kubeconform does. Unknown fields are
-//! errors.
+//! Renders the Kubernetes manifests from the chart, and validates them against the published schemas of Kubernetes, as
+//! kubeconform does. Unknown fields are errors.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::error::{Error, Result};
-use crate::run::{run_visible, say};
-use crate::{in_ci, root, setup, target_dir};
+use crate::run::{output, run_visible, say};
+use crate::{in_ci, root, setup, target_dir, tools};
 
+/// The Helm chart.
+pub const CHART: &str = "deploy/helm/ferrite";
+/// The plain manifests, with the templates that each shows. `deploy/helm/plain` has their values and first comments.
+const PLAIN: [(&str, &[&str]); 4] = [
+    ("etcd.yaml", MEMBERS),
+    ("etcd-tls.yaml", MEMBERS),
+    ("backup.yaml", &["snapshots"]),
+    ("backup-run.yaml", &["backup"]),
+];
+const MEMBERS: &[&str] = &["policies", "services", "members"];
 /// Directories with manifests.
 const DIRS: [&str; 2] = [
     "deploy/kubernetes",
@@ -16,11 +26,74 @@ const DIRS: [&str; 2] = [
 /// The oldest and the newest version of Kubernetes for which the manifests must be valid.
 const VERSIONS: [&str; 2] = ["1.25", "1.37"];
 
-/// Validates all manifests.
+/// Writes the plain manifests.
+///
+/// # Errors
+/// Helm is missing or fails, or a file cannot be written.
+pub fn write() -> Result<()> {
+    for (file, text) in render(&tools::HELM.provide()?)? {
+        std::fs::write(&file, text).map_err(Error::io(file.display()))?;
+    }
+    Ok(())
+}
+
+/// Returns the path and text of each plain manifest.
+fn render(helm: &Path) -> Result<Vec<(PathBuf, String)>> {
+    let mut rendered = Vec::new();
+    for (name, templates) in PLAIN {
+        let values = root().join("deploy/helm/plain").join(name);
+        let mut command = Command::new(helm);
+        command
+            .args(["template", "etcd", CHART, "--values"])
+            .arg(&values);
+        command.args(
+            templates
+                .iter()
+                .map(|name| format!("--show-only=templates/{name}.yaml")),
+        );
+        let objects = output(command.current_dir(root()))?;
+        let values = std::fs::read_to_string(&values).map_err(Error::io(values.display()))?;
+        let comment = values.lines().take_while(|line| line.starts_with('#'));
+        let origin = [
+            "#",
+            "# Written by `cargo xtask manifests` from the chart in deploy/helm.",
+        ];
+        let objects = objects
+            .lines()
+            .skip(1)
+            .filter(|line| !line.is_empty() && !line.starts_with("# Source:"));
+        let lines: Vec<&str> = comment.chain(origin).chain(objects).collect();
+        rendered.push((root().join(DIRS[0]).join(name), lines.join("\n") + "\n"));
+    }
+    Ok(rendered)
+}
+
+/// Lints the chart, and compares the plain manifests with it.
+fn check_chart(helm: &Path) -> Result<()> {
+    run_visible(
+        Command::new(helm)
+            .args(["lint", "--strict", "--quiet", CHART])
+            .current_dir(root()),
+    )?;
+    for (file, text) in render(helm)? {
+        if !std::fs::read_to_string(&file).is_ok_and(|stored| stored == text) {
+            return Err(Error::msg(format!(
+                "{} differs from the chart: run `cargo xtask manifests`",
+                file.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Validates the chart and all manifests.
 ///
 /// # Errors
 /// A manifest is invalid, or the schemas cannot be installed.
 pub fn validate() -> Result<()> {
+    if let Some(helm) = tools::HELM.for_check()? {
+        check_chart(&helm)?;
+    }
     let modules = target_dir().join("kubernetes-validate");
     let python = |words: &[&str]| {
         let mut command = Command::new("python3");

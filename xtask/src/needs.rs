@@ -11,12 +11,14 @@ use crate::error::{Error, Result};
 use crate::package::build::installed_profile_reader;
 use crate::run::{on_path, say, succeeds};
 use crate::tools::{self, Tool};
-use crate::{clients, kubernetes, oracle, root, setup, target_dir, variable};
+use crate::{clients, kubernetes, oracle, previous, root, setup, target_dir, variable};
 
 /// Printed before anything is downloaded or installed.
 pub const ANNOUNCEMENT: &str = "\
 these programs are downloaded into target/ if they are missing:
-  cargo-nextest and cargo-deny; etcd 3.7, 3.5 and 3.4; clients in Go, Java, Python and Rust; the servers of Kubernetes
+  cargo-nextest and cargo-deny; etcd 3.7, 3.5 and 3.4; clients in Go, Java, Python and Rust; the servers of Kubernetes;
+  Helm, actionlint, ruff and mypy
+the previous version of Ferrite is built from the history of git
 rustup adds clippy, rustfmt and llvm-tools if they are missing
 these system packages are installed only with --install or in CI:
   docker.io, docker-compose, debootstrap, chromium, openssl, curl, python3-pip, protobuf-compiler, etcd-client";
@@ -59,6 +61,8 @@ const NEEDS: &[(&str, InCi, Source)] = &[
     (oracle::V3_5, InCi::Required, Source::Download(oracle::V3_5_DIR, oracle::v3_5)),
     (oracle::V3_4, InCi::Optional, Source::Download(oracle::V3_4_PROGRAM, oracle::v3_4)),
     (kubernetes::VARIABLE, InCi::Optional, Source::Download(kubernetes::DIR, kubernetes::programs)),
+    ("FERRITE_HELM", InCi::Required, Source::Download(tools::HELM_PROGRAM, || tools::HELM.provide())),
+    (previous::VARIABLE, InCi::Optional, Source::Download(previous::PROGRAM, previous::program)),
     ("FERRITE_RAFT_SCRIPTS", InCi::Optional, Source::Variable(Some("../shared/reference/raft-testdata"))),
     ("FERRITE_SURFACE", InCi::Optional, Source::Variable(Some("../shared/reference/etcd-surface.md"))),
     ("FERRITE_BACKUP_PLACE", InCi::Optional, Source::Variable(None)),

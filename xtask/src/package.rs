@@ -15,6 +15,7 @@ pub mod tarball;
 
 use std::path::PathBuf;
 
+use crate::architecture::Architecture;
 use crate::error::{Error, Result};
 use crate::run::say;
 use crate::target_dir;
@@ -27,13 +28,15 @@ pub enum Kind {
     Deb,
     /// `ferrite-<version>-linux-<architecture>.tar.gz`.
     Tar,
-    /// `ferrite-etcd-<version>-oci.tar`, and the image in this machine's Docker engine.
+    /// `ferrite-etcd-<version>-oci.tar` or `…-arm64-oci.tar`, and the image in this machine's Docker engine.
     Image,
 }
 
 /// Options for making packages.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
+    /// The processor of the programs.
+    pub architecture: Architecture,
     /// Directory with `etcd`, `etcdctl` and `etcdutl`; `None` makes a release build.
     pub bin_dir: Option<PathBuf>,
     /// Link the system's libraries statically, so that the programs run on every Linux.

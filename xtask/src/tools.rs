@@ -1,11 +1,11 @@
-//! Provides `cargo-nextest` and `cargo-deny`. They are installed into cargo's output directory, never into the system.
+//! Provides the programs that tests and checks run. They are installed into cargo's output directory, never into the system.
 
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::run::{cargo, on_path, output, run_visible, say};
-use crate::{setup, target_dir};
+use crate::{in_ci, setup, target_dir};
 
 /// A program that has the same name on conda-forge and on crates.io.
 #[derive(Debug, Clone, Copy)]
@@ -67,5 +67,76 @@ impl Tool {
             )?;
         }
         Ok(self.installed())
+    }
+}
+
+/// A program of conda-forge.
+#[derive(Debug, Clone, Copy)]
+pub struct Download {
+    program: &'static str,
+    /// The name and version of its package.
+    package: (&'static str, &'static str),
+}
+
+/// Renders and installs the chart.
+pub const HELM: Download = Download {
+    program: "helm",
+    package: ("kubernetes-helm", "4.2.0"),
+};
+/// Checks the workflows of GitHub.
+pub const ACTIONLINT: Download = Download {
+    program: "actionlint",
+    package: ("actionlint", "1.7.12"),
+};
+/// Lints and formats the examples in Python.
+pub const RUFF: Download = Download {
+    program: "ruff",
+    package: ("ruff", "0.16.9"),
+};
+/// Checks the types of the examples in Python.
+pub const MYPY: Download = Download {
+    program: "mypy",
+    package: ("mypy", "2.3.0"),
+};
+/// Compiles C for macOS.
+pub const ZIG: Download = Download {
+    program: "zig",
+    package: ("zig", "0.15.2"),
+};
+
+/// Where [`HELM`] is installed, in cargo's output directory.
+pub const HELM_PROGRAM: &str = "tools/kubernetes-helm-4.2.0/bin/helm";
+
+impl Download {
+    /// Returns the pinned version, which is downloaded if it is missing. Without `micromamba`, returns the copy in `PATH`.
+    ///
+    /// # Errors
+    /// There is neither.
+    pub fn provide(self) -> Result<PathBuf> {
+        let (name, version) = self.package;
+        let prefix = target_dir().join(format!("tools/{name}-{version}"));
+        let installed = prefix.join("bin").join(self.program);
+        if installed.is_file() {
+            return Ok(installed);
+        }
+        match setup::conda(&format!("{name}={version}"), &prefix) {
+            Ok(()) => Ok(installed),
+            Err(why) => on_path(self.program)
+                .ok_or_else(|| Error::msg(format!("{why}: install {} {version}", self.program))),
+        }
+    }
+
+    /// Like [`Self::provide`], for a check that is skipped without the program, except in CI.
+    ///
+    /// # Errors
+    /// The program is not available in CI.
+    pub fn for_check(self) -> Result<Option<PathBuf>> {
+        match self.provide() {
+            Err(why) if !in_ci() => {
+                say(&format!("a check is skipped: {why}"));
+                Ok(None)
+            }
+            provided => provided.map(Some),
+        }
     }
 }

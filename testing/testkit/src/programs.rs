@@ -13,6 +13,8 @@ pub enum ServerKind {
     Etcd35,
     /// etcd 3.4 as Debian packages it: the program in `ETCD_34`.
     Etcd34,
+    /// The previous version of Ferrite: the program in `FERRITE_PREVIOUS`.
+    PreviousFerrite,
 }
 
 impl ServerKind {
@@ -24,6 +26,9 @@ impl ServerKind {
     pub fn server(self) -> PathBuf {
         match self {
             Self::Ferrite => ferrite_program("etcd"),
+            Self::PreviousFerrite => {
+                required("FERRITE_PREVIOUS", "the program of the previous Ferrite")
+            }
             Self::Etcd => oracle().join("etcd"),
             Self::Etcd35 => etcd35().join("etcd"),
             Self::Etcd34 => required("ETCD_34", "the program of etcd 3.4"),

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use serde_json::json;
+
 use crate::binaries::PROGRAMS;
 use crate::error::{Error, Result};
 use crate::report::say;
@@ -15,6 +17,7 @@ const PULLED_BASE: &str = "debian:bookworm-slim";
 /// The base image that debootstrap creates.
 const OWN_BASE: &str = "ferrite-base:bookworm";
 const SUITE: &str = "bookworm";
+const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The CAs of Debian's package `ca-certificates`. The bundle in `/etc/ssl` also has the private CAs of this machine, which an
 /// image must not trust.
 const PUBLIC_CAS: &str = "/usr/share/ca-certificates/mozilla";
@@ -35,6 +38,8 @@ pub struct Options {
     pub base: Option<String>,
     /// The Debian mirror for debootstrap, if the user has chosen one.
     pub mirror: Option<String>,
+    /// Debian's name of the programs' processor, if it is not this machine's.
+    pub architecture: Option<String>,
 }
 
 /// Builds the image.
@@ -43,9 +48,13 @@ pub struct Options {
 /// No Docker engine responds, there is no base image, or the build fails.
 pub fn build(options: &Options) -> Result<()> {
     docker::engine()?;
-    let base = match &options.base {
-        Some(base) => base.clone(),
-        None => base(&options.root, options.mirror.as_deref())?,
+    let (root, mirror) = (&options.root, options.mirror.as_deref());
+    // The builder runs commands, so it has this machine's processor. Nothing runs in the base.
+    let (builder, base) = match (options.base.clone(), &options.architecture) {
+        (Some(given), None) => (given.clone(), given),
+        (Some(given), Some(_)) => (base(root, mirror)?, given),
+        (None, None) => (base(root, mirror)?, base(root, mirror)?),
+        (None, Some(other)) => (base(root, mirror)?, foreign_base(root, mirror, other)?),
     };
     let context = options.root.join("target/image");
     std::fs::create_dir_all(&context).map_err(Error::io(context.display()))?;
@@ -66,7 +75,7 @@ pub fn build(options: &Options) -> Result<()> {
     let mut command = Command::new("docker");
     command
         .arg("build")
-        .args(["--build-arg", &format!("BUILDER={base}")])
+        .args(["--build-arg", &format!("BUILDER={builder}")])
         .args(["--build-arg", &format!("BASE={base}")])
         .args(["--build-arg", "BINARIES=prebuilt"])
         .args(["--tag", &options.tag])
@@ -111,29 +120,77 @@ pub fn base(root: &Path, mirror: Option<&str>) -> Result<String> {
         return Ok(PULLED_BASE.to_owned());
     }
     say("no image registry is reached; making a base image with debootstrap");
-    make_base(root, mirror)?;
+    make_base(root, mirror, None, OWN_BASE)?;
     Ok(OWN_BASE.to_owned())
 }
 
-fn make_base(root: &Path, mirror: Option<&str>) -> Result<()> {
+/// Returns the name of a Debian base image for another processor. Uses an existing one, pulls it, or creates it.
+fn foreign_base(root: &Path, mirror: Option<&str>, architecture: &str) -> Result<String> {
+    let name = format!("{OWN_BASE}-{architecture}");
+    if exists(&name) {
+        return Ok(name);
+    }
+    // Docker Hub has each processor under a name of its own, so the pull does not replace this machine's base.
+    let pulled = format!("{}/{PULLED_BASE}", architecture.replace("arm64", "arm64v8"));
+    let mut pull = Command::new("docker");
+    pull.args(["pull", &format!("--platform=linux/{architecture}"), &pulled]);
+    if exists(PULLED_BASE) && run::run(&mut pull, Duration::from_secs(180))?.ok {
+        return Ok(pulled);
+    }
+    make_base(root, mirror, Some(architecture), &name)?;
+    Ok(name)
+}
+
+fn make_base(root: &Path, mirror: Option<&str>, foreign: Option<&str>, name: &str) -> Result<()> {
+    let suffix = foreign
+        .map(|architecture| format!("-{architecture}"))
+        .unwrap_or_default();
     let dir = root.join("target/image-base");
-    let tar = dir.join(format!("{SUITE}.tar"));
+    let tar = dir.join(format!("{SUITE}{suffix}.tar"));
     if !tar.is_file() {
         std::fs::create_dir_all(&dir).map_err(Error::io(dir.display()))?;
-        debootstrap(&dir.join(SUITE), &tar, mirror)?;
+        debootstrap(&dir.join(SUITE), &tar, mirror, foreign)?;
+    }
+    if let Some(architecture) = foreign {
+        return load(&tar, architecture, name);
     }
     let mut import = Command::new("docker");
     import
         .args(["import", "--change", "CMD [\"/bin/sh\"]", "--change"])
-        .arg("ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
+        .arg(format!("ENV {PATH}"))
         .arg(&tar)
-        .arg(OWN_BASE);
+        .arg(name);
     run::run_checked(&mut import, STEP_LIMIT)?;
-    say(&format!("imported {OWN_BASE}"));
+    say(&format!("imported {name}"));
     Ok(())
 }
 
-fn debootstrap(tree: &Path, tar: &Path, mirror: Option<&str>) -> Result<()> {
+/// Makes an image of a file system for another processor. `docker import` of older engines would record this machine's.
+fn load(layer: &Path, architecture: &str, name: &str) -> Result<()> {
+    let sum = run::run_checked(Command::new("sha256sum").arg(layer), STEP_LIMIT)?;
+    let config = json!({
+        "os": "linux",
+        "architecture": architecture,
+        "config": {"Env": [PATH], "Cmd": ["/bin/sh"]},
+        "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{}", sum.split(' ').next().unwrap_or_default())]},
+    });
+    let manifest = json!([{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]);
+    let dir = layer.with_extension("image");
+    let fill = || {
+        std::fs::create_dir_all(&dir)?;
+        std::fs::copy(layer, dir.join("layer.tar"))?;
+        std::fs::write(dir.join("config.json"), config.to_string())?;
+        std::fs::write(dir.join("manifest.json"), manifest.to_string())
+    };
+    fill().map_err(Error::io(dir.display()))?;
+    let mut load = Command::new("sh");
+    load.args(["-c", "tar -c . | docker load"])
+        .current_dir(&dir);
+    run::run_checked(&mut load, STEP_LIMIT)?;
+    std::fs::remove_dir_all(&dir).map_err(Error::io(dir.display()))
+}
+
+fn debootstrap(tree: &Path, tar: &Path, mirror: Option<&str>, foreign: Option<&str>) -> Result<()> {
     if !sys::is_root() {
         return Err(Error::msg(
             "debootstrap needs root: run this as root once, or name a base image that is here with --base",
@@ -157,6 +214,10 @@ fn debootstrap(tree: &Path, tar: &Path, mirror: Option<&str>) -> Result<()> {
     }
     let mirror = mirror.map(str::to_owned).or_else(apt_mirror);
     let mut command = Command::new("debootstrap");
+    if let Some(architecture) = foreign {
+        // Only unpacks the essential packages, because their scripts cannot run on this machine.
+        command.args(["--foreign", "--arch", architecture]);
+    }
     command
         .args(["--variant=minbase", SUITE])
         .arg(tree)

@@ -111,6 +111,9 @@ struct ImageArgs {
     /// The Debian mirror for debootstrap [default: the one that this machine's apt uses]
     #[arg(long, value_name = "URL")]
     mirror: Option<String>,
+    /// The processor of the programs in --bin-dir, if it is not this machine's
+    #[arg(long, value_parser = ["amd64", "arm64"], requires = "bin_dir")]
+    arch: Option<String>,
 }
 
 fn main() -> ExitCode {
@@ -175,6 +178,7 @@ fn run_walkthrough(args: WalkthroughArgs) -> Result<ExitCode> {
                 tag: args.image,
                 base: None,
                 mirror: None,
+                architecture: None,
             })?;
         }
         Box::new(testbed)
@@ -199,6 +203,7 @@ fn run_image(args: ImageArgs) -> Result<ExitCode> {
         tag: args.tag,
         base: args.base,
         mirror: args.mirror,
+        architecture: args.arch,
     })?;
     Ok(ExitCode::SUCCESS)
 }

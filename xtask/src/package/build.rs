@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::architecture::Architecture;
 use crate::error::{Error, Result};
 use crate::run::{cargo, output, run_visible, say};
 use crate::{root, target_dir};
@@ -31,11 +32,16 @@ pub enum Profile {
 ///
 /// # Errors
 /// A program cannot be built, or `etcd` does not run.
-pub fn programs(static_linking: bool, profile: Profile) -> Result<PathBuf> {
-    let build = Build::new(static_linking)?;
+pub fn programs(
+    architecture: Architecture,
+    static_linking: bool,
+    profile: Profile,
+) -> Result<PathBuf> {
+    let build = Build::new(architecture, static_linking)?;
     let reader = match profile {
-        Profile::Measured => profile_reader(),
-        Profile::None => None,
+        // An emulator is too slow to run the load of a profile.
+        Profile::Measured if !architecture.is_foreign() => profile_reader(),
+        _ => None,
     };
     match reader {
         Some(reader) => {
@@ -122,14 +128,15 @@ fn profile_reader() -> Option<PathBuf> {
 /// Cargo's settings for the packages.
 struct Build {
     dir: PathBuf,
-    /// The compiler's name of this machine's platform.
-    host: String,
+    architecture: Architecture,
+    /// The compiler's name of the platform.
+    target: String,
     rust_flags: Vec<String>,
     c_flags: String,
 }
 
 impl Build {
-    fn new(static_linking: bool) -> Result<Self> {
+    fn new(architecture: Architecture, static_linking: bool) -> Result<Self> {
         let mut rust_flags: Vec<String> = std::env::var("RUSTFLAGS")
             .map(|flags| flags.split_whitespace().map(str::to_owned).collect())
             .unwrap_or_default();
@@ -143,7 +150,11 @@ impl Build {
         }
         Ok(Self {
             dir: target_dir().join("package-build"),
-            host: host()?,
+            architecture,
+            target: match architecture.is_foreign() {
+                true => architecture.target(),
+                false => host()?,
+            },
             rust_flags,
             c_flags,
         })
@@ -151,7 +162,7 @@ impl Build {
 
     /// The directory with the programs.
     fn programs(&self) -> PathBuf {
-        self.dir.join(&self.host).join("release")
+        self.dir.join(&self.target).join("release")
     }
 
     /// Builds `etcd` twice: to measure a profile, and with this profile.
@@ -172,7 +183,8 @@ impl Build {
             .arg(&self.dir)
             // With an explicit target, the flags do not apply to procedural macros and build scripts. The compiler loads the
             // macros, so they must be shared libraries that do not count.
-            .env("CARGO_BUILD_TARGET", &self.host)
+            .env("CARGO_BUILD_TARGET", &self.target)
+            .envs(self.architecture.cargo_variables())
             // The arguments are separated by a character that no path contains.
             .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))
             .env("CFLAGS", &self.c_flags);

@@ -34,7 +34,7 @@ const CONFFILE: &str = "etc/default/etcd";
 /// # Errors
 /// A tool is missing, or a file cannot be written.
 pub fn make(release: &Release, out: &Path) -> Result<PathBuf> {
-    let architecture = Release::architecture();
+    let architecture = release.architecture.name();
     let version = format!("{}-1", release.version);
     let work = out.join("deb");
     let data = StagingDir::new(work.join("data"))?;

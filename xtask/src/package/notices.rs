@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::path::Path;
 
+use serde_json::{Value, json};
+
 use crate::error::{Error, Result};
 use crate::run::{cargo, output};
 
@@ -12,20 +14,11 @@ use crate::run::{cargo, output};
 /// # Errors
 /// Cargo cannot list the libraries or their directories.
 pub fn text() -> Result<String> {
-    let linked = linked()?;
-    let metadata = output(cargo().args(["metadata", "--format-version=1", "--locked"]))?;
-    let metadata: serde_json::Value = serde_json::from_str(&metadata)
-        .map_err(|why| Error::msg(format!("cargo metadata: {why}")))?;
     let mut list = String::new();
     let mut texts: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    let none = Vec::new();
-    for package in metadata["packages"].as_array().unwrap_or(&none) {
+    for package in libraries()? {
         let field = |name: &str| package[name].as_str().unwrap_or_default();
-        let name = format!("{} {}", field("name"), field("version"));
-        // Crates of this workspace have no source.
-        if package["source"].is_null() || !linked.contains(&name) {
-            continue;
-        }
+        let name = name_of(&package);
         // Writing to a String cannot fail.
         let _ = writeln!(list, "{name}: {}", field("license"));
         let Some(folder) = Path::new(field("manifest_path")).parent() else {
@@ -62,6 +55,51 @@ pub fn text() -> Result<String> {
     Ok(all)
 }
 
+/// Returns the list of the libraries in CycloneDX format, which scanners for known vulnerabilities read.
+///
+/// # Errors
+/// Cargo cannot list the libraries.
+pub fn bill_of_materials(version: &str) -> Result<String> {
+    let component = |package: &Value| {
+        let field = |name: &str| package[name].as_str().unwrap_or_default();
+        json!({
+            "type": "library",
+            "name": field("name"),
+            "version": field("version"),
+            "purl": format!("pkg:cargo/{}@{}", field("name"), field("version").replace('+', "%2B")),
+            // Old crates separate alternatives by a slash.
+            "licenses": [{ "expression": field("license").replace('/', " OR ") }],
+        })
+    };
+    let bill = json!({
+        "bomFormat": "CycloneDX",
+        "specVersion": "1.5",
+        "version": 1,
+        "metadata": { "component": { "type": "application", "name": "ferrite", "version": version } },
+        "components": libraries()?.iter().map(component).collect::<Vec<_>>(),
+    });
+    Ok(format!("{bill:#}\n"))
+}
+
+/// Returns cargo's metadata of the libraries in the programs.
+fn libraries() -> Result<Vec<Value>> {
+    let linked = linked()?;
+    let metadata = output(cargo().args(["metadata", "--format-version=1", "--locked"]))?;
+    let metadata: Value = serde_json::from_str(&metadata)
+        .map_err(|why| Error::msg(format!("cargo metadata: {why}")))?;
+    let packages = metadata["packages"].as_array().into_iter().flatten();
+    // Crates of this workspace have no source.
+    let is_library =
+        |package: &&Value| !package["source"].is_null() && linked.contains(&name_of(package));
+    Ok(packages.filter(is_library).cloned().collect())
+}
+
+fn name_of(package: &Value) -> String {
+    ["name", "version"]
+        .map(|field| package[field].as_str().unwrap_or_default())
+        .join(" ")
+}
+
 /// Returns the names and versions of the libraries in the programs.
 fn linked() -> Result<BTreeSet<String>> {
     let mut tree = cargo();
@@ -69,6 +107,8 @@ fn linked() -> Result<BTreeSet<String>> {
         "tree",
         "--locked",
         "--edges=normal",
+        "--target=x86_64-unknown-linux-gnu",
+        "--target=aarch64-unknown-linux-gnu",
         "--prefix=none",
         "--format={p}",
     ]);

@@ -8,41 +8,74 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use super::release::Release;
+use crate::architecture::Architecture;
 use crate::error::{Error, Result};
 use crate::run::{cargo, output, run_visible};
 
-const IMAGE: &str = "ferrite-etcd:latest";
+const IMAGE: &str = "ferrite-etcd";
 
 /// Builds the image and writes it to a file.
 ///
 /// # Errors
 /// No Docker engine responds, or the image cannot be built or written.
 pub fn make(release: &Release, out: &Path, tag: Option<&str>) -> Result<PathBuf> {
-    let tag = tag.unwrap_or(IMAGE);
+    let architecture = release.architecture;
+    let suffix = match architecture {
+        Architecture::Amd64 => "",
+        Architecture::Arm64 => "-arm64",
+    };
+    let tags = tags(release)?;
+    let default = format!("{IMAGE}:latest{suffix}");
+    let name = tag.unwrap_or(&default);
     let mut build = cargo();
     build
-        .args([
-            "run",
-            "--quiet",
-            "--release",
-            "--locked",
-            "-p",
-            "ferrite-dev",
-            "--",
-        ])
-        .args(["image", "--tag", tag, "--bin-dir"])
+        .args(["run", "--quiet", "--locked", "-pferrite-dev", "--"])
+        .args(["image", "--tag", name, "--bin-dir"])
         .arg(&release.dir);
+    if architecture.is_foreign() {
+        build.args(["--arch", architecture.name()]);
+    }
     run_visible(&mut build)?;
-    let file = out.join(format!("ferrite-etcd-{}-oci.tar", release.version));
-    export(tag, &release.version, &out.join("oci"), &file)?;
+    // With a wrong name, a registry would hand the image to machines that cannot run it.
+    let named = output(Command::new("docker").args([
+        "image",
+        "inspect",
+        "--format={{.Architecture}}",
+        name,
+    ]))?;
+    if named.trim() != architecture.name() {
+        return Err(Error::msg(format!(
+            "the programs are for {}, but the image {name} is for {named}",
+            architecture.name()
+        )));
+    }
+    for other in tags.iter().filter(|_| tag.is_none()) {
+        output(Command::new("docker").args(["tag", name, &format!("{IMAGE}:{other}{suffix}")]))?;
+    }
+    let file = out.join(format!("{IMAGE}-{}{suffix}-oci.tar", release.version));
+    export(name, &tags, &out.join("oci"), &file)?;
     Ok(file)
 }
 
-/// Exports an image from the engine to a file. `work` is a directory for temporary files.
+/// Returns the tags of the image: Ferrite's version, and etcd's as etcd-operator (`v3.7.5`) and kubeadm (`3.7.5-0`) construct it.
+fn tags(release: &Release) -> Result<Vec<String>> {
+    let printed = release.output_of("etcd", &["--version"])?;
+    let etcd = printed
+        .lines()
+        .find_map(|line| line.strip_prefix("etcd Version: "));
+    let etcd = etcd.ok_or_else(|| Error::msg(format!("etcd --version prints {printed:?}")))?;
+    Ok(vec![
+        release.version.clone(),
+        format!("v{etcd}"),
+        format!("{etcd}-0"),
+    ])
+}
+
+/// Exports an image from the engine to a file, in which it has these tags. `work` is a directory for temporary files.
 ///
 /// # Errors
 /// The engine does not have the image, or a file cannot be written.
-pub fn export(image: &str, version: &str, work: &Path, file: &Path) -> Result<()> {
+pub fn export(image: &str, tags: &[String], work: &Path, file: &Path) -> Result<()> {
     if work.exists() {
         std::fs::remove_dir_all(work).map_err(Error::io(work.display()))?;
     }
@@ -64,7 +97,7 @@ pub fn export(image: &str, version: &str, work: &Path, file: &Path) -> Result<()
             .arg("-C")
             .arg(&saved),
     )?;
-    lay_out(&saved, &layout, version)?;
+    lay_out(&saved, &layout, tags)?;
     let mut pack = Command::new("tar");
     pack.args(["--create", "--format=gnu", "--sort=name", "--numeric-owner"])
         .args(["--owner=0", "--group=0", "--mtime=@0", "--file"])
@@ -81,7 +114,7 @@ fn read(path: &Path) -> Result<Value> {
     serde_json::from_slice(&bytes).map_err(|why| Error::msg(format!("{}: {why}", path.display())))
 }
 
-fn lay_out(saved: &Path, layout: &Path, version: &str) -> Result<()> {
+fn lay_out(saved: &Path, layout: &Path, tags: &[String]) -> Result<()> {
     let list = read(&saved.join("manifest.json"))?;
     let image = &list[0];
     let told = |what: &str| Error::msg(format!("docker save: no {what} in manifest.json"));
@@ -109,12 +142,16 @@ fn lay_out(saved: &Path, layout: &Path, version: &str) -> Result<()> {
     let path = saved.join("oci-manifest.json");
     write(path.clone(), &manifest)?;
     let mut entry = blob(&path, layout, "application/vnd.oci.image.manifest.v1+json")?;
-    entry["annotations"] = json!({ "org.opencontainers.image.ref.name": version });
+
     entry["platform"] = json!({ "os": config["os"], "architecture": config["architecture"] });
+    let entries = tags.iter().map(|tag| {
+        entry["annotations"] = json!({ "org.opencontainers.image.ref.name": tag });
+        entry.clone()
+    });
     let index = json!({
         "schemaVersion": 2,
         "mediaType": "application/vnd.oci.image.index.v1+json",
-        "manifests": [entry],
+        "manifests": entries.collect::<Vec<_>>(),
     });
     write(layout.join("index.json"), &index)?;
     write(

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use super::Options;
 use super::build::{self, cargo_home};
+use crate::architecture::Architecture;
 use crate::error::{Error, Result};
 use crate::run::{output, say, succeeds};
 use crate::{root, setup};
@@ -17,6 +18,8 @@ pub const PROGRAMS: [&str; 3] = ["etcd", "etcdctl", "etcdutl"];
 pub struct Release {
     /// The directory with the three programs.
     pub dir: PathBuf,
+    /// Their processor.
+    pub architecture: Architecture,
     /// Ferrite's version.
     pub version: String,
     /// The lowest version of glibc that the programs require, such as `2.34`; `None` if they are linked statically.
@@ -31,9 +34,11 @@ impl Release {
     /// # Errors
     /// The programs cannot be built or are missing, or the tools of a C compiler are missing.
     pub fn of(options: &Options, out: &Path) -> Result<Self> {
+        let architecture = options.architecture;
+        architecture.provide_tools()?;
         let from = match &options.bin_dir {
             Some(dir) => dir.clone(),
-            None => build::programs(options.static_linking, options.profile)?,
+            None => build::programs(architecture, options.static_linking, options.profile)?,
         };
         if !succeeds("strip", &["--version"]) || !succeeds("readelf", &["--version"]) {
             setup::packages(&["binutils"])?;
@@ -45,7 +50,7 @@ impl Release {
             if !from.is_file() {
                 return Err(Error::msg(format!("no program {}", from.display())));
             }
-            let mut strip = Command::new("strip");
+            let mut strip = Command::new(architecture.tool("strip"));
             strip.args(["--strip-unneeded", "-o"]).arg(&to).arg(&from);
             output(&mut strip)?;
             for trace in traces() {
@@ -62,6 +67,7 @@ impl Release {
             }
         }
         Ok(Self {
+            architecture,
             glibc: glibc(&dir)?,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             date: date()?,
@@ -74,17 +80,11 @@ impl Release {
     /// # Errors
     /// It does not run on this machine, or fails.
     pub fn output_of(&self, program: &str, words: &[&str]) -> Result<String> {
-        output(Command::new(self.dir.join(program)).args(words))
-    }
-
-    /// Returns Debian's name of this machine's architecture.
-    #[must_use]
-    pub fn architecture() -> &'static str {
-        match std::env::consts::ARCH {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            other => other,
-        }
+        output(
+            self.architecture
+                .command(&self.dir.join(program))
+                .args(words),
+        )
     }
 }
 

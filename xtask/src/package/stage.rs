@@ -171,13 +171,26 @@ impl StagingDir {
 
 /// Returns the documents for operators.
 fn documents() -> Result<Vec<String>> {
-    let mut found = vec!["README.md".to_owned(), "README.ru.md".to_owned()];
-    let mut folders = vec!["docs".to_owned(), "deploy/kubernetes".to_owned()];
+    let mut found = ["README.md", "README.ru.md", "SECURITY.md"]
+        .map(str::to_owned)
+        .to_vec();
+    let mut folders = [
+        "docs",
+        "deploy/kubernetes",
+        "deploy/helm/ferrite",
+        "examples",
+    ]
+    .map(str::to_owned)
+    .to_vec();
     while let Some(folder) = folders.pop() {
         let path = root().join(&folder);
         for entry in std::fs::read_dir(&path).map_err(Error::io(path.display()))? {
             let entry = entry.map_err(Error::io(path.display()))?;
             let name = format!("{folder}/{}", entry.file_name().to_string_lossy());
+            // Python and its linters leave caches beside the examples.
+            if name.contains("/.") || name.ends_with("/__pycache__") {
+                continue;
+            }
             match entry.path().is_dir() {
                 true => folders.push(name),
                 false => found.push(name),

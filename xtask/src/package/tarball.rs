@@ -14,7 +14,7 @@ pub fn make(release: &Release, out: &Path) -> Result<PathBuf> {
     let name = format!(
         "ferrite-{}-linux-{}",
         release.version,
-        Release::architecture()
+        release.architecture.name()
     );
     let work = out.join("tar");
     let stage = StagingDir::new(work.join(&name))?;

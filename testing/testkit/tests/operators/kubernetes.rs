@@ -268,7 +268,11 @@ fn the_backup_manifest_matches_the_members_manifest() {
         "PersistentVolumeClaim",
         text(&backups["persistentVolumeClaim"]["claimName"]),
     );
-    assert_eq!(pki["secret"], member["volumes"][0]["secret"]);
+    let secret = |volume: &Value| volume["projected"]["sources"][0]["secret"]["name"].clone();
+    assert_eq!(
+        [secret(pki), secret(&member["volumes"][0])],
+        ["etcd-tls"; 2]
+    );
     // The variables of etcdctl must point to files in the secret.
     for one in list(&backup_container["env"]) {
         let value = text(&one["value"]);
@@ -378,13 +382,12 @@ fn makes_a_cluster(name: &str, scheme: &str) {
         text
     };
     assert_eq!(list(&container["command"]), ["etcd"]);
-    let start_as = |pod: usize, state: &str| {
+    let start = |pod: usize| {
         std::fs::create_dir_all(dir.path().join(pod.to_string())).expect("a folder");
         let log = std::fs::File::create(dir.path().join(format!("{pod}.log"))).expect("a file");
         let mut command = Command::new(ferrite_program("etcd"));
         for argument in list(&container["args"]) {
-            let argument = text(argument).replace("cluster-state=new", state);
-            command.arg(here(&argument, pod));
+            command.arg(here(text(argument), pod));
         }
         let child = command
             .stdin(Stdio::null())
@@ -393,8 +396,8 @@ fn makes_a_cluster(name: &str, scheme: &str) {
             .spawn();
         Pod(child.expect("it starts"))
     };
-    let start = |pod: usize| start_as(pod, "cluster-state=new");
-    let [(_, clients), (_, peers), (_, metrics)] = ports;
+
+    let [(_, clients), _, (_, metrics)] = ports;
     let first = start(0);
     // The first member must count as alive while it waits for the others.
     wait("the first is alive", || {
@@ -407,7 +410,7 @@ fn makes_a_cluster(name: &str, scheme: &str) {
         });
         assert_eq!(get(pod, metrics, "/livez").as_deref(), Some("200"));
     }
-    let attempt = |words: &[&str], pod: usize| {
+    let etcdctl = |words: &[&str], pod: usize| {
         let endpoint = format!("--endpoints={scheme}://{}:{clients}", host(pod));
         let cacert = format!("--cacert={}", pki.ca());
         let (cert, key) = (
@@ -419,10 +422,7 @@ fn makes_a_cluster(name: &str, scheme: &str) {
             all.extend([cacert.as_str(), cert.as_str(), key.as_str()]);
         }
         all.extend(words);
-        run(Path::new(&ferrite_program("etcdctl")), &all, LIMIT)
-    };
-    let etcdctl = |words: &[&str], pod: usize| {
-        let outcome = attempt(words, pod);
+        let outcome = run(Path::new(&ferrite_program("etcdctl")), &all, LIMIT);
         assert_eq!(outcome.code(), Some(0), "{}", outcome.text());
         outcome.stdout
     };
@@ -430,36 +430,11 @@ fn makes_a_cluster(name: &str, scheme: &str) {
     assert_eq!(etcdctl(&["get", "k", "--print-value-only"], 2), "v\n");
     assert_eq!(etcdctl(&["member", "list"], 1).lines().count(), 3);
 
-    // The steps of docs/disaster-recovery.md for a pod that has lost its volume.
+    // A pod that has lost its volume needs no operator.
     let _ = pods[2].0.kill();
     let _ = pods[2].0.wait();
     std::fs::remove_dir_all(dir.path().join("2")).expect("the volume is deleted");
     pods[2] = start(2);
-    wait("the pod refuses an empty volume", || {
-        let ended = pods[2].0.try_wait().expect("a child");
-        ended.is_some_and(|status| !status.success())
-    });
-    let log = std::fs::read_to_string(dir.path().join("2.log")).expect("the log");
-    assert!(log.contains("has already been bootstrapped"), "{log}");
-    let id_of_lost = || {
-        let members = etcdctl(&["member", "list"], 0);
-        let member = members.lines().find(|line| {
-            let url = format!("{scheme}://{}:{peers}", host(2));
-            line.contains(&url)
-        });
-        let id = member.and_then(|line| line.split(',').next());
-        id.expect("the member is listed").to_owned()
-    };
-    etcdctl(&["member", "remove", &id_of_lost()], 0);
-    let url = format!("--peer-urls={scheme}://{}:{peers}", host(2));
-    wait("a new member is added", || {
-        let added = attempt(&["member", "add", "etcd-2", "--learner", &url], 0);
-        added.code() == Some(0)
-    });
-    pods[2] = start_as(2, "cluster-state=existing");
-    wait("the new member is promoted", || {
-        attempt(&["member", "promote", &id_of_lost()], 0).code() == Some(0)
-    });
     wait("the new member is ready", || {
         get(2, metrics, "/readyz").as_deref() == Some("200")
     });

@@ -2,10 +2,13 @@
 
 mod container;
 mod guides;
+mod helm;
 mod kubeadm;
 mod kubernetes;
 mod memory_limit;
 mod package;
+mod page_sizes;
+mod previous_version;
 
 use std::path::PathBuf;
 

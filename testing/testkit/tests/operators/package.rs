@@ -295,7 +295,8 @@ fn an_oci_archive_names_its_blobs_by_their_hashes() {
     let dir = tempfile::tempdir().expect("a folder");
     let file = dir.path().join("image.tar");
     let work = dir.path().join("work");
-    package::oci::export(base, "1.2.3", &work, &file).unwrap_or_else(|why| panic!("{why}"));
+    let tags = ["1.2.3", "v4.5.6"].map(str::to_owned);
+    package::oci::export(base, &tags, &work, &file).unwrap_or_else(|why| panic!("{why}"));
     assert!(!work.exists());
     let layout = dir.path().join("layout");
     std::fs::create_dir(&layout).expect("a folder");
@@ -332,10 +333,14 @@ fn an_oci_archive_names_its_blobs_by_their_hashes() {
     );
     let index = json(&layout.join("index.json"));
     let entry = &index["manifests"][0];
-    assert_eq!(
-        entry["annotations"]["org.opencontainers.image.ref.name"],
-        "1.2.3"
-    );
+    for (at, tag) in tags.iter().enumerate() {
+        let tagged = &index["manifests"][at];
+        assert_eq!(
+            tagged["annotations"]["org.opencontainers.image.ref.name"],
+            **tag
+        );
+        assert_eq!(tagged["digest"], entry["digest"]);
+    }
     assert_eq!(entry["platform"]["os"], "linux");
     let manifest = json(&named(entry));
     let config = json(&named(&manifest["config"]));

@@ -1,0 +1,54 @@
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    uses: ./.github/workflows/test.yml
+
+  publish:
+    needs: test
+    # The programs need the glibc of the machine that builds them, or a newer one. The image has that of Debian 12.
+    runs-on: ubuntu-22.04
+    timeout-minutes: 120
+    permissions:
+      contents: write
+      packages: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+      - name: Install the tools for arm64
+        run: |
+          sudo apt-get update
+          sudo apt-get install --yes gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user-static
+      # kubeadm appends /etcd to the repository that it is given.
+      - name: Name the image
+        run: echo "IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}/etcd" >> "$GITHUB_ENV"
+      - name: Make the files
+        run: cargo xtask release --tag "$GITHUB_REF_NAME" --image-repository "$IMAGE"
+      - name: Publish the images
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$GH_TOKEN"
+          for architecture in amd64 arm64; do
+            docker tag "ferrite-etcd:$version-$architecture" "$IMAGE:$version-$architecture"
+            docker push "$IMAGE:$version-$architecture"
+          done
+          tags=$(tar -xOf "target/release-files/ferrite-etcd-$version-oci.tar" ./index.json |
+            jq -r '.manifests[].annotations["org.opencontainers.image.ref.name"]')
+          for tag in $tags latest; do
+            docker buildx imagetools create --tag "$IMAGE:$tag" "$IMAGE:$version-amd64" "$IMAGE:$version-arm64"
+          done
+      - name: Publish the files
+        run: >-
+          gh release create "$GITHUB_REF_NAME" --verify-tag --title "Ferrite ${GITHUB_REF_NAME#v}"
+          --notes-file target/release-notes.md target/release-files/*

@@ -1,0 +1,15 @@
+{{- /* Every step may be repeated. A client with a password also works while authentication is off. */ -}}
+{{- define "ferrite.enableAuth" -}}
+until status=$(etcdctl auth status); do sleep 1; done
+case "$status" in *"Status: true"*) exit 0 ;; esac
+if etcdctl user get root; then etcdctl user delete root; fi
+# On standard input, the password would end at its first space.
+etcdctl user add root --new-user-password="$ETCDCTL_PASSWORD"
+etcdctl role get root || etcdctl role add root
+etcdctl user grant-role root root
+etcdctl auth enable
+{{- end }}
+
+{{- if .Values.auth.enabled }}
+{{ include "ferrite.hook" (list . "auth" (include "ferrite.enableAuth" .)) }}
+{{- end }}

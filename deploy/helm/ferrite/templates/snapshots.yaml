@@ -1,0 +1,60 @@
+{{- if .Values.snapshots.enabled }}
+{{- $name := printf "%s-backup" (include "ferrite.name" .) }}
+{{- include "ferrite.backupClaim" (list $name .Values.snapshots.storage) }}
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ $name }}
+  labels:
+    app: {{ $name }}
+spec:
+  schedule: {{ quote .Values.snapshots.schedule }}
+  concurrencyPolicy: Forbid
+  startingDeadlineSeconds: 3600
+  failedJobsHistoryLimit: 3
+  successfulJobsHistoryLimit: 1
+  jobTemplate:
+    spec:
+      backoffLimit: 3
+      activeDeadlineSeconds: 3600
+      template:
+        metadata:
+          labels:
+            app: {{ $name }}
+        spec:
+          {{- include "ferrite.pod" . | nindent 10 }}
+          restartPolicy: Never
+          containers:
+            - name: backup
+              {{- include "ferrite.container" . | nindent 14 }}
+              # The file is renamed when it is complete, so that every .db file is.
+              command:
+                - /bin/sh
+                - -ec
+                - |
+                  now=$(date -u +%Y%m%dT%H%M%SZ)
+                  cd /var/lib/etcd-backup
+                  find . -maxdepth 1 -name "*.part" -mtime +0 -delete
+                  etcdctl snapshot save "$now.part"
+                  etcdutl snapshot status "$now.part"
+                  mv "$now.part" "$now.db"
+                  find . -maxdepth 1 -name "*.db" -mtime +14 -delete
+              env:
+                {{- include "ferrite.clientVariables" (list . (include "ferrite.name" .)) | nindent 16 }}
+              resources:
+                {{- toYaml .Values.backup.resources | nindent 16 }}
+              volumeMounts:
+                - name: backups
+                  mountPath: /var/lib/etcd-backup
+                {{- if .Values.tls.enabled }}
+                {{- include "ferrite.pkiMount" . | nindent 16 }}
+                {{- end }}
+          volumes:
+            - name: backups
+              persistentVolumeClaim:
+                claimName: {{ $name }}
+            {{- if .Values.tls.enabled }}
+            {{- include "ferrite.pkiVolume" (list . "root") | nindent 12 }}
+            {{- end }}
+{{- end }}

@@ -1,0 +1,13 @@
+# A backup that saves every change of the cluster within ten seconds: docs/backup.md. For etcd-tls.yaml. With etcd.yaml, use
+# http:// in the endpoint, and remove the three variables of certificates and the volume pki.
+#
+#   kubectl apply -f backup-run.yaml
+#   kubectl exec deploy/etcd-backup-run -- etcdutl backup list /var/lib/etcd-backup
+#
+# For a bucket, replace the path in `args` by s3://bucket/path, and give the pod the credentials: a service account with
+# a role, or a secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. The volume then holds temporary files only.
+tls:
+  enabled: true
+  existingSecret: etcd-tls
+backup:
+  enabled: true

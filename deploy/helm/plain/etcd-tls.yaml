@@ -1,0 +1,30 @@
+# Three members in Kubernetes with TLS for clients and members.
+#
+# The secret etcd-tls contains five files. Create the CA and the function `certificate` as in operations.md, step 2. All members
+# share one certificate. In another namespace than `default`, change the names in it:
+#
+#   certificate member etcd-member 'subjectAltName=DNS:*.etcd-peers.default.svc,DNS:etcd,DNS:etcd.default.svc,DNS:localhost,IP:127.0.0.1'
+#   certificate root root
+#   kubectl create secret generic etcd-tls \
+#     --from-file=ca.crt=pki/ca.crt \
+#     --from-file=member.crt=pki/member.crt --from-file=member.key=pki/member.key \
+#     --from-file=root.crt=pki/root.crt --from-file=root.key=pki/root.key
+#
+# Do not add the whole directory pki/: anyone with ca.key can issue certificates. root.key is for etcdctl in the pods and for
+# backups, so everyone who may exec into the pods has the rights of root. Then:
+#
+#   kubectl apply -f etcd-tls.yaml
+#   kubectl rollout status statefulset/etcd
+#   kubectl exec etcd-0 -- etcdctl endpoint health --cluster
+#
+# Clients in the cluster: https://etcd:2379. Adapt the namespace, image, storage, memory and quota.
+#
+# A pod that has lost its volume rejoins by itself. Backups: backup-run.yaml. The manual is docs/kubernetes.md.
+priorityClass:
+  name: etcd
+  create: true
+networkPolicy:
+  enabled: false
+tls:
+  enabled: true
+  existingSecret: etcd-tls
