@@ -41,6 +41,17 @@ pub struct Flag {
     pub help: &'static str,
 }
 
+/// Defines a flag without a one-letter name.
+pub const fn flag(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
+    Flag {
+        name,
+        short: None,
+        kind,
+        default,
+        help,
+    }
+}
+
 /// The value of a flag.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {

@@ -3,19 +3,9 @@
 use ferrite_proto::ferritepb::{Usage, UsageRequest, UsageResponse};
 use ferrite_proto::usage::ENTRIES_MAX;
 
-use crate::flags::{Flag, Kind, ParsedFlags};
+use crate::flags::{Flag, Kind, ParsedFlags, flag};
 use crate::key_text::{json_member, shown};
 use crate::{go_text, table};
-
-const fn flag(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
-    Flag {
-        name,
-        short: None,
-        kind,
-        default,
-        help,
-    }
-}
 
 /// The flags of the command.
 pub static FLAGS: [Flag; 4] = [

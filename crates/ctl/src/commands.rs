@@ -1,6 +1,6 @@
 //! The tree of commands: one table for parsing, abbreviations, suggestions and help.
 
-use ferrite_cli::flags::{Flag, Kind};
+use ferrite_cli::flags::{Flag, Kind, flag};
 
 /// Headings that group the commands in the help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,16 +133,6 @@ pub struct Command {
     pub children: &'static [Command],
     /// What it does.
     pub action: Action,
-}
-
-const fn flag(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
-    Flag {
-        name,
-        short: None,
-        kind,
-        default,
-        help,
-    }
 }
 
 const fn switch(name: &'static str, help: &'static str) -> Flag {

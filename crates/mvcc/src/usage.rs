@@ -47,7 +47,7 @@ impl Store {
     }
 
     /// Returns the three largest prefixes. One that holds most of the database, such as `/registry/`, is replaced by
-    /// the prefixes below it, if few of them hold most of it.
+    /// the prefixes below it, unless it is spread over many small ones.
     pub fn largest_prefixes(&self) -> Vec<Usage> {
         let bytes = |usage: &Usage| usage.live_bytes + usage.history_bytes;
         let below = |prefix: Bytes| {
@@ -73,7 +73,7 @@ impl Store {
             };
             let parts = below(first.name.clone()).entries;
             let in_prefixes: u64 = parts.iter().filter(|it| !it.is_key).map(bytes).sum();
-            if in_prefixes <= bytes(first) / 2 {
+            if in_prefixes <= bytes(first) / 10 {
                 break;
             }
             largest.splice(..1, parts);

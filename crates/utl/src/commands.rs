@@ -1,6 +1,6 @@
 //! The tree of commands: one table for parsing, abbreviations, suggestions, help and completion.
 
-use ferrite_cli::flags::{Flag, Kind};
+use ferrite_cli::flags::{Flag, Kind, flag};
 
 use crate::backup::{BackupCommand, flags as backup};
 use crate::takeover::TakeoverCommand;
@@ -65,16 +65,6 @@ pub struct Command {
     pub children: &'static [Command],
     /// What it does.
     pub action: Action,
-}
-
-const fn flag(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
-    Flag {
-        name,
-        short: None,
-        kind,
-        default,
-        help,
-    }
 }
 
 /// Flags that every command takes.

@@ -1,17 +1,7 @@
 //! The flags of `etcd gateway start` and `etcd grpc-proxy start`: one table per command, from which the parser, the
 //! help and docs/flags.md are derived. As in etcd, neither reads environment variables or a configuration file.
 
-use ferrite_cli::flags::{Flag, Kind};
-
-const fn flag(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
-    Flag {
-        name,
-        short: None,
-        kind,
-        default,
-        help,
-    }
-}
+use ferrite_cli::flags::{Flag, Kind, flag};
 
 const fn text(name: &'static str, default: &'static str, help: &'static str) -> Flag {
     flag(name, Kind::Text, default, help)

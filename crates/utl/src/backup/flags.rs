@@ -1,16 +1,6 @@
 //! The flags of `backup`.
 
-use ferrite_cli::flags::{Flag, Kind};
-
-const fn flag(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
-    Flag {
-        name,
-        short: None,
-        kind,
-        default,
-        help,
-    }
-}
+use ferrite_cli::flags::{Flag, Kind, flag};
 
 const AT: Flag = flag(
     "at",

@@ -377,8 +377,11 @@ mod tests {
     fn lines_beyond_the_limits_are_dropped_without_waiting() {
         let (mut reader, writer) = std::os::unix::net::UnixStream::pair().expect("a pair");
         let file = File::from(std::os::fd::OwnedFd::from(writer));
-        let queue =
-            Queue::start(Output::File(LineFile::new(file), PathBuf::new())).expect("a thread");
+        let queue = Queue::start(
+            Output::File(LineFile::new(file), PathBuf::new(), 0o666),
+            None,
+        )
+        .expect("a thread");
         let line = |severity, text: String| {
             let caller = "folder/file.rs:7".to_owned();
             Arc::new(Line {
