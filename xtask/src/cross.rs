@@ -93,6 +93,8 @@ fn arm64() -> Result<()> {
                 .args(["walkthrough", "--loopback", "--bin-dir"])
                 .arg(&emulated)
                 .args(limits.map(|limit| format!("{limit}={PAUSE_LIMIT}")))
+                // Each write starts an emulator, which takes ten times as long as a native program.
+                .arg("--write-interval=600")
                 .env("QEMU_PAGESIZE", page_size.to_string()),
         )?;
     }

@@ -12,7 +12,7 @@ use ferrite_dev::docker::Docker;
 use ferrite_dev::error::{Error, Result};
 use ferrite_dev::loopback::Loopback;
 use ferrite_dev::testbed::Testbed;
-use ferrite_dev::{binaries, cluster, image, sys, walkthrough};
+use ferrite_dev::{binaries, cluster, image, sys, walkthrough, writer};
 
 /// The image in docker-compose.yml.
 const IMAGE: &str = "ferrite-etcd:latest";
@@ -93,6 +93,9 @@ struct WalkthroughArgs {
     /// Maximum time without a successful write when a follower stops (ms)
     #[arg(long, value_name = "MS", default_value_t = 500)]
     follower_limit: u64,
+    /// Time between two writes while a member stops (ms)
+    #[arg(long, value_name = "MS", default_value_t = writer::TICK.as_millis() as u64)]
+    write_interval: u64,
     /// The programs are those of etcd 3.5: print results that only Ferrite guarantees without checking them
     #[arg(long)]
     etcd: bool,
@@ -160,6 +163,7 @@ fn run_walkthrough(args: WalkthroughArgs) -> Result<ExitCode> {
         leader_stop_limit: Duration::from_millis(args.leader_stop_limit),
         leader_kill_limit: Duration::from_millis(args.leader_kill_limit),
         follower_limit: Duration::from_millis(args.follower_limit),
+        write_interval: Duration::from_millis(args.write_interval),
         etcd: args.etcd,
         log_dir: binaries::root()
             .map(|root| binaries::target_dir(&root))

@@ -62,6 +62,8 @@ pub struct Options {
     pub leader_kill_limit: Duration,
     /// The same when a follower is stopped or killed.
     pub follower_limit: Duration,
+    /// Time between two writes while a member stops.
+    pub write_interval: Duration,
     /// The programs are those of etcd. Results that only Ferrite guarantees are printed without checking them.
     pub etcd: bool,
     /// Directory for the members' logs.
@@ -209,7 +211,7 @@ impl Walk<'_> {
         let before = self.status(survivor)?;
 
         let run = format!("{}-{key}", self.run);
-        let writer = Writer::start(self.testbed, &stay, &run)?;
+        let writer = Writer::start(self.testbed, &stay, &run, self.options.write_interval)?;
         let flowing = self.until(COMMAND_LIMIT, |_| writer.acks_since(before_all()) >= 8)?;
         if !flowing {
             return Err(Error::msg("the writer gets no acknowledgements"));

@@ -41,6 +41,7 @@ use crate::telemetry::metrics;
 use crate::telemetry::spans::Tracer;
 
 mod bootstrap;
+mod early_probes;
 mod error;
 mod healing;
 mod peer_port;
@@ -103,6 +104,7 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
             check_initial_corruption(&node_config, &recovered).await?;
             Ok::<_, RunError>(recovered)
         } => recovered?,
+        never = early_probes::answer(&ports.metrics) => match never {},
         number = signals.recv() => return Ok(Outcome::Signal(number)),
     };
     let healer = Arc::new(Healer::default());

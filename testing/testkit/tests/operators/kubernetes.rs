@@ -398,12 +398,13 @@ fn makes_a_cluster(name: &str, scheme: &str) {
     };
 
     let [(_, clients), _, (_, metrics)] = ports;
-    let first = start(0);
+    let _first = start(0);
     // The first member must count as alive while it waits for the others.
     wait("the first is alive", || {
         get(0, metrics, "/livez").as_deref() == Some("200")
     });
-    let mut pods = [first, start(1), start(2)];
+    assert_eq!(get(0, metrics, "/readyz").as_deref(), Some("503"));
+    let (_second, third) = (start(1), start(2));
     for pod in 0..3 {
         wait("a member is ready", || {
             get(pod, metrics, "/readyz").as_deref() == Some("200")
@@ -431,10 +432,9 @@ fn makes_a_cluster(name: &str, scheme: &str) {
     assert_eq!(etcdctl(&["member", "list"], 1).lines().count(), 3);
 
     // A pod that has lost its volume needs no operator.
-    let _ = pods[2].0.kill();
-    let _ = pods[2].0.wait();
+    drop(third);
     std::fs::remove_dir_all(dir.path().join("2")).expect("the volume is deleted");
-    pods[2] = start(2);
+    let _third = start(2);
     wait("the new member is ready", || {
         get(2, metrics, "/readyz").as_deref() == Some("200")
     });
