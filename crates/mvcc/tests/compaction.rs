@@ -268,9 +268,9 @@ fn compactions_keep_their_hashes() {
     assert_eq!(again.compact_revision, revision, "kept in memory only");
 }
 
-/// A step of a hash holds few bytes of values, and the steps together give the checksum of what is kept.
+/// The hash is combined from the checksums in the index, and equals the checksum of the kept bytes.
 #[test]
-fn large_values_are_hashed_in_several_steps() {
+fn the_hash_of_large_values_is_that_of_their_bytes() {
     let mut m = Member::new();
     let value = |i: usize| i.to_string().repeat(50 << 10);
     for i in 0..20 {
@@ -291,16 +291,10 @@ fn large_values_are_hashed_in_several_steps() {
     }
 
     m.store.compact(revision).unwrap();
-    let mut job = m.store.take_hash_job().expect("not begun");
-    let mut steps = 1;
-    let found = loop {
-        match job.step(&m.store).unwrap() {
-            Some(found) => break found,
-            None => steps += 1,
-        }
-    };
-    assert_eq!(found.hash, crc32c::crc32c(&hashed));
-    assert!(steps >= 8, "{steps} steps");
+    let job = m.store.take_hash_job().expect("not begun");
+let found = job.run(&m.store).unwrap();
+assert_eq!(found.hash, crc32c::crc32c(&hashed));
+    
 }
 
 /// The first compaction may be at revision 0. HashKV(0) then returns the hash of an empty store.

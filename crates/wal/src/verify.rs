@@ -65,17 +65,22 @@ fn verify_segment(
         segments[0].index.saturating_sub(1),
         0,
     );
-    let end = loop {
+    // A segment begins with these records, and has them only there.
+let mut leading = [record::CRC, record::METADATA].into_iter();
+let end = loop {
         let item = match reader.next() {
             Ok(Some(item)) if *item.file == *path => item,
             Ok(Some(_)) => return Ok(()),
             end => break end.map(drop),
         };
-        match item.record.kind {
+        let expected = leading.next();
+match item.record.kind {
+kind if expected == Some(kind) => {}
+kind if expected.is_some() => return Err(reader::unknown(&item, kind)),
             record::ENTRY => last = last.max(item.entry(&state)?.index),
             record::STATE => state = item.hard_state(&state)?,
             record::SNAPSHOT => last = last.max(item.message::<walpb::Snapshot>("snapshot")?.index),
-            record::METADATA | record::CRC => {}
+            
             kind => return Err(reader::unknown(&item, kind)),
         }
         bytes += item.record.data.len();

@@ -594,7 +594,8 @@ async fn a_downgrade_is_validated_enabled_and_cancelled() {
     version_becomes(member, "3.7.0", "3.7.0").await;
 }
 
-/// Changes a value in the database file, like a faulty disk.
+/// Changes a value in the database file, like a disk that failed while etcd used the file.
+/// Such a file has no stamp, so only a comparison with other members can find the change.
 fn alter(member: &Member, from: &str, to: &str) {
     assert_eq!(from.len(), to.len());
     let path = member.data_dir().join("member/snap/db");
@@ -611,6 +612,9 @@ fn alter(member: &Member, from: &str, to: &str) {
         "the database of member {} holds no {from}",
         member.index()
     );
+    for meta_page in bytes.chunks_mut(4096).take(2) {
+        meta_page[80..96].fill(0);
+    }
     std::fs::write(&path, bytes).expect("a database");
 }
 
