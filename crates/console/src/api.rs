@@ -5,6 +5,8 @@
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use ferrite_client::{Client, Code, Status, describe, last_failure};
 use ferrite_gateway::{
@@ -89,8 +91,14 @@ pub fn json_body(json: Vec<u8>) -> Response {
     response
 }
 
+/// Decodes bytes that the page has sent in base64.
+pub fn bytes_of(value: &serde_json::Value) -> Result<Vec<u8>, Status> {
+    let bytes = value.as_str().and_then(|text| STANDARD.decode(text).ok());
+    bytes.ok_or_else(|| Status::invalid_argument("bytes must be in base64"))
+}
+
 /// Describes an error. If a deadline has expired, the error of the last attempt says more than the deadline.
-fn explain(status: &Status) -> String {
+pub fn explain(status: &Status) -> String {
     last_failure(status).unwrap_or_else(|| match status.message() {
         "" => describe(status),
         message => message.to_owned(),

@@ -1,10 +1,10 @@
 //! Reads the objects of Kubernetes for the page. The page sends values that it has, so no request goes to the cluster.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use ferrite_client::Status;
 use ferrite_kubernetes::Object;
 use serde_json::{Value, json};
+
+use crate::api::bytes_of;
 
 /// Answers `{value, revision, reveal}` with `{yaml, masked}`, or with `null` if the value is no object.
 pub fn object(request: &Value) -> Result<Value, Status> {
@@ -27,7 +27,5 @@ pub fn titles(request: &Value) -> Result<Value, Status> {
 }
 
 fn read(value: &Value) -> Result<Option<Object>, Status> {
-    let bytes = value.as_str().and_then(|text| STANDARD.decode(text).ok());
-    let bytes = bytes.ok_or_else(|| Status::invalid_argument("a value must be in base64"))?;
-    Ok(Object::read(&bytes))
+    Ok(Object::read(&bytes_of(value)?))
 }

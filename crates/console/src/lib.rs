@@ -10,9 +10,11 @@ mod access;
 mod api;
 mod codec;
 mod kubernetes;
+mod load;
 mod members;
 mod page;
 mod service;
+mod usage;
 
 use std::io;
 use std::net::SocketAddr;

@@ -6,12 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ferrite_client::{Client, Status, metrics, pb};
+use futures_util::future::join_all;
 use http_body_util::{BodyExt, Limited};
 use hyper::{Request, StatusCode};
 use tokio::task::JoinSet;
 use tonic::body::Body;
 use tower_service::Service as _;
 
+/// Time limit for a call to one member. The member may have stopped.
+pub const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit for the first response of a member.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -54,12 +57,41 @@ impl Members {
         if let Some(member) = self.known().get(&id) {
             return Ok(member.clone());
         }
+        let member = self.list().await?.into_iter().find(|m| m.id == id);
+        let member = member.ok_or_else(|| Status::not_found("the cluster has no such member"))?;
+        self.connect(member).await
+    }
+
+    /// Returns each member with its name, or why it cannot be reached.
+    ///
+    /// # Errors
+    /// No member responds with the list of members.
+    pub async fn all(&self) -> Result<Vec<(String, Result<Member, Status>)>, Status> {
+        let mut list = self.list().await?;
+        list.sort_by(|a, b| a.name.cmp(&b.name));
+        let members = list.into_iter().map(async |member| {
+            let name = match member.name.as_str() {
+                "" => format!("member {:x}", member.id),
+                name => name.to_owned(),
+            };
+            (name, self.connect(member).await)
+        });
+        Ok(join_all(members).await)
+    }
+
+    async fn list(&self) -> Result<Vec<pb::Member>, Status> {
         let request = pb::MemberListRequest {
             linearizable: false,
         };
         let list = self.client.cluster().member_list(request).await?;
-        let member = list.into_inner().members.into_iter().find(|m| m.id == id);
-        let member = member.ok_or_else(|| Status::not_found("the cluster has no such member"))?;
+        Ok(list.into_inner().members)
+    }
+
+    async fn connect(&self, member: pb::Member) -> Result<Member, Status> {
+        let id = member.id;
+        if let Some(member) = self.known().get(&id) {
+            return Ok(member.clone());
+        }
         if member.client_urls.is_empty() {
             return Err(Status::unavailable("it has not started yet"));
         }

@@ -39,9 +39,12 @@ const FILES: &[File] = files![
     "leases.js": "text/javascript",
     "listing.js": "text/javascript",
     "live.js": "text/javascript",
+    "load.js": "text/javascript",
     "permissions.js": "text/javascript",
     "sampler.js": "text/javascript",
+    "size.js": "text/javascript",
     "tree.js": "text/javascript",
+    "treemap.js": "text/javascript",
     "value.js": "text/javascript",
     "write.js": "text/javascript",
 ];

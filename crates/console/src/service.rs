@@ -1,7 +1,6 @@
 //! Answers the requests of the page.
 
 use std::convert::Infallible;
-use std::time::Duration;
 
 use bytes::Bytes;
 use ferrite_client::{Client, Status};
@@ -14,13 +13,11 @@ use serde_json::{Value, json};
 use crate::Options;
 use crate::access::{Access, Admission};
 use crate::api::{self, Response};
-use crate::members::Members;
-use crate::{kubernetes, page};
+use crate::members::{MEMBER_TIMEOUT, Members};
+use crate::{kubernetes, load, page, usage};
 
 /// Maximum size of a request in bytes. It is large enough for etcd's largest request in base64.
 const REQUEST_BYTES_MAX: usize = 16 << 20;
-/// Time limit for a call to one member. The member may have stopped.
-const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Headers of all responses. Scripts and styles are loaded only from this server, and no other site may embed the page.
 const HEADERS: [(&str, &str); 6] = [
@@ -108,6 +105,8 @@ impl Service {
         let response = match name {
             "kubernetes/object" => kubernetes::object(&request)?,
             "kubernetes/titles" => kubernetes::titles(&request)?,
+            "load" => load::answer(&self.members, &request).await?,
+            "usage" => usage::answer(&self.client, &self.members, &request).await?,
             _ => return Err(Status::not_found("the console has no such method")),
         };
         Ok(api::json_body(response.to_string().into_bytes()))

@@ -13,6 +13,10 @@ export class ApiError extends Error {
     return this.code === 7 || this.code === 16;
   }
 
+  get unimplemented() {
+    return this.code === 12;
+  }
+
   get compacted() {
     return this.message.includes("has been compacted");
   }
@@ -56,6 +60,7 @@ export const session = await send("session").then((response) => response.json())
 /** Returns metrics of a member: for each name, the sum of its samples. */
 export async function metrics(member, names) {
   const page = await send(`members/${member}/metrics?names=${names.join(",")}`).then((response) => response.text());
+  /** @type {Record<string, number>} */
   const sums = {};
   for (const line of page.split("\n")) {
     const name = /^[^{ ]+/.exec(line)?.[0];

@@ -9,13 +9,18 @@ import * as cluster from "./cluster.js";
 import * as keys from "./keys.js";
 import * as leases from "./leases.js";
 import * as live from "./live.js";
+import * as load from "./load.js";
+import * as size from "./size.js";
 
+/** @type {[string, string, { show(main: HTMLElement, path: string, signal: AbortSignal): void, navigate?(path: string): boolean }][]} */
 const VIEWS = [
   ["cluster", "Cluster", cluster],
   ["keys", "Keys", keys],
   ["live", "Live", live],
   ["leases", "Leases", leases],
   ["access", "Access", access],
+  ["size", "Size", size],
+  ["load", "Load", load],
 ];
 const THEMES = ["auto", "light", "dark"];
 
@@ -60,8 +65,10 @@ document.getElementById("theme").addEventListener("click", () => {
 });
 addEventListener("hashchange", route);
 addEventListener("keydown", (event) => {
-  if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input, textarea, select, dialog")) return;
-  if (VIEWS[event.key - 1]) links[event.key - 1].click();
+  const target = /** @type {Element} */ (event.target);
+  const link = links[Number(event.key) - 1];
+  if (event.ctrlKey || event.metaKey || event.altKey || target.closest("input, textarea, select, dialog")) return;
+  if (link) link.click();
   else if (event.key === "/") main.querySelector("input")?.focus();
   else return;
   event.preventDefault();

@@ -1,6 +1,6 @@
 // The view of the cluster: problems, charts and members.
 
-import { h, hex, note, number, short, size, svg, time, update } from "./dom.js";
+import { h, hex, meter, note, number, short, size, svg, time, update } from "./dom.js";
 import { problems } from "./health.js";
 import { GAP, latest, onSample, samples } from "./sampler.js";
 
@@ -68,13 +68,6 @@ function role(member, leader) {
   return member.learner ? ["learner", "warn"] : ["follower", ""];
 }
 
-function meter(used, quota) {
-  const part = quota > 0 ? Math.min(1, used / quota) : 0;
-  return svg("svg", { class: `meter ${part >= 0.8 ? "warn" : ""}`, viewBox: "0 0 100 4", preserveAspectRatio: "none", "aria-hidden": "true" },
-    svg("rect", { class: "rail", width: 100, height: 4 }),
-    svg("rect", { class: "fill", width: Math.max(part * 100, part > 0 ? 1 : 0), height: 4 }));
-}
-
 function row(member, sample, newest) {
   const [text, kind] = role(member, sample.leader);
   const cell = (label, ...content) => h("td", { "data-label": label }, content);
@@ -90,7 +83,7 @@ function row(member, sample, newest) {
   return h("tr", { "data-member": member.name }, name, address,
     cell("Version", status.version),
     cell("Database", h("span", {}, size(status.size), h("span", { class: "quiet" }, status.quota > 0 ? ` of ${size(status.quota)}` : "")),
-      meter(status.size, status.quota)),
+      meter(status.quota > 0 ? status.size / status.quota : 0, 0.8)),
     cell("Raft index", h("span", { class: "number" }, number(status.applied)),
       h("small", { class: "quiet" }, behind > LAG_MIN ? `${number(behind)} behind` : "up to date")),
     cell("Round trip", member.readError

@@ -63,3 +63,13 @@ export const hex = (id) => BigInt(id ?? 0).toString(16);
 
 /** Creates a message that is shown instead of content. */
 export const note = (text, kind = "") => h("p", { class: `note ${kind}`, role: kind === "error" ? "alert" : undefined }, text);
+
+/** Draws a part from 0 to 1 as a bar, which changes its colour at `warning`. */
+export const meter = (part, warning = Infinity) => svg("svg", { class: `meter ${part >= warning ? "warn" : ""}`, viewBox: "0 0 100 4", preserveAspectRatio: "none", "aria-hidden": "true" },
+  svg("rect", { class: "rail", width: 100, height: 4 }),
+  svg("rect", { class: "fill", width: part > 0 ? Math.min(100, Math.max(1, Math.round(part * 100))) : 0, height: 4 }));
+
+/** Creates a table from the content of its cells. In a narrow window it scrolls by itself. */
+export const table = (name, titles, rows) => h("div", { class: "scroll" }, h("table", { class: "ranking", "data-table": name },
+  h("thead", {}, h("tr", {}, titles.map((title) => h("th", { scope: "col" }, title)))),
+  h("tbody", {}, rows.map((cells) => h("tr", {}, cells.map((cell) => h("td", {}, cell)))))));

@@ -27,6 +27,7 @@ export async function deletions(key, until) {
   for (;;) {
     const stop = new AbortController();
     let compacted = 0;
+    /** @type {{ modified: number, previous?: object } | undefined} */
     let last;
     let timer;
     const wait = () => {

@@ -68,7 +68,10 @@ export function show(main, marked, signal) {
     try {
       const next = ids.splice(0, PAGE);
       // A lease may expire before this request.
-      const answers = await Promise.all(next.map((id) => describe(id).catch((error) => { if (error.denied) throw error; })));
+      const answers = await Promise.all(next.map((id) => describe(id).catch((error) => {
+        if (error.denied) throw error;
+        return undefined;
+      })));
       const known = answers.filter((lease) => lease?.left > 0);
       leases.push(...known);
       const rows = await Promise.all(queues(leases).map((prefix) => queue(prefix, leases).catch(() => undefined)));
@@ -91,7 +94,7 @@ export function show(main, marked, signal) {
       ids = ((await call("lease/leases")).leases ?? []).map((lease) => lease.ID);
       found.textContent = ids.length === 0 ? "There are no leases." : plural(ids.length, "lease");
       // Show the lease in the address first.
-      ids.sort((a, b) => (hex(b) === marked) - (hex(a) === marked));
+      ids.sort((a, b) => Number(hex(b) === marked) - Number(hex(a) === marked));
       await load();
     } catch (error) {
       found.replaceChildren(note(error.message, "error"));

@@ -19,7 +19,12 @@ export class Listing {
    * Lists `[start, end)`. Names end at the first separator after the prefix. Without a separator, there are no folders.
    */
   constructor(prefix, separator, start = prefix, end = prefixEnd(prefix)) {
-    Object.assign(this, { prefix, separator, next: start, end, limit: FEW, done: false, open: undefined });
+    this.prefix = prefix;
+    this.separator = separator;
+    this.end = end;
+    /** @type {number | undefined} */
+    this.total = undefined;
+    Object.assign(this, { next: start, limit: FEW, done: false, open: undefined });
   }
 
   /** Returns the folder of a key, or undefined if the key is directly below the prefix. */

@@ -75,7 +75,7 @@ async function read(member) {
 }
 
 async function count(member) {
-  const found = await metrics(member.id, METRICS).catch(() => ({}));
+  const found = await metrics(member.id, METRICS).catch(() => /** @type {Record<string, number>} */ ({}));
   member.reads = found.etcd_mvcc_range_total;
   // Members older than 3.6 do not report their quota in the status.
   member.status.quota ||= found.etcd_server_quota_backend_bytes ?? 0;

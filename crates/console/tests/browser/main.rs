@@ -1,6 +1,7 @@
 //! Tests the page of `etcdctl console` in a browser, with clusters of real processes.
 
 mod chromium;
+mod insight;
 mod objects;
 mod support;
 
@@ -218,6 +219,14 @@ async fn users_see_what_their_roles_permit() {
     browser.click("Access").await;
     browser.shows("alice may see only their own roles").await;
 
+    for view in ["Size", "Load"] {
+        browser.click(view).await;
+        browser
+            .until(&format!("document.title.startsWith('{view}')"))
+            .await;
+        browser.shows("view needs the role root").await;
+    }
+
     let mut nobody = Console::start(&cluster.endpoints(), &["--user=nobody:secret"]);
     browser.open(&format!("{}#keys", nobody.address())).await;
     browser.shows("etcdserver: permission denied").await;
@@ -240,6 +249,13 @@ async fn users_see_what_their_roles_permit() {
         browser.press(&[key, "Enter"]).await;
         browser.shows(verdict).await;
     }
+    browser.click("Load").await;
+    insight::select_the_hour(&mut browser).await;
+    browser
+        .until(
+            "document.querySelector('[data-table=clients]').innerText.includes('alice 127.0.0.1:')",
+        )
+        .await;
     assert_eq!(browser.errors, [""; 0]);
 }
 
@@ -322,7 +338,7 @@ const PICTURES: &str = "FERRITE_SCREENSHOTS";
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ETCD_ORACLE_DIR, chromium"]
 async fn every_view_fits_its_window() {
-    const VIEWS: [(&str, &str, &str); 7] = [
+    const VIEWS: [(&str, &str, &str); 9] = [
         ("1", "cluster", "Latency"),
         ("2", "keys", "/config/"),
         ("2", "keys//config/checkout", "registry.example"),
@@ -330,6 +346,8 @@ async fn every_view_fits_its_window() {
         ("3", "live", "Waiting for events"),
         ("4", "leases", "jobs/reindex"),
         ("5", "access", "There are no roles"),
+        ("6", "size", "Largest keys"),
+        ("7", "load", "Slowest requests"),
     ];
 
     let cluster = three_members().await;
@@ -356,6 +374,10 @@ async fn every_view_fits_its_window() {
         browser.click("Show older revisions").await;
         browser.shows("From revision").await;
         browser.save_picture(&folder.join("console-keys.png")).await;
+        browser.look(1280, 720, false).await;
+        browser.eval("location.hash = 'size'").await;
+        browser.shows("Largest keys").await;
+        browser.save_picture(&folder.join("console-size.png")).await;
     }
     for (width, dark) in [(360, true), (2000, false)] {
         browser.look(width, 800, dark).await;

@@ -208,11 +208,12 @@ async fn stored_objects_are_printed_as_the_api_server_prints_them() {
     );
 }
 
-/// Returns the output of the generator of the table.
-fn generate(what: &str) -> String {
+/// Runs a command of Go on the generator of the table, and returns its output.
+fn go(verb: &str, arguments: &[&str]) -> String {
     let go = xtask::setup::go().unwrap_or_else(|why| panic!("{why}"));
     let output = Command::new(go)
-        .args(["run", "-trimpath", "./schema", what])
+        .args([verb, "-trimpath", "./schema"])
+        .args(arguments)
         .env("CGO_ENABLED", "0")
         .current_dir(xtask::root().join("testing/testkit/foreign/kubernetes"))
         .output()
@@ -230,8 +231,12 @@ fn generate(what: &str) -> String {
 #[ignore = "long run, needs go"]
 fn random_objects_of_every_kind_are_printed_as_the_libraries_of_kubectl_print_them() {
     let table = include_str!("../../../../crates/kubernetes/src/schema.txt");
-    assert!(generate("table") == table, "schema.txt is not up to date");
-    let samples = generate("samples");
+    go("vet", &[]);
+    assert!(
+        go("run", &["table"]) == table,
+        "schema.txt is not up to date"
+    );
+    let samples = go("run", &["samples"]);
     assert!(samples.lines().count() > 400);
     for line in samples.lines() {
         let sample: Value = serde_json::from_str(line).expect("JSON");

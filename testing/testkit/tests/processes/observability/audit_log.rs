@@ -85,7 +85,7 @@ async fn watch(client: &Client, key: &'static str) -> bool {
 
 /// Changes keys in every way, between requests that change nothing.
 async fn change_keys(client: &Client) {
-put(client, "/ключ\n\"<", "secret-value").await;
+    put(client, "/ключ\n\"<", "secret-value").await;
     get(client, "/not-logged").await;
     assert!(watch(client, "/not-logged").await);
     put(client, "/noisy/a", "secret-value").await;
@@ -147,7 +147,7 @@ async fn every_change_of_a_key_has_a_line() {
     let (_dir, path, cluster) = start(&["--audit-log-exclude-prefixes=/noisy/,"]).await;
     let client = cluster.client(0);
     change_keys(&client).await;
-let ok = |method: &str, mut more: Value| {
+    let ok = |method: &str, mut more: Value| {
         (more["method"], more["result"], more["user"]) = (method.into(), "OK".into(), "".into());
         more
     };
@@ -239,13 +239,19 @@ async fn logins_and_refusals_name_the_user_but_no_secret() {
         .await
         .expect_err("not root");
     app.kv().put(put_of(b"", 0)).await.expect_err("no key");
-    let long = pb::PutRequest { key: vec![0xff; 1 << 20].into(), ..Default::default() };
-anonymous.kv().put(long).await.expect_err("no user");
-put(&app, "/app/last", "secret-value").await;
+    let long = pb::PutRequest {
+        key: vec![0xff; 1 << 20].into(),
+        ..Default::default()
+    };
+    anonymous.kv().put(long).await.expect_err("no user");
+    put(&app, "/app/last", "secret-value").await;
 
     let mut lines = lines_until(&path, "/app/last").await;
-let long = lines.remove(lines.len() - 2);
-assert_eq!((&long["cut"], &long["keyHex"]), (&true.into(), &"ff".repeat(1024).into()));
+    let long = lines.remove(lines.len() - 2);
+    assert_eq!(
+        (&long["cut"], &long["keyHex"]),
+        (&true.into(), &"ff".repeat(1024).into())
+    );
     let brief = |line: &Value| {
         let members = [
             "user",

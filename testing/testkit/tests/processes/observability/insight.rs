@@ -405,10 +405,20 @@ async fn history_counts_for_the_watcher_that_reads_it() {
     let client = cluster.client(0);
     put(&client, "/old/key", "").await;
     let requests = [("/old/key", 1), ("/new/key", 0)].map(|(key, start_revision)| {
-        let create = pb::WatchCreateRequest { key: key.into(), start_revision, ..Default::default() };
-        pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) }
+        let create = pb::WatchCreateRequest {
+            key: key.into(),
+            start_revision,
+            ..Default::default()
+        };
+        pb::WatchRequest {
+            request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
+        }
     });
-    let watching = cluster.client(0).watch().watch(tokio_stream::iter(requests)).await;
+    let watching = cluster
+        .client(0)
+        .watch()
+        .watch(tokio_stream::iter(requests))
+        .await;
     let mut stream = watching.expect("a stream").into_inner();
     for _ in 0..3 {
         stream.message().await.expect("two watchers and an event");
@@ -416,7 +426,10 @@ async fn history_counts_for_the_watcher_that_reads_it() {
     let load = load(&client).await;
     assert_eq!(load.clients[0].prefix, "/old/");
     let reads = load.prefixes[0].load.map(|load| load.history_reads);
-    assert_eq!((&load.prefixes[0].name[..], reads), (&b"/old/"[..], Some(1)));
+    assert_eq!(
+        (&load.prefixes[0].name[..], reads),
+        (&b"/old/"[..], Some(1))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
