@@ -29,7 +29,7 @@ const FORMAT_TESTS: [&str; 10] = [
 ];
 /// The page sizes of kernels for arm64, in bytes.
 const PAGE_SIZES: [u32; 3] = [4 << 10, 16 << 10, 64 << 10];
-/// The longest pause of writes in the walkthrough, in milliseconds. Emulated programs need most of a second to start.
+/// The limit of each time that the walkthrough measures, in milliseconds. Emulated programs need most of a second to start.
 const PAUSE_LIMIT: &str = "15000";
 
 /// A system to check.
@@ -80,21 +80,23 @@ fn arm64() -> Result<()> {
     }
     let emulated = programs.join("emulated");
     write_wrappers(architecture, &programs, &emulated)?;
-    run_visible(cargo().args(["build", "--locked", "-pferrite-dev"]))?;
+    run_visible(cargo().args(["build", "--locked", "-pferrite-dev", "-pferrite-ctl"]))?;
     for page_size in PAGE_SIZES {
         say(&format!("the walkthrough with pages of {page_size} bytes"));
         let limits = [
             "--leader-stop-limit",
             "--leader-kill-limit",
             "--follower-limit",
+            "--list-limit",
         ];
         run_visible(
             Command::new(target_dir().join("debug/ferrite-dev"))
                 .args(["walkthrough", "--loopback", "--bin-dir"])
                 .arg(&emulated)
                 .args(limits.map(|limit| format!("{limit}={PAUSE_LIMIT}")))
-                // Each write starts an emulator, which takes ten times as long as a native program.
-                .arg("--write-interval=600")
+                // The emulator cannot start twenty programs a second.
+                .arg("--writer")
+                .arg(target_dir().join("debug/etcdctl"))
                 .env("QEMU_PAGESIZE", page_size.to_string()),
         )?;
     }
@@ -104,7 +106,9 @@ fn arm64() -> Result<()> {
 /// Writes a script for each program that runs it in the emulator, so that the kernel need not know the foreign format.
 fn write_wrappers(architecture: Architecture, programs: &Path, dir: &Path) -> Result<()> {
     std::fs::create_dir_all(dir).map_err(Error::io(dir.display()))?;
-    let emulator = architecture.emulator().join(" ");
+    let [emulator, option, libraries] = architecture.emulator();
+    // The dynamic loader uses the rest of its last page. With large pages, qemu maps that rest only for the main program.
+    let emulator = format!("{emulator} {option} {libraries} {libraries}/lib/ld-linux-aarch64.so.1");
     for program in PROGRAMS {
         let (script, program) = (dir.join(program), programs.join(program));
         let text = format!(

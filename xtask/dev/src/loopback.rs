@@ -20,6 +20,8 @@ const STOP_LIMIT: Duration = Duration::from_secs(10);
 /// Runs the cluster as three processes.
 pub struct Loopback {
     programs: PathBuf,
+    /// The `etcdctl` of the writer that measures pauses.
+    writer: PathBuf,
     dir: PathBuf,
     specs: [MemberSpec; MEMBERS],
     members: [Option<Process>; MEMBERS],
@@ -33,7 +35,7 @@ impl Loopback {
     ///
     /// # Errors
     /// There are no free ports, or the temporary directory cannot be created.
-    pub fn new(programs: &Path, etcd: bool) -> Result<Self> {
+    pub fn new(programs: &Path, writer: Option<PathBuf>, etcd: bool) -> Result<Self> {
         let dir = std::env::temp_dir().join(format!("ferrite-walkthrough-{}", std::process::id()));
         std::fs::create_dir_all(&dir).map_err(Error::io(dir.display()))?;
         Ok(Self {
@@ -43,6 +45,7 @@ impl Loopback {
             members: Default::default(),
             journals: Default::default(),
             etcd,
+            writer: writer.unwrap_or_else(|| programs.join("etcdctl")),
         })
     }
 
@@ -159,7 +162,7 @@ impl Testbed for Loopback {
         command
             .env("ETCDCTL_API", "3")
             .env("ETCDCTL_ENDPOINTS", &self.specs[member].client_url)
-            .env("CTL", self.programs.join("etcdctl"));
+            .env("CTL", &self.writer);
         command
     }
 

@@ -12,7 +12,7 @@ use ferrite_dev::docker::Docker;
 use ferrite_dev::error::{Error, Result};
 use ferrite_dev::loopback::Loopback;
 use ferrite_dev::testbed::Testbed;
-use ferrite_dev::{binaries, cluster, image, sys, walkthrough, writer};
+use ferrite_dev::{binaries, cluster, image, sys, walkthrough};
 
 /// The image in docker-compose.yml.
 const IMAGE: &str = "ferrite-etcd:latest";
@@ -69,6 +69,9 @@ struct WalkthroughArgs {
     /// Three processes on this machine (the default)
     #[arg(long)]
     loopback: bool,
+    /// Loopback: the etcdctl that measures pauses with 20 writes a second, if that of --bin-dir starts too slowly
+    #[arg(long, value_name = "FILE", conflicts_with = "docker")]
+    writer: Option<PathBuf>,
     /// The containers of docker-compose.yml
     #[arg(long, conflicts_with = "loopback")]
     docker: bool,
@@ -93,9 +96,9 @@ struct WalkthroughArgs {
     /// Maximum time without a successful write when a follower stops (ms)
     #[arg(long, value_name = "MS", default_value_t = 500)]
     follower_limit: u64,
-    /// Time between two writes while a member stops (ms)
-    #[arg(long, value_name = "MS", default_value_t = writer::TICK.as_millis() as u64)]
-    write_interval: u64,
+    /// Maximum time for `member list` while a member is stopped (ms)
+    #[arg(long, value_name = "MS", default_value_t = 1000)]
+    list_limit: u64,
     /// The programs are those of etcd 3.5: print results that only Ferrite guarantees without checking them
     #[arg(long)]
     etcd: bool,
@@ -163,7 +166,7 @@ fn run_walkthrough(args: WalkthroughArgs) -> Result<ExitCode> {
         leader_stop_limit: Duration::from_millis(args.leader_stop_limit),
         leader_kill_limit: Duration::from_millis(args.leader_kill_limit),
         follower_limit: Duration::from_millis(args.follower_limit),
-        write_interval: Duration::from_millis(args.write_interval),
+        list_limit: Duration::from_millis(args.list_limit),
         etcd: args.etcd,
         log_dir: binaries::root()
             .map(|root| binaries::target_dir(&root))
@@ -189,6 +192,7 @@ fn run_walkthrough(args: WalkthroughArgs) -> Result<ExitCode> {
     } else {
         Box::new(Loopback::new(
             &binaries::locate(args.programs.bin_dir.as_deref(), Profile::Release)?,
+            args.writer,
             args.etcd,
         )?)
     };

@@ -42,9 +42,6 @@ const ONE_REPORT: Duration = Duration::from_secs(2);
 /// Maximum interval between two reports: five seconds, plus a tolerance.
 const REPORT_SPACING_MAX: Duration = Duration::from_millis(6500);
 
-/// Time limit of `member list`, which needs no other member. Most of it is the start of two processes.
-const LIST_LIMIT: Duration = Duration::from_secs(1);
-
 /// Time limit of a single command.
 const COMMAND_LIMIT: Duration = Duration::from_secs(15);
 /// Maximum time from the start of a member or cluster until it responds.
@@ -62,8 +59,8 @@ pub struct Options {
     pub leader_kill_limit: Duration,
     /// The same when a follower is stopped or killed.
     pub follower_limit: Duration,
-    /// Time between two writes while a member stops.
-    pub write_interval: Duration,
+    /// Time limit for `member list` while a member is stopped.
+    pub list_limit: Duration,
     /// The programs are those of etcd. Results that only Ferrite guarantees are printed without checking them.
     pub etcd: bool,
     /// Directory for the members' logs.
@@ -211,7 +208,7 @@ impl Walk<'_> {
         let before = self.status(survivor)?;
 
         let run = format!("{}-{key}", self.run);
-        let writer = Writer::start(self.testbed, &stay, &run, self.options.write_interval)?;
+        let writer = Writer::start(self.testbed, &stay, &run)?;
         let flowing = self.until(COMMAND_LIMIT, |_| writer.acks_since(before_all()) >= 8)?;
         if !flowing {
             return Err(Error::msg("the writer gets no acknowledgements"));
@@ -242,7 +239,7 @@ impl Walk<'_> {
             let begun = Instant::now();
             let list = self.leader_of(survivor)?;
             let figure = format!("{} ms", begun.elapsed().as_millis());
-            let in_time = begun.elapsed() <= LIST_LIMIT;
+            let in_time = begun.elapsed() <= self.options.list_limit;
             self.check_ferrite_only(
                 list == Some(leader) && in_time,
                 "member list does not wait for the stopped member",

@@ -24,7 +24,7 @@ use crate::{run, sys};
 /// The prefix of every key that a writer puts.
 pub const PREFIX: &str = "walkthrough/";
 
-/// The default interval between two attempts. It limits the precision of the measurement and its cost: each `etcdctl` takes 5
+/// Interval between two attempts. It limits the precision of the measurement and its cost: each `etcdctl` takes 5
 /// to 40 ms of CPU time.
 pub const TICK: Duration = Duration::from_millis(50);
 
@@ -80,12 +80,7 @@ impl Writer {
     ///
     /// # Errors
     /// A shell cannot be started.
-    pub fn start(
-        testbed: &dyn Testbed,
-        members: &[usize],
-        run: &str,
-        interval: Duration,
-    ) -> Result<Self> {
+    pub fn start(testbed: &dyn Testbed, members: &[usize], run: &str) -> Result<Self> {
         let book = Arc::new(Mutex::new(WriterLog::default()));
         let (sender, answers) = channel();
         let mut shells = Vec::new();
@@ -101,7 +96,7 @@ impl Writer {
         let ending = Arc::new(AtomicBool::new(false));
         let ticker = {
             let (book, ending, run) = (Arc::clone(&book), Arc::clone(&ending), run.to_owned());
-            thread::spawn(move || tick(inputs, &book, &ending, &run, interval))
+            thread::spawn(move || tick(inputs, &book, &ending, &run))
         };
         Ok(Self {
             book,
@@ -209,13 +204,7 @@ fn pair(run: &str, number: u64) -> (String, String) {
     )
 }
 
-fn tick(
-    mut inputs: Vec<ChildStdin>,
-    book: &Mutex<WriterLog>,
-    ending: &AtomicBool,
-    run: &str,
-    interval: Duration,
-) {
+fn tick(mut inputs: Vec<ChildStdin>, book: &Mutex<WriterLog>, ending: &AtomicBool, run: &str) {
     let mut due = Instant::now();
     let mut number = 0;
     while !ending.load(Ordering::Relaxed) {
@@ -241,7 +230,7 @@ fn tick(
             }
             number += 1;
         }
-        due = (due + interval).max(Instant::now());
+        due = (due + TICK).max(Instant::now());
         thread::sleep(due.saturating_duration_since(Instant::now()));
     }
     for mut input in inputs {
