@@ -48,7 +48,11 @@ impl ReadTx {
 
     /// Returns a reader of a complete copy of this commit; see [`ReadTx::read_pages`]. It does not block the writer.
     pub fn reader(&self) -> impl Read + Send + use<> {
-        PageReader { tx: self.clone(), next: 0, rest: VecDeque::new() }
+        PageReader {
+            tx: self.clone(),
+            next: 0,
+            rest: VecDeque::new(),
+        }
     }
 
     /// Writes a complete copy of this commit and returns its size; see [`ReadTx::read_pages`].
@@ -70,26 +74,29 @@ impl ReadTx {
 struct PageReader {
     tx: ReadTx,
     next: u64,
-/// The rest of a page that was too long for a read.
-rest: VecDeque<u8>,
+    /// The rest of a page that was too long for a read.
+    rest: VecDeque<u8>,
 }
 
 impl Read for PageReader {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let page_size = self.tx.page_size();
-if !self.rest.is_empty() {
-    return self.rest.read(buf);
-}
-if buf.len() < page_size {
-    let mut page = vec![0; page_size];
-    let length = self.read(&mut page)?;
-    self.rest.extend(&page[..length]);
-    return self.rest.read(buf);
-}
-let length = self.tx.read_pages(self.next, buf).map_err(io::Error::other)?;
-self.next += (length / page_size) as u64;
-Ok(length)
-}
+        if !self.rest.is_empty() {
+            return self.rest.read(buf);
+        }
+        if buf.len() < page_size {
+            let mut page = vec![0; page_size];
+            let length = self.read(&mut page)?;
+            self.rest.extend(&page[..length]);
+            return self.rest.read(buf);
+        }
+        let length = self
+            .tx
+            .read_pages(self.next, buf)
+            .map_err(io::Error::other)?;
+        self.next += (length / page_size) as u64;
+        Ok(length)
+    }
 }
 
 /// Verifies the pages of a copy, which arrives in pieces of any length.

@@ -42,7 +42,12 @@ pub struct Flag {
 }
 
 /// Defines a flag without a one-letter name.
-pub const fn flag(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
+pub const fn flag(
+    name: &'static str,
+    kind: Kind,
+    default: &'static str,
+    help: &'static str,
+) -> Flag {
     Flag {
         name,
         short: None,

@@ -292,9 +292,8 @@ fn the_hash_of_large_values_is_that_of_their_bytes() {
 
     m.store.compact(revision).unwrap();
     let job = m.store.take_hash_job().expect("not begun");
-let found = job.run(&m.store).unwrap();
-assert_eq!(found.hash, crc32c::crc32c(&hashed));
-    
+    let found = job.run(&m.store).unwrap();
+    assert_eq!(found.hash, crc32c::crc32c(&hashed));
 }
 
 /// The first compaction may be at revision 0. HashKV(0) then returns the hash of an empty store.

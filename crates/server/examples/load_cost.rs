@@ -36,10 +36,9 @@ fn measure(keys: usize, connections: usize) -> u128 {
     let load = LoadSummary::new(Instant::now()).add_thread();
     let mut extensions = Extensions::new();
     let mut requests = keys.iter().cycle().zip(addresses.iter().cycle());
-let mut runs = [0; RUNS].map(|_| {
+    let mut runs = [0; RUNS].map(|_| {
         let started = Instant::now();
-        for (key, address) in requests.by_ref().take(ROUNDS)
-        {
+        for (key, address) in requests.by_ref().take(ROUNDS) {
             let sender = Sender {
                 address: Arc::clone(address),
                 user_agent: headers.get(USER_AGENT).cloned(),

@@ -204,7 +204,9 @@ impl Segment {
         );
         let expected = |length: u64| (length, length.wrapping_neg() % 8);
         let Some(length) = length.filter(|length| {
-            *length <= left && *length != field && expected(*length) != record::decode_frame_size(field)
+            *length <= left
+                && *length != field
+                && expected(*length) != record::decode_frame_size(field)
         }) else {
             return Ok(());
         };

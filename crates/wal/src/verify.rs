@@ -66,21 +66,33 @@ fn verify_segment(
         0,
     );
     // A segment begins with these records, and has them only there.
-let mut leading = [record::CRC, record::METADATA].into_iter();
-let end = loop {
+    let mut leading = [record::CRC, record::METADATA].into_iter();
+    // The index in the name of a later segment may be too low.
+    let mut is_last_exact = segments[0].seq == 0;
+    let end = loop {
         let item = match reader.next() {
             Ok(Some(item)) if *item.file == *path => item,
             Ok(Some(_)) => return Ok(()),
             end => break end.map(drop),
         };
         let expected = leading.next();
-match item.record.kind {
-kind if expected == Some(kind) => {}
-kind if expected.is_some() => return Err(reader::unknown(&item, kind)),
-            record::ENTRY => last = last.max(item.entry(&state)?.index),
+        match item.record.kind {
+            kind if expected == Some(kind) => {}
+            kind if expected.is_some() => return Err(reader::unknown(&item, kind)),
+            record::ENTRY => {
+                let index = item.entry(&state)?.index;
+                if std::mem::replace(&mut is_last_exact, true) && index > last.saturating_add(1) {
+                    return Err(Error::SliceOutOfRange {
+                        file: path,
+                        offset: item.offset,
+                        index,
+                        last,
+                    });
+                }
+                last = last.max(index);
+            }
             record::STATE => state = item.hard_state(&state)?,
             record::SNAPSHOT => last = last.max(item.message::<walpb::Snapshot>("snapshot")?.index),
-            
             kind => return Err(reader::unknown(&item, kind)),
         }
         bytes += item.record.data.len();

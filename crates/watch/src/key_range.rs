@@ -28,12 +28,12 @@ impl KeyRange {
     }
 
     /// The first key of the range.
-pub fn start(&self) -> &Bytes {
-    let (KeyRange::Key(start) | KeyRange::Range(start, _) | KeyRange::From(start)) = self;
-    start
-}
+    pub fn start(&self) -> &Bytes {
+        let (KeyRange::Key(start) | KeyRange::Range(start, _) | KeyRange::From(start)) = self;
+        start
+    }
 
-/// Whether the range contains the key.
+    /// Whether the range contains the key.
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {
             KeyRange::Key(one) => one == key,

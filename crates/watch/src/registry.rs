@@ -753,12 +753,12 @@ impl Registry {
     }
 
     /// Returns the key, or the start of the range, of the watcher of a stream that needs the oldest history.
-pub fn furthest_behind(&self, id: StreamId) -> Option<bytes::Bytes> {
-    let (_, number) = self.streams.get(id.0)?.behind.first()?;
-    Some(self.watchers.get(*number)?.key_range.start().clone())
-}
+    pub fn furthest_behind(&self, id: StreamId) -> Option<bytes::Bytes> {
+        let (_, number) = self.streams.get(id.0)?.behind.first()?;
+        Some(self.watchers.get(*number)?.key_range.start().clone())
+    }
 
-/// Returns how far each watcher of a stream is behind.
+    /// Returns how far each watcher of a stream is behind.
     pub fn lags(&self, id: StreamId) -> Vec<WatcherLag> {
         let Some(stream) = self.streams.get(id.0) else {
             return Vec::new();
@@ -780,9 +780,10 @@ pub fn furthest_behind(&self, id: StreamId) -> Option<bytes::Bytes> {
             let watcher = self.watchers.get(*number)?;
             let unread = (watcher.state == State::Unsynced).then_some(watcher.next);
             let first = oldest_queued.get(number).copied().or(unread);
-            
+
             Some(WatcherLag {
-                key: watcher.key_range.start().clone(), is_range: !matches!(watcher.key_range, KeyRange::Key(_)),
+                key: watcher.key_range.start().clone(),
+                is_range: !matches!(watcher.key_range, KeyRange::Key(_)),
                 revisions: first.map_or(0, |first| {
                     u64::try_from(self.published - first + 1).unwrap_or(0)
                 }),

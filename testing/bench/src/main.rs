@@ -55,8 +55,8 @@ enum Commands {
     /// One measurement of that load, with the size and the conditions that the flags name.
     Kubernetes(KubernetesArgs),
     /// One member with a large database: its restart, its compactions and a new learner.
-Large(LargeArgs),
-/// One process of the floor.
+    Large(LargeArgs),
+    /// One process of the floor.
     #[command(hide = true)]
     FloorMember(floor::MemberArgs),
     /// Clients that send again as soon as they are answered, on etcd and Ferrite in turn.
@@ -192,24 +192,24 @@ struct KubernetesArgs {
 
 #[derive(Args)]
 struct LargeArgs {
-#[command(flatten)]
-ferrite: Ferrite,
-/// Measure the program `etcd` in this directory too.
-#[arg(long)]
-oracle: Option<PathBuf>,
-#[command(flatten)]
-size: large::Size,
+    #[command(flatten)]
+    ferrite: Ferrite,
+    /// Measure the program `etcd` in this directory too.
+    #[arg(long)]
+    oracle: Option<PathBuf>,
+    #[command(flatten)]
+    size: large::Size,
 }
 
 impl LargeArgs {
-fn run(&self) -> Result<()> {
-    let mut programs = vec![self.ferrite.program()?];
-    if let Some(dir) = &self.oracle {
-        programs.push(self.ferrite.with_conditions(Program::in_dir("etcd", dir))?);
+    fn run(&self) -> Result<()> {
+        let mut programs = vec![self.ferrite.program()?];
+        if let Some(dir) = &self.oracle {
+            programs.push(self.ferrite.with_conditions(Program::in_dir("etcd", dir))?);
+        }
+        say(&until_interrupted(large::table(&programs, self.size))?);
+        Ok(())
     }
-    say(&until_interrupted(large::table(&programs, self.size))?);
-    Ok(())
-}
 }
 
 #[derive(Args)]
@@ -338,7 +338,7 @@ fn main() -> ExitCode {
         Commands::Proxies(args) => proxies(&args),
         Commands::Idle(args) => idle(&args),
         Commands::Large(args) => args.run(),
-Commands::Failover(args) => failover(&args),
+        Commands::Failover(args) => failover(&args),
         Commands::Backup(args) => until_interrupted(backup::run(&args)),
         Commands::Budget(args) => budget(&args),
         Commands::Exercise(ferrite) => ferrite

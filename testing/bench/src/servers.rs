@@ -152,9 +152,9 @@ struct Member {
 /// A cluster of one program.
 pub struct Cluster {
     program: Program,
-quota_bytes: u64,
-/// Number of the members that have bootstrapped the cluster.
-voters: usize,
+    quota_bytes: u64,
+    /// Number of the members that have bootstrapped the cluster.
+    voters: usize,
     // Members end before their data is deleted.
     members: Vec<Member>,
     surroundings: Surroundings,
@@ -167,14 +167,18 @@ impl Cluster {
     /// # Errors
     /// They cannot be started or do not serve in time.
     pub async fn start(program: &Program, size: usize) -> Result<Self> {
-Cluster::start_with_quota(program, size, QUOTA_BYTES).await
-}
+        Cluster::start_with_quota(program, size, QUOTA_BYTES).await
+    }
 
-/// Like [`Cluster::start`], with another quota.
-///
-/// # Errors
-/// As for [`Cluster::start`].
-pub async fn start_with_quota(program: &Program, size: usize, quota_bytes: u64) -> Result<Self> {
+    /// Like [`Cluster::start`], with another quota.
+    ///
+    /// # Errors
+    /// As for [`Cluster::start`].
+    pub async fn start_with_quota(
+        program: &Program,
+        size: usize,
+        quota_bytes: u64,
+    ) -> Result<Self> {
         let surroundings = Surroundings::new(program.conditions)?;
         let mut members = Vec::new();
         for (index, ports) in free_ports(size * 3)?.chunks_exact(3).enumerate() {
@@ -188,7 +192,10 @@ pub async fn start_with_quota(program: &Program, size: usize, quota_bytes: u64) 
             });
         }
         let mut cluster = Self {
-            program: program.clone(), quota_bytes, voters: size, members,
+            program: program.clone(),
+            quota_bytes,
+            voters: size,
+            members,
             surroundings,
         };
         for member in 0..size {
@@ -199,29 +206,44 @@ pub async fn start_with_quota(program: &Program, size: usize, quota_bytes: u64) 
     }
 
     /// Adds a learner, and returns the time until it serves. Then removes it with its data.
-///
-/// # Errors
-/// The cluster refuses it, or it does not serve in time.
-pub async fn time_learner(&mut self) -> Result<Duration> {
-    let (ports, index) = (free_ports(2)?, self.members.len());
-    let (client, peer, name) = (ports[0], ports[1], format!("m{index}"));
-    let mut voter = Client::connect(&self.endpoints()[0]).await?;
-    let request = pb::MemberAddRequest { peer_urls: vec![self.program.conditions.url(peer)], is_learner: true };
-    let added = voter.member_add(request).await.map_err(Error::call("adding a learner"))?;
-    let data_dir = self.surroundings.dir().join(&name);
-    self.members.push(Member { name, client, peer, advertised: peer, child: None });
-    let begun = Instant::now();
-    self.spawn(index)?;
-    self.ready().await?;
-    let took = begun.elapsed();
-    self.members.pop();
-    let id = added.member.unwrap_or_default().id;
-    voter.member_remove(pb::MemberRemoveRequest { id }).await.map_err(Error::call("removing a learner"))?;
-    std::fs::remove_dir_all(data_dir).map_err(Error::io("removing the data of a learner"))?;
-    Ok(took)
-}
+    ///
+    /// # Errors
+    /// The cluster refuses it, or it does not serve in time.
+    pub async fn time_learner(&mut self) -> Result<Duration> {
+        let (ports, index) = (free_ports(2)?, self.members.len());
+        let (client, peer, name) = (ports[0], ports[1], format!("m{index}"));
+        let mut voter = Client::connect(&self.endpoints()[0]).await?;
+        let request = pb::MemberAddRequest {
+            peer_urls: vec![self.program.conditions.url(peer)],
+            is_learner: true,
+        };
+        let added = voter
+            .member_add(request)
+            .await
+            .map_err(Error::call("adding a learner"))?;
+        let data_dir = self.surroundings.dir().join(&name);
+        self.members.push(Member {
+            name,
+            client,
+            peer,
+            advertised: peer,
+            child: None,
+        });
+        let begun = Instant::now();
+        self.spawn(index)?;
+        self.ready().await?;
+        let took = begun.elapsed();
+        self.members.pop();
+        let id = added.member.unwrap_or_default().id;
+        voter
+            .member_remove(pb::MemberRemoveRequest { id })
+            .await
+            .map_err(Error::call("removing a learner"))?;
+        std::fs::remove_dir_all(data_dir).map_err(Error::io("removing the data of a learner"))?;
+        Ok(took)
+    }
 
-/// The program's name.
+    /// The program's name.
     pub fn name(&self) -> &'static str {
         self.program.name
     }
@@ -360,8 +382,10 @@ pub async fn time_learner(&mut self) -> Result<Duration> {
         if let Some(processors) = conditions.processors {
             command.env("GOMAXPROCS", processors.to_string());
         }
-        if index >= self.voters { command.arg("--initial-cluster-state=existing"); }
-if conditions.tls {
+        if index >= self.voters {
+            command.arg("--initial-cluster-state=existing");
+        }
+        if conditions.tls {
             command.args(["--auto-tls", "--peer-auto-tls"]);
         }
         member.child = Some(self.surroundings.spawn(command)?);
@@ -406,7 +430,7 @@ if conditions.tls {
 }
 
 pub(crate) async fn serves(endpoint: &str) -> bool {
-serves_as(endpoint, false).await
+    serves_as(endpoint, false).await
 }
 
 /// Like [`serves`]. A learner takes only serializable reads.
@@ -414,7 +438,8 @@ async fn serves_as(endpoint: &str, is_learner: bool) -> bool {
     let ask = async {
         let mut client = Client::connect(endpoint).await.ok()?;
         let request = pb::RangeRequest {
-            key: "ready".into(), serializable: is_learner,
+            key: "ready".into(),
+            serializable: is_learner,
             ..Default::default()
         };
         client.range(request).await.ok()

@@ -8,7 +8,7 @@ use ferrite_membership::Cluster;
 use ferrite_peer::SnapshotRequest;
 use ferrite_proto::raftpb::{HardState, Message};
 use ferrite_proto::walpb;
-use ferrite_wal::{Recovered, Wal, snap};
+use ferrite_wal::{Wal, snap};
 
 use super::error::{StartError, io};
 use super::recover::{membership_from_log, term_of, with_wal_repair};
@@ -25,17 +25,11 @@ pub struct Need {
     pub cluster: Cluster,
 }
 
-fn open_log(disk: &Disk, config: &Config) -> Result<(walpb::Snapshot, Wal, Recovered), StartError> {
+/// The snapshot record from which the log is read.
+fn newest_record(disk: &Disk, config: &Config) -> Result<walpb::Snapshot, StartError> {
     let dir = config.wal_dir();
-    let record = with_wal_repair(disk, &dir, || {
-        Wal::newest_valid_snapshot_on(&**disk.fs(), &dir)
-    })?;
-    let (record, options) = (
-        record.unwrap_or_default(),
-        disk.wal_options(config, ZEROING_PAUSE),
-    );
-    let (wal, log) = with_wal_repair(disk, &dir, || Wal::open(&dir, &record, options.clone()))?;
-    Ok((record, wal, log))
+    let newest = || Wal::newest_valid_snapshot_on(&**disk.fs(), &dir);
+    Ok(with_wal_repair(disk, &dir, newest)?.unwrap_or_default())
 }
 
 /// Reads the log.
@@ -43,7 +37,8 @@ fn open_log(disk: &Disk, config: &Config) -> Result<(walpb::Snapshot, Wal, Recov
 /// # Errors
 /// The log is damaged or unreadable.
 pub fn need(disk: &Disk, config: &Config) -> Result<Need, StartError> {
-    let (record, _, log) = open_log(disk, config)?;
+    let record = newest_record(disk, config)?;
+    let log = Wal::read_on(&**disk.fs(), &config.wal_dir(), &record)?;
     let empty = Cluster {
         max_learners: config.max_learners,
         ..Cluster::default()
@@ -65,7 +60,9 @@ pub fn need(disk: &Disk, config: &Config) -> Result<Need, StartError> {
 pub fn install(disk: &Disk, config: &Config, message: &Message) -> Result<(), StartError> {
     let snapshot = message.snapshot.clone().unwrap_or_default();
     let metadata = snapshot.metadata.clone().unwrap_or_default();
-    let (record, mut wal, log) = open_log(disk, config)?;
+    let (record, dir) = (newest_record(disk, config)?, config.wal_dir());
+    let options = disk.wal_options(config, ZEROING_PAUSE);
+    let (mut wal, log) = with_wal_repair(disk, &dir, || Wal::open(&dir, &record, options.clone()))?;
     if metadata.index < record.index {
         return Err(StartError::Damaged(format!(
             "the received file holds applied index {}, and the log begins after {}",

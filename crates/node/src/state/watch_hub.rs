@@ -143,11 +143,11 @@ impl WatchHub {
     }
 
     /// Returns the key of the watcher for which a stream reads history next.
-pub fn furthest_behind(&self, stream: StreamId) -> Option<bytes::Bytes> {
-    self.0.state.lock().registry.furthest_behind(stream)
-}
+    pub fn furthest_behind(&self, stream: StreamId) -> Option<bytes::Bytes> {
+        self.0.state.lock().registry.furthest_behind(stream)
+    }
 
-/// The current numbers for the metrics.
+    /// The current numbers for the metrics.
     pub fn stats(&self) -> Stats {
         self.0.state.lock().registry.stats()
     }

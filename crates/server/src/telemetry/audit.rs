@@ -138,7 +138,7 @@ impl AuditLog {
         );
         if let Some(error) = error {
             text("error", error.message());
-entry.cut();
+            entry.cut();
         }
         entry.write(method, &mut members);
         self.queue.push(&Arc::new(line(&members)));

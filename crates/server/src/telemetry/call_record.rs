@@ -106,7 +106,8 @@ impl Record {
 
     fn subject<'a>(&'a self, state: &'a State) -> Subject<'a> {
         Subject {
-            client: self.named_client(state), key: &state.key,
+            client: self.named_client(state),
+            key: &state.key,
             rows: match state.range_end.is_empty() {
                 true => Rows::All,
                 false => Rows::Range,
@@ -291,20 +292,23 @@ impl CallRecord {
             ..Load::default()
         };
         match self.0.as_deref() {
-// A watch stream carries many prefixes, for which its service counts.
-Some(record) if record.method == "Watch" => self.count_for(b"", Rows::All, &load, Instant::now()),
-_ => self.count(load),
-} }
+            // A watch stream carries many prefixes, for which its service counts.
+            Some(record) if record.method == "Watch" => {
+                self.count_for(b"", Rows::All, &load, Instant::now())
+            }
+            _ => self.count(load),
+        }
+    }
 
-/// Counts a load for another key than that of the call.
-pub fn count_for(&self, key: &[u8], rows: Rows, load: &Load, now: Instant) {
-self.with(|record, state| {
-    let client = record.named_client(state);
-    record.load.count(now, Subject { client, key, rows }, load);
-});
-}
+    /// Counts a load for another key than that of the call.
+    pub fn count_for(&self, key: &[u8], rows: Rows, load: &Load, now: Instant) {
+        self.with(|record, state| {
+            let client = record.named_client(state);
+            record.load.count(now, Subject { client, key, rows }, load);
+        });
+    }
 
-/// Counts the end of the call with its gRPC status code, and the bytes of a unary response.
+    /// Counts the end of the call with its gRPC status code, and the bytes of a unary response.
     pub fn end(&self, code: usize, bytes_out: u64) {
         self.with(|record, state| {
             let (now, is_timed) = (Instant::now(), record.is_timed());

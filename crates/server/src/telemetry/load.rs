@@ -196,7 +196,8 @@ mod tests {
             client: ClientName {
                 address,
                 user: "",
-                user_agent: b"test", },
+                user_agent: b"test",
+            },
             key: key.as_bytes(),
             rows: Rows::All,
         }

@@ -52,7 +52,9 @@ fn counts(load: Option<Load>, covered_millis: u64) -> [String; 7] {
         format!("{requests:.*}", usize::from(requests < 100.0)),
         go_text::size(rate(load.bytes_in) as u64),
         go_text::size(rate(load.bytes_out) as u64),
-        (load.waited_micros.checked_div(load.requests)).filter(|average| *average > 0).map_or("-".to_owned(), micros),
+        (load.waited_micros.checked_div(load.requests))
+            .filter(|average| *average > 0)
+            .map_or("-".to_owned(), micros),
         load.errors.to_string(),
         load.watchers.to_string(),
         load.watcher_lag.to_string(),

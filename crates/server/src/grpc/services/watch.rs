@@ -127,7 +127,7 @@ impl WatchService {
         let record = call.caller.record();
         let _registration = self.activity.streams.register(&stream, record);
         let id = stream.id();
-let history_turn = || async {
+        let history_turn = || async {
             call.budget.wait_for_turn().await;
             count_history_read(record, self.member.node.watch_hub(), id);
         };

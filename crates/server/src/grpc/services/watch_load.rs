@@ -77,7 +77,10 @@ impl OpenStreams {
 /// Counts a batch of history for the prefix of the watcher that needs it most.
 pub fn count_history_read(record: &CallRecord, hub: &WatchHub, stream: StreamId) {
     let key = hub.furthest_behind(stream).unwrap_or_default();
-    let load = Load { history_reads: 1, ..Load::default() };
+    let load = Load {
+        history_reads: 1,
+        ..Load::default()
+    };
     record.count_for(&key, Rows::Range, &load, Instant::now());
 }
 
@@ -100,7 +103,10 @@ pub fn count_events(record: &CallRecord, deliveries: &[Delivery]) {
         while let Some((_, more)) = sizes.next_if(|(next, _)| *next == key) {
             bytes += more;
         }
-        let load = Load { bytes_out: bytes, ..Load::default() };
-record.count_for(key, Rows::Events, &load, now);
+        let load = Load {
+            bytes_out: bytes,
+            ..Load::default()
+        };
+        record.count_for(key, Rows::Events, &load, now);
     }
 }

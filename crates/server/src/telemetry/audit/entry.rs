@@ -83,11 +83,11 @@ pub struct Entry {
     /// Whether the request changes nothing. `None` if its method decides.
     is_read: Option<bool>,
     operations: Vec<Operation>,
-/// The range of a permission. It is not an operation, so that no prefix excludes it.
-permission: Option<Operation>,
+    /// The range of a permission. It is not an operation, so that no prefix excludes it.
+    permission: Option<Operation>,
     /// Further members of the JSON object, each after a comma.
     members: String,
-is_cut: bool,
+    is_cut: bool,
     revision: i64,
 }
 
@@ -160,8 +160,8 @@ impl Entry {
     /// Adds a name, such as that of a role.
     pub fn text(&mut self, name: &str, text: &str) {
         let kept = &text.as_bytes()[..text.len().min(UNCHECKED_BYTES_MAX)];
-self.is_cut |= kept.len() < text.len();
-self.literal(name, json_string(&String::from_utf8_lossy(kept)));
+        self.is_cut |= kept.len() < text.len();
+        self.literal(name, json_string(&String::from_utf8_lossy(kept)));
     }
 
     /// Adds the ID of a lease or a member, in hexadecimal as `etcdctl` takes it.
@@ -175,18 +175,18 @@ self.literal(name, json_string(&String::from_utf8_lossy(kept)));
     }
 
     /// Shortens the description of a request that failed.
-pub(super) fn cut(&mut self) {
-    self.is_cut |= self.operations.len() > UNCHECKED_OPERATIONS_MAX;
-    self.operations.truncate(UNCHECKED_OPERATIONS_MAX);
-    for operation in self.operations.iter_mut().chain(&mut self.permission) {
-        for bytes in [&mut operation.key, &mut operation.range_end] {
-            self.is_cut |= bytes.len() > UNCHECKED_BYTES_MAX;
-            bytes.truncate(UNCHECKED_BYTES_MAX);
+    pub(super) fn cut(&mut self) {
+        self.is_cut |= self.operations.len() > UNCHECKED_OPERATIONS_MAX;
+        self.operations.truncate(UNCHECKED_OPERATIONS_MAX);
+        for operation in self.operations.iter_mut().chain(&mut self.permission) {
+            for bytes in [&mut operation.key, &mut operation.range_end] {
+                self.is_cut |= bytes.len() > UNCHECKED_BYTES_MAX;
+                bytes.truncate(UNCHECKED_BYTES_MAX);
+            }
         }
     }
-}
 
-pub(super) fn is_read(&self, method: &str) -> bool {
+    pub(super) fn is_read(&self, method: &str) -> bool {
         self.is_read.unwrap_or_else(|| READS.contains(&method))
     }
 
@@ -212,14 +212,18 @@ pub(super) fn is_read(&self, method: &str) -> bool {
             }
         }
         line.push_str(&self.members);
-if let Some(range) = &self.permission { line.extend([",", &range.json_members()]); }
-if self.is_cut { line.push_str(",\"cut\":true"); }
+        if let Some(range) = &self.permission {
+            line.extend([",", &range.json_members()]);
+        }
+        if self.is_cut {
+            line.push_str(",\"cut\":true");
+        }
         if self.revision != 0 {
             let _infallible = write!(line, ",\"revision\":{}", self.revision);
         }
     }
 
-    /// Adds the range of a permission. 
+    /// Adds the range of a permission.
     pub fn permission_range(&mut self, key: &Bytes, range_end: &Bytes) {
         let range = Operation {
             access: Access::Range,

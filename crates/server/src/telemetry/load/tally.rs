@@ -131,13 +131,18 @@ impl Tally {
     pub(super) fn count(&mut self, subject: Subject<'_>, load: &Load) {
         let (weight, prefix) = (load.weight(), prefix_of(subject.key));
         let client = subject.client;
-let connection = Arc::as_ptr(client.address).addr();
-let hash = self.hasher.hash_one((connection, client.user));
-let row = self.clients.add(hash, weight, |row| row.reset(client));
-if subject.rows != Rows::Events { self.total.add(load); row.load.add(load); }
-if prefix.is_empty() { return; }
-row.vote(prefix, weight);
-let count = |table: &mut Heaviest<KeyRow>, name: &[u8]| {
+        let connection = Arc::as_ptr(client.address).addr();
+        let hash = self.hasher.hash_one((connection, client.user));
+        let row = self.clients.add(hash, weight, |row| row.reset(client));
+        if subject.rows != Rows::Events {
+            self.total.add(load);
+            row.load.add(load);
+        }
+        if prefix.is_empty() {
+            return;
+        }
+        row.vote(prefix, weight);
+        let count = |table: &mut Heaviest<KeyRow>, name: &[u8]| {
             let row = table.add(self.hasher.hash_one(name), weight, |row| {
                 name.clone_into(&mut row.name);
                 row.load = Load::default();

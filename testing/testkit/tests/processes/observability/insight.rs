@@ -188,7 +188,9 @@ async fn the_alarm_names_the_three_largest_prefixes() {
         ("events/a", 100),
         ("events/a", 1),
         ("nodes/a", 20),
-        ("roles/a", 1), ("leases/a", 19), ("secrets/a", 19),
+        ("roles/a", 1),
+        ("leases/a", 19),
+        ("secrets/a", 19),
     ] {
         put(
             &client,
