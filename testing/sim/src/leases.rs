@@ -308,7 +308,7 @@ impl World {
         };
         if of != lease || decided_us + slack < held.since_us + needs {
             self.fail(format!(
-                "lease {lease} of {} us was judged over at {decided_us} us by {member_index} in term {term}, promised at {} us by {:?}",
+                "lease {lease} of {} us was judged over at {decided_us} us by {member_index} in term {term}, promised at {} us by {:?}; it needs {needs} us, less {slack} us",
                 held.ttl_us, held.since_us, held.by
             ));
         }

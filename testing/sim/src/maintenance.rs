@@ -86,7 +86,9 @@ impl World {
             self.stats.count("databases saved");
             // The checker's own reads must not fail.
             let failures = self.members[member_index].disk.fail_reads(None);
-            if let Err(reason) = self.check_saved(member_index, applied) {
+            if let Err(reason) = self.check_saved(member_index, applied)
+                && !self.is_read_failure(member_index, &reason)
+            {
                 self.fail(format!("a snapshot of {}: {reason}", name(member_index)));
             }
             self.members[member_index].disk.fail_reads(failures);

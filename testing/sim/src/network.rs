@@ -160,6 +160,7 @@ impl World {
             unread = true;
         }
         let lost = unread
+            || id != self.members[to].id
             || self.cut[from][to]
             || (self.faults_ended_at.is_none() && self.rng.per_mille(self.plan.loss));
         let mut ok = !lost && self.members[to].running.is_some();

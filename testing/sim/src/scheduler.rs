@@ -181,6 +181,8 @@ impl World {
                     self.run_stage(member_index, life, stage);
                 }
             }
+            // The transport drops a message for an ID that its receiver has given up.
+            Event::Deliver { to, message, .. } if message.to != self.members[to].id => {}
             Event::Deliver { from, to, message } => {
                 if self.members[to].running.is_none() {
                     return;

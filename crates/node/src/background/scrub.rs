@@ -71,15 +71,16 @@ async fn paced<T: Send + 'static>(
     result.await.map_err(|error| error.to_string())?
 }
 
-/// Returns 1 if the database is damaged, and otherwise 0.
+/// Returns how many of the database and its index file are damaged.
 async fn scrub_database(node: &Node) -> Result<usize, String> {
     paced(node, |node, pause| {
+        let index = usize::from(node.engine().drop_damaged_index(pause));
         let mut scrub = Scrub::default();
         loop {
             match scrub.step(node.engine().db()) {
                 Ok(true) => pause(),
-                Ok(false) => return Ok(0),
-                Err(error) if error.is_damage() => return Ok(1),
+                Ok(false) => return Ok(index),
+                Err(error) if error.is_damage() => return Ok(index + 1),
                 Err(error) => return Err(error.to_string()),
             }
         }

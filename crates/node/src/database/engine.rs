@@ -12,8 +12,9 @@ use ferrite_bolt::{
     Bucket as BoltBucket, CommitStats, Db, Error as BoltError, Opening, Options, ReadTx, WriteTx,
 };
 use ferrite_failpoints::failpoint;
+use ferrite_mvcc::file::read_summaries;
 use ferrite_mvcc::schema::Bucket;
-use ferrite_mvcc::{Batch, FileView, ReadBatches, ReadError, VisitBatch, VisitSummary};
+use ferrite_mvcc::{Batch, FileView, ReadBatches, ReadError, Summary, VisitBatch, VisitSummary};
 use ferrite_wal::fs::OpenMode;
 use parking_lot::Mutex;
 
@@ -107,21 +108,32 @@ impl FileView for DatabaseView {
 
     fn summaries(&self, visit: VisitSummary<'_>) -> Result<(), ReadError> {
         let Some(index) = self.index() else {
-            return ferrite_mvcc::file::read_summaries(self, visit);
+            return read_summaries(self, visit);
         };
         let (mut revisions, mut flow) = (LiveRevisions::new(index), ControlFlow::Continue(()));
+        let mut visited = None;
+        let revision_of = |summary: &Summary<'_>| Some((summary.version.main, summary.version.sub));
         while flow.is_continue() {
             let step = revisions.step(|summary| {
                 if flow.is_continue() {
+                    visited = revision_of(&summary);
                     flow = visit(summary);
                 }
                 Ok(())
             });
-            if step
-                .map_err(|error| ReadError(format!("index file: {error}")))?
-                .is_none()
-            {
-                break;
+            match step {
+                Ok(Some(_)) => {}
+                Ok(None) => break,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot read the index file; reading the database");
+                    return read_summaries(
+                        self,
+                        &mut |summary| match revision_of(&summary) > visited {
+                            true => visit(summary),
+                            false => ControlFlow::Continue(()),
+                        },
+                    );
+                }
             }
         }
         Ok(())
@@ -251,6 +263,16 @@ impl Engine {
             self.update_index(|index| index.replace_pages(checksums));
         }
         Ok(())
+    }
+
+    /// Reads the index file, and gives it up if it is damaged. Returns whether that has happened. `pause` is called between the reads.
+    pub fn drop_damaged_index(&self, pause: &mut dyn FnMut()) -> bool {
+        let index = self.view().ok().and_then(|view| view.index());
+        let Some(Err(error)) = index.map(|index| index.verify(pause)) else {
+            return false;
+        };
+        self.update_index(|_| Err(error));
+        true
     }
 
     /// Changes the index file. If that fails, the member continues without the file.

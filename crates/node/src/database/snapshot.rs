@@ -97,6 +97,8 @@ pub fn prepare(
         .as_ref()
         .and_then(|snapshot| snapshot.metadata.as_ref())
         .map_or(0, |metadata| metadata.index);
+    // The receiver would refuse every transfer that has a damaged index file.
+    engine.drop_damaged_index(&mut || {});
     let view = engine.view().map_err(|error| error.to_string())?;
     let facts = DatabaseMetadata::read(&*view).map_err(|error| error.to_string())?;
     let progress = facts.progress;

@@ -46,6 +46,18 @@ impl Section {
     pub fn remaining(&self) -> u64 {
         self.range.end.saturating_sub(self.range.start)
     }
+
+    /// Reads all frames of a section that begins with the file. `pause` is called after each one.
+    ///
+    /// # Errors
+    /// The file is unreadable or damaged.
+    pub fn verify(self, pause: &mut dyn FnMut()) -> io::Result<()> {
+        let mut frames = FrameReader::new(self, Boundary::default());
+        while frames.next()?.is_some() {
+            pause();
+        }
+        Ok(())
+    }
 }
 
 impl Read for Section {

@@ -68,9 +68,8 @@ async fn a_run_of_etcd_makes_the_index_file_invalid() {
     assert_eq!(cluster.hash_kv_all(revision).await, hash);
 }
 
-#[tokio::test]
-async fn a_member_that_catches_up_receives_the_index_file() {
-    let _shared = beside_others().await;
+/// Returns a cluster whose stopped third member needs the database of the first one.
+async fn cluster_with_a_member_behind() -> Cluster {
     let cluster = Cluster::builder()
         .members(3)
         .snapshot_count(10)
@@ -93,6 +92,23 @@ async fn a_member_that_catches_up_receives_the_index_file() {
             .await
             .expect("a compaction");
     }
+    cluster
+}
+
+#[tokio::test]
+async fn a_damaged_index_file_of_the_leader_stops_no_transfer() {
+    let _shared = beside_others().await;
+    let cluster = cluster_with_a_member_behind().await;
+    flip(&cluster.member(0).data_dir().join("member/index"), 100, 3);
+    assert!(builds_at_start(&cluster, 2).await);
+    assert!(cluster.member(0).log_contains("cannot keep the index file"));
+    cluster.hash_kv_all(cluster.wait_healthy().await).await;
+}
+
+#[tokio::test]
+async fn a_member_that_catches_up_receives_the_index_file() {
+    let _shared = beside_others().await;
+    let cluster = cluster_with_a_member_behind().await;
     assert!(!builds_at_start(&cluster, 2).await);
     assert!(cluster.member(2).log_contains("applied snapshot"));
     cluster.hash_kv_all(cluster.wait_healthy().await).await;
