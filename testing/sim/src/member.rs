@@ -359,9 +359,7 @@ impl Member {
 
     /// Whether the damage that was done to the disk explains the error of a start.
     pub fn explains(&self, error: &StartError) -> bool {
-        // A crash during the first start with a new ID leaves the marker of the old log.
-        let is_marked = self.is_rejoining && matches!(error, StartError::LogFault(_));
-        let is_log_damaged = self.flipped_in_log || self.faulted || is_marked;
+        let is_log_damaged = self.flipped_in_log || self.faulted;
         (error.is_lost_log() && is_log_damaged) || (error.is_damaged_database() && self.flipped)
     }
 

@@ -69,5 +69,11 @@ pub fn set_aside(disk: &Disk, config: &Config) -> Result<(), StartError> {
         fs.sync_dir(&snap_dir)
             .map_err(io("sync the folder", &snap_dir))?;
     }
+    // The marker must not outlive a crash that leaves the log of the new ID.
+    if marker.read().map_err(io("read", marker.path()))?.is_some() {
+        marker
+            .remove()
+            .map_err(io("remove the file", marker.path()))?;
+    }
     Ok(())
 }

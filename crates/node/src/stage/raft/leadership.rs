@@ -97,12 +97,16 @@ impl<R> RaftStage<R> {
 
     pub(super) fn refresh_leadership(&mut self) {
         let status = self.raw.basic_status();
+        // A leader takes over the leases when it applies its first entry, which may be after the period of early votes.
+        let before = &self.leadership;
+        let was_elected_early =
+            before.is_early && before.is_leader && before.term == status.hard_state.term;
         self.leadership = Leadership {
             leader: status.soft_state.leader,
             term: status.hard_state.term,
             is_leader: status.soft_state.state == StateRole::Leader,
             local_reads_safe: self.is_sole_voter_leader(status.hard_state.commit),
-            is_early: self.early_votes.is_active(),
+            is_early: was_elected_early || self.early_votes.is_active(),
             last_index: status.last_index,
             committed: status.hard_state.commit,
         };
