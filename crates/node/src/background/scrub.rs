@@ -13,8 +13,6 @@ use super::tasks::publish;
 use crate::Node;
 use crate::database::damage::Scrub;
 
-/// The first scrub begins after one to two times this time, so that members which start together do not scrub together.
-const FIRST_SCRUB: Duration = Duration::from_secs(30 * 60);
 /// Interval between two attempts to remove a damaged segment.
 const DISCARD_POLL: Duration = Duration::from_millis(250);
 
@@ -26,28 +24,37 @@ pub fn set_to_now(gauge: &Gauge) {
     gauge.set(seconds.cast_signed());
 }
 
-/// Verifies the log at once, and then scrubs regularly. Returns only if scrubs are switched off.
+/// Scrubs at once, and then regularly. If scrubs are switched off, it only verifies the log.
+///
+/// The start has read no page of the database. So the first scrub also brings them into the system's cache: without that, each
+/// previous value for a watcher waits for the disk.
 pub async fn run(node: Node) {
     let interval = node.config().maintenance.scrub_interval;
-    if let Err(error) = scrub_log(&node).await {
-        tracing::warn!(error, "cannot verify the write-ahead log");
-    }
-    let spread = FIRST_SCRUB.mul_f64(f64::from(node.member_id() as u8) / 256.0);
-    let mut pause = interval.min(FIRST_SCRUB + spread);
-    while !pause.is_zero() {
-        tokio::time::sleep(pause).await;
-        pause = interval;
-        let started = Instant::now();
-        match (scrub_database(&node).await, scrub_log(&node).await) {
-            (Ok(database), Ok(segments)) => {
-                node.metrics()
-                    .scrub_damaged_files
-                    .set((database + segments) as i64);
-                set_to_now(&node.metrics().scrub_completed_at);
-                tracing::info!(took = ?started.elapsed(), "damaged-files" = database + segments, "finished scrub");
-            }
-            (Err(error), _) | (_, Err(error)) => tracing::warn!(error, "cannot finish the scrub"),
+    if interval.is_zero() {
+        if let Err(error) = scrub_log(&node).await {
+            tracing::warn!(error, "cannot verify the write-ahead log");
         }
+        return;
+    }
+    // Members that start together scrub at different times afterwards.
+    let mut pause = interval.mul_f64(1.0 - f64::from(node.member_id() as u8) / 512.0);
+    loop {
+        scrub(&node).await;
+        tokio::time::sleep(std::mem::replace(&mut pause, interval)).await;
+    }
+}
+
+async fn scrub(node: &Node) {
+    let started = Instant::now();
+    match (scrub_database(node).await, scrub_log(node).await) {
+        (Ok(database), Ok(segments)) => {
+            node.metrics()
+                .scrub_damaged_files
+                .set((database + segments) as i64);
+            set_to_now(&node.metrics().scrub_completed_at);
+            tracing::info!(took = ?started.elapsed(), "damaged-files" = database + segments, "finished scrub");
+        }
+        (Err(error), _) | (_, Err(error)) => tracing::warn!(error, "cannot finish the scrub"),
     }
 }
 

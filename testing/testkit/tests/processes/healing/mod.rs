@@ -120,11 +120,12 @@ fn damage_value(path: &Path, n: usize) {
     );
 }
 
-/// Restarts a member, so that its database has all keys and its cache has none.
+/// Restarts a member, so that its database has all keys and its cache has none. Waits for the scrub of that start.
 async fn restart(member: &Member) {
     member.terminate().await;
     member.start();
     member.ready(WAIT_TIMEOUT).await;
+    member.wait_for_log("finished scrub", WAIT_TIMEOUT).await;
 }
 
 /// The value of a metric without labels; `None` if the member does not answer.
