@@ -8,10 +8,11 @@ use std::ops::Range;
 use crate::summary::Summary;
 use crate::version::Version;
 
-/// Number of revisions in a full batch: enough that several of them go to the same leaf of a large index.
-const REVISIONS_MAX: usize = 64 << 10;
-/// A batch is also full when its keys reach this size in bytes.
-const KEY_BYTES_MAX: usize = 4 << 20;
+/// The first batches are full at this size in bytes.
+const BYTES_MIN: usize = 8 << 20;
+/// A later batch is full at the size of all earlier ones divided by this. So about ten of its revisions go to the same leaf,
+/// however large the index is, and the batches take a small part of the index's memory.
+const SHARE_DIVISOR: usize = 16;
 
 /// Consecutive revisions with their keys.
 #[derive(Debug, Default)]
@@ -21,6 +22,8 @@ pub struct RevisionBatch {
     /// Each revision with its lease, and the range of its key in `keys`.
     revisions: Vec<((Version, i64), Range<usize>)>,
     is_sorted: bool,
+    /// Size of all earlier batches.
+    bytes_before: usize,
 }
 
 impl RevisionBatch {
@@ -31,8 +34,12 @@ impl RevisionBatch {
             .push(((summary.version, summary.lease), start..self.keys.len()));
     }
 
+    fn bytes(&self) -> usize {
+        self.keys.len() + size_of_val(&self.revisions[..])
+    }
+
     pub(crate) fn is_full(&self) -> bool {
-        self.revisions.len() >= REVISIONS_MAX || self.keys.len() >= KEY_BYTES_MAX
+        self.bytes() >= BYTES_MIN.max(self.bytes_before / SHARE_DIVISOR)
     }
 
     /// Takes all revisions, and leaves room for as many.
@@ -41,6 +48,7 @@ impl RevisionBatch {
             keys: Vec::with_capacity(self.keys.len()),
             revisions: Vec::with_capacity(self.revisions.len()),
             is_sorted: false,
+            bytes_before: self.bytes_before + self.bytes(),
         };
         std::mem::replace(self, next)
     }

@@ -243,7 +243,11 @@ impl Store {
         if restored.unfinished && self.options.resume_compaction {
             writer.compactions.push_back(Compaction::resumed(compacted));
         }
-        for (key, lease) in self.state.read().index.leased_keys() {
+        // The keys of one lease are attached together, while they are in the processor's cache.
+        let state = self.state.read();
+        let mut leased: Vec<_> = state.index.leased_keys().collect();
+        leased.sort_by_key(|(_, lease)| *lease);
+        for (key, lease) in leased {
             leases.attach(lease, Arc::clone(key));
         }
     }

@@ -6,7 +6,7 @@ use crate::background_load::BackgroundLoad;
 use crate::closed_loop::Measurement;
 use crate::compare::{KEY_SPACE, fill};
 use crate::error::Result;
-use crate::kubernetes::{ApiServers, Size};
+use crate::kubernetes::{ApiServers, POD_WRITES, Size};
 use crate::proxies;
 use crate::report::say;
 use crate::servers::{Cluster, Program};
@@ -103,6 +103,7 @@ async fn send_kubernetes_load(program: &Program) -> Result<()> {
     let size = Size {
         nodes: 2_000,
         pods_per_node: 1,
+        pod_writes: POD_WRITES,
     };
     let servers = ApiServers::start(&cluster.endpoints(), size).await?;
     servers.run(Duration::from_secs(10)).await;

@@ -28,21 +28,23 @@ pub(crate) struct Kind {
     name: &'static str,
     /// Size of an object.
     pub bytes: usize,
-    /// Writes a second for each node.
-    pub writes_per_node: f64,
+    /// Writes a second for each node; `None` for the kinds that follow [`Size::pod_writes`].
+    writes_per_node: Option<f64>,
 }
 
 /// Leases, Nodes, Pods and Events. The latencies of the first are reported.
 pub(crate) const KINDS: [Kind; 4] = [
-    kind("leases", 900, 0.1),
-    kind("minions", 15_000, 1.0 / 300.0),
-    kind("pods", 10_000, 0.06),
-    kind("events", 1_000, 0.06),
+    kind("leases", 900, Some(0.1)),
+    kind("minions", 15_000, Some(1.0 / 300.0)),
+    kind("pods", 10_000, None),
+    kind("events", 1_000, None),
 ];
 const PODS: usize = 2;
 const EVENTS: usize = 3;
 /// Consistent lists a second for each node.
-pub(crate) const READS_PER_NODE: f64 = 0.02;
+const READS_PER_NODE: f64 = 0.02;
+/// The default of [`Size::pod_writes`].
+pub(crate) const POD_WRITES: u32 = 60;
 /// Size of the transactions that create the objects, and their number in flight.
 const FILL_BYTES: usize = 256 << 10;
 const FILLERS: usize = 8;
@@ -50,7 +52,7 @@ const FILLERS: usize = 8;
 const EVENTS_PER_LEASE: u64 = 1_000;
 const EVENT_TTL: i64 = 3_660;
 
-const fn kind(name: &'static str, bytes: usize, writes_per_node: f64) -> Kind {
+const fn kind(name: &'static str, bytes: usize, writes_per_node: Option<f64>) -> Kind {
     Kind {
         name,
         bytes,
@@ -67,6 +69,22 @@ pub struct Size {
     /// Stored Pods for each node.
     #[arg(long, default_value_t = 2)]
     pub pods_per_node: u64,
+    /// Writes of Pods a second for 1,000 nodes, and as many of Events.
+    #[arg(long, default_value_t = POD_WRITES)]
+    pub pod_writes: u32,
+}
+
+impl Size {
+    pub(crate) fn writes_per_second(self, kind: Kind) -> f64 {
+        self.nodes as f64
+            * kind
+                .writes_per_node
+                .unwrap_or(f64::from(self.pod_writes) / 1000.0)
+    }
+
+    pub(crate) fn reads_per_second(self) -> f64 {
+        self.nodes as f64 * READS_PER_NODE
+    }
 }
 
 /// The figures of one run.
@@ -204,7 +222,7 @@ impl Resource {
 
 /// API servers that are connected to a store which holds their objects.
 pub(crate) struct ApiServers {
-    nodes: u64,
+    size: Size,
     resources: Vec<Arc<Resource>>,
     /// The requests of each API server's watch of Pods.
     pod_watches: Vec<mpsc::Sender<pb::WatchRequest>>,
@@ -215,7 +233,7 @@ impl ApiServers {
     /// Connects one API server to each endpoint, creates the objects, and opens the watches.
     pub(crate) async fn start(endpoints: &[String], size: Size) -> Result<Self> {
         let mut servers = ApiServers {
-            nodes: size.nodes,
+            size,
             resources: Vec::new(),
             pod_watches: Vec::new(),
             watches: JoinSet::new(),
@@ -282,13 +300,12 @@ impl ApiServers {
 
     /// Sends the requests for `duration`. Returns the outcomes of the writes of each kind, and then that of the reads.
     pub(crate) async fn run(&self, duration: Duration) -> Vec<Outcome> {
-        let nodes = self.nodes as f64;
         let writes = |index: usize| {
             let resource = &self.resources[index];
-            let per_second = nodes * resource.kind.writes_per_node;
+            let per_second = self.size.writes_per_second(resource.kind);
             fixed_rate::run(per_second, duration, |_| Arc::clone(resource).write())
         };
-        let reads = fixed_rate::run(nodes * READS_PER_NODE, duration, |number| {
+        let reads = fixed_rate::run(self.size.reads_per_second(), duration, |number| {
             let server = number as usize % self.pod_watches.len();
             let client = self.resources[PODS].clients[server].clone();
             consistent_list(client, self.pod_watches[server].clone())

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::background_load::BackgroundLoad;
 use crate::error::Result;
 use crate::floor::Floor;
-use crate::kubernetes::{ApiServers, Figures, Size};
+use crate::kubernetes::{ApiServers, Figures, POD_WRITES, Size};
 use crate::report::say;
 use crate::servers::{Cluster, Conditions, Program};
 use crate::table::median;
@@ -88,6 +88,7 @@ fn three_members(nodes: u64, beside: Option<BackgroundLoad>) -> Row {
     let size = Size {
         nodes,
         pods_per_node: 2,
+        pod_writes: POD_WRITES,
     };
     Row {
         size,
@@ -199,7 +200,7 @@ pub(crate) async fn measure(
             runs.push(Figures::of(&cluster.pids(), servers.run(duration)).await?);
         }
         if let Some((floor, runs)) = &mut floor {
-            runs.push(Figures::of(&floor.pids(), floor.run(row.size.nodes, duration)).await?);
+            runs.push(Figures::of(&floor.pids(), floor.run(row.size, duration)).await?);
         }
     }
     let runs = stores

@@ -5,7 +5,7 @@ use std::sync::mpsc::{self, SyncSender, TrySendError};
 
 use ferrite_mvcc::{ReadBatches, ReadError, RevisionBatch, VisitBatch};
 
-/// Number of batches that may wait for `visit`. Each takes several MiB.
+/// Number of batches that may wait for `visit`. Each takes several MiB or more.
 const BATCHES_AHEAD: usize = 1;
 
 /// Runs `read` on a new thread and passes its batches to `visit` on this one.

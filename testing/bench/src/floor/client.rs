@@ -15,7 +15,7 @@ use super::HEAD_BYTES;
 use crate::closed_loop::Outcome;
 use crate::error::{Error, Result};
 use crate::fixed_rate;
-use crate::kubernetes::{KINDS, READS_PER_NODE};
+use crate::kubernetes::{KINDS, Size};
 use crate::servers::{Conditions, Process, READY_MAX, Surroundings, free_ports};
 
 /// The callers that wait, by the number of their request, and the next number.
@@ -92,13 +92,13 @@ impl Floor {
         self.members.iter().map(|member| member.0.id()).collect()
     }
 
-    /// Sends the requests of `nodes` nodes for `duration`. Returns the outcomes in the order of [`KINDS`], then that of reads.
-    pub(crate) async fn run(&self, nodes: u64, duration: Duration) -> Vec<Outcome> {
-        let calls = |per_node: f64, bytes: usize| {
-            fixed_rate::run(nodes as f64 * per_node, duration, move |_| self.call(bytes))
+    /// Sends the requests of a cluster of this size for `duration`. Returns the outcomes in the order of [`KINDS`], then that of reads.
+    pub(crate) async fn run(&self, size: Size, duration: Duration) -> Vec<Outcome> {
+        let calls = |per_second: f64, bytes: usize| {
+            fixed_rate::run(per_second, duration, move |_| self.call(bytes))
         };
-        let [a, b, c, d] = KINDS.map(|kind| calls(kind.writes_per_node, kind.bytes));
-        <[Outcome; 5]>::from(tokio::join!(a, b, c, d, calls(READS_PER_NODE, 0))).into()
+        let [a, b, c, d] = KINDS.map(|kind| calls(size.writes_per_second(kind), kind.bytes));
+        <[Outcome; 5]>::from(tokio::join!(a, b, c, d, calls(size.reads_per_second(), 0))).into()
     }
 
     /// Sends a write of `bytes`, or a read for zero.
