@@ -28,7 +28,7 @@ pub(crate) fn of_pages(
     (first..).zip(
         bytes
             .chunks(page_size)
-            .map(|page| from_crc(crc32c::crc32c(page))),
+            .map(|page| from_crc(crc_fast::crc32_iscsi(page))),
     )
 }
 
