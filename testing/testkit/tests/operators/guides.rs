@@ -281,11 +281,8 @@ impl Desk {
 
     /// Replaces the guide's addresses by those of this test.
     fn here(&self, text: &str) -> String {
-        let [clients, members, metrics] = self.ports;
-        text.replace("10.0.0.", "127.0.0.")
-            .replace(":2379", &format!(":{clients}"))
-            .replace(":2380", &format!(":{members}"))
-            .replace(":2381", &format!(":{metrics}"))
+        crate::with_ports(text, self.ports)
+            .replace("10.0.0.", "127.0.0.")
             .replace("8589934592", "16777216")
     }
 

@@ -30,7 +30,7 @@ fn starts(name: &str, warned: &[&str]) {
     };
     let [clients, peers, metrics] = [free(), free(), free()];
     let on_this_machine = |argument: &str| {
-        argument
+        crate::with_ports(argument, [clients, peers, metrics])
             .replace("/var/lib/etcd", &dir.path().join("data").to_string_lossy())
             .replace("/etc/kubernetes/pki/etcd/ca.crt", &pki.ca())
             .replace("/etc/kubernetes/pki/etcd/server.crt", &server.cert)
@@ -38,9 +38,6 @@ fn starts(name: &str, warned: &[&str]) {
             .replace("/etc/kubernetes/pki/etcd/peer.crt", &peer.cert)
             .replace("/etc/kubernetes/pki/etcd/peer.key", &peer.key)
             .replace("10.0.0.1", &hosts[1])
-            .replace(":2379", &format!(":{clients}"))
-            .replace(":2380", &format!(":{peers}"))
-            .replace(":2381", &format!(":{metrics}"))
     };
     let [program, arguments @ ..] = list(&container["command"]) else {
         panic!("no command");

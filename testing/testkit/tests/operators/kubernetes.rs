@@ -348,14 +348,14 @@ fn makes_a_cluster(name: &str, scheme: &str) {
     let files = [pki.issue("member", &CertParams::hosts(&hosts).named("etcd-member"))];
     let root = pki.issue("root", &CertParams::common_name("root"));
     let mut held = Ports::default();
-    let ports = [2379, 2380, 2381].map(|stands: u16| {
+    let ports = [(); 3].map(|()| {
         let mut free = || {
             let port = held.take();
             let everywhere = (1..3).all(|pod| TcpListener::bind((host(pod), port)).is_ok());
             everywhere.then_some(port)
         };
         let port = std::iter::from_fn(|| Some(free())).flatten().next();
-        (stands, port.expect("a free port"))
+        port.expect("a free port")
     });
     let all = read(name);
     let container =
@@ -376,10 +376,7 @@ fn makes_a_cluster(name: &str, scheme: &str) {
             let long = format!("etcd-{other}.etcd-peers.default.svc");
             text = text.replace(&long, &host(other).to_string());
         }
-        for (stands, port) in ports {
-            text = text.replace(&format!(":{stands}"), &format!(":{port}"));
-        }
-        text
+        crate::with_ports(&text, ports)
     };
     assert_eq!(list(&container["command"]), ["etcd"]);
     let start = |pod: usize| {
@@ -397,7 +394,7 @@ fn makes_a_cluster(name: &str, scheme: &str) {
         Pod(child.expect("it starts"))
     };
 
-    let [(_, clients), _, (_, metrics)] = ports;
+    let [clients, _, metrics] = ports;
     let _first = start(0);
     // The first member must count as alive while it waits for the others.
     wait("the first is alive", || {
