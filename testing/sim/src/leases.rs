@@ -90,11 +90,15 @@ impl World {
         self.after(next, Event::LeaseClient(client));
     }
 
-    /// Renews some leases at a leader that has just been cut off, until shortly before it must step down.
-    pub(crate) fn keep_renewing_at(&mut self, member_index: usize) {
+    /// Renews some leases at a leader that has just been cut off, until shortly before it must step down. Its successor gets
+    /// one earlier renewal, which must not shorten the lease.
+    pub(crate) fn keep_renewing_at(&mut self, isolated: usize) {
         let leases: Vec<i64> = self.book.held.keys().copied().take(3).collect();
-        for lease in leases {
-            for after_us in [400_000, 800_000, 1_200_000, 1_400_000, 1_600_000] {
+        let others = (0..self.members.len()).filter(|other| *other != isolated);
+        let late = [400_000, 800_000, 1_200_000, 1_400_000, 1_600_000]
+            .map(|after_us| (isolated, after_us));
+        for (member_index, after_us) in others.map(|other| (other, 300_000)).chain(late) {
+            for &lease in &leases {
                 let event = Event::Renew {
                     client: 0,
                     member_index,
