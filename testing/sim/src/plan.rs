@@ -169,6 +169,12 @@ impl Plan {
         }
         // Cut links must be restored at some time.
         weights[7] = weights[7].max(6);
+        // An early election beside a running leader needs a quiet cluster. So the plans with the most firewalls have no other fault.
+        if weights[17] == 9 {
+            for (weight, kind) in weights.iter_mut().zip(KINDS) {
+                *weight *= u64::from(matches!(kind, Fault::Heal | Fault::Reject));
+            }
+        }
         Plan {
             fault_phase_us: rng.range(6_000_000, 22_000_000),
             delay_min_us: rng.range(50, 1_000),
