@@ -28,7 +28,7 @@ const FORMAT_TESTS: [&str; 10] = [
     "--test=golden_hashkv",
 ];
 /// The page sizes of kernels for arm64, in bytes.
-const PAGE_SIZES: [u32; 3] = [4 << 10, 16 << 10, 64 << 10];
+const PAGE_SIZES: [u32; 3] = [64 << 10, 16 << 10, 4 << 10];
 /// The limit of each time that the walkthrough measures, in milliseconds. Emulated programs need most of a second to start.
 const PAUSE_LIMIT: &str = "15000";
 
@@ -65,6 +65,11 @@ fn arm64() -> Result<()> {
         let mut command = cargo();
         command.args([verb, "--locked", "--target", &target]);
         command.envs(architecture.cargo_variables());
+        // The dynamic loader uses the rest of its last page, and qemu does not map that rest if pages are large.
+        command.env(
+            "CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUSTFLAGS",
+            "-Ctarget-feature=+crt-static",
+        );
         command
     };
     run_visible(cross("build").arg("--bins").args(CRATES))?;
@@ -106,9 +111,7 @@ fn arm64() -> Result<()> {
 /// Writes a script for each program that runs it in the emulator, so that the kernel need not know the foreign format.
 fn write_wrappers(architecture: Architecture, programs: &Path, dir: &Path) -> Result<()> {
     std::fs::create_dir_all(dir).map_err(Error::io(dir.display()))?;
-    let [emulator, option, libraries] = architecture.emulator();
-    // The dynamic loader uses the rest of its last page. With large pages, qemu maps that rest only for the main program.
-    let emulator = format!("{emulator} {option} {libraries} {libraries}/lib/ld-linux-aarch64.so.1");
+    let emulator = architecture.emulator().join(" ");
     for program in PROGRAMS {
         let (script, program) = (dir.join(program), programs.join(program));
         let text = format!(
