@@ -10,8 +10,8 @@ use crate::version::Version;
 
 /// The first batches are full at this size in bytes.
 const BYTES_MIN: usize = 8 << 20;
-/// A later batch is full at the size of all earlier ones divided by this. So about ten of its revisions go to the same leaf,
-/// however large the index is, and the batches take a small part of the index's memory.
+/// A later batch is full at the size of all earlier ones divided by this. About ten of its revisions then go to the same
+/// leaf, however large the index is. A smaller divisor would take more memory during a start.
 const SHARE_DIVISOR: usize = 16;
 
 /// Consecutive revisions with their keys.

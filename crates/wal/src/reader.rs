@@ -203,6 +203,7 @@ impl Segment {
             self.bytes(body_at, record::HEAD_BYTES_MAX.min(left as usize))?,
         );
         let expected = |length: u64| (length, length.wrapping_neg() % 8);
+        // A field that equals the length is a frame without padding, which is valid.
         let Some(length) = length.filter(|length| {
             *length <= left
                 && *length != field

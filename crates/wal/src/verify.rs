@@ -67,7 +67,8 @@ fn verify_segment(
     );
     // A segment begins with these records, and has them only there.
     let mut leading = [record::CRC, record::METADATA].into_iter();
-    // The index in the name of a later segment may be too low.
+    // A gap is detected only where `last` is exact: in the first segment, or after an entry. In the name of a later
+    // segment, etcd may have written too low an index.
     let mut is_last_exact = segments[0].seq == 0;
     let end = loop {
         let item = match reader.next() {

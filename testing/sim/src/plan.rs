@@ -169,7 +169,8 @@ impl Plan {
         }
         // Cut links must be restored at some time.
         weights[7] = weights[7].max(6);
-        // An early election beside a running leader needs a quiet cluster. So the plans with the most firewalls have no other fault.
+        // An early election while the old leader still runs needs a quiet cluster. So a plan in which `Fault::Reject` has the
+        // highest possible weight has no other fault.
         if weights[17] == 9 {
             for (weight, kind) in weights.iter_mut().zip(KINDS) {
                 *weight *= u64::from(matches!(kind, Fault::Heal | Fault::Reject));

@@ -36,7 +36,8 @@ pub async fn run(node: Node) {
         }
         return;
     }
-    // Members that start together scrub at different times afterwards.
+    // The first pause is between a half and a whole interval, by the member's ID. So members that start together do not
+    // scrub together every day.
     let mut pause = interval.mul_f64(1.0 - f64::from(node.member_id() as u8) / 512.0);
     loop {
         scrub(&node).await;
@@ -78,7 +79,7 @@ async fn paced<T: Send + 'static>(
     result.await.map_err(|error| error.to_string())?
 }
 
-/// Returns how many of the database and its index file are damaged.
+/// Reads the index file and the database. Returns the number of damaged files.
 async fn scrub_database(node: &Node) -> Result<usize, String> {
     paced(node, |node, pause| {
         let index = usize::from(node.engine().drop_damaged_index(pause));

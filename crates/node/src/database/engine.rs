@@ -126,6 +126,7 @@ impl FileView for DatabaseView {
                 Ok(None) => break,
                 Err(error) => {
                     tracing::warn!(%error, "cannot read the index file; reading the database");
+                    // The database continues after the last revision that `visit` has received.
                     return read_summaries(
                         self,
                         &mut |summary| match revision_of(&summary) > visited {
@@ -265,7 +266,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Reads the index file, and gives it up if it is damaged. Returns whether that has happened. `pause` is called between the reads.
+    /// Verifies the index file. If it is damaged or unreadable, removes it and returns true. `pause` is called after each frame.
     pub fn drop_damaged_index(&self, pause: &mut dyn FnMut()) -> bool {
         let index = self.view().ok().and_then(|view| view.index());
         let Some(Err(error)) = index.map(|index| index.verify(pause)) else {
