@@ -205,12 +205,14 @@ async fn kb19_a_transaction_that_compares_the_lock_key_is_fenced() {
     let cluster = Cluster::builder().start().await;
     let client = cluster.client(0);
     let lock = async |lease: i64| {
-        let request = ferrite_proto::v3lockpb::LockRequest {
+        let mut request = tonic::Request::new(ferrite_proto::v3lockpb::LockRequest {
             name: "accounts".into(),
             lease,
-        };
-        let locked = tokio::time::timeout(WAIT_TIMEOUT, client.lock().lock(request)).await;
-        let locked = locked.expect("in time").expect("the lock").into_inner();
+        });
+        // The call may wait for a whole TTL, which is as long as the client's default deadline.
+        request.set_timeout(WAIT_TIMEOUT);
+        let locked = client.lock().lock(request).await;
+        let locked = locked.expect("the lock").into_inner();
         let request = pb::RangeRequest {
             key: locked.key.clone(),
             ..Default::default()
