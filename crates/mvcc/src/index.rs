@@ -156,7 +156,7 @@ impl Index {
     }
 
     /// Adds versions from the file, which are sorted by key and then by revision. All of them are newer than those of earlier
-    /// calls. A tombstone of an already deleted key is ignored.
+    /// calls. A tombstone of an already deleted key is ignored. [`Index::end_restore`] must follow the last call.
     ///
     /// # Errors
     /// The first version that is not newer than its key's newest one.
@@ -164,9 +164,12 @@ impl Index {
         &mut self,
         summaries: impl Iterator<Item = Summary<'k>>,
     ) -> Result<(), Version> {
+        self.tree.set_counts_from(i64::MAX);
         let (superseded, tombstones) = (self.superseded.len(), self.tombstones.len());
+        let mut last = Position::default();
         for summary in summaries {
-            let (place, version) = (self.find(summary.key), summary.version);
+            let (place, version) = (self.tree.find_after(last, summary.key), summary.version);
+            last = place.unwrap_or_else(|position| position);
             match place.map(|position| &self.tree.get(position).newest) {
                 Ok(newest) if version.revision() <= newest.revision() => return Err(version),
                 Ok(newest) if version.tombstone && newest.tombstone => {}
@@ -177,6 +180,11 @@ impl Index {
         self.superseded.make_contiguous()[superseded..].sort_by_key(|garbage| garbage.at);
         self.tombstones.make_contiguous()[tombstones..].sort_by_key(|garbage| garbage.at);
         Ok(())
+    }
+
+    /// Prepares a restored index for counts at main revision `compacted` and later.
+    pub(crate) fn end_restore(&mut self, compacted: i64) {
+        self.tree.set_counts_from(compacted);
     }
 
     /// Returns the existing keys that have a lease, each with that lease.
@@ -266,19 +274,16 @@ impl Index {
         true
     }
 
-    /// Returns the number of keys in `span` that exist now, without visiting all of them.
-    pub(crate) fn count(&self, span: KeyRange<'_>) -> usize {
-        let live_before = |key| {
-            let (Ok(position) | Err(position)) = self.find(key);
-            self.tree.live_before(position)
-        };
+    /// Returns the number of keys in `span` that exist at main revision `at`, without visiting all of them.
+    pub(crate) fn count(&self, span: KeyRange<'_>, at: i64) -> usize {
+        let position = |key| self.find(key).unwrap_or_else(|position| position);
         match span {
             KeyRange::Key(key) => usize::from(
                 self.find(key)
-                    .is_ok_and(|position| self.tree.get(position).is_live()),
+                    .is_ok_and(|position| self.tree.get(position).was_live(at)),
             ),
-            KeyRange::Until(from, end) => live_before(end).saturating_sub(live_before(from)),
-            KeyRange::From(from) => self.tree.live() - live_before(from),
+            KeyRange::Until(from, end) => self.tree.count(position(from), position(end), at),
+            KeyRange::From(from) => self.tree.count(position(from), self.tree.end(), at),
         }
     }
 
@@ -323,6 +328,7 @@ impl Index {
     /// A version can be removed if its successor is at or before `compacted`. A tombstone can be removed only if it
     /// is before `compacted`: one exactly at `compacted` is still needed by watchers that start there.
     pub(crate) fn collect(&mut self, compacted: i64, max: usize, out: &mut Vec<BucketKey>) -> bool {
+        self.tree.set_counts_from(compacted);
         for _ in 0..max {
             let superseded = self.superseded.front().map(|g| g.at);
             let stays = i64::from(!injected_bug!("tombstone-too-early"));
@@ -397,7 +403,7 @@ mod tests {
                 .filter(|(k, _)| &k[..] >= from.as_bytes() && !span.is_past(k))
                 .map(|(k, &main)| (k.clone(), main))
                 .collect();
-            assert_eq!(index.count(span), expected.len(), "{span:?}");
+            assert_eq!(index.count(span, now), expected.len(), "{span:?}");
             let mut got = Vec::new();
             let mut resume = None;
             loop {
@@ -453,17 +459,64 @@ mod tests {
         }
     }
 
+    /// Returns the index that a start builds from the versions of this one.
+    fn restored(index: &Index, compacted: i64) -> Index {
+        let keys = index.tree.iter_from(Position::default());
+        let summaries = keys.flat_map(|history| {
+            history.after(None).map(|version| Summary {
+                key: &history.key,
+                version: *version,
+                lease: 0,
+            })
+        });
+        let mut restored = Index::default();
+        restored.restore(summaries).expect("ascending versions");
+        restored.end_restore(compacted);
+        restored
+    }
+
+    #[test]
+    fn counts_at_old_revisions_survive_splits_joins_compactions_and_restarts() {
+        let mut next = crate::seeded_numbers(7);
+        let mut below = |bound: i64| next().cast_signed() % bound;
+        let key = |n: i64| format!("{n:04}").into_bytes();
+        let (mut index, mut compacted) = (Index::default(), 0);
+        for main in 1..40_000 {
+            let first = below(4000);
+            match below(3000) {
+                0 => index = restored(&index, compacted),
+                1..=9 => compacted += below(main - compacted),
+                kind @ 10..=200 => {
+                    let end = first + if kind < 13 { 2000 } else { 3 };
+                    let tombstone = |_: &Arc<[u8]>, _| Version::new((main, 0), None, &[]);
+                    let span = KeyRange::Until(&key(first), &key(end));
+                    index.delete(span, &None, usize::MAX, tombstone);
+                }
+                _ => drop(put(&mut index, &key(first), main)),
+            }
+            index.collect(compacted, 20, &mut Vec::new());
+            let (from, to) = (key(below(4000)), key(below(5000)));
+            let span = match main % 10 {
+                0 => KeyRange::From(&from),
+                5 => KeyRange::Until(&from, &to),
+                _ => KeyRange::Key(&from),
+            };
+            let (at, mut walked) = (compacted + below(main + 1 - compacted), 0);
+            index.walk(span, &None, at, usize::MAX, |_, _| {
+                walked += 1;
+                true
+            });
+            assert_eq!(index.count(span, at), walked, "{span:?} at {at} of {main}");
+        }
+    }
+
     #[test]
     fn many_keys_split_and_join_leaves() {
         for ascending in [false, true] {
             let mut index = Index::default();
             let mut model = Model::new();
             let mut main = 1;
-            let mut seed = 12345_u64;
-            let mut next = move || {
-                seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                seed >> 33
-            };
+            let mut next = crate::seeded_numbers(12345);
             for round in 0..6 {
                 for i in 0..5000 {
                     main += 1;

@@ -53,6 +53,20 @@ impl KeyHistory {
         older.get(after.checked_sub(1)?)
     }
 
+    /// Whether the key existed at main revision `at`.
+    pub(crate) fn was_live(&self, at: i64) -> bool {
+        self.at(at).is_some_and(|version| !version.tombstone)
+    }
+
+    /// Returns the main revisions after `oldest` that created or deleted the key, each with whether it existed afterwards.
+    pub(crate) fn turnover(&self, oldest: i64) -> impl Iterator<Item = (i64, bool)> {
+        let mut was_live = false;
+        let states = self.after(None).map(|it| (it.main, !it.tombstone));
+        states.filter(move |&(main, is_live)| {
+            std::mem::replace(&mut was_live, is_live) != is_live && main > oldest
+        })
+    }
+
     /// Returns the versions after a revision, or all of them, oldest first.
     pub(crate) fn after(&self, revision: Option<Revision>) -> impl Iterator<Item = &Version> {
         let is_after = move |version: &Version| Some(version.revision()) > revision;

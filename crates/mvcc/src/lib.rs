@@ -13,6 +13,7 @@ mod compact;
 mod crc;
 mod error;
 pub mod file;
+mod forks;
 mod hash;
 mod hash_scan;
 mod history;
@@ -37,6 +38,7 @@ mod state;
 pub mod store;
 mod summary;
 mod sync;
+mod turnover;
 mod usage;
 mod version;
 mod write;
@@ -59,3 +61,12 @@ pub use store::{LeaseAttachments, NoLeases, RestoreOptions, Store, StoreStats};
 pub use summary::{Summary, VisitSummary};
 pub use version::Version;
 pub use write::{Changes, Event, EventKind, WriteTxn};
+
+/// Returns a source of pseudo-random numbers of 31 bits.
+#[cfg(test)]
+fn seeded_numbers(mut seed: u64) -> impl FnMut() -> u64 {
+    move || {
+        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        seed >> 33
+    }
+}

@@ -112,37 +112,25 @@ impl Store {
         let mut resume: Resume = None;
         let mut slice = RangePage::default();
 
-        let (at, mut total) = {
+        let (at, total) = {
             let state = self.state.read();
             let current = current.unwrap_or(state.current);
             let at = resolve_revision(&state, options.revision, current)?;
             result.revision = current;
-            // The index counts the newest versions, so the count is only valid if no version is newer than `at`.
-            let total = (state.index.newest_main() <= at && !options.skip_total)
-                .then(|| state.index.count(span));
             if options.count_only {
-                match total {
-                    Some(total) => {
-                        result.count = total as i64;
-                        return Ok(result);
-                    }
-                    None => (at, None),
-                }
-            } else {
-                resume = slice.fill(&state, span, &resume, at, limit);
-                let is_complete = resume.is_none() || slice.found.len() >= limit;
-                if !slice.is_within(&options, is_complete) {
-                    result.is_long = true;
-                    return Ok(result);
-                }
-                slice.look_up(self, &options);
-                (at, total)
+                result.count = state.index.count(span, at) as i64;
+                return Ok(result);
             }
+            resume = slice.fill(&state, span, &resume, at, limit);
+            let is_complete = resume.is_none() || slice.found.len() >= limit;
+            if !slice.is_within(&options, is_complete) {
+                result.is_long = true;
+                return Ok(result);
+            }
+            slice.look_up(self, &options);
+            let needs_total = resume.is_some() && !options.skip_total;
+            (at, needs_total.then(|| state.index.count(span, at)))
         };
-        if options.count_only {
-            result.count = self.count_walking(span, resume, at)?;
-            return Ok(result);
-        }
         loop {
             slice.read_file(self, at, &options, &mut room, &mut result.kvs)?;
             if room == 0 {
@@ -158,31 +146,8 @@ impl Store {
             resume = slice.fill(&state, span, &resume, at, left);
             slice.look_up(self, &options);
         }
-        if total.is_none() {
-            let mut count = result.kvs.len() as i64;
-            if resume.is_some() && !options.skip_total {
-                count += self.count_walking(span, resume, at)?;
-            }
-            total = Some(count as usize);
-        }
-        result.count = total.unwrap_or_default() as i64;
+        result.count = total.unwrap_or(result.kvs.len()) as i64;
         Ok(result)
-    }
-
-    /// Counts the keys after `resume` that exist at `at`, in slices.
-    fn count_walking(&self, span: KeyRange<'_>, mut resume: Resume, at: i64) -> Result<i64, Error> {
-        let mut count = 0;
-        loop {
-            let state = self.state.read();
-            state.check_readable(at)?;
-            resume = state.index.walk(span, &resume, at, SLICE_KEYS, |_, _| {
-                count += 1;
-                true
-            });
-            if resume.is_none() {
-                return Ok(count);
-            }
-        }
     }
 
     /// Returns the compacted and the current revision.

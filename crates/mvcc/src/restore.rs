@@ -39,6 +39,7 @@ pub(crate) fn scan(view: &View, epoch: u64) -> Result<Restored, Error> {
         })?;
     added?;
     let compacted = finished.unwrap_or(-1).max(scheduled.unwrap_or(-1));
+    index.end_restore(compacted);
     Ok(Restored {
         state: State {
             // A compaction may have removed the latest revisions, but the current revision must never decrease.

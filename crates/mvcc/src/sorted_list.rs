@@ -1,7 +1,10 @@
 //! A short sorted list that is searched with few cache misses: one node of the key tree.
 //!
 //! A search compares eight bytes of each key, those after the list's common prefix. They are stored together, while
-//! each key has its own memory, which is rarely in the processor's cache.
+//! each key has its own memory, which is rarely in the processor's cache. These bytes are equal for many keys if the list
+//! spans two directories, such as two namespaces of Kubernetes. Then the [`forks`] of those keys decide.
+
+use crate::forks::{self, Fork, common_prefix};
 
 /// The capacity of a list grows by this number of items. A small step wastes little memory.
 const CAPACITY_STEP: usize = 64;
@@ -16,6 +19,8 @@ pub(crate) struct SortedList<T> {
     items: Vec<T>,
     /// For each key: the eight bytes after the first `skip` bytes, as a number.
     heads: Vec<u64>,
+    /// For each key: its fork with the next key. It is valid only if their heads are equal.
+    forks: Vec<Fork>,
     /// Length of the keys' common prefix.
     skip: usize,
 }
@@ -39,6 +44,7 @@ impl<T: Keyed> SortedList<T> {
         let mut list = SortedList {
             items,
             heads: Vec::new(),
+            forks: Vec::new(),
             skip: 0,
         };
         list.rebuild();
@@ -47,23 +53,35 @@ impl<T: Keyed> SortedList<T> {
 
     fn rebuild(&mut self) {
         let skip = match (self.items.first(), self.items.last()) {
-            (Some(first), Some(last)) => common(first.key(), last.key()),
+            (Some(first), Some(last)) => common_prefix(first.key(), last.key()),
             _ => 0,
         };
         self.skip = skip;
         self.heads = Vec::with_capacity(self.items.capacity());
         self.heads
             .extend(self.items.iter().map(|item| head(item.key(), skip)));
+        self.forks = Vec::with_capacity(self.items.capacity());
+        self.forks.resize(self.items.len(), Fork::default());
+        (0..self.items.len()).for_each(|at| self.update_fork(at));
     }
 
     /// Returns the position of `key`, or the position where it would be inserted.
     pub(crate) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let wanted = head(key, self.skip);
         let at = below(&self.heads, wanted);
-        // The heads are only comparable for keys with the common prefix. Any item shows what the prefix is.
-        let Some(near) = self.items.get(at).or(self.items.last()) else {
+        let same = match self.heads.get(at + 1) == Some(&wanted) {
+            true => self.heads[at..].partition_point(|&head| head == wanted),
+            false => usize::from(self.heads.get(at) == Some(&wanted)),
+        };
+        let forks = &self.forks[at..at + same.saturating_sub(1)];
+        if forks.iter().copied().max() == Some(Fork::FAR) {
+            return self.items.binary_search_by(|item| item.key().cmp(key));
+        }
+        let closest = forks::closest(forks, key);
+        let Some(near) = self.items.get(at + closest).or(self.items.last()) else {
             return Err(0);
         };
+        // The heads are only comparable for keys with the common prefix. Any item shows what the prefix is.
         if near.key().get(..self.skip) != key.get(..self.skip) {
             return Err(if key < near.key() {
                 0
@@ -71,13 +89,19 @@ impl<T: Keyed> SortedList<T> {
                 self.items.len()
             });
         }
-        let same = match self.heads.get(at + 1) == Some(&wanted) {
-            true => self.heads[at..].partition_point(|&head| head == wanted),
-            false => usize::from(self.heads.get(at) == Some(&wanted)),
-        };
-        match self.items[at..at + same].binary_search_by(|item| item.key().cmp(key)) {
+        if same == 0 {
+            return Err(at);
+        }
+        match forks::locate(forks, key, closest, near.key()) {
             Ok(position) => Ok(at + position),
             Err(position) => Err(at + position),
+        }
+    }
+
+    /// Computes the fork of the key at `at` and the next one, if their heads are equal.
+    fn update_fork(&mut self, at: usize) {
+        if self.heads.get(at + 1) == Some(&self.heads[at]) {
+            self.forks[at] = Fork::between(self.items[at].key(), self.items[at + 1].key());
         }
     }
 
@@ -85,19 +109,26 @@ impl<T: Keyed> SortedList<T> {
         if self.items.len() == self.items.capacity() {
             self.items.reserve_exact(CAPACITY_STEP);
             self.heads.reserve_exact(CAPACITY_STEP);
+            self.forks.reserve_exact(CAPACITY_STEP);
         }
         let first = self.items.first();
         let has_prefix =
             first.is_some_and(|first| item.key().starts_with(&first.key()[..self.skip]));
         self.heads.insert(at, head(item.key(), self.skip));
         self.items.insert(at, item);
-        if !has_prefix {
-            self.rebuild();
+        self.forks.insert(at, Fork::default());
+        match has_prefix {
+            true => (at.saturating_sub(1)..=at).for_each(|at| self.update_fork(at)),
+            false => self.rebuild(),
         }
     }
 
     pub(crate) fn remove(&mut self, at: usize) -> T {
         self.heads.remove(at);
+        let fork = self.forks.remove(at);
+        if let Some(before) = self.forks[..at].last_mut() {
+            *before = fork.min(*before);
+        }
         self.items.remove(at)
     }
 
@@ -129,11 +160,6 @@ fn below(heads: &[u64], wanted: u64) -> usize {
     whole * LINE + rest.filter(|&&h| h < wanted).count()
 }
 
-/// Length of the common prefix.
-fn common(a: &[u8], b: &[u8]) -> usize {
-    a.iter().zip(b).take_while(|(a, b)| a == b).count()
-}
-
 /// Returns the eight bytes after the first `skip` bytes as a number, padded with zeros. If two numbers differ, they
 /// have the same order as their keys.
 fn head(key: &[u8], skip: usize) -> u64 {
@@ -144,6 +170,40 @@ fn head(key: &[u8], skip: usize) -> u64 {
             let mut bytes = [0; 8];
             bytes[..rest.len()].copy_from_slice(rest);
             u64::from_be_bytes(bytes)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl Keyed for Vec<u8> {
+        fn key(&self) -> &[u8] {
+            self
+        }
+    }
+
+    #[test]
+    fn a_search_equals_a_binary_search() {
+        // These give keys with equal heads, keys that extend others by zeros, and keys that differ around `Fork::FAR`.
+        let directories = [(0, 0), (0, 9), (1, 7), (1, 20), (255, 4094)];
+        let mut next = crate::seeded_numbers(1);
+        let mut below = |bound: usize| next() as usize % bound;
+        let mut list = SortedList::new(Vec::new());
+        for _ in 0..100_000 {
+            let (byte, length) = directories[below(5)];
+            let mut key = vec![byte; length];
+            key.extend((0..below(4)).map(|_| [0, 1, 128, 255][below(4)]));
+            assert_eq!(list.search(&key), list.binary_search(&key), "{key:?}");
+            match list.search(&key) {
+                Ok(at) => drop(list.remove(at)),
+                Err(at) => list.insert(at, key),
+            }
+            if below(200) == 0 {
+                let tail = list.split_off(below(list.len() + 1));
+                list = if below(2) == 0 { tail } else { list };
+            }
         }
     }
 }

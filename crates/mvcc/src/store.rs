@@ -247,8 +247,13 @@ impl Store {
         let state = self.state.read();
         let mut leased: Vec<_> = state.index.leased_keys().collect();
         leased.sort_by_key(|(_, lease)| *lease);
-        for (key, lease) in leased {
-            leases.attach(lease, Arc::clone(key));
+        for slice in leased.chunks(SLICE_KEYS) {
+            // These reads load the keys into the cache side by side. `Arc::clone` would wait for one key after the other.
+            let counts = slice.iter().map(|(key, _)| Arc::strong_count(key));
+            std::hint::black_box(counts.sum::<usize>());
+            for (key, lease) in slice {
+                leases.attach(*lease, Arc::clone(key));
+            }
         }
     }
 

@@ -34,10 +34,9 @@ pub struct Selection {
     list: Vec<Entry>,
     /// Most pairs that are taken from the index. Of these, the sort and the limit choose.
     candidates_max: usize,
-    /// Number of keys in the range, if the index can tell it without a walk.
-    total: Option<usize>,
-    /// Number of keys that the walk has visited, and of those that have passed the filter.
-    visited: usize,
+    /// Number of keys in the range.
+    total: usize,
+    /// Number of keys that have passed the filter.
     passed: usize,
     /// Size of the measured pairs in the response.
     bytes: usize,
@@ -84,8 +83,7 @@ impl Selection {
                 true => limit_of(request).saturating_add(1),
                 false => usize::MAX,
             },
-            total: (state.index.newest_main() <= revision).then(|| state.index.count(span)),
-            visited: 0,
+            total: state.index.count(span, revision),
             passed: 0,
             bytes: 0,
             request: request.clone(),
@@ -105,8 +103,7 @@ impl Selection {
         let (filter, limit) = (self.walk.filter, limit_of(&self.request));
 
         let has_more = self.walk.step(store, &self.pin, |key, version| {
-            self.visited += 1;
-            if self.passed == self.candidates_max || !filter.passes(version.main, version.created) {
+            if !filter.passes(version.main, version.created) {
                 return true;
             }
             self.passed += 1;
@@ -115,7 +112,7 @@ impl Selection {
             } else if self.passed <= limit {
                 self.bytes += size_in_response(key, version, self.request.keys_only);
             }
-            true
+            self.passed < self.candidates_max
         })?;
 
         if self.list.len() > limit.saturating_mul(2).saturating_add(SLICE_KEYS)
@@ -123,7 +120,7 @@ impl Selection {
         {
             self.sort(store)?;
         }
-        Ok(has_more && !(self.passed == self.candidates_max && self.total.is_some()))
+        Ok(has_more && self.passed < self.candidates_max)
     }
 
     /// Sorts the pairs after the last step. Returns the response without its pairs, and the pairs.
@@ -136,7 +133,7 @@ impl Selection {
             header: header(self.current),
             kvs: Vec::new(),
             more: self.passed > limit,
-            count: i64::try_from(self.total.unwrap_or(self.visited)).unwrap_or(i64::MAX),
+            count: i64::try_from(self.total).unwrap_or(i64::MAX),
         };
         self.sort(store)?;
         self.list.shrink_to_fit();

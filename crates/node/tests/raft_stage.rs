@@ -1,8 +1,8 @@
-//! A proposal that is valid only in one term: the leader drops it in any other.
+//! What the raft stage ties to one term: proposals that are valid only in it, and the mark of an early election.
 
 use bytes::Bytes;
 use ferrite_node::stage::raft::{Effects, Input, Params, Persisted, Proposal, RaftStage};
-use ferrite_proto::raftpb::{ConfState, HardState};
+use ferrite_proto::raftpb::{ConfState, HardState, Message, MessageType};
 use ferrite_raft::{Config, MemStorage, RawNode};
 
 type Stage = RaftStage<()>;
@@ -105,4 +105,34 @@ fn a_term_bound_proposal_is_dropped_without_a_leader() {
     let effects = settle(&mut stage, propose(0, 1));
     assert_eq!(effects.dropped, [1]);
     assert!(effects.send.is_empty());
+}
+
+fn message(kind: MessageType, from: u64, term: u64) -> Input<()> {
+    Input::Peer(Message {
+        msg_type: kind as i32,
+        from,
+        to: 1,
+        term,
+        ..Message::default()
+    })
+}
+
+/// The leader extends the leases when it applies its first entry, so it must know of the early election until then.
+#[test]
+fn an_election_stays_early_while_its_first_commit_is_late() {
+    let mut stage = stage(vec![1, 2, 3]);
+    let tick = || Input::Tick {
+        disk_stalled: false,
+    };
+    settle(&mut stage, message(MessageType::MsgHeartbeat, 3, 1));
+    settle(&mut stage, Input::Stopped(3));
+    settle(&mut stage, message(MessageType::MsgPreVoteResp, 2, 2));
+    settle(&mut stage, message(MessageType::MsgVoteResp, 2, 2));
+    for _ in 0..30 {
+        settle(&mut stage, tick());
+        settle(&mut stage, message(MessageType::MsgHeartbeatResp, 2, 2));
+    }
+    assert!(stage.leadership().is_leader && stage.leadership().is_early);
+    settle(&mut stage, message(MessageType::MsgHeartbeat, 2, 3));
+    assert!(!stage.leadership().is_early);
 }
