@@ -40,6 +40,10 @@ pub const PROBE_COMMITS: u32 = 8;
 /// A proposal whose caller has left counts as in raft for at most this long. Raft has applied or lost it by then.
 pub const ABANDONED_MAX: Duration = Duration::from_secs(10);
 
+/// Bytes of one message that a watch stream sends before other calls of its thread run. A watcher that is behind catches up only
+/// if it sends more in a turn than the writers add. It equals the history that a stream reads in one turn.
+pub const WATCH_TURN_BYTES: usize = 1 << 20;
+
 /// An operator's rate lets this much of itself pass at once, so that a client below the rate never waits.
 pub const RATE_BURST: Duration = Duration::from_secs(1);
 /// One request uses up at most this much of a rate, which keeps the arithmetic of times in range.

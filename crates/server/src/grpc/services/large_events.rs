@@ -5,6 +5,7 @@
 
 use ferrite_mvcc::{Error, Event, PreviousValues, field_bytes};
 use ferrite_node::failpoint_in_call;
+use ferrite_node::pacing::constants::WATCH_TURN_BYTES;
 use ferrite_node::state::watch_hub::WatchError;
 use ferrite_proto::etcdserverpb::WatchResponse;
 use ferrite_proto::mvccpb;
@@ -113,10 +114,15 @@ impl LargeEvents<'_> {
         let length = response_length(self.head.encoded_len() + extent.bytes)?;
         put_prefix(&mut piece, length);
         self.head.encode_raw(&mut piece);
+        let mut sent_in_turn = 0;
         for event in events.take(extent.events) {
             if piece.len() >= PIECE_BYTES && !compresses {
                 let full = std::mem::take(&mut piece);
+                sent_in_turn += full.len();
                 responses.send(Outgoing::Piece(full)).await;
+            }
+            if sent_in_turn >= WATCH_TURN_BYTES {
+                sent_in_turn = 0;
                 self.budget.wait_for_thread().await;
             }
             self.put_event(&mut piece, event)?;
@@ -142,5 +148,49 @@ impl LargeEvents<'_> {
             piece.extend_from_slice(&pair);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::{FutureExt as _, StreamExt as _};
+
+    use super::super::response_stream::ResponseStream;
+    use super::*;
+
+    /// Returns how many bytes of a revision with this many values of 10 KB are sent before other calls run, and whether that was all.
+    fn first_turn(values: usize) -> (usize, bool) {
+        let mut stream = ResponseStream::new(|mut responses| async move {
+            let event = Event {
+                kind: ferrite_mvcc::EventKind::Put,
+                kv: mvccpb::KeyValue {
+                    value: vec![0; 10_000].into(),
+                    ..Default::default()
+                },
+            };
+            let large = LargeEvents {
+                head: WatchResponse::default(),
+                previous: None,
+                fragment_limit: None,
+                compressed: false,
+                budget: &CallBudget(None),
+            };
+            large
+                .send(std::iter::repeat_n(&event, values), 0, &mut responses)
+                .await
+        });
+        let mut sent = 0;
+        loop {
+            match stream.next().now_or_never() {
+                Some(Some(Ok(Outgoing::Piece(piece)))) => sent += piece.len(),
+                end => return (sent, matches!(end, Some(None))),
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_page_of_history_takes_one_turn_and_a_larger_message_gives_way() {
+        assert!(matches!(first_turn(100), (1_000_000.., true)));
+        assert!(matches!(first_turn(1000), (..1_200_000, false)));
     }
 }
