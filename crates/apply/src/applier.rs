@@ -650,6 +650,7 @@ impl Applier {
                 operation: None,
             });
         }
+        let with_successor: Vec<u64> = self.cluster.successors.keys().copied().collect();
         let done =
             self.cluster
                 .apply_conf_change(&change)
@@ -662,17 +663,16 @@ impl Applier {
             Change::Removed(id) => {
                 let key = bucket::member_key(*id);
                 self.backend.delete(Bucket::Members, &key);
-                self.backend.put(
-                    Bucket::MembersRemoved,
-                    &key,
-                    bucket::REMOVED_VALUE.as_bytes(),
-                );
+                self.persist_removed(*id);
                 if *id == self.config.member_id {
                     effects.push(Effect::RemovedSelf);
                 }
             }
             Change::Added(member) | Change::Updated(member) => self.persist_member(member.id),
             Change::Promoted(id) => self.persist_member(*id),
+        }
+        for id in with_successor {
+            self.persist_removed(id);
         }
         effects.push(Effect::Membership(done));
         Ok(Applied {
@@ -704,13 +704,15 @@ impl Applier {
             self.persist_member(id);
         }
         for id in &self.cluster.removed {
-            self.backend.put(
-                Bucket::MembersRemoved,
-                &bucket::member_key(*id),
-                bucket::REMOVED_VALUE.as_bytes(),
-            );
+            self.persist_removed(*id);
         }
         self.persist_cluster();
+    }
+
+    fn persist_removed(&self, id: u64) {
+        let value = bucket::removed_value(self.cluster.successors.get(&id));
+        self.backend
+            .put(Bucket::MembersRemoved, &bucket::member_key(id), &value);
     }
 
     fn persist_member(&self, id: u64) {

@@ -17,8 +17,8 @@ pub const CLUSTER: &str = "cluster";
 pub const CLUSTER_VERSION_KEY: &str = "clusterVersion";
 /// Key of the downgrade.
 pub const DOWNGRADE_KEY: &str = "downgrade";
-/// Value of each removed ID.
-pub const REMOVED_VALUE: &str = "removed";
+/// Value of a removed ID without a successor.
+const REMOVED_VALUE: &str = "removed";
 
 /// Key of a member, in `members` and in `members_removed`.
 pub fn member_key(id: u64) -> Vec<u8> {
@@ -28,6 +28,11 @@ pub fn member_key(id: u64) -> Vec<u8> {
 /// Value of a member.
 pub fn member_value(member: &Member) -> Vec<u8> {
     member.to_json().into_bytes()
+}
+
+/// Value of a removed ID. etcd does not read it.
+pub fn removed_value(successor: Option<&Member>) -> Vec<u8> {
+    successor.map_or_else(|| REMOVED_VALUE.into(), member_value)
 }
 
 /// Value of the cluster version.
@@ -93,8 +98,12 @@ pub fn load<'a>(
         let member = decode_member(key, value)?;
         loaded.members.insert(member.id, member);
     }
-    for (key, _) in removed {
-        loaded.removed.insert(decode_removed(key)?);
+    for (key, value) in removed {
+        let id = decode_removed(key)?;
+        loaded.removed.insert(id);
+        if let Ok(successor) = Member::from_json(value) {
+            loaded.successors.insert(id, successor);
+        }
     }
     for (key, value) in attributes {
         if key == CLUSTER_VERSION_KEY.as_bytes() {
@@ -160,6 +169,20 @@ mod tests {
         assert!(cluster.is_removed(0xdef));
         assert_eq!(cluster.version, Some(Version::new(3, 7, 0)));
         assert_eq!(cluster.downgrade, Some(downgrade));
+    }
+
+    #[test]
+    fn a_removed_id_is_loaded_with_its_successor() {
+        let successor = Member {
+            id: 0xabc,
+            ..Member::default()
+        };
+        let values = [None, Some(&successor)].map(removed_value);
+        let mut cluster = Cluster::default();
+        let removed = [(&b"1"[..], &values[0][..]), (b"2", &values[1])];
+        load(&mut cluster, [], removed, []).expect("loads");
+        assert_eq!(cluster.removed, [1, 2].into());
+        assert_eq!(cluster.successors, [(2, successor)].into());
     }
 
     #[test]

@@ -22,6 +22,8 @@ pub struct Cluster {
     pub members: BTreeMap<u64, Member>,
     /// IDs of removed members. They can never be used again.
     pub removed: BTreeSet<u64>,
+    /// By removed ID: the successor that its removal has named, until a member has its peer URLs. See [`crate::rejoin`].
+    pub successors: BTreeMap<u64, Member>,
     /// The cluster version, which all members support; `None` until the first leader has set it.
     pub version: Option<Version>,
     /// The last downgrade that was enabled or cancelled.
@@ -36,6 +38,7 @@ impl Default for Cluster {
             id: 0,
             members: BTreeMap::new(),
             removed: BTreeSet::new(),
+            successors: BTreeMap::new(),
             version: None,
             downgrade: None,
             max_learners: MAX_LEARNERS_DEFAULT,
@@ -236,6 +239,12 @@ impl Cluster {
         match &done {
             Change::Added(member) | Change::Updated(member) => {
                 self.members.insert(member.id, member.clone());
+                self.successors.retain(|_, named| {
+                    !named
+                        .peer_urls
+                        .iter()
+                        .any(|url| member.peer_urls.contains(url))
+                });
             }
             Change::Promoted(id) => {
                 if let Some(member) = self.members.get_mut(id) {
@@ -245,6 +254,9 @@ impl Cluster {
             Change::Removed(id) => {
                 self.members.remove(id);
                 self.removed.insert(*id);
+                if let Ok(successor) = Member::from_json(&change.context) {
+                    self.successors.insert(*id, successor);
+                }
             }
         }
         Ok(done)

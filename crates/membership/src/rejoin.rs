@@ -3,6 +3,9 @@
 //! The membership itself records how far a rejoin has come, so any leader can continue it. First the successor is added as
 //! a learner, with a placeholder for its peer URLs. Then the old ID is removed. Last, the successor gets the real URLs. A
 //! member that an operator has removed has no successor, so it stays removed.
+//!
+//! The limit of learners may leave no room for the successor of a learner. So a learner is removed first, and that change names
+//! the successor in its context.
 
 use serde::{Deserialize, Serialize};
 
@@ -27,12 +30,12 @@ pub struct Request {
 /// What the leader does next.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// Add the successor of a voter.
+    /// Add this successor.
     Add(Member),
     /// Remove this voter, whose successor exists.
     Remove(u64),
-    /// Remove this learner, and add its successor. The limit of learners allows no other order.
-    ReplaceLearner(u64, Member),
+    /// Remove this learner, and name its successor in the context of the change.
+    RemoveLearner(u64, Member),
     /// Give the successor with this ID the peer URLs of the request.
     SetUrls(u64),
     /// The member can join with this ID.
@@ -125,8 +128,7 @@ pub fn next_step(
     health: impl Fn(u64) -> Health,
 ) -> Result<Step, Refusal> {
     let Some(lost) = member_at(cluster, &request.peer_urls) else {
-        let successor = member_at(cluster, &placeholder(request)).ok_or(Refusal::Unknown)?;
-        return Ok(Step::SetUrls(successor.id));
+        return step_after_removal(cluster, request);
     };
     if !lost.name.is_empty() && lost.name != request.name {
         return Err(Refusal::OtherName(lost.name.clone()));
@@ -153,15 +155,46 @@ pub fn next_step(
         ..Member::default()
     };
     match returning {
-        _ if lost.is_learner => Ok(Step::ReplaceLearner(lost.id, new)),
+        _ if lost.is_learner => Ok(Step::RemoveLearner(
+            lost.id,
+            Member {
+                name: request.name.clone(),
+                peer_urls: request.peer_urls.clone(),
+                ..new
+            },
+        )),
         None => Ok(Step::Add(new)),
         Some(id) if id == new.id => Ok(Step::Remove(lost.id)),
         Some(id) => Err(Refusal::Busy(id)),
     }
 }
 
+fn step_after_removal(cluster: &Cluster, request: &Request) -> Result<Step, Refusal> {
+    if let Some(successor) = member_at(cluster, &placeholder(request)) {
+        return Ok(Step::SetUrls(successor.id));
+    }
+    let is_requester = |named: &&Member| {
+        named.name == request.name && same_urls(&named.peer_urls, &request.peer_urls).is_ok()
+    };
+    let named = cluster
+        .successors
+        .values()
+        .find(is_requester)
+        .ok_or(Refusal::Unknown)?;
+    match returning_voter(cluster) {
+        Some(id) => Err(Refusal::Busy(id)),
+        // A member with a name counts as started.
+        None => Ok(Step::Add(Member {
+            name: String::new(),
+            ..named.clone()
+        })),
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
+
     use super::*;
 
     fn request(id: u64) -> Request {
@@ -216,21 +249,70 @@ mod tests {
         assert_eq!(returning_voter(&cluster), Some(new.id));
     }
 
-    #[test]
-    fn a_learner_of_the_operator_stays_a_learner() {
+    fn apply(cluster: &mut Cluster, kind: ConfChangeType, node_id: u64, context: Option<&Member>) {
+        let change = ConfChange {
+            id: 0,
+            change_type: kind as i32,
+            node_id,
+            context: context.map(Member::to_json).unwrap_or_default().into(),
+        };
+        cluster.apply_conf_change(&change).expect("a valid change");
+    }
+
+    /// Returns a cluster whose learner 4 was removed for a rejoin, and the successor that the next step adds.
+    fn after_removal_of_learner() -> (Cluster, Member) {
         let mut cluster = cluster(4);
         cluster
             .members
             .entry(4)
             .and_modify(|member| member.is_learner = true);
-        let Ok(Step::ReplaceLearner(4, new)) = next_step(&cluster, &request(4), without(&[4]))
+        let Ok(Step::RemoveLearner(4, named)) = next_step(&cluster, &request(4), without(&[4]))
         else {
             panic!("no successor")
         };
-        cluster.members.remove(&4);
-        cluster.removed.insert(4);
-        cluster.members.insert(new.id, new);
+        apply(
+            &mut cluster,
+            ConfChangeType::ConfChangeRemoveNode,
+            4,
+            Some(&named),
+        );
+        let Ok(Step::Add(new)) = next_step(&cluster, &request(4), without(&[4])) else {
+            panic!("the successor is not added")
+        };
+        (cluster, new)
+    }
+
+    #[test]
+    fn a_learner_of_the_operator_stays_a_learner() {
+        let (mut cluster, new) = after_removal_of_learner();
+        apply(
+            &mut cluster,
+            ConfChangeType::ConfChangeAddLearnerNode,
+            new.id,
+            Some(&new),
+        );
+        assert_eq!(
+            next_step(&cluster, &request(4), without(&[4])),
+            Ok(Step::Done(new.id))
+        );
         assert_eq!(returning_voter(&cluster), None);
+    }
+
+    #[test]
+    fn an_unfinished_rejoin_does_not_undo_a_later_removal_by_the_operator() {
+        let (mut cluster, new) = after_removal_of_learner();
+        let added = Member { id: 9, ..new };
+        apply(
+            &mut cluster,
+            ConfChangeType::ConfChangeAddLearnerNode,
+            9,
+            Some(&added),
+        );
+        apply(&mut cluster, ConfChangeType::ConfChangeRemoveNode, 9, None);
+        assert_eq!(
+            next_step(&cluster, &request(4), without(&[4])),
+            Err(Refusal::Unknown)
+        );
     }
 
     #[test]

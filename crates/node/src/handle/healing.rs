@@ -106,10 +106,9 @@ impl Node {
             match step {
                 Step::Done(id) => return Ok(id),
                 Step::Add(member) => self.add_successor(&member).await?,
-                Step::Remove(id) => self.remove_lost(id).await?,
-                Step::ReplaceLearner(id, member) => {
-                    self.remove_lost(id).await?;
-                    self.add_successor(&member).await?;
+                Step::Remove(id) => self.remove_lost(id, String::new()).await?,
+                Step::RemoveLearner(id, successor) => {
+                    self.remove_lost(id, successor.to_json()).await?
                 }
                 Step::SetUrls(id) => drop(self.update_member(id, request.peer_urls.clone()).await?),
             }
@@ -123,8 +122,8 @@ impl Node {
             .map(drop)
     }
 
-    async fn remove_lost(&self, id: u64) -> Result<(), Error> {
-        self.configure(ConfChangeType::ConfChangeRemoveNode, id, String::new())
+    async fn remove_lost(&self, id: u64, context: String) -> Result<(), Error> {
+        self.configure(ConfChangeType::ConfChangeRemoveNode, id, context)
             .await
             .map(drop)
     }

@@ -115,6 +115,86 @@ async fn a_rejoin_survives_kills_of_the_member() {
     votes_again(&cluster, 2, lost).await;
 }
 
+/// Repeats `attempt` until member 1 lists this number of members.
+async fn has_members(cluster: &Cluster, count: usize, attempt: impl AsyncFn()) {
+    eventually("the membership has changed", WAIT_TIMEOUT, async || {
+        attempt().await;
+        let list = cluster
+            .client(1)
+            .cluster()
+            .member_list(pb::MemberListRequest::default())
+            .await;
+        (list.ok()?.into_inner().members.len() == count).then_some(())
+    })
+    .await;
+}
+
+/// Wipes the last member, and removes it as an operator does.
+async fn remove_last(cluster: &Cluster) {
+    let last = cluster.members().len() - 1;
+    let id = id_of(cluster, 0, last).await;
+    wipe(cluster.member(last));
+    has_members(cluster, last, async || {
+        let _refused = cluster
+            .client(0)
+            .cluster()
+            .member_remove(pb::MemberRemoveRequest { id })
+            .await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_learner_rejoins_if_all_members_are_killed_after_its_removal() {
+    let _shared = beside_others().await;
+    let builder = Cluster::builder()
+        .members(4)
+        .sync_time(Duration::from_millis(5));
+    let cluster = filled_cluster(builder.election_ms(crate::STABLE_ELECTION_MS)).await;
+    cluster.move_leader(0).await;
+    remove_last(&cluster).await;
+    let learner = cluster.member(3);
+    has_members(&cluster, 4, async || {
+        let request = pb::MemberAddRequest {
+            peer_urls: vec![learner.peer_url().to_owned()],
+            is_learner: true,
+        };
+        let _refused = cluster.client(0).cluster().member_add(request).await;
+    })
+    .await;
+    learner.start();
+    serves_all(&cluster, 3).await;
+    let lost = id_of(&cluster, 0, 3).await;
+    wipe(learner);
+
+    // The followers apply the removal while the leader still syncs it, so the leader adds no successor.
+    cluster.member(0).set_sync_time(WAIT_TIMEOUT);
+    learner.start();
+    eventually("the lost ID is removed", WAIT_TIMEOUT, async || {
+        let list = cluster
+            .client(1)
+            .cluster()
+            .member_list(pb::MemberListRequest::default())
+            .await;
+        list.ok()?
+            .into_inner()
+            .members
+            .iter()
+            .all(|member| member.id != lost)
+            .then_some(())
+    })
+    .await;
+    cluster.members().iter().for_each(Member::kill9);
+    cluster.member(0).set_sync_time(Duration::from_millis(5));
+    cluster.start_all().await;
+    serves_all(&cluster, 3).await;
+    let successor = listed(&cluster, 1, learner).await.expect("a successor");
+    assert!(
+        successor.is_learner && successor.id != lost,
+        "{successor:?}"
+    );
+}
+
 #[tokio::test]
 async fn two_wiped_members_form_no_cluster_of_their_own() {
     let _shared = beside_others().await;
@@ -146,22 +226,8 @@ async fn two_wiped_members_form_no_cluster_of_their_own() {
 async fn a_member_that_an_operator_removed_stays_removed() {
     let _shared = beside_others().await;
     let cluster = filled_cluster(Cluster::builder().members(3)).await;
-    let (member, id) = (cluster.member(2), id_of(&cluster, 0, 2).await);
-    wipe(member);
-    eventually("the member is removed", WAIT_TIMEOUT, async || {
-        let _refused = cluster
-            .client(0)
-            .cluster()
-            .member_remove(pb::MemberRemoveRequest { id })
-            .await;
-        let list = cluster
-            .client(1)
-            .cluster()
-            .member_list(pb::MemberListRequest::default())
-            .await;
-        (list.ok()?.into_inner().members.len() == 2).then_some(())
-    })
-    .await;
+    remove_last(&cluster).await;
+    let member = cluster.member(2);
     member.start();
     assert!(!member.exit(WAIT_TIMEOUT).await.success());
     assert!(
