@@ -9,6 +9,7 @@ use ferrite_metrics::Metrics;
 use ferrite_peer::Dialer;
 
 use crate::files::DatabaseFiles;
+use crate::presence::Presence;
 
 /// The configuration of a node. The paths need not exist yet.
 #[derive(Debug, Clone)]
@@ -77,6 +78,8 @@ pub struct Config {
     pub warn_apply: Duration,
     /// Opens connections to other members.
     pub dialer: Dialer,
+    /// What this process says about itself.
+    pub presence: Arc<Presence>,
     /// Background tasks: checks, compaction, leases and versions.
     pub maintenance: MaintenanceConfig,
     /// The metrics of this process.
@@ -313,6 +316,7 @@ pub(crate) mod tests {
             warn_apply: Duration::from_secs(1),
             token_ttl: Duration::from_secs(300),
             dialer: Default::default(),
+            presence: Default::default(),
             metrics: Default::default(),
             maintenance: MaintenanceConfig::default(),
         }

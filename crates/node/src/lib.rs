@@ -4,6 +4,7 @@
 //!
 //! | folder | owns |
 //! |---|---|
+//! | [`lifecycle`] | the start, repairs and rejoins: their facts, and the execution of their steps |
 //! | [`background`] | what a member does without a request |
 //! | [`handle`] | [`Node`], with one file for each thing that a caller asks |
 //! | [`threads`] | which thread runs which stage, and the execution of the effects |
@@ -21,7 +22,9 @@ pub mod database;
 mod error;
 pub mod files;
 pub mod handle;
+pub mod lifecycle;
 pub mod pacing;
+pub mod presence;
 pub mod recovery;
 pub mod stage;
 pub mod state;

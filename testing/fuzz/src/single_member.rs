@@ -80,6 +80,7 @@ pub fn config() -> Config {
         token_ttl: Duration::from_secs(300),
         warn_apply: Duration::from_secs(100),
         dialer: Default::default(),
+        presence: Default::default(),
         maintenance: MaintenanceConfig::default(),
         metrics: Default::default(),
     }

@@ -450,6 +450,7 @@ pub fn config(member_index: usize, initial_cluster: String, plan: &Plan) -> Conf
         token_ttl: Duration::from_micros(plan.token_ttl_us),
         warn_apply: Duration::from_millis(100),
         dialer: Default::default(),
+        presence: Default::default(),
         maintenance: MaintenanceConfig {
             lease_checkpoint_interval: plan.checkpoints.then_some(Duration::from_secs(1)),
             lease_checkpoint_persist: plan.checkpoints,

@@ -10,6 +10,7 @@ pub const PURE_CRATES: &[&str] = &[
     "raft",
     "mvcc",
     "membership",
+    "lifecycle",
     "apply",
     "watch",
     "lease",

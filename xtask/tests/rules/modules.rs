@@ -16,8 +16,9 @@ const SERVER: &[&str] = &[
     "config",
 ];
 
-/// The same for `crates/node/src`, in which the last three are files.
+/// The same for `crates/node/src`, in which the last four are files.
 const NODE: &[&str] = &[
+    "lifecycle",
     "background",
     "handle",
     "threads",
@@ -28,6 +29,7 @@ const NODE: &[&str] = &[
     "state",
     "channel",
     "config",
+    "presence",
     "error",
     "files",
 ];

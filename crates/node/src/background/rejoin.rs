@@ -125,6 +125,12 @@ pub async fn find_cluster(
             }
         }
         if attempt % LOGGED_ATTEMPTS == 1 {
+            let wait = ferrite_lifecycle::Wait {
+                state: "start",
+                reason: errors.join("; "),
+                way_out: "start the other members",
+            };
+            (config.presence).set_wait(crate::presence::Topic::Start, Some(wait));
             tracing::warn!(
                 ?errors,
                 "--auto-rejoin waits: a first start needs an answer from every member, and a new ID needs a leader with a healthy quorum of the others. If the quorum is lost, see docs/disaster-recovery.md"

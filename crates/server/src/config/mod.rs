@@ -481,6 +481,7 @@ fn node_config(
         token_ttl: Duration::from_secs(or("auth-token-ttl", TOKEN_TTL_SECONDS)),
         warn_apply: values.duration("warning-apply-duration"),
         dialer: Dialer::default(),
+        presence: Default::default(),
         maintenance: maintenance_config(values, features)?,
         metrics: Default::default(),
         name,

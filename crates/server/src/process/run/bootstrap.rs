@@ -86,6 +86,7 @@ async fn rejoin(
         found = rejoin::find_cluster(node, has_run) => found?,
         never = peer_port::answer_unready(ports, !has_run) => match never {},
     };
+    (node.presence).set_wait(ferrite_node::presence::Topic::Start, None);
     let Some(remote) = found else {
         return Ok(None);
     };

@@ -1,0 +1,46 @@
+//! What a member says while it waits, and how long it pauses between attempts.
+
+use std::time::Duration;
+
+/// Why a member does not go on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Wait {
+    /// One word for the work that waits.
+    pub state: &'static str,
+    /// What it waits for.
+    pub reason: String,
+    /// What an operator can do.
+    pub way_out: &'static str,
+}
+
+/// Growing pauses between attempts.
+#[derive(Debug, Clone)]
+pub struct Backoff {
+    next: Duration,
+    longest: Duration,
+}
+
+impl Backoff {
+    /// The first pause. Most attempts fail only because another member is a moment late.
+    pub const FIRST: Duration = Duration::from_millis(100);
+
+    /// Pauses that double up to `longest`.
+    pub fn up_to(longest: Duration) -> Backoff {
+        Backoff {
+            next: Backoff::FIRST,
+            longest,
+        }
+    }
+
+    /// Returns the pause after a failed attempt.
+    pub fn pause(&mut self) -> Duration {
+        let pause = self.next.min(self.longest);
+        self.next = pause * 2;
+        pause
+    }
+
+    /// Begins with the first pause again, after progress.
+    pub fn reset(&mut self) {
+        self.next = Backoff::FIRST;
+    }
+}
