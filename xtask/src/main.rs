@@ -61,7 +61,7 @@ enum What {
     },
     /// Check licences, bans, sources and advisories of the dependencies
     Deny,
-    /// Build etcd 3.7.5 and download 3.5.1 for the tests; print the variables with their directories
+    /// Build etcd 3.7.5 and 3.6.8, and download 3.5.1 for the tests; print the variables with their directories
     Oracle,
     /// Measure Ferrite and etcd side by side, and write the tables of BENCHMARKS.md
     Bench {
@@ -98,7 +98,7 @@ enum What {
     Cross { system: cross::System },
     /// Write deploy/kubernetes from the chart
     Manifests,
-    /// Build etcd of the previous version of Ferrite, for the tests of upgrades, and print its path
+    /// Build etcd of Ferrite 0.1.0 and 0.2.0, for the tests of upgrades, and print their paths
     Previous,
     /// Download and build the etcd clients of other projects, and print their directory
     Clients,
@@ -159,7 +159,11 @@ fn main() -> ExitCode {
         What::Check { only } => check::check(&only),
         What::Fix => check::fix(),
         What::Broken { rows } => known_bugs::all(&rows),
-        What::Previous => previous::program().map(|path| say(&path.display().to_string())),
+        What::Previous => [previous::V0_1, previous::V0_2]
+            .into_iter()
+            .try_for_each(|version| {
+                previous::program(version).map(|path| say(&path.display().to_string()))
+            }),
         What::Deny => dependencies::check(),
         What::Clients => clients::ensure().map(|dir| say(&format!("{}", dir.display()))),
         What::Release(options) => release::make(&options),
@@ -220,5 +224,6 @@ fn oracles() -> xtask::error::Result<()> {
     let show = |name: &str, path: PathBuf| say(&format!("{name}={}", path.display()));
     show(oracle::V3_5, oracle::v3_5()?);
     show(oracle::CURRENT, oracle::current()?);
+    show(oracle::V3_6, oracle::v3_6()?);
     Ok(())
 }

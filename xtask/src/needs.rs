@@ -16,12 +16,12 @@ use crate::{clients, kubernetes, oracle, previous, root, setup, target_dir, vari
 /// Printed before anything is downloaded or installed.
 pub const ANNOUNCEMENT: &str = "\
 these programs are downloaded into target/ if they are missing:
-  cargo-nextest and cargo-deny; etcd 3.7, 3.5 and 3.4; clients in Go, Java, Python and Rust; the servers of Kubernetes;
+  cargo-nextest and cargo-deny; etcd 3.7, 3.6, 3.5 and 3.4; clients in Go, Java, Python and Rust; the servers of Kubernetes;
   Helm, actionlint, ruff and mypy
-the previous version of Ferrite is built from the history of git
+earlier versions of Ferrite are built from the history of git
 rustup adds clippy, rustfmt and llvm-tools if they are missing
 these system packages are installed only with --install or in CI:
-  docker.io, docker-compose, debootstrap, chromium, openssl, curl, python3-pip, protobuf-compiler, etcd-client";
+  docker.io, docker-compose, debootstrap, chromium, openssl, curl, strace, python3-pip, protobuf-compiler, etcd-client";
 
 /// Where the suite finds something that tests need.
 #[derive(Clone, Copy)]
@@ -58,17 +58,20 @@ const NEEDS: &[(&str, InCi, Source)] = &[
     ("docker", InCi::Required, Source::Docker),
     (clients::VARIABLE, InCi::Required, Source::Download(clients::DIR, clients::ensure)),
     (oracle::CURRENT, InCi::Required, Source::Download(oracle::CURRENT_DIR, oracle::current)),
+    (oracle::V3_6, InCi::Required, Source::Download(oracle::V3_6_DIR, oracle::v3_6)),
     (oracle::V3_5, InCi::Required, Source::Download(oracle::V3_5_DIR, oracle::v3_5)),
     (oracle::V3_4, InCi::Optional, Source::Download(oracle::V3_4_PROGRAM, oracle::v3_4)),
     (kubernetes::VARIABLE, InCi::Optional, Source::Download(kubernetes::DIR, kubernetes::programs)),
     ("FERRITE_HELM", InCi::Required, Source::Download(tools::HELM_PROGRAM, || tools::HELM.provide())),
-    (previous::VARIABLE, InCi::Optional, Source::Download(previous::PROGRAM, previous::program)),
+    (previous::V0_1.variable, InCi::Optional, Source::Download(previous::V0_1.program, || previous::program(previous::V0_1))),
+    (previous::V0_2.variable, InCi::Optional, Source::Download(previous::V0_2.program, || previous::program(previous::V0_2))),
     ("FERRITE_RAFT_SCRIPTS", InCi::Optional, Source::Variable(Some("../shared/reference/raft-testdata"))),
     ("FERRITE_SURFACE", InCi::Optional, Source::Variable(Some("../shared/reference/etcd-surface.md"))),
     ("FERRITE_BACKUP_PLACE", InCi::Optional, Source::Variable(None)),
     ("chromium", InCi::Required, Source::Package),
     ("openssl", InCi::Optional, Source::Package),
     ("curl", InCi::Optional, Source::Package),
+    ("strace", InCi::Optional, Source::Package),
     ("clippy", InCi::Required, Source::Toolchain(has_lints, setup::lints)),
     ("llvm-tools", InCi::Optional, Source::Toolchain(|| installed_profile_reader().is_some(), || setup::component("llvm-tools"))),
     ("dpkg-deb", InCi::Optional, Source::Program),

@@ -1,4 +1,4 @@
-//! Builds `etcd` of the previous version of Ferrite from this repository's history, for the tests of upgrades.
+//! Builds `etcd` of earlier versions of Ferrite from this repository's history, for the tests of upgrades.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,12 +7,30 @@ use crate::error::{Error, Result};
 use crate::run::{cargo, output, run_visible};
 use crate::{FEATURES, PROFILE, root, target_dir};
 
-/// The variable that names the program.
-pub const VARIABLE: &str = "FERRITE_PREVIOUS";
-/// Where the program is kept, in cargo's output directory.
-pub const PROGRAM: &str = "previous/230fe64/etcd";
+/// An earlier version of Ferrite.
+#[derive(Debug, Clone, Copy)]
+pub struct Version {
+    /// The variable that names its program.
+    pub variable: &'static str,
+    /// Where the program is kept, in cargo's output directory.
+    pub program: &'static str,
+    commit: &'static str,
+}
+
 /// The oldest commit from which a running cluster must be able to upgrade. It calls itself 0.1.0.
-const COMMIT: &str = "230fe64";
+pub const V0_1: Version = Version {
+    variable: "FERRITE_PREVIOUS",
+    program: "previous/230fe64/etcd",
+    commit: "230fe64",
+};
+
+/// Version 0.2.0, whose members must be able to heal during an upgrade.
+pub const V0_2: Version = Version {
+    variable: "FERRITE_0_2",
+    program: "previous/bd517cd0/etcd",
+    commit: "bd517cd0",
+};
+
 /// The name of the program while it is built. With its own name, it would replace the program under test.
 const BUILT_NAME: &str = "etcd-previous";
 
@@ -20,13 +38,13 @@ const BUILT_NAME: &str = "etcd-previous";
 ///
 /// # Errors
 /// The clone lacks the commit, or the build fails.
-pub fn program() -> Result<PathBuf> {
-    let program = target_dir().join(PROGRAM);
+pub fn program(version: Version) -> Result<PathBuf> {
+    let program = target_dir().join(version.program);
     if program.is_file() {
         return Ok(program);
     }
     let source = program.with_file_name("source");
-    check_out(&source)?;
+    check_out(version.commit, &source)?;
     edit(&source.join("crates/server/Cargo.toml"), |text| {
         text.replace("name = \"etcd\"", &format!("name = \"{BUILT_NAME}\""))
     })?;
@@ -41,7 +59,7 @@ pub fn program() -> Result<PathBuf> {
             .args(["--bin", BUILT_NAME, "--target-dir"])
             .arg(target_dir())
             .env("CARGO_INCREMENTAL", "0")
-            .env("FERRITE_GIT_SHA", COMMIT),
+            .env("FERRITE_GIT_SHA", version.commit),
     )?;
     let built = target_dir().join(PROFILE).join(BUILT_NAME);
     // Its manifest lies beside it.
@@ -53,19 +71,20 @@ pub fn program() -> Result<PathBuf> {
     Ok(program)
 }
 
-fn check_out(dir: &Path) -> Result<()> {
+fn check_out(commit: &str, dir: &Path) -> Result<()> {
     // An interrupted build leaves its source.
     let _ = std::fs::remove_dir_all(dir);
     std::fs::create_dir_all(dir).map_err(Error::io(dir.display()))?;
     let tar = dir.join("source.tar");
     let mut archive = Command::new("git");
-    archive.args(["archive", COMMIT, "--output"]).arg(&tar);
+    archive.args(["archive", commit, "--output"]).arg(&tar);
     output(archive.current_dir(root())).map_err(|why| {
         Error::msg(format!(
             "{why}; a shallow clone needs `git fetch --unshallow`"
         ))
     })?;
-    output(Command::new("tar").arg("-xf").arg(&tar).arg("-C").arg(dir)).map(drop)
+    // Cargo compares times. With those of the commit, it would take the crates of another version for up to date.
+    output(Command::new("tar").arg("-xmf").arg(&tar).arg("-C").arg(dir)).map(drop)
 }
 
 fn edit(file: &Path, change: impl FnOnce(&str) -> String) -> Result<()> {

@@ -1,7 +1,8 @@
-//! The conditions of production for tests and benchmarks: a disk with a chosen sync time, and relays between members.
+//! The conditions of production for tests and benchmarks: a disk with a chosen sync time and read errors, and relays between members.
 //!
 //! Both work from outside the process, so they apply to Ferrite and to etcd in the same way. Neither needs root.
 
+mod read_faults;
 mod relay;
 mod slow_disk;
 

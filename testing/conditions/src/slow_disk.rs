@@ -1,4 +1,4 @@
-//! Delays each `fsync` and `fdatasync` of a process.
+//! Delays each `fsync` and `fdatasync` of a process, and makes chosen calls of `pread` fail.
 //!
 //! A seccomp filter makes the kernel report these calls to a thread of this process, which lets each call continue after
 //! the chosen time. A preloaded library could not do that for etcd, because Go makes its system calls itself. The filter
@@ -7,10 +7,13 @@
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::path::Path;
 use std::process::{Child, Command};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::{Duration, Instant};
+
+use crate::read_faults::ReadFaults;
 
 /// A command for the launcher thread, and the channel for its result.
 type Launch = (Command, mpsc::Sender<io::Result<Child>>);
@@ -20,6 +23,8 @@ type Launch = (Command, mpsc::Sender<io::Result<Child>>);
 pub struct SlowDisk {
     launcher: mpsc::Sender<Launch>,
     sync_us: Arc<AtomicU64>,
+    /// `None` if the filter does not report reads.
+    read_faults: Option<Arc<Mutex<ReadFaults>>>,
 }
 
 impl SlowDisk {
@@ -28,11 +33,23 @@ impl SlowDisk {
     /// # Errors
     /// The kernel lacks seccomp's notifications (Linux 5.8 has all that is needed), or a thread cannot be started.
     pub fn new(sync_time: Duration) -> io::Result<Self> {
+        Self::start(sync_time, false)
+    }
+
+    /// Like [`SlowDisk::new`], for [`SlowDisk::fail_reads`]. Each read takes two more context switches.
+    ///
+    /// # Errors
+    /// As for [`SlowDisk::new`].
+    pub fn with_faulty_reads(sync_time: Duration) -> io::Result<Self> {
+        Self::start(sync_time, true)
+    }
+
+    fn start(sync_time: Duration, reports_reads: bool) -> io::Result<Self> {
         let (launcher, launches) = mpsc::channel::<Launch>();
         let (installed, filter) = mpsc::channel();
         let thread = |name: &str| std::thread::Builder::new().name(name.into());
         thread("launcher").spawn(move || {
-            let _caller_ended = installed.send(install_filter());
+            let _caller_ended = installed.send(install_filter(reports_reads));
             for (mut command, result) in launches {
                 let _caller_ended = result.send(command.spawn());
             }
@@ -41,10 +58,12 @@ impl SlowDisk {
         let disk = SlowDisk {
             launcher,
             sync_us: Arc::default(),
+            read_faults: reports_reads.then(Arc::default),
         };
         disk.set_sync_time(sync_time);
         let sync_us = Arc::clone(&disk.sync_us);
-        thread("slow-disk").spawn(move || delay_syncs(&notifications, &sync_us))?;
+        let faults = disk.read_faults.clone().unwrap_or_default();
+        thread("slow-disk").spawn(move || answer_calls(&notifications, &sync_us, &faults))?;
         Ok(disk)
     }
 
@@ -52,6 +71,26 @@ impl SlowDisk {
     pub fn set_sync_time(&self, sync_time: Duration) {
         let micros = u64::try_from(sync_time.as_micros()).unwrap_or(u64::MAX);
         self.sync_us.store(micros, Ordering::Relaxed);
+    }
+
+    /// Makes the next `times` reads that cover this byte of the file fail with `EIO`. It replaces an earlier number for that byte.
+    ///
+    /// # Errors
+    /// The file cannot be opened, or the disk was not created by [`SlowDisk::with_faulty_reads`].
+    pub fn fail_reads(&self, file: &Path, offset: u64, times: u64) -> io::Result<()> {
+        let faults = self
+            .read_faults
+            .as_ref()
+            .ok_or(io::ErrorKind::Unsupported)?;
+        lock(faults).set(file, offset, times)
+    }
+
+    /// Number of reads that have failed.
+    #[must_use]
+    pub fn failed_reads(&self) -> u64 {
+        self.read_faults
+            .as_ref()
+            .map_or(0, |faults| lock(faults).failed)
     }
 
     /// Starts a process on this disk. Its parent is a thread that ends when the disk is dropped.
@@ -65,8 +104,12 @@ impl SlowDisk {
     }
 }
 
-/// Installs the filter on the calling thread. Returns the descriptor that reports the syncs.
-fn install_filter() -> io::Result<OwnedFd> {
+fn lock(faults: &Mutex<ReadFaults>) -> MutexGuard<'_, ReadFaults> {
+    faults.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Installs the filter on the calling thread. Returns the descriptor that reports the calls.
+fn install_filter(reports_reads: bool) -> io::Result<OwnedFd> {
     let instruction = |code: u32, operand: u32, skip_if_equal: u8| libc::sock_filter {
         code: code as u16,
         jt: skip_if_equal,
@@ -77,6 +120,11 @@ fn install_filter() -> io::Result<OwnedFd> {
     let mut program = [
         // The number of the system call is at offset 0.
         instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
+        instruction(
+            compare,
+            libc::SYS_pread64 as u32,
+            if reports_reads { 3 } else { 0 },
+        ),
         instruction(compare, libc::SYS_fsync as u32, 2),
         instruction(compare, libc::SYS_fdatasync as u32, 1),
         instruction(libc::BPF_RET, libc::SECCOMP_RET_ALLOW, 0),
@@ -101,16 +149,23 @@ fn install_filter() -> io::Result<OwnedFd> {
     }
 }
 
-/// Lets each reported sync continue when it is due. Returns when the launcher and all its processes have ended.
-fn delay_syncs(notifications: &OwnedFd, sync_us: &AtomicU64) {
+/// Answers each read at once, and each sync when it is due. Returns when the launcher and all its processes have ended.
+fn answer_calls(notifications: &OwnedFd, sync_us: &AtomicU64, faults: &Mutex<ReadFaults>) {
     let mut waiting: VecDeque<(Instant, u64)> = VecDeque::new();
     loop {
         let events = poll(notifications, waiting.front().map(|(due, _)| *due));
         if events & libc::POLLIN != 0 {
             let due = Instant::now() + Duration::from_micros(sync_us.load(Ordering::Relaxed));
-            if let Some(id) = receive(notifications) {
-                let position = waiting.partition_point(|(other, _)| *other <= due);
-                waiting.insert(position, (due, id));
+            match receive(notifications) {
+                Some(call) if libc::c_long::from(call.data.nr) == libc::SYS_pread64 => {
+                    let error = lock(faults).fails(&call).then_some(libc::EIO);
+                    resume(notifications, call.id, error);
+                }
+                Some(call) => {
+                    let position = waiting.partition_point(|(other, _)| *other <= due);
+                    waiting.insert(position, (due, call.id));
+                }
+                None => {}
             }
         } else if events & libc::POLLHUP != 0 {
             return;
@@ -119,7 +174,7 @@ fn delay_syncs(notifications: &OwnedFd, sync_us: &AtomicU64) {
             && due <= Instant::now()
         {
             waiting.pop_front();
-            resume(notifications, id);
+            resume(notifications, id, None);
         }
     }
 }
@@ -146,24 +201,27 @@ fn poll(notifications: &OwnedFd, deadline: Option<Instant>) -> libc::c_short {
     request.revents
 }
 
-/// Returns the ID of the next reported sync; `None` if a signal has interrupted it.
-fn receive(notifications: &OwnedFd) -> Option<u64> {
+/// Returns the next reported call; `None` if a signal has interrupted it.
+fn receive(notifications: &OwnedFd) -> Option<libc::seccomp_notif> {
     let descriptor = notifications.as_raw_fd();
     // SAFETY: the structure consists of integers, so zeros are valid. The ioctl writes one such structure.
     unsafe {
-        let mut sync: libc::seccomp_notif = std::mem::zeroed();
-        let result = libc::ioctl(descriptor, libc::SECCOMP_IOCTL_NOTIF_RECV, &raw mut sync);
-        (result == 0).then_some(sync.id)
+        let mut call: libc::seccomp_notif = std::mem::zeroed();
+        let result = libc::ioctl(descriptor, libc::SECCOMP_IOCTL_NOTIF_RECV, &raw mut call);
+        (result == 0).then_some(call)
     }
 }
 
-/// Lets the kernel execute a sync. That fails without harm if its process was killed.
-fn resume(notifications: &OwnedFd, id: u64) {
+/// Lets the kernel execute a call, or return `error` for it. That fails without harm if its process was killed.
+fn resume(notifications: &OwnedFd, id: u64, error: Option<libc::c_int>) {
     let mut response = libc::seccomp_notif_resp {
         id,
         val: 0,
-        error: 0,
-        flags: libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32,
+        error: -error.unwrap_or(0),
+        flags: match error {
+            Some(_) => 0,
+            None => libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32,
+        },
     };
     let request = libc::SECCOMP_IOCTL_NOTIF_SEND;
     // SAFETY: the ioctl reads one `seccomp_notif_resp`, which outlives the call.

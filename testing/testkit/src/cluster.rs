@@ -39,6 +39,7 @@ pub struct Builder {
     descriptors: Option<u64>,
     relay_delay: Option<Duration>,
     sync_time: Option<Duration>,
+    has_faulty_reads: bool,
 }
 
 impl Builder {
@@ -165,6 +166,21 @@ impl Builder {
         self
     }
 
+    /// Gives the members disks on which [`Member::fail_reads`] works.
+    #[must_use]
+    pub fn faulty_reads(mut self) -> Self {
+        self.has_faulty_reads = true;
+        self
+    }
+
+    fn disk(&self) -> Option<SlowDisk> {
+        let disk = match self.has_faulty_reads {
+            true => SlowDisk::with_faulty_reads(self.sync_time.unwrap_or_default()),
+            false => SlowDisk::new(self.sync_time?),
+        };
+        Some(disk.expect("a slow disk"))
+    }
+
     /// Gives the members the disks and the network of a cloud: syncs of 5 ms, and relays with a delay of 1 ms.
     #[must_use]
     pub fn in_cloud(self) -> Self {
@@ -250,7 +266,8 @@ impl Builder {
                 }
                 if let Some(entries) = self.catchup_entries {
                     let argument = format!("--snapshot-catchup-entries={entries}");
-                    arguments.push((Some(ServerKind::Ferrite), argument));
+                    let kinds = [ServerKind::Ferrite, ServerKind::Ferrite02];
+                    arguments.extend(kinds.map(|kind| (Some(kind), argument.clone())));
                 }
                 arguments.extend(self.extra.iter().cloned());
                 let own = self.extra_at.iter().filter(|(at, _)| *at == index);
@@ -265,7 +282,7 @@ impl Builder {
                     variables: self.variables.clone(),
                     client_threads: client_threads(index),
                     descriptors: self.descriptors,
-                    disk: (self.sync_time).map(|time| SlowDisk::new(time).expect("a slow disk")),
+                    disk: self.disk(),
                     arguments,
                     state: Mutex::new(State {
                         kind: *kind,
@@ -350,6 +367,7 @@ impl Cluster {
             descriptors: None,
             relay_delay: None,
             sync_time: None,
+            has_faulty_reads: false,
         }
     }
 

@@ -133,8 +133,28 @@ impl Member {
     /// # Panics
     /// Without [`crate::Builder::sync_time`].
     pub fn set_sync_time(&self, sync_time: Duration) {
-        let disk = self.disk.as_ref().expect("built with `sync_time`");
-        disk.set_sync_time(sync_time);
+        self.disk().set_sync_time(sync_time);
+    }
+
+    /// Makes the next `times` reads of a byte of a file fail with `EIO`, also in later runs.
+    ///
+    /// # Panics
+    /// Without [`crate::Builder::faulty_reads`], or if the file does not exist.
+    pub fn fail_reads(&self, file: &Path, offset: u64, times: u64) {
+        self.disk()
+            .fail_reads(file, offset, times)
+            .expect("a file on a disk with faulty reads");
+    }
+
+    /// The member's disk. Other programs can be started on it.
+    ///
+    /// # Panics
+    /// With neither [`crate::Builder::sync_time`] nor [`crate::Builder::faulty_reads`].
+    #[must_use]
+    pub fn disk(&self) -> &SlowDisk {
+        self.disk
+            .as_ref()
+            .expect("built with `sync_time` or `faulty_reads`")
     }
 
     /// Whether a process is running and not paused.

@@ -9,12 +9,16 @@ pub enum ServerKind {
     Ferrite,
     /// etcd 3.7.5, the reference for Ferrite's behaviour, from the directory in `ETCD_ORACLE_DIR`.
     Etcd,
+    /// etcd 3.6.8, for mixed clusters, from the directory in `ETCD_36_DIR`.
+    Etcd36,
     /// etcd 3.5.1, for old data directories and mixed clusters, from the directory in `ETCD_35_DIR`.
     Etcd35,
     /// etcd 3.4 as Debian packages it: the program in `ETCD_34`.
     Etcd34,
-    /// The previous version of Ferrite: the program in `FERRITE_PREVIOUS`.
+    /// Ferrite 0.1.0: the program in `FERRITE_PREVIOUS`.
     PreviousFerrite,
+    /// Ferrite 0.2.0: the program in `FERRITE_0_2`.
+    Ferrite02,
 }
 
 impl ServerKind {
@@ -29,7 +33,9 @@ impl ServerKind {
             Self::PreviousFerrite => {
                 required("FERRITE_PREVIOUS", "the program of the previous Ferrite")
             }
+            Self::Ferrite02 => required("FERRITE_0_2", "the program of Ferrite 0.2.0"),
             Self::Etcd => oracle().join("etcd"),
+            Self::Etcd36 => required("ETCD_36_DIR", "the directory of etcd 3.6.8").join("etcd"),
             Self::Etcd35 => etcd35().join("etcd"),
             Self::Etcd34 => required("ETCD_34", "the program of etcd 3.4"),
         }

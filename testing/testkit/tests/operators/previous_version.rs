@@ -1,20 +1,30 @@
-//! Upgrades a running cluster of the previous version of Ferrite, and takes it back.
+//! Upgrades a running cluster of an earlier version of Ferrite, and takes it back.
 
 use std::time::Duration;
 
-use ferrite_testkit::ServerKind::{Ferrite, PreviousFerrite};
+use ferrite_testkit::ServerKind::{self, Ferrite, Ferrite02, PreviousFerrite};
 use ferrite_testkit::{Cluster, WAIT_TIMEOUT, Workload};
 
-/// The cluster goes up twice, so that the second upgrade meets the files of the first one after the old version has written.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs FERRITE_PREVIOUS"]
 async fn members_are_upgraded_and_downgraded_one_by_one_under_load() {
-    let builder = Cluster::builder().kinds(&[PreviousFerrite; 3]);
+    upgrade_and_downgrade(PreviousFerrite).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs FERRITE_0_2"]
+async fn members_of_0_2_are_upgraded_and_downgraded_one_by_one_under_load() {
+    upgrade_and_downgrade(Ferrite02).await;
+}
+
+/// The cluster goes up twice, so that the second upgrade meets the files of the first one after the old version has written.
+async fn upgrade_and_downgrade(old: ServerKind) {
+    let builder = Cluster::builder().kinds(&[old; 3]);
     // A member that was stopped needs the leader's database, so transfers between the versions are covered.
     let cluster = builder.snapshot_count(20).catchup_entries(10).start().await;
     let workload = Workload::new().writers(3).readers(2).others(1);
     let load = workload.pause(Duration::from_millis(2)).start(&cluster);
-    for kind in [Ferrite, PreviousFerrite, Ferrite] {
+    for kind in [Ferrite, old, Ferrite] {
         for member in cluster.members() {
             member.terminate().await;
             load.wait_for(150).await;

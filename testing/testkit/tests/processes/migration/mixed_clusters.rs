@@ -1,4 +1,4 @@
-//! Mixed clusters: members of Ferrite beside members of etcd 3.7.5 or 3.5.1.
+//! Mixed clusters: members of Ferrite beside members of etcd 3.7.5, 3.6.8 or 3.5.1.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use ferrite_testkit::{Cluster, Ports, ServerKind, WAIT_TIMEOUT, Workload, eventu
 
 use crate::support::killed_member::kill_under_load;
 use crate::{beside_others, get, put};
-use ServerKind::{Etcd, Etcd35, Ferrite};
+use ServerKind::{Etcd, Etcd35, Etcd36, Ferrite};
 
 /// Puts a key through every member and reads each key from every other member.
 async fn speaks_everywhere(cluster: &Cluster, round: &str) {
@@ -85,6 +85,21 @@ async fn two_etcd_members_and_one_ferrite_member_replicate_under_kills() {
 async fn one_etcd_member_and_two_ferrite_members_replicate_under_kills() {
     let _turn = beside_others().await;
     both_kinds_lead_and_fall(&[Ferrite, Etcd35, Ferrite]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_36_DIR"]
+async fn a_member_of_etcd_3_6_and_two_ferrite_members_replicate_under_kills() {
+    let _turn = beside_others().await;
+    both_kinds_lead_and_fall(&[Ferrite, Etcd36, Ferrite]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_36_DIR"]
+async fn etcd_3_6_installs_a_snapshot_from_ferrite_and_is_taken_over() {
+    let _turn = beside_others().await;
+    snapshot_between(Ferrite, Etcd36).await;
+    taken_over_member_by_member(Etcd36).await;
 }
 
 /// Moves leadership from member to member across kinds, and kills two members at a time under load.
