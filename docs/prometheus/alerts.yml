@@ -29,6 +29,15 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: one more member down, and the quorum is lost"
           description: "{{ $value }} members cannot be scraped. See disaster-recovery.md, \"One member is lost\"."
+      # The reason may change while the member waits, so it is not a label of the alert.
+      - alert: EtcdMemberWaiting
+        expr: max without (reason, way_out) (ferrite_member_waiting{job=~".*etcd.*"}) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has waited for 5 minutes in the state {{ $labels.state }}"
+          description: "`etcdctl top` and its `/readyz` name the reason and the way out. See metrics.md, \"Waits\"."
       - alert: EtcdDatabaseDamaged
         expr: ferrite_database_damaged{job=~".*etcd.*"} == 1
         for: 2m

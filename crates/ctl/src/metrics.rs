@@ -43,6 +43,25 @@ pub fn lines<'a>(page: &'a str, metric: &'a str) -> impl Iterator<Item = (&'a st
     })
 }
 
+/// Returns the value of one of the labels that [`lines`] returns, without its escapes.
+pub fn label(mut labels: &str, name: &str) -> Option<String> {
+    loop {
+        let (found, rest) = labels.split_once("=\"")?;
+        let (mut value, mut chars) = (String::new(), rest.chars());
+        loop {
+            match chars.next()? {
+                '"' => break,
+                '\\' => value.push(chars.next().map(|c| if c == 'n' { '\n' } else { c })?),
+                c => value.push(c),
+            }
+        }
+        if found.trim_start_matches(',') == name {
+            return Some(value);
+        }
+        labels = chars.as_str();
+    }
+}
+
 /// Returns the sum of all samples of a metric, or `None` if there are none.
 pub fn sum(page: &str, metric: &str) -> Option<f64> {
     lines(page, metric)

@@ -301,6 +301,8 @@ pub mod on_scrape {
     families! {
         STAGE_BUSY, Gauge, "ferrite_stage_busy_seconds",
             "How long a stage has been working on its current batch. 0 if it is idle.";
+        WAITING, Gauge, "ferrite_member_waiting",
+            "1 for each thing that the member waits for. The labels are its state, the reason and the way out.";
         PACING_IN_RAFT, Gauge, "ferrite_pacing_in_raft_bytes",
             "Cost of the proposals of this member's clients that are on their way through raft.";
         PACING_LOAD, Gauge, "ferrite_pacing_load",

@@ -255,11 +255,27 @@ pub async fn serve_probe(
                 }
                 let kind = prefix.trim_start_matches('/');
                 let wanted = single.as_ref().map_or(checks, std::slice::from_ref);
-                return Some(run_health_checks(node, kind, wanted, query).await);
+                let response = run_health_checks(node, kind, wanted, query).await;
+                return Some(match path {
+                    "/readyz" => with_waits(node.config(), response),
+                    _ => response,
+                });
             }
             None
         }
     }
+}
+
+/// Puts a line for each wait of the member before the body of a response. The status stays.
+pub fn with_waits(config: &ferrite_node::Config, response: Response<Bytes>) -> Response<Bytes> {
+    let mut lines = String::new();
+    for wait in config.presence.waits() {
+        lines.push_str(&format!(
+            "[!]{} waits: {}; way out: {}\n",
+            wait.state, wait.reason, wait.way_out
+        ));
+    }
+    response.map(|body| [lines.as_bytes(), &body].concat().into())
 }
 
 /// Handles `/version`. `server` is the server version to report. On the peer port it can be lower than the real one,

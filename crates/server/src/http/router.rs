@@ -7,6 +7,7 @@ use ::http::header::{HOST, ORIGIN};
 use ::http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use bytes::Bytes;
 
+use crate::config::http::HttpSettings;
 use crate::config::urls::Origins;
 use crate::http::HttpContext;
 use crate::http::debug;
@@ -129,17 +130,7 @@ pub async fn route<B>(context: &HttpContext, request: &Request<B>, traffic: Traf
 /// Rejects a request whose host or certificate is not allowed.
 fn refused<B>(context: &HttpContext, request: &Request<B>, path: &str) -> Option<Response<Bytes>> {
     if request.extensions().get::<TlsConnectInfo>().is_none() {
-        let host = host_of(request);
-        if let Some(hosts) = &context.settings.hosts
-            && !hosts.contains(host)
-        {
-            tracing::warn!(
-                host,
-                "rejecting HTTP request to prevent DNS rebinding attacks"
-            );
-            return Some(endpoints::misdirected(host));
-        }
-        return None;
+        return refused_host(&context.settings, request);
     }
     // The gateway does not pass on certificates, so the name in this one would be ignored.
     let named = request.extensions().get::<CertificateName>();
@@ -148,6 +139,19 @@ fn refused<B>(context: &HttpContext, request: &Request<B>, path: &str) -> Option
         && path.starts_with(GATEWAY)
         && context.node.auth().enabled())
     .then(endpoints::certificate_ignored)
+}
+
+/// Rejects a request without TLS whose host is not allowed.
+pub fn refused_host<B>(settings: &HttpSettings, request: &Request<B>) -> Option<Response<Bytes>> {
+    let host = host_of(request);
+    if settings.hosts.as_ref()?.contains(host) {
+        return None;
+    }
+    tracing::warn!(
+        host,
+        "rejecting HTTP request to prevent DNS rebinding attacks"
+    );
+    Some(endpoints::misdirected(host))
 }
 
 /// Returns the allowed origin for the response.

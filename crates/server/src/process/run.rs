@@ -3,10 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ferrite_node::background::{
-    compactor, corruption, kept_files, leases, rejoin, scrub, space, tasks, versions,
-};
+use ferrite_node::background::{compactor, corruption, leases, space, tasks, versions};
 use ferrite_node::config::ETCD_VERSION;
+use ferrite_node::lifecycle::{history, rejoin};
 use ferrite_node::recovery::recover;
 use ferrite_node::{Node, StartError, hex};
 use ferrite_tls::{CertUsage, TlsInfo};
@@ -43,12 +42,12 @@ use crate::telemetry::spans::Tracer;
 mod bootstrap;
 mod early_probes;
 mod error;
-mod healing;
 mod peer_port;
 mod peer_threads;
+mod restart;
 
+use early_probes::Probes;
 pub use error::RunError;
-use healing::Healer;
 use peer_port::PeerEndpoint;
 
 /// Why the process ended.
@@ -73,6 +72,7 @@ pub fn run(config: &Config) -> Result<Outcome, RunError> {
 }
 
 async fn run_member(config: &Config) -> Result<Outcome, RunError> {
+    let program = restart::Program::current();
     let mut signals = Signals::new().map_err(RunError::Runtime)?;
     let subjects = SignalTargets::of(config.values.config_file());
     signals::spawn_handler(subjects.clone()).map_err(RunError::Runtime)?;
@@ -84,6 +84,8 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
     let connection_limit = ConnectionLimit::new(shares.clients);
     subjects.set_connection_limit(&connection_limit);
     let mut node_config = config.node.clone();
+    // The flags of such a member list no others.
+    node_config.maintenance.auto_rejoin &= config.discovery.is_none();
     node_config.peer_connections_max = shares.peers;
     let dialed_tls = tokio::select! {
         listed = resolve_srv(config, &mut node_config, &ports.peer_tls) => listed?,
@@ -98,19 +100,20 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
     }
     startup::log_config(config);
     startup::log_limits(config);
+    let probes = Probes::before_start(&node_config, &config.http_settings);
     let recovered = tokio::select! {
         recovered = async {
-            let recovered = bootstrap::recover_or_heal(config, &node_config, &ports.peer).await?;
+            let recovered = bootstrap::start(config, &node_config, &ports.peer).await?;
             check_initial_corruption(&node_config, &recovered).await?;
             Ok::<_, RunError>(recovered)
         } => recovered?,
-        never = early_probes::answer(&ports.metrics) => match never {},
+        never = probes.answer(ports.metrics.iter().chain(&ports.client)) => match never {},
         number = signals.recv() => return Ok(Outcome::Signal(number)),
     };
-    let healer = Arc::new(Healer::default());
+    let on_fatal = program.clone().on_fatal(node_config.clone());
     let runtimes = peer_threads::start().map_err(RunError::Runtime)?;
-    let (node, events) = Node::start(node_config, recovered, &runtimes, healer.on_fatal())?;
-    tokio::spawn(healer.run(node.clone()));
+    let (node, events) = Node::start(node_config, recovered, &runtimes, on_fatal)?;
+    tokio::spawn(ferrite_node::lifecycle::repair::run(node.clone()));
     subjects.set_node(&node);
     announce_start(config, &node);
     for runtime in runtimes {
@@ -121,12 +124,18 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
     let frontend = Frontend::new(config, &node, &subjects, connection_limit, tracer.clone());
     // Serve metrics now, so that monitoring also sees a member that cannot reach the other members yet.
     let watched = serve_metrics(ports.metrics, config, &frontend)?;
-    let (removed_sender, mut removed) = oneshot::channel();
+    let (removed_sender, removal) = oneshot::channel();
     tokio::spawn(tasks::run_event_loop(node.clone(), events, move || {
         // The receiver has been dropped if the member is already stopping.
         let _stopping = removed_sender.send(());
     }));
-    spawn_background_tasks(&node);
+    let mut removed = std::pin::pin!(async {
+        if removal.await.is_err() {
+            std::future::pending::<()>().await;
+        }
+        program.restart_if_replaced(node.clone()).await;
+    });
+    spawn_background_tasks(config, &node);
 
     let mut clients = None;
     let outcome = tokio::select! {
@@ -134,11 +143,11 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
             clients = Some(served?);
             tokio::select! {
                 number = signals.recv() => Outcome::Signal(number),
-                Ok(()) = &mut removed => Outcome::Removed,
+                () = &mut removed => Outcome::Removed,
             }
         }
         number = signals.recv() => Outcome::Signal(number),
-        Ok(()) = &mut removed => Outcome::Removed,
+        () = &mut removed => Outcome::Removed,
     };
     if outcome == Outcome::Removed {
         tracing::warn!(
@@ -237,7 +246,10 @@ fn log_serving(config: &Config, node: &Node) {
 }
 
 /// Starts what a member does without a request.
-fn spawn_background_tasks(node: &Node) {
+fn spawn_background_tasks(config: &Config, node: &Node) {
+    let has_static_flags = config.discovery.is_none() && config.srv.is_none();
+    tokio::spawn(history::report(node.clone(), has_static_flags));
+    tokio::spawn(rejoin::run(node.clone()));
     tokio::spawn(tasks::log_missing_leader(node.clone()));
     tokio::spawn(versions::monitor_downgrade(node.clone()));
     tokio::spawn(corruption::run_periodic_check(node.clone()));
@@ -245,8 +257,7 @@ fn spawn_background_tasks(node: &Node) {
     tokio::spawn(compactor::run(node.clone()));
     tokio::spawn(leases::run_expiry(node.clone()));
     tokio::spawn(space::run(node.clone()));
-    tokio::spawn(scrub::run(node.clone()));
-    tokio::spawn(kept_files::run(node.clone()));
+    tokio::spawn(ferrite_node::lifecycle::scrub::run(node.clone()));
     let first_election = node.clone();
     tokio::spawn(async move { tasks::advance_first_election(&first_election).await });
 }
@@ -437,11 +448,16 @@ async fn publish_and_serve(
     ports: Vec<BoundListener>,
     frontend: &Frontend,
 ) -> Result<ClientServer, RunError> {
-    if tasks::publish(&frontend.http.node).await.is_err() {
+    let probes = Probes::before_publish(&frontend.http.node, &frontend.http.settings);
+    let published = tokio::select! {
+        published = tasks::publish(&frontend.http.node) => published,
+        never = probes.answer(ports.iter()) => match never {},
+    };
+    if published.is_err() {
         // The member is stopping; the caller's other branch returns the reason.
         std::future::pending::<()>().await;
     }
-    tokio::spawn(rejoin::promote(frontend.http.node.clone()));
+    tokio::spawn(history::adopt(frontend.http.node.clone()));
     let served: Vec<_> = ports
         .iter()
         .map(|port| {
@@ -485,8 +501,11 @@ fn serve_peers(node: &Node, ports: Vec<PeerEndpoint>) -> Result<PeerServers, Run
         let fallback: ferrite_peer::Fallback = Arc::new(move |request| {
             let node = answering.clone();
             Box::pin(async move {
-                match crate::http::healing::serves(request.uri().path()) {
-                    true => crate::http::healing::serve(&node, request).await,
+                if crate::http::repair::serves(request.uri().path()) {
+                    return crate::http::repair::serve(&node, request).await;
+                }
+                match crate::http::rejoin::serves(request.uri().path()) {
+                    true => crate::http::rejoin::serve(&node, request).await,
                     false => endpoints::serve_peer(&node, request).await.map(peer_body),
                 }
             })

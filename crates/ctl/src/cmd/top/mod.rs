@@ -10,6 +10,7 @@ mod load;
 mod sample;
 mod screen;
 mod view;
+mod waits;
 
 use std::io::IsTerminal;
 use std::time::Duration;

@@ -12,6 +12,7 @@ use ferrite_client::{Client, Code, Status, describe, pb};
 use tokio::task::JoinSet;
 
 use super::database::Database;
+use super::waits::Wait;
 use crate::cmd::endpoint::is_denied;
 use crate::connect_advice::explain;
 use crate::exit::Failure;
@@ -33,6 +34,8 @@ pub struct Sample {
     pub unix_time: u64,
     /// Members sorted by name.
     pub members: Vec<Member>,
+    /// What members wait for, by [`Member::label`].
+    pub waits: Vec<(String, Wait)>,
 }
 
 /// One member.
@@ -74,6 +77,8 @@ pub struct Metrics {
     pub resident: Option<f64>,
     /// Damage, scrubs and transfers.
     pub database: Database,
+    /// What the member waits for.
+    pub waits: Vec<Wait>,
 }
 
 impl Member {
@@ -97,6 +102,11 @@ impl Sample {
         };
         let loads: Vec<_> = self.members.iter().filter_map(load).collect();
         (!loads.is_empty()).then(|| merge_loads(loads, rows))
+    }
+
+    /// Whether a member has told that it waits.
+    pub fn has_wait(&self, member: &Member) -> bool {
+        self.waits.iter().any(|(label, _)| *label == member.label())
     }
 
     /// Number of members that responded.
@@ -133,8 +143,9 @@ impl<'a> Sampler<'a> {
     /// known one.
     async fn members(&mut self) -> Result<Vec<(String, u64, String)>, Failure> {
         let given = self.session.members().await?;
-        if self.cluster {
-            let client = self.session.client_for(given.clone(), CALL_LIMIT).await?;
+        if self.cluster
+            && let Some(client) = self.connect(given.clone()).await?
+        {
             let request = pb::MemberListRequest {
                 linearizable: false,
             };
@@ -160,6 +171,65 @@ impl<'a> Sampler<'a> {
         Ok(self.known.clone())
     }
 
+    /// Returns a client, or `None` if the login fails because all these members wait.
+    async fn connect(&self, endpoints: Vec<String>) -> Result<Option<Client>, Failure> {
+        let failure = match self.session.client_for(endpoints.clone(), CALL_LIMIT).await {
+            Ok(client) => return Ok(Some(client)),
+            Err(failure) => failure,
+        };
+        for endpoint in &endpoints {
+            let page = fetch_page(endpoint, self.tls.as_deref())
+                .await
+                .unwrap_or_default();
+            // A member that serves has answered the login, and so has counted it.
+            let serves =
+                metrics::sum(&page, "grpc_server_handled_total").is_some_and(|calls| calls > 0.0);
+            if serves || Wait::all_on(&page).is_empty() {
+                return Err(failure);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Collects the waits of all members. Those that have not answered are asked for their metrics.
+    async fn waits(&self, members: &[Member]) -> Result<Vec<(String, Wait)>, Failure> {
+        let (mut waits, mut silent) = (Vec::new(), BTreeMap::new());
+        for member in members {
+            match &member.answer {
+                Ok(answer) => {
+                    let own = answer.metrics.iter().flat_map(|metrics| &metrics.waits);
+                    waits.extend(own.map(|wait| (member.label(), wait.clone())));
+                }
+                Err(_) => silent.extend([(member.endpoint.clone(), member.label())]),
+            }
+        }
+        // The cluster knows no endpoint of a member that has not published itself. The user may have named it.
+        if silent.remove("").is_some() {
+            let mut given = self.session.members().await?;
+            given.retain(|given| {
+                members
+                    .iter()
+                    .all(|member| !member.endpoint.ends_with(given))
+            });
+            silent.extend(given.into_iter().map(|given| (given.clone(), given)));
+        }
+        let mut asking = JoinSet::new();
+        for (endpoint, label) in silent {
+            let tls = self.tls.clone();
+            asking
+                .spawn(async move { Some((label, fetch_page(&endpoint, tls.as_deref()).await?)) });
+        }
+        for (label, page) in asking.join_all().await.into_iter().flatten() {
+            waits.extend(
+                Wait::all_on(&page)
+                    .into_iter()
+                    .map(|wait| (label.clone(), wait)),
+            );
+        }
+        waits.sort_by(|a, b| a.0.cmp(&b.0));
+        Ok(waits)
+    }
+
     /// Takes one sample.
     pub async fn sample(&mut self) -> Result<Sample, Failure> {
         let members = self.members().await?;
@@ -180,7 +250,9 @@ impl<'a> Sampler<'a> {
                 Some(client) => client.clone(),
                 None => {
                     let only = vec![endpoint.clone()];
-                    let client = self.session.client_for(only, CALL_LIMIT).await?;
+                    let Some(client) = self.connect(only).await? else {
+                        continue;
+                    };
                     self.clients.insert(endpoint.clone(), client.clone());
                     client
                 }
@@ -215,6 +287,7 @@ impl<'a> Sampler<'a> {
         Ok(Sample {
             at,
             unix_time,
+            waits: self.waits(&seen).await?,
             members: seen,
         })
     }
@@ -229,6 +302,11 @@ fn reason(status: &Status) -> String {
             lines.join("; ")
         }
     }
+}
+
+async fn fetch_page(endpoint: &str, tls: Option<&ClientTls>) -> Option<String> {
+    let page = tokio::time::timeout(LIMIT / 4, metrics::page(endpoint, tls)).await;
+    page.ok()?.ok()
 }
 
 async fn fetch_load(
@@ -274,12 +352,12 @@ async fn fetch_status(
         Ok(Err(status)) => Err(describe(&status)),
         Err(_) => Err("no quorum".to_owned()),
     };
-    let page = tokio::time::timeout(LIMIT / 4, metrics::page(endpoint, tls)).await;
-    let metrics = page.ok().and_then(Result::ok).map(|page| Metrics {
+    let metrics = fetch_page(endpoint, tls).await.map(|page| Metrics {
         requests: metrics::sum(&page, "grpc_server_handled_total"),
         syncs: metrics::histogram(&page, "etcd_disk_wal_fsync_duration_seconds"),
         resident: metrics::sum(&page, "process_resident_memory_bytes"),
         database: Database::from_page(&page),
+        waits: Wait::all_on(&page),
     });
     Ok(Answer {
         status,

@@ -153,6 +153,7 @@ fn row(
     };
     let answer = match &member.answer {
         Ok(answer) => answer,
+        Err(_) if now.has_wait(member) => return vec![member.label(), id, "WAITS".to_owned()],
         Err(_) => return vec![member.label(), id, "AWAY".to_owned()],
     };
     let status = &answer.status;
@@ -199,6 +200,7 @@ fn problems(now: &Sample) -> Vec<String> {
     let mut notes = diagnosis::diagnose(now.members.len(), &responses);
     for member in &now.members {
         match &member.answer {
+            Err(_) if now.has_wait(member) => {}
             Err(why) if member.name.is_empty() => notes.push(format!("{}: {why}", member.endpoint)),
             Err(why) => notes.push(format!("{} ({}): {why}", member.name, member.endpoint)),
             Ok(answer) => {
@@ -211,6 +213,7 @@ fn problems(now: &Sample) -> Vec<String> {
             }
         }
     }
+    notes.extend(now.waits.iter().map(|(member, wait)| wait.note(member)));
     notes
 }
 
@@ -317,10 +320,15 @@ pub fn json(before: &Sample, now: &Sample, rows: usize) -> String {
         .map(|member| member_json(before, now, &summary, member))
         .collect();
     let notes: Vec<String> = problems(now).iter().map(|note| json_string(note)).collect();
+    let waits: Vec<String> = now
+        .waits
+        .iter()
+        .map(|(member, wait)| wait.json(member))
+        .collect();
     let infos: Vec<String> = infos(now).iter().map(|info| json_string(info)).collect();
     format!(
         "{{\"cluster\":\"{:x}\",\"leader\":{},\"term\":{},\"revision\":{},\"writesPerSecond\":{:.3},\
-         \"entriesPerSecond\":{:.3},\"members\":[{}],\"load\":{},\"infos\":[{}],\"notes\":[{}]}}\n",
+         \"entriesPerSecond\":{:.3},\"members\":[{}],\"load\":{},\"waits\":[{}],\"infos\":[{}],\"notes\":[{}]}}\n",
         summary.cluster,
         summary
             .leader
@@ -332,6 +340,7 @@ pub fn json(before: &Sample, now: &Sample, rows: usize) -> String {
         members.join(","),
         now.load(rows)
             .map_or("null".to_owned(), |all| load::json(&all)),
+        waits.join(","),
         infos.join(","),
         notes.join(","),
     )
@@ -423,11 +432,13 @@ mod tests {
         let before = Sample {
             at,
             unix_time: 0,
+            waits: Vec::new(),
             members: vec![member("a", 1, 100, 10, 50.0), member("b", 2, 100, 10, 0.0)],
         };
         let now = Sample {
             at: at + Duration::from_secs(2),
             unix_time: 2,
+            waits: Vec::new(),
             members: vec![
                 member("a", 1, 300, 110, 150.0),
                 member("b", 2, 290, 110, 0.0),

@@ -1,57 +1,175 @@
-//! Answers probes on the metrics addresses while the member has no data to serve from.
+//! Answers probes while the member does not serve clients.
 //!
 //! A start can wait for other members, or fetch a large database. A supervisor that gets no answer from `/livez` would
-//! restart the member in the middle of that.
+//! restart the member in the middle of that, and an operator needs to know what it waits for.
+//!
+//! Only HTTP/1 is served. A gRPC client would take a working HTTP/2 connection for a member that it can send writes to.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use ferrite_net::http1::Server;
+use ferrite_net::{Listener, Socket};
+use ferrite_node::Node;
+use ferrite_tls::ServerTls;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
-use crate::net::listeners::BoundListener;
+use crate::config::http::HttpSettings;
+use crate::http::{endpoints, router};
+use crate::net::connection::{Protocol, establish};
+use crate::net::listeners::{BoundListener, Traffic, TransportSecurity};
+use crate::telemetry::metrics;
 
 /// For this long, requests wait in the accept queue. After an ordinary start they get their real answers.
 const QUIET_TIME: Duration = Duration::from_secs(2);
+/// Interval at which an address checks whether the member has a wait.
+const WAIT_POLL: Duration = Duration::from_millis(50);
 /// Time limit for a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Connections at the same time on one address. A few probes and scrapers need less.
 const CONNECTIONS_MAX: usize = 16;
 
-/// Answers on the addresses without TLS, until the future is dropped.
-pub(super) async fn answer(ports: &[BoundListener]) -> Infallible {
-    tokio::time::sleep(QUIET_TIME).await;
-    let mut listening = JoinSet::new();
-    let plain = ports.iter().filter(|port| port.security.tls.is_none());
-    // If a listener cannot be cloned, its requests wait for the end of the start.
-    for listener in plain.flat_map(|port| port.listener.clone_for_runtime()) {
-        listening.spawn(async move {
-            let mut answering = JoinSet::new();
-            while let Ok((socket, _)) = listener.accept().await {
-                let connection = Server::default().serve(socket, service_fn(respond));
-                answering.spawn(tokio::time::timeout(CONNECTION_TIMEOUT, connection));
-                if answering.len() >= CONNECTIONS_MAX {
-                    answering.join_next().await;
-                }
-            }
-        });
-    }
-    std::future::pending().await
+/// A member that does not serve clients.
+pub(super) struct Probes {
+    config: ferrite_node::Config,
+    settings: Arc<HttpSettings>,
+    /// The node, if it runs and has not published itself.
+    node: Option<Node>,
 }
 
-async fn respond(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
-    let (status, text) = match request.uri().path() {
-        "/livez" => (StatusCode::OK, "ok\n"),
-        _ => (StatusCode::SERVICE_UNAVAILABLE, "the member is starting\n"),
-    };
-    let mut response = Response::new(Full::from(text));
-    *response.status_mut() = status;
-    let close = HeaderValue::from_static("close");
-    response.headers_mut().insert(header::CONNECTION, close);
-    Ok(response)
+impl Probes {
+    pub(super) fn before_start(
+        config: &ferrite_node::Config,
+        settings: &Arc<HttpSettings>,
+    ) -> Self {
+        Probes {
+            config: config.clone(),
+            settings: Arc::clone(settings),
+            node: None,
+        }
+    }
+
+    pub(super) fn before_publish(node: &Node, settings: &Arc<HttpSettings>) -> Self {
+        Probes {
+            node: Some(node.clone()),
+            ..Probes::before_start(node.config(), settings)
+        }
+    }
+
+    /// Answers until the future is dropped: always on metrics addresses without TLS, and on the others while the member has a
+    /// wait.
+    pub(super) async fn answer(self, ports: impl Iterator<Item = &BoundListener>) -> Infallible {
+        sleep(QUIET_TIME).await;
+        let (probes, mut listening) = (Arc::new(self), JoinSet::new());
+        for port in ports.filter(|port| port.traffic != Traffic::Grpc) {
+            // If either fails, the requests to this address wait for the end of the start.
+            if let Ok(listener) = port.listener.clone_for_runtime()
+                && let Ok(security) = preferring_http1(&port.security)
+            {
+                let address = Address {
+                    probes: Arc::clone(&probes),
+                    security,
+                    traffic: port.traffic,
+                };
+                listening.spawn(Arc::new(address).listen(listener));
+            }
+        }
+        std::future::pending().await
+    }
+
+    fn has_wait(&self) -> bool {
+        !self.config.presence.waits().is_empty()
+    }
+
+    fn respond(&self, request: &Request<Incoming>) -> Response<Bytes> {
+        let starting =
+            endpoints::plain_text(StatusCode::SERVICE_UNAVAILABLE, "the member is starting\n");
+        match request.uri().path() {
+            "/livez" => endpoints::plain_text(StatusCode::OK, "ok\n"),
+            "/readyz" => endpoints::with_waits(&self.config, starting),
+            metrics::PATH if self.has_wait() => {
+                metrics::respond_with(&self.config.metrics, request.headers(), || {
+                    match &self.node {
+                        Some(node) => metrics::gather(node),
+                        None => metrics::gather_before_start(&self.config),
+                    }
+                })
+            }
+            _ => starting,
+        }
+    }
+}
+
+/// Returns the same certificates and checks, with HTTP/1 for every client that offers it.
+fn preferring_http1(
+    security: &TransportSecurity,
+) -> Result<TransportSecurity, ferrite_tls::TlsError> {
+    let tls = security.tls.as_ref();
+    let tls = tls
+        .map(|tls| ServerTls::new(tls.info(), &["http/1.1", "h2"]))
+        .transpose()?;
+    Ok(TransportSecurity {
+        plain: security.plain,
+        tls: tls.map(|tls| Arc::new(tls.with_reverse_lookup(ferrite_net::reverse::names_of))),
+    })
+}
+
+/// One address on which probes are answered.
+struct Address {
+    probes: Arc<Probes>,
+    security: TransportSecurity,
+    traffic: Traffic,
+}
+
+impl Address {
+    async fn listen(self: Arc<Self>, listener: Listener) {
+        let answers_always = self.traffic == Traffic::Metrics && self.security.tls.is_none();
+        let mut answering = JoinSet::new();
+        loop {
+            let accepts = answers_always || self.probes.has_wait();
+            tokio::select! {
+                Ok((socket, remote)) = listener.accept(), if accepts => {
+                    let connection = Arc::clone(&self).serve(socket, remote.to_string());
+                    answering.spawn(timeout(CONNECTION_TIMEOUT, connection));
+                }
+                () = sleep(WAIT_POLL) => {}
+            }
+            if answering.len() >= CONNECTIONS_MAX {
+                answering.join_next().await;
+            }
+        }
+    }
+
+    async fn serve(self: Arc<Self>, socket: Socket, remote: String) {
+        let established = establish(
+            socket,
+            &self.security,
+            self.traffic,
+            &remote,
+            CONNECTION_TIMEOUT,
+        )
+        .await;
+        let Some(connection) = established.filter(|found| found.protocol == Protocol::Http1) else {
+            return;
+        };
+        let checks_host = self.traffic != Traffic::Metrics && connection.tls_info.is_none();
+        let service = service_fn(move |request: Request<Incoming>| {
+            let refused =
+                checks_host.then(|| router::refused_host(&self.probes.settings, &request));
+            let mut response = refused
+                .flatten()
+                .unwrap_or_else(|| self.probes.respond(&request));
+            let close = HeaderValue::from_static("close");
+            response.headers_mut().insert(header::CONNECTION, close);
+            std::future::ready(Ok::<_, Infallible>(response.map(Full::new)))
+        });
+        let _client_left = Server::default().serve(connection.stream, service).await;
+    }
 }

@@ -6,7 +6,7 @@ use ferrite_metrics::cells::Snapshot;
 use ferrite_metrics::table::on_scrape;
 use ferrite_metrics::{Family, Label, MetricFamilies};
 use ferrite_node::config::ETCD_VERSION;
-use ferrite_node::{Node, hex};
+use ferrite_node::{Config, Node, hex};
 use ferrite_peer::{HistogramSnapshot, PeerStats, TransportStats};
 
 use super::process;
@@ -19,10 +19,32 @@ pub fn gather(node: &Node) -> MetricFamilies {
     let mut page = MetricFamilies::new();
     node.metrics().gather(&mut page);
     member(node, &mut page);
+    waits(node.config(), &mut page);
     store(node, &mut page);
     peers(node, &mut page);
     process::gather(&mut page);
     page
+}
+
+/// Gathers the metrics of a member whose node does not run.
+pub fn gather_before_start(config: &Config) -> MetricFamilies {
+    let mut page = MetricFamilies::new();
+    // A scrape that succeeds must not look like a healthy member to the alert rules of etcd.
+    plain(&mut page, &on_scrape::HAS_LEADER, 0.0);
+    waits(config, &mut page);
+    process::gather(&mut page);
+    page
+}
+
+fn waits(config: &Config, page: &mut MetricFamilies) {
+    for wait in config.presence.waits() {
+        let labels = [
+            ("state", wait.state.into()),
+            ("reason", wait.reason.into()),
+            ("way_out", wait.way_out.into()),
+        ];
+        page.number(&on_scrape::WAITING, &labels, 1.0);
+    }
 }
 
 fn plain(page: &mut MetricFamilies, family: &Family, number: f64) {

@@ -16,7 +16,7 @@ use ferrite_node::Node;
 
 use crate::config::feature_gates::{Features, GATES};
 
-pub use gather::gather;
+pub use gather::{gather, gather_before_start};
 pub use process::gather as process;
 pub use respond::{respond, respond_with};
 

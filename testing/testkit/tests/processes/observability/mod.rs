@@ -6,3 +6,4 @@ mod log_files;
 mod logs;
 mod metrics;
 mod slow_request_logs;
+mod waits;
