@@ -309,7 +309,6 @@ impl Wal {
     }
 
     /// Snapshot records up to the commit index of the log's last hard state, oldest first. Changes nothing on disk.
-    #[cfg(feature = "simulated-disk")]
     pub fn valid_snapshots_on(fs: &dyn Fs, dir: &Path) -> Result<Vec<walpb::Snapshot>, Error> {
         reader::valid_snapshots(fs, dir)
     }
@@ -443,6 +442,9 @@ impl Wal {
 
     /// Removes the unlocked segments up to the one with this sequence number.
     pub fn discard_through(&mut self, seq: u64) -> Result<(), Error> {
+        if ferrite_injected_bugs::injected_bug!("scrub-removes-needed-segment") {
+            self.release_to(u64::MAX);
+        }
         let kept = self.seq.saturating_sub(seq).max(1);
         self.purge(usize::try_from(kept).unwrap_or(usize::MAX))?;
         self.options

@@ -517,7 +517,13 @@ impl World {
             return;
         };
         let quota = self.plan.quota_bytes.is_some();
-        if let Err(reason) = check_response(answer, &outcome, request.frontier, quota) {
+        // A write takes effect although its response needs an unreadable pair.
+        let is_unreadable = answer
+            .as_ref()
+            .is_err_and(|error| self.is_read_failure(request.member_index, &error.to_string()));
+        if !is_unreadable
+            && let Err(reason) = check_response(answer, &outcome, request.frontier, quota)
+        {
             self.fail(format!("request {id}: {reason}"));
         }
         if let Some(op) = request.op {
@@ -550,16 +556,24 @@ impl World {
                 InternalRead::LeasePass {
                     member_index,
                     life,
-                    term,
-                } => self.confirmed(member_index, life, term),
+                    claim,
+                } => {
+                    if let Some(term) = self.term_after_read(member_index, claim) {
+                        self.confirmed(member_index, life, term);
+                    }
+                }
                 InternalRead::Token { life, token, asked } => {
                     self.looks_up(member_index, life, token, asked)
                 }
                 InternalRead::Renewal {
                     client,
                     lease,
-                    asked_us,
-                } => self.renew(client, member_index, lease, asked_us),
+                    claim,
+                } => {
+                    if self.term_after_read(member_index, claim).is_some() {
+                        self.renew(client, member_index, lease);
+                    }
+                }
             }
             return;
         }

@@ -1,4 +1,4 @@
-//! Flips bits in any file of a member, and empties its disk. At most one member is damaged at a time.
+//! Flips bits in any file of a member, and empties its disk. Several databases can be damaged at once.
 
 use std::path::PathBuf;
 
@@ -7,12 +7,15 @@ use ferrite_wal::fs::Fs;
 use crate::world::World;
 
 impl World {
-    /// Kills a member and flips a bit of its log.
+    /// Flips a bit of a member's log. Half of the members are killed, and the others scrub soon.
     pub(crate) fn flip_in_log(&mut self, member_index: usize) {
         if !self.may_lose_a_disk(member_index) {
             return;
         }
-        self.crash_as(member_index, false);
+        match self.rng.per_mille(500) {
+            true => self.crash_as(member_index, false),
+            false => self.schedule_log_scrub(member_index),
+        }
         let segments = self.files_in(
             member_index,
             self.members[member_index].config.wal_dir(),
@@ -24,13 +27,43 @@ impl World {
         }
     }
 
-    /// Flips a bit of the database, the index file or a `.snap` file. Half of the members keep running.
+    /// Flips a bit of the database, the index file or a `.snap` file, sometimes on other members too. Most keep running.
     pub(crate) fn flip_in_database(&mut self, member_index: usize) {
+        let is_several = self.rng.per_mille(150);
+        for other in 0..self.members.len() {
+            if other == member_index || (is_several && self.rng.per_mille(500)) {
+                self.flip_in_one_database(other, is_several);
+            }
+        }
+    }
+
+    /// Whether all logs are whole. Unless `is_severe`, the voters with sound databases must also remain a quorum.
+    fn may_damage_database(&self, member_index: usize, is_severe: bool) -> bool {
+        let voters = self
+            .model
+            .members()
+            .values()
+            .filter(|is_learner| !**is_learner)
+            .count();
+        let suspects = self
+            .members
+            .iter()
+            .filter(|member| member.suspect_since.is_some() && !member.retired);
+        let has_lost_log = self
+            .members
+            .iter()
+            .any(|member| member.flipped_in_log || member.is_rejoining || member.went_back);
+        (is_severe || 2 * (suspects.count() + 1) < voters)
+            && !has_lost_log
+            && !self.members[member_index].armed.writes
+    }
+
+    fn flip_in_one_database(&mut self, member_index: usize, is_severe: bool) {
         let member = &self.members[member_index];
         let Some(running) = member
             .running
             .as_ref()
-            .filter(|_| self.may_lose_a_disk(member_index))
+            .filter(|_| self.may_damage_database(member_index, is_severe))
         else {
             return;
         };
@@ -54,7 +87,7 @@ impl World {
             ),
             _ => (vec![files.database], "bits flipped in a database"),
         };
-        if self.rng.per_mille(500) {
+        if self.rng.per_mille(300) {
             self.crash_as(member_index, false);
         }
         if self.flip_in_one_of(member_index, &paths) {

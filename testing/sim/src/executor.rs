@@ -46,7 +46,7 @@ impl World {
         }
     }
 
-    fn push_log(&mut self, member_index: usize, input: log::Input) {
+    pub(crate) fn push_log(&mut self, member_index: usize, input: log::Input) {
         let Some(running) = self.running(member_index) else {
             return;
         };
@@ -120,7 +120,6 @@ impl World {
             self.crash(member_index);
         } else if self.is_read_failure(member_index, reason) {
             self.stats.count("crashes at a read");
-            self.remember_damage(member_index);
             self.crash(member_index);
         } else {
             self.fail(format!("{}: {reason}", name(member_index)));
@@ -162,8 +161,7 @@ impl World {
         });
         let stopped: Vec<u64> = stopped.collect();
         let waiting = &running.waiting;
-        (running.stages.raft).forget_answered(|id| waiting.contains(&id));
-        let effects = running.stages.raft.step(inputs);
+        let effects = (running.stages.raft).step_for_clients(inputs, |id| waiting.contains(&id));
         let seen = running.stages.raft.leadership();
         // Publish the state before any message is sent.
         running.status.publish(&seen, now);
@@ -275,12 +273,8 @@ impl World {
             self.refused(id);
         }
         for proposal in effects.lost {
-            if let Some(running) = self.running(member_index)
-                && running.waiting.contains(&proposal.id)
-            {
-                self.stats.count("lost proposals made again");
-                self.push_raft(member_index, Input::Propose(proposal));
-            }
+            self.stats.count("lost proposals made again");
+            self.push_raft(member_index, Input::Propose(proposal));
         }
     }
 
@@ -813,6 +807,9 @@ impl World {
                 return;
             }
             self.push_apply(member_index, apply::Input::Committed(index));
+        }
+        if let Some(report) = effects.report {
+            self.push_apply(member_index, apply::Input::Report(report));
         }
         if let Some(view) = effects.installed {
             if !self.continue_or_crash(member_index) {

@@ -79,6 +79,7 @@ impl World {
                 self.stats.count("pauses");
                 self.members[member_index].paused_until =
                     self.now + self.rng.range(100_000, 4_000_000);
+                self.renew_during_pause(member_index);
             }
             Fault::ClockJump if running && self.plan.drift > 0 => {
                 self.stats.count("clocks that leapt");

@@ -53,7 +53,10 @@ const EXECUTOR_BUGS: [InjectedBug; 11] = [
 ];
 
 /// The bugs inside the production crates, by the name in `injected_bug!`.
-const PRODUCTION_BUGS: [&str; 53] = [
+const PRODUCTION_BUGS: [&str; 60] = [
+    "lost-value-gets-checksum",
+    "repair-forgets-entries",
+    "repair-trusts-pairs",
     "append-without-term-check",
     "vote-twice",
     "vote-for-shorter-log",
@@ -96,6 +99,10 @@ const PRODUCTION_BUGS: [&str; 53] = [
     "confirm-by-any-answer",
     "any-requester-confirms",
     "repeat-too-early",
+    "repeat-answered",
+    "stalled-leader-renews",
+    "scrub-keeps-damaged-segment",
+    "scrub-removes-needed-segment",
     "layout-stays-above",
     "downgrade-unsaved",
     "tokens-outlive-users",
@@ -174,6 +181,10 @@ impl LogFile for LyingFile {
 }
 
 impl Fs for LyingFs {
+    fn free_bytes(&self) -> Option<u64> {
+        self.disk.free_bytes()
+    }
+
     fn open(&self, path: &Path, how: OpenMode) -> io::Result<Box<dyn LogFile>> {
         let file = self.disk.open(path, how)?;
         let is_log = path.extension().is_some_and(|kind| kind == "wal");

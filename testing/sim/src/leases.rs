@@ -2,9 +2,9 @@
 //! expires early while its renewals succeed, and every lease without renewals expires.
 
 use bytes::Bytes;
-use ferrite_injected_bugs::injected_bug;
 use ferrite_node::ProposalResult;
 use ferrite_node::background::leases::{EXPIRY_INTERVAL, revoke_request};
+use ferrite_node::state::leader_check::{Claim, LeaderCheck};
 use ferrite_node::state::leases::RenewalOutcome;
 use ferrite_proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseGrantRequest,
@@ -75,14 +75,13 @@ impl World {
         if let Some(leader) = self.index_of(leader)
             && (leader == member_index || !self.cut[member_index][leader])
         {
-            let (delay, asked_us) = (self.delay(), self.now);
+            let delay = self.delay();
             self.after(
                 delay,
                 Event::Renew {
                     client,
                     member_index: leader,
                     lease,
-                    asked_us,
                 },
             );
         }
@@ -103,7 +102,6 @@ impl World {
                     client: 0,
                     member_index,
                     lease,
-                    asked_us: self.now + after_us,
                 };
                 self.after(after_us, event);
             }
@@ -173,20 +171,13 @@ impl World {
         self.after(pause, Event::LeaseClient(client));
     }
 
-    pub(crate) fn renewal_arrives(
-        &mut self,
-        client: usize,
-        member_index: usize,
-        lease: i64,
-        asked_us: u64,
-    ) {
+    pub(crate) fn renewal_arrives(&mut self, client: usize, member_index: usize, lease: i64) {
         let paused = self.members[member_index].paused_until;
         if paused > self.now {
             let event = Event::Renew {
                 client,
                 member_index,
                 lease,
-                asked_us,
             };
             self.after(paused - self.now, event);
             return;
@@ -196,31 +187,52 @@ impl World {
             return;
         };
         let tick = self.members[member_index].config.tick;
-        if running.status.is_leader() && running.status.is_fresh(now, tick) {
-            self.renew(client, member_index, lease, asked_us);
-        } else if running.status.is_leader() {
-            let id = self.request_id(member_index);
-            self.reading.insert(
-                id,
-                InternalRead::Renewal {
-                    client,
-                    lease,
-                    asked_us,
-                },
-            );
-            self.linearizable(member_index, id);
+        let silence = running.status.silent_for(now);
+        let is_replaced =
+            silence > tick * ELECTION_TICKS as u32 && self.leader() != Some(member_index);
+        match LeaderCheck::for_renewal(&running.status, now, tick) {
+            LeaderCheck::Refused => {}
+            LeaderCheck::Confirmed(term) => {
+                if is_replaced {
+                    self.fail(format!("{member_index} renews lease {lease} in term {term}, although it was replaced during a stall of {silence:?}"));
+                }
+                self.renew(client, member_index, lease);
+            }
+            LeaderCheck::NeedsQuorum(claim) => {
+                if is_replaced {
+                    self.stats.count("renewals at a replaced leader");
+                }
+                let id = self.request_id(member_index);
+                self.reading.insert(
+                    id,
+                    InternalRead::Renewal {
+                        client,
+                        lease,
+                        claim,
+                    },
+                );
+                self.linearizable(member_index, id);
+            }
         }
     }
 
+    /// Sends a renewal to a member that has just been suspended. It is the first thing that the member handles afterwards.
+    pub(crate) fn renew_during_pause(&mut self, member_index: usize) {
+        if let Some(&lease) = self.book.held.keys().next_back() {
+            self.renewal_arrives(0, member_index, lease);
+        }
+    }
+
+    pub(crate) fn term_after_read(&self, member_index: usize, claim: Claim) -> Option<u64> {
+        claim.after_read(&self.members[member_index].running.as_ref()?.status)
+    }
+
     /// The member has confirmed that it leads, and renews the lease.
-    pub(crate) fn renew(&mut self, client: usize, member_index: usize, lease: i64, asked_us: u64) {
+    pub(crate) fn renew(&mut self, client: usize, member_index: usize, lease: i64) {
         let now = self.instant(member_index);
         let Some(running) = &self.members[member_index].running else {
             return;
         };
-        if !running.status.is_leader() {
-            return;
-        }
         let view = running.stages.apply.applier().lessor().view();
         match running.leases.try_renew(lease, now) {
             RenewalOutcome::Renewed(_) => {
@@ -249,7 +261,6 @@ impl World {
             // nothing.
             RenewalOutcome::Expired(_) | RenewalOutcome::NotPrimary | RenewalOutcome::NotFound => {
                 self.stats.count("renewals refused");
-                let _late = asked_us;
             }
         }
     }
@@ -338,23 +349,21 @@ impl World {
             return;
         };
         running.leases.demote_if_deposed();
-        let Some(term) = running.leases.primary_term() else {
-            return;
-        };
         if under_way || running.leases.next_due().is_none_or(|due| due > now) {
             return;
         }
-        if injected_bug!("expire-when-deposed") {
-            self.confirmed(member_index, life, term);
-            return;
-        }
+        let claim = match LeaderCheck::for_expiry(running.leases.primary_term()) {
+            LeaderCheck::Refused => return,
+            LeaderCheck::Confirmed(term) => return self.confirmed(member_index, life, term),
+            LeaderCheck::NeedsQuorum(claim) => claim,
+        };
         let id = self.request_id(member_index);
         self.reading.insert(
             id,
             InternalRead::LeasePass {
                 member_index,
                 life,
-                term,
+                claim,
             },
         );
         self.linearizable(member_index, id);
@@ -370,9 +379,6 @@ impl World {
             return;
         };
         let leases = std::sync::Arc::clone(&running.leases);
-        if !injected_bug!("expire-when-deposed") && !leases.leads_in(Some(term)) {
-            return;
-        }
         let retry = now + std::time::Duration::from_micros(RETRY_US);
         for lease in leases.take_expired(now, retry) {
             let id = self.propose_in_term(member_index, term, revoke_request(lease));

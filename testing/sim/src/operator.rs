@@ -388,12 +388,15 @@ impl World {
         }
         let may = running.status.leader() != 0 && cluster.members.contains_key(&id);
         self.after(700_000, Event::Publish(member_index, life));
-        if !may {
-            return;
+        if may {
+            self.propose_attributes(member_index);
         }
+    }
+
+    pub(crate) fn propose_attributes(&mut self, member_index: usize) {
         let request = InternalRaftRequest {
             cluster_member_attr_set: Some(ClusterMemberAttrSetRequest {
-                member_id: id,
+                member_id: self.members[member_index].id,
                 member_attributes: Some(Attributes {
                     name: member::name(member_index),
                     client_urls: vec![format!("http://10.0.0.{member_index}:2379")],

@@ -150,6 +150,10 @@ impl World {
                     self.check_final_state();
                     break;
                 }
+                if self.now > since + CALM_MAX_US / 2 && self.is_beyond_repair() {
+                    self.stats.count("clusters beyond repair");
+                    break;
+                }
                 if self.now > since + CALM_MAX_US {
                     let state = self.describe();
                     self.fail(format!("no progress in the phase without faults: {state}"));
@@ -230,9 +234,12 @@ impl World {
                 client,
                 member_index,
                 lease,
-                asked_us,
-            } => self.renewal_arrives(client, member_index, lease, asked_us),
+            } => self.renewal_arrives(client, member_index, lease),
             Event::LeasePass(member_index, life) => self.lease_pass(member_index, life),
+            Event::ScrubLog(member_index, life) => self.scrub_log(member_index, life),
+            Event::ReplaceSegments(at, life, plan, seq) => {
+                self.replace_segments(at, life, plan, seq)
+            }
             Event::Watch(watcher) => self.step_watcher(watcher),
             Event::Operate => self.operate(),
             Event::Versions(member_index, life) => self.look_at_versions(member_index, life),
@@ -303,6 +310,7 @@ impl World {
             self.after(paused - self.now, Event::Tick(member_index, life));
             return;
         }
+        self.repair(member_index);
         self.look_after(member_index);
         self.go_back(member_index);
         if !self.is_current_run(member_index, life) {
@@ -402,9 +410,6 @@ impl World {
                     member::name(member_index)
                 ));
             }
-            Ok(()) if self.members[member_index].knows_of_damage() => {
-                self.heal_at_start(member_index, None)
-            }
             Ok(()) => {
                 self.stats.count("starts");
                 let life = self.members[member_index].run;
@@ -416,7 +421,7 @@ impl World {
                 self.schedule_turn(member_index);
             }
             Err(error) if self.members[member_index].explains(&error) => {
-                self.heal_at_start(member_index, Some(error))
+                self.heal_at_start(member_index, error)
             }
             Err(error) if self.is_read_failure(member_index, &format!("{error:?}")) => {
                 self.stats.count("starts refused by a read");
@@ -520,6 +525,7 @@ impl World {
         let mut leader = None;
         self.answered_when_calm
             && self.pending.is_empty()
+            && !self.members.iter().any(Member::is_repairing)
             && self.members.iter().all(|member| !member.is_rejoining)
             && self.model.leases().is_empty()
             && self.model.members().keys().all(|id| {
@@ -550,6 +556,13 @@ impl World {
             self.model.members()
         );
         for (member_index, member) in self.members.iter().enumerate() {
+            for wait in member.config.presence.waits() {
+                text.push_str(&format!(
+                    "; {} waits: {}",
+                    member::name(member_index),
+                    wait.reason
+                ));
+            }
             match &member.running {
                 None if member.retired => {
                     text.push_str(&format!("; {} is gone", member::name(member_index)))

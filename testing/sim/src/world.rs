@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ferrite_node::database::engine::DatabaseView;
+use ferrite_node::lifecycle::log_scrub::Replacement;
+use ferrite_node::state::leader_check::Claim;
 use ferrite_node::state::watch_hub::WatchStream;
 use ferrite_proto::etcdserverpb::RangeRequest;
 use ferrite_proto::raftpb::Message;
@@ -84,10 +86,13 @@ pub(crate) enum Event {
         client: usize,
         member_index: usize,
         lease: i64,
-        asked_us: u64,
     },
     /// A member checks for expired leases.
     LeasePass(usize, u64),
+    /// A member scrubs its log.
+    ScrubLog(usize, u64),
+    /// A member takes the next step to replace damaged log segments. The last number is that of the newest one.
+    ReplaceSegments(usize, u64, Replacement, u64),
     /// The next step of a watcher.
     Watch(usize),
     /// The next step of the operator.
@@ -199,7 +204,7 @@ pub(crate) enum InternalRead {
     LeasePass {
         member_index: usize,
         life: u64,
-        term: u64,
+        claim: Claim,
     },
     /// Looks up the user of a token.
     Token {
@@ -211,7 +216,7 @@ pub(crate) enum InternalRead {
     Renewal {
         client: usize,
         lease: i64,
-        asked_us: u64,
+        claim: Claim,
     },
 }
 

@@ -8,7 +8,13 @@ mod common;
 use ferrite_sim::{Stats, replay, run};
 
 /// Events that must occur in a run of many seeds. Without them, the run would test too little.
-const MUST_HAPPEN: [&str; 73] = [
+const MUST_HAPPEN: [&str; 79] = [
+    "damage on a learner",
+    "damage on several members",
+    "databases repaired while running",
+    "leaves repaired",
+    "repairs that waited for space",
+    "ticks of stalled members",
     "I/O errors armed",
     "acts of the operator",
     "alarms lifted",

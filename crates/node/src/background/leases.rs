@@ -12,6 +12,7 @@ use ferrite_proto::etcdserverpb::{
 };
 use tokio::task::JoinSet;
 
+use crate::state::leader_check::LeaderCheck;
 use crate::{Error, Node};
 
 /// Interval between two checks for expired leases.
@@ -62,17 +63,17 @@ async fn sleep_until(due: Option<Instant>) {
 /// Revokes some of the expired leases, and checkpoints the remaining TTL of others.
 async fn revoke_and_checkpoint(node: &Node) {
     let leases = node.leases();
-    let Some(term) = leases.primary_term() else {
+    let check = LeaderCheck::for_expiry(leases.primary_term());
+    if check == LeaderCheck::Refused {
         return;
-    };
-    // After a suspension, a former leader may still believe that it leads and that every lease has expired.
-    if node.linearizable().await.is_err() || !leases.leads_in(Some(term)) {
+    }
+    let Some(term) = node.confirmed_term(check).await else {
         tracing::warn!(
             "local-member-id" = %crate::hex(node.member_id()),
             "revoked no expired lease: this member cannot confirm that it leads"
         );
         return;
-    }
+    };
     let now = Instant::now();
     let expired = leases.take_expired(now, now + node.config().request_timeout());
     let mut under_way = JoinSet::new();

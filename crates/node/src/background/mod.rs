@@ -1,15 +1,10 @@
-//! What a member does without a request: it expires leases, compacts, compares hashes, looks for damage and
-//! repairs it, and follows the versions of the cluster.
+//! What a member does without a request: it expires leases, compacts, compares hashes, and follows the versions of the cluster.
 //!
 //! These tasks change the replicated state only by proposals, like a client.
 
 pub mod compactor;
 pub mod corruption;
-pub mod kept_files;
 pub mod leases;
-pub mod rejoin;
-pub mod repair;
-pub mod scrub;
 pub mod space;
 pub mod tasks;
 pub mod versions;

@@ -18,6 +18,7 @@ use prost::Message;
 use super::Node;
 use crate::channel::failpoint::failpoint_in_call;
 use crate::error::Error;
+use crate::state::leader_check::LeaderCheck;
 use crate::state::leases::{LeaseManager, RenewalOutcome};
 
 /// Pause before a forwarded request is retried.
@@ -38,19 +39,6 @@ pub struct TimeToLive {
     pub granted_seconds: i64,
     /// The keys attached to the lease, if they were requested.
     pub keys: Vec<Bytes>,
-}
-
-/// Whether this member may answer lease requests as the leader. If its raft thread has stalled, another leader may
-/// exist: ask the quorum first, then check the role again. A member that knows that it does not lead asks no quorum.
-async fn check_leadership(
-    at_work: bool,
-    quorum: impl Future<Output = Result<(), Error>>,
-    leads: impl Fn() -> bool,
-) -> bool {
-    if !at_work && (!leads() || quorum.await.is_err()) {
-        return false;
-    }
-    leads()
 }
 
 /// The response of another member to a forwarded request.
@@ -80,19 +68,24 @@ impl Node {
         &self.0.links.leases
     }
 
-    /// Whether this member is the leader. If its raft thread has run recently, its own state decides; otherwise a
-    /// quorum must confirm it.
+    /// Whether this member may answer lease requests as the leader.
     async fn confirms_leadership(&self) -> bool {
-        let status = self.status();
-        let at_work = status.is_fresh(Instant::now(), self.0.config.tick);
-        let quorum = async {
-            let mut leader = status.watch_leader();
-            tokio::select! {
-                confirmed = self.linearizable() => confirmed,
-                _ = leader.wait_for(|id| *id != self.0.member_id) => Err(Error::NotPrimary),
-            }
+        let check = LeaderCheck::for_renewal(self.status(), Instant::now(), self.0.config.tick);
+        self.confirmed_term(check).await.is_some()
+    }
+
+    /// Completes a check. Returns the term in which this member may act as the leader.
+    pub(crate) async fn confirmed_term(&self, check: LeaderCheck) -> Option<u64> {
+        let claim = match check {
+            LeaderCheck::Refused => return None,
+            LeaderCheck::Confirmed(term) => return Some(term),
+            LeaderCheck::NeedsQuorum(claim) => claim,
         };
-        check_leadership(at_work, quorum, || status.is_leader()).await
+        let mut leader = self.status().watch_leader();
+        tokio::select! {
+            read = self.linearizable() => read.ok().and_then(|()| claim.after_read(self.status())),
+            _ = leader.wait_for(|id| *id != self.0.member_id) => None,
+        }
     }
 
     /// Renews a lease on this member. If the lease has expired, waits until it is revoked or extended.
@@ -339,32 +332,3 @@ impl Node {
 }
 
 const PROTOBUF: &[(&str, &str)] = &[("Content-Type", "application/protobuf")];
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// LE-03, LE-08: a member that cannot confirm its leadership answers "not a primary lessor".
-    #[tokio::test]
-    async fn a_stalled_leader_expires_no_lease_before_a_quorum_confirms_it() {
-        let asked = std::cell::Cell::new(0);
-        let quorum = async |answer: Result<(), Error>| {
-            asked.set(asked.get() + 1);
-            answer
-        };
-        assert!(check_leadership(true, quorum(Err(Error::Timeout)), || true).await);
-        assert_eq!(asked.get(), 0, "at work, it asks nobody");
-        assert!(!check_leadership(false, quorum(Err(Error::Timeout)), || true).await);
-        assert!(check_leadership(false, quorum(Ok(())), || true).await);
-        // Another member leads by the time the quorum answers.
-        assert!(!check_leadership(false, quorum(Ok(())), || asked.get() < 3).await);
-        assert!(!check_leadership(true, quorum(Ok(())), || false).await);
-        assert_eq!(asked.get(), 3);
-    }
-
-    #[tokio::test]
-    async fn a_deposed_leader_does_not_wait_for_a_read_index() {
-        let quorum = async { panic!("the member asks a quorum") };
-        assert!(!check_leadership(false, quorum, || false).await);
-    }
-}

@@ -1,3 +1,12 @@
 //! Gathers the facts for [`ferrite_lifecycle`], and executes its steps. Nothing here decides.
 
 pub mod callers;
+pub mod history;
+pub mod log_scrub;
+pub mod observation;
+pub mod questions;
+pub mod rejoin;
+pub mod repair;
+pub mod scrub;
+pub mod start;
+pub mod start_thread;

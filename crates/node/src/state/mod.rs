@@ -3,8 +3,10 @@
 pub mod applied_state;
 pub mod commit_times;
 pub mod ids;
+pub mod leader_check;
 pub mod leases;
 pub mod progress;
+pub mod repair;
 pub mod status;
 pub mod tokens;
 pub mod version;

@@ -94,12 +94,13 @@ impl Status {
 
     /// Publishes the raft stage's state at `now`.
     pub fn publish(&self, seen: &Leadership, now: Instant) {
-        self.seen.store(self.since_origin(now), Ordering::Release);
         self.term.store(seen.term, Ordering::Release);
         self.committed.store(seen.committed, Ordering::Release);
         self.last_index.store(seen.last_index, Ordering::Release);
         self.is_early.store(seen.is_early, Ordering::Release);
         self.is_leader.store(seen.is_leader, Ordering::Release);
+        // Store this after the role, so that a stalled leader never looks fresh in its old role.
+        self.seen.store(self.since_origin(now), Ordering::Release);
         // Store this after the commit index: a reader that sees it set then also sees a commit index of this
         // leadership.
         self.local_reads_safe

@@ -75,7 +75,8 @@ impl Worker for RaftThread {
             .iter()
             .any(|input| matches!(input, Input::Tick { .. } | Input::ConfChange(_)));
         let before = self.stage.leadership();
-        let effects = self.stage.step(inputs.drain(..));
+        let is_waiting = |id| self.links.waiters.is_waiting(id);
+        let effects = self.stage.step_for_clients(inputs.drain(..), is_waiting);
         self.note_election(before, &effects.send);
         self.note_snapshots(&effects.send);
         self.note_leadership(before, now);
@@ -133,8 +134,6 @@ impl RaftThread {
             );
         }
         self.stalled_before = stalled;
-        let waiters = &self.links.waiters;
-        self.stage.forget_answered(|id| waiters.is_waiting(id));
         self.next_tick = (self.next_tick + self.tick).max(now + self.tick / 2);
         Input::Tick {
             disk_stalled: stalled,
@@ -330,10 +329,7 @@ impl RaftThread {
         for id in effects.dropped {
             self.links.waiters.answer(id, Err(Error::Dropped));
         }
-        // The apply thread answers a client before it tells this thread that the entry is applied. So the proposal of a
-        // client that still waits was lost.
         let lost = effects.lost.into_iter();
-        let lost = lost.filter(|proposal| self.links.waiters.is_waiting(proposal.id));
         self.links
             .raft
             .push_all(lost.map(Input::Propose).collect::<Vec<_>>());

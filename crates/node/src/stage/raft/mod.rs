@@ -94,6 +94,13 @@ pub enum Input<R> {
     },
     /// Propose a membership change. Its ID identifies the waiting caller.
     ProposeConfChange(ConfChange),
+    /// The same, but drop it unless this member leads in the term of `seen`, and the log has no later change.
+    ProposeConfChangeAt {
+        /// The position of the membership for which the change was decided.
+        seen: ferrite_apply::AppliedPosition,
+        /// The change.
+        change: ConfChange,
+    },
     /// The caller of this membership change is gone: do not propose it any more.
     CancelConfChange(u64),
     /// A linearizable read.
@@ -116,6 +123,10 @@ pub enum Input<R> {
     },
     /// Transfer leadership to this member.
     TransferLeader(u64),
+    /// Transfer leadership, if this member has it, because its database is damaged.
+    HandOver,
+    /// The apply stage has skipped entries. They may hold any proposal, so none is safe to propose again.
+    Skipped,
     /// A message to this member was lost.
     Unreachable(u64),
     /// The process of this member seems to have ended: all its connections are closed, and new ones fail.
@@ -161,8 +172,8 @@ pub struct Effects<R> {
     pub reads_failed: Vec<(ReadFailure, Vec<R>)>,
     /// IDs of the proposals that raft dropped.
     pub dropped: Vec<u64>,
-    /// Proposals of an earlier term whose entries are all applied. If a client still waits for one of them, it was lost
-    /// and is safe to propose again.
+    /// Proposals of an earlier term whose entries are all applied. [`RaftStage::step_for_clients`] leaves only those that
+    /// were lost; propose each of them again.
     pub lost: Vec<Proposal>,
     /// Whether there is a new leader.
     pub leader_changed: bool,
@@ -299,11 +310,6 @@ impl<R> RaftStage<R> {
         &self.raw
     }
 
-    /// Forgets the proposals that no client waits for. To be called about once a tick.
-    pub fn forget_answered(&mut self, is_waiting: impl Fn(u64) -> bool) {
-        self.unconfirmed.retain(is_waiting);
-    }
-
     /// Returns a job for the commit index that the log has not got yet. Call it before the member stops.
     pub fn take_deferred(&mut self) -> Option<PersistJob> {
         self.deferred.take().map(|hard_state| PersistJob {
@@ -373,6 +379,7 @@ impl<R> RaftStage<R> {
                     effects.dropped.push(change.id);
                 }
             }
+            Input::ProposeConfChangeAt { seen, change } => self.propose_change_at(seen, &change, effects),
             Input::CancelConfChange(id) => self.held_changes.retain(|change| change.id != id),
             Input::Read(waiter) => self.unsent_reads.push(waiter),
             Input::Persisted(done) => self.persisted(done, effects),
@@ -392,6 +399,8 @@ impl<R> RaftStage<R> {
             }
             Input::DatabaseDurable { index, conf_state } => self.durable(index, conf_state),
             Input::TransferLeader(to) => self.raw.transfer_leader(to),
+            Input::HandOver => self.hand_over(),
+            Input::Skipped => self.unconfirmed.clear(),
             Input::Unreachable(id) => self.raw.report_unreachable(id),
             Input::Stopped(id) => self.member_stopped(id),
             Input::SnapshotSent { id, ok } => {

@@ -3,7 +3,7 @@
 use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::raftpb::ConfChange;
 
-use super::{Effects, Proposal, RaftStage};
+use super::{Effects, Input, Proposal, RaftStage};
 
 /// Most proposals held back while there is no leader. Beyond this the oldest is dropped, and its client times out.
 const HELD_PROPOSALS_MAX: usize = 5_000;
@@ -16,6 +16,29 @@ pub(super) struct Held {
 }
 
 impl<R> RaftStage<R> {
+    /// Like [`RaftStage::step`], and decides which proposals are repeated. `is_waiting` tells whether a client waits for a request.
+    ///
+    /// A client is answered before this stage learns that its entry is applied. So a proposal of an earlier term was lost if its
+    /// client still waits.
+    pub fn step_for_clients(
+        &mut self,
+        inputs: impl IntoIterator<Item = Input<R>>,
+        is_waiting: impl Fn(u64) -> bool,
+    ) -> Effects<R> {
+        let mut has_ticked = false;
+        let inputs = inputs
+            .into_iter()
+            .inspect(|input| has_ticked |= matches!(input, Input::Tick { .. }));
+        let mut effects = self.step(inputs);
+        if has_ticked {
+            self.unconfirmed.retain(&is_waiting);
+        }
+        if !injected_bug!("repeat-answered") {
+            effects.lost.retain(|proposal| is_waiting(proposal.id));
+        }
+        effects
+    }
+
     /// Handles what followers have forwarded during a transfer of leadership. After a successful one raft ignores it, because
     /// it belongs to the old term; the followers propose it again.
     pub(super) fn release_forwarded(&mut self, effects: &mut Effects<R>) {
@@ -45,6 +68,14 @@ impl<R> RaftStage<R> {
     pub(super) fn propose_change(&mut self, change: &ConfChange, effects: &mut Effects<R>) {
         if self.raw.propose_conf_change(change).is_err() {
             effects.dropped.push(change.id);
+        }
+    }
+
+    pub(super) fn propose_change_at(&mut self, seen: ferrite_apply::AppliedPosition, change: &ConfChange, effects: &mut Effects<R>) {
+        let applied = seen.index.min(self.raw.basic_status().applied);
+        match self.raw.is_leader() && self.raw.term() == seen.term && self.raw.pending_conf_index() <= applied {
+            true => self.propose_change(change, effects),
+            false => effects.dropped.push(change.id),
         }
     }
 

@@ -1,20 +1,19 @@
 //! Looks for damage that no request has met: reads the whole database and the log, within the budget of background work.
 //!
-//! A damaged page is left to [`super::repair`]. A damaged log segment is replaced here: the running member has its entries in
+//! A damaged page is left to the repair. A damaged log segment is replaced here: the running member has its entries in
 //! memory, so it needs only a snapshot after that segment.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Instant, SystemTime};
 
+use ferrite_lifecycle::log_segments::USUAL_TIME;
 use ferrite_metrics::Gauge;
-use ferrite_wal::fs::{Fs as _, RealFs};
-use ferrite_wal::names::parse_wal_name;
 
-use super::tasks::publish;
+use super::log_scrub::{self, Replacement};
 use crate::Node;
+use crate::background::tasks::publish;
 use crate::database::damage::Scrub;
-
-/// Interval between two attempts to remove a damaged segment.
-const DISCARD_POLL: Duration = Duration::from_millis(250);
+use crate::database::disk::Disk;
+use crate::presence::Topic;
 
 /// Sets a gauge to the current time.
 pub fn set_to_now(gauge: &Gauge) {
@@ -83,12 +82,15 @@ async fn paced<T: Send + 'static>(
 async fn scrub_database(node: &Node) -> Result<usize, String> {
     paced(node, |node, pause| {
         let index = usize::from(node.engine().drop_damaged_index(pause));
-        let mut scrub = Scrub::default();
+        let (mut scrub, mut database) = (Scrub::default(), 0);
         loop {
             match scrub.step(node.engine().db()) {
                 Ok(true) => pause(),
-                Ok(false) => return Ok(index),
-                Err(error) if error.is_damage() => return Ok(index + 1),
+                Ok(false) => return Ok(index + database),
+                Err(error) if error.is_damage() => {
+                    database = 1;
+                    pause();
+                }
                 Err(error) => return Err(error.to_string()),
             }
         }
@@ -99,34 +101,16 @@ async fn scrub_database(node: &Node) -> Result<usize, String> {
 /// Returns the number of damaged segments, and has them replaced.
 async fn scrub_log(node: &Node) -> Result<usize, String> {
     let damaged = paced(node, |node, pause| {
-        let mut verify = || {
-            let verified = ferrite_wal::verify(
-                &RealFs,
-                &node.config().wal_dir(),
-                node.applied_index(),
-                pause,
-            );
-            verified.map_err(|error| error.to_string())
-        };
-        // A record that was read while it was appended is sound at the second reading.
-        let mut suspected = verify()?;
-        if !suspected.is_empty() {
-            let again = verify()?;
-            suspected.retain(|first| {
-                again
-                    .iter()
-                    .any(|second| second.error.to_string() == first.error.to_string())
-            });
-        }
-        Ok(suspected)
+        log_scrub::find_damage(&Disk::real(), node.config(), node.applied_index(), pause)
+            .map_err(|error| error.to_string())
     })
     .await?;
     for segment in &damaged {
         tracing::error!(error = %segment.error, "a segment of the write-ahead log is damaged; replacing it by a snapshot");
     }
-    if let Some(newest) = damaged.last() {
+    if let Some((newest, replacement)) = damaged.last().zip(Replacement::of(&damaged)) {
         node.metrics().scrub_damaged_files.set(damaged.len() as i64);
-        discard_through(node, newest.seq).await?;
+        replace(node, replacement).await?;
         set_to_now(&node.metrics().repaired_at);
         tracing::info!(
             "last-removed-sequence" = newest.seq,
@@ -136,23 +120,29 @@ async fn scrub_log(node: &Node) -> Result<usize, String> {
     Ok(damaged.len())
 }
 
-/// Makes the segments up to `seq` unnecessary, and removes them.
-async fn discard_through(node: &Node, seq: u64) -> Result<(), String> {
-    node.cut_log();
+/// Replaces damaged segments, and publishes a wait if that takes long.
+async fn replace(node: &Node, replacement: Replacement) -> Result<(), String> {
+    let mut steps = std::pin::pin!(take_steps(node, replacement));
+    if let Ok(ended) = tokio::time::timeout(USUAL_TIME, &mut steps).await {
+        return ended;
+    }
+    let presence = &node.config().presence;
+    presence.set_wait(Topic::Log, Some(replacement.wait()));
+    let ended = steps.await;
+    presence.set_wait(Topic::Log, None);
+    ended
+}
+
+async fn take_steps(node: &Node, mut replacement: Replacement) -> Result<(), String> {
     loop {
-        node.discard_log_through(seq);
-        tokio::time::sleep(DISCARD_POLL).await;
-        let names = RealFs
-            .list(&node.config().wal_dir())
-            .map_err(|error| error.to_string())?;
-        if names
-            .iter()
-            .filter_map(|name| parse_wal_name(name))
-            .all(|(of, _)| of > seq)
-        {
+        let step = replacement.step(&Disk::real(), node.config());
+        let Some(effects) = step.map_err(|error| error.to_string())? else {
             return Ok(());
+        };
+        node.replace_segments(effects.log, effects.apply);
+        if effects.needs_entry {
+            publish(node).await.map_err(|error| error.to_string())?;
         }
-        // The snapshot needs an entry in the new segment, also in an idle cluster. This one changes nothing.
-        publish(node).await.map_err(|error| error.to_string())?;
+        tokio::time::sleep(log_scrub::STEP_INTERVAL).await;
     }
 }

@@ -1,0 +1,346 @@
+//! The start of a member: attempts, each of which reads the data directory anew, until one gives a member that can run.
+
+use ferrite_lifecycle::Wait;
+use ferrite_lifecycle::answer::{Answers, Request, Starting};
+use ferrite_lifecycle::directory::{Force, Remedy, remedy};
+use ferrite_lifecycle::flags::Flags;
+use ferrite_lifecycle::start::{self, Directory, Obstacle, Removal, Step};
+use ferrite_membership::Cluster;
+use ferrite_wal::Wal;
+
+use super::repair::{self, AtStart, Donors};
+use crate::database::disk::Disk;
+use crate::database::fault_marker::Marker;
+use crate::database::history_file::read_identity;
+use crate::lifecycle::scrub::set_to_now;
+use crate::recovery::error::io;
+use crate::recovery::recover::{self, Recovered};
+use crate::recovery::{directories, lost_log};
+use crate::{Config, RemoteCluster, StartError, hex};
+
+/// Why a member has not given out an ID.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Denial {
+    /// Its words.
+    pub reason: String,
+    /// Whether asking again is of no use.
+    pub is_final: bool,
+}
+
+/// The other members, as a starting member reaches them. Each call blocks.
+pub trait Members {
+    /// Returns an answer for each URL.
+    fn ask(&self, urls: &[String]) -> Answers;
+    /// The same, but it may return once one running member has answered.
+    fn ask_any(&self, urls: &[String]) -> Answers;
+    /// Listens until every running member that knows this one's URLs has called, and returns their URLs.
+    fn callers(&self) -> Vec<String>;
+    /// Asks a member for a new ID.
+    ///
+    /// # Errors
+    /// [`Denial`].
+    fn request_id(&self, url: &str, cluster_id: u64, request: &Request) -> Result<(), Denial>;
+    /// Whether this program can join a cluster of that version.
+    fn is_compatible(&self, cluster: &Cluster) -> bool;
+}
+
+/// The result of an attempt.
+pub enum Attempt {
+    /// The member can run.
+    Started(Box<Recovered>),
+    /// A step has succeeded, and the next attempt continues.
+    Advanced,
+    /// The member waits.
+    Waits(Wait),
+}
+
+/// What a start works with.
+pub struct Start<'a> {
+    /// The member's disk.
+    pub disk: &'a Disk,
+    /// Its configuration.
+    pub config: &'a Config,
+    /// The other members.
+    pub members: &'a dyn Members,
+    /// The same as sources of a database.
+    pub donors: &'a dyn Donors,
+}
+
+impl Start<'_> {
+    /// Makes one attempt.
+    ///
+    /// # Errors
+    /// Why the member ends.
+    pub fn attempt(&self) -> Result<Attempt, StartError> {
+        let (disk, config) = (self.disk, self.config);
+        let (marker, force) = force_of(disk, config)?;
+        let attempt = if self.has_log()? {
+            self.with_log(force)
+        } else if config.maintenance.auto_rejoin && lost_log::has_remains(disk, config)? {
+            self.heal(StartError::NoLog, force)
+        } else {
+            self.without_log(Directory::Empty, None)
+        };
+        match (force, &attempt) {
+            (Force::Ordered, Ok(Attempt::Started(_))) => {
+                let written = marker.write("--force-new-cluster was executed");
+                written.map_err(io("write", marker.path()))?;
+            }
+            (Force::LeftOver, Ok(Attempt::Started(_)) | Err(_)) => tracing::warn!(
+                path = %marker.path().display(),
+                "--force-new-cluster is ignored, because an earlier start has executed it. Remove the flag. To remove all other members again, delete this file, or start once without the flag"
+            ),
+            _ => {}
+        }
+        attempt
+    }
+
+    fn has_log(&self) -> Result<bool, StartError> {
+        Ok(Wal::exists_on(&**self.disk.fs(), &self.config.wal_dir())?)
+    }
+
+    fn with_log(&self, force: Force) -> Result<Attempt, StartError> {
+        let config = Config {
+            force_new_cluster: force == Force::Ordered,
+            ..self.config.clone()
+        };
+        // A volume may have been mounted since the last attempt.
+        config.presence.withdraw_emptiness();
+        directories::create(self.disk, &config)?;
+        match recover::recover_on(self.disk, &config, None) {
+            Ok(recovered) => Ok(Attempt::Started(Box::new(recovered))),
+            Err(error) => self.heal(error, force),
+        }
+    }
+
+    fn heal(&self, error: StartError, force: Force) -> Result<Attempt, StartError> {
+        let (disk, config) = (self.disk, self.config);
+        let identity = read_identity(disk, config)
+            .map_err(io("read the history file in", &config.member_dir()))?;
+        let remedy = remedy(
+            error.defect(),
+            identity,
+            config.maintenance.auto_rejoin,
+            force,
+        );
+        if remedy != Remedy::End && config.presence.starting().is_none() {
+            tracing::error!(%error, "the data directory is damaged; asking the other members");
+        }
+        match remedy {
+            Remedy::End => Err(error),
+            Remedy::Rejoin => self.without_log(Directory::Used(identity), Some(error)),
+            Remedy::Repair => {
+                config.presence.set_starting(Starting::default());
+                config
+                    .presence
+                    .set_history(identity.map(|it| it.history).unwrap_or_default());
+                match repair::at_start(disk, config, self.donors) {
+                    Ok(AtStart::Repaired) => Ok(Attempt::Advanced),
+                    Ok(AtStart::Wait(wait)) => Ok(Attempt::Waits(wait)),
+                    Ok(AtStart::NoHelp(wait)) => {
+                        tracing::error!("{}. {}", wait.reason, wait.way_out);
+                        Err(error)
+                    }
+                    Err(error) if error.is_lost_log() => self.heal(error, force),
+                    Err(error) => Err(error),
+                }
+            }
+        }
+    }
+
+    /// `cause` says how a directory that has been in use has lost its log.
+    fn without_log(
+        &self,
+        directory: Directory,
+        cause: Option<StartError>,
+    ) -> Result<Attempt, StartError> {
+        let (disk, config) = (self.disk, self.config);
+        let flags = match flags_of(config) {
+            Ok(flags) => flags,
+            Err(error) => return Err(cause.unwrap_or(error)),
+        };
+        let stated = Starting {
+            is_empty: directory == Directory::Empty,
+            ..Starting::default()
+        };
+        config.presence.set_starting(stated.clone());
+        let answers = match flags.other_urls() {
+            listed if !flags.auto_rejoin => self.members.ask_any(&listed),
+            listed if listed.is_empty() => {
+                survey(self.members, flags.own_urls(), &self.members.callers())
+            }
+            listed => survey(self.members, flags.own_urls(), &listed),
+        };
+        let step = start::decide(&flags, directory, &answers);
+        if let Step::FollowFlags(running) = &step {
+            // As in etcd, a wrong list of members is reported before an incompatible version.
+            recover::check_first_start(disk, config, running.as_ref())?;
+        }
+        match &step {
+            Step::FollowFlags(Some(_)) if flags.is_new => {}
+            Step::FollowFlags(Some(cluster)) | Step::Join(cluster, _) => {
+                self.check_version(cluster)?
+            }
+            _ => {}
+        }
+        let recovered = match step {
+            // The volume was mounted during the questions.
+            _ if stated.is_empty && self.has_log()? => return Ok(Attempt::Advanced),
+            Step::Wait(obstacle) => return Ok(Attempt::Waits(obstacle.wait())),
+            Step::End(obstacle) => {
+                return Err(cause.unwrap_or_else(|| {
+                    StartError::Config(format!("{obstacle}. {}", obstacle.way_out()))
+                }));
+            }
+            Step::Rejoin {
+                cluster_id,
+                urls,
+                request,
+            } => {
+                directories::check_writable(disk, config)?;
+                config.presence.set_starting(Starting {
+                    request: Some(request.clone()),
+                    ..stated
+                });
+                return self.request_id(&urls, cluster_id, &request);
+            }
+            Step::FollowFlags(running) => {
+                self.prepare_directory()?;
+                recover::recover_on(
+                    disk,
+                    config,
+                    running.map(|cluster| RemoteCluster { cluster }),
+                )?
+            }
+            Step::Join(cluster, identity) => {
+                self.prepare_directory()?;
+                lost_log::set_aside(disk, config)?;
+                recover::join(disk, config, &cluster, identity)?
+            }
+        };
+        Ok(Attempt::Started(Box::new(recovered)))
+    }
+
+    /// Records `--force-new-cluster` before there is a log, so that no restart applies it to the cluster that this member enters.
+    fn prepare_directory(&self) -> Result<(), StartError> {
+        directories::create(self.disk, self.config)?;
+        match force_of(self.disk, self.config)? {
+            (marker, Force::Ordered) => marker.write("").map_err(io("write", marker.path())),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_version(&self, cluster: &Cluster) -> Result<(), StartError> {
+        let text = "incompatible with current running cluster: its version is not one that this program can join, or a downgrade is under way (see etcdctl endpoint status)";
+        (self.members.is_compatible(cluster).then_some(()))
+            .ok_or_else(|| StartError::Config(text.into()))
+    }
+
+    fn request_id(
+        &self,
+        urls: &[String],
+        cluster_id: u64,
+        request: &Request,
+    ) -> Result<Attempt, StartError> {
+        let mut reasons = Vec::new();
+        for url in urls {
+            match self.members.request_id(url, cluster_id, request) {
+                Ok(()) => {
+                    set_to_now(&self.config.metrics.repaired_at);
+                    tracing::warn!(
+                        "lost-member-id" = hex(request.lost_id),
+                        "this member has lost its log, and rejoins the cluster with a new ID"
+                    );
+                    return Ok(Attempt::Advanced);
+                }
+                Err(Denial {
+                    reason,
+                    is_final: true,
+                }) => return Err(StartError::NotAMember(reason)),
+                Err(Denial { reason, .. }) => reasons.push(format!("{url}: {reason}")),
+            }
+        }
+        Ok(Attempt::Waits(Obstacle::Refused(reasons.join("; ")).wait()))
+    }
+}
+
+/// Returns the record of `--force-new-cluster` and the state of that flag. Without the flag, the record is removed.
+fn force_of(disk: &Disk, config: &Config) -> Result<(Marker, Force), StartError> {
+    let marker = Marker::at(disk, config.member_dir().join("forced"));
+    let is_recorded = match disk.exists(marker.path()) {
+        // The recovery names an unusable directory more precisely.
+        Err(_) if !config.force_new_cluster => false,
+        found => found.map_err(io("read", marker.path()))?,
+    };
+    if is_recorded && !config.force_new_cluster {
+        marker
+            .remove()
+            .map_err(io("remove the file", marker.path()))?;
+    }
+    Ok((marker, Force::of(config.force_new_cluster, is_recorded)))
+}
+
+/// The flags that describe the cluster.
+///
+/// # Errors
+/// `--initial-cluster` is invalid.
+pub(super) fn flags_of(config: &Config) -> Result<Flags, StartError> {
+    Ok(Flags {
+        name: config.name.clone(),
+        listed: recover::listed_cluster(config)?,
+        token: config.initial_cluster_token.clone(),
+        is_new: config.new_cluster,
+        auto_rejoin: config.maintenance.auto_rejoin,
+    })
+}
+
+/// Asks at `urls`, and then the members that their answers name.
+fn survey(members: &dyn Members, own_urls: &[String], urls: &[String]) -> Answers {
+    let mut answers = members.ask(urls);
+    answers.extend(members.ask(&start::further_urls(own_urls, &answers)));
+    answers
+}
+
+/// Whether the member has marked its log as lost, and a start would ask for a new ID.
+pub fn would_rejoin(disk: &Disk, config: &Config) -> bool {
+    let (Ok(Some(reason)), Ok(identity)) =
+        (Marker::of(disk, config).read(), read_identity(disk, config))
+    else {
+        return false;
+    };
+    let defect = StartError::LogFault(reason).defect();
+    remedy(defect, identity, config.maintenance.auto_rejoin, Force::Off) == Remedy::Rejoin
+}
+
+/// Finds out why the ID in `own` was removed, and marks the log as lost if a rejoin has replaced it. `urls` are those of the
+/// members that it knows. Returns `None` while none of them can tell.
+///
+/// # Errors
+/// The marker cannot be written.
+pub fn after_removal(
+    disk: &Disk,
+    config: &Config,
+    members: &dyn Members,
+    own: ferrite_lifecycle::directory::Identity,
+    urls: &[String],
+) -> Result<Option<Removal>, StartError> {
+    let Some(flags) = config
+        .maintenance
+        .auto_rejoin
+        .then(|| flags_of(config).ok())
+        .flatten()
+    else {
+        return Ok(Some(Removal::Final));
+    };
+    let mut urls = [urls, &flags.other_urls()].concat();
+    urls.retain(|url| !flags.own_urls().contains(url));
+    let removal = start::after_removal(
+        own,
+        flags.own_urls(),
+        &survey(members, flags.own_urls(), &urls),
+    );
+    if removal == Some(Removal::Replaced) {
+        lost_log::mark_replaced(disk, config)?;
+    }
+    Ok(removal)
+}

@@ -1,0 +1,97 @@
+//! Decides whether a member may renew or revoke leases as the leader.
+//!
+//! After a suspension, a former leader may still believe that it leads, and that every lease has expired.
+
+use std::time::{Duration, Instant};
+
+use ferrite_injected_bugs::injected_bug;
+
+use super::status::Status;
+
+/// Whether a member may act as the leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LeaderCheck {
+    /// It does not lead.
+    Refused,
+    /// It may act as the leader of this term.
+    Confirmed(u64),
+    /// It must complete a linearizable read first.
+    NeedsQuorum(Claim),
+}
+
+/// A member's belief that it leads in a term.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Claim {
+    term: u64,
+}
+
+impl Claim {
+    /// Returns the term if the member still leads in it. The read proves nothing by itself: it also succeeds on a follower.
+    pub fn after_read(self, status: &Status) -> Option<u64> {
+        (status.is_leader() && status.term() == self.term).then_some(self.term)
+    }
+}
+
+impl LeaderCheck {
+    /// A renewal needs a quorum only if the raft stage has been silent for so long that another leader may exist.
+    pub fn for_renewal(status: &Status, now: Instant, tick: Duration) -> Self {
+        // Read this first: the step that ends a silence may also end the leadership.
+        let is_fresh = status.is_fresh(now, tick) || injected_bug!("stalled-leader-renews");
+        let term = status.term();
+        match (status.is_leader(), is_fresh) {
+            (false, _) => LeaderCheck::Refused,
+            (true, true) => LeaderCheck::Confirmed(term),
+            (true, false) => LeaderCheck::NeedsQuorum(Claim { term }),
+        }
+    }
+
+    /// A revocation cannot be undone, so it always needs a quorum. `term` is that of the member's deadlines, if it has any.
+    pub fn for_expiry(term: Option<u64>) -> Self {
+        match term {
+            None => LeaderCheck::Refused,
+            Some(term) if injected_bug!("expire-when-deposed") => LeaderCheck::Confirmed(term),
+            Some(term) => LeaderCheck::NeedsQuorum(Claim { term }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::status::Leadership;
+
+    const TICK: Duration = Duration::from_millis(100);
+
+    /// LE-03, LE-08: a member that cannot confirm its leadership answers "not a primary lessor".
+    #[test]
+    fn a_stalled_leader_expires_no_lease_before_a_quorum_confirms_it() {
+        let start = Instant::now();
+        let status = Status::new(start);
+        let publish = |term, is_leader| {
+            status.publish(
+                &Leadership {
+                    term,
+                    is_leader,
+                    leader: if is_leader { 1 } else { 2 },
+                    ..Leadership::default()
+                },
+                start,
+            )
+        };
+        let renewal = |ticks| LeaderCheck::for_renewal(&status, start + TICK * ticks, TICK);
+        let claim = Claim { term: 2 };
+        publish(2, true);
+        assert_eq!(renewal(1), LeaderCheck::Confirmed(2));
+        assert_eq!(renewal(10), LeaderCheck::NeedsQuorum(claim));
+        assert_eq!(
+            LeaderCheck::for_expiry(Some(2)),
+            LeaderCheck::NeedsQuorum(claim)
+        );
+        assert_eq!(claim.after_read(&status), Some(2));
+        publish(3, false);
+        assert_eq!(claim.after_read(&status), None);
+        assert_eq!([renewal(1), renewal(10)], [LeaderCheck::Refused; 2]);
+        publish(4, true);
+        assert_eq!(claim.after_read(&status), None);
+    }
+}
