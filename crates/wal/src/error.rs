@@ -74,6 +74,17 @@ pub enum Error {
         /// Checksum computed over the data read so far.
         computed: u32,
     },
+    /// Repeated reads of a record have all failed with `EIO`.
+    #[error("wal: unreadable sector in {} at or after offset {offset}: {source}; \
+             the file is damaged: check the disk, then replace this member or restore from a snapshot", file.display())]
+    Unreadable {
+        /// The segment.
+        file: PathBuf,
+        /// Offset of the read.
+        offset: u64,
+        /// The operating system's error.
+        source: io::Error,
+    },
     /// The length of a record in a closed segment exceeds the rest of the file.
     #[error("wal: max entry size limit exceeded in {} at offset {offset}: record of {length} bytes, {left} bytes left; \
              a closed segment is cut short or damaged: replace this member, or restore from a snapshot", file.display())]

@@ -18,6 +18,7 @@ pub mod memfs;
 pub mod names;
 mod options;
 mod preallocator;
+mod read_errors;
 pub mod reader;
 pub mod record;
 mod repair;

@@ -10,6 +10,7 @@ use prost::Message;
 use crate::error::{Error, io};
 use crate::fs::{Fs, LogFile, OpenMode};
 use crate::names::parse_wal_name;
+use crate::read_errors::{is_eio, read_once, read_with_retries};
 use crate::record::{self, FRAME_BYTES, Record};
 
 /// Bytes read at once. A larger record is read in one piece.
@@ -158,6 +159,8 @@ struct Segment {
     last: bool,
     block: Vec<u8>,
     block_at: u64,
+    /// False after an `EIO`, so that a bad sector after the end of the log does not count as damage.
+    reads_ahead: bool,
 }
 
 impl Segment {
@@ -166,21 +169,26 @@ impl Segment {
     fn bytes(&mut self, offset: u64, len: usize) -> Result<&[u8], Error> {
         let held = self.block_at..=self.block_at + self.block.len() as u64;
         if !(held.contains(&offset) && held.contains(&(offset + len as u64))) {
-            let left = usize::try_from(self.len - offset).unwrap_or(usize::MAX);
-            let want = len.max(READ_BYTES).min(left);
-            self.block.resize(want, 0);
             self.block_at = offset;
-            let mut at = 0;
-            while at < want {
-                let read = self.file.read_at(offset + at as u64, &mut self.block[at..]);
-                match read.map_err(io("read", &*self.path))? {
-                    0 => break,
-                    n => at += n,
-                }
-            }
-            self.block.truncate(at);
+            let read = self.fill_block(len);
+            self.block.truncate(*read.as_ref().unwrap_or(&0));
+            read?;
         }
         Ok(self.buffered(offset, len))
+    }
+
+    /// Reads `len` bytes or more into the block, as far as the file has them. Returns their number.
+    fn fill_block(&mut self, len: usize) -> Result<usize, Error> {
+        let left = usize::try_from(self.len - self.block_at).unwrap_or(usize::MAX);
+        if self.reads_ahead {
+            self.block.resize(len.max(READ_BYTES).min(left), 0);
+            match read_once(&*self.file, self.block_at, &mut self.block) {
+                Err(error) if is_eio(&error) => self.reads_ahead = false,
+                read => return read.map_err(io("read", &*self.path)),
+            }
+        }
+        self.block.resize(len.min(left), 0);
+        read_with_retries(&*self.file, &self.path, self.block_at, &mut self.block)
     }
 
     /// Returns what the last call of [`Segment::bytes`] with these arguments has returned.
@@ -303,6 +311,7 @@ impl LogReader {
                     last,
                     block: Vec::new(),
                     block_at: 0,
+                    reads_ahead: true,
                 });
                 self.good = 0;
             }
@@ -505,7 +514,6 @@ pub(crate) fn read_all(
 }
 
 /// Snapshot records up to the commit index of the log's last hard state, oldest first.
-#[cfg(feature = "simulated-disk")]
 pub(crate) fn valid_snapshots(fs: &dyn Fs, dir: &Path) -> Result<Vec<walpb::Snapshot>, Error> {
     valid_snapshots_in(fs, dir, &segments(fs, dir)?)
 }

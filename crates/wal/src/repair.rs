@@ -4,6 +4,7 @@ use std::path::Path;
 
 use crate::error::{Error, io};
 use crate::fs::{Fs, OpenMode};
+use crate::read_errors::read_with_retries;
 use crate::reader::{LogReader, segments};
 
 /// Bytes copied at a time to the `.broken` file.
@@ -36,7 +37,7 @@ pub(crate) fn repair(fs: &dyn Fs, dir: &Path) -> Result<(), Error> {
     let mut block = vec![0; COPY_BYTES];
     let mut at = 0;
     loop {
-        let read = file.read_at(at, &mut block).map_err(io("read", &path))?;
+        let read = read_with_retries(&*file, &path, at, &mut block)?;
         if read == 0 {
             break;
         }

@@ -4,6 +4,9 @@ mod flips;
 mod index_file;
 mod rejoin;
 mod repair;
+mod repair_alone;
+mod repair_sources;
+mod unreadable_log;
 
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
