@@ -9,7 +9,7 @@ use crate::version::Version;
 
 /// Upper limit for revisions. No real cluster reaches it. A file with a higher one is damaged, and further revisions
 /// could overflow.
-pub(crate) const REVISION_MAX: i64 = i64::MAX / 2;
+pub const REVISION_MAX: i64 = i64::MAX / 2;
 
 /// Callback for each revision. [`ControlFlow::Break`] ends the reading.
 pub type VisitSummary<'v> = &'v mut (dyn FnMut(Summary<'_>) -> ControlFlow<()> + 'v);

@@ -48,6 +48,7 @@ pub const TARGETS: &[Target] = &[
     targets::peer::MSGAPP,
     targets::peer::MESSAGES,
     targets::upload::TARGET,
+    targets::index::TARGET,
     targets::requests::TARGET,
     targets::requests::ENTRIES,
     targets::settings::FLAGS,

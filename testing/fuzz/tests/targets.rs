@@ -11,7 +11,7 @@ use ferrite_fuzz::{TARGETS, memory, target};
 #[global_allocator]
 static COUNTING: memory::Counting = memory::Counting;
 
-/// Duration of each target in seconds. Fifteen targets on two cores take 45 seconds, in parallel with other tests.
+/// Duration of each target in seconds. Sixteen targets on two cores take 48 seconds, in parallel with other tests.
 const SECONDS: u64 = 6;
 
 fn number(name: &str) -> Option<u64> {
@@ -63,6 +63,7 @@ targets! {
     msgapp_stream
     message_stream
     upload
+    index
     requests
     entries
     flags

@@ -67,6 +67,13 @@ impl Incoming {
         }
     }
 
+    /// Saves the index file at another path, so that a leader's transfer can run at the same time.
+    #[must_use]
+    pub fn with_index_at(mut self, path: std::path::PathBuf) -> Self {
+        self.index.path = path;
+        self
+    }
+
     /// Saves the next part of the index file.
     fn save_index(&mut self, manifest: Manifest, bytes: &[u8]) -> std::io::Result<()> {
         let file = match &self.index_file {
@@ -106,6 +113,8 @@ impl Incoming {
 
     /// Builds the index file, and checks that the store can be loaded from it. The stamp lets the installation use it.
     fn build_index(&self, file: &Path) -> Result<(), String> {
+        // Otherwise the received checksums would be taken over, although no page was compared with them.
+        self.index.remove();
         let engine = self
             .disk
             .open_database(file, self.index.path.clone(), self.options)
@@ -144,8 +153,12 @@ impl SnapshotCheck for Incoming {
         let db = self.disk.open_read_only(file).map_err(damaged)?;
         let view = DatabaseView::open(&db).map_err(damaged)?;
         self.check_metadata(&view)?;
+        // With another page size, the check of the pages may have compared none.
         let is_verified = self.pages.is_some()
-            && view.tx().stamp() == self.manifest.map(|manifest| manifest.stamp);
+            && self.manifest.is_some_and(|manifest| {
+                view.tx().stamp() == Some(manifest.stamp)
+                    && view.tx().page_size() == manifest.page_size.get() as usize
+            });
         Applier::check_loadable(Arc::new(view)).map_err(damaged)?;
         if is_verified {
             return Ok(());

@@ -3,6 +3,7 @@
 pub mod database;
 pub mod disk;
 pub mod gateway;
+pub mod index;
 pub mod peer;
 pub mod requests;
 pub mod settings;

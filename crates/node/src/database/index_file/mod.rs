@@ -1,11 +1,14 @@
 //! The index file: the summaries of all revisions and the checksums of all pages, so that a start reads no page of the database.
 //!
-//! Each commit appends its changes before it writes the database. The file is never synced. The stamp of the database's last
+//! Each commit appends its changes before it writes the database. The file is synced only while a page is damaged.
+//! The stamp of the database's last
 //! commit says which part of the file describes it. If no part does, the file is built again from the database.
 
 mod frames;
 mod replay;
 mod rewrite;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::ops::ControlFlow;
@@ -116,6 +119,13 @@ impl IndexFile {
     /// The part of the file that describes the commit with this stamp, if that is the last one.
     pub(super) fn section(&self, stamp: u64) -> Option<Section> {
         (stamp == self.last_commit.0).then(|| self.out.section(self.last_commit.1))
+    }
+
+    /// Makes the file and its name durable.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        self.out.section(0).file.sync()?;
+        let Location { fs, path, .. } = &self.location;
+        path.parent().map_or(Ok(()), |dir| fs.sync_dir(dir))
     }
 
     /// Appends the changes of a commit that is about to be written.

@@ -5,13 +5,22 @@ use std::io;
 use std::sync::Arc;
 
 use ferrite_bolt::Checksums;
-use ferrite_mvcc::Summary;
+use ferrite_mvcc::{REVISION_MAX, Summary};
 use ferrite_wal::fs::LogFile;
 
-use super::frames::{Boundary, DELETIONS, FrameReader, NEW_PAGES, PAGES, REVISIONS, Section};
+use super::frames::{
+    Boundary, DELETIONS, FrameReader, NEW_PAGES, PAGES, REVISIONS, Records, Section, invalid,
+};
 
 /// Deleted revisions are grouped by their main revision without this many low bits, so that each sort is short.
 const GROUP_BITS: u32 = 16;
+
+/// Page numbers that a file of any length may have: those of 16 GiB. The table of checksums takes 4 bytes for each number up to
+/// the highest.
+const PAGES_MIN: u64 = 1 << 22;
+/// Further page numbers for each byte of the file. A page in use takes 5 bytes or more, so only a database that is 98 % free
+/// exceeds this. It is then read instead of the file.
+const PAGES_PER_BYTE: u64 = 16;
 
 /// A commit that an index file describes.
 pub struct Found {
@@ -34,6 +43,9 @@ impl Found {
             range: 0..file.len()?,
             file: Arc::clone(&file),
         };
+        let pages_max =
+            PAGES_MIN.saturating_add(section.remaining().saturating_mul(PAGES_PER_BYTE));
+        let mut newest = None;
         let mut frames = FrameReader::new(section, Boundary::default());
         let (mut checksums, mut initial_bytes) = (Checksums::default(), None);
         while let Some((kind, mut records)) = frames.next()? {
@@ -41,10 +53,12 @@ impl Found {
                 checksums = Checksums::default();
             }
             if kind != PAGES {
+                check_records(kind, records, &mut newest)?;
                 continue;
             }
             while !records.is_empty() {
                 let (page, checksum) = records.page()?;
+                (page < pages_max).then_some(()).ok_or_else(invalid)?;
                 checksums.set(page, checksum);
             }
             let end = frames.position;
@@ -68,6 +82,28 @@ impl Found {
             range: 0..self.end.offset,
         }
     }
+}
+
+/// Checks a frame without pages, so that no store is loaded from a file that fails halfway. `newest` is the last added revision.
+fn check_records(
+    kind: u8,
+    mut records: Records<'_>,
+    newest: &mut Option<(i64, u32)>,
+) -> io::Result<()> {
+    while !records.is_empty() {
+        let is_valid = match kind {
+            REVISIONS => {
+                let version = records.summary()?.version;
+                let revision = (version.main, version.sub);
+                (0..=REVISION_MAX).contains(&version.main)
+                    && newest.replace(revision) < Some(revision)
+            }
+            DELETIONS => records.revision().is_ok(),
+            _ => false,
+        };
+        is_valid.then_some(()).ok_or_else(invalid)?;
+    }
+    Ok(())
 }
 
 /// Reads the revisions that were added and not deleted, the oldest first. It reads the file twice: first for the deletions.
