@@ -102,7 +102,7 @@ impl Checksums {
 }
 
 /// The contribution of one page to a stamp: the finalizer of SplitMix64, so that no two changes cancel each other out.
-fn mix(page: u64, checksum: u32) -> u64 {
+pub(crate) fn mix(page: u64, checksum: u32) -> u64 {
     if checksum == UNUSED {
         return 0;
     }

@@ -1,7 +1,7 @@
 //! A database engine for bbolt's file format.
 //!
 //! This crate manages a single file: pages, the tree of buckets, the free list, and commits with their order on disk.
-//! It does not interpret keys and does not decide when to commit. It never tries to repair damage: an inconsistent
+//! It does not interpret keys and does not decide when to commit. It never guesses what damage has destroyed: an inconsistent
 //! page causes an [`Error::Damage`] with the page number and the reason.
 //!
 //! Layers, with imports only downwards: [`Db`] uses the transactions (read, write), which use the trees (cursor,
@@ -13,6 +13,7 @@ mod check;
 mod checksums;
 mod copy;
 mod cursor;
+mod damage;
 mod db;
 mod error;
 mod format;
@@ -28,9 +29,11 @@ mod page;
 mod page_file;
 mod read;
 mod rebuild;
+pub mod salvage;
 mod shared;
 mod split;
 mod storage;
+mod substitute;
 mod tree;
 mod walk;
 mod write;
@@ -39,6 +42,7 @@ mod write_out;
 pub use check::{CheckReport, Problem, check};
 pub use checksums::{Checksums, UNUSED};
 pub use copy::CopyCheck;
+pub use damage::Damage;
 pub use db::{Db, OpenReaders};
 pub use error::Error;
 pub use format::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
@@ -47,8 +51,9 @@ pub use locate::PageKeys;
 #[cfg(feature = "simulated-disk")]
 pub use mem::{Fault, MemFile};
 pub use opening::{Opening, Options};
+pub use page::Condition;
 pub use read::{Bucket, BucketStats, ReadTx, Visit};
-pub use shared::Damage;
 pub use storage::{DiskFile, PageFile};
+pub use substitute::{LeafPlace, LeafValue};
 pub use write::{BucketMut, WriteTx};
 pub use write_out::CommitStats;

@@ -103,7 +103,7 @@ static VERIFY: [Flag; 2] = [
         "accept-damage",
         Kind::Bool,
         "false",
-        "remove the checksums of a damaged database, so that it is used as it is; only if no sound copy exists",
+        "replace a damaged database by its sound keys, as a new cluster, and keep the old files; only if no sound copy exists",
     ),
     flag(
         "wal-dir",

@@ -19,6 +19,7 @@ mod log;
 mod migrate;
 mod printer;
 mod restore;
+mod salvage;
 mod status;
 mod takeover;
 mod verify;

@@ -31,9 +31,9 @@ use crate::log::{self, Field};
 use crate::status::{bad_revision, revision};
 
 /// Length of the hash at the end of a snapshot file.
-const HASH_BYTES: u64 = 32;
+pub const HASH_BYTES: u64 = 32;
 /// The size of a database is a multiple of this for every page size. With a hash appended it is not.
-const SECTOR_BYTES: u64 = 512;
+pub const SECTOR_BYTES: u64 = 512;
 /// Size of the copy buffer in bytes.
 const COPY_BYTES: usize = 1 << 20;
 /// Upper limit for revisions. A file with a higher one is considered damaged.
@@ -526,7 +526,8 @@ pub fn nearest_existing(path: &Path) -> &Path {
     found.unwrap_or(Path::new("."))
 }
 
-fn make_dir(path: &Path) -> Result<(), Error> {
+/// Creates a directory and its parents, for their owner only.
+pub fn make_dir(path: &Path) -> Result<(), Error> {
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -534,7 +535,8 @@ fn make_dir(path: &Path) -> Result<(), Error> {
         .map_err(Error::io("mkdir", path))
 }
 
-fn sync_dir(path: &Path) -> Result<(), Error> {
+/// Makes the names in a directory durable.
+pub fn sync_dir(path: &Path) -> Result<(), Error> {
     File::open(path)
         .and_then(|dir| dir.sync_all())
         .map_err(Error::io("sync", path))

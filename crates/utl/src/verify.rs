@@ -1,10 +1,12 @@
 //! `etcdutl verify`: looks for damage in the data directory of a stopped member, or in a database file, as a scrub does.
 
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ferrite_bolt::{Damage, Db, Error as BoltError, Opening, Options};
 use ferrite_cli::console;
+use ferrite_mvcc::file::read_summaries;
 use ferrite_node::database::damage::{Scrub, describe};
 use ferrite_node::database::disk::Disk;
 use ferrite_node::database::engine::DatabaseView;
@@ -14,6 +16,7 @@ use ferrite_wal::fs::{OpenMode, RealFs};
 
 use crate::error::{ERROR, Error, Failure};
 use crate::file;
+use crate::salvage::{self, Target};
 
 /// Most damaged pages that are described. A destroyed file has millions.
 const PAGES_MAX: usize = 100;
@@ -24,7 +27,7 @@ pub struct Verification {
     pub path: PathBuf,
     /// The directory of the log, if it is not in the data directory.
     pub wal_dir: Option<PathBuf>,
-    /// Remove the checksums of a damaged database, so that it is used as it is.
+    /// Replace a damaged database by what can be saved of it.
     pub accepts_damage: bool,
 }
 
@@ -35,6 +38,15 @@ impl Verification {
     /// There is damage, or a file is locked or unreadable.
     pub fn run(&self, timeout: Duration) -> Result<(), Failure> {
         file::must_exist(&self.path)?;
+        if self.target().is_ok_and(|target| target.is_interrupted()) {
+            return match self.accepts_damage {
+                true => self.salvage(timeout),
+                false => Err(Failure::new(
+                    ERROR,
+                    "a salvage was interrupted; run this command with --accept-damage to finish it",
+                )),
+            };
+        }
         let files = self.path.is_dir().then(|| DatabaseFiles::of(&self.path));
         let database = files.as_ref().map_or(&self.path, |files| &files.database);
         file::must_exist(database)?;
@@ -44,14 +56,7 @@ impl Verification {
         };
         report(database, &damage);
         if self.accepts_damage && !damage.is_empty() {
-            file::open_to_write(database, timeout)?
-                .rewrite_stamp()
-                .map_err(Error::database(database))?;
-            say(
-                database,
-                "the damage is accepted, and the file is used as it is. Write the keys above again",
-            );
-            damage.clear();
+            return self.salvage(timeout);
         }
         if files.is_some() {
             let dir = self
@@ -77,6 +82,17 @@ impl Verification {
                 ),
             )),
         }
+    }
+
+    fn target(&self) -> Result<Target, Error> {
+        Target::of(&self.path, self.wal_dir.as_deref())
+    }
+
+    fn salvage(&self, timeout: Duration) -> Result<(), Failure> {
+        for line in salvage::run(&self.target()?, timeout)? {
+            say(&self.path, &line);
+        }
+        Ok(())
     }
 }
 
@@ -104,7 +120,8 @@ fn verify_database(
     let opening = Opening::at(path, options, |waited| {
         timeout.is_zero() || waited < timeout
     })?;
-    if opening.stamp().is_none() {
+    let has_checksums = opening.stamp().is_some();
+    if !has_checksums {
         say(
             path,
             "the last commit has no checksums, as after a run of etcd, so only the structure is verified",
@@ -133,6 +150,13 @@ fn verify_database(
     }
     if damage.is_empty() {
         damage.extend(db.check()?.iter().take(PAGES_MAX).map(ToString::to_string));
+    }
+    if damage.is_empty() && !has_checksums {
+        let read = read_summaries(
+            &DatabaseView::open(&db)?,
+            &mut |_| ControlFlow::Continue(()),
+        );
+        damage.extend(read.err().map(|error| error.to_string()));
     }
     let metadata = DatabaseView::open(&db)
         .ok()

@@ -13,6 +13,7 @@ mod network;
 mod observability;
 mod proxies;
 mod replication;
+mod salvage;
 mod security;
 mod support;
 

@@ -1,0 +1,150 @@
+//! The member's log, as far as a salvage needs it, and the parts of its requests. The log is only read.
+
+use std::ops::Bound;
+use std::path::{Path, PathBuf};
+
+use ferrite_proto::etcdserverpb::request_op::Request;
+use ferrite_proto::etcdserverpb::{Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest};
+use ferrite_proto::raftpb::{Entry, EntryType};
+use ferrite_proto::walpb;
+use ferrite_wal::Wal;
+use ferrite_wal::fs::{Fs, OpenMode, RealFs};
+use ferrite_wal::names::parse_wal_name;
+use prost::Message;
+
+use super::error::SalvageError;
+
+/// The entries after this many snapshot records are held in memory. The previous commit may be older than the last record.
+const SNAPSHOTS_MAX: usize = 3;
+
+/// The end of a log.
+pub struct Log {
+    dir: PathBuf,
+    /// The ID of the member.
+    pub member_id: u64,
+    /// The index before the first entry.
+    start: u64,
+    /// The entries. Those after the commit index count too: it is saved later than a write is acknowledged.
+    pub entries: Vec<Entry>,
+}
+
+impl Log {
+    pub fn read(dir: &Path) -> Result<Self, SalvageError> {
+        let refusal = |reason: String| SalvageError::Log {
+            dir: dir.to_owned(),
+            reason,
+        };
+        if is_in_use(dir) {
+            return Err(refusal("a running member uses it".to_owned()));
+        }
+        let read = |from: walpb::Snapshot| Wal::read(dir, &from).map(|read| (from.index, read));
+        // Damage before the newest record only shortens the result.
+        let mut records = Wal::valid_snapshots_on(&RealFs, dir).unwrap_or_default();
+        records.drain(..records.len().saturating_sub(SNAPSHOTS_MAX));
+        let (start, read) = match records.into_iter().find_map(|record| read(record).ok()) {
+            Some(found) => found,
+            None => Wal::newest_valid_snapshot(dir)
+                .and_then(|record| read(record.unwrap_or_default()))
+                .map_err(|error| refusal(error.to_string()))?,
+        };
+        let log = Log {
+            dir: dir.to_owned(),
+            member_id: read.metadata.node_id,
+            start,
+            entries: read.entries,
+        };
+        log.after(read.hard_state.commit)?;
+        Ok(log)
+    }
+
+    /// Returns the entries after an index, which the log must reach.
+    pub fn after(&self, index: u64) -> Result<&[Entry], SalvageError> {
+        let skipped = index
+            .checked_sub(self.start)
+            .and_then(|count| usize::try_from(count).ok());
+        skipped
+            .and_then(|skipped| self.entries.get(skipped..))
+            .ok_or_else(|| SalvageError::Log {
+                dir: self.dir.clone(),
+                reason: format!(
+                    "it has {} entries after index {}, and must continue index {index}",
+                    self.entries.len(),
+                    self.start
+                ),
+            })
+    }
+}
+
+/// Whether a process has locked a segment. A mistyped `--wal-dir` may be that of another member.
+fn is_in_use(dir: &Path) -> bool {
+    RealFs
+        .list(dir)
+        .unwrap_or_default()
+        .iter()
+        .filter(|name| parse_wal_name(name).is_some())
+        .any(|name| {
+            let locked = RealFs
+                .open(&dir.join(name), OpenMode::Write)
+                .and_then(|segment| segment.try_lock());
+            locked.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
+        })
+}
+
+/// What an entry may read and write, in all branches of its transactions.
+#[derive(Default)]
+pub struct Parts {
+    pub compares: Vec<Compare>,
+    pub puts: Vec<PutRequest>,
+    pub deletes: Vec<DeleteRangeRequest>,
+    /// Whether it reads at a given revision. The whole transaction fails if that does not exist.
+    pub names_revision: bool,
+    /// The lease that it grants or revokes.
+    pub lease: Option<i64>,
+}
+
+impl Parts {
+    pub fn of(entry: &Entry) -> Self {
+        let is_request = entry.entry_type == EntryType::EntryNormal as i32;
+        let Some(Ok(request)) = is_request.then(|| InternalRaftRequest::decode(entry.data.clone()))
+        else {
+            return Parts::default();
+        };
+        let mut parts = Parts {
+            puts: Vec::from_iter(request.put),
+            deletes: Vec::from_iter(request.delete_range),
+            lease: request
+                .lease_grant
+                .map(|grant| grant.id)
+                .or(request.lease_revoke.map(|revoke| revoke.id)),
+            ..Parts::default()
+        };
+        let mut pending = Vec::from_iter(request.txn);
+        while let Some(txn) = pending.pop() {
+            parts.compares.extend(txn.compare);
+            for request in txn
+                .success
+                .into_iter()
+                .chain(txn.failure)
+                .filter_map(|op| op.request)
+            {
+                match request {
+                    Request::RequestRange(range) => parts.names_revision |= range.revision != 0,
+                    Request::RequestPut(put) => parts.puts.push(put),
+                    Request::RequestDeleteRange(delete) => parts.deletes.push(delete),
+                    Request::RequestTxn(nested) => pending.push(nested),
+                }
+            }
+        }
+        parts
+    }
+}
+
+/// The keys that a request names by `key` and `range_end`, as bounds for a sorted collection.
+pub fn bounds<'a>(key: &'a [u8], range_end: &'a [u8]) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
+    let end = match range_end {
+        [] => Bound::Included(key),
+        [0] => Bound::Unbounded,
+        end => Bound::Excluded(end.max(key)),
+    };
+    (Bound::Included(key), end)
+}

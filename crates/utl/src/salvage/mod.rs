@@ -1,0 +1,158 @@
+//! `verify --accept-damage`: builds a new database from what is sound in a damaged one. See `docs/salvage.md`.
+//!
+//! 1. [`source`] chooses a commit whose users and roles are whole, and that the [`log`] continues.
+//! 2. Its revisions are copied to a [`draft`]. [`indexed`] or [`unindexed`] fills the holes. A put whose value is lost stays as a
+//!    placeholder, so that it still hides the older values of its key.
+//! 3. [`replay`] applies the rest of the log, and deletes the keys whose value is unknown.
+//! 4. The draft is compacted at a raised revision, and restored like a snapshot.
+//! 5. [`swap`] keeps the old files and installs the new ones. Until then no old file is changed.
+
+mod draft;
+mod error;
+mod indexed;
+mod log;
+mod replay;
+mod report;
+mod source;
+mod swap;
+mod unindexed;
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
+use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
+use std::time::Duration;
+
+use ferrite_bolt::{DiskFile, salvage};
+use ferrite_lifecycle::succession::real_urls;
+use ferrite_membership::Cluster;
+use sha2::{Digest, Sha256};
+
+use crate::error::{ERROR, Error, Failure};
+use crate::restore::{HASH_BYTES, Restore, SECTOR_BYTES};
+use draft::Draft;
+use error::SalvageError;
+use log::Log;
+use report::Report;
+use source::Source;
+use swap::Staging;
+
+pub use swap::Target;
+
+/// Replaces a damaged database by what can be saved of it, or finishes an interrupted replacement. Returns the lines to print.
+///
+/// # Errors
+/// The salvage is refused, or a file operation failed. The hint says in which state the files are.
+pub fn run(target: &Target, timeout: Duration) -> Result<Vec<String>, Failure> {
+    salvage(target, timeout).map_err(|error| Failure {
+        hint: Some(match target.is_interrupted() {
+            true => {
+                "The member cannot start until this command has succeeded: run it again.".to_owned()
+            }
+            false => "The old files are kept; see docs/salvage.md.".to_owned(),
+        }),
+        ..Failure::new(ERROR, error.to_string())
+    })
+}
+
+fn salvage(target: &Target, timeout: Duration) -> Result<Vec<String>, SalvageError> {
+    let _alone = target.lock()?;
+    if let Some(kept) = target.resume()? {
+        return Ok(report::summary(&kept)?);
+    }
+    // This lock keeps a member from starting until the new files are installed.
+    let locked = DiskFile::open(&target.database, true, |waited| {
+        timeout.is_zero() || waited < timeout
+    })?;
+    let (file, commits) = salvage::open(Box::new(locked))?;
+    let log = target.wal_dir.as_deref().map(Log::read).transpose()?;
+    let mut report = Report::default();
+    let source = Source::choose(&file, &commits, &target.index, log.as_ref(), &mut report)?;
+
+    let staging = Staging::create(target)?;
+    let token = format!("salvage-{:016x}", RandomState::new().hash_one(()));
+    let draft = Draft::create(&staging.draft(), &token)?;
+    let lease_holes = source.copy(&draft, log.as_ref(), &mut report)?;
+    let applier = replay::run(&draft, log.as_ref(), &lease_holes, &mut report)?;
+    let cluster = applier.cluster().clone();
+    let revision = draft.finish(applier)?;
+    report.note(format!("the new database begins at revision {revision}"));
+    match &log {
+        Some(log) => restore(&staging, cluster, log.member_id, token, &mut report)?,
+        None => {
+            if file.size() % SECTOR_BYTES == HASH_BYTES {
+                append_hash(&staging.draft()).map_err(Error::io("write", &staging.draft()))?;
+            }
+            report.note("it is another history: use it only by etcdutl snapshot restore, with a new --initial-cluster-token");
+        }
+    }
+    report.save(staging.path())?;
+    Ok(report::summary(&staging.install()?)?)
+}
+
+/// Makes a data directory of the draft. The other voters stay members: if they still run, this one must not serve beside them.
+fn restore(
+    staging: &Staging<'_>,
+    mut cluster: Cluster,
+    own: u64,
+    token: String,
+    report: &mut Report,
+) -> Result<(), SalvageError> {
+    let member = cluster
+        .members
+        .get_mut(&own)
+        .ok_or(SalvageError::Membership)?;
+    // A rejoin may have moved this member to a placeholder.
+    member.peer_urls = real_urls(member);
+    let peer_urls = member.peer_urls.clone();
+    let (mut names, mut own_name, mut urls) = (BTreeSet::new(), String::new(), Vec::new());
+    for member in cluster
+        .members
+        .values()
+        .filter(|member| member.id == own || !member.is_learner)
+    {
+        // A member publishes its name at each start, so its ID can stand for a missing or repeated one.
+        let name = match member.name.is_empty() || names.contains(&member.name) {
+            true => format!("{:x}", member.id),
+            false => member.name.clone(),
+        };
+        urls.extend(member.peer_urls.iter().map(|url| format!("{name}={url}")));
+        if member.id == own {
+            own_name.clone_from(&name);
+        }
+        names.insert(name);
+    }
+    report.note(match names.len() {
+        1 => "it is another history, so the cluster has a new ID. Start the member with its usual flags".to_owned(),
+        voters => format!(
+            "it is another history, so the cluster has a new ID, and this member waits for a quorum of {voters} voters. If the \
+             others are lost, start it once with --force-new-cluster; see docs/disaster-recovery.md, \"The quorum is lost\""
+        ),
+    });
+    let restore = Restore {
+        snapshot: staging.draft(),
+        name: own_name,
+        data_dir: staging.new_data_dir(),
+        wal_dir: staging.new_data_dir().join("member/wal"),
+        initial_cluster: urls.join(","),
+        token,
+        peer_urls,
+        skip_hash_check: true,
+        is_prepared: true,
+        bump_revision: 0,
+    };
+    Ok(restore.run()?)
+}
+
+/// Ends a file with its hash, as a snapshot does.
+fn append_hash(path: &Path) -> std::io::Result<()> {
+    let mut file = File::options().read(true).append(true).open(path)?;
+    let (mut hash, mut input) = (Sha256::new(), BufReader::new(&file));
+    while !input.fill_buf()?.is_empty() {
+        hash.update(input.buffer());
+        input.consume(input.buffer().len());
+    }
+    file.write_all(&hash.finalize())?;
+    file.sync_all()
+}

@@ -1,0 +1,310 @@
+//! Keeps the old files and installs the new ones, so that a kill at any moment leaves the old state, the new one, or a guard.
+//!
+//! The log may be on another file system, and each directory may be a mount point, so no single rename can replace a member:
+//!
+//! 1. `salvage.tmp` gets the new files and a link to each old one, and is renamed to `before-salvage-N`.
+//! 2. The *guard*, a symbolic link to that directory, replaces the database. Neither etcd nor Ferrite can open it.
+//! 3. The new files replace the others. The next run repeats this step if it finds the guard.
+//! 4. The new database replaces the guard.
+
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder, File, Metadata, TryLockError};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown, symlink};
+use std::path::{Path, PathBuf};
+
+use ferrite_node::files::DatabaseFiles;
+
+use super::error::SalvageError;
+use crate::error::Error;
+use crate::restore::{make_dir, sync_dir};
+
+const KEPT: &str = "before-salvage-";
+/// In the staging directory: the new data directory, and in that a link to the directory of the log.
+const NEW: &str = "new";
+const WAL_LINK: &str = "wal-dir";
+/// The name of a file before its rename.
+const TEMPORARY: &str = "db.tmp.salvage";
+
+/// The files that a salvage replaces.
+pub struct Target {
+    /// The data directory, or the directory of a single file.
+    dir: PathBuf,
+    /// What the names of new directories in `dir` begin with.
+    prefix: OsString,
+    pub(super) database: PathBuf,
+    pub(super) index: PathBuf,
+    /// The directory of the log; `None` for a single file.
+    pub(super) wal_dir: Option<PathBuf>,
+}
+
+impl Target {
+    /// The files of a data directory, or a single file. The database of a member stands for its data directory, because the
+    /// old log must not continue the new history.
+    ///
+    /// # Errors
+    /// The directory does not exist.
+    pub fn of(path: &Path, wal_dir: Option<&Path>) -> Result<Self, Error> {
+        let absolute = |path| std::path::absolute(path).map_err(Error::io("stat", path));
+        let data_dir_of = |path: &Path| {
+            path.ancestors()
+                .nth(3)
+                .filter(|_| path.ends_with("member/snap/db"))
+                .map(Path::to_owned)
+        };
+        let real = path.canonicalize().map_err(Error::io("stat", path))?;
+        let data_dir = data_dir_of(&absolute(path)?).or_else(|| data_dir_of(&real));
+        let Some(dir) = data_dir.or_else(|| real.is_dir().then(|| real.clone())) else {
+            let mut prefix = real.file_name().unwrap_or_default().to_owned();
+            prefix.push(".");
+            return Ok(Target {
+                dir: real.with_file_name(""),
+                prefix,
+                index: real.with_file_name("index"),
+                database: real,
+                wal_dir: None,
+            });
+        };
+        let files = DatabaseFiles::of(&dir);
+        let wal_dir = Some(wal_dir.map_or_else(|| Ok(dir.join("member/wal")), absolute)?);
+        Ok(Target {
+            dir,
+            prefix: OsString::new(),
+            index: files.index(),
+            database: files.database,
+            wal_dir,
+        })
+    }
+
+    fn sibling(&self, name: &str) -> PathBuf {
+        let mut prefixed = self.prefix.clone();
+        prefixed.push(name);
+        self.dir.join(prefixed)
+    }
+
+    /// The directory to which the guard leads, if it is in place.
+    fn guarded(&self) -> Option<PathBuf> {
+        let link = self.database.read_link().ok()?;
+        let name = link.file_name()?.to_str()?;
+        name.starts_with(KEPT).then(|| self.dir.join(name))
+    }
+
+    /// Whether a salvage has begun to replace the files, and has not finished.
+    pub fn is_interrupted(&self) -> bool {
+        self.guarded().is_some()
+    }
+
+    /// Excludes other salvages while the result is open.
+    pub(super) fn lock(&self) -> Result<File, SalvageError> {
+        let dir = File::open(&self.dir).map_err(Error::io("open", &self.dir))?;
+        match dir.try_lock() {
+            Err(TryLockError::WouldBlock) => Err(SalvageError::Busy(self.dir.clone())),
+            // Some network file systems cannot lock a directory.
+            Ok(()) | Err(TryLockError::Error(_)) => Ok(dir),
+        }
+    }
+
+    /// Takes steps 3 and 4 if the guard is in place. Returns the directory of the old files.
+    pub(super) fn resume(&self) -> Result<Option<PathBuf>, Error> {
+        let Some(kept) = self.guarded() else {
+            return Ok(None);
+        };
+        let new = kept.join(NEW);
+        let link = new.join(WAL_LINK);
+        let wal_dir = self
+            .dir
+            .join(link.read_link().map_err(Error::io("read", &link))?);
+        for (part, dir) in self.parts(&wal_dir) {
+            let from = new.join(part);
+            let names = files(&from, part)?;
+            // New files come first: a member without a log would bootstrap or rejoin.
+            for name in names.iter().filter(|name| dir.join(name) != self.database) {
+                replace(&from.join(name), &dir.join(name))?;
+            }
+            for name in files(&dir, part)?
+                .iter()
+                .filter(|name| !names.contains(name))
+            {
+                remove(&dir.join(name))?;
+            }
+            sync_dir(&dir)?;
+        }
+        replace(&DatabaseFiles::of(&new).database, &self.database)?;
+        sync_dir(&self.database.with_file_name(""))?;
+        remove(&new)?;
+        Ok(Some(kept))
+    }
+
+    /// The directories of a member: their usual paths in a data directory, and their actual ones.
+    fn parts(&self, wal_dir: &Path) -> [(&'static str, PathBuf); 3] {
+        let usual = |part| (part, self.dir.join(part));
+        [
+            ("member/wal", wal_dir.to_owned()),
+            usual("member/snap"),
+            usual("member"),
+        ]
+    }
+}
+
+/// The directory in which the result is built. It is deleted unless it is installed.
+pub(super) struct Staging<'a> {
+    target: &'a Target,
+    path: PathBuf,
+}
+
+impl<'a> Staging<'a> {
+    pub fn create(target: &'a Target) -> Result<Self, Error> {
+        let path = target.sibling("salvage.tmp");
+        remove(&path)?;
+        DirBuilder::new()
+            .mode(0o700)
+            .create(&path)
+            .map_err(Error::io("mkdir", &path))?;
+        Ok(Staging { target, path })
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub fn draft(&self) -> PathBuf {
+        self.path.join("draft")
+    }
+
+    pub fn new_data_dir(&self) -> PathBuf {
+        self.path.join(NEW)
+    }
+
+    /// Replaces the old files. Returns the directory that keeps them.
+    pub fn install(self) -> Result<PathBuf, Error> {
+        let Target {
+            database,
+            dir,
+            wal_dir,
+            ..
+        } = self.target;
+        let old = database.metadata().map_err(Error::io("stat", database))?;
+        let mut parts = Vec::new();
+        if let Some(wal_dir) = wal_dir {
+            remove(&self.draft())?;
+            let link = self.new_data_dir().join(WAL_LINK);
+            symlink(wal_dir.strip_prefix(dir).unwrap_or(wal_dir), &link)
+                .map_err(Error::io("create", &link))?;
+            parts.extend(self.target.parts(wal_dir));
+        }
+        parts
+            .iter()
+            .try_for_each(|(part, _)| make_dir(&self.path.join(part)))?;
+        hand_over(&self.path, &old).map_err(Error::io("set the owner of", &self.path))?;
+        for (part, from) in &parts {
+            let to = self.path.join(part);
+            files(from, part)?
+                .iter()
+                .try_for_each(|name| link_or_copy(&from.join(name), &to.join(name)))?;
+            sync_dir(&to)?;
+        }
+        if wal_dir.is_none() {
+            link_or_copy(database, &self.path.join("db"))?;
+            sync_dir(&self.path)?;
+        }
+        let kept = self.unused_name();
+        rename(&self.path, &kept)?;
+        sync_dir(dir)?;
+        if wal_dir.is_none() {
+            rename(&kept.join("draft"), database)?;
+            return sync_dir(dir).map(|()| kept);
+        }
+        let guard = database.with_file_name(TEMPORARY);
+        remove(&guard)?;
+        // A relative link also holds where the volume is mounted at another path.
+        let relative = Path::new("../..").join(kept.file_name().unwrap_or_default());
+        let link = if database.with_file_name("").join(&relative).is_dir() {
+            &relative
+        } else {
+            &kept
+        };
+        symlink(link, &guard).map_err(Error::io("create", &guard))?;
+        rename(&guard, database)?;
+        sync_dir(&database.with_file_name(""))?;
+        self.target.resume().map(|_| kept)
+    }
+
+    fn unused_name(&self) -> PathBuf {
+        let mut number = 1;
+        loop {
+            let path = self.target.sibling(&format!("{KEPT}{number}"));
+            if path.symlink_metadata().is_err() {
+                return path;
+            }
+            number += 1;
+        }
+    }
+}
+
+impl Drop for Staging<'_> {
+    fn drop(&mut self) {
+        // The next run removes what is left.
+        let _left = remove(&self.path);
+    }
+}
+
+/// The names of a member's files in one of its directories. That of the log may also hold files of others.
+fn files(dir: &Path, part: &str) -> Result<Vec<OsString>, Error> {
+    let entries = dir
+        .read_dir()
+        .and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    let mut entries = entries.map_err(Error::io("read", dir))?;
+    let is_own = |path: &Path| {
+        part != "member/wal" || path.extension().is_some_and(|suffix| suffix == "wal")
+    };
+    entries.retain(|entry| is_own(&entry.path()) && !entry.path().is_dir());
+    Ok(entries.iter().map(fs::DirEntry::file_name).collect())
+}
+
+/// Gives new files the mode of an old one, and its owner if root has created them. Syncs them.
+fn hand_over(path: &Path, old: &Metadata) -> io::Result<()> {
+    let new = path.symlink_metadata()?;
+    if new.is_symlink() {
+        return Ok(());
+    }
+    if new.is_dir() {
+        path.read_dir()?
+            .try_for_each(|entry| hand_over(&entry?.path(), old))?;
+    } else {
+        fs::set_permissions(path, old.permissions())?;
+    }
+    if new.uid() == 0 {
+        lchown(path, Some(old.uid()), Some(old.gid()))?;
+    }
+    File::open(path)?.sync_all()
+}
+
+/// A hard link takes no space and reads no bad sector. Another file system gets a copy.
+fn link_or_copy(from: &Path, to: &Path) -> Result<(), Error> {
+    let linked = from.canonicalize().and_then(|real| fs::hard_link(real, to));
+    let copied =
+        linked.or_else(|_| fs::copy(from, to).and_then(|_| hand_over(to, &from.metadata()?)));
+    copied.map_err(Error::io("create", to))
+}
+
+fn replace(from: &Path, to: &Path) -> Result<(), Error> {
+    let temporary = to.with_file_name(TEMPORARY);
+    remove(&temporary)?;
+    link_or_copy(from, &temporary)?;
+    rename(&temporary, to)?;
+    // A rename does nothing if both names are links to one file.
+    remove(&temporary)
+}
+
+fn rename(from: &Path, to: &Path) -> Result<(), Error> {
+    fs::rename(from, to).map_err(Error::io("rename", from))
+}
+
+fn remove(path: &Path) -> Result<(), Error> {
+    let removed = match path.symlink_metadata() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        _ => fs::remove_file(path),
+    };
+    removed.map_err(Error::io("remove", path))
+}
