@@ -1,6 +1,6 @@
 //! Runs the commands in the guides of `docs/`. One shell runs each block of commands, and the test compares the
-//! output with the block that follows. Directories take the place of machines, and stand-ins replace `ssh`, `scp`
-//! and `systemctl`; the members are real.
+//! output with the block that follows. Directories take the place of machines, and stand-ins replace `ssh`, `scp`,
+//! `kubectl` and `systemctl`; the members are real.
 //!
 //! In the commands the test replaces addresses by loopback ones, ports by free ones and the quota by a small one.
 //! In the output, IDs, times and sizes may differ, and `…` stands for anything. A `sh retry` block is repeated
@@ -77,6 +77,28 @@ fn blocks(guide: &str) -> Vec<Block> {
                 let block = found.last_mut().expect("output stands below commands");
                 assert_eq!(block.printed, None, "line {number}: two outputs");
                 block.printed = Some(text);
+            }
+            _ => {}
+        }
+    }
+    found
+}
+
+/// The lines of a guide that begin code which [`blocks`] does not return: indented code, and fences of other kinds.
+fn untyped(guide: &str) -> Vec<&str> {
+    let (mut found, mut end) = (Vec::new(), None);
+    for line in guide.lines() {
+        match (end, line) {
+            (Some(_), _) => end = end.filter(|end| *end != line),
+            (None, "<!-- test") => end = Some("-->"),
+            (None, "```sh" | "```sh retry" | "```sh fails" | "```text" | "```yaml") => {
+                end = Some("```")
+            }
+            _ if ["    ", "\t"].iter().any(|indent| line.starts_with(indent))
+                || line.contains("```")
+                || line.contains("~~~") =>
+            {
+                found.push(line)
             }
             _ => {}
         }
@@ -196,6 +218,7 @@ impl Desk {
         }
         for (folder, name, text) in [
             (&bin, "ssh", include_str!("machines/ssh")),
+            (&bin, "kubectl", include_str!("machines/kubectl")),
             (&bin, "scp", include_str!("machines/scp")),
             (
                 &machine_bin,
@@ -230,6 +253,7 @@ impl Desk {
                 "PATH",
                 format!("{}:{}:{path}", bin.display(), programs().display()),
             )
+            .env("PORTS", ports.map(|port| port.to_string()).join(" "))
             .env("MACHINES", &machines)
             .env(
                 "ORACLE",
@@ -437,7 +461,21 @@ fn the_commands_of_the_operations_guide_work() {
     }
 }
 
-/// Uses the cluster of the other guide, then replaces one of its members.
+#[test]
+fn no_section_of_these_guides_has_commands_that_are_not_run() {
+    let bad = "```sh\n    run\n```\n\n    indented\n\n```bash\nother\n```\n";
+    assert_eq!(untyped(bad), ["    indented", "```bash", "```"]);
+    for name in ["operations.md", "disaster-recovery.md"] {
+        let text = std::fs::read_to_string(xtask::root().join("docs").join(name)).expect("a guide");
+        assert_eq!(
+            untyped(&text),
+            [""; 0],
+            "{name}: put commands into a block marked sh"
+        );
+    }
+}
+
+/// Runs every section in order, on the cluster of the other guide.
 #[test]
 #[ignore = "needs openssl, curl"]
 fn the_commands_of_the_disaster_recovery_guide_work() {
