@@ -8,6 +8,7 @@ const SELECTED: [(&str, &[&str]); 1] = [(
     &[
         "security::auth::users_survive_kill_9",
         "durability::crash::kill_9_of_one_two_or_all_members_under_load_loses_no_write",
+        "healing::repair::a_member_repairs_a_superseded_revision",
         "api::json_gateway::every_route_reaches_its_grpc_method",
         "api::leases::followers_forward_keepalives_and_ttl_requests",
         "maintenance::calls::a_snapshot_streams_in_chunks",

@@ -136,6 +136,8 @@ pub struct Applier {
     progress: AppliedPosition,
     /// Changes that the current entry has made to the store.
     changes: Changes,
+    /// Why the response to the current entry is unreadable, although the entry has taken effect.
+    response_damage: Option<String>,
 }
 
 impl Applier {
@@ -164,6 +166,7 @@ impl Applier {
             auth,
             progress,
             changes: Changes::default(),
+            response_damage: None,
         })
     }
 
@@ -206,6 +209,11 @@ impl Applier {
     /// The ID of this member.
     pub fn member_id(&self) -> u64 {
         self.config.member_id
+    }
+
+    /// The configuration from the start.
+    pub fn config(&self) -> &Config {
+        &self.config
     }
 
     /// The multi-version store.
@@ -278,7 +286,7 @@ impl Applier {
     /// transaction need not be computed.
     ///
     /// # Errors
-    /// [`StateError`]: the member must stop.
+    /// [`StateError`]. After damage, the entry can be applied again unless [`Backend::is_poisoned`].
     pub fn apply(
         &mut self,
         entry: &Entry,
@@ -337,6 +345,10 @@ impl Applier {
         let operation = operation(&request);
         let (outcome, effects) =
             self.dispatch(&request, entry.index, !answered_here(request_id))?;
+        let outcome = match self.response_damage.take() {
+            Some(reason) => Err(RequestError::Damaged(reason).into()),
+            None => outcome,
+        };
         Ok(Applied {
             request_id,
             outcome,
@@ -484,7 +496,7 @@ impl Applier {
                 let (response, changes) =
                     kv::apply_delete_range(&state.store, delete, &mut state.lessor, &mut deferred)?;
                 state.changes = changes;
-                Ok(Response::DeleteRange(response).with(deferred))
+                Ok(state.respond(Response::DeleteRange(response), deferred))
             })
         } else if let Some(range) = &request.range {
             self.unless_corrupt(corrupt, |state| {
@@ -540,6 +552,11 @@ impl Applier {
         }
     }
 
+    fn respond(&mut self, response: Response, deferred: kv::Deferred) -> Response {
+        self.response_damage = deferred.damage().map(str::to_owned);
+        response.with(deferred)
+    }
+
     fn put(&mut self, request: &pb::PutRequest) -> Result<Response, ApplyError> {
         let mut deferred = kv::Deferred::default();
         let mut put = || kv::apply_put(&self.store, request, &mut self.lessor, &mut deferred);
@@ -548,7 +565,7 @@ impl Applier {
             (response, changes) = put()?;
         }
         self.changes = changes;
-        Ok(Response::Put(response).with(deferred))
+        Ok(self.respond(Response::Put(response), deferred))
     }
 
     fn txn(&mut self, request: &pb::TxnRequest, skip_ranges: bool) -> Result<Response, ApplyError> {
@@ -556,7 +573,7 @@ impl Applier {
         let wanted = (!skip_ranges).then_some(&mut deferred);
         let (response, changes) = kv::apply_txn(&self.store, request, &mut self.lessor, wanted)?;
         self.changes = changes;
-        Ok(Response::Txn(response).with(deferred))
+        Ok(self.respond(Response::Txn(response), deferred))
     }
 
     fn grant(

@@ -6,7 +6,7 @@ use std::io::{self, Read, Write};
 use crate::checksums::{self, Checksums, UNUSED};
 use crate::error::Error;
 
-use crate::page_file::read_into;
+use crate::page_file::{read_into, read_whole_pages};
 use crate::read::ReadTx;
 
 /// Buffer size of [`ReadTx::write_to`]. It is a multiple of every page size.
@@ -27,10 +27,11 @@ impl ReadTx {
             .saturating_sub(first)
             .min((buf.len() / page_size) as u64);
         let buf = &mut buf[..count as usize * page_size];
-        pin.inner.watch(
-            first,
-            read_into(&*pin.inner.file, buf, first * page_size as u64, first),
-        )?;
+        let is_read = match read_into(&*pin.inner.file, buf, first * page_size as u64, first) {
+            // The bad sector may lie in a free page.
+            Err(error) if error.is_damage() => false,
+            read => read.map(|()| true)?,
+        };
         for (id, page) in (first..).zip(buf.chunks_exact_mut(page_size)) {
             match &pin.checksums {
                 _ if id < 2 => {
@@ -40,7 +41,12 @@ impl ReadTx {
                     page.copy_from_slice(&meta.page(id));
                 }
                 Some(checksums) if checksums.get(id) == UNUSED => page.fill(0),
-                _ => pin.verify(id, page)?,
+                _ => {
+                    if !is_read {
+                        pin.watch(read_whole_pages(&*pin.inner.file, page_size, id, page))?;
+                    }
+                    pin.verify(id, page)?;
+                }
             }
         }
         Ok(buf.len())

@@ -3,10 +3,11 @@
 //! Only write transactions change data pages.
 
 use crate::checksums::Checksums;
+use crate::damage::Damage;
 use crate::error::Error;
 use crate::opening::{Opening, Options};
 use crate::read::ReadTx;
-use crate::shared::{Damage, Inner};
+use crate::shared::Inner;
 use crate::storage::PageFile;
 use crate::walk::{Threads, compute_checksums};
 use crate::write::WriteTx;
@@ -119,9 +120,35 @@ impl Db {
         }
     }
 
-    /// The first damage that a read has met since the database was opened.
-    pub fn damage(&self) -> Option<&Damage> {
-        self.0.damage.get()
+    /// The damaged pages that reads have met, in ascending order.
+    pub fn damage(&self) -> Vec<Damage> {
+        let known = self.0.damage.lock();
+        let pages = known.pages.iter();
+        pages
+            .map(|(page, (_, reason))| Damage {
+                page: *page,
+                reason: reason.clone(),
+            })
+            .collect()
+    }
+
+    /// The number of these pages.
+    pub fn damaged_pages(&self) -> usize {
+        self.0.damage.lock().pages.len()
+    }
+
+    /// Reads the damaged pages again, and forgets those that are sound or free.
+    ///
+    /// # Errors
+    /// The first I/O error of a commit, if one has occurred.
+    pub fn recheck_damage(&self) -> Result<(), Error> {
+        let mut pages: Vec<u64> = self.0.damage.lock().pages.keys().copied().collect();
+        let (tx, mut buf) = (self.begin_read()?, vec![0; self.0.page_size]);
+        pages.retain(|page| {
+            *page >= tx.pin().meta.high_water || tx.read_pages(*page, &mut buf).is_ok()
+        });
+        self.0.damage.lock().forget(&pages, tx.pin().meta.txid);
+        Ok(())
     }
 
     /// Begins a read transaction: a consistent view of the last commit that exists until the transaction and all its

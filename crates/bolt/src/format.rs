@@ -133,11 +133,22 @@ impl Meta {
             txid: u64_at(buf, 48),
             stamp: None,
         };
-        meta.stamp = (buf.get(META..META + STAMP))
-            .map(|stored| (u64_at(stored, 0), stored))
-            .filter(|(stamp, stored)| meta.encode_stamp(*stamp) == **stored)
-            .map(|(stamp, _)| stamp);
+        meta.stamp = buf[META..]
+            .first_chunk()
+            .and_then(|stored| meta.decode_stamp(*stored));
         Ok(meta)
+    }
+
+    /// Decodes a stamp, and corrects one flipped bit in it. Without its stamp, a commit would pass for etcd's, and its damaged
+    /// pages would be taken as they are.
+    fn decode_stamp(&self, stored: [u8; STAMP]) -> Option<u64> {
+        let stored = std::num::NonZeroU128::new(u128::from_le_bytes(stored))?.get();
+        let candidates =
+            std::iter::once(stored).chain((0..u128::BITS).map(|bit| stored ^ (1 << bit)));
+        candidates.map(u128::to_le_bytes).find_map(|bytes| {
+            let stamp = u64_at(&bytes, 0);
+            (self.encode_stamp(stamp) == bytes).then_some(stamp)
+        })
     }
 
     /// Encodes a stamp with a checksum that ties it to this commit's tree.

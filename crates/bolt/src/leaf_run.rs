@@ -38,23 +38,24 @@ impl LeafRun {
             .count();
         if pages > 1 {
             let offset = first * page_size as u64;
-            let bytes = read_bytes(&*pin.inner.file, offset, pages * page_size, first);
-            self.bytes = pin.inner.watch(first, bytes)?.into();
+            self.bytes = match read_bytes(&*pin.inner.file, offset, pages * page_size, first) {
+                // The leaves are then read one by one.
+                Err(error) if error.is_damage() => Bytes::new(),
+                bytes => bytes?.into(),
+            };
             self.first = first;
         }
         Ok(())
     }
 
-    /// Returns page `id` if the last read contains all of it.
+    /// Returns page `id` if the last read contains all of it, with its checksum.
     pub fn page(&self, pin: &Pin, id: u64) -> Result<Option<Page>, Error> {
         let page_size = pin.inner.page_size;
         self.offset_of(id, page_size)
             .map(|at| self.bytes.slice(at..at + page_size))
             .filter(|bytes| PageHeader::read(bytes).overflow == 0)
-            .map(|bytes| {
-                pin.verify(id, &bytes)
-                    .and_then(|()| pin.inner.watch(id, Page::parse(bytes, id)))
-            })
+            .filter(|bytes| pin.verify(id, bytes).is_ok())
+            .map(|bytes| pin.watch(Page::parse(bytes, id)))
             .transpose()
     }
 

@@ -53,12 +53,19 @@ fn meta_at(file: &dyn PageFile, offset: u64, file_len: u64) -> Result<Result<Met
     if offset + (PAGE_HEADER + META + STAMP) as u64 > file_len {
         return Ok(Err("beyond the end of the file".into()));
     }
-    let buf = read_bytes(
-        file,
-        offset + PAGE_HEADER as u64,
-        META + STAMP,
-        u64::from(offset > 0),
-    )?;
+    let read = || {
+        read_bytes(
+            file,
+            offset + PAGE_HEADER as u64,
+            META + STAMP,
+            u64::from(offset > 0),
+        )
+    };
+    let buf = match read() {
+        // The error may pass.
+        Err(error) if error.is_damage() => read()?,
+        buf => buf?,
+    };
     Ok(Meta::read(&buf).and_then(|m| {
         if page_size_ok(m.page_size as usize) {
             Ok(m)

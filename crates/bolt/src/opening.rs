@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
@@ -165,7 +165,7 @@ impl Opening {
                 failed: None,
             }),
             writer_done: Condvar::new(),
-            damage: OnceLock::new(),
+            damage: Mutex::default(),
         })
     }
 }

@@ -8,11 +8,25 @@ use crate::format::{
 };
 use bytes::Bytes;
 
+/// The reason in the errors of a leaf with a value that is not sound.
+pub(crate) const LOST_VALUE: &str = "a value of this leaf is lost";
+
 /// The type of a tree page. Leaf pages contain keys and values, branch pages contain keys and child pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Leaf,
     Branch,
+}
+
+/// What is known about a value. Only the substitute of a damaged leaf has values that are not sound.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Condition {
+    /// It has the bytes with which it was written.
+    Sound,
+    /// It has other bytes. Reads fail, and commits copy it as damage.
+    Lost,
+    /// The disk refuses to read it, and may still hold it. Reads fail, and so does a commit that would have to copy it.
+    Unreadable,
 }
 
 /// A leaf or branch page that was checked by [`Page::parse`], so that its accessors never read outside its bytes.
@@ -22,6 +36,8 @@ pub(crate) struct Page {
     kind: Kind,
     count: usize,
     overflow: u32,
+    /// The condition of each value; empty if all are sound.
+    conditions: Box<[Condition]>,
 }
 
 /// Returns start and end of an element's data, relative to the start of the page.
@@ -109,6 +125,7 @@ impl Page {
             kind,
             count,
             overflow: header.overflow,
+            conditions: Box::default(),
             buf,
         })
     }
@@ -131,6 +148,30 @@ impl Page {
             return Err(Error::damage(holder, "inline bucket holds a bucket"));
         }
         Ok(page)
+    }
+
+    /// Takes the conditions of the items from which this leaf was encoded.
+    pub fn with_conditions(mut self, items: &[Item]) -> Page {
+        if items.iter().any(|item| item.condition != Condition::Sound) {
+            self.conditions = items.iter().map(|item| item.condition).collect();
+        }
+        self
+    }
+
+    pub fn condition(&self, i: usize) -> Condition {
+        self.conditions.get(i).copied().unwrap_or(Condition::Sound)
+    }
+
+    pub fn has_lost_values(&self) -> bool {
+        !self.conditions.is_empty()
+    }
+
+    /// Returns the value of leaf element `i`, unless it is lost.
+    pub fn sound_value(&self, i: usize) -> Result<&[u8], Error> {
+        match self.condition(i) {
+            Condition::Sound => Ok(self.value(i)),
+            _ => Err(Error::damage(PageHeader::read(&self.buf).id, LOST_VALUE)),
+        }
     }
 
     pub fn kind(&self) -> Kind {
@@ -237,6 +278,7 @@ pub(crate) struct Item {
     pub flags: u32,
     pub key: Bytes,
     pub value: Bytes,
+    pub condition: Condition,
 }
 
 impl Item {

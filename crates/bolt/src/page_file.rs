@@ -29,6 +29,30 @@ pub(crate) fn read_into(
         .map_err(|e| Error::io(format!("read page {id}"), e))
 }
 
+/// Fills `buf` with the pages from `first` on. If the disk refuses that, each page is read once more by itself: the error may
+/// pass, and otherwise it names the page.
+pub(crate) fn read_whole_pages(
+    file: &dyn PageFile,
+    page_size: usize,
+    first: u64,
+    buf: &mut [u8],
+) -> Result<(), Error> {
+    match read_into(file, buf, first * page_size as u64, first) {
+        Err(error) if error.is_damage() => {}
+        read => return read,
+    }
+    (first..)
+        .zip(buf.chunks_mut(page_size))
+        .try_for_each(|(id, page)| {
+            read_into(file, page, id * page_size as u64, id).map_err(|error| match &error {
+                Error::Io { source, .. } if error.is_damage() => {
+                    Error::damage(id, format!("it cannot be read: {source}"))
+                }
+                _ => error,
+            })
+        })
+}
+
 /// Reads a leaf or branch page, with only those overflow pages that its elements use. `verify` gets every page,
 /// with the number of the first one, before its content is relied on.
 pub(crate) fn read_tree_page(
@@ -44,8 +68,8 @@ pub(crate) fn read_tree_page(
             format!("referred to, but the data pages are 2 to {high_water} (exclusive)"),
         ));
     }
-    let offset = id * page_size as u64;
-    let mut buf = read_bytes(file, offset, page_size, id)?;
+    let mut buf = vec![0; page_size];
+    read_whole_pages(file, page_size, id, &mut buf)?;
     verify(id, &buf)?;
     let header = PageHeader::read(&buf);
     if header.overflow == 0 {
@@ -71,7 +95,8 @@ pub(crate) fn read_tree_page(
         ));
     }
     if table > page_size {
-        buf = read_bytes(file, offset, table.next_multiple_of(page_size), id)?;
+        buf.resize(table.next_multiple_of(page_size), 0);
+        read_whole_pages(file, page_size, id, &mut buf)?;
         verify(id, &buf)?;
     }
     let used = used_bytes(&buf, kind, count);
@@ -87,9 +112,9 @@ pub(crate) fn read_tree_page(
         // The allocator often has zeroed memory of this size, so that `vec!` does not need to fill it.
         let mut whole = vec![0; want];
         whole[..have].copy_from_slice(&buf);
-        file.read_at(&mut whole[have..], offset + have as u64)
-            .map_err(|e| Error::io(format!("read overflow of page {id}"), e))?;
-        verify(id + (have / page_size) as u64, &whole[have..])?;
+        let next = id + (have / page_size) as u64;
+        read_whole_pages(file, page_size, next, &mut whole[have..])?;
+        verify(next, &whole[have..])?;
         buf = whole;
     }
     Ok(buf.into())

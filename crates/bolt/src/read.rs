@@ -155,7 +155,7 @@ impl Bucket {
     /// An I/O error or damage.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         Ok(match find(&self.pin, &self.root, key)? {
-            Found::Value(page, i) => Some(Bytes::copy_from_slice(page.value(i))),
+            Found::Value(page, i) => Some(Bytes::copy_from_slice(page.sound_value(i)?)),
             _ => None,
         })
     }
@@ -172,7 +172,7 @@ impl Bucket {
             if to.is_some_and(|to| key >= to) {
                 break;
             }
-            if page.flags(i) & ELEMENT_BUCKET == 0 && visit(key, page.value(i)).is_break() {
+            if page.flags(i) & ELEMENT_BUCKET == 0 && visit(key, page.sound_value(i)?).is_break() {
                 break;
             }
             cursor.advance(Direction::Forward)?;
@@ -196,7 +196,7 @@ impl Bucket {
             if key < from {
                 break;
             }
-            if page.flags(i) & ELEMENT_BUCKET == 0 && visit(key, page.value(i)).is_break() {
+            if page.flags(i) & ELEMENT_BUCKET == 0 && visit(key, page.sound_value(i)?).is_break() {
                 break;
             }
             cursor.advance(Direction::Backward)?;

@@ -7,7 +7,7 @@
 use crate::error::Error;
 use crate::format::{BUCKET_HEADER, DEPTH_MAX, ELEMENT, ELEMENT_BUCKET, PAGE_HEADER};
 use crate::freelist::Run;
-use crate::page::{Item, Kind, Page, encode_branch, encode_leaf};
+use crate::page::{Condition, Item, Kind, LOST_VALUE, Page, encode_branch, encode_leaf};
 use crate::shared::{Inner, Pin};
 use crate::split::{pack, split};
 use crate::tree::Root;
@@ -194,7 +194,9 @@ impl<'a> Rebuild<'a> {
             && let Node::Leaf { items, .. } = &node
             && let size = node.size()
             && BUCKET_HEADER + size <= self.page_size / 4
-            && items.iter().all(|i| i.flags & ELEMENT_BUCKET == 0)
+            && items
+                .iter()
+                .all(|i| i.flags & ELEMENT_BUCKET == 0 && i.condition == Condition::Sound)
         {
             return Ok(Some(NewRoot::Inline(encode_leaf(size, 0, 0, items))));
         }
@@ -225,6 +227,14 @@ impl<'a> Rebuild<'a> {
         let page = self.pin.page_for_scan(id)?;
         if page.kind() == Kind::Leaf {
             let node = apply_leaf(Some(&page), ops)?;
+            if let Some(Node::Leaf { items, .. }) = &node
+                && page.has_lost_values()
+                && items
+                    .iter()
+                    .any(|item| item.condition == Condition::Unreadable)
+            {
+                return Err(Error::damage(id, LOST_VALUE));
+            }
             if node.is_some() {
                 self.free(id, &page);
             }
@@ -331,8 +341,11 @@ impl<'a> Rebuild<'a> {
             total += match entry {
                 Entry::Dirty(node) => node.size(),
                 Entry::Clean { id, .. } => {
-                    let page = self.pin.page(*id)?;
-                    if page.span() > 1 {
+                    let page = match self.pin.page(*id) {
+                        Err(error) if error.is_damage() => return Ok(false),
+                        page => page?,
+                    };
+                    if page.span() > 1 || page.has_lost_values() {
                         return Ok(false);
                     }
                     let elements = (0..page.count()).map(|i| {
@@ -388,7 +401,7 @@ impl<'a> Rebuild<'a> {
                 for (start, end) in ranges {
                     let part = &items[start..end];
                     let size = PAGE_HEADER + part.iter().map(Item::size).sum::<usize>();
-                    let id = self.emit(size, |len, id, overflow| {
+                    let id = self.emit(size, part, |len, id, overflow| {
                         encode_leaf(len, id, overflow, part)
                     })?;
                     let key = part.first().map_or_else(Bytes::new, |i| i.key.clone());
@@ -422,7 +435,7 @@ impl<'a> Rebuild<'a> {
         for (start, end) in ranges {
             let part = &children[start..end];
             let size = PAGE_HEADER + part.iter().map(|c| ELEMENT + c.0.len()).sum::<usize>();
-            let id = self.emit(size, |len, id, overflow| {
+            let id = self.emit(size, &[], |len, id, overflow| {
                 let mut buf = vec![0; len];
                 encode_branch(&mut buf, id, overflow, part);
                 buf
@@ -433,9 +446,11 @@ impl<'a> Rebuild<'a> {
     }
 
     /// Allocates and encodes a page of `size` bytes. Parses it like a reader to check it before it can be written.
+    /// `items` are the elements of a leaf.
     fn emit(
         &mut self,
         size: usize,
+        items: &[Item],
         encode: impl FnOnce(usize, u64, u32) -> Vec<u8>,
     ) -> Result<u64, Error> {
         let n = size.div_ceil(self.page_size);
@@ -449,7 +464,7 @@ impl<'a> Rebuild<'a> {
             page: id,
             reason: e.to_string(),
         })?;
-        self.pages.push((id, Arc::new(page)));
+        self.pages.push((id, Arc::new(page.with_conditions(items))));
         Ok(id)
     }
 }
@@ -459,6 +474,7 @@ fn item(page: &Page, i: usize) -> Item {
         flags: page.flags(i),
         key: page.key_slice(i),
         value: page.value_slice(i),
+        condition: page.condition(i),
     }
 }
 
@@ -490,6 +506,7 @@ fn apply_leaf(page: Option<&Page>, ops: &[TreeOp]) -> Result<Option<Node>, Error
                 flags,
                 key: op.key.clone(),
                 value: value.clone(),
+                condition: Condition::Sound,
             });
         };
         match (&op.action, old_is_bucket) {

@@ -2,6 +2,7 @@
 
 use crate::cache::PageCache;
 use crate::checksums::Checksums;
+use crate::damage::KnownDamage;
 use crate::error::Error;
 use crate::format::Meta;
 use crate::freelist::{FreeList, Run};
@@ -12,8 +13,8 @@ use ferrite_injected_bugs::injected_bug;
 use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
 
 /// An open database.
 pub(crate) struct Inner {
@@ -27,17 +28,7 @@ pub(crate) struct Inner {
     pub allocator: Mutex<PageAllocator>,
     pub state: Mutex<State>,
     pub writer_done: Condvar,
-    /// The first damage that any read has met.
-    pub damage: OnceLock<Damage>,
-}
-
-/// A page that could not be read as it was written.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Damage {
-    /// The page's number.
-    pub page: u64,
-    /// What is wrong with it.
-    pub reason: String,
+    pub damage: Mutex<KnownDamage>,
 }
 
 /// The free pages. They have their own lock, so that readers do not wait while a large deletion is processed. If both
@@ -65,27 +56,6 @@ pub(crate) struct State {
     pub file_len: u64,
     /// The first I/O error of a commit. Every later call returns it.
     pub failed: Option<Error>,
-}
-
-impl Inner {
-    /// Passes on the result of a read of page `page`, and remembers damage.
-    pub fn watch<T>(&self, page: u64, result: Result<T, Error>) -> Result<T, Error> {
-        if let Err(error) = &result
-            && error.is_damage()
-        {
-            self.damage.get_or_init(|| match error {
-                Error::Damage { page, reason } => Damage {
-                    page: *page,
-                    reason: reason.clone(),
-                },
-                other => Damage {
-                    page,
-                    reason: other.to_string(),
-                },
-            });
-        }
-        result
-    }
 }
 
 /// A view of one commit. While a registered pin exists, the commit's pages are not reused.
@@ -128,6 +98,17 @@ impl Pin {
         }
     }
 
+    /// Passes on the result of a read, and remembers damage.
+    pub fn watch<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+        if let Err(Error::Damage { page, reason }) = &result {
+            self.inner
+                .damage
+                .lock()
+                .insert(*page, self.meta.txid, reason.clone());
+        }
+        result
+    }
+
     /// Verifies whole pages, which begin with page `first`, if there are checksums.
     pub fn verify(&self, first: u64, bytes: &[u8]) -> Result<(), Error> {
         let Some(checksums) = &self.checksums else {
@@ -136,8 +117,7 @@ impl Pin {
         if injected_bug!("checksums-are-ignored") {
             return Ok(());
         }
-        self.inner
-            .watch(first, checksums.verify(first, bytes, self.inner.page_size))
+        self.watch(checksums.verify(first, bytes, self.inner.page_size))
     }
 
     /// Reads and checks a page without using the cache.
@@ -147,30 +127,38 @@ impl Pin {
         } = &*self.inner;
         let verify = |first, bytes: &[u8]| self.verify(first, bytes);
         let bytes = read_tree_page(&**file, *page_size, id, self.meta.high_water, verify);
-        self.inner
-            .watch(id, bytes.and_then(|bytes| Page::parse(bytes, id)))
+        self.watch(bytes.and_then(|bytes| Page::parse(bytes, id)))
     }
 
     pub fn page(&self, id: u64) -> Result<Arc<Page>, Error> {
-        if let Some(page) = self.inner.cache.get(id) {
-            return Ok(page);
-        }
-        let page = Arc::new(self.load(id)?);
-        self.inner.cache.insert(id, page.clone());
-        Ok(page)
+        self.cached(id, true)
     }
 
     /// Like [`Pin::page`], but does not add a leaf to the cache. A long scan would otherwise evict the pages that other readers use.
     pub fn page_for_scan(&self, id: u64) -> Result<Arc<Page>, Error> {
+        self.cached(id, false)
+    }
+
+    fn cached(&self, id: u64, caches_leaf: bool) -> Result<Arc<Page>, Error> {
         let cache = &self.inner.cache;
         if let Some(page) = cache.get(id) {
             return Ok(page);
         }
-        let page = Arc::new(self.load(id)?);
-        if page.kind() == Kind::Branch {
+        let page = match self.load(id) {
+            Ok(page) => Arc::new(page),
+            Err(error) => return self.substitute(id).ok_or(error),
+        };
+        if caches_leaf || page.kind() == Kind::Branch {
             cache.insert(id, page.clone());
         }
         Ok(page)
+    }
+
+    fn substitute(&self, id: u64) -> Option<Arc<Page>> {
+        let damage = self.inner.damage.lock();
+        let substitute = damage.substitutes.get(&id)?;
+        (substitute.checksum == self.checksums.as_ref()?.get(id))
+            .then(|| Arc::clone(&substitute.page))
     }
 }
 

@@ -3,15 +3,16 @@
 //! A commit becomes visible once [`write_out`] has made it durable. Then the pages that it freed become pending in the
 //! free list. A transaction dropped without a commit has no effect.
 
-use crate::checksums::{Checksums, UNUSED, of_pages};
+use crate::checksums::{Checksums, UNUSED, from_crc, of_pages};
 use crate::cursor::{Cursor, Direction};
+use crate::damage::Substitute;
 use crate::error::Error;
 use crate::format::{
     BUCKET_HEADER, FLAG_FREELIST, MAX_KEY_BYTES, MAX_VALUE_BYTES, Meta, NO_FREELIST, PAGE_HEADER,
     PageHeader,
 };
 use crate::freelist::Run;
-use crate::page::{Kind, Page};
+use crate::page::{Kind, LOST_VALUE, Page};
 use crate::page_file::read_bytes;
 use crate::read::Visit;
 use crate::rebuild::{Action, NewRoot, Rebuild, TreeOp};
@@ -210,10 +211,21 @@ impl BucketMut<'_> {
             Some(Op::Put(value)) => Ok(Some(value.clone())),
             Some(_) => Ok(None),
             None => Ok(match find(self.pin, &self.state.root, key)? {
-                Found::Value(page, i) => Some(Bytes::copy_from_slice(page.value(i))),
+                Found::Value(page, i) => Some(Bytes::copy_from_slice(page.sound_value(i)?)),
                 _ => None,
             }),
         }
+    }
+
+    /// Whether `key` had a value when this transaction began. A lost value counts.
+    ///
+    /// # Errors
+    /// An I/O error or damage.
+    pub fn contains(&self, key: &[u8]) -> Result<bool, Error> {
+        Ok(matches!(
+            find(self.pin, &self.state.root, key)?,
+            Found::Value(..)
+        ))
     }
 
     /// Like [`crate::Bucket::scan`], but includes changes of this transaction.
@@ -280,7 +292,7 @@ impl BucketMut<'_> {
             };
             let flow = match (order, stored, own) {
                 (std::cmp::Ordering::Less, Some((page, i)), _) if !page.is_bucket(i) => {
-                    visit(page.key(i), page.value(i))
+                    visit(page.key(i), page.sound_value(i)?)
                 }
                 (std::cmp::Ordering::Less, ..) => ControlFlow::Continue(()),
                 // A change in this transaction overrides the stored value of the key.
@@ -658,6 +670,7 @@ impl WriteTx {
             return Err(e);
         }
 
+        keep_lost_values(&inner, &pages, checksums.as_deref(), txid);
         update_cache(&inner, pages, freelist_page);
         publish(&inner, &old, (meta, checksums), slot, freed);
         Ok(stats)
@@ -681,6 +694,13 @@ fn checksum_changes(
         .flat_map(|&(first, count)| first..first + count);
     let mut changes: Vec<_> = written.chain(freed.map(|page| (page, UNUSED))).collect();
     changes.sort();
+    for (id, _) in pages.iter().filter(|(_, page)| page.has_lost_values()) {
+        let at = changes.partition_point(|(page, _)| page < id);
+        if !injected_bug!("lost-value-gets-checksum") {
+            // The leaf must fail its verification, also after a restart.
+            changes[at].1 = from_crc(!changes[at].1);
+        }
+    }
     changes
 }
 
@@ -709,6 +729,26 @@ fn next_slot(inner: &Inner, old: &Meta) -> (u64, u64) {
         next
     };
     (txid % 2, txid)
+}
+
+/// Records the new leaves with lost values as damaged, and keeps them as their own substitutes.
+fn keep_lost_values(
+    inner: &Inner,
+    pages: &[(u64, Arc<Page>)],
+    checksums: Option<&Checksums>,
+    txid: u64,
+) {
+    for (id, page) in pages.iter().filter(|(_, page)| page.has_lost_values()) {
+        let (page, checksum) = (
+            Arc::clone(page),
+            checksums.map_or(UNUSED, |checksums| checksums.get(*id)),
+        );
+        let mut damage = inner.damage.lock();
+        damage.insert(*id, txid, LOST_VALUE.to_owned());
+        damage
+            .substitutes
+            .insert(*id, Substitute { page, checksum });
+    }
 }
 
 /// Replaces the cached pages that a commit has written.

@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use ferrite_bolt::{Checksums, CopyCheck, Db, Error, MemFile, Opening, Options};
+use ferrite_bolt::{Checksums, Condition, CopyCheck, Db, Error, MemFile, Opening, Options};
 
 const PAGE: usize = 4096;
 
@@ -69,12 +69,97 @@ fn a_flipped_bit_is_reported_exactly_if_its_page_is_in_use() {
         let db = open(bytes, Some(checksums.clone())).expect("no page is read");
         assert_eq!(scan(&db).is_err(), is_used, "page {page}");
         assert_eq!(
-            db.damage().map(|damage| damage.page),
+            db.damage().first().map(|damage| damage.page),
             is_used.then_some(page as u64)
         );
         let copied = db.begin_read().expect("a view").write_to(&mut Vec::new());
         assert_eq!(copied.is_err(), is_used, "page {page}");
     }
+}
+
+#[test]
+fn a_flipped_bit_in_the_stamp_hides_no_damage() {
+    let (mut damaged, checksums) = database();
+    let (page, _) = checksums.iter().next().expect("a page");
+    damaged[page as usize * PAGE + PAGE - 1] ^= 1;
+    for byte in 80..96 {
+        let mut bytes = damaged.clone();
+        (bytes[byte], bytes[PAGE + byte]) = (bytes[byte] ^ 4, bytes[PAGE + byte] ^ 4);
+        assert!(open(bytes, None).is_err(), "byte {byte}");
+    }
+}
+
+/// Gives each damaged leaf a substitute whose wrong values have this condition. Returns their keys, if there is such a leaf.
+fn substitute(db: &Db, wrong: Condition) -> Option<Vec<u8>> {
+    let bucket = db.begin_read().expect("a view").bucket(b"bucket").ok()??;
+    let pages: Vec<u64> = db.damage().iter().map(|damage| damage.page).collect();
+    let place = bucket.leaves_at(&pages).expect("branches").pop()?;
+    let (from, to) = &place.keys;
+    let keys: Vec<u8> =
+        (from.first().copied().unwrap_or(0)..to.as_ref().map_or(40, |to| to[0])).collect();
+    let layout: Vec<_> = keys
+        .iter()
+        .map(|n| (vec![*n].into(), usize::from(*n) * 300))
+        .collect();
+    let mut lost = Vec::new();
+    let span = bucket.substitute(&place, &layout, |position, value| {
+        let is_sound = value.bytes.iter().all(|byte| *byte == keys[position]);
+        value.condition = if is_sound { Condition::Sound } else { wrong };
+        lost.extend((!is_sound).then_some(keys[position]));
+    });
+    span.expect("a readable file").map(|_| lost)
+}
+
+fn put_again(db: &Db, keys: impl IntoIterator<Item = u8>) -> Result<(), Error> {
+    let mut tx = db.begin_write()?;
+    for n in keys {
+        tx.put(b"bucket", &[n], &vec![n; usize::from(n) * 300])?;
+    }
+    tx.commit()?;
+    db.recheck_damage()
+}
+
+#[test]
+fn a_zeroed_sector_costs_only_its_values_and_stays_damage_until_they_are_put_again() {
+    let (sound, checksums) = database();
+    let (mut refused, mut held) = (0, 0);
+    for (page, _) in checksums.iter() {
+        let mut bytes = sound.clone();
+        bytes[page as usize * PAGE..][..512].fill(0);
+        let db = open(bytes, Some(checksums.clone())).expect("no page is read");
+        assert!(scan(&db).is_err(), "page {page}");
+        let Some(lost) = substitute(&db, Condition::Unreadable) else {
+            refused += 1;
+            continue;
+        };
+        let others = || (0..40).filter(|n| !lost.contains(n));
+        held += usize::from(put_again(&db, others()).is_err());
+        substitute(&db, Condition::Lost);
+        put_again(&db, others()).expect("a commit");
+        let bucket = db
+            .begin_read()
+            .and_then(|tx| tx.bucket(b"bucket"))
+            .expect("a view")
+            .expect("the bucket");
+        assert_eq!(
+            Vec::from_iter((0..40).filter(|n| bucket.get(&[*n]).is_err())),
+            lost
+        );
+        assert!(
+            db.damaged_pages() > 0 && db.verify_stamp().is_err(),
+            "page {page}"
+        );
+
+        put_again(&db, lost).expect("a commit");
+        db.verify_stamp().expect("a sound file");
+        assert_eq!(
+            (db.damaged_pages(), db.check().expect("a check")),
+            (0, Vec::new())
+        );
+    }
+    // Neither the list of buckets nor the branch is taken for a leaf.
+    assert_eq!(refused, 2);
+    assert!(held > 0, "no commit has waited for an unreadable value");
 }
 
 #[test]

@@ -274,7 +274,7 @@ cells! {
     database_damaged: Gauge, Gauge, "ferrite_database_damaged",
         "1 if this member has found damage in its database and has not repaired it. 0 if not.";
     repaired_at: Gauge, Gauge, "ferrite_repair_last_timestamp_seconds",
-        "When this process last replaced its database, its ID or a log segment because of damage; 0 if never.";
+        "When this process last repaired its database, or replaced its ID or a log segment because of damage; 0 if never.";
     scrub_completed_at: Gauge, Gauge, "ferrite_scrub_last_completed_timestamp_seconds",
         "When the last complete scrub of the database and the log ended; 0 if none has since the start.";
     scrub_damaged_files: Gauge, Gauge, "ferrite_scrub_last_damaged_files",

@@ -232,6 +232,11 @@ impl Backend {
         self.shared.write().poisoned = true;
     }
 
+    /// Whether a write transaction was abandoned after its first change. The process must then stop.
+    pub fn is_poisoned(&self) -> bool {
+        self.shared.read().poisoned
+    }
+
     /// Size of the file in bytes.
     pub fn size(&self) -> u64 {
         self.file().size()

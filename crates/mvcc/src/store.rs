@@ -273,6 +273,15 @@ impl Store {
         self.compacted.load(Ordering::Acquire)
     }
 
+    /// The main revision of the last change of `key` up to the revision `at`, as far as the index has it.
+    pub fn last_change(&self, key: &[u8], at: i64) -> Option<i64> {
+        self.state
+            .read()
+            .index
+            .version_at(key, at)
+            .map(|version| version.main)
+    }
+
     /// The backend of this store.
     pub fn backend(&self) -> &Backend {
         &self.backend

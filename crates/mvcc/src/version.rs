@@ -53,7 +53,8 @@ impl Version {
         }
     }
 
-    pub(crate) fn key(&self) -> BucketKey {
+    /// Its key in the database file.
+    pub fn key(&self) -> BucketKey {
         BucketKey {
             revision: self.revision(),
             tombstone: self.tombstone,

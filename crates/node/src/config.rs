@@ -123,6 +123,8 @@ pub struct MaintenanceConfig {
     pub scrub_interval: Duration,
     /// Get a new ID from the cluster after the log is lost.
     pub auto_rejoin: bool,
+    /// Repair a damaged database from the other members.
+    pub auto_repair: bool,
 }
 
 impl Default for MaintenanceConfig {
@@ -145,6 +147,7 @@ impl Default for MaintenanceConfig {
             hold_cluster_version: None,
             scrub_interval: Duration::ZERO,
             auto_rejoin: false,
+            auto_repair: true,
         }
     }
 }

@@ -33,6 +33,21 @@ impl DatabaseFiles {
         self.member_dir.join("index.received")
     }
 
+    /// A database that is being fetched for a repair. A start removes it, because of its name.
+    pub fn fetched_database(&self) -> PathBuf {
+        self.database.with_file_name("tmp-repair")
+    }
+
+    /// The index file of that database.
+    pub fn fetched_index(&self) -> PathBuf {
+        self.database.with_file_name("tmp-repair-index")
+    }
+
+    /// A fetched database that is complete, while the damaged one is renamed.
+    pub fn replacement_database(&self) -> PathBuf {
+        self.member_dir.join("db.replacement")
+    }
+
     /// The marker that names a damaged page.
     pub fn damage_marker(&self) -> PathBuf {
         self.member_dir.join("database-fault")

@@ -43,7 +43,8 @@ pub use ferrite_go_text::duration as go_duration;
 pub use ferrite_net::BoxedIo;
 pub use serve::{Fallback, serve};
 pub use snapshot_fetch::{
-    FETCH_PATH, SnapshotOffer, SnapshotRequest, ask_snapshot_offer, fetch_snapshot,
+    Download, FETCH_PATH, REVISIONS_BYTES, REVISIONS_PATH, RevisionsRequest, SnapshotOffer,
+    SnapshotRequest, ask_snapshot_offer, encode_revisions, fetch_revisions,
 };
 pub use snapshot_send::snapshot_body;
 pub use stats::{HistogramSnapshot, PeerStats, TransportStats};

@@ -53,6 +53,10 @@ pub trait Fs: Send + Sync {
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Makes the names that were created, renamed or removed in this directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
+    /// The free space of a simulated disk in bytes; `None` if it has no limit.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// Reads a whole file.

@@ -315,6 +315,8 @@ impl MemFs {
         };
         let files = copy.files.iter();
         state.inodes = files.map(|(id, data)| (*id, inode(data))).collect();
+        // The copy may be that of another disk.
+        state.next_id += state.inodes.keys().max().map_or(0, |last| last + 1);
     }
 
     /// The contents of a file as a process reads them.
@@ -481,6 +483,10 @@ impl Drop for MemFile {
 }
 
 impl Fs for MemFs {
+    fn free_bytes(&self) -> Option<u64> {
+        self.state().free_bytes
+    }
+
     fn open(&self, path: &Path, how: OpenMode) -> io::Result<Box<dyn LogFile>> {
         let mut state = self.state();
         let id = match (state.names.files.get(path).copied(), how) {

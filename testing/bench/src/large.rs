@@ -133,7 +133,7 @@ async fn measure(program: &Program, size: Size) -> Result<Figures> {
 }
 
 /// The key of an object. Consecutive objects lie far apart in the order of the keys.
-fn object_key(resource: &str, n: u64) -> String {
+pub fn object_key(resource: &str, n: u64) -> String {
     let mixed = n.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     format!(
         "/registry/{resource}/namespace-{:03}/object-{mixed:016x}",
@@ -142,7 +142,7 @@ fn object_key(resource: &str, n: u64) -> String {
 }
 
 /// Writes `count` values of this length. `key_and_lease` maps their numbers.
-async fn fill(
+pub async fn fill(
     endpoint: &str,
     count: u64,
     value_bytes: usize,
@@ -187,7 +187,7 @@ async fn fill(
     writers.join_all().await.into_iter().collect()
 }
 
-async fn status(client: &mut Client) -> Result<pb::StatusResponse> {
+pub async fn status(client: &mut Client) -> Result<pb::StatusResponse> {
     client
         .status(pb::StatusRequest {})
         .await

@@ -19,6 +19,7 @@ mod large;
 mod procstat;
 mod production;
 mod proxies;
+mod repair;
 mod report;
 mod servers;
 mod streams;
@@ -56,6 +57,8 @@ enum Commands {
     Kubernetes(KubernetesArgs),
     /// One member with a large database: its restart, its compactions and a new learner.
     Large(LargeArgs),
+    /// The repair of one flipped bit in a large database.
+    Repair(RepairArgs),
     /// One process of the floor.
     #[command(hide = true)]
     FloorMember(floor::MemberArgs),
@@ -201,6 +204,24 @@ struct LargeArgs {
     size: large::Size,
 }
 
+#[derive(clap::Args)]
+struct RepairArgs {
+    #[command(flatten)]
+    ferrite: Ferrite,
+    #[command(flatten)]
+    size: repair::Size,
+}
+
+impl RepairArgs {
+    fn run(&self) -> Result<()> {
+        say(&until_interrupted(repair::table(
+            &self.ferrite.program()?,
+            self.size,
+        ))?);
+        Ok(())
+    }
+}
+
 impl LargeArgs {
     fn run(&self) -> Result<()> {
         let mut programs = vec![self.ferrite.program()?];
@@ -338,6 +359,7 @@ fn main() -> ExitCode {
         Commands::Proxies(args) => proxies(&args),
         Commands::Idle(args) => idle(&args),
         Commands::Large(args) => args.run(),
+        Commands::Repair(args) => args.run(),
         Commands::Failover(args) => failover(&args),
         Commands::Backup(args) => until_interrupted(backup::run(&args)),
         Commands::Budget(args) => budget(&args),

@@ -343,6 +343,11 @@ impl Cluster {
         Ok(begun.elapsed())
     }
 
+    /// The data directory of a member. Its log has the same path with the extension `log`.
+    pub fn data_dir(&self, index: usize) -> PathBuf {
+        self.surroundings.dir().join(&self.members[index].name)
+    }
+
     fn spawn(&mut self, index: usize) -> Result<()> {
         let conditions = self.program.conditions;
         let initial: Vec<String> = self

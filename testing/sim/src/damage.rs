@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use ferrite_wal::fs::Fs;
 
-use crate::world::World;
+use crate::world::{Event, World};
 
 impl World {
     /// Flips a bit of a member's log. Half of the members are killed, and the others scrub soon.
@@ -29,9 +29,22 @@ impl World {
 
     /// Flips a bit of the database, the index file or a `.snap` file, sometimes on other members too. Most keep running.
     pub(crate) fn flip_in_database(&mut self, member_index: usize) {
+        // Before all members have started once, a damaged one may be the only one with a database.
+        if self.model.version().is_none() {
+            return;
+        }
+        if self.rng.per_mille(100) {
+            // The log can grow for a while, and a second database does not fit.
+            self.members[member_index]
+                .disk
+                .set_free_bytes(Some(self.plan.segment_bytes + 10_000));
+            self.members[member_index].full = true;
+            self.after(2_000_000, Event::DiskSpaceFreed(member_index));
+        }
         let is_several = self.rng.per_mille(150);
         for other in 0..self.members.len() {
-            if other == member_index || (is_several && self.rng.per_mille(500)) {
+            let is_learner = self.model.members().get(&self.members[other].id) == Some(&true);
+            if other == member_index || is_learner || (is_several && self.rng.per_mille(500)) {
                 self.flip_in_one_database(other, is_several);
             }
         }
@@ -112,7 +125,7 @@ impl World {
             let _absent = disk.sync_dir(&dir);
         }
         self.stats.count("disks lost");
-        self.begin_rejoin(member_index);
+        self.members[member_index].is_rejoining = true;
     }
 
     fn files_in(&self, member_index: usize, dir: PathBuf, suffix: &str) -> Vec<PathBuf> {

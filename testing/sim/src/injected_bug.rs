@@ -53,7 +53,12 @@ const EXECUTOR_BUGS: [InjectedBug; 11] = [
 ];
 
 /// The bugs inside the production crates, by the name in `injected_bug!`.
-const PRODUCTION_BUGS: [&str; 60] = [
+const PRODUCTION_BUGS: [&str; 65] = [
+    "histories-are-mixed",
+    "restored-is-empty",
+    "silent-is-empty",
+    "replacement-is-final",
+    "force-is-repeated",
     "lost-value-gets-checksum",
     "repair-forgets-entries",
     "repair-trusts-pairs",

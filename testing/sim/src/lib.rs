@@ -4,7 +4,7 @@
 //! A run depends only on its seed. Call [`run`] to start one. `scheduler` decides what happens next in the
 //! [`world`], [`member`] contains a member and its disk, and [`plan`] selects the faults. [`model`] and [`safety`]
 //! check every step, and `history` checks what clients have seen. [`injected_bug`] contains bugs that these
-//! checkers must find.
+//! checkers must find. Some seeds run `mistakes` instead, in which disks are lost and operators err.
 
 mod clients;
 mod clock;
@@ -14,22 +14,24 @@ mod executor;
 mod faults;
 mod final_check;
 mod firewall;
-mod healing;
 mod history;
 pub mod injected_bug;
 mod leases;
 mod log_scrub;
 mod maintenance;
 pub mod member;
+mod mistakes;
 pub mod model;
 mod network;
 mod operator;
 mod pacing;
+mod peer_ports;
 pub mod plan;
 pub mod prng;
 mod repair;
 pub mod safety;
 mod scheduler;
+mod starts;
 mod tokens;
 mod turns;
 mod versions;
@@ -38,6 +40,9 @@ pub mod world;
 
 pub use injected_bug::InjectedBug;
 pub use plan::Stats;
+
+/// The multiples of this number are the seeds of `mistakes`.
+const MISTAKES_EVERY: u64 = 5;
 
 /// The result of a simulation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,7 +78,10 @@ pub fn run(seed: u64, injected_bug: Option<InjectedBug>) -> Report {
         _ => None,
     };
     ferrite_injected_bugs::enable(inside);
-    let run = || world::World::new(seed, injected_bug).run();
+    let run = || match seed.is_multiple_of(MISTAKES_EVERY) {
+        true => mistakes::run(seed),
+        false => world::World::new(seed, injected_bug).run(),
+    };
     let report = std::panic::catch_unwind(run).unwrap_or_else(|panic| {
         let text = panic
             .downcast_ref::<String>()

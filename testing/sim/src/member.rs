@@ -6,11 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use ferrite_lifecycle::repair::Handover;
 use ferrite_node::Status;
 use ferrite_node::database::disk::Disk;
 use ferrite_node::database::incoming::Incoming;
+use ferrite_node::handle::history_filter::HistoryFilter;
+use ferrite_node::lifecycle::repair::Repairer;
 use ferrite_node::recovery::assemble::{Stages, assemble};
-use ferrite_node::recovery::recover::recover_on;
+use ferrite_node::recovery::recover::{Recovered, recover_on};
 use ferrite_node::stage::{apply, commit, log, raft};
 use ferrite_node::state::ids::IdGenerator;
 use ferrite_node::state::leases::LeaseManager;
@@ -19,6 +22,8 @@ use ferrite_node::state::wait::AppliedIndex;
 use ferrite_node::state::watch_hub::WatchHub;
 use ferrite_node::{Config, MaintenanceConfig, RemoteCluster, StartError};
 use ferrite_peer::SnapshotCheck as _;
+use ferrite_proto::etcdserverpb::InternalRaftRequest;
+use ferrite_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use ferrite_proto::raftpb::Message;
 use ferrite_wal::fs::Fs;
 use ferrite_wal::memfs::{MemFs, VolumeCopy};
@@ -90,8 +95,8 @@ pub struct Member {
     pub suspect_since: Option<u64>,
     /// The member has lost its log, and does not vote again yet.
     pub is_rejoining: bool,
-    /// Its request for a new ID, until it has got one.
-    pub rejoin: Option<ferrite_membership::rejoin::Request>,
+    /// Its process is in a start, and answers other members.
+    pub is_starting: bool,
     /// The bit is in the log. A start that does not need the segment does not find it, but a later one may: a power cut can take
     /// away the newest snapshot.
     pub flipped_in_log: bool,
@@ -140,10 +145,27 @@ pub enum Step {
     Copy(u64),
 }
 
+/// The repair of the database in one run of a member.
+#[derive(Default)]
+pub struct Repair {
+    /// The production state of its attempts.
+    pub repairer: Repairer,
+    /// When it hands over its leadership.
+    pub handover: Handover,
+    /// The orders of a step that is still waiting for its transfer.
+    pub orders: VecDeque<apply::Order>,
+}
+
 /// A running process.
 pub struct Running {
     /// The production stages.
     pub stages: Stages<u64>,
+    /// The repair of its database.
+    pub repair: Repair,
+    /// Its history.
+    pub history: HistoryFilter,
+    /// The commit index at the last round for rejoins.
+    pub rejoin_goal: std::cell::Cell<u64>,
     /// Inputs of the raft stage.
     pub raft_in: Vec<raft::Input<u64>>,
     /// Inputs of the log stage.
@@ -220,6 +242,20 @@ pub fn peer_url(member_index: usize) -> String {
     format!("http://10.0.0.{member_index}:2380")
 }
 
+/// Returns the request by which it publishes itself.
+pub fn publication(member_index: usize, id: u64) -> InternalRaftRequest {
+    InternalRaftRequest {
+        cluster_member_attr_set: Some(ClusterMemberAttrSetRequest {
+            member_id: id,
+            member_attributes: Some(Attributes {
+                name: name(member_index),
+                client_urls: vec![format!("http://10.0.0.{member_index}:2379")],
+            }),
+        }),
+        ..InternalRaftRequest::default()
+    }
+}
+
 /// Returns the `--initial-cluster` for this number of members.
 pub fn initial_cluster(members: usize) -> String {
     (0..members)
@@ -239,7 +275,13 @@ impl Member {
         mutation: Option<InjectedBug>,
     ) -> Result<Member, String> {
         let disk = MemFs::new(seed);
-        let config = config(member_index, initial_cluster(members), plan);
+        // A member that is added lists those before it.
+        let mut config = config(
+            member_index,
+            initial_cluster(members.max(member_index + 1)),
+            plan,
+        );
+        config.new_cluster = member_index < members;
         let snap_dir = config.snap_dir();
         disk.create_dir_all(&snap_dir)
             .map_err(|error| error.to_string())?;
@@ -263,7 +305,7 @@ impl Member {
             flipped: false,
             suspect_since: None,
             is_rejoining: false,
-            rejoin: None,
+            is_starting: false,
             flipped_in_log: false,
 
             goes_back: false,
@@ -285,8 +327,29 @@ impl Member {
         now: Instant,
         remote: Option<RemoteCluster>,
     ) -> Result<(), StartError> {
-        self.run += 1;
-        let recovered = recover_on(&self.faulty_disk, &self.config, remote)?;
+        self.run(
+            recover_on(&self.faulty_disk, &self.config, remote)?,
+            seed,
+            plan,
+            now,
+        )
+    }
+
+    /// Begins an attempt to start.
+    pub(crate) fn begin_start(&mut self) {
+        (self.is_starting, self.config.presence) = (true, Arc::default());
+    }
+
+    /// Runs a recovered member.
+    pub(crate) fn run(
+        &mut self,
+        recovered: Recovered,
+        seed: u64,
+        plan: &Plan,
+        now: Instant,
+    ) -> Result<(), StartError> {
+        (self.run, self.id) = (self.run + 1, recovered.member_id);
+        let history = HistoryFilter::new(Arc::clone(&recovered.history));
         let durable_members = recovered.applier.cluster().member_ids();
         let shadow = shadow_of(&recovered.storage);
         let applied = recovered.applier.progress().index;
@@ -315,6 +378,9 @@ impl Member {
         self.running = Some(Running {
             durable_max: stages.log.durable_index(),
             stages,
+            repair: Default::default(),
+            history,
+            rejoin_goal: u64::MAX.into(),
             raft_in: Vec::new(),
             log_in: VecDeque::new(),
             apply_in: VecDeque::new(),
@@ -350,13 +416,6 @@ impl Member {
         Ok(())
     }
 
-    /// Whether a read of the running member has met damage.
-    pub fn knows_of_damage(&self) -> bool {
-        self.running
-            .as_ref()
-            .is_some_and(|running| running.stages.commit.engine.lock().db().damage().is_some())
-    }
-
     /// Whether the damage that was done to the disk explains the error of a start.
     pub fn explains(&self, error: &StartError) -> bool {
         let is_log_damaged = self.flipped_in_log || self.faulted;
@@ -365,7 +424,7 @@ impl Member {
 
     /// Ends the process. A power failure also loses unsynced writes.
     pub fn crash(&mut self, power: bool) {
-        self.armed = CrashTriggers::default();
+        self.is_starting = false;
         if power {
             self.disk.crash();
         } else {
@@ -373,6 +432,12 @@ impl Member {
             self.disk.fail_after(Some(0));
         }
         self.running = None;
+        self.disarm();
+    }
+
+    /// Cancels the pending failures.
+    pub(crate) fn disarm(&mut self) {
+        self.armed = CrashTriggers::default();
         self.disk.fail_after(None);
         self.disk.fail_reads(None);
     }
@@ -455,6 +520,7 @@ pub fn config(member_index: usize, initial_cluster: String, plan: &Plan) -> Conf
             lease_checkpoint_interval: plan.checkpoints.then_some(Duration::from_secs(1)),
             lease_checkpoint_persist: plan.checkpoints,
             compaction_batch_limit: plan.compaction_slice,
+            auto_rejoin: true,
             ..MaintenanceConfig::default()
         },
         metrics: Default::default(),

@@ -255,6 +255,19 @@ impl Plan {
             compares_revisions: rng.per_mille(200),
             compaction_slice: rng.range(3, 200) as usize,
         }
+        .with_frequent_damage()
+    }
+
+    /// A repair meets other faults only if damage is frequent and no cache hides it. So that holds in the plans in which
+    /// [`Fault::FlipDatabase`] has one of the two highest weights.
+    fn with_frequent_damage(mut self) -> Plan {
+        for (weight, kind) in self.weights.iter_mut().zip(KINDS) {
+            if matches!(kind, Fault::FlipDatabase) && *weight >= 8 {
+                (*weight, self.cache_bytes) = (100, 0);
+                self.fault_every_us = self.fault_every_us.min(400_000);
+            }
+        }
+        self
     }
 
     /// Draws a kind of fault.

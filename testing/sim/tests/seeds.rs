@@ -8,7 +8,13 @@ mod common;
 use ferrite_sim::{Stats, replay, run};
 
 /// Events that must occur in a run of many seeds. Without them, the run would test too little.
-const MUST_HAPPEN: [&str; 79] = [
+const MUST_HAPPEN: [&str; 85] = [
+    "clusters forced",
+    "clusters that ended whole by themselves",
+    "clusters that needed an operator",
+    "directories of another member",
+    "directories that returned after a rejoin",
+    "requests of another history",
     "damage on a learner",
     "damage on several members",
     "databases repaired while running",

@@ -39,7 +39,7 @@ pub fn apply_put(
 ) -> Result<(PutResponse, Changes), RequestError> {
     check_lease(put, leases)?;
     let mut txn = store.write();
-    let previous = previous_of(put, |key, options| txn.range(key, &[], options))?;
+    let previous = previous_of(&txn, put, Some(deferred))?;
     if needs_key(put) && previous.is_none() {
         return Err(RequestError::KeyNotFound);
     }
@@ -309,14 +309,9 @@ fn check_plan(
             PlannedOp::Range(range) => check_revision(range, compacted, current)?,
             PlannedOp::Put(put) => {
                 check_lease(put, leases)?;
-                if needs_key(put) {
-                    let options = RangeOptions {
-                        count_only: true,
-                        ..RangeOptions::default()
-                    };
-                    if read(&put.key, &[], options)?.count == 0 {
-                        return Err(RequestError::KeyNotFound);
-                    }
+                // The value is read too, so that damage shows before the first change.
+                if needs_key(put) && read(&put.key, &[], RangeOptions::default())?.count == 0 {
+                    return Err(RequestError::KeyNotFound);
                 }
             }
             PlannedOp::Txn(nested) => check_plan(nested, (compacted, current), leases, read)?,
@@ -355,7 +350,7 @@ fn execute_plan(
                 },
             })),
             PlannedOp::Put(put) => {
-                let previous = previous_of(put, |key, options| txn.range(key, &[], options))?;
+                let previous = previous_of(txn, put, deferred.as_deref_mut())?;
                 let response = execute_put(txn, put, previous, leases, deferred.as_deref_mut())?;
                 Some(Response::ResponsePut(response))
             }
@@ -388,9 +383,10 @@ fn execute_range(
     range: &RangeRequest,
     deferred: &mut Deferred,
 ) -> Result<RangeResponse, RequestError> {
-    deferred.range((txn.store(), txn.revision()), range, |options| {
+    let read = deferred.range((txn.store(), txn.revision()), range, |options| {
         txn.range(&range.key, &range.range_end, options)
-    })
+    });
+    deferred.despite_damage(read)
 }
 
 fn range_of(key: &Bytes, range_end: &Bytes) -> RangeRequest {
@@ -412,14 +408,24 @@ fn check_lease(put: &PutRequest, leases: &dyn LeaseAttachments) -> Result<(), Re
     Ok(())
 }
 
+/// Reads the previous pair of a put, if the put or its response needs it.
 fn previous_of(
+    txn: &WriteTxn<'_>,
     put: &PutRequest,
-    read: impl FnOnce(&[u8], RangeOptions) -> Result<RangeResult, Error>,
+    deferred: Option<&mut Deferred>,
 ) -> Result<Option<KeyValue>, RequestError> {
     if !needs_key(put) && !put.prev_kv {
         return Ok(None);
     }
-    Ok(read(&put.key, RangeOptions::default())?.kvs.pop())
+    let read = txn.range(&put.key, &[], RangeOptions::default());
+    let read = read
+        .map(|mut found| found.kvs.pop())
+        .map_err(RequestError::from);
+    match deferred {
+        _ if needs_key(put) => read,
+        Some(deferred) => deferred.despite_damage(read),
+        None => Ok(None),
+    }
 }
 
 /// Executes a put. With `ignore_*`, the key existed before the transaction. The transaction itself may have deleted

@@ -25,6 +25,8 @@ pub struct Deferred {
     /// The position of the next operation.
     position: usize,
     pairs: VecDeque<(usize, Pairs)>,
+    /// Why a pair of the response to a write is unreadable.
+    damage: Option<Box<str>>,
 }
 
 impl Default for Deferred {
@@ -40,6 +42,7 @@ impl Deferred {
             inline_bytes,
             position: 0,
             pairs: VecDeque::new(),
+            damage: None,
         }
     }
 
@@ -79,6 +82,25 @@ impl Deferred {
             let position = positions.next()?;
             self.pairs.front().filter(|(at, _)| *at == position)?;
             self.pairs.pop_front().map(|(_, pairs)| pairs)
+        }
+    }
+
+    /// Why the response to a write lacks pairs, so that it must not be sent. The write itself has taken effect.
+    pub fn damage(&self) -> Option<&str> {
+        self.damage.as_deref()
+    }
+
+    /// Passes on the result of a read that only the response needs. Damage is recorded, and does not stop the write.
+    pub(super) fn despite_damage<T: Default>(
+        &mut self,
+        read: Result<T, RequestError>,
+    ) -> Result<T, RequestError> {
+        match read {
+            Err(RequestError::Damaged(reason)) => {
+                self.damage = Some(reason.into());
+                Ok(T::default())
+            }
+            read => read,
         }
     }
 

@@ -67,8 +67,8 @@ pub enum RequestError {
     /// The lease does not exist.
     #[error("requested lease not found")]
     LeaseNotFound,
-    /// This member's database is damaged. If an `apply_*` function returns this error, the member can no longer
-    /// follow the cluster: the process must stop without committing its pending changes.
+    /// This member's database is damaged. If an `apply_*` function returns this error, the request has changed
+    /// nothing and can be applied again, unless [`Backend::is_poisoned`](crate::Backend::is_poisoned).
     #[error("database damaged: {0}")]
     Damaged(String),
 }

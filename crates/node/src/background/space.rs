@@ -1,7 +1,6 @@
 //! Returns the free space of the database file to the disk, and ends the NOSPACE alarm when there is space again or
 //! its member has been removed.
 
-use std::path::Path;
 use std::time::Duration;
 
 use ferrite_proto::etcdserverpb::{
@@ -9,6 +8,7 @@ use ferrite_proto::etcdserverpb::{
 };
 use tokio::time::Instant;
 
+use crate::database::disk::Disk;
 use crate::{Node, hex};
 
 /// Interval between two checks of the database's size.
@@ -74,7 +74,7 @@ pub async fn run(node: Node) {
 /// Returns `false` if the database cannot be defragmented.
 async fn defragment(node: &Node, usage: Usage) -> bool {
     let needed = usage.in_use + DISK_RESERVE_BYTES;
-    let available = available_bytes(&node.config().data_dir);
+    let available = Disk::real().available_bytes(&node.config().data_dir);
     if available.is_some_and(|available| available < needed) {
         tracing::warn!(
             "current-db-size-bytes" = usage.size,
@@ -92,13 +92,6 @@ async fn defragment(node: &Node, usage: Usage) -> bool {
             false
         }
     }
-}
-
-/// Returns the space that this process can still use on the disk of a directory; `None` if the system does not
-/// report it.
-pub(super) fn available_bytes(dir: &Path) -> Option<u64> {
-    let disk = rustix::fs::statvfs(dir).ok()?;
-    Some(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 async fn end_own_alarm(node: &Node) {

@@ -45,12 +45,16 @@ impl Scrub {
     }
 }
 
-/// Remembers damage, so that the next start repairs it.
+/// Records a damaged page for the next start, or that there is none.
 ///
 /// # Errors
 /// The I/O error.
-pub fn remember(disk: &Disk, files: &DatabaseFiles, damage: &Damage) -> io::Result<()> {
-    Marker::at(disk, files.damage_marker()).write(&damage.page.to_string())
+pub fn remember(disk: &Disk, files: &DatabaseFiles, page: Option<u64>) -> io::Result<()> {
+    let marker = Marker::at(disk, files.damage_marker());
+    match page {
+        Some(page) => marker.write(&page.to_string()),
+        None => marker.remove(),
+    }
 }
 
 /// Reads the page that an earlier run has found damaged, so that [`Db::damage`] reports it. If the page is sound, or another

@@ -185,6 +185,55 @@ impl Disk {
         Ok(())
     }
 
+    /// Renames the database, if there is one, so that no start uses it.
+    ///
+    /// # Errors
+    /// As for [`Disk::rename`].
+    pub fn keep_damaged(&self, files: &DatabaseFiles) -> io::Result<()> {
+        match self.rename(&files.database, &files.damaged_database()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            renamed => renamed,
+        }
+    }
+
+    /// Replaces the database by the one that a repair has fetched, and keeps the damaged one. A crash leaves either database
+    /// in place, or none and [`DatabaseFiles::replacement_database`].
+    ///
+    /// # Errors
+    /// As for [`Disk::rename`].
+    pub fn install_fetched(&self, files: &DatabaseFiles) -> io::Result<()> {
+        self.rename(&files.fetched_database(), &files.replacement_database())?;
+        self.keep_damaged(files)?;
+        self.rename(&files.replacement_database(), &files.database)?;
+        // Without it, the index file is built again.
+        let _absent = self.fs.rename(&files.fetched_index(), &files.index());
+        Ok(())
+    }
+
+    /// The space that this process can still use on the disk of a path, in bytes; `None` if the system does not report it.
+    pub fn available_bytes(&self, path: &Path) -> Option<u64> {
+        if !self.real {
+            return self.fs.free_bytes();
+        }
+        let disk = rustix::fs::statvfs(path).ok()?;
+        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
+    /// The size of a segment of the log, in bytes.
+    pub fn segment_bytes(&self) -> u64 {
+        self.segment_bytes
+    }
+
+    /// The time since a file was last written or renamed. A simulated disk does not know it.
+    pub fn age(&self, path: &Path) -> Option<Duration> {
+        let metadata = self.real.then(|| std::fs::metadata(path))?.ok()?;
+        let changed = u64::try_from(std::os::unix::fs::MetadataExt::ctime(&metadata)).ok()?;
+        std::time::UNIX_EPOCH
+            .elapsed()
+            .ok()?
+            .checked_sub(Duration::from_secs(changed))
+    }
+
     /// Opens a database that no process uses, for reading.
     ///
     /// # Errors

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -43,6 +43,7 @@ pub struct DatabaseView {
     is_simulated: bool,
     /// The part of the index file that describes this commit.
     index: Option<Section>,
+    io_error: OnceLock<BoltError>,
 }
 
 impl DatabaseView {
@@ -63,6 +64,7 @@ impl DatabaseView {
             buckets,
             is_simulated: db.path().is_none(),
             index: None,
+            io_error: OnceLock::new(),
         })
     }
 
@@ -79,16 +81,25 @@ impl DatabaseView {
     pub fn tx(&self) -> &ReadTx {
         &self.tx
     }
-}
 
-fn read_error(error: BoltError) -> ReadError {
-    ReadError(error.to_string())
+    /// The first error of a read that is no sign of damage. A [`ReadError`] has only its text.
+    pub fn io_error(&self) -> Option<&BoltError> {
+        self.io_error.get()
+    }
+
+    fn read_error(&self, error: BoltError) -> ReadError {
+        let text = error.to_string();
+        if !error.is_damage() {
+            self.io_error.get_or_init(|| error);
+        }
+        ReadError(text)
+    }
 }
 
 impl FileView for DatabaseView {
     fn get(&self, bucket: Bucket, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         match self.bucket(bucket) {
-            Some(found) => found.get(key).map_err(read_error),
+            Some(found) => found.get(key).map_err(|error| self.read_error(error)),
             None => Ok(None),
         }
     }
@@ -101,7 +112,9 @@ impl FileView for DatabaseView {
         visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<(), ReadError> {
         match self.bucket(bucket) {
-            Some(found) => found.scan(from, to, visit).map_err(read_error),
+            Some(found) => found
+                .scan(from, to, visit)
+                .map_err(|error| self.read_error(error)),
             None => Ok(()),
         }
     }
@@ -162,6 +175,8 @@ pub struct Engine {
     db: Db,
     /// The index file, unless it could not be written.
     index: Arc<Mutex<Option<IndexFile>>>,
+    /// Held until both files have a commit.
+    committing: Arc<Mutex<()>>,
 }
 
 impl Engine {
@@ -200,6 +215,7 @@ impl Engine {
         let engine = Engine {
             db,
             index: Arc::default(),
+            committing: Arc::default(),
         };
         engine.create_buckets()?;
         Ok(engine)
@@ -236,10 +252,19 @@ impl Engine {
         Ok(Arc::new(view))
     }
 
+    /// Like [`Engine::view`], but waits for a commit in progress, at whose end a view can lack its part of the index file.
+    ///
+    /// # Errors
+    /// The file is damaged or unreadable.
+    pub fn settled_view(&self) -> Result<Arc<DatabaseView>, BoltError> {
+        let _no_commit = self.committing.lock();
+        self.view()
+    }
+
     /// Writes a batch in one durable commit.
     ///
     /// # Errors
-    /// The I/O error. Every later call fails too.
+    /// Damage, and nothing was written. Or an I/O error: every later call fails too.
     pub fn commit(&self, batch: &Batch) -> Result<CommitStats, BoltError> {
         failpoint("beforeStartDBTxn");
         let mut tx = self.db.begin_write()?;
@@ -248,13 +273,47 @@ impl Engine {
         write_changes(&mut tx, batch, |_, _| true)?;
         failpoint("afterWritebackBuf");
         failpoint("beforeCommit");
-        let stats =
-            tx.commit_recording(|pages| self.update_index(|index| index.append(batch, pages)))?;
+        self.finish(tx, batch)
+    }
+
+    /// Writes verified pairs of the key bucket again, which replaces their damaged leaves. Deleted ones stay deleted.
+    ///
+    /// # Errors
+    /// As for [`Engine::commit`].
+    pub fn rewrite(&self, pairs: &[(Bytes, Bytes)]) -> Result<(), BoltError> {
+        let mut tx = self.db.begin_write()?;
+        let mut keys = tx.bucket_mut(Bucket::Key.name().as_bytes())?;
+        keys.set_fill_percent(KEY_FILL_PERCENT);
+        for (key, value) in pairs {
+            if keys.contains(key)? {
+                keys.put(key, value)?;
+            }
+        }
+        self.finish(tx, &Batch::default()).map(drop)
+    }
+
+    /// Commits `tx`, which adds and deletes the revisions of `batch`.
+    fn finish(&self, tx: WriteTx, batch: &Batch) -> Result<CommitStats, BoltError> {
+        let _committing = self.committing.lock();
+        let stats = tx.commit_recording(|pages| {
+            self.update_index(|index| index.append(batch, pages));
+            self.sync_index_if_damaged();
+        })?;
         failpoint("afterCommit");
         if let Some(checksums) = self.db.begin_read()?.checksums() {
             self.update_index(|index| index.committed(checksums));
+            self.sync_index_if_damaged();
         }
         Ok(stats)
+    }
+
+    /// Makes the index file durable while a page is damaged: it could not be built again from that database.
+    pub fn sync_index_if_damaged(&self) {
+        if self.db.damaged_pages() > 0
+            && let Some(Err(error)) = self.index.lock().as_ref().map(IndexFile::sync)
+        {
+            tracing::warn!(%error, "cannot sync the index file");
+        }
     }
 
     /// Takes over the index file of a database with the same content, which this one has replaced.

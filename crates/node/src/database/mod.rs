@@ -6,9 +6,10 @@ pub mod defrag;
 pub mod disk;
 pub mod engine;
 pub mod fault_marker;
-
+pub mod history_file;
 pub mod incoming;
 pub mod index_file;
 pub mod metadata;
 mod read_ahead;
+pub mod replay;
 pub mod snapshot;

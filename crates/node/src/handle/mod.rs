@@ -3,7 +3,7 @@
 mod admission;
 pub mod decision;
 mod expiry_observer;
-pub mod healing;
+pub mod history_filter;
 mod leadership;
 pub mod leases;
 mod maintenance;
@@ -13,6 +13,8 @@ mod peer_handler;
 mod physical_compaction;
 mod propose;
 mod read;
+mod repair;
+mod scrub;
 mod start;
 
 use std::sync::{Arc, OnceLock};
@@ -38,6 +40,7 @@ use crate::state::watch_hub::WatchHub;
 use crate::threads::links::Links;
 use crate::threads::raft::RaftThread;
 use admission::Admission;
+use history_filter::HistoryFilter;
 use no_space::NoSpaceAlarm;
 
 struct Threads {
@@ -73,8 +76,7 @@ struct Inner {
     raft: SharedStage<RaftThread>,
     threads: Mutex<Option<Threads>>,
     no_space: Arc<NoSpaceAlarm>,
-    /// Held while this leader replaces a member.
-    rejoining: tokio::sync::Mutex<()>,
+    history: Arc<HistoryFilter>,
     expiry_observer: OnceLock<ExpiryObserver>,
 }
 
@@ -92,6 +94,11 @@ impl Node {
     /// The ID of the cluster.
     pub fn cluster_id(&self) -> u64 {
         self.0.cluster_id
+    }
+
+    /// The history of this member, and what it knows of other ones.
+    pub fn history(&self) -> &HistoryFilter {
+        &self.0.history
     }
 
     /// Whether this member had run before this start.

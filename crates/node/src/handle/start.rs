@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::Member;
 use ferrite_peer::Transport;
 use parking_lot::Mutex;
@@ -11,6 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::admission::Admission;
+use super::history_filter::HistoryFilter;
 use super::peer_handler::PeerHandler;
 use super::{Inner, Node, Threads};
 use crate::channel::mailbox;
@@ -56,6 +58,7 @@ impl Node {
         let nonce = startup_nonce(unix_ms);
         let ids = recovered.request_ids(unix_ms, nonce);
         let marker = Marker::of(&recovered.disk, &config);
+        let history = Arc::new(HistoryFilter::new(Arc::clone(&recovered.history)));
         let stages = assemble(&config, recovered, nonce, nonce >> 1, now)?;
         let applier = stages.apply.applier();
         let (store, auth) = (Arc::clone(applier.store()), applier.auth().view().clone());
@@ -64,7 +67,7 @@ impl Node {
         let (events, event_receiver) = mpsc::unbounded_channel();
         let links = Links::new(&config, &stages, events, now);
         let peers = peer_config(&config, &member_id, cluster_id);
-        let transport = connect(peers, &config, &links, &remotes, runtimes);
+        let transport = connect(peers, &config, &links, &history, &remotes, runtimes);
         let raft = RaftThread::new(
             stages.raft,
             links.clone(),
@@ -108,7 +111,7 @@ impl Node {
             raft,
             threads: Mutex::new(Some(threads)),
             no_space: Arc::default(),
-            rejoining: tokio::sync::Mutex::default(),
+            history,
             expiry_observer: Default::default(),
         }));
         Ok((node, event_receiver))
@@ -122,7 +125,7 @@ impl Node {
             Input::Propose(proposal) | Input::ProposeInTerm { proposal, .. } => {
                 (links.waiters).answer(proposal.id, Err(Error::TooManyRequests));
             }
-            Input::ProposeConfChange(change) => {
+            Input::ProposeConfChange(change) | Input::ProposeConfChangeAt { change, .. } => {
                 (links.waiters).answer(change.id, Err(Error::TooManyRequests));
             }
             Input::Read(reply) => ReadWaiter::send(reply, Err(Error::TooManyRequests)),
@@ -145,7 +148,10 @@ impl Node {
         let (reply, flushed) = std::sync::mpsc::channel();
         self.0.links.apply.push(ApplyInput::Flush(reply));
         // A thread that has ended with an error drops the sender, and then there is nothing to wait for.
-        let _ended = flushed.recv_timeout(Duration::from_secs(10));
+        // Damage can prevent the commit. The log has the entries.
+        if self.0.links.repair.lock().stall().is_none() {
+            let _ended = flushed.recv_timeout(Duration::from_secs(10));
+        }
         self.0.links.apply.close();
         panicked |= threads.apply.join().is_err();
         self.0.links.commit.close();
@@ -164,6 +170,7 @@ fn connect(
     peers: ferrite_peer::Config,
     config: &Config,
     links: &Links,
+    history: &Arc<HistoryFilter>,
     remotes: &[Member],
     runtimes: &[Handle],
 ) -> Transport {
@@ -171,6 +178,7 @@ fn connect(
     let handler = Arc::new(PeerHandler {
         member_id,
         config: config.clone(),
+        history: Arc::clone(history),
         links: links.clone(),
     });
     let transport = Transport::start(peers, handler, runtimes, &config.dialer);
@@ -180,10 +188,10 @@ fn connect(
         .values()
         .filter(|member| member.id != member_id)
     {
-        transport.add_peer(member.id, &member.peer_urls);
+        transport.add_peer(member.id, &real_urls(member));
     }
     for member in remotes {
-        transport.add_remote(member.id, &member.peer_urls);
+        transport.add_remote(member.id, &real_urls(member));
     }
     transport
 }

@@ -6,13 +6,16 @@
 //! other inputs are held back in their order. From the decision to install a database until its end, no batch goes to the
 //! commit stage: the buffered changes belong to the old file.
 
+mod repair;
+
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use ferrite_apply::{
-    Alarms, Applied, AppliedPosition, Applier, ApplyError, Effect, Response, TokenChange,
+    Alarms, Applied, AppliedPosition, Applier, ApplyError, Effect, Response, StateError,
+    TokenChange,
 };
 use ferrite_failpoints::failpoint;
 use ferrite_injected_bugs::injected_bug;
@@ -23,18 +26,22 @@ use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_mvcc::{CompactionProgress, HashJob, RequestError};
 use ferrite_proto::raftpb::{EntryType, Snapshot};
 
-use super::commit::{CommitJob, Input as CommitInput, SnapshotPoint};
+use super::commit::{CommitJob, Input as CommitInput, Report, SnapshotPoint};
 use super::commit_waiters::{CommitWaiters, Waiter};
 use super::compaction;
 use super::pacer::Pacer;
 use super::raft::{ApplyJob, Input as RaftInput};
 use crate::database::engine::DatabaseView;
+use crate::database::history_file::HistoryFile;
 use crate::database::metadata::DatabaseMetadata;
 use crate::pacing::fair_queue;
 use crate::state::leases::LeaseChange;
 use crate::state::watch_hub::WatchChange;
 use crate::state::{Event, ProposalResult};
 use crate::state::{ids, version};
+use repair::RepairState;
+
+pub use repair::Order;
 
 /// Inputs of the stage.
 pub enum Input {
@@ -54,6 +61,10 @@ pub enum Input {
     Flush(mpsc::Sender<()>),
     /// The same after a compaction in progress.
     FlushAfterCompaction(mpsc::Sender<()>),
+    /// An order of the repair.
+    Repair(Order),
+    /// The commit stage has met damage, or ended its part of a repair.
+    Report(Report),
 }
 
 /// The effects of one step, to be executed in the order of the fields. `R` is the same type as in the raft stage.
@@ -147,7 +158,9 @@ enum BlockedOn {
     Nothing,
     /// The commit in progress, because the buffer is full.
     Commit,
-    /// The installation of a raft snapshot's database.
+    /// The repair of the database.
+    Repair,
+    /// The installation of a database from another member.
     Install {
         progress: AppliedPosition,
         since: Instant,
@@ -164,6 +177,7 @@ fn succeeded(applied: &Applied) -> bool {
 
 /// The state of the stage; see the module documentation.
 pub struct ApplyStage {
+    history: Arc<HistoryFile>,
     applier: Applier,
     /// The last published membership.
     cluster: Arc<Cluster>,
@@ -185,14 +199,22 @@ pub struct ApplyStage {
     last_snapshot: u64,
     /// The `.snap` files that are due with the next batch.
     due_snapshots: Vec<SnapshotPoint>,
+    repair: RepairState,
 }
 
 impl ApplyStage {
     /// Continues from a recovered state.
-    pub fn new(applier: Applier, params: Params, pacer: Pacer, now: Instant) -> Self {
+    pub fn new(
+        applier: Applier,
+        history: Arc<HistoryFile>,
+        params: Params,
+        pacer: Pacer,
+        now: Instant,
+    ) -> Self {
         let mut compaction = compaction::Schedule::new(params.compaction, pacer);
         compaction.restart(applier.store(), now);
         ApplyStage {
+            history,
             cluster: Arc::new(applier.cluster().clone()),
             waiting: BlockedOn::Nothing,
             held: VecDeque::new(),
@@ -205,6 +227,7 @@ impl ApplyStage {
             force_snapshot: false,
             last_snapshot: params.last_snapshot,
             due_snapshots: Vec::new(),
+            repair: RepairState::default(),
             applier,
             params,
         }
@@ -258,19 +281,21 @@ impl ApplyStage {
     ) -> Result<Effects<R>, String> {
         let mut effects = Effects::default();
         let now = clock();
-        match input {
-            Input::Committed(_) => self.committed(now, &mut effects),
-            Input::Installed(view) => self.installed(view, now, &mut effects)?,
-            other if self.is_blocked() => self.held.push_back(other),
-            other => {
-                self.handle_input(other, now, &clock, &answered_here, &mut seen, &mut effects)?
-            }
+        let may_unblock = matches!(
+            input,
+            Input::Committed(_) | Input::Installed(_) | Input::Repair(_) | Input::Report(_)
+        );
+        if self.is_blocked() && !may_unblock {
+            self.held.push_back(input);
+        } else {
+            self.handle_input(input, now, &clock, &answered_here, &mut seen, &mut effects)?;
         }
         while !self.is_blocked()
             && let Some(next) = self.held.pop_front()
         {
             self.handle_input(next, now, &clock, &answered_here, &mut seen, &mut effects)?;
         }
+        self.replace_if_ready(now, &mut effects);
         Ok(effects)
     }
 
@@ -324,6 +349,15 @@ impl ApplyStage {
                 self.dirty(now);
                 Ok(())
             }
+            Input::Repair(order) => {
+                self.obey(order, effects);
+                Ok(())
+            }
+            Input::Report(report) => {
+                self.follow_report(report, effects);
+                self.flush(now, effects);
+                Ok(())
+            }
             Input::ForceSnapshot => {
                 self.force_snapshot = true;
                 Ok(())
@@ -343,6 +377,7 @@ impl ApplyStage {
 
     fn committed<R>(&mut self, now: Instant, effects: &mut Effects<R>) {
         self.committing = false;
+        self.clear_held_commit();
         self.compaction.end_commit(now);
         if std::mem::take(&mut self.scheduled_compaction_is_buffered) {
             failpoint("compactAfterCommitScheduledCompact");
@@ -387,10 +422,13 @@ impl ApplyStage {
                 NORMAL_ENTRY => "beforeApplyOneEntryNormal",
                 _ => "beforeApplyOneConfChange",
             });
-            let applied = self
-                .applier
-                .apply(entry, answered_here)
-                .map_err(|error| error.to_string())?;
+            let applied = match self.applier.apply(entry, answered_here) {
+                Err(StateError::Damaged(error)) if !self.applier.backend().is_poisoned() => {
+                    self.hold_entry(entry, &error.0);
+                    break;
+                }
+                applied => applied.map_err(|error| error.to_string())?,
+            };
             done += 1;
             let began = std::mem::replace(&mut now, clock());
             let took = now.saturating_duration_since(began);
@@ -402,14 +440,19 @@ impl ApplyStage {
             if applied.request_id != 0 && !is_own {
                 effects.foreign_cost += fair_queue::cost(entry.data.len());
             }
+            if applied.effects.contains(&Effect::ClusterAttributes) {
+                (self.history).note_change(&self.cluster, self.applier.cluster(), &entry.data);
+            }
             self.outcome(applied, now, answered_here, effects)?;
             self.note_due_snapshot();
             self.freeze_if_full(now, effects);
+            self.retain(entry);
             if self.is_blocked() {
                 break;
             }
         }
         self.dirty(now);
+        self.history.note_applied(self.applier.progress().term);
         effects.progress = Some(self.applier.progress());
         if done < job.entries.len() {
             let ApplyJob {
@@ -674,6 +717,7 @@ impl ApplyStage {
             }
         }
         tracing::info!("applySnapshot: opened snapshot backend");
+        self.end_repair(effects);
         self.waiting = BlockedOn::Nothing;
         self.committing = false;
         self.freeze_at = None;
@@ -686,6 +730,7 @@ impl ApplyStage {
         }
         self.publish_cluster(effects);
         effects.alarms = Some(self.applier.alarms().clone());
+        self.history.note_applied(progress.term);
         effects.progress = Some(progress);
         effects.replace_peers = true;
         effects.watch.push(WatchChange::SnapshotInstalled(

@@ -25,6 +25,7 @@ use crate::config::DatabaseOptions;
 use crate::database::defrag::{Defrag, DefragError};
 use crate::database::disk::Disk;
 use crate::database::engine::{DatabaseView, Engine};
+use crate::database::replay::{Replay, ReplayError};
 use crate::files::DatabaseFiles;
 
 /// Changes to commit, and the position that they bring the file to.
@@ -50,6 +51,10 @@ pub enum Input {
         /// The received file.
         received: PathBuf,
     },
+    /// Write these verified pairs of the key bucket again.
+    Rewrite(Vec<(Bytes, Bytes)>),
+    /// Replace the database by the one that a repair has fetched, after this replay.
+    Replace(Replay),
     /// The apply stage has loaded its state from the new database.
     InstallApplied,
     /// Defragment the file. The ticket is returned when that is done.
@@ -59,6 +64,25 @@ pub enum Input {
     },
     /// Copy the next batch of the defragmentation.
     ContinueDefrag,
+}
+
+/// What the apply stage must know about damage and its repair.
+pub enum Report {
+    /// This batch has met damage, for this reason. Nothing was written.
+    Held(CommitJob, String),
+    /// The result of [`Input::Rewrite`].
+    Rewritten(Result<(), String>),
+    /// Why the replay of [`Input::Replace`] has failed. The damaged database stays in use.
+    NotReplaced(String),
+}
+
+impl From<Report> for Effects {
+    fn from(report: Report) -> Self {
+        Effects {
+            report: Some(report),
+            ..Effects::default()
+        }
+    }
 }
 
 /// The state that a `.snap` file describes.
@@ -94,6 +118,8 @@ pub struct Effects {
     pub stats: Option<CommitStats>,
     /// For the apply stage: the received database is installed.
     pub installed: Option<Arc<DatabaseView>>,
+    /// For the apply stage.
+    pub report: Option<Report>,
     /// Finished defragmentations, by ticket, with their results.
     pub defragmented: Vec<(u64, Result<(), String>)>,
     /// Pass another [`Input::ContinueDefrag`] after the pause that the pacer gives, and after the inputs that wait by then.
@@ -152,8 +178,12 @@ impl CommitStage {
     /// The database cannot be written. The member must stop.
     pub fn step(&mut self, input: Input) -> Result<Effects, String> {
         match input {
-            Input::Commit(sealed) => self.commit(&sealed),
-            Input::Install { received } => self.install(received),
+            Input::Commit(sealed) => self.commit(sealed),
+            Input::Rewrite(pairs) => self.rewrite_pairs(&pairs),
+            Input::Replace(replay) => self.replace(&replay),
+            Input::Install { received } => {
+                self.install(|disk, files| disk.install_database(&received, files))
+            }
             Input::InstallApplied => {
                 self.defragmentation.installing = false;
                 self.begin_rewrite()
@@ -251,11 +281,43 @@ impl CommitStage {
         Ok(effects)
     }
 
-    fn commit(&mut self, sealed: &CommitJob) -> Result<Effects, String> {
+    fn rewrite_pairs(&mut self, pairs: &[(Bytes, Bytes)]) -> Result<Effects, String> {
+        // After an installation, the pairs concern the old file.
+        if !self.defragmentation.installing {
+            let engine = self.engine.lock().clone();
+            match engine.rewrite(pairs).and_then(|()| engine.view()) {
+                Ok(view) => self.backend.swap_file(view),
+                Err(error) if error.is_damage() => {
+                    return Ok(Report::Rewritten(Err(error.to_string())).into());
+                }
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+        Ok(Report::Rewritten(Ok(())).into())
+    }
+
+    fn replace(&mut self, replay: &Replay) -> Result<Effects, String> {
+        if !replay.entries.is_empty() {
+            let (path, index) = (self.files.fetched_database(), self.files.fetched_index());
+            let fetched = self.disk.open_database(&path, index, self.database_options);
+            if let Err(error) = fetched
+                .map_err(ReplayError::from)
+                .and_then(|fetched| replay.run(&fetched))
+            {
+                return Ok(Report::NotReplaced(error.to_string()).into());
+            }
+        }
+        self.install(Disk::install_fetched)
+    }
+
+    fn commit(&mut self, sealed: CommitJob) -> Result<Effects, String> {
         let engine = self.engine.lock().clone();
-        let stats = engine
-            .commit(&sealed.batch)
-            .map_err(|error| error.to_string())?;
+        let stats = match engine.commit(&sealed.batch) {
+            Err(error) if error.is_damage() => {
+                return Ok(Report::Held(sealed, error.to_string()).into());
+            }
+            stats => stats.map_err(|error| error.to_string())?,
+        };
         let view = engine.view().map_err(|error| error.to_string())?;
         let still_current = self.backend.commit_done(view);
         let index = sealed.progress.index;
@@ -271,7 +333,7 @@ impl CommitStage {
                 conf_state: sealed.cluster.conf_state(),
             });
             self.bytes_since_snapshot += sealed.batch.bytes();
-            for point in self.snapshot_points(sealed) {
+            for point in self.snapshot_points(&sealed) {
                 effects.snapshots.push(self.save_snapshot(&point)?);
                 effects.v2_writes.push(v2store::writes(&point.cluster));
             }
@@ -348,16 +410,18 @@ impl CommitStage {
 
     /// Renames the received file over the current one. Open readers keep the old file. A defragmentation in progress
     /// is abandoned and restarts from the received file.
-    fn install(&mut self, received: PathBuf) -> Result<Effects, String> {
+    fn install(
+        &mut self,
+        rename: impl FnOnce(&Disk, &DatabaseFiles) -> std::io::Result<()>,
+    ) -> Result<Effects, String> {
         let state = &mut self.defragmentation;
         state.installing = true;
         state.waiting.append(&mut state.current);
         if let Some(rewrite) = state.rewrite.take() {
             rewrite.abandon(&self.disk);
         }
-        self.disk
-            .install_database(&received, &self.files)
-            .map_err(|error| format!("renaming {}: {error}", received.display()))?;
+        rename(&self.disk, &self.files)
+            .map_err(|error| format!("renaming the received database: {error}"))?;
         failpoint("applyBeforeOpenSnapshot");
         let engine = self
             .disk

@@ -119,6 +119,9 @@ impl<R: Send + 'static> CommitThread<R> {
         if let Some(index) = effects.committed {
             self.apply.push(ApplyInput::Committed(index));
         }
+        if let Some(report) = effects.report {
+            self.apply.push(ApplyInput::Report(report));
+        }
         if let Some(view) = effects.installed {
             self.apply.push(ApplyInput::Installed(view));
         }

@@ -22,6 +22,7 @@ use crate::stage::raft::Input as RaftInput;
 use crate::state::applied_state::AppliedState;
 use crate::state::commit_times::CommitTimes;
 use crate::state::leases::LeaseManager;
+use crate::state::repair::RepairStatus;
 use crate::state::status::Status;
 use crate::state::tokens::Tokens;
 use crate::state::wait::{AppliedIndex, Waiters};
@@ -63,6 +64,8 @@ pub struct Links {
 
     /// The current database file.
     pub engine: Arc<Mutex<Engine>>,
+    /// What the apply stage publishes for a repair.
+    pub repair: Arc<Mutex<RepairStatus>>,
     /// The budget of background work.
     pub pacer: Pacer,
     /// Measures the sync in progress, to detect a stalled disk.
@@ -112,6 +115,7 @@ impl Links {
             hub: WatchHub::new(Arc::clone(applier.store()), watch_limits),
 
             engine: Arc::clone(&stages.commit.engine),
+            repair: Arc::clone(stages.apply.repair_status()),
             pacer: stages.pacer.clone(),
             sync_timer: SyncTimer::new(now),
             foreign_cost: Arc::default(),

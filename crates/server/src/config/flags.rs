@@ -421,6 +421,13 @@ pub const FLAGS: &[Flag] = &[
         "Only in Ferrite: if this member has lost its log or its whole data directory, get a new ID from the leader and join again. A first start then waits for all members.",
     ),
     flag(
+        "auto-repair",
+        Kind::Bool,
+        "true",
+        CLUSTERING,
+        "Only in Ferrite: repair a damaged database with verified data from the other members. Without it, the member reports the damage and serves what is sound.",
+    ),
+    flag(
         "max-learners",
         Kind::Signed,
         "1",

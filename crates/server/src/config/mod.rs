@@ -661,6 +661,7 @@ fn maintenance_config(
         auto_defrag: values.bool("auto-defrag"),
         auto_disarm: values.bool("auto-disarm"),
         auto_rejoin: values.bool("auto-rejoin"),
+        auto_repair: values.bool("auto-repair"),
         scrub_interval: values.duration("scrub-interval"),
         lease_checkpoint_interval: features
             .enabled(Feature::LeaseCheckpoint)

@@ -14,8 +14,9 @@ pub mod debug;
 pub mod endpoints;
 pub mod gateway;
 pub mod handler;
-pub mod healing;
 mod held_up;
+pub mod rejoin;
+pub mod repair;
 pub mod router;
 
 /// State that the HTTP endpoints share.

@@ -139,7 +139,10 @@ impl Repairer {
                 Step::RewriteLeaves => facts.has_untried_leaves = false,
                 Step::ReplaceDatabase => {
                     self.phase = Phase::Retaining((around.clock)() + CATCH_UP);
-                    return (around.order)(Order::Retain(around.config.budget().catch_up_bytes));
+                    // The replay holds each entry three times: as it is, as a change, and in a page.
+                    return (around.order)(Order::Retain(
+                        around.config.budget().catch_up_bytes / 3,
+                    ));
                 }
             }
         }

@@ -85,6 +85,24 @@ impl<R> RaftStage<R> {
             .map(|(id, _)| *id)
     }
 
+    /// Transfers the leadership to the next voter by ID that follows the log, so that damaged members do not pass it back and forth.
+    /// Without one, this member leads on: it may be the only one whose log can win an election.
+    pub(super) fn hand_over(&mut self) {
+        let (own, committed) = (self.params.id, self.raw.basic_status().hard_state.commit);
+        let followers = self.raw.progress().filter(|(id, progress)| {
+            *id != own
+                && !progress.is_learner
+                && progress.recent_active
+                && progress.matched >= committed
+        });
+        let next = followers
+            .map(|(id, _)| id)
+            .min_by_key(|id| id.wrapping_sub(own));
+        if let Some(to) = next.filter(|_| self.raw.is_leader()) {
+            self.raw.transfer_leader(to);
+        }
+    }
+
     pub(super) fn is_sole_voter_leader(&self, committed: u64) -> bool {
         let voters = &self.raw.config().voters;
         let alone =

@@ -379,7 +379,9 @@ impl<R> RaftStage<R> {
                     effects.dropped.push(change.id);
                 }
             }
-            Input::ProposeConfChangeAt { seen, change } => self.propose_change_at(seen, &change, effects),
+            Input::ProposeConfChangeAt { seen, change } => {
+                self.propose_change_at(seen, &change, effects)
+            }
             Input::CancelConfChange(id) => self.held_changes.retain(|change| change.id != id),
             Input::Read(waiter) => self.unsent_reads.push(waiter),
             Input::Persisted(done) => self.persisted(done, effects),

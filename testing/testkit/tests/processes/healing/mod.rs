@@ -1,8 +1,11 @@
 //! A member notices damage, passes on no wrong byte, and heals itself.
 
 mod flips;
+mod histories;
 mod index_file;
+mod mistakes;
 mod rejoin;
+mod rejoin_mixed;
 mod repair;
 mod repair_alone;
 mod repair_sources;

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use ferrite_testkit::ServerKind::{Etcd, Ferrite};
-use ferrite_testkit::{Cluster, WAIT_TIMEOUT, eventually, ferrite_program, pb, run};
+use ferrite_testkit::{
+    Client, Cluster, Member, WAIT_TIMEOUT, eventually, ferrite_program, pb, run,
+};
 
 use super::{
     damage_value, database, etcdutl, fill, key, listed, metric, read, refuses_range, restart,
@@ -11,8 +13,192 @@ use super::{
 };
 use crate::{beside_others, put};
 
-const DAMAGED: usize = 20;
-const REPAIRED: &str = "repaired the database with that of another member";
+pub(super) const DAMAGED: usize = 20;
+pub(super) const REPAIRED: &str = "repaired the database with verified revisions";
+pub(super) const REPLACED: &str = "repaired the database with that of another member";
+pub(super) const SOUND: &str = "the database is sound again";
+pub(super) const NO_SOURCE: &str = "no other member can repair it";
+
+/// Writes the key `compared` in a transaction that needs a value, on every member.
+pub(super) async fn compare(client: &Client, key: &str, value: &str) {
+    let compare = pb::Compare {
+        key: key.to_owned().into(),
+        target: pb::compare::CompareTarget::Value as i32,
+        target_union: Some(pb::compare::TargetUnion::Value(value.to_owned().into())),
+        ..Default::default()
+    };
+    let write = pb::PutRequest {
+        key: "compared".into(),
+        value: "equal".into(),
+        ..Default::default()
+    };
+    let success = vec![pb::RequestOp {
+        request: Some(pb::request_op::Request::RequestPut(write)),
+    }];
+    let txn = pb::TxnRequest {
+        compare: vec![compare],
+        success,
+        failure: Vec::new(),
+    };
+    assert!(
+        client
+            .kv()
+            .txn(txn)
+            .await
+            .expect("a response")
+            .into_inner()
+            .succeeded
+    );
+}
+
+pub(super) async fn compact(client: &Client, revision: i64) {
+    let request = pb::CompactionRequest {
+        revision,
+        physical: true,
+    };
+    client.kv().compact(request).await.expect("a compaction");
+}
+
+/// Stops a member, and checks its files.
+pub(super) async fn stops_sound(member: &Member) {
+    member.terminate().await;
+    let verified = etcdutl(&["verify"], member.data_dir());
+    assert_eq!(verified.code(), Some(0), "{}", verified.text());
+}
+
+#[tokio::test]
+async fn a_member_repairs_a_superseded_revision_while_the_quorum_needs_it() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder()
+        .members(3)
+        .extra_args(&["--scrub-interval=300ms"])
+        .start()
+        .await;
+    let (victim, client) = (cluster.member(0), cluster.client(1));
+    fill(&client).await;
+    let revision = put(&client, &key(DAMAGED), "newer").await - 1;
+    cluster.wait_healthy().await;
+    restart(victim).await;
+    cluster.move_leader(1).await;
+    cluster.member(2).kill9();
+    damage_value(&database(victim), DAMAGED);
+    eventually("the repair ends between writes", WAIT_TIMEOUT, async || {
+        put(&client, "meanwhile", "1").await;
+        victim.log_contains(SOUND).then_some(())
+    })
+    .await;
+    let request = pb::RangeRequest {
+        key: key(DAMAGED).into(),
+        revision,
+        ..Default::default()
+    };
+    let old = cluster
+        .client(0)
+        .kv()
+        .range(request)
+        .await
+        .expect("the old revision");
+    assert_eq!(old.into_inner().kvs[0].value, value(DAMAGED));
+    assert!(victim.log_contains(r#""revisions":1,"#) && !victim.log_contains(REPLACED));
+    stops_sound(victim).await;
+}
+
+#[tokio::test]
+async fn three_members_with_three_bad_pages_repair_each_other() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().members(3).start().await;
+    fill(&cluster.client(0)).await;
+    cluster.wait_healthy().await;
+    for member in cluster.members() {
+        member.terminate().await;
+        damage_value(&database(member), 10 + 10 * member.index());
+    }
+    cluster.start_all().await;
+    for member in cluster.members() {
+        member.wait_for_log(SOUND, WAIT_TIMEOUT).await;
+        let saved = cluster.scratch().join(format!("{}.db", member.name()));
+        let arguments = [
+            "--endpoints",
+            member.endpoint(),
+            "snapshot",
+            "save",
+            saved.to_str().expect("a path"),
+        ];
+        let outcome = run(&ferrite_program("etcdctl"), &arguments, WAIT_TIMEOUT);
+        assert_eq!(outcome.code(), Some(0), "{}", outcome.text());
+        serves_all(&cluster, member.index()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_leader_that_may_not_repair_hands_over_and_votes_and_heals_in_a_later_replay() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder()
+        .members(3)
+        .extra_args(&["--auto-repair=false"])
+        .start()
+        .await;
+    let victim = cluster.member(0);
+    fill(&cluster.client(0)).await;
+    restart(victim).await;
+    cluster.move_leader(0).await;
+    cluster.member(2).kill9();
+    damage_value(&database(victim), DAMAGED);
+    compare(&cluster.client(1), &key(DAMAGED), &value(DAMAGED)).await;
+    victim
+        .wait_for_log("--auto-repair is off; entry", WAIT_TIMEOUT)
+        .await;
+    eventually("the sound member leads", WAIT_TIMEOUT, async || {
+        (cluster.leader().await == 1).then_some(())
+    })
+    .await;
+    put(&cluster.client(1), "needs", "both votes").await;
+    read(&cluster.client(0), 0).await.expect("a sound key");
+    victim.terminate().await;
+    assert!(!victim.log_contains(REPAIRED));
+
+    victim.start_once_with(&["--auto-repair=true".into(), "--scrub-interval=0".into()]);
+    victim.wait_for_log(REPAIRED, WAIT_TIMEOUT).await;
+    victim.ready(WAIT_TIMEOUT).await;
+    assert_eq!(
+        crate::get(&cluster.client(0), "compared").await.as_deref(),
+        Some("equal")
+    );
+}
+
+/// A process that ends with the test.
+struct Process(std::process::Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ended = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+#[tokio::test]
+async fn a_member_whose_program_file_is_gone_repairs_itself() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().members(2).start().await;
+    let victim = cluster.member(0);
+    fill(&cluster.client(0)).await;
+    victim.terminate().await;
+    let (command, program) = (victim.command(Ferrite), cluster.scratch().join("etcd"));
+    // Another process makes the copy: a descriptor of this one, inherited by a child, would keep the program from starting.
+    let copied = std::process::Command::new("cp")
+        .arg(&command[0])
+        .arg(&program)
+        .status();
+    assert!(copied.expect("cp runs").success());
+    let mut process = std::process::Command::new(&program);
+    process
+        .args(&command[1..])
+        .env_clear()
+        .stderr(std::process::Stdio::null());
+    let _process = Process(process.spawn().expect("a member"));
+    std::fs::remove_file(&program).expect("a program");
+    damage_value(&database(victim), DAMAGED);
+    serves_all(&cluster, 0).await;
+}
 
 #[tokio::test]
 async fn a_leader_that_reads_a_damaged_value_repairs_itself_under_its_id() {
@@ -38,9 +224,7 @@ async fn a_leader_that_reads_a_damaged_value_repairs_itself_under_its_id() {
     assert!(refuses_range(victim).await);
     victim.wait_for_log(REPAIRED, WAIT_TIMEOUT).await;
     serves_all(&cluster, 0).await;
-    assert!(
-        victim.log_contains("leadership transfer starting") && victim.log_contains(&key(DAMAGED))
-    );
+    assert!(victim.log_contains(&key(DAMAGED)));
     assert_eq!(
         (
             listed(&cluster, 1, victim).await.expect("a member").id,
@@ -48,8 +232,7 @@ async fn a_leader_that_reads_a_damaged_value_repairs_itself_under_its_id() {
         ),
         (id, pid)
     );
-    let kept = victim.data_dir().join("member/db.damaged");
-    assert_eq!(etcdutl(&["verify"], &kept).code(), Some(1));
+    assert!(!victim.log_contains(REPLACED));
     cluster.hash_kv_all(cluster.wait_healthy().await).await;
 }
 
@@ -60,36 +243,8 @@ async fn a_member_that_meets_damage_in_a_transaction_gets_the_result_of_the_othe
     fill(&cluster.client(0)).await;
     restart(cluster.member(2)).await;
     damage_value(&database(cluster.member(2)), DAMAGED);
-    let compare = pb::Compare {
-        key: key(DAMAGED).into(),
-        target: pb::compare::CompareTarget::Value as i32,
-        target_union: Some(pb::compare::TargetUnion::Value(value(DAMAGED).into())),
-        ..Default::default()
-    };
-    let write = pb::PutRequest {
-        key: "compared".into(),
-        value: "equal".into(),
-        ..Default::default()
-    };
-    let success = vec![pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestPut(write)),
-    }];
     cluster.move_leader(0).await;
-    let txn = pb::TxnRequest {
-        compare: vec![compare],
-        success,
-        failure: Vec::new(),
-    };
-    assert!(
-        cluster
-            .client(0)
-            .kv()
-            .txn(txn)
-            .await
-            .expect("a response")
-            .into_inner()
-            .succeeded
-    );
+    compare(&cluster.client(0), &key(DAMAGED), &value(DAMAGED)).await;
     cluster.member(2).wait_for_log(REPAIRED, WAIT_TIMEOUT).await;
     serves_all(&cluster, 2).await;
     cluster.hash_kv_all(cluster.wait_healthy().await).await;
@@ -110,7 +265,7 @@ async fn a_member_without_a_database_waits_for_another_one_to_start() {
     cluster.member(0).start();
     cluster
         .member(0)
-        .wait_for_log("no member has sent a database", WAIT_TIMEOUT)
+        .wait_for_log(NO_SOURCE, WAIT_TIMEOUT)
         .await;
     cluster.member(1).start();
     serves_all(&cluster, 0).await;
@@ -205,9 +360,7 @@ async fn a_single_member_names_the_damage_and_serves_the_rest() {
             outcome.text()
         );
     }
-    member
-        .wait_for_log("No other member can repair it", WAIT_TIMEOUT)
-        .await;
+    member.wait_for_log(NO_SOURCE, WAIT_TIMEOUT).await;
     assert!(member.log_contains(&key(DAMAGED)) && !saved.exists());
     restart(member).await;
     eventually("the damage is still known", WAIT_TIMEOUT, async || {
@@ -229,14 +382,6 @@ async fn a_single_member_names_the_damage_and_serves_the_rest() {
         "{}",
         verified.text()
     );
-    assert_eq!(
-        etcdutl(&["verify", "--accept-damage"], member.data_dir()).code(),
-        Some(0)
-    );
-    member.start();
-    member.ready(WAIT_TIMEOUT).await;
-    put(&cluster.client(0), &key(DAMAGED), &value(DAMAGED)).await;
-    serves_all(&cluster, 0).await;
 }
 
 #[tokio::test]
@@ -252,9 +397,7 @@ async fn a_member_beside_etcd_keeps_its_damaged_database() {
     restart(member).await;
     damage_value(&database(member), DAMAGED);
     assert!(refuses_range(member).await);
-    member
-        .wait_for_log("No other member can repair it", WAIT_TIMEOUT)
-        .await;
+    member.wait_for_log(NO_SOURCE, WAIT_TIMEOUT).await;
     read(&cluster.client(0), 0).await.expect("a sound key");
-    assert!(database(member).exists() && !member.log_contains("starting again"));
+    assert!(database(member).exists());
 }

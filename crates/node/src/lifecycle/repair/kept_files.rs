@@ -1,0 +1,26 @@
+//! Removes the files that a repair or a rejoin has replaced and kept.
+
+use ferrite_lifecycle::repair::removes_kept_file;
+
+use crate::Config;
+use crate::database::disk::Disk;
+use crate::files::DAMAGED_SUFFIX;
+
+/// Removes those whose time is over or whose space is needed. Call it only while the member is healthy.
+pub(super) fn remove_expired(disk: &Disk, config: &Config, database_bytes: u64) {
+    for dir in [config.member_dir(), config.wal_dir()] {
+        let names = disk.fs().list(&dir).unwrap_or_default();
+        for name in names.iter().filter(|name| name.ends_with(DAMAGED_SUFFIX)) {
+            let path = dir.join(name);
+            let (age, available) = (
+                disk.age(&path).unwrap_or_default(),
+                disk.available_bytes(&dir).unwrap_or(u64::MAX),
+            );
+            if removes_kept_file(age, available, database_bytes)
+                && disk.fs().remove_file(&path).is_ok()
+            {
+                tracing::info!(path = %path.display(), "removed a damaged file that was kept");
+            }
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Runs the repair of a real member: a task watches for damage, and a thread lives for as long as there is some.
+
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use ferrite_lifecycle::repair::Handover;
+use ferrite_proto::etcdserverpb::AlarmType;
+use tokio::runtime::Handle;
+
+use super::{PeerDonors, Repairer, Running, Surroundings, kept_files};
+use crate::Node;
+use crate::database::disk::Disk;
+use crate::stage::apply::Order;
+
+/// Interval between two checks for damage, and between two steps of a repair.
+const POLL: Duration = Duration::from_millis(100);
+/// Interval between two checks of the kept files.
+const KEPT_FILES_INTERVAL: Duration = Duration::from_secs(60);
+
+impl Running {
+    /// The current state of a real member.
+    pub fn of(node: &Node) -> Running {
+        Running {
+            id: node.member_id(),
+            cluster: node.published().cluster(),
+            alarms: node.published().alarms(AlarmType::Corrupt),
+            applied: node.applied_index(),
+            engine: node.engine(),
+            store: Arc::clone(node.store()),
+            status: Arc::clone(node.repair_status()),
+        }
+    }
+}
+
+/// Repairs the database whenever it is damaged. Ends with the runtime.
+pub async fn run(node: Node) {
+    // The member has started with its own database, so a crash has interrupted the installation of this one.
+    let _absent = Disk::real()
+        .fs()
+        .remove_file(&node.config().files().replacement_database());
+    let (origin, mut handover) = (Instant::now(), Handover::default());
+    let (mut thread, mut files_checked) = (None::<JoinHandle<()>>, origin);
+    loop {
+        tokio::time::sleep(POLL).await;
+        let is_stalled = node.repair_status().lock().stall().is_some();
+        if handover.is_due(origin.elapsed(), is_stalled, node.status().is_leader()) {
+            tracing::warn!("handing over the leadership, because the database is damaged");
+            node.order_repair(Order::HandOver);
+        }
+        if thread.as_ref().is_some_and(|thread| !thread.is_finished()) {
+            continue;
+        }
+        let node = node.clone();
+        if Running::of(&node).is_damaged() {
+            let donors = PeerDonors::new(node.config(), Handle::current());
+            // A blocking task of the runtime would delay the end of the process.
+            let started = std::thread::Builder::new()
+                .name("repair".into())
+                .spawn(move || repair(&node, &donors));
+            thread = started
+                .inspect_err(|error| tracing::warn!(%error, "cannot start the repair"))
+                .ok();
+        } else if files_checked.elapsed() >= KEPT_FILES_INTERVAL && is_healthy(&node) {
+            files_checked = Instant::now();
+            tokio::task::spawn_blocking(move || {
+                kept_files::remove_expired(
+                    &Disk::real(),
+                    node.config(),
+                    node.store().backend().size(),
+                )
+            });
+        }
+    }
+}
+
+/// Whether the member has caught up with a leader, so that its files have replaced the kept ones.
+fn is_healthy(node: &Node) -> bool {
+    let cluster = node.published().cluster();
+    let has_published = cluster
+        .member(node.member_id())
+        .is_some_and(|own| !own.client_urls.is_empty());
+    has_published && node.status().leader() != 0
+}
+
+/// Returns when the database is sound.
+fn repair(node: &Node, donors: &PeerDonors) {
+    let (origin, mut repairer) = (Instant::now(), Repairer::default());
+    let around = Surroundings {
+        disk: &Disk::real(),
+        config: node.config(),
+        donors,
+        is_connected: &|id| node.transport().active_since(id).is_some(),
+        order: &|order| node.order_repair(order),
+        clock: &|| origin.elapsed(),
+    };
+    loop {
+        repairer.step(&Running::of(node), &around);
+        if repairer.is_idle() {
+            return;
+        }
+        std::thread::sleep(POLL);
+    }
+}

@@ -1,0 +1,132 @@
+//! A damaged member that no other can help keeps all that is sound.
+
+use ferrite_testkit::ServerKind::Ferrite;
+use ferrite_testkit::{Cluster, WAIT_TIMEOUT, eventually, pb};
+
+use super::repair::{DAMAGED, NO_SOURCE, SOUND, compact, compare, stops_sound};
+use super::{
+    damage_value, database, etcdutl, fill, head_of, key, metric, read, refuses_range, restart,
+    serves_all, value,
+};
+use crate::{beside_others, get, put};
+
+#[tokio::test]
+async fn a_lost_revision_stops_no_commit_compaction_or_restart() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().start().await;
+    let member = cluster.member(0);
+    // All these revisions share the last leaf, which each commit writes again.
+    put(&cluster.client(0), "neighbour", "old").await;
+    let before = put(&cluster.client(0), "neighbour", "sound").await;
+    put(&cluster.client(0), &key(6), &value(6)).await;
+    member.terminate().await;
+    damage_value(&database(member), 6);
+    member.start_once_with(&["--scrub-interval=0".into()]);
+    member.ready(WAIT_TIMEOUT).await;
+
+    let client = cluster.client(0);
+    let overwrite = pb::PutRequest {
+        key: key(6).into(),
+        value: "newer".into(),
+        prev_kv: true,
+        ..Default::default()
+    };
+    let refused = client
+        .kv()
+        .put(overwrite)
+        .await
+        .expect_err("the previous value is lost");
+    assert!(refused.message().contains("damaged"), "{refused}");
+    compare(&client, "neighbour", "sound").await;
+    compact(&client, before).await;
+    member.kill9();
+    let verified = etcdutl(&["verify"], member.data_dir());
+    assert!(
+        verified.code() == Some(1) && verified.stdout.contains(&key(6)),
+        "{}",
+        verified.text()
+    );
+
+    member.start();
+    member.ready(WAIT_TIMEOUT).await;
+    member.wait_for_log(NO_SOURCE, WAIT_TIMEOUT).await;
+    let client = cluster.client(0);
+    assert_eq!(get(&client, &key(6)).await.as_deref(), Some("newer"));
+    compact(&client, put(&client, "last", "1").await).await;
+    member.wait_for_log(SOUND, WAIT_TIMEOUT).await;
+    assert_eq!(get(&client, "neighbour").await.as_deref(), Some("sound"));
+    stops_sound(member).await;
+}
+
+#[tokio::test]
+async fn a_read_error_that_passes_leaves_no_damage() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().faulty_reads().start().await;
+    let member = cluster.member(0);
+    fill(&cluster.client(0)).await;
+    restart(member).await;
+    let fail = |n: usize, times: u64| {
+        let (bytes, text) = (head_of(&database(member)), format!("value-{n:03}-"));
+        for (at, _) in (0..)
+            .zip(bytes.windows(text.len()))
+            .filter(|(_, window)| *window == text.as_bytes())
+        {
+            member.fail_reads(&database(member), at, times);
+        }
+    };
+    fail(10, 1);
+    read(&cluster.client(0), 10).await.expect("the second read");
+    assert_eq!(member.disk().failed_reads(), 1);
+
+    // This outage lasts for some attempts.
+    fail(30, 20);
+    assert!(refuses_range(member).await);
+    member.wait_for_log(SOUND, WAIT_TIMEOUT).await;
+    serves_all(&cluster, 0).await;
+    assert_eq!(metric(member, "ferrite_database_damaged").await, Some(0.0));
+    stops_sound(member).await;
+}
+
+#[tokio::test]
+async fn an_empty_learner_is_no_source() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder()
+        .members(2)
+        .snapshot_count(5)
+        .catchup_entries(1)
+        .build();
+    let (member, learner) = (cluster.member(0), cluster.member(1));
+    member.start_as_with(
+        Ferrite,
+        &[&format!(
+            "--initial-cluster={}={}",
+            member.name(),
+            member.peer_url()
+        )],
+    );
+    member.ready(WAIT_TIMEOUT).await;
+    fill(&cluster.client(0)).await;
+    restart(member).await;
+    damage_value(&database(member), DAMAGED);
+    let add = pb::MemberAddRequest {
+        peer_urls: vec![learner.peer_url().to_owned()],
+        is_learner: true,
+    };
+    cluster
+        .client(0)
+        .cluster()
+        .member_add(add)
+        .await
+        .expect("a learner");
+    learner.start_once_with(&["--initial-cluster-state=existing".into()]);
+    eventually(
+        "the member refuses the learner between writes",
+        WAIT_TIMEOUT,
+        async || {
+            put(&cluster.client(0), "meanwhile", &value(0)).await;
+            member.log_contains("has no data").then_some(())
+        },
+    )
+    .await;
+    read(&cluster.client(0), 0).await.expect("a sound key");
+}
