@@ -22,7 +22,7 @@ pub struct Cluster {
     pub members: BTreeMap<u64, Member>,
     /// IDs of removed members. They can never be used again.
     pub removed: BTreeSet<u64>,
-    /// By removed ID: the successor that its removal has named, until a member has its peer URLs. See [`crate::rejoin`].
+    /// By removed ID: the successor that its removal has named, until a member has its peer URLs. A rejoin uses it.
     pub successors: BTreeMap<u64, Member>,
     /// The cluster version, which all members support; `None` until the first leader has set it.
     pub version: Option<Version>,

@@ -16,7 +16,6 @@ mod gojson;
 pub mod id;
 pub mod initial;
 mod member;
-pub mod rejoin;
 pub mod v2request;
 pub mod v2store;
 mod version;

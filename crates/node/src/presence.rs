@@ -1,13 +1,21 @@
-//! What a process says about itself from its first moment on, also before it has a node: its waits and its open requests.
+//! What a process says about itself from its first moment on, also before it has a node: its state, its waits and its
+//! open requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ferrite_lifecycle::Wait;
+use ferrite_lifecycle::answer::Starting;
+use ferrite_lifecycle::history::History;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 /// The header with the secret of one request. The receiver asks for it again at the sender's peer URL.
 pub const SECRET_HEADER: &str = "x-ferrite-secret";
+/// The header with the history of the sender, as JSON.
+pub const HISTORY_HEADER: &str = "x-ferrite-history";
+/// Most URLs of callers that a start remembers. A request can name any URL.
+const CALLERS_MAX: usize = 16;
 
 /// The part of a member that waits. Each has at most one wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,8 +30,6 @@ pub enum Topic {
     Rejoin,
     /// A member with another history.
     History,
-    /// Flags that would do harm at a later start.
-    Flags,
 }
 
 /// The state that all parts of one process share.
@@ -31,9 +37,59 @@ pub enum Topic {
 pub struct Presence {
     waits: Mutex<BTreeMap<Topic, Wait>>,
     secrets: Mutex<BTreeSet<String>>,
+    history: Mutex<History>,
+    starting: Mutex<Option<Starting>>,
+    has_statement: Notify,
+    callers: Mutex<BTreeSet<String>>,
 }
 
 impl Presence {
+    /// Sets the statement of a start that needs other members.
+    pub fn set_starting(&self, statement: Starting) {
+        *self.starting.lock() = Some(statement);
+        self.has_statement.notify_one();
+    }
+
+    /// Withdraws the emptiness and the request from the statement, if there is one.
+    pub fn withdraw_emptiness(&self) {
+        if let Some(statement) = &mut *self.starting.lock() {
+            *statement = Starting::default();
+        }
+    }
+
+    /// The statement of the start. An ordinary restart has none.
+    pub fn starting(&self) -> Option<Starting> {
+        self.starting.lock().clone()
+    }
+
+    /// Waits until the start has a statement.
+    pub async fn stated(&self) {
+        self.has_statement.notified().await;
+    }
+
+    /// Notes the peer URL of a running member that has called during the start.
+    pub fn note_caller(&self, url: &str) {
+        let mut callers = self.callers.lock();
+        if callers.len() < CALLERS_MAX {
+            callers.insert(url.to_owned());
+        }
+    }
+
+    /// The URLs that were noted.
+    pub fn callers(&self) -> Vec<String> {
+        self.callers.lock().iter().cloned().collect()
+    }
+
+    /// Sets the history that requests for data name.
+    pub fn set_history(&self, history: History) {
+        *self.history.lock() = history;
+    }
+
+    /// Whether an open request of this member has this secret.
+    pub fn has_secret(&self, secret: &str) -> bool {
+        self.secrets.lock().contains(secret)
+    }
+
     /// Publishes a wait, or its end. A wait is logged when it begins or changes.
     pub fn set_wait(&self, topic: Topic, wait: Option<Wait>) {
         let mut waits = self.waits.lock();
@@ -73,6 +129,7 @@ impl Presence {
         Credentials {
             presence: Arc::clone(self),
             secret,
+            history: serde_json::to_string(&*self.history.lock()).unwrap_or_default(),
         }
     }
 }
@@ -81,12 +138,16 @@ impl Presence {
 pub struct Credentials {
     presence: Arc<Presence>,
     secret: String,
+    history: String,
 }
 
 impl Credentials {
     /// The headers of the request.
     pub fn headers(&self) -> Vec<(&'static str, &str)> {
-        vec![(SECRET_HEADER, &self.secret)]
+        vec![
+            (SECRET_HEADER, &self.secret),
+            (HISTORY_HEADER, &self.history),
+        ]
     }
 }
 

@@ -35,8 +35,9 @@ async fn start(config: &Config) -> Running {
     let on_disk = config.clone();
     // Recovery waits for the lock of the database until the previous run has closed it.
     let recovered = tokio::task::spawn_blocking(move || {
-        recover::create_data_dirs(&on_disk).expect("folders");
-        recover::recover(&on_disk, None).expect("a member")
+        let disk = ferrite_node::database::disk::Disk::real();
+        ferrite_node::recovery::directories::create(&disk, &on_disk).expect("folders");
+        recover::recover_on(&disk, &on_disk, None).expect("a member")
     });
     let recovered = recovered.await.expect("no panic");
     let on_fatal = OnFatal::new(|reason| panic!("{reason}"));
@@ -160,10 +161,11 @@ async fn a_data_directory_of_a_newer_version_is_refused_by_name() {
             .expect("a value");
         tx.commit().expect("a commit");
     };
-    let refused = || match recover::recover(&config, None) {
-        Ok(_) => String::new(),
-        Err(error) => error.to_string(),
-    };
+    let refused =
+        || match recover::recover_on(&ferrite_node::database::disk::Disk::real(), &config, None) {
+            Ok(_) => String::new(),
+            Err(error) => error.to_string(),
+        };
     set("meta", "storageVersion", "3.8.0");
     let text = refused();
     assert!(

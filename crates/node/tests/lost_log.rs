@@ -9,7 +9,7 @@ use ferrite_apply::{Effect, StateError};
 use ferrite_membership::{Cluster, Member};
 use ferrite_node::database::disk::Disk;
 use ferrite_node::database::fault_marker::Marker;
-use ferrite_node::recovery::recover::{Recovered, check_join, recover_on};
+use ferrite_node::recovery::recover::{Recovered, check_first_start, recover_on};
 use ferrite_node::{Config, RemoteCluster, StartError};
 use ferrite_proto::raftpb::{Entry, HardState};
 use ferrite_wal::fs::Fs as _;
@@ -108,12 +108,17 @@ fn a_member_joins_with_an_empty_directory_only_if_it_has_not_been_started() {
             ],
         ),
     };
-    let error = check_join(&joining, Some(&remote(&["http://127.0.0.1:1"])));
+    let error = check_first_start(
+        &Disk::real(),
+        &joining,
+        Some(&remote(&["http://127.0.0.1:1"]).cluster),
+    );
     assert!(
         matches!(error, Err(StartError::StartedBefore { id: 10, .. })),
         "{error:?}"
     );
-    check_join(&joining, Some(&remote(&[]))).expect("it was just added");
+    check_first_start(&Disk::real(), &joining, Some(&remote(&[]).cluster))
+        .expect("it was just added");
     assert!(!joining.data_dir.exists(), "something was written");
 }
 

@@ -70,6 +70,22 @@ pub trait Handler: Send + Sync + 'static {
     fn receive(&self, msg: Message) -> Result<(), ReceiveError>;
     /// Whether the member with this ID has been removed from the cluster.
     fn is_removed(&self, id: u64) -> bool;
+    /// The text that accompanies each request to this member.
+    fn introduction(&self, _to: u64) -> Option<String> {
+        None
+    }
+    /// Whether a request with this introduction is served. That of etcd is empty.
+    fn admits(&self, _from: u64, _introduction: &str) -> bool {
+        true
+    }
+    /// Whether no message may pass to or from a member whose streams were admitted earlier.
+    fn is_foreign(&self, _id: u64) -> bool {
+        false
+    }
+    /// Whether the ID is that of a predecessor or a successor at this member's URLs. Requests for it are expected.
+    fn shares_urls_with(&self, _id: u64) -> bool {
+        false
+    }
     /// Reports that a message to the member was lost.
     fn report_unreachable(&self, id: u64);
     /// Reports that the member's process seems to have ended; see [`Contact`](crate::Contact). Repeated with every attempt

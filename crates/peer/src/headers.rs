@@ -13,6 +13,7 @@ pub(crate) const MIN_CLUSTER_VERSION: &str = "x-min-cluster-version";
 pub(crate) const CLUSTER_ID: &str = "x-etcd-cluster-id";
 pub(crate) const PEER_URLS: &str = "x-peerurls";
 pub(crate) const RAFT_TO: &str = "x-raft-to";
+pub(crate) const INTRODUCTION: &str = "x-ferrite-introduction";
 
 /// The two errors with status 412. Both sides recognize them by their text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -70,6 +70,8 @@ pub(crate) struct Peer {
 pub(crate) enum Rejected {
     Removed,
     Mismatch,
+    /// The sender has another history, or means another ID at these URLs. It must not take the response for its removal.
+    Unwanted,
     Refused(ReceiveError),
 }
 
@@ -80,6 +82,9 @@ pub(crate) fn receive(core: &TransportContext, msg: Message) -> Result<(), Rejec
 }
 
 pub(crate) fn check_receiver(core: &TransportContext, msg: &Message) -> Result<(), Rejected> {
+    if core.handler.is_foreign(msg.from) {
+        return Err(Rejected::Unwanted);
+    }
     if core.handler.is_removed(msg.from) {
         tracing::warn!(
             "local-member-id" = hex(core.config.member_id),
@@ -89,6 +94,9 @@ pub(crate) fn check_receiver(core: &TransportContext, msg: &Message) -> Result<(
         return Err(Rejected::Removed);
     }
     if msg.to != core.config.member_id {
+        if core.handler.shares_urls_with(msg.to) {
+            return Err(Rejected::Unwanted);
+        }
         tracing::warn!(
             "local-member-id" = hex(core.config.member_id),
             "mismatch-member-id" = hex(msg.to),
@@ -100,6 +108,20 @@ pub(crate) fn check_receiver(core: &TransportContext, msg: &Message) -> Result<(
 }
 
 impl Peer {
+    /// Starts a request to this member.
+    pub(crate) fn request(
+        &self,
+        method: http::Method,
+        url: &PeerUrl,
+        path: &str,
+    ) -> http::request::Builder {
+        let builder = self.core.headers.request(method, url, path);
+        match self.core.handler.introduction(self.id) {
+            Some(text) => builder.header(crate::headers::INTRODUCTION, text),
+            None => builder,
+        }
+    }
+
     pub(crate) fn new(
         core: Arc<TransportContext>,
         id: u64,
@@ -230,7 +252,10 @@ impl Peer {
                 }
             }
             Err(
-                Rejected::Refused(ReceiveError::Stopped) | Rejected::Removed | Rejected::Mismatch,
+                Rejected::Refused(ReceiveError::Stopped)
+                | Rejected::Removed
+                | Rejected::Mismatch
+                | Rejected::Unwanted,
             ) => {
                 add(&self.counters.received_failures, 1);
             }

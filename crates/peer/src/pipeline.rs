@@ -182,8 +182,6 @@ async fn exchange(
     body: bytes::Bytes,
 ) -> Result<HttpReply, FetchError> {
     let request = peer
-        .core
-        .headers
         .request(Method::POST, url, "/raft")
         .header(http::header::CONTENT_TYPE, "application/protobuf")
         .body(full_body(body))?;

@@ -230,6 +230,9 @@ fn forbidden(why: Rejected) -> Option<Response<Body>> {
     let text = match why {
         Rejected::Removed => r#"{"message":"cannot process message from removed member"}"#,
         Rejected::Mismatch => r#"{"message":"cannot process message to mismatch member"}"#,
+        Rejected::Unwanted => {
+            return Some(plain(StatusCode::PRECONDITION_FAILED, &refused_text(why)));
+        }
         Rejected::Refused(_) => return None,
     };
     let mut response = Response::new(full_body(text));
@@ -348,8 +351,17 @@ impl Server {
     }
 
     fn check(&self, headers: &HeaderMap) -> Result<(), Refusal> {
-        headers::check(&self.transport.shared.core.config, headers)
-            .map_err(|e| refusal(StatusCode::PRECONDITION_FAILED, &e.to_string()))
+        let core = &self.transport.shared.core;
+        headers::check(&core.config, headers)
+            .map_err(|e| refusal(StatusCode::PRECONDITION_FAILED, &e.to_string()))?;
+        let from = parse_hex(headers::text(headers, SERVER_FROM)).unwrap_or_default();
+        match core
+            .handler
+            .admits(from, headers::text(headers, headers::INTRODUCTION))
+        {
+            true => Ok(()),
+            false => Err(refusal(StatusCode::PRECONDITION_FAILED, "history mismatch")),
+        }
     }
 
     fn remember_sender(&self, headers: &HeaderMap) {
@@ -659,6 +671,13 @@ impl Server {
             );
             return Err(refusal(StatusCode::GONE, "removed member"));
         }
+        let to = headers::text(headers, RAFT_TO);
+        if to != self.local() && parse_hex(to).is_some_and(|to| core.handler.shares_urls_with(to)) {
+            return Err(refusal(
+                StatusCode::PRECONDITION_FAILED,
+                "to field mismatch",
+            ));
+        }
         let Some(peer) = self.transport.peer(from) else {
             self.remember(from, headers);
             tracing::warn!(
@@ -670,7 +689,6 @@ impl Server {
             );
             return Err(refusal(StatusCode::NOT_FOUND, "error sender not found"));
         };
-        let to = headers::text(headers, RAFT_TO);
         if to != self.local() {
             tracing::warn!(
                 "local-member-id" = self.local(),
@@ -697,5 +715,6 @@ fn refused_text(rejected: Rejected) -> String {
         }
         Rejected::Removed => "removed member".to_owned(),
         Rejected::Mismatch => "mismatch member".to_owned(),
+        Rejected::Unwanted => "another ID or history runs at this URL".to_owned(),
     }
 }

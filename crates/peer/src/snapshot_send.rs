@@ -174,8 +174,7 @@ async fn post(
     };
     let mut conn = Conn::open(&*core.connector, url, limits).await?;
 
-    let request = core
-        .headers
+    let request = peer
         .request(Method::POST, url, PATH)
         .header(http::header::CONTENT_TYPE, "application/octet-stream")
         .body(snapshot_body(source))

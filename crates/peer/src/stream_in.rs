@@ -221,8 +221,7 @@ async fn dial_url(
     let core = &peer.core;
     let config = &core.config;
     let path = format!("{}/{:x}", kind.path(), config.member_id);
-    let request = core
-        .headers
+    let request = peer
         .request(Method::GET, url, &path)
         .header(RAFT_TO, hex(peer.id))
         .body(full_body(""))

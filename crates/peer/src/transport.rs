@@ -136,7 +136,7 @@ impl Transport {
             let members = self.shared.members.read();
             for (i, msg) in msgs.into_iter().enumerate() {
                 let to = msg.to;
-                if to == 0 || handler.is_removed(to) {
+                if to == 0 || handler.is_removed(to) || handler.is_foreign(to) {
                     continue;
                 }
                 if msg.msg_type == MessageType::MsgAppResp as i32

@@ -331,6 +331,11 @@ impl<S: Storage> RawNode<S> {
         self.raft.log.last_index()
     }
 
+    /// For a leader: an index after which its log has no membership change.
+    pub fn pending_conf_index(&self) -> u64 {
+        self.raft.pending_conf_index
+    }
+
     /// The term of an entry in the log, durable or not.
     ///
     /// # Errors

@@ -1,5 +1,7 @@
 //! Injects faults.
 
+use ferrite_lifecycle::history::has_published;
+
 use crate::member::{EarlierDisk, Unfinished};
 use crate::plan::Fault;
 use crate::world::{Event, MEMBERS_MAX, World};
@@ -230,7 +232,15 @@ impl World {
                 || member.went_back
                 || (member.retired && self.model.members().contains_key(&member.id))
         });
-        !self.plan.reconfigures
+        // A known limit: an ID counts as used once the others know it as published.
+        let id = self.members[member_index].id;
+        let is_known = self
+            .members
+            .iter()
+            .filter_map(|it| it.running.as_ref())
+            .all(|it| it.cluster().member(id).is_some_and(has_published));
+        is_known
+            && !self.plan.reconfigures
             && voters.count() >= 3
             && !lost
             && !self.members[member_index].armed.writes

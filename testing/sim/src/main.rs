@@ -1,4 +1,4 @@
-//! `ferrite-sim --seeds N [--start S] [--threads T] [--mutation NAME]`: runs simulations in several threads, one in
+//! `ferrite-sim --seeds N [--start S] [--step D] [--threads T] [--mutation NAME]`: runs simulations in several threads, one in
 //! each, and prints the command that repeats a failure.
 #![allow(clippy::print_stdout)] // a program for the command line
 
@@ -10,14 +10,14 @@ use std::time::Instant;
 
 use ferrite_sim::{InjectedBug, Stats, replay, run};
 
-const USAGE: &str =
-    "usage: ferrite-sim [--seeds N] [--start S] [--threads T] [--mutation NAME] [--verbose]";
+const USAGE: &str = "usage: ferrite-sim [--seeds N] [--start S] [--step D] [--threads T] [--mutation NAME] [--verbose]";
 /// Number of simulations between two lines about the progress.
 const TELL_EVERY: u64 = 500;
 
 struct Options {
     seeds: u64,
     start: u64,
+    step: u64,
     threads: usize,
     mutation: Option<InjectedBug>,
     verbose: bool,
@@ -27,6 +27,7 @@ fn parse() -> Result<Options, String> {
     let mut options = Options {
         seeds: 1,
         start: 1,
+        step: 1,
         threads: std::thread::available_parallelism().map_or(1, usize::from),
         mutation: None,
         verbose: false,
@@ -37,6 +38,7 @@ fn parse() -> Result<Options, String> {
         match flag.as_str() {
             "--seeds" => options.seeds = number(&value()?)?,
             "--start" => options.start = number(&value()?)?,
+            "--step" => options.step = number(&value()?)?.max(1),
             "--threads" => {
                 options.threads = usize::try_from(number(&value()?)?).unwrap_or(1).max(1);
             }
@@ -102,13 +104,15 @@ fn main() -> ExitCode {
     tell_of_panics(options.mutation);
     let began = Instant::now();
     let next = AtomicU64::new(options.start);
-    let end = options.start.saturating_add(options.seeds);
+    let end = options
+        .start
+        .saturating_add(options.seeds.saturating_mul(options.step));
     let sum = Mutex::new(Sum::default());
     std::thread::scope(|scope| {
         for _ in 0..options.threads {
             scope.spawn(|| {
                 loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
+                    let seed = next.fetch_add(options.step, Ordering::Relaxed);
                     if seed >= end {
                         return;
                     }

@@ -2,6 +2,7 @@
 //! switches authentication, and disarms alarms.
 
 use bytes::Bytes;
+use ferrite_lifecycle::history::has_published;
 use ferrite_membership::{ConfChangeContext, Member as ClusterMember, member_id};
 use ferrite_node::ProposalResult;
 use ferrite_node::handle::membership::is_ready;
@@ -11,7 +12,6 @@ use ferrite_proto::authpb::{Permission, UserAddOptions, permission::Type};
 use ferrite_proto::etcdserverpb::{
     self as pb, AlarmRequest, AlarmType, InternalRaftRequest, alarm_request::AlarmAction,
 };
-use ferrite_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
 
 use crate::member;
@@ -383,10 +383,12 @@ impl World {
             return;
         };
         let cluster = running.stages.apply.applier().cluster();
-        if cluster.member(id).is_some_and(|own| own.is_started()) {
+        if cluster.member(id).is_some_and(has_published) {
             return;
         }
-        let may = running.status.leader() != 0 && cluster.members.contains_key(&id);
+        let may = running.status.leader() != 0
+            && cluster.members.contains_key(&id)
+            && !running.history.own().is_untouched();
         self.after(700_000, Event::Publish(member_index, life));
         if may {
             self.propose_attributes(member_index);
@@ -394,16 +396,7 @@ impl World {
     }
 
     pub(crate) fn propose_attributes(&mut self, member_index: usize) {
-        let request = InternalRaftRequest {
-            cluster_member_attr_set: Some(ClusterMemberAttrSetRequest {
-                member_id: self.members[member_index].id,
-                member_attributes: Some(Attributes {
-                    name: member::name(member_index),
-                    client_urls: vec![format!("http://10.0.0.{member_index}:2379")],
-                }),
-            }),
-            ..InternalRaftRequest::default()
-        };
+        let request = member::publication(member_index, self.members[member_index].id);
         self.propose_as(member_index, Owner::Member, request, None);
     }
 }

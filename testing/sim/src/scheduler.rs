@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use ferrite_membership::{Cluster, parse_initial_cluster};
-use ferrite_node::RemoteCluster;
 use ferrite_node::stage::raft::Input;
 
 use crate::Report;
@@ -196,7 +195,7 @@ impl World {
                     // The sender may have another ID by now.
                     if self.is_known_as_removed(message.from)
                         && self.members[from].id == message.from
-                        && self.members[from].rejoin.is_none()
+                        && !self.members[from].is_rejoining
                     {
                         self.retire(from);
                     }
@@ -336,115 +335,9 @@ impl World {
         }
     }
 
-    /// Returns the cluster as a running member describes it to a joining one; `None` if no member knows the joining
-    /// one.
-    fn remote(&self, member_index: usize) -> Option<Cluster> {
-        let id = self.members[member_index].id;
-        self.members.iter().find_map(|other| {
-            let running = other.running.as_ref().filter(|_| other.id != id)?;
-            let cluster = running.stages.apply.applier().cluster();
-            cluster
-                .member(id)
-                .filter(|own| own.peer_urls == [member::peer_url(member_index)])?;
-            Some(cluster.clone())
-        })
-    }
-
-    fn start(&mut self, member_index: usize) {
-        self.members[member_index].starting = false;
-        if self.waits_for_new_id(member_index) {
-            return;
-        }
-        let id = self.members[member_index].id;
-        if self.model.is_removed(id) && self.is_known_as_removed(id) {
-            self.members[member_index].retired = true;
-        }
-        if self.members[member_index].running.is_some() || self.members[member_index].retired {
-            return;
-        }
-        let mut remote = None;
-        let disk = &self.members[member_index].disk;
-        let wal = self.members[member_index].config.wal_dir();
-        let founded = ferrite_wal::Wal::exists_on(disk, &wal);
-        let is_new =
-            member_index >= self.plan.initial_members || self.members[member_index].is_rejoining;
-        if is_new && !founded.unwrap_or(false) {
-            let Some(cluster) = self.remote(member_index) else {
-                self.start_after(member_index, 200_000);
-                return;
-            };
-            let listed: Vec<String> = cluster
-                .members
-                .values()
-                .filter_map(|member| {
-                    let member_index = self.index_of(member.id)?;
-                    Some(format!(
-                        "{}={}",
-                        member::name(member_index),
-                        member::peer_url(member_index)
-                    ))
-                })
-                .collect();
-            let member = &mut self.members[member_index];
-            member.config = member::config(member_index, listed.join(","), &self.plan);
-            member.config.new_cluster = false;
-            remote = Some(RemoteCluster { cluster });
-        }
-        let armed = self.faults_ended_at.is_none() && self.rng.per_mille(80);
-        if armed {
-            let operations = self.rng.range(0, 40);
-            self.members[member_index].disk.fail_after(Some(operations));
-            self.members[member_index].armed.writes = true;
-        }
-        if self.faults_ended_at.is_none() && self.rng.per_mille(100) {
-            let after_max = [4, 60][self.rng.below(2)];
-            self.fail_reads(member_index, after_max);
-        }
-        self.wall_clock(member_index);
-        let (seed, now) = (self.rng.draw(), self.instant(member_index));
-        let plan = self.plan.clone();
-        match self.members[member_index].start(seed, &plan, now, remote) {
-            Ok(()) if self.members[member_index].faulted => {
-                self.fail(format!(
-                    "{} starts again, although it lacks what it acknowledged",
-                    member::name(member_index)
-                ));
-            }
-            Ok(()) => {
-                self.stats.count("starts");
-                let life = self.members[member_index].run;
-                let first = self.rng.range(0, TICK_US);
-                self.after(first, Event::Tick(member_index, life));
-                self.after(first + 300_000, Event::Publish(member_index, life));
-                self.after(first + 500_000, Event::LeasePass(member_index, life));
-                self.after(first + 400_000, Event::Versions(member_index, life));
-                self.schedule_turn(member_index);
-            }
-            Err(error) if self.members[member_index].explains(&error) => {
-                self.heal_at_start(member_index, error)
-            }
-            Err(error) if self.is_read_failure(member_index, &format!("{error:?}")) => {
-                self.stats.count("starts refused by a read");
-                self.crash(member_index);
-            }
-            Err(_) if armed => {
-                self.stats.count("crashes during recovery");
-                self.crash(member_index);
-            }
-            Err(_) if self.members[member_index].full => {
-                self.stats.count("starts refused by a full disk");
-                self.crash(member_index);
-            }
-            Err(error) => self.fail(format!(
-                "{} cannot start: {error}",
-                member::name(member_index)
-            )),
-        }
-    }
-
     /// Sets a member's wall clock for its next start: usually right, sometimes up to 9 seconds off, sometimes
     /// unchanged since the last start.
-    fn wall_clock(&mut self, member_index: usize) {
+    pub(crate) fn wall_clock(&mut self, member_index: usize) {
         let kind = self.rng.range(0, 1000);
         let (true_ms, back) = (
             1_764_000_000_000 + self.now / 1000,

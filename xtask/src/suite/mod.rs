@@ -29,10 +29,13 @@ use crate::{FEATURES, PROFILE, in_ci, root, setup, target_dir, variable, walkthr
 const STEP_LIMIT: &str = "3000";
 
 /// The test programs of the simulator that run once more, optimised and with the injected bugs.
-const SIMULATOR_TESTS: [&str; 2] = ["seeds", "injected_bugs"];
+const SIMULATOR_TESTS: [&str; 3] = ["seeds", "injected_bugs", "every_order"];
 
 /// Seeds of the simulator in `--all`: about three minutes beside the other tests.
 const SIMULATOR_SEEDS: &str = "2000";
+
+/// Faults in each run of the model checker in `--all`. One more takes twenty times as long.
+const MODEL_FAULTS: &str = "3";
 
 /// If more tests than this exceed a time limit of their set-up, members do not start at all, and none is repeated.
 const SECOND_RUNS_MAX: usize = 10;
@@ -232,6 +235,7 @@ impl Suite {
             .args(SIMULATOR_TESTS.iter().flat_map(|name| ["--test", name]));
         if self.tier == Tier::All {
             command.env("FERRITE_SIM_SEEDS", SIMULATOR_SEEDS);
+            command.env("FERRITE_MODEL_FAULTS", MODEL_FAULTS);
         }
         Step::start("simulator", &mut command)
     }
@@ -281,8 +285,11 @@ mod tests {
     #[test]
     fn the_test_programs_of_the_simulator_exist() {
         for name in SIMULATOR_TESTS {
-            let source = root().join(format!("testing/sim/tests/{name}.rs"));
-            assert!(source.is_file(), "{name}");
+            let source = root().join(format!("testing/sim/tests/{name}"));
+            assert!(
+                source.is_dir() || source.with_extension("rs").is_file(),
+                "{name}"
+            );
         }
     }
 }

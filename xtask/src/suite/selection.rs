@@ -6,7 +6,8 @@ use crate::needs::{self, Needs, Reason};
 use crate::{in_ci, quick_tier};
 
 /// The variables that make tests run for longer in [`Tier::Long`], unless the user has set them.
-pub const LONG_VARIABLES: [(&str, &str); 6] = [
+pub const LONG_VARIABLES: [(&str, &str); 7] = [
+    ("FERRITE_MODEL_FAULTS", "4"),
     ("FERRITE_SIM_SEEDS", "50000"),
     ("FERRITE_SEEDS", "20000"),
     ("FERRITE_FUZZ_SECONDS", "600"),

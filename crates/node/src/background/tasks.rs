@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use ferrite_failpoints::failpoint;
-use ferrite_membership::{Cluster, Member};
-use ferrite_peer::{Dialer, get_json, go_duration};
+use ferrite_peer::go_duration;
 use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
-use tokio::task::JoinSet;
 
-use super::versions::{self, MEMBER_REQUEST_TIMEOUT};
-use crate::{Error, Event, Node, RemoteCluster, hex};
+use super::versions;
+use crate::{Error, Event, Node, hex};
 
 /// Interval between two checks whether there is a leader.
 const LEADERLESS_POLL: Duration = Duration::from_secs(1);
@@ -38,7 +36,16 @@ pub async fn publish(node: &Node) -> Result<(), Error> {
             }),
             ..InternalRaftRequest::default()
         };
-        match node.propose(request).await {
+        // The others tell a new log from an earlier one of the same ID by this order.
+        let touched = tokio::time::timeout(
+            node.config().request_timeout(),
+            node.history().own().touched(),
+        );
+        let outcome = match touched.await {
+            Ok(()) => node.propose(request).await,
+            Err(_) => Err(Error::Timeout),
+        };
+        match outcome {
             Ok(_) => {
                 tracing::info!(
                     "local-member-id" = %hex(node.member_id()),
@@ -201,51 +208,4 @@ pub async fn run_event_loop(
             versions::update_storage_version(&node);
         }
     }
-}
-
-/// Asks the members at `urls` concurrently for their cluster's membership. Returns the first response, or `None` if
-/// no member answers. With `tell`, each member that does not answer is logged.
-pub async fn fetch_remote_cluster(
-    dialer: &Dialer,
-    urls: &[String],
-    tell: bool,
-) -> Option<RemoteCluster> {
-    let mut asked = JoinSet::new();
-    for url in urls {
-        let (dialer, url) = (dialer.clone(), url.clone());
-        asked.spawn(async move {
-            let answer = ask_member(&dialer, &url).await;
-            (url, answer)
-        });
-    }
-    while let Some(answered) = asked.join_next().await {
-        match answered {
-            Ok((_, Ok(found))) => return Some(found),
-            Ok((url, Err(error))) if tell => tracing::warn!(
-                address = format!("{url}/members"),
-                error,
-                "failed to get cluster response"
-            ),
-            Ok((_, Err(_))) | Err(_) => {}
-        }
-    }
-    None
-}
-
-async fn ask_member(dialer: &Dialer, url: &str) -> Result<RemoteCluster, String> {
-    let urls = [url.to_owned()];
-    let asked =
-        get_json::<Vec<Member>>(dialer, &urls, "/members", &[], MEMBER_REQUEST_TIMEOUT).await;
-    let (members, headers) = asked.map_err(|error| error.to_string())?;
-    let id = headers
-        .get("X-Etcd-Cluster-ID")
-        .and_then(|value| value.to_str().ok())
-        .and_then(|value| u64::from_str_radix(value, 16).ok())
-        .ok_or("the answer names no cluster: is this the peer URL of a member?")?;
-    if members.is_empty() {
-        return Err("the member does not know the members of its cluster yet".to_owned());
-    }
-    Ok(RemoteCluster {
-        cluster: Cluster::from_members(id, members),
-    })
 }

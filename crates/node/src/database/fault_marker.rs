@@ -39,7 +39,7 @@ impl Marker {
     }
 
     /// A marker with the same form and another meaning.
-    pub(super) fn at(disk: &Disk, path: PathBuf) -> Marker {
+    pub(crate) fn at(disk: &Disk, path: PathBuf) -> Marker {
         Marker {
             fs: Arc::clone(disk.fs()),
             path,

@@ -14,6 +14,14 @@ impl Node {
         self.0.links.raft.push(Input::AdvanceTicks(ticks));
     }
 
+    /// Asks the leader to transfer the leadership to this member.
+    pub(crate) fn ask_for_leadership(&self) {
+        self.0
+            .links
+            .raft
+            .push(Input::TransferLeader(self.0.member_id));
+    }
+
     /// Transfers leadership to a member and waits until it leads. Without a deadline it waits as long as the caller
     /// does, as in etcd.
     ///

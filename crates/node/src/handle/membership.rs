@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use ferrite_apply::{ApplyError, Response};
 use ferrite_injected_bugs::injected_bug;
+use ferrite_lifecycle::succession::awaits_removal;
 use ferrite_membership::{Cluster, ConfChangeContext, Member};
 use ferrite_proto::etcdserverpb as pb;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
@@ -14,10 +15,10 @@ use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
 use super::Node;
 use crate::error::Error;
 use crate::stage::raft::Input;
-use crate::state::ProposalResult;
+use crate::state::{ProposalResult, ReadWaiter};
 
 /// A member counts as healthy once it has been connected this long.
-pub(super) const HEALTHY_AFTER: Duration = Duration::from_secs(5);
+pub(crate) const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 /// A learner can be promoted once it has this percentage of the leader's log.
 const READY_PERCENT: u64 = 90;
 
@@ -121,7 +122,7 @@ impl Node {
             return Err(ApplyError::Membership(ferrite_membership::Error::IdNotFound).into());
         }
         // As in etcd, this check also runs for a voter; the apply stage then refuses to promote it.
-        if !is_ready(member, leader) {
+        if !is_ready(member, leader) || awaits_removal(&cluster, id) {
             return Err(Error::LearnerNotReady);
         }
         if self.config().strict_reconfig_check && !cluster.is_ready_to_promote() {
@@ -132,7 +133,17 @@ impl Node {
             .await
     }
 
-    pub(super) async fn configure(
+    /// Submits the change that `input` builds for a request ID, and waits until it is applied.
+    pub(crate) async fn change_membership(
+        &self,
+        input: impl FnOnce(u64) -> Input<ReadWaiter>,
+    ) -> ProposalResult {
+        let id = self.next_id();
+        self.wait_for(id, input(id), Some(self.config().request_timeout()))
+            .await
+    }
+
+    async fn configure(
         &self,
         kind: ConfChangeType,
         node_id: u64,

@@ -1,17 +1,25 @@
 //! Handles what the transport receives from other members, and opens the database for one that needs it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use ferrite_lifecycle::history::{Introduction, Verdict};
+use ferrite_lifecycle::succession::are_related;
+use ferrite_membership::id::parse_id;
 use ferrite_membership::v2store;
 use ferrite_peer::{Handler, ReceiveError, SnapshotCheck, SnapshotSource, ask_snapshot_offer};
 use ferrite_proto::raftpb::Message;
 use ferrite_raft::{is_local_msg, is_local_target};
 
+use super::history_filter::HistoryFilter;
 use crate::channel::mailbox;
 use crate::config::Config;
 use crate::database::disk::Disk;
+use crate::database::fault_marker::Marker;
 use crate::database::incoming::Incoming;
 use crate::database::snapshot::{prepare, source};
+use crate::recovery::log_fault;
+use crate::stage::log::Input as LogInput;
 use crate::stage::raft::Input;
 use crate::state::Event;
 use crate::state::progress::Progress;
@@ -24,6 +32,8 @@ pub struct PeerHandler {
     pub member_id: u64,
     /// Its configuration.
     pub config: Config,
+    /// Judges the histories of other members.
+    pub history: Arc<HistoryFilter>,
     /// The queues and the shared state.
     pub links: Links,
 }
@@ -40,6 +50,44 @@ impl Handler for PeerHandler {
 
     fn is_removed(&self, id: u64) -> bool {
         self.links.published.cluster().is_removed(id)
+    }
+
+    fn introduction(&self, to: u64) -> Option<String> {
+        let (cluster, leads) = (
+            self.links.published.cluster(),
+            self.links.status.is_leader(),
+        );
+        let json = serde_json::to_string(&self.history.introduction(&cluster, leads, to));
+        Some(format!("{to:x} {}", json.ok()?))
+    }
+
+    fn admits(&self, from: u64, introduction: &str) -> bool {
+        let (to, json) = introduction.split_once(' ').unwrap_or_default();
+        let mut other: Introduction = serde_json::from_str(json).unwrap_or_default();
+        // An outdated address can lead a request for another member here.
+        other.knows_receiver &= parse_id(to).is_some_and(|to| self.shares_urls_with(to));
+        let explain = match self
+            .history
+            .judge(&self.links.published.cluster(), from, other)
+        {
+            Verdict::Admit => return true,
+            Verdict::Refuse => return false,
+            Verdict::LogIsLost => log_fault::explain_used_id,
+            Verdict::SecondCluster => log_fault::explain_second_cluster,
+        };
+        self.links.wal.push(LogInput::Fault {
+            marker: Marker::of(&Disk::real(), &self.config),
+            reason: explain(self.member_id, &self.config.data_dir),
+        });
+        false
+    }
+
+    fn is_foreign(&self, id: u64) -> bool {
+        self.history.is_foreign(id)
+    }
+
+    fn shares_urls_with(&self, id: u64) -> bool {
+        are_related(self.member_id, id)
     }
 
     fn report_unreachable(&self, id: u64) {

@@ -1,22 +1,68 @@
-//! Checks that a request for data comes from the member that it names.
+//! Checks that a request for data comes from the member that it names: the process at that member's peer URL must confirm it.
 
-use http::HeaderMap;
+use bytes::Bytes;
+use ferrite_lifecycle::history::History;
+use ferrite_lifecycle::succession::real_urls;
+use http::{HeaderMap, Method, StatusCode};
 
+use super::questions::{EMPTY_HEADER, client, is_from_older_start};
 use crate::Node;
+use crate::background::versions::MEMBER_REQUEST_TIMEOUT;
+use crate::presence::{HISTORY_HEADER, Presence, SECRET_HEADER};
+
+/// A member confirms the secrets of its own requests at this path.
+pub const CONFIRM_PATH: &str = "/ferrite/confirm";
 
 /// Why a caller gets no data.
 #[derive(Debug, thiserror::Error)]
-#[error("{0:x} is no member of this cluster")]
-pub struct Unconfirmed(u64);
+pub enum Unconfirmed {
+    /// The ID is unknown.
+    #[error("{0:x} is no member of this cluster")]
+    Unknown(u64),
+    /// The data would not match the caller's log.
+    #[error("member {0:x} has another history")]
+    OtherHistory(u64),
+    /// The member is absent, or has not sent the request.
+    #[error("member {0:x} has not confirmed the request at its peer URLs")]
+    NotSent(u64),
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
+    (headers.get(name).and_then(|value| value.to_str().ok())).unwrap_or_default()
+}
+
+/// The response to a request for [`CONFIRM_PATH`].
+pub fn confirmation(presence: &Presence, headers: &HeaderMap) -> StatusCode {
+    match presence.has_secret(text(headers, SECRET_HEADER)) {
+        true => StatusCode::NO_CONTENT,
+        false => StatusCode::FORBIDDEN,
+    }
+}
 
 /// Confirms a request with these headers.
 ///
 /// # Errors
 /// [`Unconfirmed`].
-pub async fn confirm(node: &Node, _headers: &HeaderMap, member_id: u64) -> Result<(), Unconfirmed> {
-    let cluster = node.published().cluster();
-    cluster
-        .member(member_id)
-        .map(drop)
-        .ok_or(Unconfirmed(member_id))
+pub async fn confirm(node: &Node, headers: &HeaderMap, member_id: u64) -> Result<(), Unconfirmed> {
+    let urls = node.published().cluster().member(member_id).map(real_urls);
+    let history: History = serde_json::from_str(text(headers, HISTORY_HEADER)).unwrap_or_default();
+    if history.contradicts(node.history().own().identity().history) {
+        return Err(Unconfirmed::OtherHistory(member_id));
+    }
+    let client = client(node.config(), MEMBER_REQUEST_TIMEOUT);
+    let secret = [(SECRET_HEADER, text(headers, SECRET_HEADER))];
+    for url in urls.ok_or(Unconfirmed::Unknown(member_id))? {
+        let Ok(reply) = client
+            .request(&url, Method::GET, CONFIRM_PATH, &secret, Bytes::new())
+            .await
+        else {
+            continue;
+        };
+        let is_older_repair =
+            is_from_older_start(&reply) && !reply.headers.contains_key(EMPTY_HEADER);
+        if reply.status == StatusCode::NO_CONTENT || is_older_repair {
+            return Ok(());
+        }
+    }
+    Err(Unconfirmed::NotSent(member_id))
 }

@@ -13,6 +13,7 @@ use crate::database::disk::Disk;
 use crate::database::fault_marker::Marker;
 use crate::database::history_file::read_identity;
 use crate::lifecycle::scrub::set_to_now;
+use crate::presence::Topic;
 use crate::recovery::error::io;
 use crate::recovery::recover::{self, Recovered};
 use crate::recovery::{directories, lost_log};
@@ -139,6 +140,7 @@ impl Start<'_> {
                     Ok(AtStart::Wait(wait)) => Ok(Attempt::Waits(wait)),
                     Ok(AtStart::NoHelp(wait)) => {
                         tracing::error!("{}. {}", wait.reason, wait.way_out);
+                        config.presence.set_wait(Topic::Start, Some(wait));
                         Err(error)
                     }
                     Err(error) if error.is_lost_log() => self.heal(error, force),

@@ -109,6 +109,7 @@ pub fn assemble<R>(
     let pacer = Pacer::new(Arc::clone(&config.metrics), now);
     let apply = ApplyStage::new(
         recovered.applier,
+        recovered.history,
         ApplyParams {
             snap_dir: config.snap_dir(),
             batch_interval: config.batch_interval,

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use ferrite_go_text as go_text;
+use ferrite_lifecycle::directory::Defect;
 
 use super::log_fault::ONLY_COPY;
 use crate::database::defrag::DefragError;
@@ -72,6 +73,14 @@ pub enum StartError {
         /// Last index of the log.
         last: u64,
     },
+    /// The data directory has been in use, and has no log.
+    #[error(
+        "--auto-rejoin: this member has lost its log, and cannot get the data from another member. Restore a backup or a snapshot, or delete the data directory to begin again"
+    )]
+    NoLog,
+    /// The leader has refused a new ID for good.
+    #[error("--auto-rejoin: the leader refuses this member ({0}); add it with etcdctl member add")]
+    NotAMember(String),
     /// An earlier run found proof that acknowledged entries were lost.
     #[error("{0}")]
     LogFault(String),
@@ -147,6 +156,15 @@ pub enum StartError {
 }
 
 impl StartError {
+    /// What the error says about the data directory.
+    pub fn defect(&self) -> Defect {
+        match self {
+            _ if self.is_lost_log() => Defect::Log,
+            _ if self.is_damaged_database() => Defect::Database,
+            _ => Defect::Other,
+        }
+    }
+
     /// Whether the database has lost data, so that another member's database can repair it.
     pub fn is_damaged_database(&self) -> bool {
         match self {
@@ -168,6 +186,7 @@ impl StartError {
             other => matches!(
                 other,
                 StartError::LogMissing { .. }
+                    | StartError::NoLog
                     | StartError::AppliedBeyondLog { .. }
                     | StartError::CommitBeyondLog { .. }
             ),
@@ -176,7 +195,7 @@ impl StartError {
 }
 
 /// Turns an I/O error into a [`StartError`] that names the operation and its path.
-pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> StartError {
+pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> StartError {
     let path = path.to_owned();
     move |source| StartError::Io {
         action,

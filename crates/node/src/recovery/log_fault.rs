@@ -32,3 +32,23 @@ pub fn explain(fault: &RaftError, member_id: u64, data_dir: &Path) -> String {
         other => other.to_string(),
     }
 }
+
+/// The same for a member that has bootstrapped under an ID that has been in use.
+pub fn explain_used_id(member_id: u64, data_dir: &Path) -> String {
+    format!(
+        "member {member_id:x} has been started before, and has bootstrapped again in the empty data directory {}: without the \
+         entries that it acknowledged it must not vote. Put back the data directory that it stopped with, or replace the member: \
+         etcdctl member remove {member_id:x}, delete the data directory, etcdctl member add",
+        data_dir.display()
+    )
+}
+
+/// The same for a member that has bootstrapped alone, beside the cluster that it belongs to.
+pub fn explain_second_cluster(member_id: u64, data_dir: &Path) -> String {
+    format!(
+        "this member has bootstrapped an empty store in {}, and the cluster that it belongs to still runs. If it has served \
+         clients, the {ONLY_COPY}: keep a copy. Then put back the earlier data directory, or replace the member: \
+         etcdctl member remove {member_id:x}, delete the data directory, etcdctl member add",
+        data_dir.display()
+    )
+}

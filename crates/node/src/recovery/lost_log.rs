@@ -3,16 +3,20 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use ferrite_wal::fs::OpenMode;
 use ferrite_wal::names::{SNAP_DB_SUFFIX, SNAP_SUFFIX, WAL_SUFFIX};
 
 use super::error::{StartError, io};
-use super::repair::keep_damaged;
 use crate::config::Config;
 use crate::database::disk::Disk;
 use crate::database::engine::DatabaseView;
 use crate::database::fault_marker::Marker;
+use crate::database::history_file::read_identity;
 use crate::database::metadata::DatabaseMetadata;
 use crate::files::DAMAGED_SUFFIX;
+
+/// Size of a database before its first commit: four pages.
+const NEW_DATABASE_BYTES: u64 = 4 * 4096;
 
 /// Whether a data directory without a log shows that its member has run.
 ///
@@ -21,14 +25,39 @@ use crate::files::DAMAGED_SUFFIX;
 pub fn has_remains(disk: &Disk, config: &Config) -> Result<bool, StartError> {
     let (marker, database) = (Marker::of(disk, config), config.database());
     let is_marked = marker.read().map_err(io("read", marker.path()))?.is_some();
+    // A crash may have come between `set_aside` and the new log.
+    let kept = config.files().damaged_database();
+    let was_set_aside = disk.exists(&kept).map_err(io("open", &kept))?
+        && !matches!(read_identity(disk, config), Ok(None));
+    if is_marked || was_set_aside {
+        return Ok(true);
+    }
+    let bytes = match (disk.fs().open(&database, OpenMode::Read)).and_then(|file| file.len()) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+        bytes => bytes.map_err(io("open", &database))?,
+    };
     // A crash during the first start may leave a database without entries, or only a part of one.
-    let view = disk
-        .open_read_only(&database)
-        .and_then(|db| DatabaseView::open(&db));
-    let metadata = view
-        .ok()
-        .and_then(|view| DatabaseMetadata::read(&view).ok());
-    Ok(is_marked || metadata.is_some_and(|metadata| metadata.progress.index > 0))
+    let has_entries = match (disk.open_read_only(&database)).and_then(|db| DatabaseView::open(&db))
+    {
+        Ok(view) => !DatabaseMetadata::read(&view).is_ok_and(|it| it.progress.index == 0),
+        Err(error) if error.is_damage() => bytes > NEW_DATABASE_BYTES,
+        Err(source) => {
+            return Err(StartError::Database {
+                path: database,
+                source,
+            });
+        }
+    };
+    Ok(has_entries)
+}
+
+/// Keeps any later start from using the log, whose ID a rejoin has replaced.
+///
+/// # Errors
+/// The I/O error.
+pub fn mark_replaced(disk: &Disk, config: &Config) -> Result<(), StartError> {
+    let marker = Marker::of(disk, config);
+    (marker.write("its ID was replaced by a new one")).map_err(io("write", marker.path()))
 }
 
 /// Renames the log and the database of the old ID, so that the member can join as a new one. The marker `log-fault` keeps a
@@ -46,9 +75,7 @@ pub fn set_aside(disk: &Disk, config: &Config) -> Result<(), StartError> {
     let mut segments = list(&wal_dir)?;
     segments.retain(|name| name.ends_with(WAL_SUFFIX));
     if !segments.is_empty() {
-        marker
-            .write("its ID was replaced by a new one")
-            .map_err(io("write", marker.path()))?;
+        mark_replaced(disk, config)?;
     }
     for name in segments {
         let path = wal_dir.join(&name);
@@ -56,7 +83,8 @@ pub fn set_aside(disk: &Disk, config: &Config) -> Result<(), StartError> {
             .map_err(io("rename", &path))?;
     }
     let names = list(&snap_dir)?;
-    keep_damaged(disk, &config.files())?;
+    disk.keep_damaged(&config.files())
+        .map_err(io("rename", &config.database()))?;
     for name in names
         .iter()
         .filter(|name| name.ends_with(SNAP_SUFFIX) || name.ends_with(SNAP_DB_SUFFIX))

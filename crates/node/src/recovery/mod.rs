@@ -4,12 +4,12 @@
 //! an argument, so that the simulator runs them too.
 
 pub mod assemble;
-mod error;
+pub mod directories;
+pub(crate) mod error;
 mod force_new_cluster;
 pub mod log_fault;
 pub mod lost_log;
 pub mod recover;
-pub mod repair;
 mod resolve;
 
 pub use error::StartError;

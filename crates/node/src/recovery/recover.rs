@@ -19,11 +19,13 @@
 //! ([`super::log_fault`]).
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use ferrite_apply::{AppliedPosition, Applier, Lessor};
+use ferrite_lifecycle::directory::Identity;
+use ferrite_lifecycle::flags::{Taken, check_unused};
+use ferrite_lifecycle::history::History;
 use ferrite_membership::{
     Cluster, Member, conf_change_for_bootstrap, initial, parse_initial_cluster, v2store,
 };
@@ -41,8 +43,9 @@ use super::force_new_cluster::force_new_cluster;
 use super::resolve;
 use crate::config::Config;
 use crate::database::disk::Disk;
-use crate::database::engine::Engine;
+use crate::database::engine::{DatabaseView, Engine};
 use crate::database::fault_marker::Marker;
+use crate::database::history_file::{Found, HistoryFile, read_identity};
 use crate::database::metadata::DatabaseMetadata;
 use crate::database::{damage, defrag};
 use crate::pacing::constants::ZEROING_PAUSE;
@@ -65,6 +68,8 @@ pub struct Recovered {
     pub member_id: u64,
     /// The ID of the cluster.
     pub cluster_id: u64,
+    /// The history of the data directory.
+    pub history: Arc<HistoryFile>,
     /// The log entries in memory.
     pub storage: MemStorage,
     /// The recovered term, vote and commit index.
@@ -89,62 +94,6 @@ impl Recovered {
     }
 }
 
-/// Creates the directories with mode 0700 and checks that they are writable. Flags that are invalid for a bootstrap
-/// or a join are refused before anything is created.
-///
-/// # Errors
-/// The I/O error with its path, or the invalid flag.
-pub fn create_data_dirs(config: &Config) -> Result<(), StartError> {
-    use std::os::unix::fs::PermissionsExt as _;
-    if !is_initialized(config)? {
-        verified_initial_cluster(config)?;
-    }
-    let make = |path: &Path| {
-        std::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(path)
-            .map_err(io("create the folder", path))
-    };
-    if config.data_dir.is_dir() {
-        let mode = std::fs::metadata(&config.data_dir)
-            .map_err(io("read the folder", &config.data_dir))?
-            .permissions()
-            .mode();
-        if mode & 0o777 != 0o700 {
-            tracing::warn!(
-                dir = %config.data_dir.display(),
-                permission = %format!("{:o}", mode & 0o777),
-                "check file permission: the data folder should have mode 700"
-            );
-        }
-    }
-    make(&config.data_dir)?;
-    make(&config.member_dir())?;
-    make(&config.snap_dir())?;
-    if let Some(parent) = config.wal_dir().parent() {
-        make(parent)?;
-    }
-    if !config.no_fsync {
-        // Sync the parent directories too, so that a crash does not lose the names of these directories.
-        let sync = |path: &Path| std::fs::File::open(path).and_then(|folder| folder.sync_all());
-        if let Some(above) = config
-            .data_dir
-            .parent()
-            .filter(|above| !above.as_os_str().is_empty())
-        {
-            // If the process may not read the parent directory, it did not create it either.
-            let _unreadable = sync(above);
-        }
-        for folder in [&config.data_dir, &config.member_dir()] {
-            sync(folder).map_err(io("sync the folder", folder))?;
-        }
-    }
-    let probe = config.member_dir().join(".touch");
-    std::fs::write(&probe, b"").map_err(io("write to the folder", &config.member_dir()))?;
-    std::fs::remove_file(&probe).map_err(io("write to the folder", &config.member_dir()))
-}
-
 /// Whether this member has run before.
 ///
 /// # Errors
@@ -153,30 +102,25 @@ pub fn is_initialized(config: &Config) -> Result<bool, StartError> {
     Ok(Wal::exists(&config.wal_dir())?)
 }
 
-/// Checks whether a member without a data directory may join the cluster. Runs before anything is written.
+/// Checks whether a member without a data directory may bootstrap or join as its flags say. Runs before anything is written.
 ///
 /// # Errors
 /// [`StartError`]: the member has been started before, or the flags contradict the cluster.
-pub fn check_join(config: &Config, remote: Option<&RemoteCluster>) -> Result<(), StartError> {
+pub fn check_first_start(
+    disk: &Disk,
+    config: &Config,
+    running: Option<&Cluster>,
+) -> Result<(), StartError> {
     let database = config.database();
-    let there = is_initialized(config)? || database.try_exists().map_err(io("open", &database))?;
     // If only a part of the data directory is missing, recovery reports it.
-    if !config.new_cluster && !there {
-        described(config, remote)?;
+    match config.new_cluster || disk.exists(&database).map_err(io("open", &database))? {
+        true => verified_initial_cluster(config).map(drop),
+        false => described(config, running).map(drop),
     }
-    Ok(())
 }
 
 /// Starts a member from its disk. If the disk holds no member, bootstraps a cluster or joins one. `remote` is what a
-/// running cluster reports about itself; a join requires it.
-///
-/// # Errors
-/// [`StartError`].
-pub fn recover(config: &Config, remote: Option<RemoteCluster>) -> Result<Recovered, StartError> {
-    recover_on(&Disk::real(), config, remote)
-}
-
-/// Like [`recover`], on another disk. The directories must exist.
+/// running cluster reports about itself; a join requires it. The directories must exist.
 ///
 /// # Errors
 /// [`StartError`].
@@ -220,7 +164,8 @@ pub fn recover_on(
                 applied: facts.progress.index,
             });
         }
-        bootstrap(disk, config, engine, remote)?
+        let (cluster, own) = described(config, remote.as_ref().map(|it| &it.cluster))?;
+        create(disk, config, engine, &cluster, identity(cluster.id, own))?
     };
     let files = config.files();
     damage::recall(disk, &files, recovered.engine.db())
@@ -245,16 +190,31 @@ fn read_metadata(config: &Config, engine: &Engine) -> Result<DatabaseMetadata, S
         path: config.database(),
         source,
     })?;
-    DatabaseMetadata::read(&*view).map_err(|error| StartError::Damaged(error.to_string()))
+    DatabaseMetadata::read(&*view).map_err(|error| unreadable(config, &view, error))
 }
 
-/// Checks `--initial-cluster` as far as possible without network access or name resolution.
+/// Tells damage from another error of a read, for which no repair may replace the database.
+fn unreadable(config: &Config, view: &DatabaseView, error: impl ToString) -> StartError {
+    match view.io_error().cloned() {
+        Some(source) => StartError::Database {
+            path: config.database(),
+            source,
+        },
+        None => StartError::Damaged(error.to_string()),
+    }
+}
+
+/// The cluster that `--initial-cluster` lists. A valid list needs no name resolution.
 ///
 /// # Errors
 /// [`StartError`], with etcd's message.
-pub fn check_initial_cluster(config: &Config) -> Result<(), StartError> {
+pub fn listed_cluster(config: &Config) -> Result<Cluster, StartError> {
     let pairs = parse_initial_cluster_flag(config)?;
-    Ok(initial::verify_join(&config.name, &pairs)?)
+    initial::verify_join(&config.name, &pairs)?;
+    Ok(Cluster::from_initial_cluster(
+        &config.initial_cluster_token,
+        &pairs,
+    )?)
 }
 
 fn parse_initial_cluster_flag(config: &Config) -> Result<Vec<(String, String)>, StartError> {
@@ -283,19 +243,16 @@ fn verified_initial_cluster(config: &Config) -> Result<Vec<(String, String)>, St
 }
 
 /// The cluster that the flags describe, with the IDs from the running cluster, and this member's ID.
-fn described(
-    config: &Config,
-    remote: Option<&RemoteCluster>,
-) -> Result<(Cluster, u64), StartError> {
+fn described(config: &Config, remote: Option<&Cluster>) -> Result<(Cluster, u64), StartError> {
     let pairs = verified_initial_cluster(config)?;
     let mut cluster = Cluster::from_initial_cluster(&config.initial_cluster_token, &pairs)?;
     cluster.max_learners = config.max_learners;
     if config.new_cluster {
         if let Some(found) = remote
             && let Some(own) = cluster.member_by_name(&config.name)
-            && found.cluster.id == cluster.id
+            && found.id == cluster.id
         {
-            check_already_bootstrapped(&found.cluster, own.id)?;
+            check_already_bootstrapped(found, own.id)?;
         }
     } else {
         let Some(found) = remote else {
@@ -305,7 +262,7 @@ fn described(
             ));
         };
         cluster
-            .validate_and_assign_ids(&found.cluster, &mut resolve::same_urls)
+            .validate_and_assign_ids(found, &mut resolve::same_urls)
             .map_err(|error| {
                 StartError::Config(format!(
                     "error validating peerURLs {}: {error}",
@@ -319,10 +276,7 @@ fn described(
             config.name
         )));
     };
-    if !config.new_cluster
-        && let Some(found) = remote.and_then(|remote| remote.cluster.member(own))
-        && has_published(found)
-    {
+    if !config.new_cluster && remote.is_some_and(|running| check_unused(running, own).is_err()) {
         return Err(StartError::StartedBefore {
             id: own,
             data_dir: config.data_dir.clone(),
@@ -331,25 +285,82 @@ fn described(
     Ok((cluster, own))
 }
 
-/// Whether a member has published its client URLs. It does so after its first start.
-fn has_published(member: &Member) -> bool {
-    !member.client_urls.is_empty()
+fn identity(cluster_id: u64, member_id: u64) -> Identity {
+    Identity {
+        cluster_id,
+        member_id,
+        history: History::default(),
+    }
 }
 
-/// Bootstraps a cluster or joins one.
-fn bootstrap(
+fn found(identity: Identity, storage: &MemStorage, applier: &Applier) -> Found {
+    let applied_term = applier.progress().term;
+    Found {
+        identity,
+        is_new: false,
+        last_term: storage
+            .log()
+            .iter()
+            .last()
+            .map_or(applied_term, |entry| entry.term),
+        applied_term,
+        revision: applier.store().current_revision(),
+    }
+}
+
+fn knows_history(disk: &Disk, config: &Config) -> Result<bool, StartError> {
+    let identity = read_identity(disk, config)
+        .map_err(io("read the history file in", &config.member_dir()))?;
+    Ok(identity.is_some_and(|it| it.history != History::default()))
+}
+
+fn open_history(
+    disk: &Disk,
+    config: &Config,
+    found: Found,
+) -> Result<Arc<HistoryFile>, StartError> {
+    HistoryFile::open(disk, config, found)
+        .map_err(io("read the history file in", &config.member_dir()))
+}
+
+/// Joins `cluster` with an empty data directory, whatever the flags say about its members.
+///
+/// # Errors
+/// A file cannot be written.
+pub fn join(
+    disk: &Disk,
+    config: &Config,
+    cluster: &Cluster,
+    identity: Identity,
+) -> Result<Recovered, StartError> {
+    let config = Config {
+        new_cluster: false,
+        ..config.clone()
+    };
+    create(
+        disk,
+        &config,
+        open_engine(disk, &config)?,
+        cluster,
+        identity,
+    )
+}
+
+/// Creates the log of a member that bootstraps a cluster or joins one.
+fn create(
     disk: &Disk,
     config: &Config,
     engine: Engine,
-    remote: Option<RemoteCluster>,
+    cluster: &Cluster,
+    identity: Identity,
 ) -> Result<Recovered, StartError> {
-    let (cluster, own) = described(config, remote.as_ref())?;
+    let own = identity.member_id;
     let metadata = Metadata {
         node_id: own,
         cluster_id: cluster.id,
     };
     let (hard_state, entries) = match config.new_cluster {
-        true => bootstrap_entries(&cluster),
+        true => bootstrap_entries(cluster),
         // A joining member receives its entries from the leader.
         false => (HardState::default(), Vec::new()),
     };
@@ -389,6 +400,14 @@ fn bootstrap(
         false,
     )?;
     Ok(Recovered {
+        history: open_history(
+            disk,
+            config,
+            Found {
+                is_new: true,
+                ..found(identity, &storage, &applier)
+            },
+        )?,
         disk: disk.clone(),
         wal,
         member_id: own,
@@ -406,13 +425,11 @@ fn bootstrap(
 /// Refuses to bootstrap a cluster that is already running: this member would start with an empty log under an ID that
 /// has voted before or was removed.
 fn check_already_bootstrapped(running: &Cluster, own: u64) -> Result<(), StartError> {
-    match running.member(own) {
-        Some(member) if has_published(member) => Err(StartError::Config(format!(
+    match check_unused(running, own) {
+        Err(Taken::Used) => Err(StartError::Config(format!(
             "member {own:x} has already been bootstrapped"
         ))),
-        // A member publishes its URLs after its log contains all bootstrap members. So if this member is missing, it
-        // was removed.
-        None if running.members.values().any(has_published) => Err(StartError::Config(format!(
+        Err(Taken::Removed) => Err(StartError::Config(format!(
             "cluster {:x} exists already, and member {own:x} is not one of its members: add it with \
              etcdctl member add and start it with --initial-cluster-state=existing",
             running.id
@@ -438,7 +455,7 @@ fn append(storage: &mut MemStorage, entries: &[Entry]) -> Result<(), StartError>
         .map_err(|error| StartError::Damaged(format!("the log has a gap: {error}")))
 }
 
-pub(super) fn with_wal_repair<T>(
+pub(crate) fn with_wal_repair<T>(
     disk: &Disk,
     wal_dir: &Path,
     mut run: impl FnMut() -> Result<T, ferrite_wal::Error>,
@@ -525,8 +542,8 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         });
     }
     if last == 0 {
-        // Only etcd leaves a log without entries, because it creates the log first. Ferrite creates both together.
-        if config.new_cluster {
+        // etcd creates the log before the bootstrap entries. A member that has joined has none, whatever its flags say.
+        if config.new_cluster && recovered.hard_state.term == 0 && !knows_history(disk, config)? {
             match incomplete_bootstrap(config, member_id, cluster_id)? {
                 Some(cluster) => {
                     let (hard_state, entries) = bootstrap_entries(&cluster);
@@ -597,6 +614,11 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         from_elsewhere,
     )?;
     Ok(Recovered {
+        history: open_history(
+            disk,
+            config,
+            found(identity(cluster_id, member_id), &storage, &applier),
+        )?,
         disk: disk.clone(),
         wal,
         member_id,
@@ -651,12 +673,14 @@ fn defragment_at_start(disk: &Disk, config: &Config, engine: Engine) -> Result<E
         return Ok(engine);
     }
     let options = config.database_options();
-    Ok(defrag::run_to_end(
-        disk,
-        &config.database(),
-        &engine,
-        options,
-    )?)
+    match defrag::run_to_end(disk, &config.database(), &engine, options) {
+        // The member repairs the page while it runs.
+        Err(defrag::DefragError::Aborted(error)) if engine.db().damaged_pages() > 0 => {
+            tracing::warn!(error, "Skipping defragmentation");
+            Ok(engine)
+        }
+        defragmented => Ok(defragmented?),
+    }
 }
 
 /// The bootstrap cluster from the flags, if the log was created for the same cluster.
@@ -670,7 +694,7 @@ fn incomplete_bootstrap(
     Ok((cluster.id == cluster_id && cluster.member(member_id).is_some()).then_some(cluster))
 }
 
-pub(super) fn term_of(entries: &[Entry], index: u64) -> Option<u64> {
+pub(crate) fn term_of(entries: &[Entry], index: u64) -> Option<u64> {
     entries
         .iter()
         .find(|entry| entry.index == index)
@@ -702,7 +726,7 @@ fn install_received_database(
 }
 
 /// Restores the membership that the database lacks, from the `.snap` file and the log.
-pub(super) fn membership_from_log(
+pub(crate) fn membership_from_log(
     disk: &Disk,
     config: &Config,
     record: &walpb::Snapshot,
@@ -789,15 +813,15 @@ fn build_applier(
         path: config.database(),
         source,
     })?;
-    let backend = Backend::new(view);
-    let damaged = |error: ReadError| StartError::Damaged(error.to_string());
+    let backend = Backend::new(view.clone());
+    let damaged = |error: ReadError| unreadable(config, &view, error);
     let mut lessor = Lessor::load(&backend, lease_ttl_min_seconds(config)).map_err(damaged)?;
     let options = RestoreOptions {
         resume_compaction: true,
         compaction_hash: true,
     };
     let store = Store::restore(backend.clone(), &mut lessor, options)
-        .map_err(|error| StartError::Damaged(error.to_string()))?;
+        .map_err(|error| unreadable(config, &view, error))?;
     let applier_config = ferrite_apply::Config {
         member_id,
         quota_bytes: config.quota_bytes,

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ferrite_apply::Alarms;
+use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::{Change, Cluster};
 use ferrite_metrics::{Metrics, Operation};
 use ferrite_mvcc::CompactionProgress;
@@ -248,7 +249,7 @@ impl ApplyThread {
         match change {
             Change::Added(member) => {
                 if member.id != self.member_id {
-                    self.transport.add_peer(member.id, &member.peer_urls);
+                    self.transport.add_peer(member.id, &real_urls(member));
                 }
                 tracing::info!(
                     "local-member-id" = %format!("{:x}", self.member_id),
@@ -260,7 +261,7 @@ impl ApplyThread {
             }
             Change::Updated(member) => {
                 if member.id != self.member_id {
-                    self.transport.update_peer(member.id, &member.peer_urls);
+                    self.transport.update_peer(member.id, &real_urls(member));
                 }
                 tracing::info!(
                     "updated-remote-peer-id" = %format!("{:x}", member.id),
@@ -288,7 +289,7 @@ impl ApplyThread {
         }
         for member in cluster.members.values() {
             if member.id != self.member_id {
-                self.transport.add_peer(member.id, &member.peer_urls);
+                self.transport.add_peer(member.id, &real_urls(member));
             }
         }
     }

@@ -48,7 +48,7 @@ pub(crate) struct Raft<S> {
     /// Read requests that wait for the first commit of this leader's term.
     pending_reads: Vec<Message>,
     /// The log may contain a conf change up to this index. No other one may be proposed until it is applied.
-    pending_conf_index: u64,
+    pub(crate) pending_conf_index: u64,
     /// Payload bytes of the leader's uncommitted entries. This value may be too low, but never too high.
     uncommitted_size: u64,
     election_elapsed: usize,

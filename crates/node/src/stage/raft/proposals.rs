@@ -71,9 +71,17 @@ impl<R> RaftStage<R> {
         }
     }
 
-    pub(super) fn propose_change_at(&mut self, seen: ferrite_apply::AppliedPosition, change: &ConfChange, effects: &mut Effects<R>) {
+    pub(super) fn propose_change_at(
+        &mut self,
+        seen: ferrite_apply::AppliedPosition,
+        change: &ConfChange,
+        effects: &mut Effects<R>,
+    ) {
         let applied = seen.index.min(self.raw.basic_status().applied);
-        match self.raw.is_leader() && self.raw.term() == seen.term && self.raw.pending_conf_index() <= applied {
+        match self.raw.is_leader()
+            && self.raw.term() == seen.term
+            && self.raw.pending_conf_index() <= applied
+        {
             true => self.propose_change(change, effects),
             false => effects.dropped.push(change.id),
         }

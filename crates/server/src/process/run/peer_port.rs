@@ -4,11 +4,18 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ferrite_net::{Remote, Socket};
-use ferrite_node::background::rejoin::EMPTY_HEADER;
+use bytes::Bytes;
+use ferrite_lifecycle::answer::Answer;
+use ferrite_net::http1::Server;
+use ferrite_node::lifecycle::callers::{CONFIRM_PATH, confirmation};
+use ferrite_node::lifecycle::questions::{EMPTY_HEADER, STATEMENT_PATH};
+use ferrite_node::presence::Presence;
 use ferrite_peer::Acceptor;
 use ferrite_tls::TlsInfo;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use http::{HeaderValue, Request, Response, StatusCode, header};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
 use tokio::task::JoinSet;
 
 use crate::config::listeners::SocketOptions;
@@ -16,13 +23,8 @@ use crate::config::urls::Url;
 use crate::net::listeners::{Listener, bind_url};
 use crate::net::tls;
 
-/// The response to every request while this member has no cluster, without the empty line at its end.
-const UNREADY: &str =
-    "HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n";
-/// Time limit for a request and its response.
-const UNREADY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum size of a request's headers in bytes.
-const HEAD_BYTES_MAX: usize = 16 << 10;
+/// Time limit for a connection during the start.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A socket for other members, and its acceptor.
 pub struct PeerEndpoint {
@@ -52,25 +54,29 @@ pub fn bind_all(
     urls.iter().map(bind).collect()
 }
 
-/// Answers every request with "service unavailable", because this member has no cluster yet. Members of a new cluster
-/// that start together send each other requests, and would otherwise all wait for a response. `is_empty`
-/// tells them that this member has no data.
-pub async fn answer_unready(ports: &[PeerEndpoint], is_empty: bool) -> Infallible {
+/// Answers other members once the start needs them: members that start together would otherwise all wait for a response. During an
+/// ordinary restart, requests wait in the accept queue.
+pub async fn answer_while_starting(ports: &[PeerEndpoint], presence: &Arc<Presence>) -> Infallible {
+    presence.stated().await;
     let mut listening = JoinSet::new();
     for port in ports {
         // If a listener cannot be cloned, the other members wait until their timeout.
         let Ok(listener) = port.listener.clone_for_runtime() else {
             continue;
         };
-        let acceptor = Arc::clone(&port.acceptor);
+        let (acceptor, presence) = (Arc::clone(&port.acceptor), Arc::clone(presence));
         listening.spawn(async move {
             let mut answering = JoinSet::new();
             while let Ok((socket, remote)) = listener.accept().await {
-                let acceptor = Arc::clone(&acceptor);
-                answering.spawn(tokio::time::timeout(
-                    UNREADY_TIMEOUT,
-                    refuse(acceptor, socket, remote, is_empty),
-                ));
+                let (acceptor, presence) = (Arc::clone(&acceptor), Arc::clone(&presence));
+                let service = service_fn(move |request| {
+                    std::future::ready(Ok::<_, Infallible>(respond(&presence, &request)))
+                });
+                // The other member notices an error itself.
+                answering.spawn(tokio::time::timeout(CONNECTION_TIMEOUT, async move {
+                    let stream = acceptor.accept(socket, remote).await.ok()?;
+                    Server::default().serve(stream, service).await.ok()
+                }));
                 while answering.try_join_next().is_some() {}
             }
         });
@@ -78,24 +84,26 @@ pub async fn answer_unready(ports: &[PeerEndpoint], is_empty: bool) -> Infallibl
     std::future::pending().await
 }
 
-/// Rejects one request. Ignores errors, which the other member notices itself.
-async fn refuse(
-    acceptor: Arc<dyn Acceptor>,
-    socket: Socket,
-    remote: Remote,
-    is_empty: bool,
-) -> Option<()> {
-    let mut stream = acceptor.accept(socket, remote).await.ok()?;
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") && head.len() < HEAD_BYTES_MAX {
-        if stream.read_buf(&mut head).await.ok()? == 0 {
-            return None;
-        }
+fn respond(presence: &Presence, request: &Request<Incoming>) -> Response<Full<Bytes>> {
+    let callers = request
+        .headers()
+        .get("x-peerurls")
+        .and_then(|urls| urls.to_str().ok());
+    (callers.into_iter().flat_map(|urls| urls.split(',')))
+        .for_each(|url| presence.note_caller(url));
+    let (statement, mut response) = (presence.starting().unwrap_or_default(), Response::default());
+    let headers = response.headers_mut();
+    headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+    if statement.is_empty {
+        headers.insert(EMPTY_HEADER, HeaderValue::from_static("true"));
     }
-    let response = match is_empty {
-        true => format!("{UNREADY}{EMPTY_HEADER}: true\r\n\r\n"),
-        false => format!("{UNREADY}\r\n"),
-    };
-    stream.write_all(response.as_bytes()).await.ok()?;
-    stream.shutdown().await.ok()
+    match request.uri().path() {
+        STATEMENT_PATH => {
+            *response.body_mut() =
+                Full::from(serde_json::to_vec(&Answer::Starting(statement)).unwrap_or_default())
+        }
+        CONFIRM_PATH => *response.status_mut() = confirmation(presence, request.headers()),
+        _ => *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE,
+    }
+    response
 }

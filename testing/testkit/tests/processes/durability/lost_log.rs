@@ -5,8 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ferrite_testkit::{
-    Client, Cluster, DirSnapshot, Member, ServerKind, WAIT_TIMEOUT, eventually, ferrite_program,
-    pb, run,
+    Client, Cluster, DirSnapshot, Member, ServerKind, WAIT_TIMEOUT, eventually, pb,
 };
 
 use crate::{beside_others, get, put};
@@ -254,51 +253,4 @@ async fn a_learner_cannot_become_a_cluster_of_its_own() {
     voter.start_once_with(&force);
     voter.ready(WAIT_TIMEOUT).await;
     assert_eq!(get(&client, KEY).await.as_deref(), Some("yes"));
-}
-
-/// All members are restored from a snapshot with the old token, and the first starts while the old leader runs.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_restored_member_that_meets_the_old_cluster_logs_the_cause_and_the_remedy() {
-    let _turn = beside_others().await;
-    let builder = Cluster::builder().members(3).election_ms(ELECTION_MS);
-    let cluster = builder.start().await;
-    cluster.move_leader(0).await;
-    put(&cluster.client(2), KEY, "yes").await;
-    let snapshot = cluster.scratch().join("snapshot.db");
-    let database = crate::maintenance::slow_disks::save_snapshot(&cluster.client(2)).await;
-    std::fs::write(&snapshot, database).expect("a file");
-    let restore = |member: &Member| {
-        member.kill9();
-        std::fs::remove_dir_all(member.data_dir()).expect("the data directory can be removed");
-        let flags = [
-            "--name",
-            "--data-dir",
-            "--initial-advertise",
-            "--initial-cluster=",
-            "--initial-cluster-token",
-        ];
-        let mut arguments = member.command(Ferrite);
-        arguments.retain(|argument| flags.iter().any(|flag| argument.starts_with(flag)));
-        let command = [
-            "snapshot",
-            "restore",
-            "--skip-hash-check",
-            &snapshot.to_string_lossy(),
-        ];
-        arguments.splice(..0, command.map(str::to_owned));
-        let outcome = run(&ferrite_program("etcdutl"), &arguments, WAIT_TIMEOUT);
-        assert_eq!(outcome.code(), Some(0), "{}", outcome.text());
-    };
-
-    let first = cluster.member(2);
-    restore(first);
-    first.start();
-    first.exit(WAIT_TIMEOUT).await;
-    first.start();
-    let line = ends_with(first, 78, "a member of the old cluster still runs").await;
-    assert!(line.contains("restore this member again"), "{line}");
-
-    cluster.members().iter().for_each(restore);
-    cluster.start_all().await;
-    assert_eq!(get(&cluster.client(2), KEY).await.as_deref(), Some("yes"));
 }

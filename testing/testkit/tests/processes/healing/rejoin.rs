@@ -14,12 +14,12 @@ pub(super) async fn filled_cluster(builder: ferrite_testkit::Builder) -> Cluster
     cluster
 }
 
-fn wipe(member: &Member) {
+pub(super) fn wipe(member: &Member) {
     member.kill9();
     std::fs::remove_dir_all(member.data_dir()).expect("a data directory");
 }
 
-async fn id_of(cluster: &Cluster, asked: usize, index: usize) -> u64 {
+pub(super) async fn id_of(cluster: &Cluster, asked: usize, index: usize) -> u64 {
     eventually("the member is listed", WAIT_TIMEOUT, async || {
         listed(cluster, asked, cluster.member(index)).await
     })
@@ -28,7 +28,7 @@ async fn id_of(cluster: &Cluster, asked: usize, index: usize) -> u64 {
 }
 
 /// Waits until a member votes under another ID than `lost`, and has the data.
-async fn votes_again(cluster: &Cluster, index: usize, lost: u64) {
+pub(super) async fn votes_again(cluster: &Cluster, index: usize, lost: u64) {
     let asked = (index + 1) % cluster.members().len();
     eventually("the member votes again", WAIT_TIMEOUT, async || {
         listed(cluster, asked, cluster.member(index))
@@ -116,7 +116,7 @@ async fn a_rejoin_survives_kills_of_the_member() {
 }
 
 /// Repeats `attempt` until member 1 lists this number of members.
-async fn has_members(cluster: &Cluster, count: usize, attempt: impl AsyncFn()) {
+pub(super) async fn has_members(cluster: &Cluster, count: usize, attempt: impl AsyncFn()) {
     eventually("the membership has changed", WAIT_TIMEOUT, async || {
         attempt().await;
         let list = cluster

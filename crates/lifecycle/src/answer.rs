@@ -1,0 +1,168 @@
+//! What a process at a peer URL says about itself. Decisions about other members use nothing else.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ferrite_membership::{Cluster, DowngradeInfo, Member, Version};
+use serde::{Deserialize, Serialize};
+
+use crate::history::{History, has_begun};
+
+/// The answers of one round of questions, by peer URL.
+pub type Answers = BTreeMap<String, Answer>;
+
+/// The answer at one peer URL. Its JSON form is the statement that members of Ferrite exchange.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Answer {
+    /// No usable answer, and why. This proves nothing.
+    #[serde(skip)]
+    Silent(String),
+    /// The process takes no part in raft.
+    Starting(Starting),
+    /// The process takes part in raft.
+    Running(Box<Running>),
+}
+
+impl Answer {
+    /// The statement of a member that knows the membership of its cluster.
+    pub fn running(&self) -> Option<&Running> {
+        match self {
+            Answer::Running(running) if !running.cluster.members.is_empty() => Some(running),
+            _ => None,
+        }
+    }
+}
+
+/// The statement of a member that cannot run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Starting {
+    /// Its data directory shows no earlier run.
+    pub is_empty: bool,
+    /// Its request for a new ID.
+    pub request: Option<Request>,
+    /// It has answered with status 503 and no statement, as Ferrite 0.2.0 does while it heals.
+    #[serde(skip)]
+    pub is_older: bool,
+}
+
+/// What a member without its log asks of the leader.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Request {
+    /// The name of the member.
+    pub name: String,
+    /// Its peer URLs.
+    #[serde(rename = "peerURLs")]
+    pub peer_urls: Vec<String>,
+    /// The ID whose log is lost; 0 if no member has these URLs.
+    #[serde(rename = "lostID")]
+    pub lost_id: u64,
+}
+
+/// The statement of a member that runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Running {
+    /// The membership that it has applied.
+    #[serde(with = "Membership")]
+    pub cluster: Cluster,
+    /// Its history.
+    pub history: History,
+    /// Its log has no entry of a leader.
+    pub is_untouched: bool,
+    /// What runs there.
+    pub program: Program,
+}
+
+impl Running {
+    /// Its part in raft, if its program states that.
+    pub fn role(&self) -> Option<&Role> {
+        match &self.program {
+            Program::Ferrite(role) => Some(role),
+            Program::OlderFerrite | Program::Etcd(_) => None,
+        }
+    }
+
+    /// Whether the two members may belong to one cluster with one history.
+    pub fn agrees_with(&self, other: &Running) -> bool {
+        self.cluster.id == other.cluster.id && !self.history.contradicts(other.history)
+    }
+}
+
+/// The program of a running member.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Program {
+    /// A Ferrite that follows the rules of this crate.
+    Ferrite(Role),
+    /// Ferrite 0.2.0. As a leader, it rejoins a member by updating the URLs of a learner.
+    #[serde(skip)]
+    OlderFerrite,
+    /// etcd or Ferrite 0.1.0, with its version if it has told it.
+    #[serde(skip)]
+    Etcd(Option<Version>),
+}
+
+/// The part of a member in raft.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Role {
+    /// The ID of the member.
+    pub id: u64,
+    /// Its term.
+    pub term: u64,
+    /// Its applied index.
+    pub applied: u64,
+    /// Its leader, once it has applied an entry of this term. So it has applied all that earlier leaders have committed.
+    pub leader: Option<u64>,
+    /// For a leader: the members that have acknowledged an entry.
+    pub acknowledged: BTreeSet<u64>,
+    /// The digest of its `--initial-cluster-token`, if its flags name one.
+    pub token: Option<u64>,
+}
+
+/// The part of a [`Cluster`] that a statement carries.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Cluster")]
+struct Membership {
+    id: u64,
+    members: BTreeMap<u64, Member>,
+    removed: BTreeSet<u64>,
+    successors: BTreeMap<u64, Member>,
+    #[serde(skip)]
+    version: Option<Version>,
+    #[serde(skip)]
+    downgrade: Option<DowngradeInfo>,
+    #[serde(skip)]
+    max_learners: usize,
+}
+
+/// Returns the statement of the running member at one of these URLs.
+pub(crate) fn running_at<'a>(answers: &'a Answers, urls: &[String]) -> Option<&'a Running> {
+    urls.iter().find_map(|url| answers.get(url)?.running())
+}
+
+/// Returns the history for a running member that has not seen its beginning, once the other members determine it.
+///
+/// The member takes the mark of one that follows the same leader. It takes [`History::UNSEEN`] only if every member states that
+/// it has passed the beginning without a mark, because a silent member may have one.
+pub fn adopted_history(own: &Running, answers: &Answers) -> Option<History> {
+    let role = own.role().filter(|role| role.leader.is_some())?;
+    let others = own.cluster.members.values().filter(|m| m.id != role.id);
+    let histories: Vec<Option<History>> = others
+        .map(|member| {
+            let other = running_at(answers, &member.peer_urls)?;
+            let its = other.role()?;
+            let follows = (its.id, its.term, its.leader) == (member.id, role.term, role.leader);
+            (follows && own.agrees_with(other) && has_begun(&other.cluster))
+                .then_some(other.history)
+        })
+        .collect();
+    let unseen = histories.iter().all(Option::is_some).then_some(History {
+        origin: None,
+        mark: Some(History::UNSEEN),
+    });
+    let marked = histories.into_iter().flatten().find(|h| h.mark.is_some());
+    let found = marked.or(unseen).filter(|_| has_begun(&own.cluster))?;
+    Some(own.history.completed_by(found))
+}

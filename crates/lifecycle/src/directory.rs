@@ -1,0 +1,79 @@
+//! What a start decides from its data directory alone.
+
+use ferrite_injected_bugs::injected_bug;
+use serde::{Deserialize, Serialize};
+
+use crate::history::History;
+
+/// What a data directory records about its member. It stays readable when the log is not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Identity {
+    /// The ID of the cluster.
+    pub cluster_id: u64,
+    /// The ID of the member.
+    pub member_id: u64,
+    /// Its history.
+    pub history: History,
+}
+
+/// Why a data directory that has been in use cannot be recovered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Defect {
+    /// The database is missing or damaged.
+    Database,
+    /// The log is missing, damaged or outdated, or its ID was replaced.
+    Log,
+    /// Anything else: a failed read, the directory of another member, or committed entries that the cluster lacks.
+    Other,
+}
+
+/// What a member does about a defect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Remedy {
+    /// Fetch a database, and keep the ID.
+    Repair,
+    /// Ask the other members; see [`crate::start`].
+    Rejoin,
+    /// End with the error, and change nothing.
+    End,
+}
+
+/// The state of `--force-new-cluster`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Force {
+    /// The flag is not given.
+    Off,
+    /// The flag is an order that no start has executed.
+    Ordered,
+    /// The flag was left in place after an earlier start.
+    LeftOver,
+}
+
+impl Force {
+    /// `is_recorded` tells whether the last start of this data directory had the flag.
+    pub fn of(has_flag: bool, is_recorded: bool) -> Force {
+        match has_flag {
+            false => Force::Off,
+            true if is_recorded && !injected_bug!("force-is-repeated") => Force::LeftOver,
+            true => Force::Ordered,
+        }
+    }
+}
+
+/// Decides what a member does with a data directory that it cannot recover.
+pub fn remedy(
+    defect: Defect,
+    identity: Option<Identity>,
+    auto_rejoin: bool,
+    force: Force,
+) -> Remedy {
+    // A restore is an order too. Members that contradict it belong to the cluster that it replaces.
+    let is_new_restore = identity.is_some_and(|identity| identity.history.is_new_restore());
+    match defect {
+        _ if force == Force::Ordered => Remedy::End,
+        Defect::Database => Remedy::Repair,
+        Defect::Log if auto_rejoin && !is_new_restore => Remedy::Rejoin,
+        Defect::Log | Defect::Other => Remedy::End,
+    }
+}

@@ -1,0 +1,69 @@
+//! What the flags of a member say about its cluster.
+
+use ferrite_membership::{Cluster, member_id};
+
+use crate::history::has_published;
+
+/// The default of `--initial-cluster-token`.
+const DEFAULT_TOKEN: &str = "etcd-cluster";
+
+/// The flags that describe a member and its cluster.
+#[derive(Debug, Clone)]
+pub struct Flags {
+    /// `--name`.
+    pub name: String,
+    /// The cluster that `--initial-cluster` and its token would bootstrap.
+    pub listed: Cluster,
+    /// `--initial-cluster-token`.
+    pub token: String,
+    /// Whether `--initial-cluster-state` is `new`.
+    pub is_new: bool,
+    /// `--auto-rejoin`.
+    pub auto_rejoin: bool,
+}
+
+impl Flags {
+    /// The peer URLs of this member in `--initial-cluster`.
+    pub fn own_urls(&self) -> &[String] {
+        let own = self.listed.member_by_name(&self.name);
+        own.map_or(&[], |own| &own.peer_urls)
+    }
+
+    /// The peer URLs of the other members in `--initial-cluster`.
+    pub fn other_urls(&self) -> Vec<String> {
+        let others = self.listed.members.values().filter(|m| m.name != self.name);
+        others.flat_map(|other| other.peer_urls.clone()).collect()
+    }
+
+    /// Whether a start with an empty directory would bootstrap a second cluster beside the other members of `cluster`.
+    pub fn would_bootstrap_beside(&self, cluster: &Cluster) -> bool {
+        self.is_new && self.other_urls().is_empty() && cluster.voters().count() > 1
+    }
+}
+
+/// The digest of a token, if the flags name one. The flags that `etcdctl member add` prints do not.
+pub fn token_digest(token: &str, is_new: bool) -> Option<u64> {
+    (is_new || token != DEFAULT_TOKEN).then(|| member_id(&[], token, None))
+}
+
+/// Why an empty data directory must not take an ID.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Taken {
+    /// The ID has been in use, so it may have voted.
+    Used,
+    /// The ID was removed.
+    Removed,
+}
+
+/// Checks the ID that the flags give an empty member against the membership of the running cluster.
+///
+/// # Errors
+/// [`Taken`].
+pub fn check_unused(running: &Cluster, id: u64) -> Result<(), Taken> {
+    match running.member(id) {
+        Some(member) if has_published(member) => Err(Taken::Used),
+        // A member publishes itself only when its log has all bootstrap members.
+        None if crate::history::has_begun(running) => Err(Taken::Removed),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,130 @@
+//! Tells two histories with the same cluster ID apart.
+//!
+//! etcd derives its IDs from the flags. So a second bootstrap, or a restore with the old token, repeats all IDs, terms and
+//! indexes, and raft takes the two logs for one. A history is identified by what its log begins with instead. Every member that
+//! sees that beginning computes the same values, so no member chooses them and the log needs no entry that etcd does not know.
+//! An unknown value contradicts nothing.
+
+use ferrite_injected_bugs::injected_bug;
+use ferrite_membership::{Cluster, Member};
+use serde::{Deserialize, Serialize};
+use sha1::{Digest, Sha1};
+
+/// The revision of a store without any write.
+pub const EMPTY_REVISION: i64 = 1;
+
+/// What a member knows about the beginning of its history.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct History {
+    /// The revision of the store before the first entry. It exceeds [`EMPTY_REVISION`] after a restore.
+    pub origin: Option<i64>,
+    /// The digest of the first entry that publishes a member, or [`History::UNSEEN`]. That entry has a unique request ID.
+    pub mark: Option<u64>,
+}
+
+impl History {
+    /// The mark of a history whose beginning no member has seen, because another program ran it.
+    pub const UNSEEN: u64 = 0;
+
+    /// Whether the two are proved to be different histories.
+    pub fn contradicts(self, other: History) -> bool {
+        let origins = self.origin.zip(other.origin);
+        let marks = self.mark.zip(other.mark);
+        (origins.is_some_and(|(a, b)| a != b) || marks.is_some_and(|(a, b)| a != b))
+            && !injected_bug!("histories-are-mixed")
+    }
+
+    /// Whether the history begins with a restore.
+    pub fn is_restored(self) -> bool {
+        self.origin.is_some_and(|origin| origin != EMPTY_REVISION)
+    }
+
+    /// Whether this is a restore in which no member is known to have published itself.
+    pub fn is_new_restore(self) -> bool {
+        self.is_restored() && self.mark.is_none()
+    }
+
+    /// Takes the unknown values from another member of the same history.
+    #[must_use]
+    pub fn completed_by(self, other: History) -> History {
+        History {
+            origin: self.origin.or(other.origin),
+            mark: self.mark.or(other.mark),
+        }
+    }
+}
+
+/// Whether a member has published its client URLs, which it does before it serves a client.
+pub fn has_published(member: &Member) -> bool {
+    !member.client_urls.is_empty()
+}
+
+/// Whether any member has published itself. Before that, the cluster has acknowledged no write.
+pub fn has_begun(cluster: &Cluster) -> bool {
+    cluster.members.values().any(has_published)
+}
+
+/// Returns the mark if the entry with `data`, which has changed the membership from `before` to `after`, defines it.
+///
+/// A member that was added later takes the mark from the others, because they may have agreed on [`History::UNSEEN`].
+pub fn mark_of(own_id: u64, before: &Cluster, after: &Cluster, data: &[u8]) -> Option<u64> {
+    (!has_begun(before) && has_begun(after) && before.member(own_id).is_some()).then(|| {
+        let digest = Sha1::digest(data);
+        let first = digest.iter().take(size_of::<u64>());
+        first.fold(0, |mark, byte| mark << 8 | u64::from(*byte)) | 1
+    })
+}
+
+/// What a member tells another one with each request.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Introduction {
+    /// The sender's history.
+    pub history: History,
+    /// The sender has bootstrapped or was restored, and has applied no entry of a leader. Until then it does not publish itself.
+    pub is_untouched: bool,
+    /// In the sender's history, the receiver has published itself.
+    pub knows_receiver: bool,
+    /// The sender is a leader.
+    pub leads: bool,
+}
+
+/// What a member does with a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// Serve it.
+    Admit,
+    /// Refuse it, because the sender has another history.
+    Refuse,
+    /// Refuse it and stop: this member has bootstrapped under an ID that has been in use, so its log is lost.
+    LogIsLost,
+    /// Refuse it and stop: this member has bootstrapped alone, beside the running cluster that it belongs to.
+    SecondCluster,
+}
+
+/// Judges a request of the member `sender`. `own` is the introduction that this member would send back.
+pub fn judge(own: Introduction, cluster: &Cluster, sender: u64, other: Introduction) -> Verdict {
+    // Such a log has no mark. It is newer than any history in which its member has published itself.
+    let is_newer = |one: Introduction, other: Introduction| {
+        one.is_untouched && other.knows_receiver && !injected_bug!("new-log-is-admitted")
+    };
+    // A restore with the old token also repeats IDs that this history has removed.
+    let is_revived =
+        other.is_untouched && other.history.is_restored() && cluster.is_removed(sender);
+    let differs = is_revived
+        || own.history.contradicts(other.history)
+        || is_newer(own, other)
+        || is_newer(other, own);
+    let is_alone_by_bootstrap = own.history.origin == Some(EMPTY_REVISION)
+        && cluster.members.len() == 1
+        && cluster.removed.is_empty()
+        && cluster.member(sender).is_none();
+    match differs {
+        false => Verdict::Admit,
+        true if is_newer(own, other) && !own.history.is_restored() => Verdict::LogIsLost,
+        true if is_alone_by_bootstrap && other.leads && other.knows_receiver => {
+            Verdict::SecondCluster
+        }
+        true => Verdict::Refuse,
+    }
+}

@@ -1,0 +1,358 @@
+//! The cluster's side of a rejoin: the membership changes that give a new ID to a member without its log.
+//!
+//! | step | change | undone if the old directory returns |
+//! |---|---|---|
+//! | 1 | The lost voter moves to a placeholder, and stays a voter. | yes |
+//! | 2 | Its successor is added as a learner at the real URLs. | yes |
+//! | 3 | When the successor and a quorum are current, the lost voter is removed. | the directory rejoins too |
+//! | 4 | The successor is promoted. | the directory rejoins too |
+//!
+//! No step updates a learner, because etcd before 3.7 then lists it as a voter. A lost learner is removed first, because the limit
+//! of learners may leave no room. That removal names the successor, which tells it from an operator's.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ferrite_injected_bugs::injected_bug;
+use ferrite_membership::{Cluster, ConfChangeContext, Member};
+use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
+
+use crate::answer::{Answer, Answers, Request, running_at};
+use crate::history::has_published;
+use crate::succession::{
+    Entries, are_related, awaits_removal, is_vacated, parked_learner, placeholder, real_urls,
+    returning_voter, unused_successor,
+};
+
+/// What a member knows about its connection to another one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Link {
+    /// The connection is recent.
+    Recent,
+    /// It has lasted for a while, or leads to the member itself.
+    Stable,
+}
+
+/// What a running member knows.
+#[derive(Debug)]
+pub struct Facts<'a> {
+    /// The ID of this member.
+    pub id: u64,
+    /// Its leader; see [`Role::leader`](crate::answer::Role::leader).
+    pub leader: Option<u64>,
+    /// The membership that it has applied.
+    pub cluster: &'a Cluster,
+    /// The members that are connected.
+    pub links: &'a BTreeMap<u64, Link>,
+    /// For a leader: the members that lack entries which were committed before this round began.
+    pub behind: &'a BTreeSet<u64>,
+    /// The `CORRUPT` alarm is raised.
+    pub is_corrupt: bool,
+    /// The answers at the URLs from [`urls_to_ask`].
+    pub answers: &'a Answers,
+}
+
+/// One change of the membership.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Change {
+    /// Give a voter these peer URLs.
+    Move(u64, Vec<String>),
+    /// Add this learner.
+    Add(Member),
+    /// Remove a member, and name its successor if no other entry keeps its place.
+    Remove(u64, Option<Member>),
+    /// Promote a learner.
+    Promote(u64),
+}
+
+impl Change {
+    /// The entry for raft, without a request ID.
+    pub fn encode(&self) -> ConfChange {
+        let (kind, node_id, context) = match self {
+            Change::Move(id, urls) => {
+                let member = Member {
+                    is_learner: false,
+                    ..learner(*id, urls)
+                };
+                (ConfChangeType::ConfChangeUpdateNode, *id, member.to_json())
+            }
+            Change::Add(new) => (
+                ConfChangeType::ConfChangeAddLearnerNode,
+                new.id,
+                new.to_json(),
+            ),
+            Change::Remove(id, named) => {
+                let context = named.as_ref().map(Member::to_json).unwrap_or_default();
+                (ConfChangeType::ConfChangeRemoveNode, *id, context)
+            }
+            Change::Promote(id) => {
+                let context = ConfChangeContext::for_promotion(*id);
+                (ConfChangeType::ConfChangeAddNode, *id, context)
+            }
+        };
+        ConfChange {
+            id: 0,
+            change_type: kind as i32,
+            node_id,
+            context: context.into(),
+        }
+    }
+}
+
+/// What a member does next.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    /// Nothing is left to do.
+    Done,
+    /// Propose this change, unless the term or the membership has changed since the facts were gathered.
+    Propose(Change),
+    /// Ask the leader for the leadership, because its program does not take these steps.
+    Lead,
+    /// Ask the leader at these URLs to promote this member, because its program does not do that by itself.
+    AskForPromotion(Vec<String>),
+}
+
+/// Why a rejoin does not advance.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// The member was removed, or never added.
+    #[error("the cluster has no member with these peer URLs: it was removed, or never added")]
+    Unknown,
+    /// The URLs are those of another member.
+    #[error("these peer URLs are those of the member {0:?}")]
+    OtherName(String),
+    /// The process at the URLs has not made this request.
+    #[error("the member has not confirmed the request at its peer URLs")]
+    Unconfirmed,
+    /// Only the leader takes the steps.
+    #[error("only the leader gives out an ID")]
+    NotLeader,
+    /// Only one member rejoins at a time.
+    #[error("member {0:x} is rejoining, and must be a voter first")]
+    Busy(u64),
+    /// The successor would exceed the limit.
+    #[error("the cluster has as many learners as it allows")]
+    TooManyLearners,
+    /// The old ID is still in use.
+    #[error("member {0:x} is still connected to the leader")]
+    Connected(u64),
+    /// The successor might copy wrong data.
+    #[error("the CORRUPT alarm is raised")]
+    Corrupt,
+    /// The successor is absent or behind.
+    #[error("the member at {0} has lost its log, and its successor has not caught up")]
+    Behind(String),
+    /// The cluster cannot do without the member.
+    #[error("{healthy} of the other voters are healthy, and {needed} are needed")]
+    NoQuorum {
+        /// Number of the other voters that are healthy.
+        healthy: usize,
+        /// Size of a quorum.
+        needed: usize,
+    },
+}
+
+impl Refusal {
+    /// Whether asking again is of no use.
+    pub fn is_final(&self) -> bool {
+        matches!(self, Refusal::Unknown | Refusal::OtherName(_))
+    }
+}
+
+/// Whether the membership records an unfinished rejoin.
+pub fn is_under_way(cluster: &Cluster) -> bool {
+    cluster.voters().any(is_vacated) || returning_voter(cluster).is_some()
+}
+
+/// Returns the URLs whose answers a decision needs. A request cannot add a URL that the membership does not record.
+pub fn urls_to_ask(
+    cluster: &Cluster,
+    other_leader: Option<u64>,
+    request: Option<&Request>,
+) -> Vec<String> {
+    let leader = other_leader.and_then(|id| cluster.member(id));
+    let mut urls = leader.map(real_urls).unwrap_or_default();
+    if let Some(request) = request.filter(|request| check_known(cluster, request).is_ok()) {
+        urls.extend_from_slice(&request.peer_urls);
+        urls.extend(returning_voter(cluster).into_iter().flat_map(real_urls));
+    }
+    urls
+}
+
+/// Decides the next step for a request. [`Step::Done`] means that the URLs have another ID than the lost one.
+///
+/// # Errors
+/// [`Refusal`].
+pub fn answer_request(facts: &Facts<'_>, request: &Request) -> Result<Step, Refusal> {
+    match change_for(facts, request) {
+        Ok(Some(change)) => facts.step_for(change),
+        // The membership of a follower may be outdated.
+        Ok(None) if !facts.leads() => Err(Refusal::NotLeader),
+        Err(refusal) if refusal.is_final() && !facts.leads() => Err(Refusal::NotLeader),
+        other => other.map(|_| Step::Done),
+    }
+}
+
+fn check_known(cluster: &Cluster, request: &Request) -> Result<(), Refusal> {
+    let entries = || Entries::at(cluster, &request.peer_urls).iter();
+    if let Some(other) = entries().find(|m| m.is_started() && m.name != request.name) {
+        return Err(Refusal::OtherName(other.name.clone()));
+    }
+    let known = entries()
+        .next()
+        .or_else(|| parked_learner(cluster, request));
+    known.map(drop).ok_or(Refusal::Unknown)
+}
+
+fn change_for(facts: &Facts<'_>, request: &Request) -> Result<Option<Change>, Refusal> {
+    let (cluster, urls) = (facts.cluster, &request.peer_urls);
+    check_known(cluster, request)?;
+    let confirms = |url| match facts.answers.get(url) {
+        Some(Answer::Starting(its)) => its.is_older || its.request.as_ref() == Some(request),
+        _ => false,
+    };
+    if !urls.iter().any(confirms) && !injected_bug!("any-caller-rejoins") {
+        return Err(Refusal::Unconfirmed);
+    }
+    let entries = Entries::at(cluster, urls);
+    if entries
+        .holder
+        .is_some_and(|holder| holder.id != request.lost_id)
+    {
+        return Ok(None);
+    }
+    if let Some(used) = entries.iter().find(|m| facts.links.contains_key(&m.id)) {
+        return Err(Refusal::Connected(used.id));
+    }
+    facts.check_quorum(|id| facts.links.get(&id) == Some(&Link::Stable))?;
+    let lost_learner = entries.holder.filter(|holder| holder.is_learner);
+    if let Some(lost) = lost_learner.or_else(|| parked_learner(cluster, request)) {
+        return Ok(Some(remove_learner(cluster, lost, &request.name, urls)));
+    }
+    if let Some(other) = returning_voter(cluster) {
+        // A dead successor gives way. Its member asks again when it returns.
+        let is_silent = |url| matches!(facts.answers.get(url), Some(Answer::Silent(_)));
+        return match !facts.links.contains_key(&other.id) && other.peer_urls.iter().all(is_silent) {
+            true => Ok(Some(remove_learner(
+                cluster,
+                other,
+                &other.name,
+                &other.peer_urls,
+            ))),
+            false => Err(Refusal::Busy(other.id)),
+        };
+    }
+    // etcd before 3.6 has no flag for the limit, and each member applies its own.
+    let has_flag =
+        (cluster.version).is_some_and(|version| (version.major, version.minor) >= (3, 6));
+    let learners = cluster.learners().count();
+    if learners >= cluster.max_learners || (learners > 0 && !has_flag) {
+        return Err(Refusal::TooManyLearners);
+    }
+    Ok(Some(
+        match (entries.holder, entries.vacated, entries.named) {
+            // An operator has promoted the successor early, and both IDs are lost.
+            (Some(lost), Some(_), _) => Change::Remove(lost.id, None),
+            (Some(lost), None, _) => {
+                Change::Move(lost.id, urls.iter().map(|url| placeholder(url)).collect())
+            }
+            (None, Some(lost), _) => {
+                Change::Add(learner(unused_successor(cluster, lost.id, true), urls))
+            }
+            (None, None, named) => Change::Add(learner(named.ok_or(Refusal::Unknown)?.id, urls)),
+        },
+    ))
+}
+
+fn learner(id: u64, urls: &[String]) -> Member {
+    Member {
+        id,
+        peer_urls: urls.to_vec(),
+        is_learner: true,
+        ..Member::default()
+    }
+}
+
+/// Removes a learner so that the member at `urls` can ask for another ID.
+fn remove_learner(cluster: &Cluster, lost: &Member, name: &str, urls: &[String]) -> Change {
+    let votes = returning_voter(cluster) == Some(lost);
+    let has_voter = Entries::at(cluster, urls).iter().any(|m| !m.is_learner);
+    let named = (!has_voter).then(|| Member {
+        name: name.to_owned(),
+        ..learner(unused_successor(cluster, lost.id, votes), urls)
+    });
+    Change::Remove(lost.id, named)
+}
+
+/// Decides the next step of the rejoins that the membership records. These steps need no request.
+///
+/// # Errors
+/// What the rejoin waits for.
+pub fn advance(facts: &Facts<'_>) -> Result<Step, Refusal> {
+    let cluster = facts.cluster;
+    let has_caught_up = |member: &Member| {
+        (has_published(member) && facts.is_current(member.id))
+            || injected_bug!("remove-before-catch-up")
+    };
+    let mut outcome = Ok(Step::Done);
+    if let Some(new) = returning_voter(cluster).filter(|new| !awaits_removal(cluster, new.id)) {
+        if has_caught_up(new) {
+            return facts.step_for(Change::Promote(new.id));
+        }
+        outcome = Err(Refusal::Behind(new.peer_urls.join(",")));
+    }
+    for lost in cluster.voters().filter(|voter| is_vacated(voter)) {
+        let urls = real_urls(lost);
+        let has_returned = facts.is_current(lost.id);
+        let holder = Entries::at(cluster, &urls).holder;
+        match holder.filter(|holder| are_related(holder.id, lost.id)) {
+            None if has_returned && holder.is_none() => {
+                return facts.step_for(Change::Move(lost.id, urls));
+            }
+            Some(new) if has_returned => {
+                facts.check_quorum(|id| id != new.id && facts.is_current(id))?;
+                return facts.step_for(Change::Remove(new.id, None));
+            }
+            Some(new) if has_caught_up(new) => {
+                facts.check_quorum(|id| facts.is_current(id))?;
+                return facts.step_for(Change::Remove(lost.id, None));
+            }
+            _ => outcome = Err(Refusal::Behind(urls.join(","))),
+        }
+    }
+    outcome
+}
+
+impl Facts<'_> {
+    fn leads(&self) -> bool {
+        self.leader == Some(self.id)
+    }
+
+    fn is_current(&self, id: u64) -> bool {
+        self.links.contains_key(&id) && !self.behind.contains(&id)
+    }
+
+    fn check_quorum(&self, counts: impl Fn(u64) -> bool) -> Result<(), Refusal> {
+        let healthy = self.cluster.voters().filter(|m| counts(m.id)).count();
+        let needed = self.cluster.voters().count() / 2 + 1;
+        match healthy >= needed {
+            true if self.is_corrupt => Err(Refusal::Corrupt),
+            true => Ok(()),
+            false => Err(Refusal::NoQuorum { healthy, needed }),
+        }
+    }
+
+    /// Returns what this member can do for a change that is due.
+    fn step_for(&self, change: Change) -> Result<Step, Refusal> {
+        if self.leads() {
+            return Ok(Step::Propose(change));
+        }
+        let leader = self.leader.and_then(|id| self.cluster.member(id));
+        let urls = leader.map(real_urls).unwrap_or_default();
+        let is_voter = self.cluster.voters().any(|voter| voter.id == self.id);
+        match running_at(self.answers, &urls).filter(|leader| leader.role().is_none()) {
+            Some(_) if change == Change::Promote(self.id) => Ok(Step::AskForPromotion(urls)),
+            Some(_) if is_voter => Ok(Step::Lead),
+            _ => Err(Refusal::NotLeader),
+        }
+    }
+}

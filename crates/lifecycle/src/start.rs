@@ -1,0 +1,378 @@
+//! What a member without a usable log decides from the answers of the other members.
+
+use ferrite_injected_bugs::injected_bug;
+use ferrite_membership::{Cluster, Member, member_id};
+
+use crate::answer::{Answer, Answers, Program, Request, Running, running_at};
+use crate::directory::Identity;
+use crate::flags::{Flags, token_digest};
+use crate::history::{EMPTY_REVISION, History, has_published};
+use crate::succession::{Entries, are_related, real_urls};
+use crate::wait::Wait;
+
+/// A data directory without a usable log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Directory {
+    /// It shows no earlier run. It may be new, wiped, or a mount point without its volume.
+    Empty,
+    /// It has been in use. Another program leaves no identity.
+    Used(Option<Identity>),
+}
+
+/// What the member does next.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    /// Bootstrap or join as the flags say, with etcd's checks against this running cluster.
+    FollowFlags(Option<Cluster>),
+    /// Set the old files aside, and join this cluster under an ID that has not been in use.
+    Join(Cluster, Identity),
+    /// State the request at the own peer URLs, and send it to these members.
+    Rejoin {
+        /// The ID of their cluster.
+        cluster_id: u64,
+        /// Their URLs.
+        urls: Vec<String>,
+        /// The request.
+        request: Request,
+    },
+    /// Ask again later.
+    Wait(Obstacle),
+    /// End, and change nothing.
+    End(Obstacle),
+}
+
+/// Why a member without a log does not start.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    /// A silent member may have the data.
+    #[error("a first start needs every member to answer that it has no data ({0})")]
+    Unanswered(String),
+    /// The members that answer have no data.
+    #[error("this member has no log, and no other member has answered with the data")]
+    NoData,
+    /// An empty store must not join a restored one by a bootstrap.
+    #[error("the member at {0} was restored from a snapshot, and this member is empty")]
+    Restored(String),
+    /// The members that answer cannot tell what is committed.
+    #[error("this member has no log, and the members with data have no quorum with a leader")]
+    NoQuorum,
+    /// The member does not choose between clusters.
+    #[error("the members at {0} and {1} have different histories or cluster IDs")]
+    TwoHistories(String, String),
+    /// The files may be the only copy of another history.
+    #[error("the data directory has another history or cluster ID than the member at {0}")]
+    OtherDirectory(String),
+    /// The flags are meant for another cluster.
+    #[error("the cluster of the member at {0} has another --initial-cluster-token")]
+    OtherToken(String),
+    /// No member can replace an ID safely.
+    #[error(
+        "a new ID needs a voter that runs Ferrite; beside etcd before 3.7, one newer than 0.2.0"
+    )]
+    NoProgram,
+    /// The members have refused a request.
+    #[error("the cluster has not given this member a new ID ({0})")]
+    Refused(String),
+}
+
+impl Obstacle {
+    /// What an operator can do.
+    pub fn way_out(&self) -> &'static str {
+        match self {
+            Obstacle::Unanswered(_) | Obstacle::NoData | Obstacle::NoQuorum => {
+                "Mount the volumes and start the other members. If their data is lost, see docs/disaster-recovery.md"
+            }
+            Obstacle::Restored(_) => {
+                "Restore this member from the same snapshot, or start it with --initial-cluster-state=existing"
+            }
+            Obstacle::TwoHistories(..) => {
+                "Stop the members whose data is to be given up; see docs/disaster-recovery.md"
+            }
+            Obstacle::OtherDirectory(_) => {
+                "Check --data-dir. To give this data up, move the directory away"
+            }
+            Obstacle::OtherToken(_) => {
+                "Correct the peer URLs or the token in the flags of this member"
+            }
+            Obstacle::NoProgram => {
+                "Replace this member with etcdctl member remove and etcdctl member add"
+            }
+            Obstacle::Refused(_) => {
+                "A leader with a healthy quorum of the others continues by itself. If the quorum is lost, see docs/disaster-recovery.md"
+            }
+        }
+    }
+
+    /// The wait that a member publishes.
+    pub fn wait(&self) -> Wait {
+        Wait {
+            state: "start",
+            reason: format!("--auto-rejoin waits: {self}"),
+            way_out: self.way_out(),
+        }
+    }
+}
+
+/// A running member, with the URL at which it has answered.
+type Source<'a> = (&'a String, &'a Running);
+
+fn sources(answers: &Answers) -> impl Iterator<Item = Source<'_>> {
+    (answers.iter()).filter_map(|(url, answer)| Some((url, answer.running()?)))
+}
+
+/// Returns the URLs of the members that the answers name and that have not been asked. The flags may list only some members.
+pub fn further_urls(own_urls: &[String], answers: &Answers) -> Vec<String> {
+    let named =
+        sources(answers).flat_map(|(_, running)| running.cluster.voters().flat_map(real_urls));
+    named
+        .filter(|url| !own_urls.contains(url) && !answers.contains_key(url))
+        .collect()
+}
+
+/// Decides the next step. With `--auto-rejoin`, `answers` must have an entry for each other listed URL and for each of
+/// [`further_urls`]. Without it, the directory must be empty, and one answer is enough, as in etcd.
+pub fn decide(flags: &Flags, directory: Directory, answers: &Answers) -> Step {
+    let first = || sources(answers).next().map(|(_, it)| it.cluster.clone());
+    let restored = sources(answers)
+        .find(|(_, it)| it.history.is_restored() && it.cluster.id == flags.listed.id)
+        .map(|(url, _)| Obstacle::Restored(url.clone()));
+    if !flags.auto_rejoin {
+        let has_run = |it: &Running| {
+            Entries::at(&it.cluster, flags.own_urls())
+                .iter()
+                .any(has_published)
+        };
+        return match restored
+            .filter(|_| flags.is_new && !sources(answers).any(|(_, it)| has_run(it)))
+        {
+            Some(obstacle) => Step::End(obstacle),
+            None => Step::FollowFlags(first()),
+        };
+    }
+    if sources(answers).any(|(_, running)| !running.is_untouched) {
+        return enter(flags, directory, answers).unwrap_or_else(Step::Wait);
+    }
+    // No member that answers has had a leader.
+    let doubts: Vec<String> = answers.iter().filter_map(doubt).collect();
+    let is_empty = |it: &Running| {
+        it.history.origin == Some(EMPTY_REVISION) || injected_bug!("restored-is-empty")
+    };
+    match sources(answers).find(|(_, running)| !is_empty(running)) {
+        _ if directory != Directory::Empty && answers.is_empty() => Step::End(Obstacle::NoData),
+        _ if directory != Directory::Empty => Step::Wait(Obstacle::NoData),
+        Some((url, _)) if flags.is_new => Step::Wait(Obstacle::Restored(url.clone())),
+        _ if !doubts.is_empty() => Step::Wait(Obstacle::Unanswered(doubts.join("; "))),
+        _ => Step::FollowFlags(first()),
+    }
+}
+
+/// Says why an answer leaves open whether its member has data.
+fn doubt((url, answer): (&String, &Answer)) -> Option<String> {
+    match answer {
+        Answer::Silent(_) if injected_bug!("silent-is-empty") => None,
+        Answer::Silent(error) => Some(format!("{url}: {error}")),
+        Answer::Starting(starting) if starting.is_empty => None,
+        _ if answer.running().is_some() => None,
+        _ => Some(format!("{url} has a data directory, and is starting")),
+    }
+}
+
+/// Decides for a member whose cluster has had a leader.
+fn enter(flags: &Flags, directory: Directory, answers: &Answers) -> Result<Step, Obstacle> {
+    let own_urls = flags.own_urls();
+    let survey = Survey::of(own_urls, answers)?;
+    let (url, newest) = survey.newest;
+    let cluster = &newest.cluster;
+    match directory {
+        Directory::Used(Some(own))
+            if own.cluster_id != cluster.id || own.history.contradicts(survey.history) =>
+        {
+            return Err(Obstacle::OtherDirectory(url.clone()));
+        }
+        Directory::Used(Some(_)) => {}
+        _ if survey.has_other_token(flags) => return Err(Obstacle::OtherToken(url.clone())),
+        _ => {}
+    }
+    let holder = Entries::at(cluster, own_urls).holder;
+    let is_lost = |holder: &Member| match directory {
+        _ if survey.has_used(holder.id) => true,
+        Directory::Used(Some(own)) => own.member_id == holder.id,
+        Directory::Used(None) => !holder.is_learner,
+        Directory::Empty => false,
+    };
+    if let Some(unused) = holder.filter(|holder| !is_lost(holder)) {
+        let identity = Identity {
+            cluster_id: cluster.id,
+            member_id: unused.id,
+            history: survey.history,
+        };
+        return match survey.is_conclusive(unused) || injected_bug!("join-on-one-answer") {
+            true => Ok(Step::Join(cluster.clone(), identity)),
+            false => Err(Obstacle::NoQuorum),
+        };
+    }
+    Ok(Step::Rejoin {
+        cluster_id: cluster.id,
+        urls: survey.able_voters(own_urls)?,
+        request: Request {
+            name: flags.name.clone(),
+            peer_urls: own_urls.to_vec(),
+            lost_id: holder.map_or(0, |holder| holder.id),
+        },
+    })
+}
+
+/// The answers of one cluster.
+struct Survey<'a> {
+    answers: &'a Answers,
+    /// Its running members.
+    members: Vec<Source<'a>>,
+    /// The one that has applied the most.
+    newest: Source<'a>,
+    /// What they know about their history together.
+    history: History,
+}
+
+impl<'a> Survey<'a> {
+    /// Selects the cluster that knows `own_urls`, or any cluster if none does.
+    fn of(own_urls: &[String], answers: &'a Answers) -> Result<Survey<'a>, Obstacle> {
+        let knows = |it: &Running| Entries::at(&it.cluster, own_urls).iter().next().is_some();
+        let (url, chosen) = sources(answers)
+            .max_by_key(|(_, it)| (knows(it), it.history.mark.is_some(), !it.is_untouched))
+            .ok_or(Obstacle::NoData)?;
+        let (members, others): (Vec<_>, Vec<_>) =
+            sources(answers).partition(|(_, it)| it.agrees_with(chosen));
+        if let Some((other, _)) = others.into_iter().find(|(_, it)| knows(it)) {
+            return Err(Obstacle::TwoHistories(url.clone(), other.clone()));
+        }
+        let newest = (members.iter().copied())
+            .max_by_key(|(_, it)| (it.role().map(|role| role.applied), knows(it)))
+            .ok_or(Obstacle::NoData)?;
+        Ok(Survey {
+            answers,
+            members,
+            newest,
+            history: chosen.history,
+        })
+    }
+
+    /// The statement of a member, if it runs in this cluster under its ID.
+    fn statement_of(&self, member: &Member) -> Option<&'a Running> {
+        let running = running_at(self.answers, &real_urls(member))?;
+        let is_counted = self
+            .members
+            .iter()
+            .any(|(_, it)| std::ptr::eq(*it, running));
+        (is_counted && running.role().is_none_or(|role| role.id == member.id)).then_some(running)
+    }
+
+    /// Whether any member knows that an ID has been in use.
+    fn has_used(&self, id: u64) -> bool {
+        self.members.iter().any(|(_, it)| {
+            it.cluster.is_removed(id)
+                || it.cluster.member(id).is_some_and(has_published)
+                || it
+                    .role()
+                    .is_some_and(|role| role.acknowledged.contains(&id))
+        })
+    }
+
+    /// Whether the answers would show it if the ID of `own` had been in use.
+    fn is_conclusive(&self, own: &Member) -> bool {
+        let cluster = &self.newest.1.cluster;
+        let present: Vec<&Running> = cluster
+            .voters()
+            .filter_map(|m| self.statement_of(m))
+            .collect();
+        let voters = cluster.voters().count();
+        if present.len() <= voters / 2 {
+            // A cluster that has grown to an even size may need its new voter. Any two of its quorums share another voter.
+            return !own.is_learner && present.len() * 2 == voters;
+        }
+        // A later leader would have raised the term of one member of this quorum.
+        let roles = || present.iter().filter_map(|it| it.role());
+        let Some(term) = roles().map(|role| role.term).max() else {
+            return true;
+        };
+        let leader = roles()
+            .filter(|role| role.term == term)
+            .find_map(|role| role.leader);
+        let statement = leader.and_then(|id| self.statement_of(cluster.member(id)?));
+        statement.is_some_and(|it| {
+            it.role()
+                .is_none_or(|role| (role.term, role.leader) == (term, leader))
+        })
+    }
+
+    /// Whether the flags name a token that neither the IDs nor the flags of any member match. After a restore with a new token,
+    /// only the flags match.
+    fn has_other_token(&self, flags: &Flags) -> bool {
+        let cluster = &self.newest.1.cluster;
+        let tokens = || self.members.iter().filter_map(|(_, it)| it.role()?.token);
+        let is_derived =
+            |m: &Member| are_related(member_id(&real_urls(m), &flags.token, None), m.id);
+        token_digest(&flags.token, flags.is_new).is_some_and(|own| {
+            flags.listed.id != cluster.id
+                && tokens().next().is_some()
+                && tokens().all(|token| token != own)
+                && !cluster.members.values().any(is_derived)
+        })
+    }
+
+    /// The URLs of the voters that can replace an ID.
+    fn able_voters(&self, own_urls: &[String]) -> Result<Vec<String>, Obstacle> {
+        let cluster = &self.newest.1.cluster;
+        let urls_of = |is_able: fn(&Program) -> bool| -> Vec<String> {
+            let able = |m: &&Member| self.statement_of(m).is_some_and(|it| is_able(&it.program));
+            cluster.voters().filter(able).flat_map(real_urls).collect()
+        };
+        let current = urls_of(|program| matches!(program, Program::Ferrite(_)));
+        if !current.is_empty() {
+            return Ok(current);
+        }
+        let keeps_learners = |url: &String| match self.answers.get(url) {
+            Some(Answer::Running(it)) => match it.program {
+                Program::Etcd(version) => version.is_some_and(|v| (v.major, v.minor) >= (3, 7)),
+                Program::Ferrite(_) | Program::OlderFerrite => true,
+            },
+            Some(Answer::Starting(_)) => true,
+            Some(Answer::Silent(_)) | None => own_urls.contains(url),
+        };
+        let older = urls_of(|program| *program == Program::OlderFerrite);
+        let is_safe = cluster
+            .voters()
+            .all(|m| real_urls(m).iter().any(keeps_learners));
+        (is_safe && !older.is_empty())
+            .then_some(older)
+            .ok_or(Obstacle::NoProgram)
+    }
+}
+
+/// Why the cluster has removed the ID of a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Removal {
+    /// A rejoin has replaced the ID while this data directory was away. The member rejoins too.
+    Replaced,
+    /// An operator has removed the member.
+    Final,
+}
+
+/// Decides for a member that has learned of its removal. Returns `None` if no member that answers has applied it.
+pub fn after_removal(own: Identity, own_urls: &[String], answers: &Answers) -> Option<Removal> {
+    let has_applied = |it: &&Running| {
+        let is_removed = match it.role() {
+            Some(_) => it.cluster.is_removed(own.member_id),
+            None => it.cluster.member(own.member_id).is_none(),
+        };
+        is_removed && it.cluster.id == own.cluster_id && !it.history.contradicts(own.history)
+    };
+    let informed = sources(answers).map(|(_, it)| it).filter(has_applied);
+    let newest = informed.max_by_key(|it| it.role().map(|role| role.applied))?;
+    let mut entries = Entries::at(&newest.cluster, own_urls).iter();
+    match entries.any(|entry| are_related(entry.id, own.member_id))
+        && !injected_bug!("replacement-is-final")
+    {
+        true => Some(Removal::Replaced),
+        false => Some(Removal::Final),
+    }
+}

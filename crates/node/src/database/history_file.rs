@@ -1,0 +1,194 @@
+//! The file `history`, which records the IDs and the history of a data directory. See `docs/formats/history.md`.
+//!
+//! The file only keeps members of different histories apart. So a member runs on if it is damaged or cannot be written.
+
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use ferrite_lifecycle::directory::Identity;
+use ferrite_lifecycle::history::{History, mark_of};
+use ferrite_membership::Cluster;
+use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
+use ferrite_wal::fs::{OpenMode, read_all};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::disk::Disk;
+use crate::config::Config;
+use crate::presence::Presence;
+
+/// The content of the file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Record {
+    #[serde(flatten)]
+    identity: Identity,
+    /// The log began empty, and not with a bootstrap or a restore.
+    has_joined: bool,
+}
+
+fn path(config: &Config) -> PathBuf {
+    config.member_dir().join("history")
+}
+
+fn checksum(json: &str) -> String {
+    format!("{:08x}", crc32c::crc32c(json.as_bytes()))
+}
+
+fn read_record(disk: &Disk, config: &Config) -> io::Result<Option<Record>> {
+    let read = || read_all(&**disk.fs(), &path(config));
+    let bytes = match read().or_else(|_| read()) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.raw_os_error() == Some(libc::EIO) => Vec::new(),
+        bytes => bytes?,
+    };
+    let text = String::from_utf8_lossy(&bytes);
+    let record = (text.trim_end().split_once(' '))
+        .filter(|(sum, json)| *sum == checksum(json))
+        .and_then(|(_, json)| serde_json::from_str(json).ok());
+    if record.is_none() {
+        tracing::warn!(path = %path(config).display(), "the history file is damaged; the member takes its history from the others");
+    }
+    Ok(record)
+}
+
+/// Returns what the data directory records about its member.
+///
+/// # Errors
+/// The I/O error.
+pub fn read_identity(disk: &Disk, config: &Config) -> io::Result<Option<Identity>> {
+    Ok(read_record(disk, config)?.map(|record| record.identity))
+}
+
+/// What recovery has found in the log and the database.
+#[derive(Debug, Clone, Copy)]
+pub struct Found {
+    /// The IDs in the log, and the history that the other members have stated to a new one.
+    pub identity: Identity,
+    /// Whether this start has created the log.
+    pub is_new: bool,
+    /// The term of the last entry; 0 for an empty log.
+    pub last_term: u64,
+    /// The term of the last applied entry.
+    pub applied_term: u64,
+    /// The revision of the store.
+    pub revision: i64,
+}
+
+/// The file of a running member.
+pub struct HistoryFile {
+    disk: Disk,
+    path: PathBuf,
+    no_fsync: bool,
+    presence: Arc<Presence>,
+    record: Mutex<Record>,
+    /// The record on disk. This lock is held during a write, so that readers of `record` never wait for the disk.
+    saved: Mutex<Option<Record>>,
+    /// This run began before the first entry of a leader.
+    sees_beginning: bool,
+    is_untouched: watch::Sender<bool>,
+}
+
+impl HistoryFile {
+    /// Reads the file, and corrects it if it was written for another log.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn open(disk: &Disk, config: &Config, found: Found) -> io::Result<Arc<HistoryFile>> {
+        let (saved, mut identity) = (read_record(disk, config)?, found.identity);
+        let earlier =
+            saved.filter(|it| !found.is_new && it.identity.cluster_id == identity.cluster_id);
+        let has_joined = found.last_term == 0 || earlier.is_some_and(|it| it.has_joined);
+        let is_untouched = !has_joined && found.last_term == BOOTSTRAP_TERM;
+        let sees_beginning = found.applied_term <= BOOTSTRAP_TERM;
+        if let Some(earlier) = earlier.filter(|_| !is_untouched) {
+            identity.history = earlier.identity.history;
+        }
+        if sees_beginning && !has_joined {
+            identity.history.origin = Some(found.revision);
+        }
+        let file = HistoryFile {
+            disk: disk.clone(),
+            path: path(config),
+            no_fsync: config.no_fsync,
+            presence: Arc::clone(&config.presence),
+            record: Mutex::new(Record {
+                identity,
+                has_joined,
+            }),
+            saved: Mutex::new(saved),
+            sees_beginning,
+            is_untouched: watch::Sender::new(is_untouched),
+        };
+        file.complete(History::default());
+        Ok(Arc::new(file))
+    }
+
+    /// The IDs and the history.
+    pub fn identity(&self) -> Identity {
+        self.record.lock().identity
+    }
+
+    /// See [`Introduction::is_untouched`](ferrite_lifecycle::history::Introduction::is_untouched).
+    pub fn is_untouched(&self) -> bool {
+        *self.is_untouched.borrow()
+    }
+
+    /// Waits until the member may publish itself.
+    pub async fn touched(&self) {
+        // The sender lives as long as `self`.
+        let _open = self
+            .is_untouched
+            .subscribe()
+            .wait_for(|is| !is)
+            .await
+            .is_ok();
+    }
+
+    /// Notes the term of the last applied entry.
+    pub fn note_applied(&self, term: u64) {
+        if self.sees_beginning && term > BOOTSTRAP_TERM && self.is_untouched() {
+            self.is_untouched.send_replace(false);
+        }
+    }
+
+    /// Notes an entry that has changed the membership. The mark is on disk before any later entry is applied.
+    pub fn note_change(&self, before: &Cluster, after: &Cluster, data: &[u8]) {
+        let mark = mark_of(self.identity().member_id, before, after, data);
+        if self.sees_beginning && mark.is_some() {
+            self.complete(History { origin: None, mark });
+        }
+    }
+
+    /// Takes the unknown parts of the history from `known`, and saves the file if it differs. This blocks.
+    pub fn complete(&self, known: History) {
+        let mut saved = self.saved.lock();
+        let mut record = *self.record.lock();
+        record.identity.history = record.identity.history.completed_by(known);
+        if *saved != Some(record) {
+            match self.write(record) {
+                Ok(()) => *saved = Some(record),
+                Err(error) => {
+                    tracing::warn!(path = %self.path.display(), %error, "cannot write the history file")
+                }
+            }
+        }
+        *self.record.lock() = record;
+        self.presence.set_history(record.identity.history);
+    }
+
+    fn write(&self, record: Record) -> io::Result<()> {
+        let (json, temporary) = (
+            serde_json::to_string(&record)?,
+            self.path.with_extension("tmp"),
+        );
+        let file = self.disk.fs().open(&temporary, OpenMode::Create)?;
+        file.write_at(0, format!("{} {json}\n", checksum(&json)).as_bytes())?;
+        if self.no_fsync {
+            return self.disk.fs().rename(&temporary, &self.path);
+        }
+        file.sync()?;
+        self.disk.rename(&temporary, &self.path)
+    }
+}

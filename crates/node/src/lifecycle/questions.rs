@@ -1,0 +1,189 @@
+//! Asks other members over their peer ports. An answer of etcd or of Ferrite 0.2.0 is put together from their routes.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ferrite_lifecycle::answer::{Answer, Answers, Program, Request, Running, Starting};
+use ferrite_lifecycle::history::{History, has_begun};
+use ferrite_membership::id::parse_id;
+use ferrite_membership::{Cluster, Member};
+use ferrite_peer::{FETCH_PATH, HttpClient, HttpReply};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use http::{Method, StatusCode};
+use serde_json::Value;
+
+use super::start::Denial;
+use crate::background::corruption::HASH_PATH;
+use crate::background::versions::MEMBER_REQUEST_TIMEOUT;
+use crate::{Config, hex};
+
+/// A member states its [`Answer`] at this path.
+pub const STATEMENT_PATH: &str = "/ferrite/member";
+/// A member takes a [`Request`] at this path, and responds as at `/members`. Status 403 is a final refusal.
+pub const REJOIN_PATH: &str = "/ferrite/rejoin";
+/// A member that is starting without any data responds with this header. Ferrite 0.2.0 relies on it.
+pub const EMPTY_HEADER: &str = "x-ferrite-empty";
+/// The header with the ID of the cluster.
+pub const CLUSTER_HEADER: &str = "x-etcd-cluster-id";
+/// Largest response, in bytes.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+pub(super) fn client(config: &Config, timeout: Duration) -> HttpClient {
+    HttpClient::new(&config.dialer, timeout, RESPONSE_BYTES_MAX)
+}
+
+/// Whether a reply is that of Ferrite 0.2.0 during its start. The 503 of a proxy has a body.
+pub(super) fn is_from_older_start(reply: &HttpReply) -> bool {
+    reply.status == StatusCode::SERVICE_UNAVAILABLE && reply.body.is_empty()
+}
+
+/// Asks at all URLs at once. Returns early if an answer `is_enough`.
+pub(super) async fn ask_until(
+    config: &Config,
+    urls: &[String],
+    is_enough: fn(&Answer) -> bool,
+) -> Answers {
+    let client = &client(config, MEMBER_REQUEST_TIMEOUT);
+    let mut asked = FuturesUnordered::new();
+    for url in urls.iter().collect::<BTreeSet<_>>() {
+        asked.push(async move { (url, ask_one(client, url).await) });
+    }
+    let mut answers = Answers::new();
+    while let Some((url, answer)) = asked.next().await {
+        if is_enough(
+            answers
+                .entry(url.clone())
+                .or_insert(answer.unwrap_or_else(Answer::Silent)),
+        ) {
+            break;
+        }
+    }
+    answers
+}
+
+/// Returns an answer for each URL.
+pub(super) async fn ask(config: &Config, urls: &[String]) -> Answers {
+    ask_until(config, urls, |_| false).await
+}
+
+async fn get(client: &HttpClient, url: &str, path: &str) -> Result<HttpReply, String> {
+    let reply = client.request(url, Method::GET, path, &[], Bytes::new());
+    reply.await.map_err(|error| error.to_string())
+}
+
+fn json<T: serde::de::DeserializeOwned>(reply: &HttpReply) -> Result<T, String> {
+    match reply.status {
+        StatusCode::OK => serde_json::from_slice(&reply.body).map_err(|error| error.to_string()),
+        status => Err(format!(
+            "unexpected http status {status}: is this the peer URL of a member?"
+        )),
+    }
+}
+
+async fn ask_one(client: &HttpClient, url: &str) -> Result<Answer, String> {
+    let reply = get(client, url, STATEMENT_PATH).await?;
+    if is_from_older_start(&reply) {
+        return Ok(Answer::Starting(Starting {
+            is_empty: reply.headers.contains_key(EMPTY_HEADER),
+            request: None,
+            is_older: true,
+        }));
+    }
+    if reply.status != StatusCode::NOT_FOUND {
+        return json(&reply);
+    }
+    let reply = get(client, url, "/members").await?;
+    let members: Vec<Member> = json(&reply)?;
+    let id = (reply.headers.get(CLUSTER_HEADER))
+        .and_then(|id| parse_id(id.to_str().ok()?))
+        .ok_or("the answer names no cluster: is this the peer URL of a member?")?;
+    let cluster = Cluster::from_members(id, members);
+    let origin = match has_begun(&cluster) {
+        true => None,
+        false => revision_before_first_write(client, url, id).await,
+    };
+    let program = match get(client, url, FETCH_PATH).await?.status {
+        StatusCode::OK => Program::OlderFerrite,
+        _ => {
+            let versions: Value = json(&get(client, url, "/version").await?).unwrap_or_default();
+            Program::Etcd(
+                versions["etcdserver"]
+                    .as_str()
+                    .and_then(|it| it.parse().ok()),
+            )
+        }
+    };
+    Ok(Answer::Running(Box::new(Running {
+        cluster,
+        history: History { origin, mark: None },
+        is_untouched: origin.is_some(),
+        program,
+    })))
+}
+
+/// Reads the revision of a member, and then checks that its cluster has still served no client.
+async fn revision_before_first_write(
+    client: &HttpClient,
+    url: &str,
+    cluster_id: u64,
+) -> Option<i64> {
+    let id = hex(cluster_id);
+    let headers = [(CLUSTER_HEADER, id.as_str())];
+    let reply = client.request(url, Method::GET, HASH_PATH, &headers, "{}".into());
+    let hash: Value = json(&reply.await.ok()?).ok()?;
+    let members: Vec<Member> = json(&get(client, url, "/members").await.ok()?).ok()?;
+    let revision = hash["header"]["revision"].as_i64();
+    revision.filter(|_| !has_begun(&Cluster::from_members(cluster_id, members)))
+}
+
+/// Asks a member for a new ID.
+pub(super) async fn request_id(
+    config: &Config,
+    url: &str,
+    cluster_id: u64,
+    request: &Request,
+) -> Result<(), Denial> {
+    let body = serde_json::to_vec(request).unwrap_or_default();
+    post(config, (url, REJOIN_PATH), cluster_id, body.into()).await
+}
+
+/// Asks the leader at `url` to promote a learner.
+pub(super) async fn request_promotion(
+    config: &Config,
+    url: &str,
+    cluster_id: u64,
+    id: u64,
+) -> Result<(), Denial> {
+    post(
+        config,
+        (url, &format!("/members/promote/{id}")),
+        cluster_id,
+        Bytes::new(),
+    )
+    .await
+}
+
+async fn post(
+    config: &Config,
+    (url, path): (&str, &str),
+    cluster_id: u64,
+    body: Bytes,
+) -> Result<(), Denial> {
+    let (client, id) = (client(config, config.request_timeout()), hex(cluster_id));
+    match client
+        .request(url, Method::POST, path, &[(CLUSTER_HEADER, &id)], body)
+        .await
+    {
+        Ok(reply) if reply.status == StatusCode::OK => Ok(()),
+        Ok(reply) => Err(Denial {
+            reason: String::from_utf8_lossy(&reply.body).trim_end().to_owned(),
+            is_final: reply.status == StatusCode::FORBIDDEN,
+        }),
+        Err(error) => Err(Denial {
+            reason: error.to_string(),
+            is_final: false,
+        }),
+    }
+}

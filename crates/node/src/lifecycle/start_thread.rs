@@ -1,0 +1,155 @@
+//! Runs the attempts of a start on the real disk and network. These calls block, so they run outside the runtime.
+
+use std::time::Duration;
+
+use ferrite_lifecycle::answer::{Answer, Answers, Request};
+use ferrite_lifecycle::start::Removal;
+use ferrite_lifecycle::succession::real_urls;
+use ferrite_lifecycle::{Backoff, Wait};
+use ferrite_membership::Cluster;
+use tokio::runtime::Handle;
+
+use super::questions;
+use super::repair::PeerDonors;
+use super::start::{self, Attempt, Denial, Members, Start};
+use crate::background::versions;
+use crate::database::disk::Disk;
+use crate::presence::Topic;
+use crate::recovery::directories;
+use crate::recovery::recover::Recovered;
+use crate::{Config, Node, StartError};
+
+/// Longest pause between two attempts. It delays a start whose last obstacle has gone.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// A running member connects to an absent one at least twice in this time.
+const LISTEN_TIME: Duration = Duration::from_secs(1);
+
+/// Repeats attempts until the member can run.
+///
+/// # Errors
+/// Why the member ends.
+pub fn start(config: &Config, runtime: Handle) -> Result<Recovered, StartError> {
+    directories::warn_of_permissions(config);
+    let start = Start {
+        disk: &Disk::real(),
+        config,
+        donors: &PeerDonors::new(config, runtime.clone()),
+        members: &PeerPorts { config, runtime },
+    };
+    let mut backoff = Backoff::up_to(PAUSE_MAX);
+    let mut has_advanced = false;
+    loop {
+        let (attempt, pause) = (start.attempt()?, backoff.pause());
+        match attempt {
+            Attempt::Started(recovered) => {
+                config.presence.set_wait(Topic::Start, None);
+                return Ok(*recovered);
+            }
+            // Only once, so that a step which succeeds without effect is repeated with growing pauses too.
+            Attempt::Advanced if !std::mem::replace(&mut has_advanced, true) => {
+                backoff.reset();
+                continue;
+            }
+            // Members that start together miss each other at first.
+            Attempt::Waits(wait) if pause > Backoff::FIRST => {
+                config.presence.set_wait(Topic::Start, Some(wait))
+            }
+            Attempt::Advanced | Attempt::Waits(_) => {}
+        }
+        std::thread::sleep(pause);
+    }
+}
+
+/// Waits until the other members tell why this one was removed.
+///
+/// # Errors
+/// The log cannot be marked as lost.
+pub fn cause_of_removal(node: &Node, runtime: Handle) -> Result<Removal, StartError> {
+    let (config, own) = (node.config(), node.history().own().identity());
+    let urls: Vec<String> = node
+        .published()
+        .cluster()
+        .members
+        .values()
+        .flat_map(real_urls)
+        .collect();
+    let (members, mut backoff) = (PeerPorts { config, runtime }, Backoff::up_to(PAUSE_MAX));
+    loop {
+        if let Some(removal) = start::after_removal(&Disk::real(), config, &members, own, &urls)? {
+            return Ok(removal);
+        }
+        let wait = Wait {
+            state: "removed",
+            reason: "the ID of this member was removed, and no member tells whether a rejoin has replaced it".into(),
+            way_out: "Start the other members. If this member was removed on purpose, stop it",
+        };
+        std::thread::sleep(backoff.pause());
+        config.presence.set_wait(Topic::Start, Some(wait));
+    }
+}
+
+struct PeerPorts<'a> {
+    config: &'a Config,
+    runtime: Handle,
+}
+
+impl PeerPorts<'_> {
+    /// Runs a task on the runtime. If that has ended, the process is ending, and this thread must decide nothing more.
+    fn wait_for<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> T {
+        let (sender, result) = std::sync::mpsc::channel();
+        self.runtime
+            .spawn(async move { sender.send(task.await).is_ok() });
+        result.recv().unwrap_or_else(|_| {
+            loop {
+                std::thread::park();
+            }
+        })
+    }
+}
+
+impl Members for PeerPorts<'_> {
+    fn ask(&self, urls: &[String]) -> Answers {
+        let (config, urls) = (self.config.clone(), urls.to_vec());
+        self.wait_for(async move { questions::ask(&config, &urls).await })
+    }
+
+    fn ask_any(&self, urls: &[String]) -> Answers {
+        let (config, urls) = (self.config.clone(), urls.to_vec());
+        let answers = self.wait_for(async move {
+            questions::ask_until(&config, &urls, |it| it.running().is_some()).await
+        });
+        // While a new cluster bootstraps, silent members are normal.
+        for (url, answer) in answers.iter().filter(|_| !self.config.new_cluster) {
+            let error = match answer {
+                Answer::Silent(error) => error,
+                _ if answer.running().is_some() => continue,
+                _ => "the member does not know the members of its cluster yet",
+            };
+            tracing::warn!(
+                address = format!("{url}/members"),
+                error,
+                "failed to get cluster response"
+            );
+        }
+        answers
+    }
+
+    fn callers(&self) -> Vec<String> {
+        std::thread::sleep(LISTEN_TIME);
+        self.config.presence.callers()
+    }
+
+    fn request_id(&self, url: &str, cluster_id: u64, request: &Request) -> Result<(), Denial> {
+        let (config, url, request) = (self.config.clone(), url.to_owned(), request.clone());
+        self.wait_for(
+            async move { questions::request_id(&config, &url, cluster_id, &request).await },
+        )
+    }
+
+    fn is_compatible(&self, cluster: &Cluster) -> bool {
+        let (config, cluster) = (self.config.clone(), cluster.clone());
+        self.wait_for(async move {
+            versions::is_compatible_with_cluster(&cluster, &config.peer_urls, &config.dialer).await
+        })
+    }
+}

@@ -1,0 +1,80 @@
+//! Starts the program again when a running member needs a new ID. For the data, that is the same as a kill.
+
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::Command;
+
+use ferrite_lifecycle::start::Removal;
+use ferrite_node::database::disk::Disk;
+use ferrite_node::lifecycle::{start, start_thread};
+use ferrite_node::{Config, Node, OnFatal};
+
+use super::bootstrap::on_recovery_thread;
+use crate::telemetry::log;
+
+/// On Linux, this path names the running program also after its file was removed.
+const RUNNING_PROGRAM: &str = "/proc/self/exe";
+
+/// The path of this program. It is read at the start, because the system marks it as deleted after an upgrade of the package.
+#[derive(Clone)]
+pub(super) struct Program(Option<PathBuf>);
+
+impl Program {
+    pub(super) fn current() -> Program {
+        Program(std::env::current_exe().ok())
+    }
+
+    /// Returns the hook for a thread that cannot continue.
+    pub(super) fn on_fatal(self, config: Config) -> OnFatal {
+        OnFatal::new(move |reason| {
+            if start::would_rejoin(&Disk::real(), &config) {
+                tracing::error!(error = reason, "the log of this member is lost");
+                self.restart();
+            }
+            give_up(&reason)
+        })
+    }
+
+    /// Returns if the removal of this member is final.
+    pub(super) async fn restart_if_replaced(&self, node: Node) {
+        match on_recovery_thread(move |runtime| start_thread::cause_of_removal(&node, runtime))
+            .await
+        {
+            Ok(Removal::Final) => {}
+            Ok(Removal::Replaced) => {
+                tracing::warn!("a rejoin has replaced the ID of this data directory");
+                self.restart()
+            }
+            Err(error) => give_up(&error.to_string()),
+        }
+    }
+
+    fn restart(&self) -> ! {
+        tracing::warn!("starting again to heal this member");
+        log::flush();
+        let run = |path: PathBuf| {
+            let mut arguments = std::env::args_os();
+            let name = arguments.next().unwrap_or_default();
+            Command::new(path)
+                .arg0(name)
+                .args(arguments)
+                .exec()
+                .to_string()
+        };
+        let errors: Vec<String> = self
+            .0
+            .clone()
+            .into_iter()
+            .chain([RUNNING_PROGRAM.into()])
+            .map(run)
+            .collect();
+        give_up(&format!(
+            "cannot start the program again ({}); the next start heals this member",
+            errors.join("; ")
+        ))
+    }
+}
+
+fn give_up(reason: &str) -> ! {
+    log::fatal("the member cannot go on", &[("error", reason)])
+}

@@ -1,0 +1,245 @@
+//! What goes wrong, and what an operator does.
+
+use ferrite_lifecycle::history::has_published;
+use ferrite_lifecycle::rejoin::Change;
+use ferrite_lifecycle::succession::real_urls;
+use ferrite_membership::Member;
+use ferrite_node::stage::raft::Input;
+use ferrite_proto::raftpb::ConfChange;
+use ferrite_wal::fs::Fs as _;
+use ferrite_wal::memfs::MemFs;
+
+use super::restore::restore;
+use super::{Contents, Outcome, Site};
+use crate::member::peer_url;
+
+impl Site {
+    pub(super) fn fault(&mut self) -> Outcome {
+        // A known limit: between its first election and its first publication, a history cannot be told from another.
+        let mut histories =
+            (0..self.members.len()).filter_map(|at| Some(self.running(at)?.history.own()));
+        if histories.any(|it| !it.is_untouched() && it.identity().history.mark.is_none()) {
+            return Ok(());
+        }
+        let (at, ticks) = (self.rng.below(self.members.len()), self.rng.range(1, 60));
+        let is_founder = at < self.founders;
+        match self.rng.below(24) {
+            0..4 => {
+                self.note(at, "kills");
+                self.stop(at, ticks);
+            }
+            4..6 => {
+                self.note(at, "partitions");
+                self.machines[at].cut_until = self.tick + ticks;
+            }
+            6..9 => {
+                self.note(at, "disks wiped");
+                self.mount(at, None);
+            }
+            9..12 => self.swap_volume(at),
+            12..15 => {
+                let late = (0..self.members.len()).find(|at| self.machines[*at].hidden.is_some());
+                self.swap_volume(late.unwrap_or(at));
+            }
+            15 | 16 => self.damage_log(at),
+            17 => self.fail_disk(at, ticks),
+            18 => (0..self.members.len()).for_each(|at| self.swap_volume(at)),
+            19 if is_founder => self.restore(at, "simulated", self.tick)?,
+            20 if is_founder => {
+                self.swap_volume(at);
+                self.restore(at, "another cluster", self.tick)?;
+            }
+            21 if self.is_whole() && self.members.len() > 1 => self.copy_directory(at)?,
+            22 | 23 if self.is_whole() && is_founder => self.force_new_cluster(at)?,
+            _ => {}
+        }
+        if self.running(at).is_none() && self.rng.per_mille(200) {
+            self.fail_disk(at, ticks);
+        }
+        Ok(())
+    }
+
+    fn swap_volume(&mut self, at: usize) {
+        self.note(at, "volumes mounted or unmounted");
+        let hidden = self.machines[at].hidden.take();
+        self.machines[at].hidden = Some(self.mount(at, hidden)).filter(|(_, it)| !it.is_copy);
+    }
+
+    fn fail_disk(&mut self, at: usize, ticks: u64) {
+        self.note(at, "disks that were full or failed");
+        self.machines[at].disk_fails_until = self.tick + ticks;
+        match self.rng.per_mille(500) {
+            true => self.members[at]
+                .disk
+                .set_free_bytes(Some(self.rng.range(0, 3) * 20_000)),
+            false => self.members[at]
+                .disk
+                .fail_after(Some(self.rng.range(0, 80))),
+        }
+    }
+
+    /// Flips a bit in the first record of each segment.
+    fn damage_log(&mut self, at: usize) {
+        let contents = &mut self.machines[at].contents;
+        if contents.is_copy
+            || !contents.has_data
+            || std::mem::replace(&mut contents.is_damaged, true)
+        {
+            return;
+        }
+        self.note(at, "logs damaged");
+        self.stop(at, 1);
+        let (disk, dir) = (&self.members[at].disk, self.members[at].config.wal_dir());
+        for name in disk
+            .list(&dir)
+            .unwrap_or_default()
+            .iter()
+            .filter(|name| name.ends_with(".wal"))
+        {
+            disk.flip_bit(&dir.join(name), 44, 0);
+        }
+    }
+
+    /// Restores a member from the snapshot with this revision.
+    fn restore(&mut self, at: usize, token: &str, revision: u64) -> Outcome {
+        self.note(at, "members restored");
+        self.mount(at, None);
+        self.machines[at].contents.has_data = true;
+        let member = &mut self.members[at];
+        // A restored directory has no record of the flag, so the flag would be a new order.
+        member.config.force_new_cluster = false;
+        restore(
+            &member.faulty_disk,
+            &member.config,
+            token,
+            revision.cast_signed(),
+        )
+        .map_err(|error| format!("restore: {error}"))
+    }
+
+    fn copy_directory(&mut self, at: usize) -> Outcome {
+        self.become_whole("nothing")?;
+        self.note(at, "directories of another member");
+        let copy = MemFs::new(self.rng.draw());
+        copy.restore(
+            &self.members[(at + 1) % self.members.len()]
+                .disk
+                .volume_copy(),
+        );
+        self.members[at].config.force_new_cluster = false;
+        self.machines[at].hidden = Some(self.mount(
+            at,
+            Some((
+                copy,
+                Contents {
+                    is_copy: true,
+                    ..Contents::default()
+                },
+            )),
+        ));
+        Ok(())
+    }
+
+    /// All other members are lost. The operator continues with this one, adds them again, and leaves the flag in place.
+    fn force_new_cluster(&mut self, at: usize) -> Outcome {
+        if self.members.iter().any(|it| it.config.force_new_cluster) {
+            return Ok(());
+        }
+        self.note(at, "clusters forced");
+        // A start without the flag removes the record of an earlier order.
+        self.stop(at, 0);
+        self.become_whole("a restart")?;
+        self.acknowledged.clear();
+        self.machines.iter_mut().for_each(|it| it.hidden = None);
+        for other in (0..self.members.len()).filter(|other| *other != at) {
+            self.mount(other, None);
+            self.to_add.insert(other);
+        }
+        self.stop(at, 0);
+        (self.members[at].config.force_new_cluster, self.forced) = (true, Some(at));
+        self.become_whole("--force-new-cluster")?;
+        self.forced = None;
+        Ok(())
+    }
+
+    /// The operator adds the next member as a learner, and promotes it if it is to vote.
+    pub(super) fn add_members(&mut self) {
+        let leads = |at: &usize| {
+            self.machines[*at].serves
+                && self
+                    .running(*at)
+                    .is_some_and(|it| it.stages.raft.leadership().is_leader)
+        };
+        let leader = (0..self.founders).find(leads);
+        let (Some(&new), Some((leader, running))) = (
+            self.to_add.first(),
+            leader.and_then(|at| Some((at, self.members[at].running.as_ref()?))),
+        ) else {
+            return;
+        };
+        let peer_urls = vec![peer_url(new)];
+        let change = match running
+            .cluster()
+            .members
+            .values()
+            .find(|it| real_urls(it) == peer_urls)
+        {
+            None => Change::Add(Member {
+                id: self.rng.draw(),
+                peer_urls,
+                is_learner: true,
+                ..Member::default()
+            }),
+            Some(added) if !has_published(added) => return,
+            Some(added) if added.is_learner && new < self.founders => Change::Promote(added.id),
+            Some(_) => {
+                self.to_add.remove(&new);
+                return;
+            }
+        };
+        let change = ConfChange {
+            id: running.ids.next(),
+            ..change.encode()
+        };
+        self.push(leader, Input::ProposeConfChange(change));
+    }
+
+    /// The operator corrects what a member has refused with a message.
+    pub(super) fn end_faults(&mut self, first_bootstraps: u64) {
+        // A later history has only the founders.
+        if self.stats.get("bootstraps") + self.stats.get("members restored") > first_bootstraps {
+            self.to_add.extend(self.founders..self.members.len());
+        }
+        for at in 0..self.members.len() {
+            if self.machines[at].contents.is_copy {
+                self.swap_volume(at);
+            }
+        }
+    }
+
+    /// The way out if all else is lost, taken while the other members run, and with the old token.
+    pub(super) fn restore_one_by_one(&mut self) -> Outcome {
+        let revision = self.tick;
+        for at in 0..self.founders {
+            // An empty member joins a restored quorum by itself.
+            if self.running(at).is_none_or(|it| {
+                it.history.own().identity().history.origin != Some(revision.cast_signed())
+            }) {
+                self.restore(at, "simulated", revision)?;
+            }
+            (0..self.rng.range(0, 50)).try_for_each(|_| self.step())?;
+        }
+        for at in self.founders..self.members.len() {
+            self.mount(at, None);
+            self.to_add.insert(at);
+        }
+        self.become_whole("a restore of all members")?;
+        match self
+            .running(0)
+            .is_some_and(|it| super::has_key(it, &revision.to_string()))
+        {
+            true => Ok(()),
+            false => Err("the restore was thrown away".into()),
+        }
+    }
+}

@@ -1,0 +1,311 @@
+//! A simulation of lost disks and operators' mistakes, with the production code for starts, rejoins and all stages.
+//!
+//! Such a run can have several histories, so it cannot use the one model of the other simulation. Its checkers are these:
+//!
+//! - A follower has the same keys as its leader at the same index.
+//! - A leader has every write that its history has acknowledged.
+//! - No start sets a last copy aside, bootstraps beside data, or removes members without an order.
+//! - With a sound quorum the cluster ends whole by itself. Without one, restoring the members one by one makes it whole.
+
+mod faults;
+mod process;
+mod restore;
+mod starts;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ferrite_lifecycle::history::{History, has_published};
+use ferrite_lifecycle::rejoin::is_under_way;
+use ferrite_node::database::disk::Disk;
+use ferrite_node::database::history_file::read_identity;
+use ferrite_proto::raftpb::Message;
+use ferrite_wal::memfs::MemFs;
+
+use crate::Report;
+use crate::member::{Member, Running, TICK_US, name};
+use crate::plan::{Plan, Stats};
+use crate::prng::Prng;
+
+/// Ticks in which faults happen.
+const FAULT_TICKS: u64 = 400;
+/// Ticks in which the cluster must become whole.
+const CALM_TICKS: u64 = 600;
+
+type Outcome = Result<(), String>;
+
+/// What the checkers know about a data directory. No member reads it.
+#[derive(Clone, Default)]
+struct Contents {
+    /// It was restored, or has applied the entry of a leader.
+    has_data: bool,
+    /// The last key whose write this directory has acknowledged.
+    last_key: Option<String>,
+    /// Its log is damaged.
+    is_damaged: bool,
+    /// It is a copy of another member's directory.
+    is_copy: bool,
+}
+
+/// The machine around a member.
+#[derive(Default)]
+struct Machine {
+    contents: Contents,
+    /// The volume that is not mounted, or the directory beneath the one that is.
+    hidden: Option<(MemFs, Contents)>,
+    /// The tick before which the process does not start.
+    down_until: u64,
+    /// The tick until which no other machine is reachable.
+    cut_until: u64,
+    /// The tick at which its disk works again.
+    disk_fails_until: u64,
+    /// This run has published itself, and serves clients.
+    serves: bool,
+    /// This run has learned that its ID is removed.
+    is_removed: bool,
+    /// The requests of this run: a key for a put, and none for its own publication.
+    requests: BTreeMap<u64, Option<String>>,
+    /// Why its last start has waited or ended.
+    obstacle: String,
+}
+
+/// All machines, and the network between them.
+pub(crate) struct Site {
+    rng: Prng,
+    plan: Plan,
+    base: Instant,
+    tick: u64,
+    members: Vec<Member>,
+    machines: Vec<Machine>,
+    /// The members before this position bootstrap the cluster. An operator adds the others as learners.
+    founders: usize,
+    /// Messages under way, each with its sender and that sender's run.
+    messages: Vec<(usize, u64, Message)>,
+    /// The acknowledged keys, with their history.
+    acknowledged: Vec<(History, String)>,
+    /// The machines that an operator has still to add.
+    to_add: BTreeSet<usize>,
+    /// The machine whose `--force-new-cluster` is an order.
+    forced: Option<usize>,
+    /// What has happened, for the report of a violation.
+    events: Vec<String>,
+    stats: Stats,
+}
+
+/// Runs one seed.
+pub(crate) fn run(seed: u64) -> Report {
+    let mut rng = Prng::new(seed);
+    let plan = Plan {
+        quota_bytes: None,
+        pre_vote: true,
+        ..Plan::draw(&mut rng)
+    };
+    let mut site = Site {
+        founders: [1, 2, 3, 3, 3, 3, 5, 5][rng.below(8)],
+        rng,
+        plan,
+        base: Instant::now(),
+        tick: 0,
+        members: Vec::new(),
+        machines: Vec::new(),
+        messages: Vec::new(),
+        acknowledged: Vec::new(),
+        to_add: BTreeSet::new(),
+        forced: None,
+        events: Vec::new(),
+        stats: Stats::default(),
+    };
+    let violation = site.run().err().map(|why| {
+        format!(
+            "{why}; after {}; {}",
+            site.events.join(", "),
+            site.describe()
+        )
+    });
+    Report {
+        simulated_us: site.tick * TICK_US,
+        trace: site.rng.draw(),
+        stats: site.stats,
+        violation,
+    }
+}
+
+impl Site {
+    fn run(&mut self) -> Outcome {
+        for at in 0..self.founders + usize::from(self.rng.per_mille(250)) {
+            let mut member = Member::new(at, self.founders, 0, &self.plan, 0, None)?;
+            // A directory can move to another machine.
+            member.config.data_dir = "/data".into();
+            member.config.max_learners = 2;
+            self.members.push(member);
+            self.machines.push(Machine::default());
+            self.mount(at, None);
+            self.to_add.extend((at >= self.founders).then_some(at));
+        }
+        self.become_whole("the first start")?;
+        let first_bootstraps = self.stats.get("bootstraps");
+        let chance = [10, 25, 60][self.rng.below(3)];
+        for _ in 0..FAULT_TICKS {
+            if self.rng.per_mille(chance) {
+                self.fault()?;
+            }
+            self.step()?;
+        }
+        self.end_faults(first_bootstraps);
+        (0..80).try_for_each(|_| self.step())?;
+        if self.has_sound_quorum() {
+            self.stats.count("clusters that ended whole by themselves");
+            return self.become_whole("a sound quorum");
+        }
+        self.stats.count("clusters that needed an operator");
+        self.restore_one_by_one()
+    }
+
+    fn step(&mut self) -> Outcome {
+        self.tick += 1;
+        for at in 0..self.members.len() {
+            if self.machines[at].disk_fails_until == self.tick {
+                // A write may have failed unnoticed, and then the process must end.
+                self.stop(at, 0);
+                self.members[at].disk.set_free_bytes(None);
+            }
+            match self.members[at].running {
+                Some(_) => self.run_tasks(at)?,
+                None if self.machines[at].down_until <= self.tick => self.attempt(at)?,
+                None => {}
+            }
+        }
+        self.add_members();
+        for _ in 0..3 {
+            self.deliver()?;
+            (0..self.members.len()).try_for_each(|at| self.run_stages(at))?;
+        }
+        Ok(())
+    }
+
+    fn become_whole(&mut self, after: &str) -> Outcome {
+        for _ in 0..CALM_TICKS {
+            if self.is_whole() {
+                // Each member makes durable what it knows of the others.
+                return (0..10).try_for_each(|_| self.step());
+            }
+            self.step()?;
+        }
+        Err(format!("the cluster does not become whole after {after}"))
+    }
+
+    /// Whether all members serve, and agree on who votes.
+    fn is_whole(&self) -> bool {
+        let Some(cluster) = self.running(0).map(Running::cluster) else {
+            return false;
+        };
+        let agrees = |at: usize| {
+            self.machines[at].serves
+                && self.running(at).is_some_and(|it| {
+                    it.cluster().members == cluster.members
+                        && it.stages.raft.leadership().leader != 0
+                })
+        };
+        (cluster.members.len(), cluster.voters().count()) == (self.members.len(), self.founders)
+            && cluster.members.values().all(has_published)
+            && !is_under_way(cluster)
+            && (0..self.members.len()).all(agrees)
+    }
+
+    /// Whether only one history is in sight, and a quorum of its newest membership runs.
+    fn has_sound_quorum(&self) -> bool {
+        let running = || (0..self.members.len()).filter_map(|at| self.running(at));
+        let Some(newest) = running().max_by_key(|it| it.stages.apply.applier().progress().index)
+        else {
+            return false;
+        };
+        let own = newest.history.own().identity();
+        let belongs = |member: &Member| match read_identity(&member.faulty_disk, &member.config) {
+            Ok(Some(it)) => it.cluster_id == own.cluster_id && it.history == own.history,
+            _ => true,
+        };
+        let voters = || newest.cluster().voters();
+        let present = voters()
+            .filter(|voter| running().any(|it| it.history.own().identity().member_id == voter.id));
+        self.members.iter().all(belongs)
+            && own.history.mark.is_some()
+            && present.count() > voters().count() / 2
+    }
+
+    fn running(&self, at: usize) -> Option<&Running> {
+        self.members[at].running.as_ref()
+    }
+
+    fn now(&self) -> Instant {
+        self.base + Duration::from_micros(self.tick * TICK_US)
+    }
+
+    fn reaches(&self, from: usize, to: usize) -> bool {
+        self.machines[from]
+            .cut_until
+            .max(self.machines[to].cut_until)
+            <= self.tick
+    }
+
+    fn note(&mut self, at: usize, what: &'static str) {
+        self.stats.count(what);
+        self.events
+            .push(format!("{} {}: {what}", self.tick, name(at)));
+    }
+
+    /// Ends a process by a kill or a power failure. It starts again after this many ticks.
+    fn stop(&mut self, at: usize, ticks: u64) {
+        self.members[at].crash(self.rng.per_mille(500));
+        let machine = &mut self.machines[at];
+        (machine.serves, machine.is_removed, machine.down_until) =
+            (false, false, self.tick + ticks);
+        machine.requests.clear();
+    }
+
+    /// Gives a machine this volume or an empty one, and returns the one that it had.
+    fn mount(&mut self, at: usize, volume: Option<(MemFs, Contents)>) -> (MemFs, Contents) {
+        let ticks = self.rng.range(0, 20);
+        self.stop(at, ticks);
+        let (fs, contents) =
+            volume.unwrap_or_else(|| (MemFs::new(self.rng.draw()), Contents::default()));
+        let member = &mut self.members[at];
+        member.disk.set_free_bytes(None);
+        member.faulty_disk = Disk::with_fs(Arc::new(fs.clone()), self.plan.segment_bytes);
+        (
+            std::mem::replace(&mut member.disk, fs),
+            std::mem::replace(&mut self.machines[at].contents, contents),
+        )
+    }
+
+    fn describe(&self) -> String {
+        let describe = |at: usize| match self.running(at) {
+            None => format!("{} is down: {}", name(at), self.machines[at].obstacle),
+            Some(it) => {
+                let (seen, own) = (it.stages.raft.leadership(), it.history.own().identity());
+                let members = it.cluster().members.values().map(|m| (m.id, m.is_learner));
+                let members: Vec<_> = members.collect();
+                format!(
+                    "{} is {:x} with {:x?}, leader {:x}, commit {}, members {members:x?}",
+                    name(at),
+                    own.member_id,
+                    own.history,
+                    seen.leader,
+                    seen.committed
+                )
+            }
+        };
+        (0..self.members.len())
+            .map(describe)
+            .collect::<Vec<_>>()
+            .join("; ")
+    }
+}
+
+fn has_key(running: &Running, key: &str) -> bool {
+    let store = running.stages.apply.applier().store();
+    matches!(
+        store.get(key.as_bytes(), store.current_revision()),
+        Ok(Some(_))
+    )
+}

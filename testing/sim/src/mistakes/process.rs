@@ -1,0 +1,391 @@
+//! The threads, tasks and connections of a running member. A stage takes no time here; the other simulation varies that.
+
+use std::io::Read as _;
+
+use ferrite_lifecycle::answer::adopted_history;
+use ferrite_lifecycle::history::Verdict;
+use ferrite_lifecycle::succession::real_urls;
+use ferrite_node::Event;
+use ferrite_node::database::fault_marker::Marker;
+use ferrite_node::database::snapshot::{prepare, source};
+use ferrite_node::lifecycle::start::Members as _;
+use ferrite_node::recovery::log_fault;
+use ferrite_node::stage::raft::{Input, Proposal};
+use ferrite_node::stage::{apply, commit, log};
+use ferrite_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
+use ferrite_proto::membershippb::ClusterVersionSetRequest;
+use ferrite_proto::raftpb::{Message, MessageType};
+use prost::Message as _;
+
+use super::{Outcome, Site, has_key};
+use crate::member::{Member, Running, name, peer_url, publication};
+
+/// What the stages of a member have produced.
+#[derive(Default)]
+struct Output {
+    messages: Vec<Message>,
+    succeeded: Vec<u64>,
+    is_removed: bool,
+    has_ended: bool,
+}
+
+impl Site {
+    pub(super) fn push(&mut self, at: usize, input: Input<u64>) {
+        if let Some(running) = &mut self.members[at].running {
+            running.raft_in.push(input);
+        }
+    }
+
+    fn propose(&mut self, at: usize, request: InternalRaftRequest) -> u64 {
+        let id = self.running(at).map_or(0, |it| it.ids.next());
+        let header = Some(RequestHeader {
+            id,
+            ..RequestHeader::default()
+        });
+        let data = InternalRaftRequest { header, ..request }
+            .encode_to_vec()
+            .into();
+        self.push(at, Input::Propose(Proposal { id, data }));
+        id
+    }
+
+    /// What a running member does in one tick.
+    pub(super) fn run_tasks(&mut self, at: usize) -> Outcome {
+        self.push(
+            at,
+            Input::Tick {
+                disk_stalled: false,
+            },
+        );
+        self.check_leader(at)?;
+        if !self.rng.per_mille(300) {
+            return Ok(());
+        }
+        let Some(running) = self.running(at) else {
+            return Ok(());
+        };
+        let urls: Vec<String> = running
+            .cluster()
+            .members
+            .values()
+            .flat_map(real_urls)
+            .collect();
+        let (own, has_version) = (
+            running.history.own().clone(),
+            running.cluster().version.is_some(),
+        );
+        if !self.machines[at].serves && !own.is_untouched() {
+            let id = self.propose(at, publication(at, self.members[at].id));
+            self.machines[at].requests.insert(id, None);
+        } else if self.machines[at].serves && !has_version {
+            let cluster_version_set = Some(ClusterVersionSetRequest {
+                ver: "3.7.0".into(),
+            });
+            self.propose(
+                at,
+                InternalRaftRequest {
+                    cluster_version_set,
+                    ..Default::default()
+                },
+            );
+        } else if self.machines[at].serves && self.rng.per_mille(200) {
+            let key = format!("{}-{at}", self.tick);
+            let put = Some(PutRequest {
+                key: key.clone().into(),
+                ..PutRequest::default()
+            });
+            let id = self.propose(
+                at,
+                InternalRaftRequest {
+                    put,
+                    ..Default::default()
+                },
+            );
+            self.machines[at].requests.insert(id, Some(key));
+        }
+        self.with_ports(at, |site, ports| {
+            ports.advance();
+            let lacks_mark = site.machines[at].serves && own.identity().history.mark.is_none();
+            let statement = lacks_mark
+                .then(|| ports.observe(at))??
+                .statement(&site.members[at].config);
+            adopted_history(&statement, &ports.ask(&urls)).map(|history| own.complete(history))
+        });
+        for to in (0..self.members.len()).filter(|to| *to != at && urls.contains(&peer_url(*to))) {
+            self.connect(at, to);
+        }
+        if self.machines[at].is_removed {
+            self.end_removed(at);
+        }
+        Ok(())
+    }
+
+    /// A new leader must have every write that its history has acknowledged.
+    fn check_leader(&mut self, at: usize) -> Outcome {
+        let Some(running) = &mut self.members[at].running else {
+            return Ok(());
+        };
+        let seen = running.stages.raft.leadership();
+        let is_settled =
+            seen.is_leader && running.stages.apply.applier().progress().term == seen.term;
+        if !is_settled || running.led.replace(seen.term) == Some(seen.term) {
+            return Ok(());
+        }
+        let history = running.history.own().identity().history;
+        match self
+            .acknowledged
+            .iter()
+            .find(|(of, key)| *of == history && !has_key(running, key))
+        {
+            Some((_, key)) => Err(format!(
+                "{} leads without the acknowledged key {key}",
+                name(at)
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Makes the checks of the transport for a request. Returns whether they pass.
+    fn connect(&mut self, from: usize, to: usize) -> bool {
+        let (Some(sender), Some(receiver), true) =
+            (self.running(from), self.running(to), self.reaches(from, to))
+        else {
+            return false;
+        };
+        let explain = match receiver.judge(sender) {
+            Verdict::Admit => {
+                let is_removed = receiver.cluster().is_removed(self.members[from].id);
+                self.machines[from].is_removed |= is_removed;
+                return !is_removed;
+            }
+            Verdict::Refuse => {
+                self.stats.count("requests of another history");
+                return false;
+            }
+            Verdict::LogIsLost => log_fault::explain_used_id,
+            Verdict::SecondCluster => log_fault::explain_second_cluster,
+        };
+        let Member {
+            id,
+            config,
+            faulty_disk,
+            running,
+            ..
+        } = &mut self.members[to];
+        if let Some(running) = running {
+            let (marker, reason) = (
+                Marker::of(faulty_disk, config),
+                explain(*id, &config.data_dir),
+            );
+            running
+                .log_in
+                .push_back(log::Input::Fault { marker, reason });
+        }
+        false
+    }
+
+    pub(super) fn deliver(&mut self) -> Outcome {
+        for (from, run, message) in std::mem::take(&mut self.messages) {
+            if self.members[from].run != run {
+                continue;
+            }
+            if self.rng.per_mille(100) {
+                self.messages.push((from, run, message));
+                continue;
+            }
+            let id = message.to;
+            let to = self
+                .members
+                .iter()
+                .position(|it| it.id == id)
+                .filter(|to| self.connect(from, *to));
+            if message.msg_type() == MessageType::MsgSnap {
+                let ok = to
+                    .and_then(|to| self.transfer(from, to, &message))
+                    .is_some();
+                self.push(from, Input::SnapshotSent { id, ok });
+            } else if let Some(to) = to {
+                if message.msg_type() == MessageType::MsgHeartbeat {
+                    self.compare(from, to)?;
+                }
+                self.push(to, Input::Peer(message));
+            }
+        }
+        Ok(())
+    }
+
+    fn transfer(&mut self, from: usize, to: usize, message: &Message) -> Option<()> {
+        let sender = self.running(from)?;
+        let (message, view) = prepare(
+            &sender.stages.commit.engine.lock(),
+            sender.cluster().id,
+            message,
+        )
+        .ok()?;
+        let (mut source, mut bytes) = (source(message, &view, true), Vec::new());
+        source.read.read_to_end(&mut bytes).ok()?;
+        self.members[to].receive(&source.message, &bytes).ok()?;
+        self.push(to, Input::Peer(source.message));
+        Some(())
+    }
+
+    fn compare(&self, leader: usize, follower: usize) -> Outcome {
+        let state = |at| {
+            let applier = self.running(at)?.stages.apply.applier();
+            Some((applier.progress(), applier.store().current_revision()))
+        };
+        let (Some(one), Some(other)) = (state(leader), state(follower)) else {
+            return Ok(());
+        };
+        let key = self.machines[follower].contents.last_key.as_ref();
+        let lacks_key = || {
+            key.zip(self.running(leader))
+                .is_some_and(|(key, it)| !has_key(it, key))
+        };
+        match one.0 == other.0
+            && (one.1 != other.1 || (self.machines[follower].serves && lacks_key()))
+        {
+            true => Err(format!(
+                "{} follows {}, which has another history",
+                name(follower),
+                name(leader)
+            )),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) fn run_stages(&mut self, at: usize) -> Outcome {
+        let (now, mut output) = (self.now(), Output::default());
+        let result = run_until_idle(&mut self.members[at], now, &mut output);
+        let (Some(running), machine) = (&self.members[at].running, &mut self.machines[at]) else {
+            return Ok(());
+        };
+        let history = running.history.own().identity().history;
+        for key in output
+            .succeeded
+            .iter()
+            .filter_map(|id| machine.requests.remove(id))
+        {
+            (machine.serves, machine.contents.has_data) = (true, true);
+            if let Some(key) = key {
+                machine.contents.last_key = Some(key.clone());
+                self.acknowledged
+                    .extend(history.mark.map(|_| (history, key)));
+                self.stats.count("writes answered");
+            }
+        }
+        machine.is_removed |= output.is_removed;
+        let run = self.members[at].run;
+        self.messages.extend(
+            output
+                .messages
+                .into_iter()
+                .map(|message| (at, run, message)),
+        );
+        match result {
+            Err(error) if machine.disk_fails_until <= self.tick => {
+                return Err(format!("{} ends: {error}", name(at)));
+            }
+            Ok(()) if !output.has_ended => {}
+            _ => self.stop(at, 2),
+        }
+        Ok(())
+    }
+}
+
+fn run_until_idle(member: &mut Member, now: std::time::Instant, output: &mut Output) -> Outcome {
+    let Member {
+        id,
+        config,
+        faulty_disk,
+        running: Some(running),
+        ..
+    } = member
+    else {
+        return Ok(());
+    };
+    while !(running.raft_in.is_empty() && running.log_in.is_empty() && running.apply_in.is_empty())
+    {
+        let effects = running
+            .stages
+            .raft
+            .step(std::mem::take(&mut running.raft_in));
+        output.messages.extend(effects.send);
+        running
+            .log_in
+            .extend(effects.persist.into_iter().map(log::Input::Persist));
+        running
+            .log_in
+            .extend(effects.log_fault.map(|fault| log::Input::Fault {
+                marker: Marker::of(faulty_disk, config),
+                reason: log_fault::explain(&fault, *id, &config.data_dir),
+            }));
+        running
+            .apply_in
+            .extend(effects.apply.into_iter().map(apply::Input::Apply));
+        let written = running
+            .stages
+            .log
+            .step(&mut running.log_in)
+            .map_err(|error| error.to_string())?;
+        if written.ends.is_some() {
+            output.has_ended = true;
+            return Ok(());
+        }
+        output.messages.extend(written.to_peers);
+        running
+            .apply_in
+            .extend(written.installs.into_iter().map(apply::Input::Install));
+        running
+            .raft_in
+            .extend(written.persisted.into_iter().map(Input::Persisted));
+        while let Some(input) = running.apply_in.pop_front() {
+            let effects = running
+                .stages
+                .apply
+                .step(input, || now, |_| true, |_, _, _| {})?;
+            execute_apply(running, effects, output)?;
+        }
+        let effects = running.stages.apply.handle_timeout(|| now);
+        execute_apply(running, effects, output)?;
+    }
+    Ok(())
+}
+
+fn execute_apply(
+    running: &mut Running,
+    effects: apply::Effects<u64>,
+    output: &mut Output,
+) -> Outcome {
+    output.succeeded.extend(
+        effects
+            .answers
+            .iter()
+            .filter(|(_, it)| it.is_ok())
+            .map(|(id, _)| *id),
+    );
+    output.is_removed |= effects
+        .events
+        .iter()
+        .any(|it| matches!(it, Event::RemovedSelf));
+    running.raft_in.extend(effects.raft);
+    for input in effects.commit {
+        let done = running.stages.commit.step(input)?;
+        let durable =
+            |commit::Durable { index, conf_state }| Input::DatabaseDurable { index, conf_state };
+        running.raft_in.extend(done.durable.map(durable));
+        running
+            .log_in
+            .extend(done.snapshots.into_iter().map(log::Input::Snapshot));
+        running
+            .apply_in
+            .extend(done.committed.map(apply::Input::Committed));
+        running
+            .apply_in
+            .extend(done.report.map(apply::Input::Report));
+        running
+            .apply_in
+            .extend(done.installed.map(apply::Input::Installed));
+    }
+    Ok(())
+}

@@ -1,0 +1,178 @@
+//! Runs the attempts of a start, and checks what each one has done.
+
+use std::io::Read;
+
+use bytes::Bytes;
+use ferrite_lifecycle::start::Removal;
+use ferrite_lifecycle::succession::real_urls;
+use ferrite_node::database::history_file::read_identity;
+use ferrite_node::lifecycle::repair::Donors;
+use ferrite_node::lifecycle::start::{Attempt, Start, after_removal};
+use ferrite_node::recovery::recover::Recovered;
+use ferrite_peer::{BoxError, RevisionsRequest, SnapshotOffer, SnapshotRequest};
+use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message};
+use prost::Message as _;
+
+use super::{Contents, Outcome, Site, has_key};
+use crate::member::name;
+use crate::peer_ports::PeerPorts;
+
+/// This simulation damages no database, so a member that asks for one waits for ever, and fails the run.
+struct NoDonors;
+
+impl Donors for NoDonors {
+    fn offers(&self, urls: &[String]) -> Vec<Result<Option<SnapshotOffer>, BoxError>> {
+        urls.iter().map(|_| Err("no donor".into())).collect()
+    }
+
+    fn revisions(&self, _: &str, _: &RevisionsRequest) -> Result<Vec<Bytes>, BoxError> {
+        Err("no donor".into())
+    }
+
+    fn database(&self, _: &str, _: SnapshotRequest) -> Result<(Message, Box<dyn Read>), BoxError> {
+        Err("no donor".into())
+    }
+}
+
+impl Site {
+    /// Runs `ask` with the peer ports as the member `at` reaches them, and passes on what their members propose.
+    pub(super) fn with_ports<T>(
+        &mut self,
+        at: usize,
+        ask: impl FnOnce(&Site, &PeerPorts<'_>) -> T,
+    ) -> T {
+        let reaches = |from, to| self.reaches(from, to);
+        let ports = PeerPorts::new(&self.members, at, &reaches);
+        let result = ask(self, &ports);
+        for (leader, proposal) in ports.into_proposals() {
+            self.push(leader, proposal);
+        }
+        result
+    }
+
+    pub(super) fn attempt(&mut self, at: usize) -> Outcome {
+        self.members[at].begin_start();
+        let attempt = self.with_ports(at, |site, members| {
+            let member = &site.members[at];
+            Start {
+                disk: &member.faulty_disk,
+                config: &member.config,
+                members,
+                donors: &NoDonors,
+            }
+            .attempt()
+        });
+        self.machines[at].down_until = self.tick + self.rng.range(1, 6);
+        match attempt {
+            Ok(Attempt::Started(recovered)) => {
+                self.check_start(at, &recovered)
+                    .map_err(|harm| format!("{} {harm}", name(at)))?;
+                let (seed, now) = (self.rng.draw(), self.now());
+                self.members[at].wall_ms += self.tick;
+                self.members[at]
+                    .run(*recovered, seed, &self.plan, now)
+                    .map_err(|error| error.to_string())?;
+            }
+            Ok(Attempt::Advanced) => {}
+            Ok(Attempt::Waits(wait)) => self.machines[at].obstacle = wait.reason,
+            Err(error) => {
+                self.machines[at].obstacle = error.to_string();
+                self.stop(at, 10);
+            }
+        }
+        Ok(())
+    }
+
+    fn check_start(&mut self, at: usize, recovered: &Recovered) -> Result<(), &'static str> {
+        let contents = self.machines[at].contents.clone();
+        if contents.is_copy {
+            return Err("runs with the directory of another member");
+        }
+        // Only `--force-new-cluster` writes a removal without a request ID.
+        let is_forged = |entry: &Entry| {
+            entry.entry_type == EntryType::EntryConfChange as i32
+                && ConfChange::decode(entry.data.clone()).is_ok_and(|it| {
+                    it.id == 0 && it.change_type == ConfChangeType::ConfChangeRemoveNode as i32
+                })
+        };
+        let last = recovered.storage.log().iter().last();
+        if self.members[at].config.force_new_cluster
+            && self.forced != Some(at)
+            && last.is_some_and(is_forged)
+            && self.is_voter(at, recovered)
+        {
+            return Err("repeats --force-new-cluster");
+        }
+        if recovered.restarted {
+            return Ok(());
+        }
+        if last.is_some()
+            && self.machines[..self.founders]
+                .iter()
+                .any(|it| it.contents.has_data)
+        {
+            return Err("bootstraps beside data");
+        }
+        let mut running = (0..self.members.len()).filter_map(|at| self.running(at));
+        if contents
+            .last_key
+            .is_some_and(|key| !running.any(|it| has_key(it, &key)))
+        {
+            return Err("has set the last copy of a write aside");
+        }
+        self.note(
+            at,
+            if last.is_some() {
+                "bootstraps"
+            } else {
+                "joins"
+            },
+        );
+        self.machines[at].contents = Contents::default();
+        // Two directories that join under one ID before it is published are copies of one disk, which is a known limit.
+        let config = &self.members[at].config;
+        self.machines[at].hidden.take_if(|(fs, _)| {
+            let disk =
+                ferrite_node::database::disk::Disk::with_fs(std::sync::Arc::new(fs.clone()), 0);
+            read_identity(&disk, config).is_ok_and(|it| it == Some(recovered.history.identity()))
+        });
+        Ok(())
+    }
+
+    /// Whether the log is that of a voter, and not of a new member that has received the entries of an earlier order.
+    fn is_voter(&self, at: usize, recovered: &Recovered) -> bool {
+        self.machines[at].contents.has_data
+            && recovered
+                .applier
+                .cluster()
+                .voters()
+                .any(|it| it.id == recovered.member_id)
+    }
+
+    /// A member that has learned of its removal ends, once it knows the cause.
+    pub(super) fn end_removed(&mut self, at: usize) {
+        let removal = self.with_ports(at, |site, ports| {
+            let (member, running) = (&site.members[at], site.running(at)?);
+            let urls: Vec<String> = running
+                .cluster()
+                .members
+                .values()
+                .flat_map(real_urls)
+                .collect();
+            after_removal(
+                &member.faulty_disk,
+                &member.config,
+                ports,
+                running.history.own().identity(),
+                &urls,
+            )
+            .transpose()
+        });
+        if matches!(removal, Some(Ok(Removal::Replaced))) {
+            self.note(at, "directories that returned after a rejoin");
+        }
+        if removal.is_some() {
+            self.stop(at, 1);
+        }
+    }
+}

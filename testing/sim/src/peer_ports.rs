@@ -1,0 +1,199 @@
+//! The peer ports of the simulated members. They answer the questions of the production code for starts and rejoins, from nothing but
+//! the state of the member that is asked.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use ferrite_lifecycle::answer::{Answer, Answers, Request};
+use ferrite_lifecycle::history::Verdict;
+use ferrite_lifecycle::rejoin::{Link, Refusal, Step, is_under_way};
+use ferrite_lifecycle::succession::real_urls;
+use ferrite_membership::Cluster;
+use ferrite_node::lifecycle::observation::Observation;
+use ferrite_node::lifecycle::start::{Denial, Members};
+use ferrite_node::stage::raft::Input;
+use ferrite_proto::etcdserverpb::AlarmType;
+
+use crate::member::{Member, Running, peer_url};
+
+impl Running {
+    /// The applied membership.
+    pub(crate) fn cluster(&self) -> &Cluster {
+        self.stages.apply.applier().cluster()
+    }
+
+    /// How this member judges a request of `sender`.
+    pub(crate) fn judge(&self, sender: &Running) -> Verdict {
+        let (own, other) = (
+            self.history.own().identity(),
+            sender.history.own().identity(),
+        );
+        let leads = sender.stages.raft.leadership().is_leader;
+        let introduction = sender
+            .history
+            .introduction(sender.cluster(), leads, own.member_id);
+        match own.cluster_id == other.cluster_id {
+            true => self
+                .history
+                .judge(self.cluster(), other.member_id, introduction),
+            false => Verdict::Refuse,
+        }
+    }
+}
+
+/// The network at one moment, as one member sees it.
+pub(crate) struct PeerPorts<'a> {
+    members: &'a [Member],
+    from: usize,
+    reaches: &'a dyn Fn(usize, usize) -> bool,
+    proposals: RefCell<Vec<(usize, Input<u64>)>>,
+}
+
+impl<'a> PeerPorts<'a> {
+    pub(crate) fn new(
+        members: &'a [Member],
+        from: usize,
+        reaches: &'a dyn Fn(usize, usize) -> bool,
+    ) -> Self {
+        PeerPorts {
+            members,
+            from,
+            reaches,
+            proposals: RefCell::default(),
+        }
+    }
+
+    /// The changes that members have decided on, each for the raft stage of that member.
+    pub(crate) fn into_proposals(self) -> Vec<(usize, Input<u64>)> {
+        self.proposals.into_inner()
+    }
+
+    fn find(&self, from: usize, url: &str) -> Option<usize> {
+        (0..self.members.len()).find(|to| peer_url(*to) == url && (self.reaches)(from, *to))
+    }
+
+    pub(crate) fn observe(&self, at: usize) -> Option<Observation> {
+        let running = self.members[at].running.as_ref()?;
+        let (applier, seen) = (
+            running.stages.apply.applier(),
+            running.stages.raft.leadership(),
+        );
+        let is_linked = |(to, other): &(usize, &Member)| {
+            let is_admitted =
+                (other.running.as_ref()).is_some_and(|it| running.judge(it) == Verdict::Admit);
+            *to == at
+                || ((self.reaches)(at, *to)
+                    && is_admitted
+                    && running.cluster().member(other.id).is_some())
+        };
+        let linked = self.members.iter().enumerate().filter(is_linked);
+        Some(Observation {
+            own: Arc::clone(running.history.own()),
+            applied: applier.progress(),
+            cluster: Arc::new(applier.cluster().clone()),
+            leader: seen.leader,
+            term: seen.term,
+            last_index: seen.last_index,
+            matched: (running.stages.raft.core().progress())
+                .map(|(id, it)| (id, it.matched))
+                .collect(),
+            links: linked.map(|(_, other)| (other.id, Link::Stable)).collect(),
+            is_corrupt: !applier.alarms().list(AlarmType::Corrupt).is_empty(),
+        })
+    }
+
+    fn ask_from(&self, from: usize, urls: &[String]) -> Answers {
+        let answer = |url: &String| {
+            let at = self.find(from, url)?;
+            let member = &self.members[at];
+            match self.observe(at) {
+                Some(seen) => Some(Answer::Running(Box::new(seen.statement(&member.config)))),
+                None => member
+                    .config
+                    .presence
+                    .starting()
+                    .filter(|_| member.is_starting)
+                    .map(Answer::Starting),
+            }
+        };
+        let silent = || Answer::Silent("no connection".into());
+        urls.iter()
+            .map(|url| (url.clone(), answer(url).unwrap_or_else(silent)))
+            .collect()
+    }
+
+    /// Has the member `at` take one step. Returns whether none is left.
+    fn step(&self, at: usize, request: Option<&Request>, goal: u64) -> Result<bool, Refusal> {
+        let seen = self.observe(at).ok_or(Refusal::NotLeader)?;
+        let step = seen.decide(
+            &self.ask_from(at, &seen.urls_to_ask(request)),
+            request,
+            goal,
+        )?;
+        if let (Step::Propose(change), Some(running)) = (&step, &self.members[at].running) {
+            self.proposals
+                .borrow_mut()
+                .push((at, seen.proposal(running.ids.next(), change)));
+        }
+        Ok(step == Step::Done)
+    }
+
+    /// One round for the rejoins that the membership records.
+    pub(crate) fn advance(&self) {
+        let Some(running) = &self.members[self.from].running else {
+            return;
+        };
+        let goal = running
+            .rejoin_goal
+            .replace(running.stages.raft.leadership().committed);
+        if is_under_way(running.cluster()) {
+            let _waits = self.step(self.from, None, goal);
+        }
+    }
+}
+
+impl Members for PeerPorts<'_> {
+    fn ask(&self, urls: &[String]) -> Answers {
+        self.ask_from(self.from, urls)
+    }
+
+    fn ask_any(&self, urls: &[String]) -> Answers {
+        self.ask(urls)
+            .into_iter()
+            .filter(|(_, it)| it.running().is_some())
+            .take(1)
+            .collect()
+    }
+
+    fn callers(&self) -> Vec<String> {
+        let knows = |it: &Running| {
+            (it.cluster().members.values()).any(|m| real_urls(m) == [peer_url(self.from)])
+        };
+        let calls = |at: &usize| {
+            (self.reaches)(*at, self.from) && self.members[*at].running.as_ref().is_some_and(knows)
+        };
+        (0..self.members.len())
+            .filter(calls)
+            .map(peer_url)
+            .collect()
+    }
+
+    fn request_id(&self, url: &str, _cluster_id: u64, request: &Request) -> Result<(), Denial> {
+        let at = self.find(self.from, url).ok_or(Refusal::NotLeader);
+        match at.and_then(|at| self.step(at, Some(request), 0)) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(Denial {
+                reason: "the request has timed out".into(),
+                is_final: false,
+            }),
+            Err(refusal) => Err(Denial {
+                reason: refusal.to_string(),
+                is_final: refusal.is_final(),
+            }),
+        }
+    }
+
+    fn is_compatible(&self, _cluster: &Cluster) -> bool {
+        true
+    }
+}

@@ -1,0 +1,229 @@
+//! Restores and second bootstraps, which repeat the IDs of a cluster with other data.
+
+use std::path::{Path, PathBuf};
+
+use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite};
+use ferrite_testkit::{Cluster, Member, WAIT_TIMEOUT};
+
+use super::mistakes::{add_voter, mount, unmount};
+use super::rejoin::{filled_cluster, id_of, votes_again, wipe};
+use super::{etcdutl, fill, serves_all};
+use crate::maintenance::slow_disks::save_snapshot;
+use crate::support::wire;
+use crate::{beside_others, get, put};
+
+const ANOTHER_HISTORY: &str = "the same cluster ID and another history";
+
+async fn snapshot_of(cluster: &Cluster) -> PathBuf {
+    let path = cluster.scratch().join("snapshot.db");
+    std::fs::write(&path, save_snapshot(&cluster.client(0)).await).expect("a file");
+    path
+}
+
+/// Restores a stopped member with its own flags, and so with the old token unless `more` names another.
+fn restore(member: &Member, snapshot: &Path, more: &[&str]) {
+    let flags = [
+        "--name",
+        "--data-dir",
+        "--initial-advertise",
+        "--initial-cluster=",
+        "--initial-cluster-token",
+    ];
+    let command = member.command(Ferrite);
+    let own = command
+        .iter()
+        .map(String::as_str)
+        .filter(|it| flags.iter().any(|flag| it.starts_with(flag)));
+    let arguments = [
+        &["snapshot", "restore", "--skip-hash-check"],
+        &own.collect::<Vec<_>>()[..],
+        more,
+    ]
+    .concat();
+    let outcome = etcdutl(&arguments, snapshot);
+    assert_eq!(outcome.code(), Some(0), "{}", outcome.text());
+}
+
+/// Waits until a member that serves no client names this reason in its log and in `/readyz`.
+async fn waits_for(member: &Member, reason: &str) {
+    member.wait_for_log(reason, WAIT_TIMEOUT).await;
+    let ready = wire::get(member.endpoint(), "/readyz").await;
+    assert!(
+        ready.status.contains("503") && ready.body.contains(reason),
+        "{}",
+        ready.body
+    );
+}
+
+pub(super) async fn late_volumes_stay_apart(cluster: &Cluster) {
+    put(&cluster.client(0), "history", "a").await;
+    cluster.members().iter().for_each(unmount);
+    cluster.start_all().await;
+    put(&cluster.client(0), "history", "b").await;
+    mount(cluster.member(0));
+    waits_for(cluster.member(0), ANOTHER_HISTORY).await;
+    cluster
+        .member(1)
+        .wait_for_log(ANOTHER_HISTORY, WAIT_TIMEOUT)
+        .await;
+    assert_eq!(
+        get(&cluster.client(1), "history").await.as_deref(),
+        Some("b")
+    );
+    cluster.members()[1..].iter().for_each(mount);
+    for member in cluster.members() {
+        member.ready(WAIT_TIMEOUT).await;
+        assert_eq!(
+            get(&cluster.client(member.index()), "history")
+                .await
+                .as_deref(),
+            Some("a")
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_volume_that_returns_after_a_second_bootstrap_waits_for_the_other_volumes() {
+    let _shared = beside_others().await;
+    late_volumes_stay_apart(&filled_cluster(Cluster::builder().members(3)).await).await;
+}
+
+#[tokio::test]
+async fn all_members_are_restored_one_by_one_with_the_old_token() {
+    let _shared = beside_others().await;
+    let builder = Cluster::builder()
+        .members(3)
+        .extra_args_at(0, &["--auto-rejoin"]);
+    let cluster = builder.start().await;
+    fill(&cluster.client(0)).await;
+    let snapshot = snapshot_of(&cluster).await;
+    // The second round begins with a member without the flag, and replaces a restore of the same snapshot.
+    for order in [[0, 1, 2], [2, 1, 0]] {
+        put(&cluster.client(0), "later", "1").await;
+        cluster.wait_healthy().await;
+        for member in order.map(|index| cluster.member(index)) {
+            wipe(member);
+            restore(member, &snapshot, &[]);
+            member.start();
+            match member.index() == order[0] {
+                true => waits_for(member, ANOTHER_HISTORY).await,
+                false => member.ready(WAIT_TIMEOUT).await,
+            }
+        }
+        for index in order {
+            serves_all(&cluster, index).await;
+            assert_eq!(get(&cluster.client(index), "later").await, None);
+        }
+    }
+}
+
+async fn empty_members_wait_beside_one_restored(kind: ServerKind) {
+    let _shared = beside_others().await;
+    let builder = Cluster::builder().kinds(&[kind, Ferrite, Ferrite]);
+    let cluster = builder
+        .extra_args_of(Ferrite, &["--auto-rejoin"])
+        .start()
+        .await;
+    fill(&cluster.client(0)).await;
+    let snapshot = snapshot_of(&cluster).await;
+    cluster.members().iter().for_each(wipe);
+    restore(cluster.member(0), &snapshot, &[]);
+    cluster.members().iter().for_each(Member::start);
+    for member in &cluster.members()[1..] {
+        waits_for(member, "was restored from a snapshot").await;
+    }
+    // A waiting member notices its restore, and a quorum of restored members takes the last one in.
+    restore(cluster.member(1), &snapshot, &[]);
+    for index in 0..3 {
+        serves_all(&cluster, index).await;
+    }
+}
+
+#[tokio::test]
+async fn a_restored_member_does_not_count_as_empty() {
+    empty_members_wait_beside_one_restored(Ferrite).await;
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR, ETCD_36_DIR, ETCD_35_DIR"]
+async fn a_restored_member_of_etcd_does_not_count_as_empty() {
+    for kind in [Etcd, Etcd36, Etcd35] {
+        empty_members_wait_beside_one_restored(kind).await;
+    }
+}
+
+#[tokio::test]
+async fn only_the_token_in_the_flags_of_the_others_gets_a_new_id_after_a_restore() {
+    let _shared = beside_others().await;
+    let cluster = filled_cluster(Cluster::builder().members(3)).await;
+    let snapshot = snapshot_of(&cluster).await;
+    for member in cluster.members() {
+        wipe(member);
+        restore(member, &snapshot, &["--initial-cluster-token=restored"]);
+    }
+    cluster.start_all().await;
+    let (member, lost) = (cluster.member(2), id_of(&cluster, 0, 2).await);
+    wipe(member);
+    member.start_once_with(&["--initial-cluster-token=staging".to_owned()]);
+    waits_for(member, "another --initial-cluster-token").await;
+    assert_eq!(id_of(&cluster, 0, 2).await, lost);
+    member.kill9();
+    member.start();
+    votes_again(&cluster, 2, lost).await;
+}
+
+#[tokio::test]
+async fn a_member_that_bootstraps_under_its_used_id_does_not_vote() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().members(3).start().await;
+    cluster.wait_healthy().await;
+    cluster.member(1).terminate().await;
+    put(&cluster.client_all(), "only-on-the-others", "1").await;
+    cluster.member(2).kill9();
+    let member = cluster.member(0);
+    wipe(member);
+    member.start();
+    member
+        .wait_for_log("serving peer traffic", WAIT_TIMEOUT)
+        .await;
+    cluster.member(1).start();
+    assert!(!member.exit(WAIT_TIMEOUT).await.success());
+    assert!(
+        member.log_contains("has bootstrapped again")
+            && !cluster.member(1).log_contains("ready to serve")
+    );
+}
+
+#[tokio::test]
+async fn a_first_member_that_lists_only_itself_is_warned_and_never_stays_alone() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder()
+        .members(3)
+        .extra_args(&["--auto-rejoin"])
+        .build();
+    let (first, others) = (cluster.member(0), &cluster.members()[1..]);
+    let alone = [format!("--initial-cluster=m0={}", first.peer_url())];
+    first.start_once_with(&alone);
+    first.ready(WAIT_TIMEOUT).await;
+    fill(&cluster.client(0)).await;
+    for member in others {
+        add_voter(&cluster, member).await;
+    }
+    first
+        .wait_for_log("--initial-cluster lists only this member", WAIT_TIMEOUT)
+        .await;
+
+    // Nothing tells it of the others until they return.
+    let lost = id_of(&cluster, 0, 0).await;
+    others.iter().for_each(Member::kill9);
+    wipe(first);
+    first.start_once_with(&alone);
+    first.ready(WAIT_TIMEOUT).await;
+    others.iter().for_each(Member::start);
+    assert!(!first.exit(WAIT_TIMEOUT).await.success());
+    assert!(first.log_contains("the cluster that it belongs to still runs"));
+
+    wipe(first);
+    first.start_once_with(&alone);
+    votes_again(&cluster, 0, lost).await;
+}

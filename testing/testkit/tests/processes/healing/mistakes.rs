@@ -1,0 +1,210 @@
+//! Volumes that are mounted late, flags that are left in place, and requests of strangers.
+
+use ferrite_testkit::ServerKind::Ferrite;
+use ferrite_testkit::{Cluster, Member, WAIT_TIMEOUT, eventually, ferrite_program, pb};
+
+use super::rejoin::{filled_cluster, has_members, id_of, votes_again, wipe};
+use super::{damage_value, fill, listed, segment, serves_all};
+use crate::support::wire;
+use crate::{STABLE_ELECTION_MS, beside_others, put};
+
+/// Kills a member, and takes its volume away.
+pub(super) fn unmount(member: &Member) {
+    member.kill9();
+    std::fs::rename(
+        member.data_dir(),
+        member.data_dir().with_extension("volume"),
+    )
+    .expect("a directory");
+}
+
+fn put_volume_back(member: &Member) {
+    wipe(member);
+    std::fs::rename(
+        member.data_dir().with_extension("volume"),
+        member.data_dir(),
+    )
+    .expect("a volume");
+}
+
+/// Starts a member again with its volume.
+pub(super) fn mount(member: &Member) {
+    put_volume_back(member);
+    member.start();
+}
+
+/// Has member 0 add a voter, and starts it.
+pub(super) async fn add_voter(cluster: &Cluster, member: &Member) {
+    eventually("the member is added", WAIT_TIMEOUT, async || {
+        let request = pb::MemberAddRequest {
+            peer_urls: vec![member.peer_url().to_owned()],
+            is_learner: false,
+        };
+        let _refused = cluster.client(0).cluster().member_add(request).await;
+        listed(cluster, 0, member).await
+    })
+    .await;
+    member.start();
+    member.ready(WAIT_TIMEOUT).await;
+}
+
+/// Ends a process that the cluster does not own.
+struct Process(std::process::Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ended = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+#[tokio::test]
+async fn a_volume_that_returns_after_a_rejoin_finds_its_way_back_also_without_its_program_file() {
+    let _shared = beside_others().await;
+    let cluster = filled_cluster(Cluster::builder().members(3)).await;
+    let (member, others) = (cluster.member(2), &cluster.members()[..2]);
+    let lost = id_of(&cluster, 0, 2).await;
+    unmount(member);
+    member.start();
+    votes_again(&cluster, 2, lost).await;
+    let lost = id_of(&cluster, 0, 2).await;
+    put_volume_back(member);
+
+    let program = ferrite_program("etcd").with_extension(std::process::id().to_string());
+    std::fs::hard_link(ferrite_program("etcd"), &program).expect("a link");
+    others.iter().for_each(Member::pause);
+    let mut command = std::process::Command::new(&program);
+    let _running = Process(
+        command
+            .args(&member.command(Ferrite)[1..])
+            .arg("--log-level=error")
+            .spawn()
+            .expect("a process"),
+    );
+    std::fs::remove_file(program).expect("the link");
+    others.iter().for_each(Member::resume);
+    votes_again(&cluster, 2, lost).await;
+}
+
+#[tokio::test]
+async fn a_volume_that_returns_during_a_rejoin_votes_at_once_and_keeps_its_id() {
+    let _shared = beside_others().await;
+    let builder = Cluster::builder()
+        .members(3)
+        .election_ms(STABLE_ELECTION_MS);
+    let cluster = filled_cluster(builder.snapshot_count(5).catchup_entries(2)).await;
+    cluster.move_leader(0).await;
+    let (member, id) = (cluster.member(2), id_of(&cluster, 0, 2).await);
+    unmount(member);
+    member.start_once_in(
+        &[("GOFAIL_FAILPOINTS", "raftBeforeSave=sleep(600000)")],
+        &[],
+    );
+    member
+        .wait_for_log("serving peer traffic", WAIT_TIMEOUT)
+        .await;
+    has_members(&cluster, 4, async || {}).await;
+    cluster
+        .member(0)
+        .wait_for_log("its successor has not caught up", WAIT_TIMEOUT)
+        .await;
+    fill(&cluster.client(0)).await;
+    cluster.member(1).kill9();
+    mount(member);
+    member.ready(WAIT_TIMEOUT).await;
+    put(&cluster.client(2), "with-the-old-id", "1").await;
+    eventually("the rejoin is undone", WAIT_TIMEOUT, async || {
+        listed(&cluster, 0, member).await.filter(|it| it.id == id)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn neither_an_unusable_directory_nor_a_stranger_costs_a_member_its_id() {
+    let _shared = beside_others().await;
+    let cluster = filled_cluster(
+        Cluster::builder()
+            .members(3)
+            .election_ms(STABLE_ELECTION_MS),
+    )
+    .await;
+    cluster.move_leader(0).await;
+    let (member, id) = (cluster.member(2), id_of(&cluster, 0, 2).await);
+    member.kill9();
+    let dangling = cluster.scratch().join("dangling");
+    std::os::unix::fs::symlink("absent", &dangling).expect("a link");
+    member.start_once_with(&[format!("--data-dir={}/data", dangling.display())]);
+    assert!(!member.exit(WAIT_TIMEOUT).await.success());
+
+    let cluster_id = cluster.statuses().await[0]
+        .1
+        .header
+        .as_ref()
+        .expect("a header")
+        .cluster_id;
+    let rejoin = format!(
+        r#"{{"name":"m2","peerURLs":["{}"],"lostID":{id}}}"#,
+        member.peer_url()
+    );
+    let fetch = |id| format!(r#"{{"clusterId":{cluster_id},"memberId":{id},"index":0}}"#);
+    for (path, body) in [
+        ("rejoin", rejoin),
+        ("snapshot", fetch(id)),
+        ("snapshot", fetch(id_of(&cluster, 0, 1).await)),
+    ] {
+        let request = format!(
+            "POST /ferrite/{path} HTTP/1.1\r\nHost: localhost\r\nX-Etcd-Cluster-ID: {cluster_id:x}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        let answer =
+            wire::Answer::of(&wire::told(cluster.member(0).peer_url(), request.as_bytes()).await);
+        assert!(
+            answer.body.contains("has not confirmed the request"),
+            "{path}: {}",
+            answer.status
+        );
+    }
+    assert_eq!(id_of(&cluster, 0, 2).await, id);
+}
+
+#[tokio::test]
+async fn force_new_cluster_is_executed_once() {
+    let _shared = beside_others().await;
+    let cluster = filled_cluster(Cluster::builder().members(3)).await;
+    let (member, others, force) = (
+        cluster.member(0),
+        &cluster.members()[1..],
+        ["--force-new-cluster".to_owned()],
+    );
+    let restart_with = async |flags: &[String]| {
+        member.kill9();
+        member.start_once_with(flags);
+        member.ready(WAIT_TIMEOUT).await;
+        let list = cluster
+            .client(0)
+            .cluster()
+            .member_list(pb::MemberListRequest::default())
+            .await;
+        list.expect("a list").into_inner().members.len()
+    };
+    others.iter().for_each(wipe);
+    assert_eq!(restart_with(&force).await, 1);
+    for other in others {
+        add_voter(&cluster, other).await;
+    }
+    assert_eq!(restart_with(&force).await, 3);
+    assert!(member.log_contains("--force-new-cluster is ignored"));
+
+    // The flag does not keep the member from healing either.
+    let lost = id_of(&cluster, 0, 0).await;
+    member.kill9();
+    damage_value(&segment(member), 20);
+    member.start_once_with(&force);
+    votes_again(&cluster, 0, lost).await;
+    assert_eq!(restart_with(&force).await, 3);
+
+    // After a start without it, the flag is a new order.
+    restart_with(&[]).await;
+    others.iter().for_each(wipe);
+    assert_eq!(restart_with(&force).await, 1);
+    serves_all(&cluster, 0).await;
+}

@@ -1,0 +1,120 @@
+//! Rejoins beside etcd and Ferrite 0.2.0.
+
+use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite, Ferrite02};
+use ferrite_testkit::{Cluster, WAIT_TIMEOUT, eventually, pb};
+
+use super::rejoin::{id_of, votes_again, wipe};
+use super::{fill, serves_all};
+use crate::beside_others;
+
+async fn mixed(kinds: &[ServerKind]) -> Cluster {
+    let builder = Cluster::builder()
+        .kinds(kinds)
+        .extra_args_of(Ferrite, &["--auto-rejoin"]);
+    let cluster = builder
+        .extra_args_of(Ferrite02, &["--auto-rejoin"])
+        .start()
+        .await;
+    fill(&cluster.client(0)).await;
+    cluster.wait_healthy().await;
+    cluster
+}
+
+async fn rejoins_under(cluster: &Cluster, leader: usize, index: usize) {
+    cluster.move_leader(leader).await;
+    let lost = id_of(cluster, leader, index).await;
+    wipe(cluster.member(index));
+    cluster.member(index).start();
+    votes_again(cluster, index, lost).await;
+}
+
+/// The last member runs etcd, and leads whenever one of the others loses its disk.
+async fn all_agree_on_the_voters_after_two_rejoins(kinds: &[ServerKind]) {
+    let _shared = beside_others().await;
+    let cluster = mixed(kinds).await;
+    for index in [0, 1] {
+        rejoins_under(&cluster, 2, index).await;
+    }
+    cluster.move_leader(2).await;
+    cluster.hash_kv_all(cluster.wait_healthy().await).await;
+    cluster.members()[..2].iter().for_each(|it| it.kill9());
+    eventually(
+        "etcd gives up its leadership without the others",
+        WAIT_TIMEOUT,
+        async || {
+            let status = cluster
+                .client(2)
+                .maintenance()
+                .status(pb::StatusRequest {})
+                .await;
+            (status.ok()?.into_inner().leader == 0).then_some(())
+        },
+    )
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_35_DIR"]
+async fn two_members_rejoin_beside_etcd_3_5() {
+    all_agree_on_the_voters_after_two_rejoins(&[Ferrite, Ferrite, Etcd35]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_36_DIR"]
+async fn two_members_rejoin_beside_etcd_3_6() {
+    all_agree_on_the_voters_after_two_rejoins(&[Ferrite, Ferrite, Etcd36]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn two_members_rejoin_beside_etcd_3_7() {
+    all_agree_on_the_voters_after_two_rejoins(&[Ferrite, Ferrite, Etcd]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs FERRITE_0_2"]
+async fn each_version_rejoins_under_a_leader_of_the_other() {
+    let _shared = beside_others().await;
+    let cluster = mixed(&[Ferrite, Ferrite02, Ferrite02]).await;
+    rejoins_under(&cluster, 2, 0).await;
+    rejoins_under(&cluster, 0, 1).await;
+    cluster.hash_kv_all(cluster.wait_healthy().await).await;
+}
+
+#[tokio::test]
+#[ignore = "needs FERRITE_0_2, ETCD_36_DIR"]
+async fn a_member_does_not_ask_a_leader_that_would_mislead_an_old_etcd() {
+    let _shared = beside_others().await;
+    let cluster = mixed(&[Ferrite, Ferrite02, Etcd36]).await;
+    cluster.move_leader(1).await;
+    let lost = id_of(&cluster, 1, 0).await;
+    wipe(cluster.member(0));
+    cluster.member(0).start();
+    cluster
+        .member(0)
+        .wait_for_log("one newer than 0.2.0", WAIT_TIMEOUT)
+        .await;
+    cluster.member(1).terminate().await;
+    cluster.member(1).start_as(Ferrite);
+    votes_again(&cluster, 0, lost).await;
+}
+
+#[tokio::test]
+#[ignore = "needs FERRITE_0_2"]
+async fn a_cluster_from_an_upgrade_is_told_from_a_second_bootstrap() {
+    let _shared = beside_others().await;
+    let cluster = mixed(&[Ferrite02; 3]).await;
+    for member in cluster.members() {
+        member.terminate().await;
+        member.start_as(Ferrite);
+        serves_all(&cluster, member.index()).await;
+    }
+    for member in cluster.members() {
+        eventually("the member knows its history", WAIT_TIMEOUT, async || {
+            let record = std::fs::read_to_string(member.data_dir().join("member/history"));
+            record.ok().filter(|text| text.contains(r#""mark":0"#))
+        })
+        .await;
+    }
+    super::histories::late_volumes_stay_apart(&cluster).await;
+}
