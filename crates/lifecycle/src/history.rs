@@ -16,7 +16,7 @@ pub const EMPTY_REVISION: i64 = 1;
 /// What a member knows about the beginning of its history.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct History {
-    /// The revision of the store before the first entry. It exceeds [`EMPTY_REVISION`] after a restore.
+    /// The revision of the store before the first entry. See [`origin_of`].
     pub origin: Option<i64>,
     /// The digest of the first entry that publishes a member, or [`History::UNSEEN`]. That entry has a unique request ID.
     pub mark: Option<u64>,
@@ -51,6 +51,14 @@ impl History {
             origin: self.origin.or(other.origin),
             mark: self.mark.or(other.mark),
         }
+    }
+}
+
+/// The origin of a log that begins with this revision. A snapshot can have users or leases without any key.
+pub fn origin_of(revision: i64, has_users_or_leases: bool) -> i64 {
+    match revision {
+        EMPTY_REVISION if has_users_or_leases => 0,
+        revision => revision,
     }
 }
 
@@ -111,7 +119,11 @@ pub fn judge(own: Introduction, cluster: &Cluster, sender: u64, other: Introduct
     // A restore with the old token also repeats IDs that this history has removed.
     let is_revived =
         other.is_untouched && other.history.is_restored() && cluster.is_removed(sender);
+    // A member that has joined and received nothing would elect any log. Its own history has a leader, which is not untouched.
+    let might_elect =
+        other.is_untouched && own.history.mark.is_some() && cluster.members.is_empty();
     let differs = is_revived
+        || might_elect
         || own.history.contradicts(other.history)
         || is_newer(own, other)
         || is_newer(other, own);

@@ -7,7 +7,7 @@ use crate::answer::{Answer, Answers, Program, Request, Running, running_at};
 use crate::directory::Identity;
 use crate::flags::{Flags, token_digest};
 use crate::history::{EMPTY_REVISION, History, has_published};
-use crate::succession::{Entries, are_related, real_urls};
+use crate::succession::{Entries, are_related, real_urls, returning_voter};
 use crate::wait::Wait;
 
 /// A data directory without a usable log.
@@ -79,7 +79,10 @@ impl Obstacle {
     /// What an operator can do.
     pub fn way_out(&self) -> &'static str {
         match self {
-            Obstacle::Unanswered(_) | Obstacle::NoData | Obstacle::NoQuorum => {
+            Obstacle::NoQuorum => {
+                "Start the other members. If this member was just added and has never run, start it once without --auto-rejoin. Otherwise see docs/disaster-recovery.md"
+            }
+            Obstacle::Unanswered(_) | Obstacle::NoData => {
                 "Mount the volumes and start the other members. If their data is lost, see docs/disaster-recovery.md"
             }
             Obstacle::Restored(_) => {
@@ -183,6 +186,10 @@ fn enter(flags: &Flags, directory: Directory, answers: &Answers) -> Result<Step,
     let survey = Survey::of(own_urls, answers)?;
     let (url, newest) = survey.newest;
     let cluster = &newest.cluster;
+    let holder = Entries::at(cluster, own_urls).holder;
+    // As in etcd, the token of a member that an operator has just added does not matter.
+    let was_added = !flags.is_new
+        && holder.is_some_and(|it| !it.is_started() && returning_voter(cluster) != Some(it));
     match directory {
         Directory::Used(Some(own))
             if own.cluster_id != cluster.id || own.history.contradicts(survey.history) =>
@@ -190,10 +197,11 @@ fn enter(flags: &Flags, directory: Directory, answers: &Answers) -> Result<Step,
             return Err(Obstacle::OtherDirectory(url.clone()));
         }
         Directory::Used(Some(_)) => {}
-        _ if survey.has_other_token(flags) => return Err(Obstacle::OtherToken(url.clone())),
+        _ if !was_added && survey.has_other_token(flags) => {
+            return Err(Obstacle::OtherToken(url.clone()));
+        }
         _ => {}
     }
-    let holder = Entries::at(cluster, own_urls).holder;
     let is_lost = |holder: &Member| match directory {
         _ if survey.has_used(holder.id) => true,
         Directory::Used(Some(own)) => own.member_id == holder.id,

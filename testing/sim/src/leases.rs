@@ -158,8 +158,9 @@ impl World {
             Some(Asked::Grant(asked, lease)) if asked == id => {
                 self.book.clients[client].lease = ok.then_some(lease);
             }
-            Some(Asked::Clear(asked, lease, since_us)) if asked == id => {
-                if ok {
+            Some(Asked::Clear(asked, lease, since_us, (at, proposed))) if asked == id => {
+                if let (true, Some(running)) = (ok, &self.members[at].running) {
+                    running.leases.checkpoint_cleared(lease, proposed);
                     self.promised(lease, since_us);
                 }
             }
@@ -233,12 +234,9 @@ impl World {
         let Some(running) = &self.members[member_index].running else {
             return;
         };
-        let view = running.stages.apply.applier().lessor().view();
         match running.leases.try_renew(lease, now) {
             RenewalOutcome::Renewed(_) => {
-                let noted = view
-                    .ttl(lease)
-                    .is_some_and(|lives| lives.checkpoint_seconds > 0);
+                let noted = running.leases.has_checkpoint(lease);
                 let now_us = self.now;
                 if !noted {
                     self.renewed_by(lease, member_index);
@@ -254,7 +252,8 @@ impl World {
                         ..InternalRaftRequest::default()
                     };
                     let id = self.propose_as(member_index, Owner::Lease(client), request, None);
-                    self.book.clients[client].asked = Some(Asked::Clear(id, lease, now_us));
+                    self.book.clients[client].asked =
+                        Some(Asked::Clear(id, lease, now_us, (member_index, now)));
                 }
             }
             // An expired lease that is not revoked yet returns the same as a revoked one, so the client learns

@@ -232,7 +232,8 @@ pub(crate) struct LeaseClient {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Asked {
     Grant(u64, i64),
-    Clear(u64, i64, u64),
+    /// The last part is the member, and its clock at the proposal.
+    Clear(u64, i64, u64, (usize, std::time::Instant)),
     Other(u64),
 }
 

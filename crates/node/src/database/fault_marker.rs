@@ -12,6 +12,7 @@ use ferrite_wal::fs::{Fs, OpenMode, read_all};
 
 use crate::config::Config;
 use crate::database::disk::Disk;
+use crate::database::history_file::HistoryFile;
 
 /// Name of the marker in the member directory.
 pub const FILE: &str = "log-fault";
@@ -21,6 +22,8 @@ pub const FILE: &str = "log-fault";
 pub struct Marker {
     fs: Arc<dyn Fs>,
     path: PathBuf,
+    /// The history of the running member that the marker is about.
+    owner: Option<Arc<HistoryFile>>,
 }
 
 impl fmt::Debug for Marker {
@@ -35,6 +38,15 @@ impl Marker {
         Marker {
             fs: Arc::clone(disk.fs()),
             path: config.member_dir().join(FILE),
+            owner: None,
+        }
+    }
+
+    /// The same for a running member. It is written only into the data directory that this member has opened.
+    pub fn of_running(disk: &Disk, config: &Config, owner: &Arc<HistoryFile>) -> Marker {
+        Marker {
+            owner: Some(Arc::clone(owner)),
+            ..Marker::of(disk, config)
         }
     }
 
@@ -43,6 +55,7 @@ impl Marker {
         Marker {
             fs: Arc::clone(disk.fs()),
             path,
+            owner: None,
         }
     }
 
@@ -69,6 +82,9 @@ impl Marker {
     /// # Errors
     /// The I/O error.
     pub fn write(&self, reason: &str) -> io::Result<()> {
+        self.owner
+            .as_ref()
+            .map_or(Ok(()), |it| it.check_markable())?;
         let file = self.fs.open(&self.path, OpenMode::Create)?;
         self.sync_dir()?;
         file.write_at(0, format!("{reason}\n").as_bytes())?;

@@ -3,7 +3,7 @@
 //! The file only keeps members of different histories apart. So a member runs on if it is damaged or cannot be written.
 
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ferrite_lifecycle::directory::Identity;
@@ -36,8 +36,8 @@ fn checksum(json: &str) -> String {
     format!("{:08x}", crc32c::crc32c(json.as_bytes()))
 }
 
-fn read_record(disk: &Disk, config: &Config) -> io::Result<Option<Record>> {
-    let read = || read_all(&**disk.fs(), &path(config));
+fn read_record(disk: &Disk, path: &Path) -> io::Result<Option<Record>> {
+    let read = || read_all(&**disk.fs(), path);
     let bytes = match read().or_else(|_| read()) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) if error.raw_os_error() == Some(libc::EIO) => Vec::new(),
@@ -48,7 +48,7 @@ fn read_record(disk: &Disk, config: &Config) -> io::Result<Option<Record>> {
         .filter(|(sum, json)| *sum == checksum(json))
         .and_then(|(_, json)| serde_json::from_str(json).ok());
     if record.is_none() {
-        tracing::warn!(path = %path(config).display(), "the history file is damaged; the member takes its history from the others");
+        tracing::warn!(path = %path.display(), "the history file is damaged; the member takes its history from the others");
     }
     Ok(record)
 }
@@ -58,7 +58,7 @@ fn read_record(disk: &Disk, config: &Config) -> io::Result<Option<Record>> {
 /// # Errors
 /// The I/O error.
 pub fn read_identity(disk: &Disk, config: &Config) -> io::Result<Option<Identity>> {
-    Ok(read_record(disk, config)?.map(|record| record.identity))
+    Ok(read_record(disk, &path(config))?.map(|record| record.identity))
 }
 
 /// What recovery has found in the log and the database.
@@ -72,8 +72,8 @@ pub struct Found {
     pub last_term: u64,
     /// The term of the last applied entry.
     pub applied_term: u64,
-    /// The revision of the store.
-    pub revision: i64,
+    /// The origin that the store would be at the beginning of a log.
+    pub origin: i64,
 }
 
 /// The file of a running member.
@@ -96,7 +96,7 @@ impl HistoryFile {
     /// # Errors
     /// The file cannot be read.
     pub fn open(disk: &Disk, config: &Config, found: Found) -> io::Result<Arc<HistoryFile>> {
-        let (saved, mut identity) = (read_record(disk, config)?, found.identity);
+        let (saved, mut identity) = (read_record(disk, &path(config))?, found.identity);
         let earlier =
             saved.filter(|it| !found.is_new && it.identity.cluster_id == identity.cluster_id);
         let has_joined = found.last_term == 0 || earlier.is_some_and(|it| it.has_joined);
@@ -106,7 +106,7 @@ impl HistoryFile {
             identity.history = earlier.identity.history;
         }
         if sees_beginning && !has_joined {
-            identity.history.origin = Some(found.revision);
+            identity.history.origin = Some(found.origin);
         }
         let file = HistoryFile {
             disk: disk.clone(),
@@ -167,7 +167,10 @@ impl HistoryFile {
         let mut record = *self.record.lock();
         record.identity.history = record.identity.history.completed_by(known);
         if *saved != Some(record) {
-            match self.write(record) {
+            match self
+                .check_in_place(*saved)
+                .and_then(|()| self.write(record))
+            {
                 Ok(()) => *saved = Some(record),
                 Err(error) => {
                     tracing::warn!(path = %self.path.display(), %error, "cannot write the history file")
@@ -176,6 +179,33 @@ impl HistoryFile {
         }
         *self.record.lock() = record;
         self.presence.set_history(record.identity.history);
+    }
+
+    /// Checks that a marker of a lost log may be written. This blocks.
+    ///
+    /// # Errors
+    /// The marker would condemn sound files.
+    pub(super) fn check_markable(&self) -> io::Result<()> {
+        match self.is_untouched() && self.identity().history.is_new_restore() {
+            true => Err(io::Error::other(
+                "a restore that has never run stays usable",
+            )),
+            false => self.check_in_place(*self.saved.lock()),
+        }
+    }
+
+    /// Fails if the path leads to another data directory than at the start, because a volume was mounted over it.
+    fn check_in_place(&self, saved: Option<Record>) -> io::Result<()> {
+        let is_replaced = match read_record(&self.disk, &self.path) {
+            Ok(Some(found)) => saved.is_some_and(|saved| saved != found),
+            _ => saved.is_some() && matches!(self.disk.exists(&self.path), Ok(false)),
+        };
+        match is_replaced {
+            true => Err(io::Error::other(
+                "another data directory is mounted there; restart this member",
+            )),
+            false => Ok(()),
+        }
     }
 
     fn write(&self, record: Record) -> io::Result<()> {

@@ -111,14 +111,8 @@ impl Node {
     /// This costs one log entry after each checkpoint. Members write checkpoints only with etcd's feature gate
     /// LeaseCheckpoint.
     async fn clear_checkpoint(&self, id: i64) -> Result<(), Error> {
-        if self
-            .0
-            .links
-            .leases
-            .view
-            .ttl(id)
-            .is_none_or(|lives| lives.checkpoint_seconds == 0)
-        {
+        let leases = &self.0.links.leases;
+        if !leases.has_checkpoint(id) {
             return Ok(());
         }
         let checkpoints = vec![LeaseCheckpoint {
@@ -129,7 +123,10 @@ impl Node {
             lease_checkpoint: Some(LeaseCheckpointRequest { checkpoints }),
             ..InternalRaftRequest::default()
         };
-        self.propose(request).await.map(drop)
+        let proposed = std::time::Instant::now();
+        self.propose(request).await?;
+        leases.checkpoint_cleared(id, proposed);
+        Ok(())
     }
 
     /// Renews a lease on this member or, if it is a follower, on the leader. Returns the full TTL in seconds.

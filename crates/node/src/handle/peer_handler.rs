@@ -76,7 +76,7 @@ impl Handler for PeerHandler {
             Verdict::SecondCluster => log_fault::explain_second_cluster,
         };
         self.links.wal.push(LogInput::Fault {
-            marker: Marker::of(&Disk::real(), &self.config),
+            marker: Marker::of_running(&Disk::real(), &self.config, self.history.own()),
             reason: explain(self.member_id, &self.config.data_dir),
         });
         false

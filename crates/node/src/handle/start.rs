@@ -57,7 +57,7 @@ impl Node {
         let (restarted, remotes) = (recovered.restarted, recovered.remotes.clone());
         let nonce = startup_nonce(unix_ms);
         let ids = recovered.request_ids(unix_ms, nonce);
-        let marker = Marker::of(&recovered.disk, &config);
+        let marker = Marker::of_running(&recovered.disk, &config, &recovered.history);
         let history = Arc::new(HistoryFilter::new(Arc::clone(&recovered.history)));
         let stages = assemble(&config, recovered, nonce, nonce >> 1, now)?;
         let applier = stages.apply.applier();

@@ -1,7 +1,7 @@
 //! What a running member does about histories: it learns its own, and reports other ones and flags that could start one.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ferrite_lifecycle::answer::adopted_history;
 use ferrite_lifecycle::succession::real_urls;
@@ -42,6 +42,7 @@ pub async fn adopt(node: Node) {
 /// at a first start. Ends with the runtime.
 pub async fn report(node: Node, has_static_flags: bool) {
     let mut flags = flags_of(node.config()).ok().filter(|_| has_static_flags);
+    let election_ends = Instant::now() + node.config().request_timeout();
     loop {
         tokio::time::sleep(INTERVAL).await;
         if flags
@@ -61,6 +62,18 @@ pub async fn report(node: Node, has_static_flags: bool) {
             ),
             way_out: "During a restore, restore the remaining members. Otherwise choose the data to keep, and replace the other members; see docs/disaster-recovery.md",
         });
-        node.config().presence.set_wait(Topic::History, wait);
+        let is_new_restore = node.history().own().identity().history.is_new_restore();
+        let lacks_quorum = (is_new_restore
+            && node.status().leader() == 0
+            && Instant::now() > election_ends)
+            .then(|| Wait {
+                state: "history",
+                reason: "this member was restored, and reaches no quorum of restored members"
+                    .into(),
+                way_out: "Restore the other members from the same snapshot, and start them",
+            });
+        node.config()
+            .presence
+            .set_wait(Topic::History, wait.or(lacks_quorum));
     }
 }

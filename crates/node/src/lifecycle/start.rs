@@ -1,5 +1,7 @@
 //! The start of a member: attempts, each of which reads the data directory anew, until one gives a member that can run.
 
+use std::sync::Arc;
+
 use ferrite_lifecycle::Wait;
 use ferrite_lifecycle::answer::{Answers, Request, Starting};
 use ferrite_lifecycle::directory::{Force, Remedy, remedy};
@@ -11,7 +13,7 @@ use ferrite_wal::Wal;
 use super::repair::{self, AtStart, Donors};
 use crate::database::disk::Disk;
 use crate::database::fault_marker::Marker;
-use crate::database::history_file::read_identity;
+use crate::database::history_file::{HistoryFile, read_identity};
 use crate::lifecycle::scrub::set_to_now;
 use crate::presence::Topic;
 use crate::recovery::error::io;
@@ -323,7 +325,7 @@ pub fn after_removal(
     disk: &Disk,
     config: &Config,
     members: &dyn Members,
-    own: ferrite_lifecycle::directory::Identity,
+    own: &Arc<HistoryFile>,
     urls: &[String],
 ) -> Result<Option<Removal>, StartError> {
     let Some(flags) = config
@@ -337,12 +339,12 @@ pub fn after_removal(
     let mut urls = [urls, &flags.other_urls()].concat();
     urls.retain(|url| !flags.own_urls().contains(url));
     let removal = start::after_removal(
-        own,
+        own.identity(),
         flags.own_urls(),
         &survey(members, flags.own_urls(), &urls),
     );
     if removal == Some(Removal::Replaced) {
-        lost_log::mark_replaced(disk, config)?;
+        lost_log::mark_replaced(&Marker::of_running(disk, config, own))?;
     }
     Ok(removal)
 }

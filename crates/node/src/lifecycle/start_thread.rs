@@ -65,7 +65,7 @@ pub fn start(config: &Config, runtime: Handle) -> Result<Recovered, StartError> 
 /// # Errors
 /// The log cannot be marked as lost.
 pub fn cause_of_removal(node: &Node, runtime: Handle) -> Result<Removal, StartError> {
-    let (config, own) = (node.config(), node.history().own().identity());
+    let (config, own) = (node.config(), node.history().own());
     let urls: Vec<String> = node
         .published()
         .cluster()

@@ -62,9 +62,13 @@ pub fn check_writable(disk: &Disk, config: &Config) -> Result<(), StartError> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => &config.data_dir,
         _ => &member_dir,
     };
-    let wal_parent = config.wal_dir.as_deref().and_then(Path::parent);
     make(disk, nearest)?;
-    wal_parent.map_or(Ok(()), |dir| make(disk, dir))?;
+    if let Some(wal_dir) = config.wal_dir.as_deref() {
+        let is_there = wal_dir.is_symlink() || disk.fs().list(wal_dir).is_ok();
+        let nearest = wal_dir.parent().filter(|_| !is_there).unwrap_or(wal_dir);
+        make(disk, nearest)?;
+        probe(disk, nearest, b"\n")?;
+    }
     probe(disk, nearest, b"\n")
 }
 

@@ -12,7 +12,7 @@ pub fn explain(fault: &RaftError, member_id: u64, data_dir: &Path) -> String {
     let dir = data_dir.display();
     let after_restore = format!(
         "If the whole cluster is being restored from a snapshot, a member of the old cluster still runs: stop all \
-         old members, delete {dir}, and restore this member again. A new --initial-cluster-token in every restore \
+         old members, and start this one again; if it refuses, restore it again. A new --initial-cluster-token in every restore \
          keeps the two clusters apart"
     );
     match fault {
@@ -48,7 +48,8 @@ pub fn explain_second_cluster(member_id: u64, data_dir: &Path) -> String {
     format!(
         "this member has bootstrapped an empty store in {}, and the cluster that it belongs to still runs. If it has served \
          clients, the {ONLY_COPY}: keep a copy. Then put back the earlier data directory, or replace the member: \
-         etcdctl member remove {member_id:x}, delete the data directory, etcdctl member add",
+         etcdctl member remove {member_id:x}, delete the data directory, etcdctl member add. To keep the new store instead, stop the \
+         other members and start once with --force-new-cluster",
         data_dir.display()
     )
 }

@@ -55,8 +55,7 @@ pub fn has_remains(disk: &Disk, config: &Config) -> Result<bool, StartError> {
 ///
 /// # Errors
 /// The I/O error.
-pub fn mark_replaced(disk: &Disk, config: &Config) -> Result<(), StartError> {
-    let marker = Marker::of(disk, config);
+pub fn mark_replaced(marker: &Marker) -> Result<(), StartError> {
     (marker.write("its ID was replaced by a new one")).map_err(io("write", marker.path()))
 }
 
@@ -75,7 +74,7 @@ pub fn set_aside(disk: &Disk, config: &Config) -> Result<(), StartError> {
     let mut segments = list(&wal_dir)?;
     segments.retain(|name| name.ends_with(WAL_SUFFIX));
     if !segments.is_empty() {
-        mark_replaced(disk, config)?;
+        mark_replaced(&marker)?;
     }
     for name in segments {
         let path = wal_dir.join(&name);

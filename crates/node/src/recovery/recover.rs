@@ -25,7 +25,7 @@ use std::sync::Arc;
 use ferrite_apply::{AppliedPosition, Applier, Lessor};
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::flags::{Taken, check_unused};
-use ferrite_lifecycle::history::History;
+use ferrite_lifecycle::history::{History, origin_of};
 use ferrite_membership::{
     Cluster, Member, conf_change_for_bootstrap, initial, parse_initial_cluster, v2store,
 };
@@ -304,7 +304,10 @@ fn found(identity: Identity, storage: &MemStorage, applier: &Applier) -> Found {
             .last()
             .map_or(applied_term, |entry| entry.term),
         applied_term,
-        revision: applier.store().current_revision(),
+        origin: origin_of(
+            applier.store().current_revision(),
+            applier.auth().view().state().revision() > 1 || !applier.lessor().ids().is_empty(),
+        ),
     }
 }
 

@@ -51,6 +51,8 @@ struct State {
     /// Clients that try to renew an expired lease, by lease ID. They try again when the lease is revoked or the
     /// leader changes.
     expired_waiters: BTreeMap<i64, Vec<oneshot::Sender<()>>>,
+    /// When this leader has last proposed a checkpoint of a lease, until a renewal has cleared it.
+    checkpointed: BTreeMap<i64, Instant>,
 }
 
 /// The result of a renewal.
@@ -84,6 +86,7 @@ impl LeaseManager {
             state: Mutex::new(State {
                 expiry: checkpoint_interval.map_or_else(Expiry::default, Expiry::with_checkpoints),
                 expired_waiters: BTreeMap::new(),
+                checkpointed: BTreeMap::new(),
             }),
             wake: Notify::new(),
             stopping: watch::Sender::new(false),
@@ -107,6 +110,7 @@ impl LeaseManager {
         for change in changes {
             match *change {
                 LeaseChange::FirstCommitInTerm(term) => {
+                    state.checkpointed.clear();
                     if self.leads_in(Some(term)) {
                         let leases: Vec<(i64, i64)> = self
                             .view
@@ -132,6 +136,7 @@ impl LeaseManager {
                 }
                 LeaseChange::Revoked(id) => {
                     state.expiry.revoked(id);
+                    state.checkpointed.remove(&id);
                     // Dropping the senders wakes them.
                     state.expired_waiters.remove(&id);
                 }
@@ -172,12 +177,29 @@ impl LeaseManager {
         let due = state
             .expiry
             .take_checkpoints(self.clock(now), CHECKPOINTS_MAX);
+        (state.checkpointed).extend(due.iter().map(|(id, _)| (*id, now)));
         let more = due.len() == CHECKPOINTS_MAX;
         let notes = due
             .into_iter()
             .map(|(id, remaining_ttl)| LeaseCheckpoint { id, remaining_ttl })
             .collect();
         (notes, more)
+    }
+
+    /// Whether a renewal must clear a checkpoint. One that is only proposed would also shorten the lease at the next leader.
+    pub fn has_checkpoint(&self, id: i64) -> bool {
+        self.view
+            .ttl(id)
+            .is_some_and(|lives| lives.checkpoint_seconds > 0)
+            || self.state.lock().checkpointed.contains_key(&id)
+    }
+
+    /// Notes that an entry which was proposed at `proposed` has cleared the checkpoint of a lease.
+    pub fn checkpoint_cleared(&self, id: i64, proposed: Instant) {
+        let checkpointed = &mut self.state.lock().checkpointed;
+        if checkpointed.get(&id).is_some_and(|at| *at <= proposed) {
+            checkpointed.remove(&id);
+        }
     }
 
     /// Tries to renew a lease with the deadlines of this member.

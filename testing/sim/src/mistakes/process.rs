@@ -174,7 +174,7 @@ impl Site {
         } = &mut self.members[to];
         if let Some(running) = running {
             let (marker, reason) = (
-                Marker::of(faulty_disk, config),
+                Marker::of_running(faulty_disk, config, running.history.own()),
                 explain(*id, &config.data_dir),
             );
             running
@@ -317,7 +317,7 @@ fn run_until_idle(member: &mut Member, now: std::time::Instant, output: &mut Out
         running
             .log_in
             .extend(effects.log_fault.map(|fault| log::Input::Fault {
-                marker: Marker::of(faulty_disk, config),
+                marker: Marker::of_running(faulty_disk, config, running.history.own()),
                 reason: log_fault::explain(&fault, *id, &config.data_dir),
             }));
         running

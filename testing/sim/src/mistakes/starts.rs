@@ -163,7 +163,7 @@ impl Site {
                 &member.faulty_disk,
                 &member.config,
                 ports,
-                running.history.own().identity(),
+                running.history.own(),
                 &urls,
             )
             .transpose()

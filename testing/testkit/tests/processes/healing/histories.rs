@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite};
-use ferrite_testkit::{Cluster, Member, WAIT_TIMEOUT};
+use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite, Ferrite02};
+use ferrite_testkit::{Cluster, Member, WAIT_TIMEOUT, eventually, pb};
 
 use super::mistakes::{add_voter, mount, unmount};
 use super::rejoin::{filled_cluster, id_of, votes_again, wipe};
@@ -132,6 +132,9 @@ async fn empty_members_wait_beside_one_restored(kind: ServerKind) {
     for member in &cluster.members()[1..] {
         waits_for(member, "was restored from a snapshot").await;
     }
+    if kind == Ferrite {
+        waits_for(cluster.member(0), "no quorum of restored members").await;
+    }
     // A waiting member notices its restore, and a quorum of restored members takes the last one in.
     restore(cluster.member(1), &snapshot, &[]);
     for index in 0..3 {
@@ -226,4 +229,88 @@ async fn a_first_member_that_lists_only_itself_is_warned_and_never_stays_alone()
     wipe(first);
     first.start_once_with(&alone);
     votes_again(&cluster, 0, lost).await;
+}
+
+#[tokio::test]
+async fn a_volume_that_is_mounted_under_a_running_member_stays_sound() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().members(3).start().await;
+    fill(&cluster.client(0)).await;
+    let (member, others) = (cluster.member(2), &cluster.members()[..2]);
+    for others_are_empty in [false, true] {
+        cluster.wait_healthy().await;
+        others.iter().for_each(if others_are_empty {
+            unmount
+        } else {
+            Member::kill9
+        });
+        unmount(member);
+        member.start();
+        member
+            .wait_for_log("serving peer traffic", WAIT_TIMEOUT)
+            .await;
+        let dir = member.data_dir();
+        std::fs::rename(dir, dir.with_extension(others_are_empty.to_string()))
+            .expect("a directory");
+        std::fs::rename(dir.with_extension("volume"), dir).expect("a volume");
+        others.iter().for_each(Member::start);
+        eventually("the member notices the volume", WAIT_TIMEOUT, async || {
+            member
+                .log_contains("another data directory is mounted")
+                .then_some(())
+        })
+        .await;
+        cluster.members().iter().for_each(Member::kill9);
+        others.iter().for_each(if others_are_empty {
+            mount
+        } else {
+            Member::start
+        });
+        member.start();
+        serves_all(&cluster, 2).await;
+    }
+}
+
+#[tokio::test]
+async fn a_restored_member_with_roles_and_no_key_does_not_count_as_empty() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder()
+        .members(2)
+        .extra_args(&["--auto-rejoin"])
+        .start()
+        .await;
+    let role = pb::AuthRoleAddRequest { name: "app".into() };
+    cluster
+        .client(0)
+        .auth()
+        .role_add(role)
+        .await
+        .expect("a role");
+    let snapshot = snapshot_of(&cluster).await;
+    cluster.members().iter().for_each(wipe);
+    restore(cluster.member(0), &snapshot, &[]);
+    cluster.members().iter().for_each(Member::start);
+    waits_for(cluster.member(1), "was restored from a snapshot").await;
+}
+
+#[tokio::test]
+#[ignore = "needs FERRITE_0_2"]
+async fn a_restore_that_has_met_a_leader_of_an_older_program_stays_usable() {
+    let _shared = beside_others().await;
+    let builder = Cluster::builder().kinds(&[Ferrite02; 3]);
+    let cluster = builder.election_ms(crate::STABLE_ELECTION_MS).start().await;
+    cluster.move_leader(0).await;
+    fill(&cluster.client(2)).await;
+    let (snapshot, first) = (snapshot_of(&cluster).await, cluster.member(2));
+    wipe(first);
+    restore(first, &snapshot, &[]);
+    first.start_as_with(Ferrite, &["--auto-rejoin"]);
+    assert!(!first.exit(WAIT_TIMEOUT).await.success());
+    assert!(first.log_contains("a member of the old cluster still runs"));
+    cluster.members()[..2].iter().for_each(wipe);
+    restore(cluster.member(1), &snapshot, &[]);
+    cluster.members()[1..]
+        .iter()
+        .for_each(|it| it.start_as(Ferrite));
+    serves_all(&cluster, 2).await;
 }

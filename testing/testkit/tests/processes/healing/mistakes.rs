@@ -135,6 +135,10 @@ async fn neither_an_unusable_directory_nor_a_stranger_costs_a_member_its_id() {
     member.start_once_with(&[format!("--data-dir={}/data", dangling.display())]);
     assert!(!member.exit(WAIT_TIMEOUT).await.success());
 
+    let empty = format!("--data-dir={}/empty", cluster.scratch().display());
+    member.start_once_with(&[empty, format!("--wal-dir={}", dangling.display())]);
+    assert!(!member.exit(WAIT_TIMEOUT).await.success());
+
     let cluster_id = cluster.statuses().await[0]
         .1
         .header
