@@ -21,14 +21,16 @@ use std::time::Duration;
 use crate::{Backoff, Wait};
 
 /// Longest pause between two attempts. Each reads the index file and the branches of the database.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+pub const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Number of attempts after which a stage that fails without a damaged page gets another database.
 const RETRIES_MAX: u32 = 5;
+/// Number of attempts, with pauses of 6 seconds in all, during which a read error may still pass.
+const READ_ERROR_ATTEMPTS: u32 = 5;
 /// Time for which a leader may be stalled. Most repairs end sooner, and need no election.
 const STALL_MAX: Duration = Duration::from_secs(1);
 
 const STATE: &str = "repair";
-const NO_SOURCE: &str = "Start the other members. If they cannot help but have a quorum, replace this member (etcdctl member remove, \
+const NO_SOURCE: &str = "Start the other members. If they have sound databases and a quorum, replace this member (etcdctl member remove, \
     then add). Otherwise restore a backup or a snapshot, or stop this member and run etcdutl verify";
 
 /// What a running member knows about its database, after it has read the damaged pages again.
@@ -261,6 +263,11 @@ impl Default for Schedule {
 }
 
 impl Schedule {
+    /// Whether a page that has answered `EIO` at each attempt counts as a bad sector.
+    pub fn outlasts_read_errors(&self) -> bool {
+        self.failures() > READ_ERROR_ATTEMPTS
+    }
+
     /// Whether the pause has ended.
     pub fn is_due(&self, now: Duration) -> bool {
         self.due <= now

@@ -240,6 +240,7 @@ impl World {
             .filter_map(|it| it.running.as_ref())
             .all(|it| it.cluster().member(id).is_some_and(has_published));
         is_known
+            && self.members.iter().all(|member| member.run > 0)
             && !self.plan.reconfigures
             && voters.count() >= 3
             && !lost

@@ -2,7 +2,6 @@
 //!
 //! Nothing here writes to the file.
 
-mod flips;
 mod sectors;
 mod tree_walk;
 

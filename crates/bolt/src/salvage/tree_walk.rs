@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::flips;
 use super::sectors::DamagedFile;
 use crate::checksums::{Checksums, UNUSED, from_crc};
 use crate::error::Error;
+use crate::flips;
 use crate::format::{BUCKET_HEADER, PageHeader, u64_at};
 use crate::page::{Kind, Page, kind_of, used_bytes};
 
@@ -218,7 +218,7 @@ impl<'a> TreeWalk<'a> {
         };
         let difference = written.get(page) ^ checksum_of(&bytes);
         if difference != 0 {
-            if !flips::correct(&mut bytes, difference) {
+            if !flips::correct_flip(&mut bytes, difference) {
                 return Ok(None);
             }
             self.corrected.push(page);

@@ -325,10 +325,15 @@ impl Engine {
         Ok(())
     }
 
-    /// Verifies the index file. If it is damaged or unreadable, removes it and returns true. `pause` is called after each frame.
+    /// Verifies the index file. If it is damaged, gives it up and returns true. `pause` is called after each frame.
+    ///
+    /// The file of a damaged database is kept, because nothing else has the checksums that locate the damage.
     pub fn drop_damaged_index(&self, pause: &mut dyn FnMut()) -> bool {
         let index = self.view().ok().and_then(|view| view.index());
-        let Some(Err(error)) = index.map(|index| index.verify(pause)) else {
+        // A read error may pass.
+        let verified =
+            index.map(|index| index.clone().verify(pause).or_else(|_| index.verify(pause)));
+        let (Some(Err(error)), 0) = (verified, self.db.damaged_pages()) else {
             return false;
         };
         self.update_index(|_| Err(error));
@@ -341,7 +346,12 @@ impl Engine {
         if let Some(Err(error)) = index.as_mut().map(update)
             && let Some(failed) = index.take()
         {
-            abandon_index(&failed.location, &error);
+            match self.db.damaged_pages() {
+                0 => abandon_index(&failed.location, &error),
+                _ => {
+                    tracing::error!(%error, "cannot continue the index file of a damaged database")
+                }
+            }
         }
     }
 

@@ -81,12 +81,13 @@ async fn paced<T: Send + 'static>(
 /// Reads the index file and the database. Returns the number of damaged files.
 async fn scrub_database(node: &Node) -> Result<usize, String> {
     paced(node, |node, pause| {
-        let index = usize::from(node.engine().drop_damaged_index(pause));
         let (mut scrub, mut database) = (Scrub::default(), 0);
         loop {
             match scrub.step(node.engine().db()) {
                 Ok(true) => pause(),
-                Ok(false) => return Ok(index + database),
+                Ok(false) => {
+                    return Ok(database + usize::from(node.engine().drop_damaged_index(pause)));
+                }
                 Err(error) if error.is_damage() => {
                     database = 1;
                     pause();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ferrite_lifecycle::answer::{Answer, Answers, Request};
 use ferrite_lifecycle::start::Removal;
 use ferrite_lifecycle::succession::real_urls;
-use ferrite_lifecycle::{Backoff, Wait};
+use ferrite_lifecycle::{Backoff, Wait, repair};
 use ferrite_membership::Cluster;
 use tokio::runtime::Handle;
 
@@ -37,7 +37,7 @@ pub fn start(config: &Config, runtime: Handle) -> Result<Recovered, StartError> 
         members: &PeerPorts { config, runtime },
     };
     let mut backoff = Backoff::up_to(PAUSE_MAX);
-    let mut has_advanced = false;
+    let (mut has_advanced, mut repeats) = (false, Backoff::up_to(repair::PAUSE_MAX));
     loop {
         let (attempt, pause) = (start.attempt()?, backoff.pause());
         match attempt {
@@ -45,7 +45,6 @@ pub fn start(config: &Config, runtime: Handle) -> Result<Recovered, StartError> 
                 config.presence.set_wait(Topic::Start, None);
                 return Ok(*recovered);
             }
-            // Only once, so that a step which succeeds without effect is repeated with growing pauses too.
             Attempt::Advanced if !std::mem::replace(&mut has_advanced, true) => {
                 backoff.reset();
                 continue;
@@ -54,7 +53,16 @@ pub fn start(config: &Config, runtime: Handle) -> Result<Recovered, StartError> 
             Attempt::Waits(wait) if pause > Backoff::FIRST => {
                 config.presence.set_wait(Topic::Start, Some(wait))
             }
-            Attempt::Advanced | Attempt::Waits(_) => {}
+            Attempt::Waits(_) => {}
+            Attempt::Advanced => {
+                let wait = Wait {
+                    state: "start",
+                    reason: "the member had to heal again after it was healed".into(),
+                    way_out: "If this repeats, check the disk",
+                };
+                config.presence.set_wait(Topic::Start, Some(wait));
+                std::thread::sleep(repeats.pause());
+            }
         }
         std::thread::sleep(pause);
     }

@@ -34,7 +34,9 @@ pub enum StartError {
         source: ferrite_bolt::Error,
     },
     /// The database file is readable, but its contents are inconsistent.
-    #[error("database: {0}. Restore this member from a snapshot, or remove it and add it anew")]
+    #[error(
+        "database: {0}. Restore this member from a snapshot, or remove it and add it anew. If it is the only copy, see etcdutl verify --accept-damage"
+    )]
     Damaged(String),
     /// The log exists, but the database does not.
     #[error(

@@ -18,6 +18,8 @@ use super::log::{Log, Parts, bounds};
 
 /// The file is searched in parts of this many bytes.
 const WINDOW_BYTES: usize = 8 << 20;
+/// Largest pair in which a flipped bit is corrected. At this size, other damage looks like a flip in one of 32,768 cases.
+const CORRECTED_BYTES_MAX: usize = 16 << 10;
 /// The first byte of a stored pair: the tag of its key.
 const KEY_TAG: u8 = 0x0a;
 
@@ -63,6 +65,22 @@ impl Missing {
                 .put(Bucket::Key, &place_of(&self.version).encode(), stored);
         }
         is_same
+    }
+
+    /// The same, also if one bit of the value is flipped. A running member may have copied it to a page with another checksum.
+    fn accept_corrected(&self, stored: &[u8], draft: &Draft) -> bool {
+        let corrected = || {
+            let head = KeyValue {
+                lease: 0,
+                ..self.pair.clone()
+            }
+            .encode_to_vec();
+            let mut bytes = (stored.len() <= CORRECTED_BYTES_MAX && stored.starts_with(&head))
+                .then(|| stored.to_vec())?;
+            ferrite_bolt::correct_flip(&mut bytes, crc32c::crc32c(stored) ^ self.version.checksum)
+                .then_some(bytes)
+        };
+        self.accept(stored, draft) || corrected().is_some_and(|bytes| self.accept(&bytes, draft))
     }
 
     fn accept_value(&self, value: &Bytes, draft: &Draft) -> bool {
@@ -147,7 +165,8 @@ fn search_file(
                 .ok()
                 .and_then(|length| rest.get(..length as usize))
                 && let Some(wanted) = missing.get(key)
-                && wanted.accept(&window[start..][..wanted.version.length as usize], draft)
+                && wanted
+                    .accept_corrected(&window[start..][..wanted.version.length as usize], draft)
             {
                 missing.remove(key);
             }

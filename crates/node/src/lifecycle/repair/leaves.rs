@@ -45,7 +45,7 @@ impl Expected {
         self.version.main < at && store.last_change(&self.key, at) != Some(self.version.main)
     }
 
-    fn verify(&self, store: &Store, value: &mut LeafValue) {
+    fn verify(&self, store: &Store, given_up_at: i64, value: &mut LeafValue) {
         if self.version.tombstone {
             // A deletion stores only its key.
             let pair = KeyValue {
@@ -59,8 +59,7 @@ impl Expected {
         }
         if self.matches(&value.bytes) {
             value.condition = Condition::Sound;
-        } else if self.is_superseded(store, store.current_revision()) {
-            // Commits wait for an unreadable value only while it is the current one.
+        } else if self.is_superseded(store, given_up_at) {
             value.condition = Condition::Lost;
         }
     }
@@ -73,13 +72,20 @@ pub(super) struct Survey {
     /// Verified pairs whose leaves must be written again, by their keys in the file.
     verified: Vec<(Bytes, Bytes)>,
     /// The damaged pages that are no part of these leaves.
-    other_pages: BTreeSet<u64>,
+    pub(super) other_pages: BTreeSet<u64>,
+    /// Commits wait for an unreadable value, unless it was superseded at this revision.
+    given_up_at: i64,
 }
 
 impl Survey {
-    /// Examines the leaves with these pages. From then on, reads and commits can use their sound pairs.
-    pub(super) fn of(member: &Running, pages: &[u64]) -> Survey {
+    /// Examines the leaves with these pages. From then on, reads and commits can use their sound pairs. Until the damage `has_lasted`, a
+    /// read error may pass, so only compacted revisions are given up.
+    pub(super) fn of(member: &Running, pages: &[u64], has_lasted: bool) -> Survey {
         let mut survey = Survey {
+            given_up_at: match has_lasted {
+                true => member.store.current_revision(),
+                false => member.store.compact_revision(),
+            },
             other_pages: pages.iter().copied().collect(),
             ..Survey::default()
         };
@@ -125,7 +131,7 @@ impl Survey {
             .collect();
         let (mut lost, mut sound) = (Vec::new(), None);
         let span = tree.substitute(place, &layout, |position, value| {
-            revisions[position].verify(store, value);
+            revisions[position].verify(store, self.given_up_at, value);
             match value.condition {
                 Condition::Sound => sound = Some((layout[position].0.clone(), value.bytes.clone())),
                 _ => lost.push(revisions[position].clone()),

@@ -57,6 +57,8 @@ pub struct Repairer {
     schedule: Schedule,
     /// The damaged pages at the last attempt.
     pages: Vec<u64>,
+    /// Those of them that hold no revisions.
+    other_pages: Vec<u64>,
     /// Why a stage was stalled at the last attempt.
     stall: Option<String>,
 }
@@ -109,7 +111,8 @@ impl Repairer {
         }
         let damage = member.engine.db().damage();
         let pages: Vec<u64> = damage.iter().map(|damage| damage.page).collect();
-        let mut survey = Survey::of(member, &pages);
+        let mut survey = Survey::of(member, &pages, self.schedule.outlasts_read_errors());
+        self.other_pages = survey.other_pages.iter().copied().collect();
         self.stall = member.status.lock().stall().cloned();
         (around.order)(Order::Retry);
         if pages != self.pages {
@@ -172,6 +175,15 @@ impl Repairer {
             return (around.order)(Order::Replace(fetch::metadata_of(message).index));
         }
         (around.order)(Order::Release);
+        // A correction is less certain than a verified copy, so it comes last.
+        for page in self.other_pages.iter().filter(|_| fetched.is_some()) {
+            if matches!(member.engine.db().correct_page(*page), Ok(true)) {
+                tracing::warn!(
+                    page,
+                    "corrected one flipped bit by the checksum of its page"
+                );
+            }
+        }
         self.pause(around, fetched.and_then(Result::err).map(|none| none.wait));
     }
 

@@ -44,7 +44,9 @@ pub async fn run(node: Node) {
     loop {
         tokio::time::sleep(POLL).await;
         let is_stalled = node.repair_status().lock().stall().is_some();
-        if handover.is_due(origin.elapsed(), is_stalled, node.status().is_leader()) {
+        let leads_others =
+            node.status().is_leader() && node.published().cluster().voters().count() > 1;
+        if handover.is_due(origin.elapsed(), is_stalled, leads_others) {
             tracing::warn!("handing over the leadership, because the database is damaged");
             node.order_repair(Order::HandOver);
         }

@@ -113,14 +113,17 @@ fn flip(path: &Path, offset: u64, bit: u64) {
         .expect("a write");
 }
 
-/// Flips a bit in every copy of a key's value in a file.
+/// Flips two bits in every copy of a key's value in a file, which no checksum corrects.
 fn damage_value(path: &Path, n: usize) {
     let (bytes, text) = (head_of(path), format!("value-{n:03}-"));
     let found = (0..)
         .zip(bytes.windows(text.len()))
         .filter(|(_, window)| *window == text.as_bytes());
     assert!(
-        found.map(|(at, _)| flip(path, at, 0)).count() > 0,
+        found
+            .map(|(at, _)| [0, 1].map(|bit| flip(path, at, bit)))
+            .count()
+            > 0,
         "{} lacks {text}",
         path.display()
     );

@@ -5,8 +5,8 @@ use ferrite_testkit::{Cluster, WAIT_TIMEOUT, eventually, pb};
 
 use super::repair::{DAMAGED, NO_SOURCE, SOUND, compact, compare, stops_sound};
 use super::{
-    damage_value, database, etcdutl, fill, head_of, key, metric, read, refuses_range, restart,
-    serves_all, value,
+    damage_value, database, etcdutl, fill, flip, head_of, key, metric, read, refuses_range,
+    restart, serves_all, value,
 };
 use crate::{beside_others, get, put};
 
@@ -66,11 +66,7 @@ async fn a_read_error_that_passes_leaves_no_damage() {
     fill(&cluster.client(0)).await;
     restart(member).await;
     let fail = |n: usize, times: u64| {
-        let (bytes, text) = (head_of(&database(member)), format!("value-{n:03}-"));
-        for (at, _) in (0..)
-            .zip(bytes.windows(text.len()))
-            .filter(|(_, window)| *window == text.as_bytes())
-        {
+        for at in offsets(member, n) {
             member.fail_reads(&database(member), at, times);
         }
     };
@@ -129,4 +125,90 @@ async fn an_empty_learner_is_no_source() {
     )
     .await;
     read(&cluster.client(0), 0).await.expect("a sound key");
+}
+
+/// The offsets of a key's value in the database.
+fn offsets(member: &ferrite_testkit::Member, n: usize) -> Vec<u64> {
+    let (bytes, text) = (head_of(&database(member)), format!("value-{n:03}-"));
+    let found = (0..)
+        .zip(bytes.windows(text.len()))
+        .filter(|(_, window)| *window == text.as_bytes());
+    found.map(|(at, _)| at).collect()
+}
+
+#[tokio::test]
+async fn running_with_damage_loses_neither_the_index_file_nor_a_correctable_value() {
+    let _shared = beside_others().await;
+    let builder = Cluster::builder().faulty_reads().snapshot_count(2);
+    let cluster = builder
+        .extra_args(&["--scrub-interval=200ms"])
+        .start()
+        .await;
+    let member = cluster.member(0);
+    put(&cluster.client(0), &key(6), &value(6)).await;
+    member.terminate().await;
+    offsets(member, 6)
+        .into_iter()
+        .for_each(|at| flip(&database(member), at, 0));
+    member.start();
+    member.wait_for_log(NO_SOURCE, WAIT_TIMEOUT).await;
+    member.fail_reads(&member.data_dir().join("member/index"), 20, 6);
+    eventually("the reads have failed", WAIT_TIMEOUT, async || {
+        (member.disk().failed_reads() == 6).then_some(())
+    })
+    .await;
+    for _ in 0..6 {
+        put(&cluster.client(0), "neighbour", "1").await;
+    }
+    restart(member).await;
+    member.terminate().await;
+    assert_eq!(
+        etcdutl(&["verify", "--accept-damage"], member.data_dir()).code(),
+        Some(0)
+    );
+    member.start();
+    member.ready(WAIT_TIMEOUT).await;
+    read(&cluster.client(0), 6)
+        .await
+        .expect("the corrected value");
+}
+
+#[tokio::test]
+async fn a_compaction_during_a_read_error_keeps_the_history_after_it() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().faulty_reads().start().await;
+    let (member, client) = (cluster.member(0), cluster.client(0));
+    let first = put(&client, "key", &value(1)).await;
+    for n in [2; 30].into_iter().chain([3; 30]) {
+        put(&client, "key", &value(n)).await;
+    }
+    restart(member).await;
+    offsets(member, 1)
+        .into_iter()
+        .for_each(|at| member.fail_reads(&database(member), at, 12));
+    compact(&cluster.client(0), first + 1).await;
+    member.wait_for_log(SOUND, WAIT_TIMEOUT).await;
+    stops_sound(member).await;
+}
+
+#[tokio::test]
+async fn members_without_a_source_correct_a_flip_in_a_branch() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().members(3).start().await;
+    fill(&cluster.client(0)).await;
+    cluster.wait_healthy().await;
+    for member in cluster.members() {
+        member.terminate().await;
+        // A page begins with its number and its type, which is 1 for a branch.
+        for (id, page) in (0_u64..).zip(head_of(&database(member)).chunks(4096)) {
+            if page[..8] == id.to_le_bytes() && page[8] == 1 {
+                flip(&database(member), id * 4096 + 24, 1);
+            }
+        }
+    }
+    cluster.start_all().await;
+    for member in cluster.members() {
+        member.wait_for_log(SOUND, WAIT_TIMEOUT).await;
+        serves_all(&cluster, member.index()).await;
+    }
 }
