@@ -59,6 +59,8 @@ pub fn program(version: Version) -> Result<PathBuf> {
             .args(["--bin", BUILT_NAME, "--target-dir"])
             .arg(target_dir())
             .env("CARGO_INCREMENTAL", "0")
+            // A wrapper gives the crates of this source other file names. With the same version, they would replace the current ones.
+            .env("RUSTC_WORKSPACE_WRAPPER", "env")
             .env("FERRITE_GIT_SHA", version.commit),
     )?;
     let built = target_dir().join(PROFILE).join(BUILT_NAME);
