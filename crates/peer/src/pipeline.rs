@@ -104,7 +104,7 @@ pub(crate) async fn run(peer: Arc<Peer>, worker: usize) {
     let mut kept: Option<(Conn, Arc<PeerUrl>)> = None;
     loop {
         let item = if kept.is_some() {
-            match tokio::time::timeout(IDLE, peer.pipeline.pop(worker > 0)).await {
+            match tokio::time::timeout(IDLE, peer.pipeline.pop(worker)).await {
                 Ok(item) => item,
                 Err(_) => {
                     kept = None;
@@ -112,7 +112,7 @@ pub(crate) async fn run(peer: Arc<Peer>, worker: usize) {
                 }
             }
         } else {
-            peer.pipeline.pop(worker > 0).await
+            peer.pipeline.pop(worker).await
         };
         match post(&peer, &mut kept, &item).await {
             Ok(()) => {

@@ -84,6 +84,10 @@ impl Lanes {
         if !with_bulk {
             return None;
         }
+        self.pop_bulk()
+    }
+
+    fn pop_bulk(&mut self) -> Option<Queued> {
         let item = self.bulk.pop_front()?;
         self.bulk_bytes -= item.len;
         Some(item)
@@ -158,10 +162,18 @@ impl PipelineQueue {
         self.lanes.lock().0.len()
     }
 
-    /// Takes the next message. Without `with_bulk`, waits for an urgent one.
-    pub(crate) async fn pop(&self, with_bulk: bool) -> Queued {
+    /// Takes the next message for a worker. The first worker takes only urgent ones. The second one prefers the others: the
+    /// heartbeats of reads alone can occupy all workers at a distant member.
+    pub(crate) async fn pop(&self, worker: usize) -> Queued {
+        let with_bulk = worker > 0;
+        let take = |lanes: &mut Lanes| {
+            (worker == 1)
+                .then(|| lanes.pop_bulk())
+                .flatten()
+                .or_else(|| lanes.pop(with_bulk))
+        };
         loop {
-            if let Some(item) = self.lanes.lock().0.pop(with_bulk) {
+            if let Some(item) = take(&mut self.lanes.lock().0) {
                 return item;
             }
             if with_bulk {
@@ -183,6 +195,20 @@ mod tests {
             context: vec![7; data].into(),
             ..Default::default()
         })
+    }
+
+    #[tokio::test]
+    async fn heartbeats_do_not_starve_an_append() {
+        let queue = PipelineQueue::new();
+        for kind in [MessageType::MsgHeartbeat; 9]
+            .into_iter()
+            .chain([MessageType::MsgApp])
+        {
+            assert!(queue.push(message(kind, 0)).is_ok());
+        }
+        for (worker, is_bulk) in [(0, false), (2, false), (1, true), (1, false)] {
+            assert_eq!(queue.pop(worker).await.is_bulk(), is_bulk);
+        }
     }
 
     #[test]
