@@ -12,6 +12,7 @@
 //!    knows no use of it. A repair replaces only the database, so the member keeps its ID.
 //! 2. **A rejoin is a sequence of ordinary changes** ([`rejoin`]). Each is proposed only in the term and the membership for which
 //!    it was decided. The lost voter is removed when its successor and a quorum are current. Until then it can return.
+//!    Where etcd 3.6 may read the log, it is removed when a quorum is current, as an operator would do it.
 //! 3. **Histories stay apart** ([`history`]). A member bootstraps by itself only if every listed member states that it is empty.
 //!    All volumes may be late at once, so members also compare how their logs begin, and refuse each other if that differs.
 //! 4. **Files are given up last** ([`start`], [`directory`]). They are set aside only when a quorum of the same history has a

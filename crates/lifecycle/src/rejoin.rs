@@ -9,6 +9,9 @@
 //!
 //! No step updates a learner, because etcd before 3.7 then lists it as a voter. A lost learner is removed first, because the limit
 //! of learners may leave no room. That removal names the successor, which tells it from an operator's.
+//!
+//! Below the cluster version 3.7, a lost voter is removed first too, once a quorum of the others is current. When etcd 3.6 replays
+//! its log, it skips the move of a member that was removed later, refuses the successor for its URLs, and then panics.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -124,7 +127,7 @@ pub enum Refusal {
     #[error("the member has not confirmed the request at its peer URLs")]
     Unconfirmed,
     /// Only the leader takes the steps.
-    #[error("only the leader gives out an ID")]
+    #[error("only a leader of Ferrite that can apply its log gives out an ID")]
     NotLeader,
     /// Only one member rejoins at a time.
     #[error("member {0:x} is rejoining, and must be a voter first")]
@@ -173,6 +176,8 @@ pub fn urls_to_ask(
     let mut urls = leader.map(real_urls).unwrap_or_default();
     if let Some(request) = request.filter(|request| check_known(cluster, request).is_ok()) {
         urls.extend_from_slice(&request.peer_urls);
+    }
+    if !urls.is_empty() {
         urls.extend(returning_voter(cluster).into_iter().flat_map(real_urls));
     }
     urls
@@ -244,6 +249,7 @@ fn change_for(facts: &Facts<'_>, request: &Request) -> Result<Option<Change>, Re
     // etcd before 3.6 has no flag for the limit, and each member applies its own.
     let has_flag =
         (cluster.version).is_some_and(|version| (version.major, version.minor) >= (3, 6));
+    let may_move = (cluster.version).is_none_or(|version| (version.major, version.minor) >= (3, 7));
     let learners = cluster.learners().count();
     if learners >= cluster.max_learners || (learners > 0 && !has_flag) {
         return Err(Refusal::TooManyLearners);
@@ -252,6 +258,14 @@ fn change_for(facts: &Facts<'_>, request: &Request) -> Result<Option<Change>, Re
         match (entries.holder, entries.vacated, entries.named) {
             // An operator has promoted the successor early, and both IDs are lost.
             (Some(lost), Some(_), _) => Change::Remove(lost.id, None),
+            (Some(lost), None, _) if !may_move => {
+                facts.check_quorum(|id| facts.is_current(id))?;
+                let named = Member {
+                    name: request.name.clone(),
+                    ..learner(unused_successor(cluster, lost.id, true), urls)
+                };
+                Change::Remove(lost.id, Some(named))
+            }
             (Some(lost), None, _) => {
                 Change::Move(lost.id, urls.iter().map(|url| placeholder(url)).collect())
             }
@@ -290,7 +304,16 @@ fn remove_learner(cluster: &Cluster, lost: &Member, name: &str, urls: &[String])
 pub fn advance(facts: &Facts<'_>) -> Result<Step, Refusal> {
     let cluster = facts.cluster;
     let has_caught_up = |member: &Member| {
-        (has_published(member) && facts.is_current(member.id))
+        // A follower knows the progress only from the statement. It must not take the leadership during a transfer.
+        let role = member
+            .peer_urls
+            .iter()
+            .find_map(|url| match facts.answers.get(url)? {
+                Answer::Running(it) => it.role(),
+                _ => None,
+            });
+        let is_applying = role.is_none_or(|role| role.leader.is_some());
+        (is_applying && has_published(member) && facts.is_current(member.id))
             || injected_bug!("remove-before-catch-up")
     };
     let mut outcome = Ok(Step::Done);

@@ -6,7 +6,7 @@
 //! keeps its ID and counts in every quorum. It remains to show that the database gets no wrong byte, and loses no right one.
 //!
 //! 1. A revision has the same bytes on every member, and its checksum was computed when it was written. A pair with that checksum
-//!    is right, whoever has sent it. So any member is a source of pairs, also one that is damaged itself.
+//!    is right, whichever member has sent it. So any member is a source of pairs, also one that is damaged itself.
 //! 2. A lost pair is never treated as absent: a transaction that compares it would be applied differently here. It stays known as
 //!    damage until it is written again, or until this member's own compaction deletes it.
 //! 3. The checksums of a whole database prove only that it is what its sender wrote. So the sender must know of no damage, and no
@@ -308,6 +308,24 @@ impl Handover {
         let is_due = schedule.is_due(now);
         if is_due {
             schedule.fail(now + STALL_MAX);
+        }
+        is_due
+    }
+}
+
+/// Decides when a damaged leader hands over because a member needs a database that it cannot send.
+#[derive(Debug, Default)]
+pub struct FailedTransfers {
+    count: u64,
+    schedule: Schedule,
+}
+
+impl FailedTransfers {
+    /// Takes the number of failed transfers so far. The pauses grow over all terms, because the next leader may be damaged too.
+    pub fn is_handover_due(&mut self, now: Duration, count: u64) -> bool {
+        let is_due = std::mem::replace(&mut self.count, count) < count && self.schedule.is_due(now);
+        if is_due {
+            self.schedule.fail(now + STALL_MAX);
         }
         is_due
     }

@@ -180,7 +180,13 @@ impl Members for PeerPorts<'_> {
 
     fn request_id(&self, url: &str, _cluster_id: u64, request: &Request) -> Result<(), Denial> {
         let at = self.find(self.from, url).ok_or(Refusal::NotLeader);
-        match at.and_then(|at| self.step(at, Some(request), 0)) {
+        match at.and_then(|at| {
+            let goal = self.members[at]
+                .running
+                .as_ref()
+                .map_or(0, |it| it.rejoin_goal.get());
+            self.step(at, Some(request), goal)
+        }) {
             Ok(true) => Ok(()),
             Ok(false) => Err(Denial {
                 reason: "the request has timed out".into(),

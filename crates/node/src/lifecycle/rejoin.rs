@@ -34,12 +34,13 @@ pub enum RejoinError {
 /// # Errors
 /// [`RejoinError`]. The same request continues where this one has ended.
 pub async fn serve(node: &Node, request: &Request) -> Result<(), RejoinError> {
+    let goal = node.status().committed();
     loop {
         // A deposed leader must give no final answer.
         if node.status().is_leader() {
             node.linearizable().await?;
         }
-        if !step(node, Some(request), 0).await? {
+        if !step(node, Some(request), goal).await? {
             return Ok(());
         }
     }
@@ -70,7 +71,7 @@ pub async fn run(node: Node) {
             Err(error) => Some(Wait {
                 state: "rejoin",
                 reason: error.to_string(),
-                way_out: "The rejoin continues by itself when all members run. To give the member up, remove its entries with etcdctl member remove",
+                way_out: "The rejoin continues by itself when all members run. To give the member up, stop it, and then remove its entries with etcdctl member remove",
             }),
         };
         node.config().presence.set_wait(Topic::Rejoin, wait);

@@ -182,6 +182,8 @@ impl Start<'_> {
         }
         match &step {
             Step::FollowFlags(Some(_)) if flags.is_new => {}
+            // A new cluster has no version at first, and etcd does not check that of a late bootstrap member either.
+            Step::Join(_, own) if flags.is_new && flags.listed.member(own.member_id).is_some() => {}
             Step::FollowFlags(Some(cluster)) | Step::Join(cluster, _) => {
                 self.check_version(cluster)?
             }

@@ -79,7 +79,7 @@ impl Site {
             self.machines[at].requests.insert(id, None);
         } else if self.machines[at].serves && !has_version {
             let cluster_version_set = Some(ClusterVersionSetRequest {
-                ver: "3.7.0".into(),
+                ver: ["3.6.0", "3.7.0", "3.7.0"][self.rng.below(3)].into(),
             });
             self.propose(
                 at,

@@ -102,6 +102,11 @@ impl Logs {
             {
                 return Err("etcd before 3.7 makes a voter of an updated learner".into());
             }
+            Entry::Change(Change::Move(..))
+                if before.cluster.version.is_some_and(|it| it.minor < 7) =>
+            {
+                return Err("etcd 3.6 cannot replay a move".into());
+            }
             Entry::Change(change) => {
                 let applied = log.cluster.apply_conf_change(&change.encode());
                 applied.map_err(|error| format!("{change:?} is refused: {error}"))?;

@@ -63,7 +63,12 @@ impl Model {
     pub fn new(scenario: Scenario) -> Model {
         let pair = |at| (format!("m{at}"), format!("http://m{at}:1"));
         let pairs: Vec<_> = (0..scenario.members).map(pair).collect();
-        let cluster = |token| Cluster::from_initial_cluster(token, &pairs).expect("flags");
+        let cluster = |token| Cluster {
+            version: if scenario.has_etcd { "3.6.0" } else { "3.7.0" }
+                .parse()
+                .ok(),
+            ..Cluster::from_initial_cluster(token, &pairs).expect("flags")
+        };
         let flags = pairs.iter().map(|(name, _)| Flags {
             name: name.clone(),
             listed: cluster("own"),

@@ -381,7 +381,8 @@ impl Model {
                 matches!(change, Change::Remove(id, _) if cluster.voters().any(|m| m.id == id));
             let copies = disks().filter(|disk| disk.log == own.log).count();
             require(
-                !removes_voter || copies >= cluster.voters().count(),
+                !removes_voter
+                    || copies + usize::from(self.scenario.has_etcd) >= cluster.voters().count(),
                 at,
                 "removes a voter before its successor has the data",
             )?;

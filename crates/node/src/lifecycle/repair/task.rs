@@ -40,13 +40,21 @@ pub async fn run(node: Node) {
         .fs()
         .remove_file(&node.config().files().replacement_database());
     let (origin, mut handover) = (Instant::now(), Handover::default());
+    let mut transfers = ferrite_lifecycle::repair::FailedTransfers::default();
     let (mut thread, mut files_checked) = (None::<JoinHandle<()>>, origin);
     loop {
         tokio::time::sleep(POLL).await;
         let is_stalled = node.repair_status().lock().stall().is_some();
         let leads_others =
             node.status().is_leader() && node.published().cluster().voters().count() > 1;
-        if handover.is_due(origin.elapsed(), is_stalled, leads_others) {
+        let keeps_member_out = leads_others && node.engine().db().damaged_pages() > 0 && {
+            let members = node.transport().stats().members;
+            transfers.is_handover_due(
+                origin.elapsed(),
+                members.iter().map(|it| it.snapshot_send_failures).sum(),
+            )
+        };
+        if handover.is_due(origin.elapsed(), is_stalled, leads_others) || keeps_member_out {
             tracing::warn!("handing over the leadership, because the database is damaged");
             node.order_repair(Order::HandOver);
         }

@@ -35,6 +35,10 @@ async fn all_agree_on_the_voters_after_two_rejoins(kinds: &[ServerKind]) {
     for index in [0, 1] {
         rejoins_under(&cluster, 2, index).await;
     }
+    // etcd replays the changes of the membership at a start.
+    cluster.member(2).terminate().await;
+    cluster.member(2).start();
+    cluster.member(2).ready(WAIT_TIMEOUT).await;
     cluster.move_leader(2).await;
     cluster.hash_kv_all(cluster.wait_healthy().await).await;
     cluster.members()[..2].iter().for_each(|it| it.kill9());

@@ -212,3 +212,27 @@ async fn members_without_a_source_correct_a_flip_in_a_branch() {
         serves_all(&cluster, member.index()).await;
     }
 }
+
+#[tokio::test]
+async fn a_damaged_leader_hands_over_when_a_member_needs_its_database() {
+    let _shared = beside_others().await;
+    let builder = Cluster::builder()
+        .members(3)
+        .snapshot_count(5)
+        .catchup_entries(1);
+    let cluster = builder.extra_args(&["--auto-repair=false"]).start().await;
+    cluster.member(2).terminate().await;
+    fill(&cluster.client(0)).await;
+    restart(cluster.member(0)).await;
+    cluster.move_leader(0).await;
+    damage_value(&database(cluster.member(0)), DAMAGED);
+    assert!(refuses_range(cluster.member(0)).await);
+    // Lasting damage causes one handover by itself, which must not be the one that helps.
+    eventually("the leader hands over", WAIT_TIMEOUT, async || {
+        (cluster.leader().await == 1).then_some(())
+    })
+    .await;
+    cluster.move_leader(0).await;
+    cluster.member(2).start();
+    serves_all(&cluster, 2).await;
+}
