@@ -10,11 +10,9 @@ pub(super) const ONLY_COPY: &str = "other members have lost acknowledged writes"
 /// The last log line of the member: what is wrong and how to repair it.
 pub fn explain(fault: &RaftError, member_id: u64, data_dir: &Path) -> String {
     let dir = data_dir.display();
-    let after_restore = format!(
-        "If the whole cluster is being restored from a snapshot, a member of the old cluster still runs: stop all \
+    let after_restore = "If the whole cluster is being restored from a snapshot, a member of the old cluster still runs: stop all \
          old members, and start this one again; if it refuses, restore it again. A new --initial-cluster-token in every restore \
-         keeps the two clusters apart"
-    );
+         keeps the two clusters apart";
     match fault {
         RaftError::CommitOutOfRange { commit, last_index } => format!(
             "the log of this member ends at index {last_index}, and it has acknowledged entries up to {commit}: \

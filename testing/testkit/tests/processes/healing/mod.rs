@@ -121,7 +121,7 @@ fn damage_value(path: &Path, n: usize) {
         .filter(|(_, window)| *window == text.as_bytes());
     assert!(
         found
-            .map(|(at, _)| [0, 1].map(|bit| flip(path, at, bit)))
+            .inspect(|(at, _)| (0..2).for_each(|bit| flip(path, *at, bit)))
             .count()
             > 0,
         "{} lacks {text}",
