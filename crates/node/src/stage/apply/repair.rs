@@ -33,7 +33,7 @@ pub enum Order {
     Retry,
     /// Write these verified pairs of the key bucket again.
     Rewrite(Vec<(Bytes, Bytes)>),
-    /// Retain the entries that are applied from now on. At this many bytes, stop applying.
+    /// Retain the entries that are applied after this order. At this many bytes, stop applying.
     Retain(usize),
     /// Stop retaining entries.
     Release,
