@@ -55,42 +55,44 @@ pub fn usable(limit: Option<u64>) -> Option<u64> {
     }
 }
 
-/// Returns the lowest limit of the control groups in bytes; `None` if there is none or it cannot be read.
+/// Returns the lowest limit of this process's control groups and their ancestors in bytes; `None` if there is none or it cannot be read.
 pub fn cgroup_limit() -> Option<u64> {
     let groups = std::fs::read_to_string("/proc/self/cgroup").ok()?;
-    candidates(&groups)
-        .iter()
-        .filter_map(|file| read(Path::new(file)))
-        .min()
+    lowest_limit(Path::new("/sys/fs/cgroup"), &groups)
 }
 
-fn read(file: &Path) -> Option<u64> {
-    let text = std::fs::read_to_string(file).ok()?;
-    text.trim().parse().ok().filter(|bytes| *bytes < UNLIMITED)
-}
-
-/// Returns the files that may contain the limit. In a container, the group's own directory is often mounted as the
-/// root, so this includes both the group's path and the root.
-fn candidates(groups: &str) -> Vec<String> {
-    let mut files = Vec::new();
+/// `groups` is the content of `/proc/self/cgroup`, and `root` the directory in which the hierarchies are mounted.
+fn lowest_limit(root: &Path, groups: &str) -> Option<u64> {
+    let mut limits = Vec::new();
     for line in groups.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
         let (Some(controllers), Some(path)) = (fields.next(), fields.next()) else {
             continue;
         };
-        let path = path.trim_end_matches('/');
-        if controllers.is_empty() {
-            files.push(format!("/sys/fs/cgroup{path}/memory.max"));
-            files.push("/sys/fs/cgroup/memory.max".to_owned());
-        } else if controllers
-            .split(',')
-            .any(|controller| controller == "memory")
-        {
-            files.push(format!("/sys/fs/cgroup/memory{path}/memory.limit_in_bytes"));
-            files.push("/sys/fs/cgroup/memory/memory.limit_in_bytes".to_owned());
+        let (mount, files) = match controllers {
+            // Above `memory.high` the kernel stops the process until it has reclaimed memory.
+            "" => (root.to_owned(), ["memory.max", "memory.high"]),
+            // `memory.stat` has the limit of ancestors that a container does not see.
+            _ if controllers.split(',').any(|name| name == "memory") => (
+                root.join("memory"),
+                ["memory.limit_in_bytes", "memory.stat"],
+            ),
+            _ => continue,
+        };
+        // The last ancestor is the mount itself, which in a container is often the process's own group.
+        for group in Path::new(path.trim_start_matches('/')).ancestors() {
+            limits.extend(files.map(|file| read_limit(&mount.join(group).join(file))));
         }
     }
-    files
+    limits.into_iter().flatten().min()
+}
+
+fn read_limit(file: &Path) -> Option<u64> {
+    let text = std::fs::read_to_string(file).ok()?;
+    let mut lines = text.lines();
+    let number = lines.find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+    let bytes = number.unwrap_or(&text).trim().parse().ok();
+    bytes.filter(|bytes| *bytes < UNLIMITED)
 }
 
 #[cfg(test)]
@@ -114,15 +116,47 @@ mod tests {
     }
 
     #[test]
-    fn memory_limits_are_read_from_cgroup_v1_and_v2() {
+    fn the_limit_is_the_lowest_one_of_the_group_and_its_ancestors() {
+        let limit = |groups: &str, files: &[(&str, &str)]| {
+            let root = tempfile::tempdir().expect("a temporary directory");
+            for (name, text) in files {
+                let file = root.path().join(name);
+                std::fs::create_dir_all(file.parent().expect("a parent")).expect("a directory");
+                std::fs::write(file, text).expect("a file");
+            }
+            lowest_limit(root.path(), groups)
+        };
+        let unit = "0::/a.slice/etcd.service\n";
+        let own = ("a.slice/etcd.service/memory.max", "900\n");
+        assert_eq!(limit(unit, &[("a.slice/memory.max", "max\n")]), None);
         assert_eq!(
-            candidates("12:memory:/docker/abc\n5:cpu,cpuacct:/\n0::/user.slice\n"),
-            [
-                "/sys/fs/cgroup/memory/docker/abc/memory.limit_in_bytes",
-                "/sys/fs/cgroup/memory/memory.limit_in_bytes",
-                "/sys/fs/cgroup/user.slice/memory.max",
-                "/sys/fs/cgroup/memory.max",
-            ]
+            limit(unit, &[own, ("b.slice/memory.max", "1\n")]),
+            Some(900)
         );
+        assert_eq!(
+            limit(unit, &[own, ("a.slice/memory.max", "500\n")]),
+            Some(500)
+        );
+        assert_eq!(
+            limit(unit, &[own, ("a.slice/etcd.service/memory.high", "700\n")]),
+            Some(700)
+        );
+        assert_eq!(limit(unit, &[("memory.max", "300\n")]), Some(300));
+
+        let container = "12:memory:/docker/abc\n5:cpu,cpuacct:/\n";
+        let none = ("memory/memory.limit_in_bytes", "9223372036854771712\n");
+        assert_eq!(limit(container, &[none]), None);
+        assert_eq!(
+            limit(
+                container,
+                &[none, ("memory/docker/memory.limit_in_bytes", "400\n")]
+            ),
+            Some(400)
+        );
+        let stat = (
+            "memory/memory.stat",
+            "cache 1\nhierarchical_memory_limit 200\n",
+        );
+        assert_eq!(limit(container, &[none, stat]), Some(200));
     }
 }
