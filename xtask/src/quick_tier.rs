@@ -18,7 +18,7 @@ const SELECTED: [(&str, &[&str]); 1] = [(
 )];
 
 /// Test programs, or their directories, that take long, or that need the programs of other projects.
-const LEFT_OUT: [&str; 13] = [
+const LEFT_OUT: [&str; 14] = [
     "crates/bolt/tests/corrupt.rs",
     "crates/bolt/tests/oracle.rs",
     "crates/bolt/tests/scale.rs",
@@ -27,6 +27,7 @@ const LEFT_OUT: [&str; 13] = [
     "crates/node/tests/background_tasks.rs",
     "crates/peer/tests/members.rs",
     "crates/peer/tests/oracle.rs",
+    "crates/server/tests/client_mixes.rs",
     "crates/utl/tests",
     "crates/wal/tests/oracle.rs",
     "testing/difftest/tests",

@@ -105,7 +105,6 @@ impl PageCache {
     }
 
     /// Size of the cached pages, in bytes.
-    #[cfg(feature = "simulated-disk")]
     pub fn bytes(&self) -> usize {
         self.shards.iter().map(|s| s.lock().bytes).sum()
     }

@@ -205,7 +205,6 @@ impl Db {
     }
 
     /// Size of the cached pages, in bytes.
-    #[cfg(feature = "simulated-disk")]
     pub fn cached_bytes(&self) -> usize {
         self.0.cache.bytes()
     }

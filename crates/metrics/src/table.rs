@@ -309,6 +309,14 @@ pub mod on_scrape {
             "Share of the recent time in which the log wrote entries. Background work pauses in proportion to it.";
         PACING_WAITING, Gauge, "ferrite_pacing_waiting_bytes",
             "Cost of the proposals that wait for their turn.";
+        MEMORY_LIMIT, Gauge, "ferrite_memory_limit_bytes",
+            "Memory that the member divides into shares: the flag, the limit of its control group, or the machine's memory.";
+        MEMORY_SHARE, Gauge, "ferrite_memory_share_bytes",
+            "Size of each share of the memory limit.";
+        MEMORY_USED, Gauge, "ferrite_memory_used_bytes",
+            "Memory that each share holds, and an estimate for the key index.";
+        HELD_REVISIONS, Gauge, "ferrite_compaction_held_bytes",
+            "Size of the compacted revisions that stay in the database because unfinished responses need them.";
         LIMIT_STORED, Gauge, "ferrite_limit_stored_bytes",
             "Bytes of the current keys and values under a prefix for which the limits file sets stored-bytes.";
         HAS_LEADER, Gauge, "etcd_server_has_leader",

@@ -2,6 +2,9 @@
 //!
 //! [`Store::compact`] sets the compacted revision, which alone determines what can be read and is the same on every
 //! member. Each member removes old revisions at its own pace, which must never affect a response.
+//!
+//! A compaction waits for no reader. It holds the versions that unfinished responses need, and is repeated when these have ended. The
+//! file names a compaction as finished only if nothing is held, so that a start removes the rest.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,9 +12,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::error::Error;
 use crate::hash::HashJob;
 use crate::hash_scan::{HashScan, KEPT_HASHES};
-use crate::released::Released;
+use crate::pin::Need;
 use crate::schema::{self, Bucket, Revision};
-use crate::store::{Compaction, HashProgress, PendingHash, Store};
+use crate::store::{Compaction, HashProgress, PendingHash, Phase, Store, Writer};
 use ferrite_failpoints::failpoint;
 use ferrite_injected_bugs::injected_bug;
 
@@ -24,15 +27,16 @@ const RELEASED_BATCHES: usize = 64;
 /// sorting them takes about 2 ms, during which the apply thread does nothing else.
 const RELEASED_MAX: usize = 1 << 16;
 
+/// Most different needs for which a compaction holds versions. It compares each version with all of them under the lock of the index.
+const NEEDS_MAX: usize = 1024;
+
 /// The state of compaction after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompactionProgress {
-    /// There is nothing to do.
+    /// There is nothing to do, or the repetition of a compaction has ended.
     Idle,
     /// There is more to do. Call again.
     Working,
-    /// A reader needs revisions that the compaction removes. Call again later, or end it with [`Store::end_old_reads`].
-    AwaitingReaders,
     /// A [`HashJob`] on another thread still needs the old revisions. Call again later.
     AwaitingHash,
     /// The compaction at this revision is finished. Its old revisions are no longer visible, and the next commit
@@ -77,10 +81,51 @@ impl Store {
         Ok(())
     }
 
-    /// Makes the reads of compacted revisions fail, so that compactions do not wait for them.
-    pub fn end_old_reads(&self) {
-        let mut state = self.state.write();
-        state.kept_from = state.compacted;
+    /// Schedules the removal of held versions whose readers have ended. If the held versions take more than `free_bytes` in the file,
+    /// ends the older half of their readers, and returns how many needs that were. Call it after each compaction, and regularly while
+    /// [`Store::holds_versions`].
+    pub fn review_held_versions(&self, free_bytes: u64) -> usize {
+        let mut writer = self.writer.lock();
+        let (held_bytes, compacted) = {
+            let state = self.state.read();
+            (state.index.held.stored_bytes(), state.compacted)
+        };
+        if held_bytes == 0 {
+            return 0;
+        }
+        let mut needs = self.overtaken_needs(compacted);
+        let has_unneeded = |needs: &[Need]| !is_subset(&writer.needs, needs);
+        let mut ended = 0;
+        if held_bytes > free_bytes && !has_unneeded(&needs) {
+            ended = self.end_oldest(&mut needs, writer.needs.len().div_ceil(2));
+        }
+        if has_unneeded(&needs) && writer.compactions.is_empty() {
+            writer.compactions.push_back(Compaction {
+                is_repetition: true,
+                ..Compaction::new(compacted, None)
+            });
+        }
+        ended
+    }
+
+    /// Whether versions that a compaction has passed are kept for readers.
+    pub fn holds_versions(&self) -> bool {
+        self.state.read().index.held.len() > 0
+    }
+
+    fn overtaken_needs(&self, compacted: i64) -> Vec<Need> {
+        self.pins.overtaken(self.state.read().kept_from, compacted)
+    }
+
+    /// Makes the readers of at least the first `count` needs fail. Removes these needs, and returns their number.
+    fn end_oldest(&self, needs: &mut Vec<Need>, count: usize) -> usize {
+        let Some(last) = needs.iter().take(count).next_back() else {
+            return 0;
+        };
+        let kept_from = last.replaced_after + 1;
+        self.state.write().kept_from = kept_from;
+        let ended = needs.partition_point(|need| need.replaced_after < kept_from);
+        needs.drain(..ended).count()
     }
 
     /// Whether a compaction is unfinished.
@@ -104,15 +149,24 @@ impl Store {
     /// calls this between batches.
     pub fn compaction_step(&self, max: usize) -> CompactionProgress {
         let mut writer = self.writer.lock();
-        let Some(compaction) = writer.compactions.front_mut() else {
+        let Writer { compactions, needs } = &mut *writer;
+        let Some(compaction) = compactions.front_mut() else {
             return CompactionProgress::Idle;
         };
         if let Some(progress) = self.hash_step(compaction, max) {
             return progress;
         }
         let revision = compaction.revision;
-        if (self.pins).any_between(self.state.read().kept_from, revision) {
-            return CompactionProgress::AwaitingReaders;
+        if matches!(compaction.phase, Phase::NotStarted) {
+            // Later pins need nothing that this compaction removes.
+            let mut current = self.overtaken_needs(revision);
+            let excess = current.len().saturating_sub(NEEDS_MAX);
+            self.end_oldest(&mut current, excess);
+            compaction.phase = match is_subset(needs, &current) {
+                true => Phase::Garbage,
+                false => Phase::Held(None),
+            };
+            *needs = current;
         }
         failpoint("compactAfterAcquiredBatchTxLock");
         let more = match compaction.released.next_to_delete(max) {
@@ -123,7 +177,7 @@ impl Store {
                 self.counters.compacted.add(keys.len() as u64);
                 true
             }
-            None => self.release(revision, max, &mut compaction.released),
+            None => self.release(compaction, needs, max),
         };
         failpoint("compactBeforeCommitBatch");
         failpoint("compactAfterCommitBatch");
@@ -131,11 +185,17 @@ impl Store {
             return CompactionProgress::Working;
         }
 
-        writer.compactions.pop_front();
+        let is_repetition = compaction.is_repetition;
+        compactions.pop_front();
         failpoint("compactBeforeSetFinishedCompact");
-        self.mark(schema::FINISHED_COMPACT, revision);
+        if !self.holds_versions() {
+            self.mark(schema::FINISHED_COMPACT, revision);
+        }
         failpoint("compactAfterSetFinishedCompact");
-        CompactionProgress::Finished(revision)
+        match is_repetition {
+            true => CompactionProgress::Idle,
+            false => CompactionProgress::Finished(revision),
+        }
     }
 
     /// Advances the hash of a compaction. Returns `None` if the compaction may delete.
@@ -170,12 +230,19 @@ impl Store {
     }
 
     /// Lets the index release up to `max` revisions. Returns whether there is more to do.
-    fn release(&self, revision: i64, max: usize, released: &mut Released) -> bool {
+    fn release(&self, compaction: &mut Compaction, needs: &[Need], max: usize) -> bool {
+        let released = &mut compaction.released;
         let (mut left, mut more) = (max, true);
         while more && left > 0 {
             let slice = left.min(SLICE);
             left -= slice;
-            more = (self.state.write().index).collect(revision, slice, released.list());
+            let index = &mut self.state.write().index;
+            if let Phase::Held(resume) = &mut compaction.phase {
+                let resume = index.sweep(resume.take(), needs, slice, released.list());
+                compaction.phase = resume.map_or(Phase::Garbage, |id| Phase::Held(Some(id)));
+            } else {
+                more = index.collect(compaction.revision, needs, slice, released.list());
+            }
         }
         let enough = max.saturating_mul(RELEASED_BATCHES).min(RELEASED_MAX);
         if !more || released.len() >= enough {
@@ -188,4 +255,9 @@ impl Store {
         let value = Revision::new(revision, 0).encode();
         self.backend.put(Bucket::Meta, name.as_bytes(), &value);
     }
+}
+
+/// Whether every need in `part` is in `all`, which is sorted.
+fn is_subset(part: &[Need], all: &[Need]) -> bool {
+    part.iter().all(|need| all.binary_search(need).is_ok())
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::error::Error;
 use crate::hash_scan::{HashKv, HashScan, KeepRule};
+use crate::pin::Need;
 use crate::schema::{self, Bucket};
 use crate::state::SLICE_KEYS;
 use crate::store::{Compaction, Store};
@@ -131,7 +132,10 @@ impl Store {
                     current_revision: state.current,
                 });
             }
-            let rule = KeepRule::Read(self.pins.pin(&state, state.compacted)?);
+            let rule = KeepRule::Read(
+                self.pins
+                    .pin(&state, Need::everything_from(state.compacted))?,
+            );
             let scan = HashScan::new(&state, state.compacted, at, rule);
             (scan, state.current)
         };

@@ -12,9 +12,6 @@ use crate::schema::{Bucket, BucketKey, Revision};
 use crate::store::Store;
 use crate::write::{Event, EventKind};
 
-/// Size of keys and values in bytes at which a part of the history ends. Each watch stream that catches up holds one part.
-const HISTORY_BYTES: usize = 1 << 20;
-
 /// A part of the history.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct History {
@@ -27,13 +24,18 @@ pub struct History {
 }
 
 impl Store {
-    /// Returns the events from main revision `from` on: at least those of one revision, and about `max_events` or a megabyte.
+    /// Returns the events from main revision `from` on: at least those of one revision, and about `max_events` or `bytes_max` of memory.
     ///
     /// The history is complete from the compacted revision on.
     ///
     /// # Errors
     /// [`Error::Compacted`] if `from` is below the compacted revision, or the file is damaged.
-    pub fn history(&self, from: i64, max_events: usize) -> Result<History, Error> {
+    pub fn history(
+        &self,
+        from: i64,
+        max_events: usize,
+        bytes_max: usize,
+    ) -> Result<History, Error> {
         let mut from = from;
         let (view, current) = {
             let state = self.state.read();
@@ -69,13 +71,14 @@ impl Store {
                 }
             };
             let main = event.kv.mod_revision;
-            if main != last && (history.events.len() >= max_events.max(1) || bytes >= HISTORY_BYTES)
+            if main != last
+                && (history.events.len() >= max_events.max(1) || bytes >= bytes_max.max(1))
             {
                 history.next = main;
                 return ControlFlow::Break(());
             }
             last = main;
-            bytes += value.len();
+            bytes += event.memory();
             history.events.push(event);
             ControlFlow::Continue(())
         })?;

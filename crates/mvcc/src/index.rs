@@ -8,12 +8,19 @@ use std::sync::Arc;
 
 use ferrite_injected_bugs::injected_bug;
 
+use crate::held::{Held, HeldId};
 use crate::key_history::KeyHistory;
 use crate::key_tree::{KeyTree, Position};
+use crate::pin::Need;
 use crate::prefix_sizes::PrefixSizes;
 use crate::schema::{BucketKey, Revision};
 use crate::summary::Summary;
 use crate::version::Version;
+
+/// Memory of a key with one version, besides the key's bytes. It was measured, and includes the unused parts of the tree's nodes.
+const KEY_MEMORY_BYTES: usize = 120;
+/// Memory of each further version, with its place in the queue of garbage.
+const VERSION_MEMORY_BYTES: usize = 70;
 
 /// A key range, as etcd defines it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +48,10 @@ impl<'a> KeyRange<'a> {
         match self {
             KeyRange::Key(key) | KeyRange::Until(key, _) | KeyRange::From(key) => key,
         }
+    }
+
+    pub(crate) fn contains(self, key: &[u8]) -> bool {
+        key >= self.start() && !self.is_past(key)
     }
 
     fn is_past(self, key: &[u8]) -> bool {
@@ -78,6 +89,8 @@ pub(crate) struct Index {
     superseded: VecDeque<Garbage>,
     /// Tombstones, ordered by revision.
     tombstones: VecDeque<Garbage>,
+    /// Garbage that has left both queues, and that readers need.
+    pub(crate) held: Held,
     /// The bytes under the prefixes that have a limit.
     pub(crate) prefix_sizes: PrefixSizes,
 }
@@ -109,7 +122,14 @@ impl Index {
 
     /// Number of versions that a compaction can remove.
     pub(crate) fn garbage(&self) -> usize {
-        self.superseded.len() + self.tombstones.len()
+        self.superseded.len() + self.tombstones.len() + self.held.len()
+    }
+
+    /// An estimate of the index's memory in bytes.
+    pub(crate) fn memory(&self) -> usize {
+        self.tree.key_bytes()
+            + self.keys() * KEY_MEMORY_BYTES
+            + self.garbage() * VERSION_MEMORY_BYTES
     }
 
     /// Returns the create revision and the version that a put at main revision `main` gives the key at `place`.
@@ -156,7 +176,7 @@ impl Index {
     }
 
     /// Adds versions from the file, which are sorted by key and then by revision. All of them are newer than those of earlier
-    /// calls. A tombstone of an already deleted key is ignored. [`Index::end_restore`] must follow the last call.
+    /// calls. A tombstone can follow a held one. [`Index::end_restore`] must follow the last call.
     ///
     /// # Errors
     /// The first version that is not newer than its key's newest one.
@@ -172,7 +192,6 @@ impl Index {
             last = place.unwrap_or_else(|position| position);
             match place.map(|position| &self.tree.get(position).newest) {
                 Ok(newest) if version.revision() <= newest.revision() => return Err(version),
-                Ok(newest) if version.tombstone && newest.tombstone => {}
                 _ => drop(self.add(place, summary)),
             }
         }
@@ -202,13 +221,13 @@ impl Index {
         }
     }
 
-    /// Visits the keys of `span` that exist at main revision `at`, until `visit` returns `false` or `max` keys of the
+    /// Visits the keys of `span` that exist just before revision `end`, until `visit` returns `false` or `max` keys of the
     /// index were checked. Returns where to continue, or `None` at the end.
     pub(crate) fn walk(
         &self,
         span: KeyRange<'_>,
         resume: &Resume,
-        at: i64,
+        end: Revision,
         max: usize,
         mut visit: impl FnMut(&Arc<[u8]>, &Version) -> bool,
     ) -> Resume {
@@ -216,7 +235,7 @@ impl Index {
             if span.is_past(&history.key) {
                 break;
             }
-            let version = history.at(at).filter(|version| !version.tombstone);
+            let version = history.before(end).filter(|version| !version.tombstone);
             if version.is_some_and(|version| !visit(&history.key, version)) || checked >= max {
                 return Some(history.key.clone());
             }
@@ -263,13 +282,19 @@ impl Index {
         };
         let (mut bytes, mut is_inside) = (0, true);
         let span = KeyRange::From(prefix);
-        let last = self.walk(span, last, i64::MAX, max, |key, version| {
-            is_inside = key.starts_with(prefix);
-            if is_inside {
-                bytes += u64::from(version.length);
-            }
-            is_inside
-        });
+        let last = self.walk(
+            span,
+            last,
+            Revision::end_of(i64::MAX),
+            max,
+            |key, version| {
+                is_inside = key.starts_with(prefix);
+                if is_inside {
+                    bytes += u64::from(version.length);
+                }
+                is_inside
+            },
+        );
         (self.prefix_sizes).add_slice(bytes, last.filter(|_| is_inside));
         true
     }
@@ -323,11 +348,17 @@ impl Index {
     }
 
     /// Removes up to `max` versions that no reader at or after main revision `compacted` needs; returns whether there
-    /// are more.
+    /// are more. Those that `needs` cover are held.
     ///
     /// A version can be removed if its successor is at or before `compacted`. A tombstone can be removed only if it
     /// is before `compacted`: one exactly at `compacted` is still needed by watchers that start there.
-    pub(crate) fn collect(&mut self, compacted: i64, max: usize, out: &mut Vec<BucketKey>) -> bool {
+    pub(crate) fn collect(
+        &mut self,
+        compacted: i64,
+        needs: &[Need],
+        max: usize,
+        out: &mut Vec<BucketKey>,
+    ) -> bool {
         self.tree.set_counts_from(compacted);
         for _ in 0..max {
             let superseded = self.superseded.front().map(|g| g.at);
@@ -349,28 +380,58 @@ impl Index {
             } else {
                 &mut self.superseded
             };
-            if let Some(garbage) = queue.pop_front() {
-                out.push(self.take_oldest(&garbage.key, due.1));
+            if let Some(Garbage { key, .. }) = queue.pop_front() {
+                let position = self.position_of_garbage(&key);
+                let mut versions = self.tree.get(position).after(self.held.newest(&key, due.1));
+                let oldest = versions.find(|version| version.tombstone == due.1).copied();
+                drop(versions);
+                let oldest = oldest.unwrap_or_else(|| panic!("garbage is a version of its key"));
+                out.extend(self.remove_or_hold(position, (key, oldest, due.0), needs));
             }
         }
         true
     }
 
-    /// Removes the oldest version of the key that is a tombstone or, with `tombstone` false, is none.
-    fn take_oldest(&mut self, key: &[u8], tombstone: bool) -> BucketKey {
-        let position = self.find(key);
-        let position = position.unwrap_or_else(|_| panic!("a key with garbage is in the index"));
-        if let Some(version) = self.tree.take_oldest(position, tombstone) {
-            return version.key();
+    /// Removes those of up to `max` held versions that `needs` do not cover. Continues after `resume`, and returns where to continue.
+    pub(crate) fn sweep(
+        &mut self,
+        mut resume: Option<HeldId>,
+        needs: &[Need],
+        max: usize,
+        out: &mut Vec<BucketKey>,
+    ) -> Option<HeldId> {
+        for _ in 0..max {
+            let (id, version, replaced) = self.held.take_after(resume.as_ref())?;
+            let position = self.position_of_garbage(&id.0);
+            out.extend(self.remove_or_hold(position, (id.0.clone(), version, replaced), needs));
+            resume = Some(id);
         }
-        let history = self.tree.get(position);
-        let newest = history.newest;
-        assert!(
-            tombstone && newest.tombstone && history.has_one_version(),
-            "only a key's last tombstone is garbage without a successor"
-        );
-        self.tree.remove(position);
-        newest.key()
+        resume
+    }
+
+    fn position_of_garbage(&self, key: &[u8]) -> Position {
+        let position = self.find(key);
+        position.unwrap_or_else(|_| panic!("a key with garbage is in the index"))
+    }
+
+    /// Removes a version and returns its key in the file, unless a reader needs it or it is the deletion of a held version.
+    fn remove_or_hold(
+        &mut self,
+        position: Position,
+        (key, version, replaced): (Arc<[u8]>, Version, i64),
+        needs: &[Need],
+    ) -> Option<BucketKey> {
+        let ends_held_version = version.tombstone && self.held.len() > 0 && {
+            let previous = self.tree.get(position).before(version.revision());
+            previous.is_some_and(|previous| !previous.tombstone)
+        };
+        if ends_held_version || (needs.iter()).any(|need| need.covers(&key, version.main, replaced))
+        {
+            self.held.insert(key, version, replaced);
+            return None;
+        }
+        self.tree.remove_version(position, version.revision());
+        Some(version.key())
     }
 }
 
@@ -407,7 +468,7 @@ mod tests {
             let mut got = Vec::new();
             let mut resume = None;
             loop {
-                resume = index.walk(span, &resume, now, 100, |key, version| {
+                resume = index.walk(span, &resume, Revision::end_of(now), 100, |key, version| {
                     got.push((key.to_vec(), version.main));
                     true
                 });
@@ -447,7 +508,7 @@ mod tests {
                 usize::MAX,
                 tombstone,
             );
-            while index.collect(main + 1, 1, &mut Vec::new()) {
+            while index.collect(main + 1, &[], 1, &mut Vec::new()) {
                 index.tree.assert_shape();
             }
             (1..2000).for_each(|n| _ = put(&mut index, &key(2000 - n), main + n));
@@ -494,7 +555,7 @@ mod tests {
                 }
                 _ => drop(put(&mut index, &key(first), main)),
             }
-            index.collect(compacted, 20, &mut Vec::new());
+            index.collect(compacted, &[], 20, &mut Vec::new());
             let (from, to) = (key(below(4000)), key(below(5000)));
             let span = match main % 10 {
                 0 => KeyRange::From(&from),
@@ -502,7 +563,7 @@ mod tests {
                 _ => KeyRange::Key(&from),
             };
             let (at, mut walked) = (compacted + below(main + 1 - compacted), 0);
-            index.walk(span, &None, at, usize::MAX, |_, _| {
+            index.walk(span, &None, Revision::end_of(at), usize::MAX, |_, _| {
                 walked += 1;
                 true
             });
@@ -549,7 +610,7 @@ mod tests {
                 }
                 check(&index, &model, main);
                 let mut gone = Vec::new();
-                while index.collect(main, 500, &mut gone) {}
+                while index.collect(main, &[], 500, &mut gone) {}
                 index.tree.assert_shape();
                 check(&index, &model, main);
                 // Only the tombstones of the deletion remain.
@@ -558,7 +619,7 @@ mod tests {
             }
             main += 1;
             put(&mut index, b"last", main);
-            while index.collect(main, 1, &mut Vec::new()) {}
+            while index.collect(main, &[], 1, &mut Vec::new()) {}
             assert_eq!(index.keys(), model.len() + 1);
             index.tree.assert_shape();
         }

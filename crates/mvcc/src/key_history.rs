@@ -45,11 +45,16 @@ impl KeyHistory {
 
     /// Returns the newest version at or before main revision `at`. It may be a tombstone.
     pub(crate) fn at(&self, at: i64) -> Option<&Version> {
-        if self.newest.main <= at {
+        self.before(Revision::end_of(at))
+    }
+
+    /// Returns the newest version before a revision. It may be a tombstone.
+    pub(crate) fn before(&self, end: Revision) -> Option<&Version> {
+        if self.newest.revision() < end {
             return Some(&self.newest);
         }
         let older = &self.older.as_deref()?.0;
-        let after = older.partition_point(|v| v.main <= at);
+        let after = older.partition_point(|v| v.revision() < end);
         older.get(after.checked_sub(1)?)
     }
 
@@ -97,16 +102,22 @@ impl KeyHistory {
         older.push_back(old);
     }
 
-    /// Removes the oldest version that is a tombstone or, with `tombstone` false, is none. Never removes the newest version.
-    pub(crate) fn take_oldest(&mut self, tombstone: bool) -> Option<Version> {
-        let Older(older) = self.older.as_deref_mut()?;
-        let version = older.remove(older.iter().position(|v| v.tombstone == tombstone)?);
+    /// Removes one of several versions. The newest one can be removed only if it is a tombstone that follows another one.
+    pub(crate) fn remove(&mut self, revision: Revision) {
+        let Some(Older(older)) = self.older.as_deref_mut() else {
+            panic!("the only version of a key leaves with the key");
+        };
+        let position = older.partition_point(|v| v.revision() < revision);
+        if older.remove(position).is_none() {
+            let previous = older.pop_back();
+            let previous = previous.filter(|it| it.tombstone && self.newest.tombstone);
+            self.newest = previous.unwrap_or_else(|| panic!("a deleted key stays deleted"));
+        }
         if older.is_empty() {
             self.older = None;
         } else if older.capacity() > 64 && older.len() < older.capacity() / 4 {
             older.shrink_to(older.len() * 2);
         }
-        version
     }
 
     /// Whether the key has only its newest version.

@@ -9,6 +9,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use crate::key_history::KeyHistory;
+use crate::schema::Revision;
 use crate::sorted_list::{Keyed, SortedList};
 use crate::turnover::Turnover;
 use crate::version::Version;
@@ -187,6 +188,8 @@ impl Position {
 pub(crate) struct KeyTree {
     branches: SortedList<Branch>,
     len: usize,
+    /// Total length of the keys.
+    key_bytes: usize,
     /// The oldest main revision at which keys can be counted.
     counts_from: i64,
 }
@@ -205,6 +208,7 @@ impl Default for KeyTree {
         KeyTree {
             branches: SortedList::new(vec![first(vec![first(Vec::new())])]),
             len: 0,
+            key_bytes: 0,
             counts_from: 0,
         }
     }
@@ -214,6 +218,11 @@ impl KeyTree {
     /// Number of keys, including deleted ones.
     pub(crate) fn len(&self) -> usize {
         self.len
+    }
+
+    /// Total length of the keys, including deleted ones.
+    pub(crate) fn key_bytes(&self) -> usize {
+        self.key_bytes
     }
 
     /// Number of existing keys.
@@ -346,15 +355,19 @@ impl KeyTree {
         }
     }
 
-    /// See [`KeyHistory::take_oldest`].
-    pub(crate) fn take_oldest(&mut self, position: Position, tombstone: bool) -> Option<Version> {
+    /// Removes a version of the key at a position, and with its last version the key.
+    pub(crate) fn remove_version(&mut self, position: Position, revision: Revision) {
         let leaf = &mut self.branches[position.branch].children[position.leaf];
-        leaf.children[position.at].take_oldest(tombstone)
+        match &mut leaf.children[position.at] {
+            history if history.has_one_version() => self.remove(position),
+            history => history.remove(revision),
+        }
     }
 
     /// Inserts a key at the position that [`KeyTree::find`] has returned for it.
     pub(crate) fn insert(&mut self, position: Position, history: KeyHistory) {
         let is_last = self.settle(position).is_none();
+        self.key_bytes += history.key.len();
         if history.is_live() {
             self.count_change(position, history.newest.main, true);
         }
@@ -380,11 +393,12 @@ impl KeyTree {
     }
 
     /// Removes a deleted key.
-    pub(crate) fn remove(&mut self, position: Position) {
+    fn remove(&mut self, position: Position) {
         let branch = &mut self.branches[position.branch];
         let removed = branch.children[position.leaf].children.remove(position.at);
         assert!(!removed.is_live(), "only a deleted key leaves the index");
         self.len -= 1;
+        self.key_bytes -= removed.key.len();
         join(&mut branch.children, position.leaf);
         let is_empty = branch.children.len() == 1 && branch.children[0].children.is_empty();
         if is_empty && self.branches.len() > 1 {

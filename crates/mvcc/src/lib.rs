@@ -16,6 +16,7 @@ pub mod file;
 mod forks;
 mod hash;
 mod hash_scan;
+mod held;
 mod history;
 mod index;
 mod indexed_fields;
@@ -53,7 +54,7 @@ pub use history::History;
 pub use kv::RequestError;
 #[cfg(feature = "simulated-disk")]
 pub use memfile::MemFile;
-pub use pairs::{Pairs, field_bytes};
+pub use pairs::{Page, Pairs, field_bytes};
 pub use previous_values::PreviousValues;
 pub use range::{RangeOptions, RangeResult};
 pub use revision_batch::RevisionBatch;

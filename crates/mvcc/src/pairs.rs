@@ -13,16 +13,17 @@ use prost::Message as _;
 use crate::error::Error;
 use crate::index::{KeyRange, Resume};
 use crate::indexed_fields::IndexedFields;
+use crate::kv::Selection;
 use crate::pin::Pin;
 use crate::range::{decode, missing, without_value};
-use crate::schema::Bucket;
+use crate::schema::{Bucket, Revision};
 use crate::state::SLICE_KEYS;
 use crate::store::Store;
 use crate::version::Version;
 
 /// Most pairs in a page. Reading them takes about a millisecond if they lie all over the database file.
 const PAGE_KEYS: usize = 256;
-/// Size in bytes at which a page ends.
+/// Size in bytes at which a decoded page ends.
 const PAGE_BYTES: usize = 64 << 10;
 
 /// A key and one of its versions.
@@ -47,7 +48,8 @@ impl RevisionFilter {
 pub(crate) struct Walk {
     pub(crate) key: Bytes,
     pub(crate) range_end: Bytes,
-    pub(crate) revision: i64,
+    /// The walk sees the changes before this revision.
+    pub(crate) end: Revision,
     pub(crate) filter: RevisionFilter,
     pub(crate) resume: Resume,
 }
@@ -63,7 +65,7 @@ impl Walk {
         let state = store.state.read();
         pin.check(&state)?;
         let span = KeyRange::new(&self.key, &self.range_end);
-        self.resume = (state.index).walk(span, &self.resume, self.revision, SLICE_KEYS, visit);
+        self.resume = (state.index).walk(span, &self.resume, self.end, SLICE_KEYS, visit);
         Ok(self.resume.is_some())
     }
 }
@@ -73,13 +75,15 @@ impl Walk {
 pub(crate) enum Source {
     /// The index, in key order.
     Walk(Walk),
+    /// A selection whose list is not made, so that the response does not hold the lists of all its ranges.
+    Unsorted(Box<Selection>),
     /// A list, in the order of the response.
     List(VecDeque<Entry>),
     /// Pairs without values that are encoded already.
     Encoded(VecDeque<Bytes>),
 }
 
-/// Pairs that are selected but not read. They pin their revision until they are dropped.
+/// Pairs that are selected but not read. They pin their versions until they are dropped.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Pairs {
     pub(crate) pin: Arc<Pin>,
@@ -87,6 +91,13 @@ pub struct Pairs {
     pub(crate) keys_only: bool,
     pub(crate) count: usize,
     pub(crate) bytes: usize,
+}
+
+/// The next pairs of a response. They can be read repeatedly, so a sender need not hold them while it waits.
+#[derive(Debug, Default)]
+pub struct Page {
+    entries: Vec<Entry>,
+    encoded: Vec<Bytes>,
 }
 
 /// The size of a message of this length as a field of another one: a tag of one byte, the length, and the message.
@@ -105,20 +116,40 @@ impl Pairs {
         self.bytes
     }
 
-    /// The memory that the selection takes, in bytes. It is zero for pairs in key order.
+    /// The memory of the list of pairs, in bytes. Pairs in key order need no list.
     pub fn memory(&self) -> usize {
         match &self.source {
-            Source::Walk(_) => 0,
+            Source::Walk(_) | Source::Unsorted(_) => 0,
             Source::List(entries) => entries.capacity() * size_of::<Entry>(),
             Source::Encoded(pairs) => pairs.capacity() * size_of::<Bytes>() + self.bytes,
         }
     }
 
-    /// Reads the next pairs, each as an encoded `KeyValue`. A page can be empty although [`Pairs::count`] is not zero.
+    /// The memory in bytes that [`Pairs::sort`] takes at most; `None` if the pairs need no sort.
+    pub fn sort_memory(&self) -> Option<usize> {
+        match &self.source {
+            Source::Unsorted(selection) => Some(selection.sort_memory()),
+            _ => None,
+        }
+    }
+
+    /// Makes the sorted list, if the pairs need one. That takes as long as a walk over their whole range.
     ///
     /// # Errors
-    /// [`Error::Compacted`] if the member has stopped waiting for this reader, or the file is damaged.
-    pub fn next_page(&mut self, store: &Store) -> Result<Vec<Bytes>, Error> {
+    /// As for [`Pairs::next_page`].
+    pub fn sort(&mut self, store: &Store) -> Result<(), Error> {
+        if let Source::Unsorted(selection) = &self.source {
+            self.source = selection.sorted(store)?;
+        }
+        Ok(())
+    }
+
+    /// Takes the next pairs, up to the one that reaches `bytes_max`. A page can be empty although [`Pairs::count`] is not zero.
+    ///
+    /// # Errors
+    /// [`Error::Compacted`] if the member has ended this reader, or the file is damaged.
+    pub fn next_page(&mut self, store: &Store, bytes_max: usize) -> Result<Page, Error> {
+        self.sort(store)?;
         let keys_max = self.count.min(PAGE_KEYS);
         let (mut entries, mut bytes) = (Vec::new(), 0);
         let keys_only = self.keys_only;
@@ -129,7 +160,7 @@ impl Pairs {
                 version.stored_bytes()
             };
             entries.push((key, version));
-            entries.len() < keys_max && bytes < PAGE_BYTES
+            entries.len() < keys_max && bytes < bytes_max
         };
         match &mut self.source {
             _ if keys_max == 0 => {}
@@ -147,16 +178,31 @@ impl Pairs {
             Source::List(list) => while list.pop_front().is_some_and(&mut add) {},
             Source::Encoded(pairs) => {
                 self.count -= keys_max;
-                return Ok(pairs.drain(..keys_max).collect());
+                let encoded = pairs.drain(..keys_max).collect();
+                return Ok(Page { entries, encoded });
             }
+            Source::Unsorted(_) => unreachable!("the pairs were sorted above"),
         }
         self.count -= entries.len();
-        match keys_only {
+        Ok(Page {
+            entries,
+            ..Page::default()
+        })
+    }
+
+    /// Reads the pairs of a page, each as an encoded `KeyValue`.
+    ///
+    /// # Errors
+    /// As for [`Pairs::next_page`].
+    pub fn read(&self, store: &Store, page: &Page) -> Result<Vec<Bytes>, Error> {
+        let Page { entries, encoded } = page;
+        match self.keys_only {
+            _ if entries.is_empty() => Ok(encoded.clone()),
             true => Ok(entries
                 .iter()
                 .map(|entry| without_value(entry).encode_to_vec().into())
                 .collect()),
-            false => read_stored(store, &self.pin, &entries),
+            false => read_stored(store, &self.pin, entries),
         }
     }
 
@@ -168,7 +214,8 @@ impl Pairs {
         if self.count == 0 {
             return Ok(None);
         }
-        let page = self.next_page(store)?.into_iter().map(KeyValue::decode);
+        let page = self.next_page(store, PAGE_BYTES)?;
+        let page = self.read(store, &page)?.into_iter().map(KeyValue::decode);
         let page = page.collect::<Result<_, _>>();
         page.map(Some)
             .map_err(|error| Error::Damaged(error.to_string()))

@@ -1,67 +1,122 @@
-//! Revisions that long reads still need.
+//! The versions that long reads still need.
 //!
-//! A compaction changes at once what new reads can see, but it deletes nothing while an older revision is pinned. A pin holds no
-//! page of the database file, so that commits go on reusing them.
+//! A compaction changes at once what new reads can see, and never waits for a reader. It removes all old versions except those that
+//! a pin names. A pin holds no page of the database file, so that commits go on reusing them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::error::Error;
+use crate::index::KeyRange;
 use crate::state::State;
 
-/// The pinned revisions, each with its number of readers.
-#[derive(Debug, Default)]
-pub(crate) struct Pins(Mutex<BTreeMap<i64, usize>>);
+/// The versions that one reader needs: those of a key range that were written and replaced within bounds.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Need {
+    /// The versions were replaced after this main revision. Needs are ordered by it.
+    pub(crate) replaced_after: i64,
+    /// They were replaced at this main revision or before.
+    pub(crate) replaced_by: i64,
+    /// They were written at this main revision or before.
+    pub(crate) written_by: i64,
+    /// The key and the end of the range, as in a request.
+    pub(crate) keys: (Bytes, Bytes),
+}
 
-impl Pins {
-    /// Pins a revision. The caller holds the lock of `state`, so that no compaction can pass the revision meanwhile.
-    pub(crate) fn pin(self: &Arc<Self>, state: &State, revision: i64) -> Result<Pin, Error> {
-        state.check_readable(revision)?;
-        *self.0.lock().entry(revision).or_default() += 1;
-        Ok(Pin {
-            pins: Arc::clone(self),
-            revision,
-        })
+impl Need {
+    /// Every version that is visible at `revision` or later.
+    pub(crate) fn everything_from(revision: i64) -> Self {
+        Need {
+            replaced_after: revision,
+            replaced_by: i64::MAX,
+            written_by: i64::MAX,
+            keys: (Bytes::new(), Bytes::from_static(&[0])),
+        }
     }
 
-    /// Whether a revision from `from` up to `to`, exclusive, is pinned.
-    pub(crate) fn any_between(&self, from: i64, to: i64) -> bool {
-        from < to && self.0.lock().range(from..to).next().is_some()
+    /// Whether the reader needs the version of `key` with these main revisions.
+    pub(crate) fn covers(&self, key: &[u8], written: i64, replaced: i64) -> bool {
+        self.replaced_after < replaced
+            && replaced <= self.replaced_by
+            && written <= self.written_by
+            && KeyRange::new(&self.keys.0, &self.keys.1).contains(key)
     }
 }
 
-/// Keeps the versions that are visible at a revision or later, until it is dropped.
+/// Returns the end of a key range whose last key is `last`.
+pub(crate) fn end_after(last: &[u8]) -> Bytes {
+    [last, &[0]].concat().into()
+}
+
+/// The needs of the readers, each with its number of pins.
+#[derive(Debug, Default)]
+pub(crate) struct Pins(Mutex<BTreeMap<Need, usize>>);
+
+impl Pins {
+    /// Pins versions. The caller holds the lock of `state`, so that no compaction can pass them meanwhile.
+    pub(crate) fn pin(self: &Arc<Self>, state: &State, need: Need) -> Result<Pin, Error> {
+        state.check_readable(need.replaced_after)?;
+        Ok(self.add(need))
+    }
+
+    fn add(self: &Arc<Self>, need: Need) -> Pin {
+        *self.0.lock().entry(need.clone()).or_default() += 1;
+        Pin {
+            pins: Arc::clone(self),
+            need,
+        }
+    }
+
+    /// Returns the needs of the readers that a compaction at `compacted` has passed and that can still read, the oldest first.
+    pub(crate) fn overtaken(&self, kept_from: i64, compacted: i64) -> Vec<Need> {
+        let pins = self.0.lock();
+        let needs = pins.keys().skip_while(|it| it.replaced_after < kept_from);
+        let needs = needs.take_while(|it| it.replaced_after < compacted);
+        needs.cloned().collect()
+    }
+}
+
+/// Keeps the versions of a [`Need`] until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Pin {
     pins: Arc<Pins>,
-    revision: i64,
+    need: Need,
 }
 
 impl Pin {
-    /// Checks that these versions are still there. The member may have stopped waiting for the reader, or installed a snapshot.
+    /// Checks that these versions are still there. The member may have needed their space, or installed a snapshot.
     pub(crate) fn check(&self, state: &State) -> Result<(), Error> {
-        match self.revision < state.kept_from {
+        match self.need.replaced_after < state.kept_from {
             true => Err(Error::Compacted),
             false => Ok(()),
         }
+    }
+
+    /// Returns a pin of the same versions of fewer keys. `first` and `last` must be in the range of this pin.
+    pub(crate) fn narrowed(&self, first: &[u8], last: &[u8]) -> Pin {
+        self.pins.add(Need {
+            keys: (Bytes::copy_from_slice(first), end_after(last)),
+            ..self.need
+        })
     }
 }
 
 impl PartialEq for Pin {
     fn eq(&self, other: &Self) -> bool {
-        self.revision == other.revision
+        self.need == other.need
     }
 }
 
 impl Drop for Pin {
     fn drop(&mut self) {
         let mut pins = self.pins.0.lock();
-        if let Some(readers) = pins.get_mut(&self.revision) {
+        if let Some(readers) = pins.get_mut(&self.need) {
             *readers -= 1;
             if *readers == 0 {
-                pins.remove(&self.revision);
+                pins.remove(&self.need);
             }
         }
     }

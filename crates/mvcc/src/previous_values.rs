@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::error::Error;
 use crate::pairs::{Entry, read_stored};
-use crate::pin::Pin;
+use crate::pin::{Need, Pin, end_after};
 use crate::store::Store;
 use crate::write::Event;
 
@@ -17,16 +17,33 @@ pub struct PreviousValues<'a> {
 }
 
 impl Store {
-    /// Pins the previous values of the events from `revision` on, except those that are compacted.
+    /// Pins the previous values of these events, which are in the order of their revisions, except those that are compacted.
     ///
     /// # Errors
-    /// The revision cannot be pinned.
-    pub fn previous_values(&self, revision: i64) -> Result<PreviousValues<'_>, Error> {
+    /// The values cannot be pinned.
+    pub fn previous_values<'e>(
+        &self,
+        events: impl Iterator<Item = &'e Event> + Clone,
+    ) -> Result<PreviousValues<'_>, Error> {
+        let keys = events.clone().map(|event| &event.kv.key[..]);
+        let (first, last) = (keys.clone().min(), keys.max());
+        let mut revisions = events.map(|event| event.kv.mod_revision);
+        let from = revisions.next().unwrap_or_default();
+        let replaced_by = revisions.last().unwrap_or(from);
         let state = self.state.read();
-        let oldest = (revision - 1).max(state.compacted);
+        let oldest = (from - 1).max(state.compacted);
+        let need = Need {
+            replaced_after: oldest,
+            replaced_by,
+            written_by: replaced_by,
+            keys: (
+                Bytes::copy_from_slice(first.unwrap_or_default()),
+                end_after(last.unwrap_or_default()),
+            ),
+        };
         Ok(PreviousValues {
             store: self,
-            pin: self.pins.pin(&state, oldest)?,
+            pin: self.pins.pin(&state, need)?,
             oldest,
         })
     }
@@ -44,7 +61,7 @@ impl PreviousValues<'_> {
     /// Reads the previous pair of an event, as an encoded `KeyValue`.
     ///
     /// # Errors
-    /// [`Error::Compacted`] if the member has stopped waiting for this reader, or the file is damaged.
+    /// [`Error::Compacted`] if the member has ended this reader, or the file is damaged.
     pub fn read(&self, event: &Event) -> Result<Option<Bytes>, Error> {
         let Some(entry) = self.find(event)? else {
             return Ok(None);

@@ -57,6 +57,16 @@ pub struct RangeResult {
     pub is_long: bool,
 }
 
+/// The state that an operation of a transaction reads.
+#[derive(Clone, Copy)]
+pub(crate) struct ReadPoint<'a> {
+    pub(crate) store: &'a Store,
+    /// The transaction's revision. After its first change, that is the one after the store's.
+    pub(crate) current: i64,
+    /// Number of changes that the transaction has made.
+    pub(crate) changes: u32,
+}
+
 impl Store {
     /// Reads the keys from `key` (inclusive) to `range_end` (exclusive). An empty `range_end` means only `key`, a
     /// single zero byte means no upper bound.
@@ -192,12 +202,16 @@ impl RangePage {
             }
             return None;
         }
-        state
-            .index
-            .walk(span, resume, at, SLICE_KEYS, |key, version| {
+        state.index.walk(
+            span,
+            resume,
+            Revision::end_of(at),
+            SLICE_KEYS,
+            |key, version| {
                 self.found.push((key.clone(), *version));
                 self.found.len() < limit
-            })
+            },
+        )
     }
 
     /// Whether `options` allow to read the range that begins with this page.

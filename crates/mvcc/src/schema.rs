@@ -135,6 +135,11 @@ impl Revision {
         Self { main, sub }
     }
 
+    /// A position after all changes of a transaction, and before those of the next one.
+    pub(crate) const fn end_of(main: i64) -> Self {
+        Self::new(main, i64::MAX)
+    }
+
     /// Encodes the revision in 17 bytes.
     pub fn encode(self) -> RevisionBytes {
         BucketKey {

@@ -14,8 +14,9 @@ use crate::backend::Backend;
 use crate::error::Error;
 use crate::file::FileView;
 use crate::hash_scan::{HashCache, HashScan};
+use crate::held::HeldId;
 use crate::index::Index;
-use crate::pin::Pins;
+use crate::pin::{Need, Pins};
 use crate::released::Released;
 use crate::restore::{Restored, scan};
 use crate::state::{SLICE_KEYS, State};
@@ -70,6 +71,10 @@ pub struct StoreStats {
     pub index_keys: usize,
     /// Number of versions that later compactions can remove.
     pub garbage: usize,
+    /// Size of the compacted pairs that stay in the file because readers need them, in bytes.
+    pub held_bytes: u64,
+    /// An estimate of the index's memory in bytes.
+    pub index_bytes: usize,
     /// Number of ranges, including those in transactions.
     pub ranges: u64,
     /// Number of puts.
@@ -103,6 +108,19 @@ pub(crate) struct Compaction {
     pub(crate) hash: Option<PendingHash>,
     /// Revisions that the index has released and the file still holds.
     pub(crate) released: Released,
+    pub(crate) phase: Phase,
+    /// It repeats the last compaction, to remove versions that readers have needed.
+    pub(crate) is_repetition: bool,
+}
+
+/// Which versions a compaction releases next.
+pub(crate) enum Phase {
+    /// It has not looked at the readers.
+    NotStarted,
+    /// Those that earlier compactions have held, after this one.
+    Held(Option<HeldId>),
+    /// Those that are replaced up to its revision.
+    Garbage,
 }
 
 impl Compaction {
@@ -111,6 +129,8 @@ impl Compaction {
             revision,
             hash,
             released: Released::default(),
+            phase: Phase::NotStarted,
+            is_repetition: false,
         }
     }
 
@@ -140,6 +160,8 @@ pub(crate) enum HashProgress {
 /// State that only the writer uses.
 pub(crate) struct Writer {
     pub(crate) compactions: VecDeque<Compaction>,
+    /// The needs of the readers when the latest compaction began to release versions, in order.
+    pub(crate) needs: Vec<Need>,
 }
 
 /// The store, shared by the apply thread and readers.
@@ -180,6 +202,7 @@ impl Store {
             }),
             writer: Mutex::new(Writer {
                 compactions: VecDeque::new(),
+                needs: Vec::new(),
             }),
             hashes: Mutex::default(),
             pins: Arc::default(),
@@ -318,6 +341,8 @@ impl Store {
             keys: state.index.live_keys(),
             index_keys: state.index.keys(),
             garbage: state.index.garbage(),
+            held_bytes: state.index.held.stored_bytes(),
+            index_bytes: state.index.memory(),
             ranges: self.counters.ranges.get(),
             puts: self.counters.puts.get(),
             deletes: self.counters.deletes.get(),

@@ -15,7 +15,7 @@ use prost::Message;
 
 use crate::error::Error;
 use crate::index::KeyRange;
-use crate::range::{RangeOptions, RangeResult};
+use crate::range::{RangeOptions, RangeResult, ReadPoint};
 use crate::schema::Bucket;
 use crate::store::{LeaseAttachments, Store, Writer};
 use crate::summary::Summary;
@@ -44,6 +44,13 @@ pub struct Event {
 }
 
 impl Event {
+    /// The memory that the event keeps alive, in bytes.
+    pub fn memory(&self) -> usize {
+        /// The numbers of the stored pair, and the reference count of its buffer.
+        const BUFFER_OVERHEAD: usize = 56;
+        size_of::<Event>() + self.kv.key.len() + self.kv.value.len() + BUFFER_OVERHEAD
+    }
+
     /// Whether the event is the first put of its key, so that it has no previous value.
     pub fn creates_key(&self) -> bool {
         self.kind == EventKind::Put && self.kv.create_revision == self.kv.mod_revision
@@ -129,9 +136,13 @@ impl WriteTxn<'_> {
         self.begin + i64::from(!self.events.is_empty())
     }
 
-    /// The store of this transaction.
-    pub(crate) fn store(&self) -> &Store {
-        self.store
+    /// What the next operation of this transaction reads.
+    pub(crate) fn read_point(&self) -> ReadPoint<'_> {
+        ReadPoint {
+            store: self.store,
+            current: self.revision(),
+            changes: self.next_sub(),
+        }
     }
 
     /// Puts a key. The lease must exist, or be the one to which the key is already attached. Returns the revision.

@@ -98,12 +98,12 @@ fn events_from_the_compacted_revision_on_are_complete() {
         m.put("a", "2"); // 5
         m.delete("a"); // 6
         m.delete("b"); // 7
-        let all = m.store.history(2, 1000).unwrap().events;
+        let all = m.store.history(2, 1000, usize::MAX).unwrap().events;
         m.store.compact(compacted).unwrap();
         m.finish_compactions();
         m.restart();
         let first = compacted.max(2);
-        let got = m.store.history(first, 1000).unwrap();
+        let got = m.store.history(first, 1000, usize::MAX).unwrap();
         let expected: Vec<_> = all
             .iter()
             .filter(|e| e.kv.mod_revision >= first)
@@ -112,7 +112,7 @@ fn events_from_the_compacted_revision_on_are_complete() {
         assert_eq!(got.events, expected, "compacted at {compacted}");
         assert_eq!(got.next, 8);
         if compacted > 0 {
-            let before = m.store.history(compacted - 1, 10);
+            let before = m.store.history(compacted - 1, 10, usize::MAX);
             assert_eq!(before, Err(Error::Compacted));
         }
     }
@@ -433,11 +433,11 @@ fn history_batches_end_between_revisions() {
         }
     }
     m.delete("b");
-    let first = m.store.history(2, 4).unwrap();
+    let first = m.store.history(2, 4, usize::MAX).unwrap();
     assert_eq!((first.events.len(), first.next), (6, 4));
-    let rest = m.store.history(first.next, 1000).unwrap();
+    let rest = m.store.history(first.next, 1000, usize::MAX).unwrap();
     assert_eq!((rest.events.len(), rest.next), (10, 8));
     assert_eq!(rest.events[9].kind, EventKind::Delete);
     assert_eq!(rest.events[9].kv.mod_revision, 7);
-    assert_eq!(m.store.history(8, 10).unwrap().next, 8);
+    assert_eq!(m.store.history(8, 10, usize::MAX).unwrap().next, 8);
 }

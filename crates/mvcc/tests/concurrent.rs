@@ -159,7 +159,7 @@ fn past(store: &Store) {
         }
         Err(e) => assert_eq!(e, Error::Compacted),
     }
-    match store.history(revision, 1) {
+    match store.history(revision, 1, usize::MAX) {
         Ok(history) => assert_eq!(history.events.len(), KEYS),
         Err(e) => assert_eq!(e, Error::Compacted),
     }

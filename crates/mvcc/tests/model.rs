@@ -700,7 +700,7 @@ fn run(seed: u64, steps: u32) {
                     .cloned()
                     .collect();
                 for m in &members {
-                    match m.store.history(from, 1_000_000) {
+                    match m.store.history(from, 1_000_000, usize::MAX) {
                         Err(e) => {
                             assert_eq!(e, Error::Compacted);
                             assert!(from < model.compacted, "{context}");

@@ -9,6 +9,7 @@ use ferrite_metrics::Metrics;
 use ferrite_peer::Dialer;
 
 use crate::files::DatabaseFiles;
+use crate::memory::{Budget, Share};
 use crate::presence::Presence;
 
 /// The configuration of a node. The paths need not exist yet.
@@ -175,56 +176,8 @@ pub struct DatabaseOptions {
     pub cache_bytes: usize,
 }
 
-/// Memory limits of the buffers. Keys, connections and calls need memory too, so the shares add up to less than half
-/// of the process's limit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Budget {
-    /// Pages of the database file.
-    pub cache_bytes: usize,
-    /// Durable log entries kept for slow followers.
-    pub log_bytes: usize,
-    /// Changes in one commit of the database file.
-    pub batch_bytes: usize,
-    /// Changes not yet committed to the database file; from this size on the apply stage waits.
-    pub buffer_bytes: usize,
-    /// Events that are queued for slow watch streams.
-    pub watch_bytes: usize,
-    /// Log entries that a leader keeps for a member to which it sends the database. They exist only during such a transfer.
-    pub catch_up_bytes: usize,
-}
-
-impl Budget {
-    const CACHE_MAX: usize = 32 << 20;
-    const LOG_MAX: usize = 64 << 20;
-    const BATCH_MAX: usize = 8 << 20;
-    const BUFFER_MAX: usize = 64 << 20;
-    const WATCH_MAX: usize = 256 << 20;
-    /// What 100,000 nodes write in two and a half minutes.
-    const CATCH_UP_MAX: usize = 8 << 30;
-    /// Smallest useful share.
-    const SHARE_MIN: usize = 1 << 20;
-
-    /// Splits a memory limit into the shares.
-    pub fn of(memory_limit: Option<u64>) -> Self {
-        let share = |part: u64, max: usize| {
-            let bytes = memory_limit.map_or(u64::MAX, |limit| limit / part);
-            usize::try_from(bytes)
-                .unwrap_or(usize::MAX)
-                .clamp(Self::SHARE_MIN, max)
-        };
-        Budget {
-            cache_bytes: share(8, Self::CACHE_MAX),
-            log_bytes: share(16, Self::LOG_MAX),
-            batch_bytes: share(64, Self::BATCH_MAX),
-            buffer_bytes: share(32, Self::BUFFER_MAX),
-            watch_bytes: share(8, Self::WATCH_MAX),
-            catch_up_bytes: share(4, Self::CATCH_UP_MAX),
-        }
-    }
-}
-
 impl Config {
-    /// Memory limits of the buffers.
+    /// The shares of the memory limit.
     pub fn budget(&self) -> Budget {
         Budget::of(self.memory_limit)
     }
@@ -233,7 +186,7 @@ impl Config {
     pub fn database_options(&self) -> DatabaseOptions {
         DatabaseOptions {
             no_sync: self.no_fsync,
-            cache_bytes: self.budget().cache_bytes,
+            cache_bytes: self.budget().bytes(Share::PageCache),
         }
     }
 
@@ -322,18 +275,6 @@ pub(crate) mod tests {
             presence: Default::default(),
             metrics: Default::default(),
             maintenance: MaintenanceConfig::default(),
-        }
-    }
-
-    #[test]
-    fn buffer_sizes_shrink_with_the_memory_limit() {
-        let roomy = Budget::of(None);
-        assert_eq!(roomy.cache_bytes, Budget::CACHE_MAX);
-        for limit in [64_u64 << 20, 256 << 20, 1 << 30] {
-            let budget = Budget::of(Some(limit));
-            let sum =
-                budget.cache_bytes + budget.log_bytes + budget.batch_bytes + budget.buffer_bytes;
-            assert!((sum as u64) < limit / 2, "{budget:?} under {limit}");
         }
     }
 }

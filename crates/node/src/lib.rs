@@ -23,6 +23,7 @@ mod error;
 pub mod files;
 pub mod handle;
 pub mod lifecycle;
+pub mod memory;
 pub mod pacing;
 pub mod presence;
 pub mod recovery;

@@ -34,6 +34,7 @@ impl Load {
         self.errors = self.errors.saturating_add(other.errors);
         self.watchers = self.watchers.saturating_add(other.watchers);
         self.history_reads = self.history_reads.saturating_add(other.history_reads);
+        self.memory_bytes = self.memory_bytes.saturating_add(other.memory_bytes);
         self.watcher_lag = self.watcher_lag.max(other.watcher_lag);
     }
 }
@@ -92,14 +93,23 @@ fn rank_clients(rows: &mut Vec<ClientLoad>, limit: usize) {
     }
     rows.extend(sums.into_values());
     rows.sort_by_key(|row| Reverse(load(row).weight()));
-    // A watcher that has stopped reading causes no load, and would never be shown.
-    let lags = rows.iter().map(|row| load(row).watcher_lag).enumerate();
-    if let Some((slowest, 1..)) = lags.min_by_key(|(_, lag)| Reverse(*lag))
-        && (2..=slowest).contains(&limit)
-    {
-        rows.swap(limit - 1, slowest);
-    }
-    rows.truncate(limit);
+    // A client that has stopped reading causes no load, and would never be shown.
+    let largest = |measure: fn(&Load) -> u64| {
+        let numbers = rows.iter().map(|row| measure(&load(row))).enumerate();
+        let (index, number) = numbers.min_by_key(|(_, number)| Reverse(*number))?;
+        (number > 0 && index > 0).then_some(index)
+    };
+    let mut shown: Vec<_> = [largest(|it| it.watcher_lag), largest(|it| it.memory_bytes)]
+        .into_iter()
+        .flatten()
+        .collect();
+    shown.dedup();
+    shown.truncate(limit.saturating_sub(1));
+    let (mut indexes, mut free) = (0.., limit - shown.len());
+    rows.retain(|_| {
+        indexes.next().is_some_and(|index| shown.contains(&index))
+            || free.checked_sub(1).map(|left| free = left).is_some()
+    });
     rows.shrink_to_fit();
 }
 

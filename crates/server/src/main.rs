@@ -93,9 +93,9 @@ fn main() -> ExitCode {
         log::flush();
         return ExitCode::FAILURE;
     }
-    let memory_limit = config::memory_limit(&values).or_else(memory::cgroup_limit);
+    let memory_limit = memory::usable(config::memory_limit(&values).or_else(memory::cgroup_limit));
     // SAFETY: the process has one thread until its log is opened below.
-    unsafe { allocator::set_purge_delay(memory::usable(memory_limit)) };
+    unsafe { allocator::set_purge_delay(memory_limit) };
     let opened = config::log::read_log_config(&values)
         .and_then(|logging| Ok((open_targets(&logging)?, logging)));
     let (outputs, logging) = match opened {

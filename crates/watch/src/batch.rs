@@ -1,14 +1,17 @@
 //! Batches of events, shared by all watchers that receive them.
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
+use bytes::Bytes;
+use ferrite_mvcc::kv::INLINE_BYTES;
 use ferrite_mvcc::{Event, EventKind};
 use ferrite_proto::mvccpb::{self, KeyValue};
 
 /// Looks up the value of a key at a revision.
 pub type PrevKvLookup<'a, E> = dyn Fn(&[u8], i64) -> Result<Option<KeyValue>, E> + 'a;
 
-/// Approximate memory of an event besides its key and value, in bytes.
+/// Approximate size of a sent event besides its key and value, in bytes.
 const EVENT_OVERHEAD: usize = 64;
 
 /// The kinds of events that a watcher excludes.
@@ -42,8 +45,20 @@ impl Filters {
 #[derive(Debug)]
 pub struct Batch {
     events: Vec<Event>,
-    /// The previous value of each event, once a watcher has requested it.
-    previous: OnceLock<Box<[OnceLock<Option<KeyValue>>]>>,
+    /// Memory of the events in bytes.
+    event_memory: usize,
+    /// Set if several watchers want the previous values.
+    previous: Option<PreviousCache>,
+    /// Number of queued deliveries of this batch. It changes only under the lock of the registry.
+    pub(crate) queued: AtomicUsize,
+}
+
+/// The previous values that watchers have looked up.
+#[derive(Debug)]
+struct PreviousCache {
+    cells: Box<[OnceLock<Option<KeyValue>>]>,
+    /// Bytes of keys and values that it can still take.
+    free_bytes: AtomicUsize,
 }
 
 /// The events of a batch that match one watcher.
@@ -55,13 +70,80 @@ pub enum Selection {
     Indexes(Vec<u32>),
 }
 
+impl Selection {
+    /// Selects these positions of a batch with `events` events.
+    pub(crate) fn of(mut indexes: Vec<u32>, events: usize) -> Self {
+        if indexes.len() == events {
+            return Selection::All;
+        }
+        indexes.shrink_to_fit();
+        Selection::Indexes(indexes)
+    }
+
+    /// The memory of the positions in bytes.
+    pub(crate) fn memory(&self) -> usize {
+        match self {
+            Selection::All => 0,
+            Selection::Indexes(indexes) => size_of_val(&indexes[..]),
+        }
+    }
+}
+
+/// Bytes of previous values that a batch keeps. A value is usually about as large as the one that replaces it.
+fn cache_bytes(event_memory: usize) -> usize {
+    event_memory.saturating_mul(2).min(INLINE_BYTES)
+}
+
+fn length_of(pair: Option<&KeyValue>) -> usize {
+    pair.map_or(0, |pair| pair.key.len() + pair.value.len())
+}
+
+impl PreviousCache {
+    /// Keeps the previous value of the event at `index`, if it fits.
+    fn offer(&self, index: usize, pair: Option<&KeyValue>) {
+        let take = |free: usize| free.checked_sub(length_of(pair));
+        let taken = (self.free_bytes).fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+        if taken.is_ok() {
+            // A slice of the stored pair would keep its whole page in memory.
+            self.cells[index].get_or_init(|| {
+                pair.map(|pair| KeyValue {
+                    key: Bytes::copy_from_slice(&pair.key),
+                    value: Bytes::copy_from_slice(&pair.value),
+                    ..*pair
+                })
+            });
+        }
+    }
+}
+
 impl Batch {
-    /// Creates a batch from events in order.
-    pub fn new(events: Vec<Event>) -> Self {
+    /// Creates a batch from events in order, for this number of watchers that want previous values.
+    pub fn new(events: Vec<Event>, prev_kv_watchers: usize) -> Self {
+        let unused = (events.capacity() - events.len()) * size_of::<Event>();
+        let event_memory = events.iter().map(Event::memory).sum::<usize>() + unused;
+        let previous = (prev_kv_watchers > 1).then(|| PreviousCache {
+            cells: events.iter().map(|_| OnceLock::new()).collect(),
+            free_bytes: AtomicUsize::new(cache_bytes(event_memory)),
+        });
         Batch {
             events,
-            previous: OnceLock::new(),
+            event_memory,
+            previous,
+            queued: AtomicUsize::new(0),
         }
+    }
+
+    /// The memory of all events in bytes. A delivery keeps them alive, however few it selects.
+    pub(crate) fn event_memory(&self) -> usize {
+        self.event_memory
+    }
+
+    /// The most memory that the batch takes with its previous values, in bytes.
+    pub fn memory(&self) -> usize {
+        let previous = self.previous.as_ref().map_or(0, |cache| {
+            size_of_val(&*cache.cells) + cache_bytes(self.event_memory)
+        });
+        size_of::<Batch>() + self.event_memory + previous
     }
 
     /// The events.
@@ -93,7 +175,7 @@ impl Batch {
         self.select(selection).map(|(_, event)| event)
     }
 
-    /// Approximate memory of the selected events in bytes.
+    /// Approximate size of the selected events in bytes.
     pub fn bytes(&self, selection: &Selection) -> usize {
         self.select(selection)
             .map(|(_, event)| event.kv.key.len() + event.kv.value.len() + EVENT_OVERHEAD)
@@ -108,7 +190,7 @@ impl Batch {
     }
 
     /// Converts the selected events to protobuf, with the previous value of each. Returns `None` if these values take more than
-    /// `bytes_max`. `find` returns a key's value at a revision. The results are kept for all watchers.
+    /// `bytes_max`. `find` returns a key's value at a revision. The results are kept for other watchers while they fit.
     ///
     /// # Errors
     /// The error of `find`. An unreadable value must not look like a missing one.
@@ -122,19 +204,18 @@ impl Batch {
         for (index, event) in self.select(selection) {
             let mut sent = mvccpb::Event::from(event.clone());
             if !event.creates_key() {
-                let cells = || self.events.iter().map(|_| OnceLock::new()).collect();
-                let cell = &self.previous.get_or_init(cells)[index];
-                let previous = match cell.get() {
+                let known = self.previous.as_ref().and_then(|it| it.cells[index].get());
+                sent.prev_kv = match known {
                     Some(known) => known.clone(),
                     None => find(&event.kv.key, event.kv.mod_revision - 1)?,
                 };
-                bytes += previous
-                    .as_ref()
-                    .map_or(0, |kv| kv.key.len() + kv.value.len());
+                if let (Some(cache), None) = (&self.previous, known) {
+                    cache.offer(index, sent.prev_kv.as_ref());
+                }
+                bytes += length_of(sent.prev_kv.as_ref());
                 if bytes > bytes_max {
                     return Ok(None);
                 }
-                sent.prev_kv = cell.get_or_init(|| previous).clone();
             }
             events.push(sent);
         }

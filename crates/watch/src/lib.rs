@@ -15,6 +15,7 @@ pub mod batch;
 pub mod fragment;
 pub mod key_range;
 pub mod matcher;
+mod queue;
 pub mod registry;
 mod slab;
 
@@ -22,7 +23,8 @@ pub use batch::{Batch, Filters, Selection};
 pub use fragment::{Extent, MESSAGE_BYTES_MAX, MessageSizer, split_between_revisions};
 pub use key_range::KeyRange;
 pub use matcher::Matcher;
+pub use queue::Delivery;
 pub use registry::{
-    CatchUp, CreateError, Delivery, HistoryPage, Limits, Registry, Stats, StreamId, WatcherLag,
+    Allowance, CatchUp, CreateError, HistoryPage, Limits, Registry, Stats, StreamId, WatcherLag,
     WatcherRequest, Work,
 };

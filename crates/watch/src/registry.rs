@@ -4,7 +4,7 @@
 //! with a future start revision is also synced, and waits. An unsynced watcher is behind and reads history in
 //! batches. A compacted watcher receives nothing more, but keeps its ID. If a stream's queue is full, the watcher
 //! becomes unsynced at exactly the revision that did not fit. Its stream then sends the queued events before it
-//! reads history.
+//! reads history. If all queues together are too large, the streams that are furthest behind lose theirs, and read history too.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use thiserror::Error;
 use crate::batch::{Batch, Filters, Selection};
 use crate::key_range::KeyRange;
 use crate::matcher::Matcher;
+use crate::queue::{Delivery, Queued, Totals};
 use crate::slab::Slab;
 
 /// Most watchers that read one batch of history together.
@@ -32,9 +33,9 @@ pub struct StreamId(u32);
 pub struct Limits {
     /// Most responses queued for one stream.
     pub responses: usize,
-    /// Most bytes of events queued for one stream. One response is always accepted.
+    /// Most memory of the events queued for one stream, in bytes. One revision is always accepted.
     pub bytes: usize,
-    /// Most bytes of events queued for all streams together. One response per stream is always accepted.
+    /// Most memory of all queues together, in bytes.
     pub total_bytes: usize,
 }
 
@@ -44,6 +45,24 @@ impl Default for Limits {
             responses: 4096,
             bytes: 8 << 20,
             total_bytes: 256 << 20,
+        }
+    }
+}
+
+/// How much memory a stream may keep alive while it sends, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Allowance {
+    /// The stream takes no further revision when it has this much.
+    pub bytes: usize,
+    /// It takes no revision that is larger than this.
+    pub revision_bytes: usize,
+}
+
+impl Default for Allowance {
+    fn default() -> Self {
+        Allowance {
+            bytes: 1 << 20,
+            revision_bytes: usize::MAX,
         }
     }
 }
@@ -83,41 +102,6 @@ pub struct WatcherRequest {
     pub progress_notify: bool,
 }
 
-/// A message to send on a stream.
-#[derive(Clone, Debug)]
-pub enum Delivery {
-    /// Events for one watcher.
-    Events {
-        /// ID of the watcher on the stream.
-        watch_id: i64,
-        /// Revision for the response header: that of the events if they are live, or the store's if they come from
-        /// history.
-        revision: i64,
-        /// The batch with the events, which may hold events for other watchers too.
-        batch: Arc<Batch>,
-        /// Which events of the batch to send.
-        selection: Selection,
-        /// Whether to include previous values.
-        prev_kv: bool,
-        /// Whether to split large responses.
-        fragment: bool,
-    },
-    /// All events up to this revision have been sent, for one watcher, or for the whole stream if the ID is −1.
-    Progress {
-        /// ID of the watcher.
-        watch_id: i64,
-        /// The revision.
-        revision: i64,
-    },
-    /// The revisions that the watcher needs are compacted. The watcher receives nothing more.
-    Compacted {
-        /// ID of the watcher.
-        watch_id: i64,
-        /// The store's compacted revision.
-        compact_revision: i64,
-    },
-}
-
 /// The next task of a stream.
 #[derive(Debug)]
 pub enum Work {
@@ -127,6 +111,8 @@ pub enum Work {
     Deliver(Vec<Delivery>),
     /// Read history. Pass it to [`Registry::deliver_history`], or call [`Registry::compacted`] if it is compacted.
     CatchUp(CatchUp),
+    /// Ask again with a larger [`Allowance`]: the next revision exceeds this one.
+    TooLarge,
 }
 
 /// Watchers of one stream that read a batch of history together.
@@ -143,6 +129,7 @@ pub struct CatchUp {
 struct Reader {
     next: i64,
     filters: Filters,
+    prev_kv: bool,
 }
 
 impl CatchUp {
@@ -170,11 +157,16 @@ impl CatchUp {
 
     /// Adds a batch of history: all events from [`CatchUp::from`] up to, but not including, `next`.
     pub fn into_page(self, events: Vec<Event>, next: i64, revision: i64) -> HistoryPage {
-        let indexes = self.select(&events);
+        let indexes = self.select(&events).into_iter();
+        let selections: BTreeMap<_, _> = indexes
+            .map(|(number, indexes)| (number, Selection::of(indexes, events.len())))
+            .collect();
+        let wants_previous = |number: &&u32| self.readers.get(number).is_some_and(|it| it.prev_kv);
+        let prev_kv_watchers = selections.keys().filter(wants_previous).count();
         HistoryPage {
             plan: self,
-            batch: Arc::new(Batch::new(events)),
-            indexes,
+            batch: Arc::new(Batch::new(events, prev_kv_watchers)),
+            selections,
             next,
             revision,
         }
@@ -186,9 +178,20 @@ impl CatchUp {
 pub struct HistoryPage {
     plan: CatchUp,
     batch: Arc<Batch>,
-    indexes: BTreeMap<u32, Vec<u32>>,
+    selections: BTreeMap<u32, Selection>,
     next: i64,
     revision: i64,
+}
+
+impl HistoryPage {
+    /// The memory that the deliveries of this page keep alive, in bytes.
+    pub fn memory(&self) -> usize {
+        let selections = self.selections.values().map(Selection::memory);
+        match self.selections.is_empty() {
+            true => 0,
+            false => self.batch.memory() + selections.sum::<usize>(),
+        }
+    }
 }
 
 /// Numbers for the metrics.
@@ -202,7 +205,7 @@ pub struct Stats {
     pub unsynced: usize,
     /// Queued events.
     pub pending_events: usize,
-    /// Bytes of the queued events.
+    /// Memory of the queues in bytes.
     pub pending_bytes: usize,
     /// Events published so far.
     pub published_events: u64,
@@ -243,15 +246,6 @@ struct Watcher {
     state: State,
 }
 
-#[derive(Debug)]
-struct Queued {
-    /// The watcher; `None` if the delivery is for the whole stream.
-    watcher: Option<u32>,
-    events: usize,
-    bytes: usize,
-    delivery: Delivery,
-}
-
 #[derive(Debug, Default)]
 struct Stream {
     watchers: BTreeMap<i64, u32>,
@@ -281,10 +275,26 @@ pub struct Registry {
     synced: Matcher,
     /// Streams whose progress request waits for a revision that is not published yet.
     pending_progress: BTreeMap<StreamId, i64>,
-    pending_events: usize,
-    pending_bytes: usize,
+    pending: Totals,
     published_events: u64,
     wake: Vec<StreamId>,
+}
+
+/// Number of deliveries that a stream may take from its queue.
+fn count_within(queue: &VecDeque<Queued>, allowance: Allowance) -> usize {
+    let (mut bytes, mut last) = (0, None);
+    let fits = |queued: &&Queued| {
+        let batch = queued.delivery.batch();
+        let Some(batch) =
+            batch.filter(|batch| last.replace(Arc::as_ptr(batch)) != Some(Arc::as_ptr(batch)))
+        else {
+            return true;
+        };
+        let fits = bytes < allowance.bytes.max(1) && batch.memory() <= allowance.revision_bytes;
+        bytes += batch.memory();
+        fits
+    };
+    queue.iter().take(TAKE_MAX).take_while(fits).count()
 }
 
 impl Registry {
@@ -297,8 +307,7 @@ impl Registry {
             watchers: Slab::default(),
             synced: Matcher::default(),
             pending_progress: BTreeMap::new(),
-            pending_events: 0,
-            pending_bytes: 0,
+            pending: Totals::new(limits.total_bytes),
             published_events: 0,
             wake: Vec::new(),
         }
@@ -316,8 +325,7 @@ impl Registry {
         };
         self.pending_progress.remove(&id);
         for queued in &stream.queue {
-            self.pending_events -= queued.events;
-            self.pending_bytes -= queued.bytes;
+            self.pending.remove(&queued.delivery);
         }
         for number in stream.watchers.into_values() {
             if let Some(watcher) = self.watchers.remove(number)
@@ -340,8 +348,8 @@ impl Registry {
             streams: self.streams.len(),
             watchers: self.watchers.len(),
             unsynced: self.streams.keys().map(behind).sum(),
-            pending_events: self.pending_events,
-            pending_bytes: self.pending_bytes,
+            pending_events: self.pending.events,
+            pending_bytes: self.pending.bytes,
             published_events: self.published_events,
         }
     }
@@ -405,7 +413,10 @@ impl Registry {
         stream.queue.retain(|queued| match queued.delivery {
             Delivery::Progress { revision, .. } if queued.watcher.is_none() => {
                 let holds = state == State::Synced && create.start_revision <= revision;
-                withdrawn |= !holds;
+                if !holds {
+                    withdrawn = true;
+                    self.pending.remove(&queued.delivery);
+                }
                 holds
             }
             _ => true,
@@ -447,13 +458,11 @@ impl Registry {
             }
             State::Compacted => stream.compacted -= 1,
         }
-        let (pending_events, pending_bytes) = (&mut self.pending_events, &mut self.pending_bytes);
         let queued_bytes = &mut stream.queued_bytes;
         stream.queue.retain(|queued| {
             let keep = queued.watcher != Some(number);
             if !keep {
-                *pending_events -= queued.events;
-                *pending_bytes -= queued.bytes;
+                self.pending.remove(&queued.delivery);
                 *queued_bytes -= queued.bytes;
             }
             keep
@@ -474,42 +483,17 @@ impl Registry {
         );
         self.published = changes.revision;
         self.published_events += changes.events.len() as u64;
-        let single = changes.events.len() == 1;
-        let batch = Arc::new(Batch::new(changes.events));
-        if single {
-            let mut found = Vec::new();
-            if let Some(event) = batch.events().first() {
-                self.synced
-                    .each(&event.kv.key, &mut |number| found.push(number));
-                found.retain(|number| {
-                    self.watchers
-                        .get(*number)
-                        .is_some_and(|w| w.filters.pass(event.kind))
-                });
-            }
-            for number in found {
-                self.offer(number, &batch, Selection::All);
-            }
-        } else {
-            let mut found: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
-            for (index, event) in (0u32..).zip(batch.events()) {
-                self.synced.each(&event.kv.key, &mut |number| {
-                    if self
-                        .watchers
-                        .get(number)
-                        .is_some_and(|w| w.filters.pass(event.kind))
-                    {
-                        found.entry(number).or_default().push(index);
-                    }
-                });
-            }
-            for (number, indexes) in found {
-                let selection = if indexes.len() == batch.events().len() {
-                    Selection::All
-                } else {
-                    Selection::Indexes(indexes)
-                };
+        let found = self.matches(&changes.events);
+        if !found.is_empty() {
+            let wants_previous =
+                |number: u32| self.watchers.get(number).is_some_and(|it| it.prev_kv);
+            let prev_kv_watchers = found.iter().filter(|it| wants_previous(it.0)).count();
+            let batch = Arc::new(Batch::new(changes.events, prev_kv_watchers));
+            for (number, selection) in found {
                 self.offer(number, &batch, selection);
+            }
+            if self.pending.is_above_limit() {
+                self.drop_oldest_queues();
             }
         }
         while let Some((stream, _)) = self
@@ -520,6 +504,80 @@ impl Registry {
         {
             self.pending_progress.remove(&stream);
             self.answer_progress(stream);
+        }
+    }
+
+    /// Returns the synced watchers that some of these events concern.
+    fn matches(&self, events: &[Event]) -> Vec<(u32, Selection)> {
+        let each = |event: &Event, visit: &mut dyn FnMut(u32)| {
+            self.synced.each(&event.kv.key, &mut |number| {
+                if (self.watchers.get(number)).is_some_and(|it| it.filters.pass(event.kind)) {
+                    visit(number);
+                }
+            });
+        };
+        if let [event] = events {
+            let mut found = Vec::new();
+            each(event, &mut |number| found.push((number, Selection::All)));
+            return found;
+        }
+        let mut found: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
+        for (index, event) in (0u32..).zip(events) {
+            each(event, &mut |number| {
+                found.entry(number).or_default().push(index)
+            });
+        }
+        let select = |(number, indexes)| (number, Selection::of(indexes, events.len()));
+        found.into_iter().map(select).collect()
+    }
+
+    /// Empties the queues that begin with the oldest revisions, until the others have room.
+    fn drop_oldest_queues(&mut self) {
+        let first_revision = |id: u32| {
+            let revision = match self.streams.get(id)?.queue.front()?.delivery {
+                Delivery::Events { revision, .. } | Delivery::Progress { revision, .. } => revision,
+                Delivery::Compacted { .. } => 0,
+            };
+            Some((revision, id))
+        };
+        let mut streams: Vec<_> = self.streams.keys().filter_map(first_revision).collect();
+        streams.sort_unstable();
+        for (_, id) in streams {
+            if self.pending.has_headroom() {
+                break;
+            }
+            self.drop_queue(id);
+        }
+    }
+
+    /// Empties a queue. Each of its watchers reads history from its first queued event. The progress notifications go too, because they
+    /// must follow these events.
+    fn drop_queue(&mut self, id: u32) {
+        let Some(stream) = self.streams.get_mut(id) else {
+            return;
+        };
+        stream.queued_bytes = 0;
+        for queued in std::mem::take(&mut stream.queue) {
+            self.pending.remove(&queued.delivery);
+            let number = queued.watcher;
+            let Some((number, watcher)) =
+                number.and_then(|it| Some((it, self.watchers.get_mut(it)?)))
+            else {
+                continue;
+            };
+            watcher.queued -= 1;
+            if let Delivery::Events { revision, .. } = queued.delivery
+                && revision < watcher.next
+            {
+                match std::mem::replace(&mut watcher.state, State::Unsynced) {
+                    State::Synced => self.synced.remove(&watcher.key_range, number),
+                    State::Unsynced | State::Compacted => {
+                        stream.behind.remove(&(watcher.next, number));
+                    }
+                }
+                watcher.next = revision;
+                stream.behind.insert((revision, number));
+            }
         }
     }
 
@@ -534,11 +592,14 @@ impl Registry {
         let Some(stream) = self.streams.get_mut(watcher.stream.0) else {
             return;
         };
-        let bytes = batch.bytes(&selection);
+        let last = stream.queue.back().and_then(|last| last.delivery.batch());
+        let bytes = match last.is_some_and(|last| Arc::ptr_eq(last, batch)) {
+            true => 0,
+            false => batch.event_memory(),
+        };
         let fits = stream.queue.is_empty()
             || (stream.queue.len() < self.limits.responses
-                && stream.queued_bytes + bytes <= self.limits.bytes
-                && self.pending_bytes + bytes <= self.limits.total_bytes);
+                && (bytes == 0 || stream.queued_bytes + bytes <= self.limits.bytes));
         if !fits && injected_bug!("full-queue-drops") {
             return;
         }
@@ -551,25 +612,20 @@ impl Registry {
         }
         watcher.next = revision + 1;
         watcher.queued += 1;
-        let events = match &selection {
-            Selection::All => batch.events().len(),
-            Selection::Indexes(indexes) => indexes.len(),
+        let delivery = Delivery::Events {
+            watch_id: watcher.id,
+            revision,
+            batch: Arc::clone(batch),
+            selection,
+            prev_kv: watcher.prev_kv,
+            fragment: watcher.fragment,
         };
         stream.queued_bytes += bytes;
-        self.pending_bytes += bytes;
-        self.pending_events += events;
+        self.pending.add(&delivery);
         stream.queue.push_back(Queued {
             watcher: Some(number),
-            events,
             bytes,
-            delivery: Delivery::Events {
-                watch_id: watcher.id,
-                revision,
-                batch: Arc::clone(batch),
-                selection,
-                prev_kv: watcher.prev_kv,
-                fragment: watcher.fragment,
-            },
+            delivery,
         });
         let id = watcher.stream;
         self.wake_up(id);
@@ -679,9 +735,9 @@ impl Registry {
         if let Some(watcher) = watcher.and_then(|number| self.watchers.get_mut(number)) {
             watcher.queued += 1;
         }
+        self.pending.add(&delivery);
         stream.queue.push_back(Queued {
             watcher,
-            events: 0,
             bytes: 0,
             delivery,
         });
@@ -702,7 +758,7 @@ impl Registry {
     }
 
     /// Returns the next task of a stream. The stream must complete it before the next call.
-    pub fn take(&mut self, id: StreamId) -> Work {
+    pub fn take(&mut self, id: StreamId, allowance: Allowance) -> Work {
         let Some(stream) = self.streams.get_mut(id.0) else {
             return Work::Idle;
         };
@@ -721,24 +777,29 @@ impl Registry {
             };
         }
         stream.history_first = true;
-        let count = stream.queue.len().min(TAKE_MAX);
+        let count = count_within(&stream.queue, allowance);
+        if count == 0 {
+            return Work::TooLarge;
+        }
         let mut deliveries = Vec::with_capacity(count);
         for queued in stream.queue.drain(..count) {
             stream.queued_bytes -= queued.bytes;
-            self.pending_bytes -= queued.bytes;
-            self.pending_events -= queued.events;
+            self.pending.remove(&queued.delivery);
             if let Some(watcher) = queued
                 .watcher
                 .and_then(|number| self.watchers.get_mut(number))
             {
                 watcher.queued -= 1;
-                if queued.events > 0
+                if queued.delivery.batch().is_some()
                     && let Some(quiet) = stream.notices.get_mut(&watcher.id)
                 {
                     *quiet = false;
                 }
             }
             deliveries.push(queued.delivery);
+        }
+        if stream.queue.is_empty() {
+            stream.queue.shrink_to(TAKE_MAX);
         }
         Work::Deliver(deliveries)
     }
@@ -756,6 +817,13 @@ impl Registry {
     pub fn furthest_behind(&self, id: StreamId) -> Option<bytes::Bytes> {
         let (_, number) = self.streams.get(id.0)?.behind.first()?;
         Some(self.watchers.get(*number)?.key_range.start().clone())
+    }
+
+    /// The memory of the events in a stream's queue, in bytes. Other queues may share it.
+    pub fn queued_bytes(&self, id: StreamId) -> usize {
+        self.streams
+            .get(id.0)
+            .map_or(0, |stream| stream.queued_bytes)
     }
 
     /// Returns how far each watcher of a stream is behind.
@@ -812,6 +880,7 @@ impl Registry {
                 Reader {
                     next: *next,
                     filters: watcher.filters,
+                    prev_kv: watcher.prev_kv,
                 },
             );
             if readers.len() >= CATCH_UP_WATCHERS {
@@ -832,7 +901,7 @@ impl Registry {
         let HistoryPage {
             plan,
             batch,
-            mut indexes,
+            mut selections,
             next,
             revision,
         } = slice;
@@ -841,7 +910,7 @@ impl Registry {
             let Some((watcher, stream)) = self.reader(plan.stream, number, &reader) else {
                 continue;
             };
-            if let Some(indexes) = indexes.remove(&number) {
+            if let Some(selection) = selections.remove(&number) {
                 if let Some(quiet) = stream.notices.get_mut(&watcher.id) {
                     *quiet = false;
                 }
@@ -849,7 +918,7 @@ impl Registry {
                     watch_id: watcher.id,
                     revision,
                     batch: Arc::clone(&batch),
-                    selection: Selection::Indexes(indexes),
+                    selection,
                     prev_kv: watcher.prev_kv,
                     fragment: watcher.fragment,
                 });

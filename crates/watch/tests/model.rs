@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use ferrite_mvcc::{Backend, Changes, Error, EventKind, MemFile, NoLeases, RestoreOptions, Store};
 use ferrite_watch::{
-    Delivery, Filters, HistoryPage, KeyRange, Limits, Registry, Selection, StreamId,
+    Allowance, Delivery, Filters, HistoryPage, KeyRange, Limits, Registry, Selection, StreamId,
     WatcherRequest, Work,
 };
 
@@ -156,10 +156,10 @@ impl World {
             self.deliver(at, deliveries);
             return true;
         }
-        let deliveries = match self.registry.take(self.streams[at].0) {
-            Work::Idle => return false,
+        let deliveries = match self.registry.take(self.streams[at].0, Allowance::default()) {
+            Work::Idle | Work::TooLarge => return false,
             Work::Deliver(deliveries) => deliveries,
-            Work::CatchUp(plan) => match self.store.history(plan.from(), 5) {
+            Work::CatchUp(plan) => match self.store.history(plan.from(), 5, usize::MAX) {
                 Ok(history) => {
                     self.catch_ups += 1;
                     let slice =
@@ -288,8 +288,8 @@ fn run(seed: u64, steps: u64, compact: bool) -> World {
     let mut draw = Draw(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
     let limits = Limits {
         responses: 1 + draw.below(6) as usize,
-        bytes: 100 + draw.below(400) as usize,
-        total_bytes: 600,
+        bytes: 300 + draw.below(1200) as usize,
+        total_bytes: 1_000 + draw.below(4_000) as usize,
     };
     let mut world = World::new(limits);
     for _ in 0..4 {

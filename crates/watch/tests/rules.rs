@@ -3,7 +3,7 @@
 use ferrite_mvcc::{Changes, Event, EventKind};
 use ferrite_proto::mvccpb::KeyValue;
 use ferrite_watch::{
-    CreateError, Delivery, Filters, Limits, Registry, StreamId, WatcherRequest, Work,
+    Allowance, CreateError, Delivery, Filters, Limits, Registry, StreamId, WatcherRequest, Work,
 };
 
 fn event(key: &str, revision: i64) -> Event {
@@ -37,7 +37,7 @@ fn create(key: &str, start_revision: i64) -> WatcherRequest {
 /// Returns the queued deliveries of a stream as text. Does not read history.
 fn told(registry: &mut Registry, stream: StreamId) -> Vec<String> {
     let mut all = Vec::new();
-    while let Work::Deliver(deliveries) = registry.take(stream) {
+    while let Work::Deliver(deliveries) = registry.take(stream, Allowance::default()) {
         all.extend(deliveries.iter().map(|delivery| match delivery {
             Delivery::Events {
                 watch_id,
@@ -182,7 +182,7 @@ fn a_progress_request_is_answered_for_the_watchers_that_are_synced() {
     registry.create(stream, &create("k", 0), 5).unwrap();
     registry.create(stream, &create("k", 2), 5).unwrap();
     registry.request_progress(stream, 5);
-    let Work::Deliver(answer) = registry.take(stream) else {
+    let Work::Deliver(answer) = registry.take(stream, Allowance::default()) else {
         panic!("one is synced");
     };
     assert!(matches!(
@@ -192,7 +192,7 @@ fn a_progress_request_is_answered_for_the_watchers_that_are_synced() {
             revision: 5
         }]
     ));
-    let Work::CatchUp(plan) = registry.take(stream) else {
+    let Work::CatchUp(plan) = registry.take(stream, Allowance::default()) else {
         panic!("one is behind");
     };
     assert_eq!(plan.from(), 2);
@@ -279,10 +279,12 @@ fn a_watcher_with_a_full_queue_reads_history_and_starves_no_other() {
         publish(&mut registry, revision, &["slow"]);
     }
     assert_eq!(registry.stats().unsynced, 1);
-    assert!(matches!(registry.take(stream), Work::Deliver(ref all) if all.len() == 2));
+    assert!(
+        matches!(registry.take(stream, Allowance::default()), Work::Deliver(ref all) if all.len() == 2)
+    );
     // The other watcher keeps filling the queue.
     publish(&mut registry, 9, &["busy"]);
-    let Work::CatchUp(plan) = registry.take(stream) else {
+    let Work::CatchUp(plan) = registry.take(stream, Allowance::default()) else {
         panic!("history's turn");
     };
     assert_eq!(plan.from(), 8);
@@ -291,6 +293,56 @@ fn a_watcher_with_a_full_queue_reads_history_and_starves_no_other() {
     assert_eq!(deliveries.len(), 1);
     publish(&mut registry, 10, &["slow"]);
     assert_eq!(told(&mut registry, stream), ["1@9:busy", "0@10:slow"]);
+}
+
+/// Publishes a revision with a small key `own` and 100 kB in another key.
+fn publish_large(registry: &mut Registry, revision: i64, own: &str) {
+    let mut events = vec![event(own, revision), event("other", revision)];
+    events[1].kv.value = vec![0; 100_000].into();
+    registry.publish(Changes { revision, events });
+}
+
+#[test]
+fn a_queued_revision_counts_whole_and_once() {
+    let mut registry = Registry::new(Limits::default(), 5);
+    let streams = [(); 3].map(|()| registry.open());
+    for stream in streams {
+        registry.create(stream, &create("k", 0), 5).unwrap();
+    }
+    publish_large(&mut registry, 6, "k");
+    for stream in streams {
+        assert!((100_000..102_000).contains(&registry.stats().pending_bytes));
+        let small = Allowance {
+            revision_bytes: 50_000,
+            ..Allowance::default()
+        };
+        assert!(matches!(registry.take(stream, small), Work::TooLarge));
+        assert_eq!(told(&mut registry, stream), ["0@6:k"]);
+    }
+    assert_eq!(registry.stats().pending_bytes, 0);
+}
+
+#[test]
+fn the_streams_that_are_furthest_behind_lose_their_queues_first() {
+    let limits = Limits {
+        total_bytes: 350_000,
+        ..Limits::default()
+    };
+    let mut registry = Registry::new(limits, 5);
+    let streams = [(); 4].map(|()| registry.open());
+    for (stream, revision) in streams.into_iter().zip(6..) {
+        let key = format!("k{revision}");
+        registry
+            .create(stream, &create(&key, 0), revision - 1)
+            .unwrap();
+        publish_large(&mut registry, revision, &key);
+        registry.request_progress(stream, revision);
+    }
+    assert!(registry.stats().pending_bytes < 350_000);
+    assert!(
+        matches!(registry.take(streams[0], Allowance::default()), Work::CatchUp(plan) if plan.from() == 6)
+    );
+    assert_eq!(told(&mut registry, streams[3]), ["0@9:k9", "-1@9"]);
 }
 
 /// WA-22: after a snapshot, all watchers read history, except those with a future start revision.
@@ -304,8 +356,11 @@ fn after_a_snapshot_all_but_future_watchers_read_history() {
     publish(&mut registry, 7, &["other"]);
     registry.snapshot_installed(20);
     assert_eq!(registry.take_woken(), [stream]);
-    assert!(matches!(registry.take(stream), Work::Deliver(_)));
-    let Work::CatchUp(plan) = registry.take(stream) else {
+    assert!(matches!(
+        registry.take(stream, Allowance::default()),
+        Work::Deliver(_)
+    ));
+    let Work::CatchUp(plan) = registry.take(stream, Allowance::default()) else {
         panic!("behind");
     };
     // Reading starts after the last published revision, whether its events matched or not.
@@ -337,5 +392,8 @@ fn a_closed_stream_leaves_no_watcher() {
         ),
         (0, 0, 0, 0)
     );
-    assert!(matches!(registry.take(stream), Work::Idle));
+    assert!(matches!(
+        registry.take(stream, Allowance::default()),
+        Work::Idle
+    ));
 }

@@ -367,6 +367,8 @@ impl Member {
             Arc::clone(recovered.applier.store()),
             WatchLimits {
                 responses: plan.watch_queue,
+                // With a short queue, streams also lose theirs to each other.
+                total_bytes: plan.watch_queue << 10,
                 ..WatchLimits::default()
             },
         );

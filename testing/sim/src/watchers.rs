@@ -83,7 +83,7 @@ impl World {
                     self.watchers[watcher].stream = Some((member_index, life, stream));
                     return false;
                 }
-                Ok(Step::Retry) => Ok(true),
+                Ok(Step::Retry | Step::TooLarge(_)) => Ok(true),
                 Ok(Step::Deliver(deliveries)) => {
                     deliveries.iter().try_fold(true, |on, delivery| {
                         Ok(on && self.delivered(watcher, delivery, member_index, &stream)?)

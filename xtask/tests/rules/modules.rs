@@ -16,7 +16,7 @@ const SERVER: &[&str] = &[
     "config",
 ];
 
-/// The same for `crates/node/src`, in which the last four are files.
+/// The same for `crates/node/src`, in which the last five are files.
 const NODE: &[&str] = &[
     "lifecycle",
     "background",
@@ -29,6 +29,7 @@ const NODE: &[&str] = &[
     "state",
     "channel",
     "config",
+    "memory",
     "presence",
     "error",
     "files",

@@ -23,7 +23,7 @@ use super::range::retry_if_compacted;
 use super::selection::Selection;
 use super::{RequestError, header};
 use crate::error::Error;
-use crate::range::{RangeOptions, RangeResult};
+use crate::range::{RangeOptions, RangeResult, ReadPoint};
 use crate::store::{LeaseAttachments, Store};
 use crate::write::{Changes, WriteTxn};
 
@@ -75,7 +75,7 @@ pub fn apply_txn(
 ) -> Result<(TxnResponse, Changes), RequestError> {
     let mut txn = store.write();
     let before = &mut |key: &[u8], end: &[u8], options| txn.range(key, end, options);
-    let plan = plan(request, (store, txn.revision()), before)?;
+    let plan = plan(request, txn.read_point(), before)?;
     check_plan(&plan, store.bounds(), leases, before)?;
     txn.count_compares();
     let mut response = execute_plan(&mut txn, &plan, leases, deferred)?;
@@ -107,6 +107,11 @@ fn range_txn_once(
     deferred: &mut Deferred,
 ) -> Result<TxnResponse, RequestError> {
     let (compacted, current) = store.bounds();
+    let at = ReadPoint {
+        store,
+        current,
+        changes: 0,
+    };
     let reads = Cell::new(0);
     let read = &mut |key: &[u8], end: &[u8], options: RangeOptions| {
         store.counters.ranges.inc();
@@ -117,14 +122,14 @@ fn range_txn_once(
             Some(current),
         )
     };
-    let plan = plan(request, (store, current), read)?;
+    let plan = plan(request, at, read)?;
     let mut responses = Vec::with_capacity(plan.ops.len());
     for op in &plan.ops {
         let PlannedOp::Range(range) = op else {
             return Err(RequestError::KeyNotFound);
         };
         check_revision(range, compacted, current)?;
-        let response = deferred.range((store, current), range, |options| {
+        let response = deferred.range(at, range, |options| {
             read(&range.key, &range.range_end, options)
         })?;
         responses.push(ResponseOp {
@@ -196,7 +201,7 @@ enum PlannedOp<'a> {
 /// Evaluates all compares, including nested ones, on the state before the transaction.
 fn plan<'a>(
     txn: &'a TxnRequest,
-    at: (&Store, i64),
+    at: ReadPoint<'_>,
     read: &mut Read<'_>,
 ) -> Result<Plan<'a>, RequestError> {
     let mut succeeded = true;
@@ -224,7 +229,7 @@ fn plan<'a>(
     Ok(Plan { succeeded, ops })
 }
 
-fn holds(compare: &Compare, at: (&Store, i64), read: &mut Read<'_>) -> Result<bool, RequestError> {
+fn holds(compare: &Compare, at: ReadPoint<'_>, read: &mut Read<'_>) -> Result<bool, RequestError> {
     let target = CompareTarget::try_from(compare.target).ok();
     let all_hold = |pairs: &[KeyValue]| pairs.iter().all(|kv| holds_for(compare, target, kv));
     // Only value and lease are not in the index.
@@ -236,12 +241,12 @@ fn holds(compare: &Compare, at: (&Store, i64), read: &mut Read<'_>) -> Result<bo
     };
     let found = read(&compare.key, &compare.range_end, options)?;
     if found.is_long {
-        let (store, current) = at;
+        let store = at.store;
         let range = RangeRequest {
             keys_only,
             ..range_of(&compare.key, &compare.range_end)
         };
-        let (_, mut pairs) = Selection::begin_at(store, &range, Some(current))?.run(store)?;
+        let (_, mut pairs) = Selection::begin_at(at, &range)?.run(store)?;
         if pairs.count() > 0 {
             while let Some(page) = pairs.next_decoded(store)? {
                 if !all_hold(&page) {
@@ -383,7 +388,7 @@ fn execute_range(
     range: &RangeRequest,
     deferred: &mut Deferred,
 ) -> Result<RangeResponse, RequestError> {
-    let read = deferred.range((txn.store(), txn.revision()), range, |options| {
+    let read = deferred.range(txn.read_point(), range, |options| {
         txn.range(&range.key, &range.range_end, options)
     });
     deferred.despite_damage(read)
@@ -449,7 +454,7 @@ fn execute_put(
     };
     let wanted = previous.filter(|_| put.prev_kv);
     let prev_kv = match deferred {
-        Some(deferred) => deferred.previous((txn.store(), txn.revision()), wanted)?,
+        Some(deferred) => deferred.previous(txn.read_point(), wanted)?,
         None => None,
     };
     let revision = txn.put(&put.key, &value, lease, leases);

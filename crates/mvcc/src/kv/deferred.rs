@@ -10,11 +10,13 @@ use super::range::execute_if_short;
 use super::selection::Selection;
 use crate::error::Error;
 use crate::pairs::Pairs;
-use crate::range::{RangeOptions, RangeResult};
-use crate::store::Store;
+use crate::range::{RangeOptions, RangeResult, ReadPoint};
 
 /// Most bytes of pairs that a response usually holds itself.
 pub const INLINE_BYTES: usize = 64 << 10;
+
+/// Memory of one deferred selection with its pin, without a list.
+const SELECTION_BYTES: usize = 512;
 
 /// The pairs of one response that are read later. Each range, put and delete of the response has a position: they are counted
 /// in the order of the response's encoding.
@@ -72,7 +74,10 @@ impl Deferred {
 
     /// The memory that the selections take, in bytes.
     pub fn memory(&self) -> usize {
-        self.pairs.iter().map(|(_, pairs)| pairs.memory()).sum()
+        self.pairs
+            .iter()
+            .map(|(_, pairs)| SELECTION_BYTES + pairs.memory())
+            .sum()
     }
 
     /// Returns a function that gives the deferred pairs of one position after the other.
@@ -109,10 +114,10 @@ impl Deferred {
         self.position += 1;
     }
 
-    /// Returns the previous pair of the put at the next position, or defers it. The pair is visible at the revision `current`.
+    /// Returns the previous pair of the put at the next position, or defers it. The pair is visible at `at`.
     pub(super) fn previous(
         &mut self,
-        (store, current): (&Store, i64),
+        at: ReadPoint<'_>,
         pair: Option<KeyValue>,
     ) -> Result<Option<KeyValue>, RequestError> {
         let position = self.position;
@@ -129,15 +134,15 @@ impl Deferred {
             key: pair.key.to_vec().into(),
             ..RangeRequest::default()
         };
-        let (_, pairs) = Selection::begin_at(store, &request, Some(current))?.run(store)?;
+        let (_, pairs) = Selection::begin_at(at, &request)?.run(at.store)?;
         self.pairs.push_back((position, pairs));
         Ok(None)
     }
 
-    /// Executes the range at the next position. `read` reads at the revision `current`.
+    /// Executes the range at the next position. `read` reads at `at`.
     pub(super) fn range(
         &mut self,
-        (store, current): (&Store, i64),
+        at: ReadPoint<'_>,
         request: &RangeRequest,
         read: impl FnOnce(RangeOptions) -> Result<RangeResult, Error>,
     ) -> Result<RangeResponse, RequestError> {
@@ -148,7 +153,9 @@ impl Deferred {
             self.inline_bytes = self.inline_bytes.saturating_sub(lengths.sum());
             return Ok(response);
         }
-        let (response, pairs) = Selection::begin_at(store, request, Some(current))?.run(store)?;
+        let selection = Selection::begin_at(at, request)?;
+        let (response, pairs) = selection.keeping(self.inline_bytes).run(at.store)?;
+        self.inline_bytes = self.inline_bytes.saturating_sub(pairs.memory());
         self.pairs.push_back((position, pairs));
         Ok(response)
     }

@@ -11,27 +11,33 @@ use prost::Message as _;
 
 use super::range::{filter_of, has_revision_filters, is_default_ordering};
 use super::value_order::sort_by_value;
-use super::{RequestError, header};
+use super::{INLINE_BYTES, RequestError, header};
 use crate::error::Error;
 use crate::index::KeyRange;
 use crate::pairs::{Entry, Pairs, Source, Walk, field_bytes, read_one};
-use crate::pin::Pin;
-use crate::range::resolve_revision;
+use crate::pin::{Need, Pin};
+use crate::range::{ReadPoint, resolve_revision};
+use crate::schema::Revision;
 use crate::state::SLICE_KEYS;
 use crate::store::Store;
 use crate::version::Version;
 use crate::write::stored_length;
 
-/// A range whose pairs are being selected. It pins its revision, so a compaction does not end it.
+/// A range whose pairs are being selected. It pins their versions, so a compaction does not end it.
+#[derive(Debug, Clone, PartialEq)]
 pub struct Selection {
     request: RangeRequest,
     pin: Arc<Pin>,
     /// The revision for the header of the response.
     current: i64,
     walk: Walk,
+    /// Whether the response has another order than the index.
+    is_sorted: bool,
     /// Whether the pairs are collected in `list`. Otherwise they are only measured, and found by a second walk.
     needs_list: bool,
     list: Vec<Entry>,
+    /// Most memory of a list that is kept for the response. A longer one is made again when its pairs are sent.
+    kept_bytes_max: usize,
     /// Most pairs that are taken from the index. Of these, the sort and the limit choose.
     candidates_max: usize,
     /// Number of keys in the range.
@@ -48,46 +54,81 @@ impl Selection {
     /// # Errors
     /// The revision is compacted or in the future.
     pub fn begin(store: &Store, request: &RangeRequest) -> Result<Self, RequestError> {
-        Selection::begin_at(store, request, None)
+        Selection::new(store, request, None)
     }
 
-    /// `current` replaces the store's current revision. In a write transaction it may be the revision after that.
+    /// Begins the selection of an operation in a transaction.
     pub(super) fn begin_at(
+        at: ReadPoint<'_>,
+        request: &RangeRequest,
+    ) -> Result<Self, RequestError> {
+        Selection::new(at.store, request, Some(at))
+    }
+
+    fn new(
         store: &Store,
         request: &RangeRequest,
-        current: Option<i64>,
+        at: Option<ReadPoint<'_>>,
     ) -> Result<Self, RequestError> {
         let state = store.state.read();
-        let current = current.unwrap_or(state.current);
+        let current = at.map_or(state.current, |at| at.current);
         let revision = resolve_revision(&state, request.revision, current)?;
-        let span = KeyRange::new(&request.key, &request.range_end);
+        // The rest of a write transaction adds changes to its revision, which this range must not see.
+        let end = match at.filter(|_| revision > state.current) {
+            Some(at) => Revision::new(revision, at.changes.into()),
+            None => Revision::end_of(revision),
+        };
+        // A slice of the request would keep all its bytes in memory.
+        let [key, range_end] =
+            [&request.key, &request.range_end].map(|it| Bytes::copy_from_slice(it));
+        let need = Need {
+            replaced_after: revision.min(state.current),
+            replaced_by: i64::MAX,
+            written_by: revision,
+            keys: (key.clone(), range_end.clone()),
+        };
         let is_sorted = request.sort_target != SortTarget::Key as i32
             || request.sort_order == SortOrder::Descend as i32;
         // Without a sort order, etcd takes one pair more than the limit and sorts only those.
         let takes_first =
             !is_sorted || (is_default_ordering(request) && !has_revision_filters(request));
+        let total = state.index.count(KeyRange::new(&key, &range_end), revision);
         Ok(Selection {
-            pin: Arc::new(store.pins.pin(&state, revision.min(state.current))?),
+            pin: Arc::new(store.pins.pin(&state, need)?),
             current,
             walk: Walk {
-                key: request.key.clone(),
-                range_end: request.range_end.clone(),
-                revision,
+                key: key.clone(),
+                range_end: range_end.clone(),
+                end,
                 filter: filter_of(request),
                 resume: None,
             },
-            // The rest of a write transaction can change what is visible at its revision.
-            needs_list: is_sorted || revision > state.current,
+            is_sorted,
+            // The size of a response depends on the order only if the limit chooses among the pairs.
+            needs_list: is_sorted && (total > limit_of(request) || has_leases_only(request)),
             list: Vec::new(),
+            kept_bytes_max: INLINE_BYTES,
             candidates_max: match takes_first {
                 true => limit_of(request).saturating_add(1),
                 false => usize::MAX,
             },
-            total: state.index.count(span, revision),
+            total,
             passed: 0,
             bytes: 0,
-            request: request.clone(),
+            request: RangeRequest {
+                key,
+                range_end,
+                ..*request
+            },
         })
+    }
+
+    /// Sets the most memory of a list that the selected pairs keep.
+    pub(super) fn keeping(self, kept_bytes_max: usize) -> Self {
+        Selection {
+            kept_bytes_max,
+            ..self
+        }
     }
 
     /// Whether the selection collects a list of its pairs. The list takes memory, and [`Selection::finish`] sorts it.
@@ -98,8 +139,8 @@ impl Selection {
     /// Walks one slice of the index. Returns whether more steps are needed.
     ///
     /// # Errors
-    /// The member has stopped waiting for this reader, or the file is damaged.
-    pub fn step(&mut self, store: &Store) -> Result<bool, RequestError> {
+    /// The member has ended this reader, or the file is damaged.
+    pub fn step(&mut self, store: &Store) -> Result<bool, Error> {
         let (filter, limit) = (self.walk.filter, limit_of(&self.request));
 
         let has_more = self.walk.step(store, &self.pin, |key, version| {
@@ -115,19 +156,22 @@ impl Selection {
             self.passed < self.candidates_max
         })?;
 
-        if self.list.len() > limit.saturating_mul(2).saturating_add(SLICE_KEYS)
-            && !self.is_by_value()
-        {
+        if self.list.len() > self.unsorted_max() {
             self.sort(store)?;
         }
         Ok(has_more && self.passed < self.candidates_max)
     }
 
-    /// Sorts the pairs after the last step. Returns the response without its pairs, and the pairs.
+    /// Length from which the list is sorted and cut at the limit.
+    fn unsorted_max(&self) -> usize {
+        (limit_of(&self.request).saturating_mul(2)).saturating_add(SLICE_KEYS)
+    }
+
+    /// Ends the selection after the last step. Returns the response without its pairs, and the pairs.
     ///
     /// # Errors
     /// As for [`Selection::step`].
-    pub fn finish(mut self, store: &Store) -> Result<(RangeResponse, Pairs), RequestError> {
+    pub fn finish(mut self, store: &Store) -> Result<(RangeResponse, Pairs), Error> {
         let limit = limit_of(&self.request);
         let response = RangeResponse {
             header: header(self.current),
@@ -135,29 +179,66 @@ impl Selection {
             more: self.passed > limit,
             count: i64::try_from(self.total).unwrap_or(i64::MAX),
         };
-        self.sort(store)?;
-        self.list.shrink_to_fit();
-        let source = if !self.needs_list {
-            self.walk.resume = None;
-            Source::Walk(self.walk)
-        } else if self.request.keys_only && self.is_by_value() {
-            let encoded = self.encode_without_values(store)?;
-            self.bytes = encoded.iter().map(|pair| field_bytes(pair.len())).sum();
-            Source::Encoded(encoded)
-        } else {
-            let size =
-                |(key, version): &Entry| size_in_response(key, version, self.request.keys_only);
-            self.bytes = self.list.iter().map(size).sum();
-            Source::List(self.list.into())
+        if let Some(last) = self.walk.resume.take() {
+            self.pin = Arc::new(self.pin.narrowed(&self.walk.key, &last));
+        }
+        let source = match self.needs_list {
+            true => self.take_list(store)?,
+            false => Source::Walk(self.walk.clone()),
         };
-        let pairs = Pairs {
-            pin: self.pin,
+        let mut pairs = Pairs {
+            pin: Arc::clone(&self.pin),
             source,
             keys_only: self.request.keys_only,
             count: self.passed.min(limit),
             bytes: self.bytes,
         };
+        if self.is_sorted && (!self.needs_list || pairs.memory() > self.kept_bytes_max) {
+            pairs.source = Source::Unsorted(Box::new(self));
+        }
         Ok((response, pairs))
+    }
+
+    /// Sorts the list after the last step, and measures it.
+    fn take_list(&mut self, store: &Store) -> Result<Source, Error> {
+        self.sort(store)?;
+        if has_leases_only(&self.request) {
+            let encoded = self.encode_without_values(store)?;
+            self.list = Vec::new();
+            self.bytes = encoded.iter().map(|pair| field_bytes(pair.len())).sum();
+            return Ok(Source::Encoded(encoded));
+        }
+        let size = |(key, version): &Entry| size_in_response(key, version, self.request.keys_only);
+        self.bytes = self.list.iter().map(size).sum();
+        self.list.shrink_to_fit();
+        Ok(Source::List(std::mem::take(&mut self.list).into()))
+    }
+
+    /// Most pairs that the list of a finished selection has at once while it is made again.
+    fn list_capacity(&self) -> usize {
+        (self.passed).min(self.unsorted_max().saturating_add(SLICE_KEYS))
+    }
+
+    /// The memory that [`Selection::sorted`] takes at most: the list, and as much again for the sort.
+    pub(crate) fn sort_memory(&self) -> usize {
+        let encoded = if has_leases_only(&self.request) {
+            self.bytes
+        } else {
+            0
+        };
+        2 * self.list_capacity() * size_of::<Entry>() + encoded
+    }
+
+    /// Repeats a finished selection, and returns its sorted list.
+    pub(crate) fn sorted(&self, store: &Store) -> Result<Source, Error> {
+        let mut again = Selection {
+            needs_list: true,
+            list: Vec::with_capacity(self.list_capacity()),
+            passed: 0,
+            ..self.clone()
+        };
+        while again.step(store)? {}
+        again.take_list(store)
     }
 
     /// Runs all steps, and finishes the selection.
@@ -166,11 +247,7 @@ impl Selection {
     /// As for [`Selection::step`].
     pub fn run(mut self, store: &Store) -> Result<(RangeResponse, Pairs), RequestError> {
         while self.step(store)? {}
-        self.finish(store)
-    }
-
-    fn is_by_value(&self) -> bool {
-        self.request.sort_target == SortTarget::Value as i32
+        Ok(self.finish(store)?)
     }
 
     /// Sorts the list, and cuts it at the limit.
@@ -198,7 +275,6 @@ impl Selection {
         Ok(())
     }
 
-    /// As in etcd, keys that are sorted by value come with their leases, which the index does not know.
     fn encode_without_values(&self, store: &Store) -> Result<VecDeque<Bytes>, Error> {
         let encode = |entry| {
             let mut pair = read_one(store, &self.pin, entry)?;
@@ -207,6 +283,11 @@ impl Selection {
         };
         self.list.iter().map(encode).collect()
     }
+}
+
+/// As in etcd, keys that are sorted by value come with their leases, which the index does not know.
+fn has_leases_only(request: &RangeRequest) -> bool {
+    request.keys_only && request.sort_target == SortTarget::Value as i32
 }
 
 fn limit_of(request: &RangeRequest) -> usize {

@@ -108,7 +108,6 @@ impl Member {
         for _ in 0..1_000_000 {
             match self.store.compaction_step(7) {
                 CompactionProgress::Idle => return,
-                CompactionProgress::AwaitingReaders => std::thread::yield_now(),
                 CompactionProgress::AwaitingHash => panic!("nobody computes the hash"),
                 _ => {}
             }

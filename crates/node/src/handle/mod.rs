@@ -8,6 +8,7 @@ mod leadership;
 pub mod leases;
 mod maintenance;
 pub mod membership;
+mod memory;
 mod no_space;
 mod peer_handler;
 mod physical_compaction;

@@ -15,8 +15,6 @@ pub const WINDOW_PROPOSALS: usize = 4_096;
 pub const ALLOWANCE_BYTES: u64 = 128 << 10;
 /// Smallest narrow window. Some dozens of writes still share a sync.
 pub const NARROW_MIN_BYTES: u64 = 128 << 10;
-/// Proposals that wait may take the memory limit divided by this. Their requests take as much again while they arrive.
-pub const WAITING_MEMORY_DIVISOR: u64 = 4;
 
 /// Interval over which the load is averaged and connections are compared. It covers several commits on a slow disk.
 pub const PERIOD: Duration = Duration::from_millis(250);
@@ -39,6 +37,15 @@ pub const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 pub const PROBE_COMMITS: u32 = 8;
 /// A proposal whose caller has left counts as in raft for at most this long. Raft has applied or lost it by then.
 pub const ABANDONED_MAX: Duration = Duration::from_secs(10);
+
+/// Time without progress after which a client has stopped, if other clients need its memory.
+pub const STALL_TIME: Duration = Duration::from_secs(3);
+/// The same while only slow clients need it. A client of 50 kB/s shows no progress while it works through a message of 1 MiB.
+pub const STALL_TIME_LONG: Duration = Duration::from_secs(30);
+/// Interval between two searches for clients that have stopped.
+pub const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A client that takes longer for a large part of a response is slow. The part has 64 KiB to a few megabytes.
+pub const SLOW_READ_TIME: Duration = Duration::from_secs(1);
 
 /// Bytes of one message that a watch stream sends before other calls of its thread run. A watcher that is behind catches up only
 /// if it sends more in a turn than the writers add. It equals the history that a stream reads in one turn.

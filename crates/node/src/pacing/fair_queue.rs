@@ -12,10 +12,11 @@ use std::time::Instant;
 
 use super::constants::{
     ABANDONED_MAX, ALLOWANCE_BYTES, NARROW_MIN_BYTES, PERIOD, PROPOSAL_OVERHEAD_BYTES,
-    WAITING_MEMORY_DIVISOR, WINDOW_BYTES, WINDOW_PROPOSALS, WRITER_MEMORY,
+    WINDOW_BYTES, WINDOW_PROPOSALS, WRITER_MEMORY,
 };
 use super::contention::Contention;
 use super::narrow_window::NarrowWindow;
+use crate::memory::Budget;
 
 /// Identifies a client connection among those that are open.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,9 +42,7 @@ impl Limits {
             window: WINDOW_BYTES,
             narrow_min: NARROW_MIN_BYTES,
             allowance: ALLOWANCE_BYTES,
-            waiting_max: memory_limit.map_or(u64::MAX, |limit| {
-                (limit / WAITING_MEMORY_DIVISOR).max(WINDOW_BYTES)
-            }),
+            waiting_max: Budget::of(memory_limit).waiting_bytes(),
         }
     }
 }

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 
 use super::{StartError, recover::Recovered};
 use crate::config::Config;
+use crate::memory::Share;
 use crate::stage::apply::{ApplyStage, Params as ApplyParams};
 use crate::stage::commit::{CommitStage, DefragQueue};
 use crate::stage::compaction;
@@ -77,9 +78,9 @@ pub fn assemble<R>(
             read_retry_ticks: ticks(READ_RETRY_MS).max(1),
             hold_ticks: ticks(config.request_timeout().as_millis()),
             catchup_entries: config.snapshot_catchup_entries,
-            log_bytes_max: config.budget().log_bytes as u64,
+            log_bytes_max: config.budget().bytes(Share::Log) as u64,
             catch_up: CatchUpLimits {
-                bytes: config.budget().catch_up_bytes as u64,
+                bytes: config.budget().catch_up_bytes() as u64,
                 idle_ticks: ticks(CATCH_UP_IDLE_MS),
             },
             pre_vote: config.pre_vote,
@@ -100,7 +101,7 @@ pub fn assemble<R>(
         snaps,
         files: config.files(),
         database_options: config.database_options(),
-        snapshot_bytes: config.budget().log_bytes * SNAPSHOT_LOG_FACTOR,
+        snapshot_bytes: config.budget().bytes(Share::Log) * SNAPSHOT_LOG_FACTOR,
         bytes_since_snapshot: 0,
         max_snapshots: config.max_snapshots,
         last_snapshot: recovered.last_snapshot,
@@ -114,8 +115,8 @@ pub fn assemble<R>(
             snap_dir: config.snap_dir(),
             batch_interval: config.batch_interval,
             batch_limit: config.batch_limit,
-            batch_bytes: config.budget().batch_bytes,
-            buffer_bytes_max: config.budget().buffer_bytes,
+            batch_bytes: config.budget().batch_bytes(),
+            buffer_bytes_max: config.budget().buffer_bytes(),
             warn_apply: config.warn_apply,
             snapshot_count: config.snapshot_count,
             last_snapshot: recovered.last_snapshot,
@@ -123,6 +124,7 @@ pub fn assemble<R>(
                 batch_limit: config.maintenance.compaction_batch_limit,
                 pause: config.maintenance.compaction_pause,
                 commit_limit: config.batch_limit,
+                quota_bytes: config.quota_bytes,
             },
         },
         pacer.clone(),

@@ -636,10 +636,10 @@ impl ApplyStage {
 
     fn compact_if_due<R>(&mut self, clock: impl Fn() -> Instant, effects: &mut Effects<R>) {
         let now = clock();
-        if self.compaction.deadline().is_none_or(|at| at > now) {
+        let store = self.applier.store();
+        if !self.compaction.is_batch_due(store, now) {
             return;
         }
-        let store = self.applier.store();
         effects.hashes.extend(store.take_hash_job());
         let progress = self.compaction.step(store, clock);
 
@@ -651,6 +651,8 @@ impl ApplyStage {
                 "finished scheduled compaction"
             );
             self.waiters.compacted(revision);
+        } else if !self.compaction.is_active() {
+            (self.waiters).compacted(self.applier.store().compact_revision());
         }
         self.flush(now, effects);
     }

@@ -9,10 +9,10 @@ use ferrite_mvcc::{CompactionProgress, Store};
 
 use super::pacer::{Pacer, Work};
 
-/// Interval between two checks whether a compaction still waits for its hash or for readers.
+/// Interval between two checks whether a compaction still waits for its hash.
 const COMPACTION_POLL: Duration = Duration::from_millis(10);
-/// Time for which a compaction waits for responses that still read compacted revisions.
-const READER_WAIT_MAX: Duration = Duration::from_secs(30);
+/// Interval between two checks whether responses still need the revisions that a compaction has held for them.
+const HELD_POLL: Duration = Duration::from_secs(1);
 
 /// The sizes and the shortest pause that the operator has set.
 #[derive(Debug, Clone, Copy)]
@@ -23,6 +23,8 @@ pub struct Settings {
     pub pause: Duration,
     /// Number of deletions that fill a commit.
     pub commit_limit: usize,
+    /// The quota of the database. Held revisions may take as much of it as stays free.
+    pub quota_bytes: Option<u64>,
 }
 
 /// The schedule of the compactions that a member has applied and not finished.
@@ -31,7 +33,8 @@ pub(super) struct Schedule {
     pacer: Pacer,
     /// When the next batch is due; `None` without a compaction.
     due: Option<Instant>,
-    awaits_readers_since: Option<Instant>,
+    /// When the held revisions are checked next; `None` without any.
+    review_due: Option<Instant>,
     /// Number of deletions that no commit has taken.
     buffered: usize,
     /// When the commit in progress began, if deletions filled it.
@@ -44,7 +47,7 @@ impl Schedule {
             settings,
             pacer,
             due: None,
-            awaits_readers_since: None,
+            review_due: None,
             buffered: 0,
             commit_started: None,
         }
@@ -70,8 +73,39 @@ impl Schedule {
         self.buffered >= self.settings.commit_limit.max(1)
     }
 
-    /// When the next batch may run; `None` while it waits for a commit.
+    /// When there is something to do next.
     pub(super) fn deadline(&self) -> Option<Instant> {
+        self.batch_due().into_iter().chain(self.review_due).min()
+    }
+
+    /// Whether a batch may run. It may be one that removes held revisions.
+    pub(super) fn is_batch_due(&mut self, store: &Store, now: Instant) -> bool {
+        if self.review_due.is_some_and(|due| due <= now) {
+            self.review_held(store, now);
+        }
+        self.batch_due().is_some_and(|due| due <= now)
+    }
+
+    fn review_held(&mut self, store: &Store, now: Instant) {
+        let in_use = store.backend().size_in_use();
+        let free =
+            (self.settings.quota_bytes).map_or(u64::MAX, |quota| quota.saturating_sub(in_use));
+        let ended = store.review_held_versions(free);
+        if ended > 0 {
+            tracing::warn!(
+                responses = ended,
+                "free-bytes" = free,
+                "ending the responses that still read compacted revisions"
+            );
+        }
+        if store.compaction_pending() {
+            self.begin(now);
+        }
+        self.review_due = store.holds_versions().then_some(now + HELD_POLL);
+    }
+
+    /// When the next batch may run; `None` while it waits for a commit.
+    fn batch_due(&self) -> Option<Instant> {
         self.due
             .filter(|_| !self.needs_commit() && self.commit_started.is_none())
     }
@@ -97,21 +131,13 @@ impl Schedule {
         let progress = store.compaction_step(self.settings.batch_limit);
         self.buffered += store.backend().live().0.saturating_sub(changes);
         let now = clock();
-        let waiting_since = self.awaits_readers_since.take();
         let pause = match progress {
             // The next compaction, if there is one, starts at once.
-            CompactionProgress::Finished(_) | CompactionProgress::Idle => Duration::ZERO,
-            CompactionProgress::AwaitingHash => COMPACTION_POLL,
-            CompactionProgress::AwaitingReaders => {
-                let since = waiting_since.unwrap_or(now);
-                if now < since + READER_WAIT_MAX {
-                    self.awaits_readers_since = Some(since);
-                } else {
-                    tracing::warn!("ending the responses that still read compacted revisions");
-                    store.end_old_reads();
-                }
-                COMPACTION_POLL
+            CompactionProgress::Finished(_) | CompactionProgress::Idle => {
+                self.review_held(store, now);
+                Duration::ZERO
             }
+            CompactionProgress::AwaitingHash => COMPACTION_POLL,
             CompactionProgress::Working => {
                 (self.pacer.charge(Work::Compaction, started, now)).max(self.settings.pause)
             }

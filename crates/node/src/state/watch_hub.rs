@@ -10,7 +10,8 @@ use ferrite_injected_bugs::injected_bug;
 use ferrite_mvcc::{Changes, Error as StoreError, Store};
 use ferrite_proto::mvccpb::KeyValue;
 use ferrite_watch::{
-    CreateError, Delivery, Limits, Registry, Stats, StreamId, WatcherLag, WatcherRequest, Work,
+    Allowance, CatchUp, CreateError, Delivery, Limits, Registry, Stats, StreamId, WatcherLag,
+    WatcherRequest, Work,
 };
 
 use crate::channel::mailbox::{ReplyBatch, Signal};
@@ -18,6 +19,42 @@ use crate::channel::sync::{Arc, Mutex};
 
 /// Most events in one batch of history. A revision is never split, so a batch can be larger.
 const SLICE_EVENTS_MAX: usize = 1000;
+
+/// Where the events of a revision come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// The queue of the stream. They are in memory already.
+    Live,
+    /// The store.
+    History,
+}
+
+/// Decides how much memory a stream may keep alive, and makes it wait.
+pub trait StreamBudget {
+    /// What the stream may take now.
+    fn allowance(&self, origin: Origin) -> Allowance;
+    /// Waits until the stream may take events. It holds none meanwhile.
+    fn wait_for_room(&self, origin: Origin) -> impl Future<Output = ()> + Send;
+    /// Waits until the stream may take a revision of any size.
+    fn wait_for_large_room(&self, origin: Origin) -> impl Future<Output = ()> + Send;
+}
+
+/// The budget of a stream whose events are not sent to a client.
+struct Unlimited;
+
+impl StreamBudget for Unlimited {
+    fn allowance(&self, _: Origin) -> Allowance {
+        Allowance::default()
+    }
+
+    async fn wait_for_room(&self, origin: Origin) {
+        if origin == Origin::History {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn wait_for_large_room(&self, _: Origin) {}
+}
 
 /// A change to publish to watchers.
 #[derive(Debug)]
@@ -63,6 +100,8 @@ pub enum Step {
     Idle,
     /// Call again: history was read, but no event in it matched.
     Retry,
+    /// Call again when the stream may take a larger revision.
+    TooLarge(Origin),
 }
 
 /// Why a stream must end.
@@ -140,6 +179,11 @@ impl WatchHub {
     /// Returns how far each watcher of a stream is behind.
     pub fn lags(&self, stream: StreamId) -> Vec<WatcherLag> {
         self.0.state.lock().registry.lags(stream)
+    }
+
+    /// The memory of the events in a stream's queue, in bytes.
+    pub fn queued_bytes(&self, stream: StreamId) -> usize {
+        self.0.state.lock().registry.queued_bytes(stream)
     }
 
     /// Returns the key of the watcher for which a stream reads history next.
@@ -237,26 +281,28 @@ impl WatchStream {
     /// # Errors
     /// The stream must end.
     pub async fn next(&mut self) -> Result<Vec<Delivery>, WatchError> {
-        self.next_within(tokio::task::yield_now).await
+        self.next_within(&Unlimited).await
     }
 
-    /// Like [`WatchStream::next`], but waits for `turn` before it reads a batch of history.
+    /// Like [`WatchStream::next`], but takes only what `budget` allows.
     ///
     /// # Errors
     /// The stream must end.
-    pub async fn next_within<F: Future<Output = ()>>(
+    pub async fn next_within(
         &mut self,
-        turn: impl Fn() -> F,
+        budget: &impl StreamBudget,
     ) -> Result<Vec<Delivery>, WatchError> {
         loop {
-            let work = self.take_work()?;
+            budget.wait_for_room(Origin::Live).await;
+            let work = self.take_work(budget.allowance(Origin::Live))?;
             if matches!(work, Work::CatchUp(_)) {
-                turn().await;
+                budget.wait_for_room(Origin::History).await;
             }
-            match self.perform(work)? {
+            match self.perform(work, budget)? {
                 Step::Deliver(deliveries) => return Ok(deliveries),
                 Step::Idle => self.signal.wait().await,
                 Step::Retry => {}
+                Step::TooLarge(origin) => budget.wait_for_large_room(origin).await,
             }
         }
     }
@@ -266,47 +312,48 @@ impl WatchStream {
     /// # Errors
     /// The stream must end.
     pub fn step(&mut self) -> Result<Step, WatchError> {
-        self.perform(self.take_work()?)
+        self.perform(self.take_work(Allowance::default())?, &Unlimited)
     }
 
-    fn take_work(&self) -> Result<Work, WatchError> {
+    fn take_work(&self, allowance: Allowance) -> Result<Work, WatchError> {
         let mut state = self.hub.0.state.lock();
         match state.closed {
             true => Err(WatchError::Stopped),
-            false => Ok(state.registry.take(self.id)),
+            false => Ok(state.registry.take(self.id, allowance)),
         }
     }
 
-    fn perform(&self, work: Work) -> Result<Step, WatchError> {
+    fn perform(&self, work: Work, budget: &impl StreamBudget) -> Result<Step, WatchError> {
         match work {
             Work::Deliver(deliveries) => Ok(Step::Deliver(deliveries)),
             Work::Idle => Ok(Step::Idle),
-            Work::CatchUp(plan) => {
-                let deliveries = self.catch_up(plan)?;
-                Ok(if deliveries.is_empty() {
-                    Step::Retry
-                } else {
-                    Step::Deliver(deliveries)
-                })
-            }
+            Work::TooLarge => Ok(Step::TooLarge(Origin::Live)),
+            Work::CatchUp(plan) => self.catch_up(plan, budget.allowance(Origin::History)),
         }
     }
 
-    fn catch_up(&self, plan: ferrite_watch::CatchUp) -> Result<Vec<Delivery>, WatchError> {
+    fn catch_up(&self, plan: CatchUp, allowance: Allowance) -> Result<Step, WatchError> {
         let store = &self.hub.0.store;
-        match store.history(plan.from(), SLICE_EVENTS_MAX) {
+        let deliveries = match store.history(plan.from(), SLICE_EVENTS_MAX, allowance.bytes) {
             Ok(history) => {
-                let slice = plan.into_page(history.events, history.next, store.current_revision());
-                Ok(self.hub.0.state.lock().registry.deliver_history(slice))
+                let page = plan.into_page(history.events, history.next, store.current_revision());
+                if page.memory() > allowance.revision_bytes {
+                    return Ok(Step::TooLarge(Origin::History));
+                }
+                self.hub.0.state.lock().registry.deliver_history(page)
             }
             Err(StoreError::Compacted) => {
                 let compacted = store.compact_revision();
-                Ok(self.hub.0.state.lock().registry.compacted(plan, compacted))
+                self.hub.0.state.lock().registry.compacted(plan, compacted)
             }
             // Not an error: the revision does not exist yet, so there is nothing to deliver.
-            Err(StoreError::FutureRevision) => Ok(Vec::new()),
-            Err(StoreError::Damaged(reason)) => Err(WatchError::Damaged(reason)),
-        }
+            Err(StoreError::FutureRevision) => Vec::new(),
+            Err(StoreError::Damaged(reason)) => return Err(WatchError::Damaged(reason)),
+        };
+        Ok(match deliveries.is_empty() {
+            true => Step::Retry,
+            false => Step::Deliver(deliveries),
+        })
     }
 
     /// The value of a key at a revision; `None` if the key did not exist or the revision is compacted.

@@ -117,9 +117,7 @@ impl ApplyThread {
         let metrics = &self.links.metrics;
         match progress {
             CompactionProgress::Idle => {}
-            CompactionProgress::AwaitingHash | CompactionProgress::AwaitingReaders => {
-                self.compacting = Some((began, sum))
-            }
+            CompactionProgress::AwaitingHash => self.compacting = Some((began, sum)),
             CompactionProgress::Working => {
                 metrics.compaction_pause.observe(took);
                 self.compacting = Some((began, sum));

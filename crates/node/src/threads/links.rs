@@ -13,6 +13,7 @@ use crate::channel::queue::Queue;
 use crate::config::Config;
 use crate::database::engine::Engine;
 
+use crate::memory::{Share, Usage};
 use crate::recovery::assemble::Stages;
 use crate::stage::apply::Input as ApplyInput;
 use crate::stage::commit::Input as CommitInput;
@@ -61,7 +62,8 @@ pub struct Links {
     pub tokens: Arc<Tokens>,
     /// The watchers.
     pub hub: WatchHub,
-
+    /// The memory that the raft stage and the serving threads hold.
+    pub memory: Arc<Usage>,
     /// The current database file.
     pub engine: Arc<Mutex<Engine>>,
     /// What the apply stage publishes for a repair.
@@ -96,7 +98,7 @@ impl Links {
             now,
         );
         let watch_limits = ferrite_watch::Limits {
-            total_bytes: config.budget().watch_bytes,
+            total_bytes: config.budget().bytes(Share::WatchQueues),
             ..ferrite_watch::Limits::default()
         };
         Links {
@@ -113,7 +115,7 @@ impl Links {
             leases: Arc::new(leases),
             tokens: Arc::new(Tokens::new(config.token_ttl)),
             hub: WatchHub::new(Arc::clone(applier.store()), watch_limits),
-
+            memory: Arc::default(),
             engine: Arc::clone(&stages.commit.engine),
             repair: Arc::clone(stages.apply.repair_status()),
             pacer: stages.pacer.clone(),

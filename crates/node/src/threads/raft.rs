@@ -77,6 +77,8 @@ impl Worker for RaftThread {
         let before = self.stage.leadership();
         let is_waiting = |id| self.links.waiters.is_waiting(id);
         let effects = self.stage.step_for_clients(inputs.drain(..), is_waiting);
+        let log_bytes = self.stage.core().storage().bytes();
+        (self.links.memory.log).set(usize::try_from(log_bytes).unwrap_or(usize::MAX));
         self.note_election(before, &effects.send);
         self.note_snapshots(&effects.send);
         self.note_leadership(before, now);

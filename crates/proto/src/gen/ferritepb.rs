@@ -124,6 +124,9 @@ pub struct Load {
     /// Batches of up to 1,000 old events that were read for watchers.
     #[prost(uint64, tag = "8")]
     pub history_reads: u64,
+    /// Memory that the member holds for a client at the time of the call: requests, responses and queued events.
+    #[prost(uint64, tag = "9")]
+    pub memory_bytes: u64,
 }
 /// One user on one connection.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -188,7 +191,8 @@ pub struct SlowRequest {
     pub stages: ::prost::alloc::vec::Vec<Stage>,
 }
 /// Lists are sorted, the heaviest or slowest first. A row weighs its requests and watchers, plus one for each 1,024 bytes
-/// in and out, plus 100 for each history read. The last client is the one that lags most, if it is not among the others.
+/// in and out, plus 100 for each history read. The last clients are the one that holds most memory and the one that lags most,
+/// if they are not among the others.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LoadResponse {
     #[prost(message, optional, tag = "1")]

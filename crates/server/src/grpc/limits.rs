@@ -9,7 +9,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use ferrite_node::Node;
-use ferrite_node::pacing::fair_queue::Limits;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::Status;
@@ -104,7 +103,7 @@ impl Limiter {
     ) -> Result<Reservation, Status> {
         let node = &self.node;
         let applying = || rules.iter().filter(|rule| rule.applies(user, demand));
-        let waiting_max = Limits::for_memory(node.config().memory_limit).waiting_max;
+        let waiting_max = node.config().budget().waiting_bytes();
         for rule in rules.iter() {
             if rule.applies(user, demand) {
                 rule.wait(node, demand, waiting_max / rules.len() as u64)

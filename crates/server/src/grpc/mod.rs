@@ -7,7 +7,7 @@ pub mod limits;
 pub mod own_body;
 mod recording;
 pub mod request_body;
-pub mod request_memory;
+pub mod request_message;
 pub mod router;
 pub mod services;
 pub mod status;

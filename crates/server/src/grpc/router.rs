@@ -28,10 +28,10 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tonic::codegen::BoxFuture;
 use tower_service::Service;
 
-use crate::grpc::credentials::{Deadline, connection_of};
+use crate::grpc::credentials::Deadline;
 use crate::grpc::headers::{GRPC_ACCEPT_ENCODING, GRPC_ENCODING, GRPC_MESSAGE, GRPC_STATUS};
 use crate::grpc::own_body::OwnBody;
-use crate::grpc::request_memory::{Exhausted, RequestMemory, RequestShare};
+use crate::grpc::request_message::Resumed;
 use crate::grpc::services::auth::AuthService;
 use crate::grpc::services::cluster::ClusterService;
 use crate::grpc::services::election::ElectionService;
@@ -45,9 +45,9 @@ use crate::grpc::services::maintenance::MaintenanceService;
 use crate::grpc::services::traced::Traced;
 use crate::grpc::services::watch::WatchService;
 use crate::grpc::services::{HealthStatus, LocalMember};
-use crate::grpc::unary::{self, Resumed};
-use crate::grpc::{deadline, recording, status};
+use crate::grpc::{deadline, recording, status, unary};
 use crate::net::authority_rewrite::malformed_path;
+use crate::net::memory::{CallMemory, ClientMemory, Exhausted, Reservation};
 use crate::telemetry::load::ThreadLoad;
 use crate::telemetry::metrics::calls::{self, CountedRequestBody, CountedResponseBody};
 use crate::telemetry::slow_requests::{self, RemoteAddr, RequestStats};
@@ -64,6 +64,12 @@ pub(crate) const STREAMING_METHODS: &[&str] = &[
     "/etcdserverpb.Maintenance/Snapshot",
     "/grpc.health.v1.Health/Watch",
     "/v3electionpb.Election/Observe",
+];
+
+/// Calls whose client sends a stream of messages.
+const CLIENT_STREAMING_METHODS: &[&str] = &[
+    "/etcdserverpb.Watch/Watch",
+    "/etcdserverpb.Lease/LeaseKeepAlive",
 ];
 
 /// The services that this server implements.
@@ -95,8 +101,8 @@ pub struct ServiceParts {
     pub member: LocalMember,
     /// The load summary, and the open watch streams.
     pub activity: Arc<Activity>,
-    /// Bounds the memory of large writes.
-    pub request_memory: Arc<RequestMemory>,
+    /// The memory that is held for clients.
+    pub memory: Arc<ClientMemory>,
     /// Idle time after which watchers that ask for progress notifications get one.
     pub progress_interval: Duration,
     /// Duration from which unary calls are logged as slow.
@@ -113,7 +119,6 @@ pub struct ServiceParts {
 pub struct Services {
     load: Arc<ThreadLoad>,
     metrics: Arc<Metrics>,
-    request_memory: Arc<RequestMemory>,
     tracer: Option<Arc<Tracer>>,
     warn_unary: Duration,
     kv: KvServer<KvService>,
@@ -187,6 +192,7 @@ impl Services {
         let insight = InsightService {
             member: member(),
             activity: Arc::clone(&parts.activity),
+            memory: Arc::clone(&parts.memory),
         };
         let max = parts.member.node.config().max_request_bytes + RECEIVE_OVERHEAD;
         Services {
@@ -209,7 +215,6 @@ impl Services {
             }),
             kv_service: kv,
             metrics: Arc::clone(parts.member.node.metrics()),
-            request_memory: Arc::clone(&parts.request_memory),
             tracer: parts.tracer.clone(),
             warn_unary: parts.warn_unary,
             receive_max: max,
@@ -324,20 +329,21 @@ impl Services {
         })
     }
 
-    /// Counts a large write before the gRPC library allocates its buffer.
-    async fn reserve_memory(
+    /// Receives the message of a call that has only one. Returns its reservation.
+    async fn receive(
         &self,
         path: &str,
         request: &mut CallRequest,
-    ) -> Result<Option<RequestShare<'_>>, Exhausted> {
-        if !matches!(path, "/etcdserverpb.KV/Put" | "/etcdserverpb.KV/Txn") {
+    ) -> Result<Option<Reservation>, Exhausted> {
+        if CLIENT_STREAMING_METHODS.contains(&path) || !request.body().inner().is_of_known_method()
+        {
             return Ok(None);
         }
-        let announced = request.body_mut().announced_length().await;
-        // The library refuses a message above the maximum unread.
-        let bytes = announced.filter(|bytes| *bytes as usize <= self.receive_max);
-        let connection = connection_of(request.extensions());
-        (self.request_memory).reserve(connection, bytes.map_or(0, u64::from))
+        let memory = request.extensions().get::<Arc<CallMemory>>().cloned();
+        let is_compressed = request.headers().contains_key(&GRPC_ENCODING);
+        (request.body_mut())
+            .receive(self.receive_max, is_compressed, memory.as_ref())
+            .await
     }
 
     async fn call(&self, path: &str, request: &mut CallRequest, traced: bool) -> Response<Body> {
@@ -350,16 +356,16 @@ impl Services {
         {
             return refused;
         }
+        let Ok(_reservation) = self.receive(path, request).await else {
+            self.metrics.pacing_refusals.inc();
+            return status::status(&ferrite_node::Error::TooManyRequests).into_http();
+        };
         let mut response = if service == "etcdserverpb.KV"
             && !traced
             && let Some(response) = self.call_kv(method, request).await
         {
             response
         } else {
-            let Ok(_share) = self.reserve_memory(path, request).await else {
-                self.metrics.pacing_refusals.inc();
-                return status::status(&ferrite_node::Error::TooManyRequests).into_http();
-            };
             let Some(call) = self.call_library(service, request, traced) else {
                 return unimplemented(&format!("unknown service {service}"));
             };

@@ -1,18 +1,16 @@
 //! Decodes requests and encodes responses of unary calls without the gRPC library.
 //!
 //! The library treats every call as a pair of streams, with buffers and states for both. Nearly all requests for keys are
-//! one uncompressed message in one DATA frame, which this module decodes directly. The library handles all other
+//! one valid message, which this module decodes directly. The library handles all other
 //! requests, including those that it rejects.
 
-use std::collections::VecDeque;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Request, Response};
-use http_body::{Body as HttpBody, Frame, SizeHint};
-use http_body_util::BodyExt as _;
+use http_body::{Body as HttpBody, Frame};
 use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
@@ -20,6 +18,7 @@ use tonic::metadata::MetadataMap;
 
 use crate::grpc::headers;
 use crate::grpc::request_body::{PREFIX_BYTES, put_prefix};
+use crate::grpc::request_message::Resumed;
 
 /// Maximum size in bytes of an encoded response; the gRPC library's type for it.
 const RESPONSE_MAX: usize = i32::MAX as usize;
@@ -31,94 +30,17 @@ pub fn success_trailers() -> HeaderMap {
     trailers
 }
 
-/// A request body whose first frames were read already.
-#[derive(Default)]
-pub struct Resumed<B> {
-    read: VecDeque<Result<Frame<Bytes>, hyper::Error>>,
-    rest: B,
-}
-
-impl<B: HttpBody<Data = Bytes, Error = hyper::Error> + Unpin> Resumed<B> {
-    /// Wraps a body that was not read.
-    pub fn unread(body: B) -> Self {
-        Resumed {
-            read: VecDeque::new(),
-            rest: body,
-        }
-    }
-
-    /// Returns the length that the first message announces in the first frame. The whole body can still be read afterwards.
-    pub async fn announced_length(&mut self) -> Option<u32> {
-        if self.read.is_empty() {
-            self.read.extend(self.rest.frame().await);
-        }
-        let data = self.read.front()?.as_ref().ok()?.data_ref()?;
-        let [_compressed, length @ ..] = *data.first_chunk::<PREFIX_BYTES>()?;
-        Some(u32::from_be_bytes(length))
-    }
-
-    /// Returns the message if the body is one uncompressed message of at most `receive_max` bytes in one frame. The whole body
-    /// can still be read afterwards.
-    pub async fn peek_message(&mut self, receive_max: usize) -> Option<Bytes> {
-        self.read = VecDeque::from([self.rest.frame().await?]);
-        let data = self.read.front()?.as_ref().ok()?.data_ref()?;
-        let message = only_message(data, receive_max)?;
-        // Some clients end the request with an empty frame.
-        if !self.rest.is_end_stream() {
-            self.read.extend(self.rest.frame().await);
-        }
-        let ended = self.rest.is_end_stream() && self.read.iter().skip(1).all(is_empty_data);
-        ended.then_some(message)
-    }
-}
-
-impl<B: HttpBody<Data = Bytes, Error = hyper::Error> + Unpin> HttpBody for Resumed<B> {
-    type Data = Bytes;
-    type Error = hyper::Error;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        let this = self.get_mut();
-        match this.read.pop_front() {
-            Some(frame) => Poll::Ready(Some(frame)),
-            None => Pin::new(&mut this.rest).poll_frame(cx),
-        }
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.read.is_empty() && self.rest.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        SizeHint::default()
-    }
-}
-
 /// Decodes the message of a request, and takes the request's headers and extensions. If the message is invalid, returns `None` and
 /// leaves the request unchanged for the gRPC library.
 pub fn decode<M: Message + Default, B>(
-    request: &mut Request<B>,
+    request: &mut Request<Resumed<B>>,
     message: Bytes,
 ) -> Option<tonic::Request<M>> {
     let message = M::decode(message).ok()?;
+    request.body_mut().forget();
     let metadata = MetadataMap::from_headers(std::mem::take(request.headers_mut()));
     let extensions = std::mem::take(request.extensions_mut());
     Some(tonic::Request::from_parts(metadata, extensions, message))
-}
-
-fn is_empty_data(frame: &Result<Frame<Bytes>, hyper::Error>) -> bool {
-    let data = frame.as_ref().ok().and_then(Frame::data_ref);
-    data.is_some_and(Bytes::is_empty)
-}
-
-/// Returns the message if `data` is exactly one uncompressed message.
-fn only_message(data: &Bytes, receive_max: usize) -> Option<Bytes> {
-    let (prefix, message) = data.split_first_chunk::<PREFIX_BYTES>()?;
-    let [compressed, length @ ..] = *prefix;
-    let whole = usize::try_from(u32::from_be_bytes(length)).ok()? == message.len();
-    (compressed == 0 && whole && message.len() <= receive_max).then(|| data.slice(PREFIX_BYTES..))
 }
 
 /// Returns the length of a response's message for its prefix.
@@ -191,8 +113,11 @@ impl HttpBody for EncodedMessage {
 mod tests {
     use ferrite_proto::etcdserverpb::{PutRequest, PutResponse};
 
+    use http_body_util::BodyExt as _;
+
     use super::*;
     use crate::grpc::request_body::RequestBody;
+    use crate::grpc::request_message::only_message;
 
     const MAX: usize = 100;
 
@@ -211,6 +136,11 @@ mod tests {
     /// Returns the decoded request, or the body for the library.
     async fn decode_put(body: RequestBody) -> Result<PutRequest, Resumed<RequestBody>> {
         let mut request = Request::new(Resumed::unread(body));
+        request
+            .body_mut()
+            .receive(MAX, false, None)
+            .await
+            .expect("no limit");
         let message = request.body_mut().peek_message(MAX).await;
         match message.and_then(|message| decode(&mut request, message)) {
             Some(decoded) => Ok(decoded.into_inner()),

@@ -29,7 +29,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::grpc::request_body::RequestBody;
-use crate::grpc::services::CallBudget;
+use crate::grpc::services::{CallBudget, WholeValues};
 use crate::grpc::status;
 use crate::http::Handler;
 use crate::telemetry::slow_requests::RemoteAddr;
@@ -92,7 +92,7 @@ pub async fn serve(
     {
         parts.headers.insert(HOST, host);
     }
-    let budget = CallBudget(parts.extensions.get().cloned());
+    let budget = CallBudget::within(&parts.extensions);
     answer(
         handler,
         path,
@@ -167,8 +167,9 @@ async fn call_method(
     *request.uri_mut() = ::http::Uri::from_static(route.method.path);
     *request.headers_mut() = inner;
     request.extensions_mut().insert(remote.clone());
-    if let Some(budget) = budget.0 {
-        request.extensions_mut().insert(budget);
+    if let Some(memory) = budget.memory() {
+        request.extensions_mut().insert(Arc::clone(memory));
+        request.extensions_mut().insert(WholeValues);
     }
     let response = handler.services.answer(request, remote).await;
     let mut answers = ResponseMessages::new(response, gone, slot);

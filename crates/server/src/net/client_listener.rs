@@ -29,7 +29,7 @@ use crate::net::connection_limit::{ConnectionLimit, ConnectionSlot};
 use crate::net::http2;
 use crate::net::keepalive::{CallGuard, KeepaliveStream};
 use crate::net::listeners::{BoundListener, Traffic, TransportSecurity};
-use crate::net::send_budget::{ConnectionBudget, SendBudget};
+use crate::net::memory::{CallMemory, ClientMemory};
 use crate::telemetry::metrics::calls::CountedResponseBody;
 use crate::telemetry::slow_requests::RemoteAddr;
 
@@ -66,8 +66,8 @@ pub struct ServerOptions {
     pub connection_limit: ConnectionLimit,
     /// Counts the connections and calls of each thread.
     pub thread_loads: ThreadLoads,
-    /// Maximum total size of unsent responses, in bytes.
-    pub send_budget: usize,
+    /// Counts the memory of the connections. It is shared with the other listeners of the process.
+    pub memory: Arc<ClientMemory>,
 }
 
 /// Accepts and serves client connections until stopped.
@@ -152,7 +152,6 @@ impl ClientServer {
         new_handler: impl Fn() -> H,
     ) -> Result<Self, ServeError> {
         let (stop, stopped) = watch::channel(false);
-        let send_budget = SendBudget::new(options.send_budget);
         let mut inboxes = Vec::new();
         let mut threads = Vec::new();
         for index in 0..options.threads.max(1) {
@@ -163,7 +162,7 @@ impl ClientServer {
                 handler: Arc::new(new_handler()),
                 calls: options.limits,
                 load: options.thread_loads.add(&name),
-                send_budget: Arc::clone(&send_budget),
+                memory: Arc::clone(&options.memory),
             };
             let stopped = stopped.clone();
             let runtime = tokio::runtime::Builder::new_current_thread()
@@ -267,7 +266,7 @@ struct Server<H> {
     handler: Arc<H>,
     calls: GrpcLimits,
     load: Arc<ThreadLoad>,
-    send_budget: Arc<SendBudget>,
+    memory: Arc<ClientMemory>,
 }
 
 impl<H> Clone for Server<H> {
@@ -276,7 +275,7 @@ impl<H> Clone for Server<H> {
             handler: Arc::clone(&self.handler),
             calls: self.calls,
             load: Arc::clone(&self.load),
-            send_budget: Arc::clone(&self.send_budget),
+            memory: Arc::clone(&self.memory),
         }
     }
 }
@@ -287,7 +286,6 @@ async fn serve_connections<H: RequestHandler>(
     mut stopped: watch::Receiver<bool>,
 ) {
     tokio::spawn(server.handler.background());
-    tokio::spawn(Arc::clone(&server.send_budget).supervise());
     let open = Arc::new(());
     loop {
         let arrived = tokio::select! {
@@ -362,9 +360,7 @@ async fn serve_connection<H: RequestHandler>(
     let limits = server.calls;
     let encrypted = caller.is_some();
     let remote = RemoteAddr(remote.into());
-    let connection_budget = server
-        .send_budget
-        .connection(&activity, Arc::clone(&remote.0));
+    let connection_memory = server.memory.connection(&activity, Arc::clone(&remote.0));
     let afterwards = UpgradeTask::default();
     let load = Arc::clone(&server.load);
     let later = afterwards.clone();
@@ -374,21 +370,19 @@ async fn serve_connection<H: RequestHandler>(
         insert_tls_info(&mut request, caller.as_ref());
         let remote = remote.clone();
         request.extensions_mut().insert(remote.clone());
-        request
-            .extensions_mut()
-            .insert(Arc::clone(&connection_budget));
+        let memory = connection_memory.call();
+        request.extensions_mut().insert(Arc::clone(&memory));
         if protocol == Protocol::Http1 && request.headers().contains_key(UPGRADE) {
             request.extensions_mut().insert(later.clone());
         }
         let handler = Arc::clone(&server.handler);
-        let connection_budget = Arc::clone(&connection_budget);
         Box::pin(async move {
             let response = handler.handle(request, traffic, &remote).await;
             Ok(response.map(|body| TrackedBody {
                 body,
                 _call: call,
                 _counted: counted,
-                connection_budget,
+                memory,
                 rest: Bytes::new(),
             }))
         })
@@ -494,7 +488,7 @@ struct TrackedBody {
     body: CountedResponseBody<Body>,
     _call: CallGuard,
     _counted: CountGuard,
-    connection_budget: Arc<ConnectionBudget>,
+    memory: Arc<CallMemory>,
     /// The part of a large frame that the HTTP library has not taken.
     rest: Bytes,
 }
@@ -511,13 +505,13 @@ impl http_body::Body for TrackedBody {
         if this.rest.is_empty() {
             match ready!(Pin::new(&mut this.body).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => this.rest = this.connection_budget.track(data),
+                    Ok(data) => this.rest = this.memory.track(data),
                     Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
                 },
                 end => return Poll::Ready(end),
             }
         } else {
-            this.connection_budget.record_progress();
+            this.memory.record_progress(FRAME_BYTES_MAX);
         }
         let data = match this.rest.len() > FRAME_BYTES_MAX {
             true => this.rest.split_to(FRAME_BYTES_MAX),

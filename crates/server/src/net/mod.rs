@@ -8,5 +8,5 @@ pub mod connection_limit;
 pub mod http2;
 pub mod keepalive;
 pub mod listeners;
-pub mod send_budget;
+pub mod memory;
 pub mod tls;

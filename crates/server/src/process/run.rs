@@ -17,7 +17,6 @@ use crate::config::feature_gates::Feature;
 use crate::config::listeners::GrpcLimits;
 use crate::grpc::credentials::Authenticator;
 use crate::grpc::limits::Limiter;
-use crate::grpc::request_memory::RequestMemory;
 use crate::grpc::router::{ServiceParts, Services, peer_body};
 use crate::grpc::services::leader::LeaderLost;
 use crate::grpc::services::{HealthStatus, LocalMember};
@@ -30,7 +29,8 @@ use crate::net::connection_limit::{
     raise_descriptor_limit, split_descriptors,
 };
 use crate::net::listeners::{BoundListener, bind_client_listeners, bind_metrics_listeners};
-use crate::net::{send_budget, tls};
+use crate::net::memory::ClientMemory;
+use crate::net::tls;
 use crate::process::sd_notify;
 use crate::process::signals::{self, SignalTargets, Signals};
 use crate::process::startup;
@@ -380,10 +380,12 @@ impl Frontend {
             limiter: (config.limits.as_ref())
                 .map(|file| subjects.set_limiter(Limiter::new(node, file))),
         };
+        let memory = ClientMemory::new(config.node.budget(), Arc::clone(node.memory_usage()));
+        tokio::spawn(Arc::clone(&memory).supervise());
         let services = ServiceParts {
             member,
             activity: Arc::default(),
-            request_memory: Arc::new(RequestMemory::new(config.node.memory_limit)),
+            memory,
             progress_interval: config.watch_progress_interval,
             warn_unary: config.warn_unary,
             leader_lost: LeaderLost::monitor(node),
@@ -410,14 +412,13 @@ impl Frontend {
         threads: usize,
         connection_limit: ConnectionLimit,
     ) -> Result<ClientServer, ServeError> {
-        let memory = memory::usable(self.http.node.config().memory_limit);
         let options = ServerOptions {
             name,
             threads,
             limits: self.limits,
             connection_limit,
             thread_loads: self.http.thread_loads.clone(),
-            send_budget: send_budget::budget_bytes(memory),
+            memory: Arc::clone(&self.services.memory),
         };
         ClientServer::start(listeners, &options, || Handler {
             services: Services::new(&self.services),

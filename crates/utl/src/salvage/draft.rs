@@ -88,7 +88,6 @@ impl Draft {
         if store.compact_revision() < store.current_revision() {
             store.compact(store.current_revision())?;
         }
-        store.end_old_reads();
         while store.compaction_pending() {
             store.compaction_step(COMPACTION_STEP);
             self.commit_if_due()?;

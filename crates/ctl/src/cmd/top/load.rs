@@ -147,6 +147,23 @@ fn list(all: &ClusterLoad, list: List, rows: usize, now: u64) -> String {
     table::plain(&lines, |column| numbers.contains(&column))
 }
 
+/// Names the client for which a member holds the most memory. Returns the empty text if members hold next to nothing for clients.
+fn memory_line(all: &ClusterLoad) -> String {
+    let bytes = |load: Option<Load>| load.unwrap_or_default().memory_bytes;
+    let largest = all.load.clients.iter().max_by_key(|row| bytes(row.load));
+    let Some(row) = largest.filter(|row| bytes(row.load) > 0) else {
+        return String::new();
+    };
+    let client = row.client.clone().unwrap_or_default();
+    format!(
+        "memory for clients {}   most for {} at {}: {}",
+        go_text::size(bytes(all.load.total)),
+        or_dash(client.address.as_bytes()),
+        or_dash(all.member_of(&client).as_bytes()),
+        go_text::size(bytes(row.load)),
+    )
+}
+
 /// Formats a line with the total, and these lists. `now` is a Unix time.
 pub fn text(all: &ClusterLoad, lists: &[List], rows: usize, now: u64) -> String {
     let covered = all.load.covered_millis;
@@ -154,8 +171,9 @@ pub fn text(all: &ClusterLoad, lists: &[List], rows: usize, now: u64) -> String 
     let time = go_text::duration(Duration::from_secs(covered.div_ceil(1000)));
     let lists: Vec<_> = lists.iter().map(|it| list(all, *it, rows, now)).collect();
     format!(
-        "\nlast {time}   requests {requests}/s   in {bytes_in}/s   out {bytes_out}/s   errors {errors}   \
+        "{}\nlast {time}   requests {requests}/s   in {bytes_in}/s   out {bytes_out}/s   errors {errors}   \
          watchers {watchers}   lag {lag}\n{}",
+        memory_line(all),
         lists.join("\n")
     )
 }
@@ -202,6 +220,10 @@ pub fn json(all: &ClusterLoad) -> String {
             client(&row.client),
             json_member("prefix", &row.prefix),
             counts_json(row.load),
+            format!(
+                "\"memoryBytes\":{}",
+                row.load.unwrap_or_default().memory_bytes
+            ),
         ]
         .join(",")
     };

@@ -144,7 +144,7 @@ impl Repairer {
                     self.phase = Phase::Retaining((around.clock)() + CATCH_UP);
                     // The replay holds each entry three times: as it is, as a change, and in a page.
                     return (around.order)(Order::Retain(
-                        around.config.budget().catch_up_bytes / 3,
+                        around.config.budget().catch_up_bytes() / 3,
                     ));
                 }
             }

@@ -1,11 +1,14 @@
 //! `ferritepb.Insight`: what fills the database, and who loads this member.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
 use ferrite_proto::ferritepb::insight_server::Insight;
 use ferrite_proto::ferritepb::load_request::Window;
-use ferrite_proto::ferritepb::{LoadRequest, LoadResponse, UsageRequest, UsageResponse};
+use ferrite_proto::ferritepb::{
+    Client, ClientLoad, Load, LoadRequest, LoadResponse, UsageRequest, UsageResponse,
+};
 use ferrite_proto::usage::UsageTally;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
@@ -14,6 +17,7 @@ use super::LocalMember;
 use super::watch_load::OpenStreams;
 use crate::grpc::credentials::Caller;
 use crate::grpc::status;
+use crate::net::memory::ClientMemory;
 use crate::telemetry::load::LoadSummary;
 
 /// Rows in each list of the load, if the request names no limit.
@@ -45,6 +49,7 @@ impl Default for Activity {
 pub struct InsightService {
     pub(crate) member: LocalMember,
     pub(crate) activity: Arc<Activity>,
+    pub(crate) memory: Arc<ClientMemory>,
 }
 
 impl InsightService {
@@ -67,6 +72,32 @@ async fn in_turn<T: Send + 'static>(
         work()
     });
     (done.await).map_err(|_| status::status(&ferrite_node::Error::Stopped))
+}
+
+/// Adds the memory of each connection to the first row with its address.
+fn report_memory(memory: &ClientMemory, report: &mut LoadResponse) {
+    let clients = report
+        .clients
+        .iter()
+        .rev()
+        .filter_map(|row| row.client.clone());
+    let clients: BTreeMap<_, _> = clients.map(|it| (it.address.clone(), it)).collect();
+    for (address, bytes) in memory.holders() {
+        let load = Load {
+            memory_bytes: bytes as u64,
+            ..Load::default()
+        };
+        let client = clients.get(&*address).cloned().unwrap_or_else(|| Client {
+            address: address.to_string(),
+            ..Client::default()
+        });
+        report.total.get_or_insert_default().add(&load);
+        report.clients.push(ClientLoad {
+            client: Some(client),
+            load: Some(load),
+            ..ClientLoad::default()
+        });
+    }
 }
 
 #[tonic::async_trait]
@@ -99,11 +130,13 @@ impl Insight for InsightService {
             limit => limit as usize,
         };
         let (activity, member) = (Arc::clone(&self.activity), self.member.clone());
+        let memory = Arc::clone(&self.memory);
         let report = in_turn(&self.activity.load_turn, move || {
             let mut report = activity.load.report(window, Instant::now());
             activity
                 .streams
                 .report(member.node.watch_hub(), &mut report);
+            report_memory(&memory, &mut report);
             report.rank(limit);
             report.header = Some(member.header_now());
             report

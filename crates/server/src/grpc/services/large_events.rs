@@ -15,18 +15,21 @@ use tonic::Status;
 
 use super::CallBudget;
 use super::partial_response::put_field_head;
+use super::pieces::Pieces;
 use super::response_stream::ResponseSender;
 use crate::grpc::own_body::{Outgoing, compress};
 use crate::grpc::request_body::{PREFIX_BYTES, put_prefix};
 use crate::grpc::status;
 use crate::grpc::unary::response_length;
 
-/// Size in bytes at which a piece ends.
-const PIECE_BYTES: usize = 64 << 10;
 /// Number of events that are measured before other calls get a turn.
 const MEASURED_PER_TURN: usize = 1024;
 /// The number of the field `events` in a response.
 const EVENTS_FIELD: u32 = 11;
+/// The number of the field `kv` in an event.
+const KV_FIELD: u32 = 2;
+/// The number of the field `value` in a pair. Only the lease follows it.
+const VALUE_FIELD: u32 = 5;
 /// The number of the field `prev_kv` in an event.
 const PREV_KV_FIELD: u32 = 3;
 
@@ -54,19 +57,15 @@ pub fn unreadable(error: Error) -> Status {
 }
 
 impl LargeEvents<'_> {
-    /// Sends the events in as many messages as they need. `memory` is the call's share of the memory that the events take.
+    /// Sends the events in as many messages as they need.
     ///
     /// # Errors
     /// Returns the status that ends the stream.
     pub async fn send<'e>(
         mut self,
         mut events: impl Iterator<Item = &'e Event> + Clone,
-        memory: usize,
         responses: &mut ResponseSender<Outgoing<WatchResponse>>,
     ) -> Result<(), Status> {
-        // The call waits for room only here. Later its own reservation could fill the budget, and it would wait for ever.
-        self.budget.wait_for_room().await;
-        let _share = self.budget.reserve(memory + PIECE_BYTES);
         loop {
             self.head.fragment = self.fragment_limit.is_some();
             let (extent, is_last) = self.measure(events.clone()).await?;
@@ -89,8 +88,7 @@ impl LargeEvents<'_> {
             None => MessageSizer::new(MESSAGE_BYTES_MAX, false),
         };
         for (index, event) in events.enumerate() {
-            let previous = self.previous.as_ref().map(|values| values.length(event));
-            let previous = previous.transpose().map_err(unreadable)?.flatten();
+            let previous = self.previous_length(event)?;
             let length =
                 mvccpb::Event::from(event.clone()).encoded_len() + previous.map_or(0, field_bytes);
             if !sizer.add(event.kv.mod_revision, field_bytes(length)) {
@@ -109,45 +107,72 @@ impl LargeEvents<'_> {
         extent: Extent,
         responses: &mut ResponseSender<Outgoing<WatchResponse>>,
     ) -> Result<(), Status> {
-        let compresses = self.compressed && extent.bytes <= MESSAGE_BYTES_MAX;
-        let mut piece = Vec::new();
-        let length = response_length(self.head.encoded_len() + extent.bytes)?;
-        put_prefix(&mut piece, length);
-        self.head.encode_raw(&mut piece);
+        let compresses =
+            self.compressed && extent.bytes <= MESSAGE_BYTES_MAX && self.budget.has_large_room();
+        let whole = compresses.then(|| self.budget.keep(extent.bytes));
+        let sender = (!compresses).then_some(&mut *responses);
+        let mut pieces = Pieces::new(self.budget, sender, Outgoing::Piece);
+        put_prefix(
+            &mut pieces.piece,
+            response_length(self.head.encoded_len() + extent.bytes)?,
+        );
+        self.head.encode_raw(&mut pieces.piece);
         let mut sent_in_turn = 0;
         for event in events.take(extent.events) {
-            if piece.len() >= PIECE_BYTES && !compresses {
-                let full = std::mem::take(&mut piece);
-                sent_in_turn += full.len();
-                responses.send(Outgoing::Piece(full)).await;
-            }
+            pieces.flush_if_full().await;
             if sent_in_turn >= WATCH_TURN_BYTES {
                 sent_in_turn = 0;
                 self.budget.wait_for_thread().await;
             }
-            self.put_event(&mut piece, event)?;
+            sent_in_turn += self.put_event(&mut pieces, event).await?;
         }
+        let mut last = pieces.piece;
         if compresses {
-            piece = compress(&piece[PREFIX_BYTES..])?;
+            last = compress(&last[PREFIX_BYTES..])?;
         }
-        responses.send(Outgoing::Piece(piece)).await;
+        drop(whole);
+        responses.send(Outgoing::Piece(last)).await;
         Ok(())
     }
 
-    fn put_event(&self, piece: &mut Vec<u8>, event: &Event) -> Result<(), Status> {
-        let previous = self.previous.as_ref().map(|values| values.read(event));
-        let previous = previous.transpose().map_err(unreadable)?.flatten();
-        let event = mvccpb::Event::from(event.clone());
-        let length =
-            event.encoded_len() + previous.as_ref().map_or(0, |pair| field_bytes(pair.len()));
-        piece.reserve(field_bytes(length));
-        put_field_head(piece, EVENTS_FIELD, length);
-        event.encode_raw(piece);
-        if let Some(pair) = previous {
-            put_field_head(piece, PREV_KV_FIELD, pair.len());
-            piece.extend_from_slice(&pair);
+    fn previous_length(&self, event: &Event) -> Result<Option<usize>, Status> {
+        let previous = self.previous.as_ref().map(|values| values.length(event));
+        Ok(previous.transpose().map_err(unreadable)?.flatten())
+    }
+
+    /// Encodes an event field by field, so that a large value is not copied at once. Returns its length.
+    async fn put_event<T>(
+        &self,
+        pieces: &mut Pieces<'_, T>,
+        event: &Event,
+    ) -> Result<usize, Status> {
+        let previous = self.previous_length(event)?;
+        let mut kind = mvccpb::Event::from(event.clone());
+        let length = kind.encoded_len() + previous.map_or(0, field_bytes);
+        let mut head = kind.kv.take().unwrap_or_default();
+        let value = std::mem::take(&mut head.value);
+        let tail = mvccpb::KeyValue {
+            lease: std::mem::take(&mut head.lease),
+            ..mvccpb::KeyValue::default()
+        };
+        put_field_head(&mut pieces.piece, EVENTS_FIELD, length);
+        kind.encode_raw(&mut pieces.piece);
+        put_field_head(&mut pieces.piece, KV_FIELD, event.kv.encoded_len());
+        head.encode_raw(&mut pieces.piece);
+        if !value.is_empty() {
+            put_field_head(&mut pieces.piece, VALUE_FIELD, value.len());
+            pieces.put(&value).await;
         }
-        Ok(())
+        tail.encode_raw(&mut pieces.piece);
+        if let Some((values, pair_length)) = self.previous.as_ref().zip(previous) {
+            put_field_head(&mut pieces.piece, PREV_KV_FIELD, pair_length);
+            let read = |out: &mut Vec<u8>| {
+                out.extend_from_slice(&values.read(event).map_err(unreadable)?.unwrap_or_default());
+                Ok(())
+            };
+            pieces.put_read(read).await?;
+        }
+        Ok(length)
     }
 }
 
@@ -173,10 +198,10 @@ mod tests {
                 previous: None,
                 fragment_limit: None,
                 compressed: false,
-                budget: &CallBudget(None),
+                budget: &CallBudget::default(),
             };
             large
-                .send(std::iter::repeat_n(&event, values), 0, &mut responses)
+                .send(std::iter::repeat_n(&event, values), &mut responses)
                 .await
         });
         let mut sent = 0;

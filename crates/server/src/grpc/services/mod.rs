@@ -3,6 +3,7 @@
 pub mod access;
 mod audited;
 pub mod auth;
+mod call_budget;
 pub mod cluster;
 pub mod election;
 pub mod health;
@@ -16,29 +17,30 @@ pub mod lock;
 pub mod lock_queue;
 pub mod maintenance;
 pub mod partial_response;
+mod pieces;
 pub mod range_stream;
 pub mod reads;
 pub mod response_stream;
 pub mod traced;
 pub mod watch;
+mod watch_budget;
 mod watch_load;
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use ferrite_http2::next_turn;
 use ferrite_membership::Version;
 use ferrite_node::Node;
 use ferrite_proto::etcdserverpb::ResponseHeader;
 use http::header::CONTENT_TYPE;
 use tonic::metadata::MetadataMap;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
+pub use self::call_budget::{CallBudget, WholeValues};
 use crate::grpc::credentials::Authenticator;
 use crate::grpc::headers;
 use crate::grpc::limits::Limiter;
 use crate::grpc::status;
-use crate::net::send_budget::{ConnectionBudget, Reservation};
 
 /// This member as every service uses it: the checks of a call, permissions, proposals and response headers.
 #[derive(Clone)]
@@ -235,50 +237,6 @@ fn capable_at(version: Option<Version>) -> Result<(), Status> {
 /// Returns the error for a response whose type does not match the request.
 pub fn unexpected_response() -> Status {
     Status::internal("the answer does not belong to the request")
-}
-
-/// The send budget of a call's connection. A call that the member makes itself has none.
-#[derive(Clone, Default)]
-pub struct CallBudget(pub Option<Arc<ConnectionBudget>>);
-
-impl CallBudget {
-    /// Returns the budget of this request.
-    pub fn of<T>(request: &Request<T>) -> Self {
-        CallBudget(request.extensions().get().cloned())
-    }
-
-    /// Whether the call may produce more data.
-    pub fn has_room(&self) -> bool {
-        self.0.as_ref().is_none_or(ConnectionBudget::has_room)
-    }
-
-    /// Waits until the call may produce more data.
-    pub async fn wait_for_room(&self) {
-        if let Some(budget) = &self.0 {
-            budget.wait_for_room().await;
-        }
-    }
-
-    /// Counts `bytes` as unsent until the result is dropped.
-    pub fn reserve(&self, bytes: usize) -> Option<Reservation> {
-        self.0.as_ref().map(|budget| budget.reserve(bytes))
-    }
-
-    /// Waits for the call's next turn on the thread, whatever the state of the budget.
-    pub async fn wait_for_thread(&self) {
-        match &self.0 {
-            Some(budget) => budget.wait_for_thread().await,
-            None => next_turn().await,
-        }
-    }
-
-    /// Waits until the call may produce the next piece of a large response.
-    pub async fn wait_for_turn(&self) {
-        match &self.0 {
-            Some(budget) => budget.wait_for_turn().await,
-            None => next_turn().await,
-        }
-    }
 }
 
 /// Whether a call's messages are compressed; its responses are then compressed too.

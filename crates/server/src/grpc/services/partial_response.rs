@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ferrite_http2::next_turn;
 use ferrite_mvcc::kv::Deferred;
 use ferrite_mvcc::{Pairs, RequestError, Store};
 use ferrite_proto::etcdserverpb::response_op::Response as Operation;
@@ -18,13 +17,13 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::body::Body;
 use tonic::{Response, Status};
 
-use super::CallBudget;
-use super::response_stream::{ResponseSender, ResponseStream};
+use super::pieces::Pieces;
+use super::response_stream::ResponseStream;
+use super::{CallBudget, reads};
 use crate::grpc::own_body::{OwnBody, trailers};
 use crate::grpc::request_body::put_prefix;
 use crate::grpc::status;
 use crate::grpc::unary::response_length;
-use crate::net::send_budget::TRACKED_MIN_BYTES;
 
 /// Maximum size in bytes of a compressed response. Compressing more would block all other calls on the thread.
 const COMPRESSED_MAX: usize = 1 << 20;
@@ -145,23 +144,15 @@ impl<M: Segmented> PartialResponse<M> {
     ///
     /// # Errors
     /// Returns the status for the client.
-    pub async fn into_whole(self, store: &Store) -> Result<M, Status> {
+    pub async fn into_whole(self, store: &Arc<Store>) -> Result<M, Status> {
         if self.deferred.is_empty() {
             return Ok(self.message);
         }
-        let mut whole = Vec::with_capacity(self.size());
-        for segment in self.into_segments() {
-            match segment {
-                Segment::Encoded(bytes) => whole.extend(bytes),
-                Segment::Pairs(number, mut pairs) => {
-                    while pairs.count() > 0 {
-                        put_page(&mut whole, number, &mut pairs, store)?;
-                        next_turn().await;
-                    }
-                }
-            }
-        }
-        let decoded = M::decode(Bytes::from(whole));
+        let budget = CallBudget::default();
+        let mut pieces = Pieces::new(&budget, None, drop);
+        pieces.piece.reserve(self.size());
+        send(self.into_segments(), store, &budget, &mut pieces).await?;
+        let decoded = M::decode(Bytes::from(pieces.piece));
         decoded.map_err(|error| status::request(&RequestError::Damaged(error.to_string())))
     }
 
@@ -176,7 +167,8 @@ impl<M: Segmented> PartialResponse<M> {
         compressed: bool,
     ) -> Result<Response<M>, Status> {
         let compresses = compressed && self.size() <= COMPRESSED_MAX;
-        if self.deferred.is_empty() || (compresses && budget.has_room()) {
+        if self.deferred.is_empty() || (compresses && budget.has_large_room()) {
+            let _whole = (!self.deferred.is_empty()).then(|| budget.keep(self.size()));
             let mut response = Response::new(self.into_whole(store).await?);
             if compressed && !compresses {
                 response.disable_compression();
@@ -193,20 +185,17 @@ impl<M: Segmented> PartialResponse<M> {
     }
 
     fn into_body(self, store: Arc<Store>, budget: CallBudget) -> Result<Body, Status> {
-        // A long list of sorted keys is this call's share of the budget. Waiting for more could block the call behind itself.
-        let list_bytes = self.deferred.memory();
-        let has_share = list_bytes >= TRACKED_MIN_BYTES;
-        let reservation = has_share.then(|| budget.reserve(list_bytes));
+        // This memory grows with the request. As a part of the send budget, it would let the call's sorts pass those that wait.
+        let held = self.message.encoded_len() + self.deferred.memory();
+        let reservation = budget.memory().map(|memory| memory.count_request(held));
         let segments = self.into_segments();
         let length = response_length(length_of(&segments))?;
         let frames = ResponseStream::new(|mut frames| async move {
-            let turn = || async {
-                match has_share {
-                    true => budget.wait_for_thread().await,
-                    false => budget.wait_for_turn().await,
-                }
-            };
-            let outcome = send(segments, length, &store, turn, &mut frames).await;
+            let mut pieces = Pieces::new(&budget, Some(&mut frames), |piece| {
+                Frame::data(piece.into())
+            });
+            put_prefix(&mut pieces.piece, length);
+            let outcome = send(segments, &store, &budget, &mut pieces).await;
             drop(reservation);
             frames.send(trailers(outcome)?).await;
             Ok(())
@@ -215,54 +204,66 @@ impl<M: Segmented> PartialResponse<M> {
     }
 }
 
-/// Sends the message in pieces that have at most one page of pairs each. It waits for `turn` before each page.
-async fn send<F: Future<Output = ()>>(
+/// Sends the message in pieces that have at most one page of pairs each. It waits for the call's turn before each page.
+async fn send<T>(
     segments: Vec<Segment>,
-    length: u32,
-    store: &Store,
-    turn: impl Fn() -> F,
-    frames: &mut ResponseSender<Frame<Bytes>>,
+    store: &Arc<Store>,
+    budget: &CallBudget,
+    pieces: &mut Pieces<'_, T>,
 ) -> Result<(), Status> {
-    let mut piece = Vec::new();
-    put_prefix(&mut piece, length);
     let mut has_page = false;
     for segment in segments {
-        match segment {
-            Segment::Encoded(bytes) => piece.extend(bytes),
-            Segment::Pairs(number, mut pairs) => {
-                while pairs.count() > 0 {
-                    if std::mem::replace(&mut has_page, true) && !piece.is_empty() {
-                        let piece = std::mem::take(&mut piece);
-                        frames.send(Frame::data(piece.into())).await;
-                    }
-                    turn().await;
-                    put_page(&mut piece, number, &mut pairs, store)?;
-                }
+        let (number, pairs) = match segment {
+            Segment::Encoded(bytes) => {
+                pieces.piece.extend(bytes);
+                continue;
             }
+            Segment::Pairs(number, pairs) => (number, pairs),
+        };
+        // The last piece of the previous range must be counted while this one waits for its list.
+        if has_page && pairs.count() > 0 {
+            pieces.flush().await;
+        }
+        let (mut pairs, _list) = reads::sort(store, pairs, budget).await?;
+        while pairs.count() > 0 {
+            if std::mem::replace(&mut has_page, true) {
+                pieces.flush().await;
+            }
+            budget.wait_for_turn().await;
+            let page = pairs
+                .next_page(store, budget.piece_bytes())
+                .map_err(unreadable)?;
+            let read = |out: &mut Vec<u8>| {
+                put_pairs(out, number, &pairs.read(store, &page).map_err(unreadable)?);
+                Ok(())
+            };
+            pieces.put_read(read).await?;
         }
     }
-    frames.send(Frame::data(piece.into())).await;
+    pieces.flush().await;
     Ok(())
 }
 
-fn put_page(
-    out: &mut Vec<u8>,
-    number: u32,
-    pairs: &mut Pairs,
-    store: &Store,
-) -> Result<(), Status> {
+fn unreadable(error: ferrite_mvcc::Error) -> Status {
+    status::request(&error.into())
+}
+
+fn put_pairs(out: &mut Vec<u8>, number: u32, pairs: &[Bytes]) {
     /// Most bytes for a field's number and length.
     const HEAD_MAX: usize = 6;
     /// Room for the fields after the pairs, so that they do not double the buffer.
     const TAIL_MAX: usize = 16;
-    let page = pairs.next_page(store);
-    let page = page.map_err(|error| status::request(&error.into()))?;
-    out.reserve(page.iter().map(|pair| HEAD_MAX + pair.len()).sum::<usize>() + TAIL_MAX);
-    for pair in page {
+    out.reserve(
+        pairs
+            .iter()
+            .map(|pair| HEAD_MAX + pair.len())
+            .sum::<usize>()
+            + TAIL_MAX,
+    );
+    for pair in pairs {
         put_field_head(out, number, pair.len());
-        out.extend_from_slice(&pair);
+        out.extend_from_slice(pair);
     }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use tonic::Status;
 use super::access::ReadPermission;
 use super::{CallBudget, LocalMember};
 use crate::grpc::status;
+use crate::net::memory::{LARGE_BYTES, SMALL_BYTES};
 
 /// Number of keys in the first message, when the size of the values is not known yet.
 const FIRST_LIMIT: i64 = 10;
@@ -97,12 +98,20 @@ impl RangeChunks {
         })
     }
 
-    fn piece(&mut self) -> Result<RangeResponse, RequestError> {
+    /// Reads the next message. Returns `None` if it has a large value, for which the call has no room.
+    fn piece(&mut self) -> Result<Option<RangeResponse>, RequestError> {
         failpoint("beforeRangeStreamChunk");
         let store = self.member.node.store();
-        let bytes_max = self.target.saturating_mul(SIZE_SPREAD);
+        let has_room = self.budget.has_large_room();
+        let bytes_max = match has_room {
+            true => self.target.saturating_mul(SIZE_SPREAD),
+            false => SMALL_BYTES,
+        };
         let found = kv::range_chunk(store, &self.request, bytes_max)?;
         let size = found.encoded_len();
+        if size > LARGE_BYTES && !has_room {
+            return Ok(None);
+        }
         let now = found.header.map_or(0, |header| header.revision);
         let revision = *self.revision.get_or_insert(now);
         if self.request.revision <= 0 {
@@ -135,7 +144,7 @@ impl RangeChunks {
                 }
             }
         }
-        Ok(piece)
+        Ok(Some(piece))
     }
 }
 
@@ -182,9 +191,15 @@ impl Stream for RangeChunks {
         self.turn = turn(self.budget.clone());
         let started = Instant::now();
         let piece = if self.request.count_only {
-            self.count()
+            self.count().map(Some)
         } else {
             self.piece()
+        };
+        let Some(piece) = piece.transpose() else {
+            let budget = self.budget.clone();
+            self.turn = Box::pin(async move { budget.wait_for_large_room().await });
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
         };
         let metrics = self.member.node.metrics();
         metrics.observe_range(piece.is_ok(), started.elapsed());

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use ferrite_mvcc::kv::{self, Deferred, INLINE_BYTES, Selection};
-use ferrite_mvcc::{RequestError, Store};
+use ferrite_mvcc::kv::{self, Deferred, Selection};
+use ferrite_mvcc::{Pairs, RequestError, Store};
 use ferrite_node::Error;
 use ferrite_proto::etcdserverpb::request_op::Request as Operation;
 use ferrite_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
@@ -16,10 +16,13 @@ use tonic::Status;
 use super::CallBudget;
 use super::partial_response::PartialResponse;
 use crate::grpc::status;
-use crate::net::send_budget::TRACKED_MIN_BYTES;
+use crate::net::memory::{LARGE_BYTES, Reservation};
 
 /// Limits the sorts and long transactions that run at the same time. Each takes a thread, and memory for a list of its keys.
 static LONG_READS: Semaphore = Semaphore::const_new(4);
+
+/// Bytes of pairs that a response may always hold. The call itself takes more memory.
+const INLINE_MIN_BYTES: usize = 1 << 10;
 
 /// Executes a range. Fails if the caller's deadline passes first.
 ///
@@ -38,15 +41,20 @@ pub async fn range(
     }
     let mut selection = Selection::begin(store, request).map_err(refused)?;
     let (message, pairs) = if selection.needs_list() {
-        on_own_thread(store, budget, |store| selection.run(store)).await?
+        on_own_thread(store, |store| selection.run(store)).await?
     } else {
-        while selection.step(store).map_err(refused)? {
-            budget.wait_for_turn().await;
+        while selection
+            .step(store)
+            .map_err(|error| refused(error.into()))?
+        {
+            budget.wait_for_thread().await;
             if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
                 return Err(status::range_deadline_exceeded());
             }
         }
-        selection.finish(store).map_err(refused)?
+        selection
+            .finish(store)
+            .map_err(|error| refused(error.into()))?
     };
     Ok(PartialResponse::new(message, Deferred::of_range(pairs)))
 }
@@ -68,17 +76,43 @@ pub async fn txn(
     };
     if may_read_many(request) {
         let request = request.clone();
-        on_own_thread(store, budget, move |store| execute(store, &request)).await
+        on_own_thread(store, move |store| execute(store, &request)).await
     } else {
         execute(store, request).map_err(|error| status::request(&error))
     }
 }
 
+/// Sorts the pairs of a response when it is their turn to be sent, if they need that. Returns them with the reservation of their list.
+///
+/// # Errors
+/// Returns the status for the client.
+pub async fn sort(
+    store: &Arc<Store>,
+    mut pairs: Pairs,
+    budget: &CallBudget,
+) -> Result<(Pairs, Option<Reservation>), Status> {
+    let Some(bytes) = pairs.sort_memory() else {
+        return Ok((pairs, None));
+    };
+    if bytes > LARGE_BYTES {
+        budget.wait_for_large_room().await;
+    }
+    // The thread holds the reservation, because it continues if the client cancels the call.
+    let sorting = budget.keep(bytes);
+    let sort = move |store: &Store| {
+        pairs.sort(store)?;
+        Ok((pairs, sorting))
+    };
+    let (pairs, _sorting) = on_own_thread(store, sort).await?;
+    let list = budget.keep(pairs.memory());
+    Ok((pairs, list))
+}
+
 /// The most bytes that a response may hold without waiting for the send budget.
 fn inline_bytes(budget: &CallBudget) -> usize {
     match budget.has_room() {
-        true => INLINE_BYTES,
-        false => TRACKED_MIN_BYTES,
+        true => budget.piece_bytes(),
+        false => INLINE_MIN_BYTES,
     }
 }
 
@@ -97,17 +131,9 @@ fn may_read_many(txn: &TxnRequest) -> bool {
 
 async fn on_own_thread<T: Send + 'static>(
     store: &Arc<Store>,
-    budget: &CallBudget,
     read: impl FnOnce(&Store) -> Result<T, RequestError> + Send + 'static,
 ) -> Result<T, Status> {
-    // A call does not hold a permit while it waits for room, so that it does not delay other connections.
-    let permit = loop {
-        budget.wait_for_room().await;
-        let permit = LONG_READS.acquire().await.ok();
-        if budget.has_room() {
-            break permit;
-        }
-    };
+    let permit = LONG_READS.acquire().await.ok();
     let store = Arc::clone(store);
     // The thread holds the permit, because it continues if the client cancels the call.
     let reading = tokio::task::spawn_blocking(move || (read(&store), permit));

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_http2::next_turn;
-use ferrite_mvcc::kv::INLINE_BYTES;
 use ferrite_node::failpoint_in_call;
 use ferrite_node::state::watch_hub::WatchStream;
 use ferrite_proto::etcdserverpb::watch_request::RequestUnion;
@@ -25,20 +24,18 @@ use super::large_events::{LargeEvents, unreadable};
 use super::leader::LeaderLost;
 use super::response_stream::{ResponseSender, ResponseStream};
 use super::traced::WatchSpans;
+use super::watch_budget::{self, LongKeys, WatchBudget};
 use super::watch_load::{count_events, count_history_read};
 use super::{CallBudget, LocalMember, is_compressed, is_failure, requires_leader};
 use crate::grpc::credentials::Caller;
 use crate::grpc::own_body::{NoMessages, Outgoing, stream_response};
 use crate::grpc::status;
-use crate::net::send_budget::TRACKED_MIN_BYTES;
 use crate::telemetry::audit::Access;
 
 /// Watch ID of responses that concern no watcher or all of them.
 const INVALID_WATCH_ID: i64 = -1;
 /// A response may exceed the limit for requests by this many bytes before it is fragmented.
 const FRAGMENT_OVERHEAD: usize = 512 << 10;
-/// Most bytes of events that are encoded at once, without their previous values. No limit for messages is as low.
-const SMALL_EVENTS_BYTES: usize = 256 << 10;
 /// Number of deliveries after which other calls on the thread get a turn. An event may concern thousands of watchers.
 const DELIVERIES_PER_TURN: usize = 16;
 
@@ -127,10 +124,11 @@ impl WatchService {
         let record = call.caller.record();
         let _registration = self.activity.streams.register(&stream, record);
         let id = stream.id();
-        let history_turn = || async {
-            call.budget.wait_for_turn().await;
-            count_history_read(record, self.member.node.watch_hub(), id);
+        let budget = WatchBudget {
+            budget: &call.budget,
+            on_history: || count_history_read(record, self.member.node.watch_hub(), id),
         };
+        let mut long_keys = LongKeys::default();
         let mut progress = every(with_jitter(
             self.progress_interval.max(PROGRESS_INTERVAL_MIN),
         ));
@@ -142,7 +140,7 @@ impl WatchService {
                 request = incoming.message(), if half_open => match request {
                     Ok(Some(request)) => {
                         let span = spans.start(&request);
-                        let response = self.request(&stream, &call.caller, request).await;
+                        let response = self.request(&stream, call, &mut long_keys, request).await;
                         record.count(outcome(response.as_ref()));
                         if let Some(response) = response {
                             spans.record_response(span, &response);
@@ -160,8 +158,9 @@ impl WatchService {
                         return Err(status);
                     }
                 },
-                deliveries = stream.next_within(history_turn) => {
+                deliveries = stream.next_within(&budget) => {
                     let deliveries = deliveries.map_err(|error| status::watch_ended(&error))?;
+                    let _taken = watch_budget::keep(&call.budget, &deliveries);
                     count_events(record, &deliveries);
                     for (index, delivery) in deliveries.into_iter().enumerate() {
                         // A stream that gave way to the writers of its keys would fall further and further behind them.
@@ -192,22 +191,35 @@ impl WatchService {
     async fn request(
         &self,
         stream: &WatchStream,
-        caller: &Caller,
+        call: &Call,
+        long_keys: &mut LongKeys,
         request: WatchRequest,
     ) -> Option<WatchResponse> {
+        let caller = &call.caller;
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => {
                 let (record, key, end) = (caller.record(), &request.key, &request.range_end);
                 record.set_keys(key, end);
                 record.audit(|entry| entry.access(Access::Range, key, end));
                 let permitted = self.authorize_watch(caller, &request).await;
-                record.audit_result(permitted.as_ref().err());
-                Some(match permitted {
-                    Ok(()) => self.create(stream, request),
+                let reserved = permitted.and_then(|()| {
+                    let reserved = LongKeys::reserve(&call.budget, key.len() + end.len());
+                    reserved.map_err(|_| status::status(&ferrite_node::Error::TooManyRequests))
+                });
+                record.audit_result(reserved.as_ref().err());
+                Some(match reserved {
+                    Ok(reservation) => {
+                        let response = self.create(stream, request);
+                        if !response.canceled {
+                            long_keys.set(response.watch_id, reservation);
+                        }
+                        response
+                    }
                     Err(refused) => self.refuse(&refused),
                 })
             }
             Some(RequestUnion::CancelRequest(request)) => {
+                long_keys.set(request.watch_id, None);
                 stream.cancel(request.watch_id).then(|| WatchResponse {
                     header: Some(self.member.header_now()),
                     watch_id: request.watch_id,
@@ -310,14 +322,13 @@ impl WatchService {
                     watch_id,
                     ..WatchResponse::default()
                 };
-                let bytes = batch.bytes(&selection);
-                if bytes >= TRACKED_MIN_BYTES && !call.budget.has_room() {
-                    call.budget.wait_for_room().await;
-                }
+                call.budget.wait_for_room().await;
+                // No limit for messages is as low as a piece, so these events need no fragments.
+                let piece_bytes = call.budget.piece_bytes();
                 let find = |key: &[u8], revision| stream.previous(key, revision);
                 let small = match prev_kv {
-                    _ if bytes > SMALL_EVENTS_BYTES => None,
-                    true => (batch.to_proto_with_previous(&selection, &find, INLINE_BYTES))
+                    _ if batch.bytes(&selection) > piece_bytes => None,
+                    true => (batch.to_proto_with_previous(&selection, &find, piece_bytes))
                         .map_err(|error| status::watch_ended(&error))?,
                     false => Some(batch.to_proto(&selection)),
                 };
@@ -326,8 +337,7 @@ impl WatchService {
                 } else {
                     let node = &self.member.node;
                     let events = batch.selected_events(&selection);
-                    let first = events.clone().next().filter(|_| prev_kv);
-                    let previous = first.map(|it| node.store().previous_values(it.kv.mod_revision));
+                    let previous = prev_kv.then(|| node.store().previous_values(events.clone()));
                     let limit = node.config().max_request_bytes + FRAGMENT_OVERHEAD;
                     let large = LargeEvents {
                         head,
@@ -337,9 +347,7 @@ impl WatchService {
                         budget: &call.budget,
                     };
                     let count = self.count(events.clone().count());
-                    // The watchers that still hold the batch share its memory.
-                    let memory = bytes / Arc::strong_count(&batch);
-                    return large.send(events, memory, responses).await.map(|()| count);
+                    return large.send(events, responses).await.map(|()| count);
                 }
             }
             Delivery::Progress { watch_id, revision } => WatchResponse {

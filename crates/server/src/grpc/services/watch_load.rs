@@ -37,7 +37,10 @@ impl OpenStreams {
         let mut prefixes = BTreeMap::<Bytes, Load>::new();
         let mut keys = BTreeMap::<Bytes, Load>::new();
         for (stream, record) in streams {
-            let mut sum = Load::default();
+            let mut sum = Load {
+                memory_bytes: hub.queued_bytes(stream) as u64,
+                ..Load::default()
+            };
             let mut slowest_prefix = Bytes::new();
             for watcher in hub.lags(stream) {
                 let load = Load {

@@ -29,7 +29,6 @@ use super::{JSON_FACTOR, answer, with_authorization};
 use crate::grpc::services::CallBudget;
 use crate::http::Handler;
 use crate::net::client_listener::UpgradeTask;
-use crate::net::send_budget::TRACKED_MIN_BYTES;
 use crate::telemetry::slow_requests::RemoteAddr;
 
 /// The only version of the protocol.
@@ -90,7 +89,7 @@ pub fn handshake(
     let Some(afterwards) = request.extensions().get::<UpgradeTask>().cloned() else {
         return refused(StatusCode::INTERNAL_SERVER_ERROR);
     };
-    let budget = CallBudget(request.extensions().get().cloned());
+    let budget = CallBudget::within(request.extensions());
     let upgrade = hyper::upgrade::on(request);
     let (handler, path, remote) = (Arc::clone(handler), path.to_owned(), remote.clone());
     afterwards.set(async move {
@@ -204,7 +203,9 @@ async fn write_messages(mut body: Body, writer: &Writer, budget: &CallBudget) ->
         let Ok(text) = frame.map_err(io::Error::other)?.into_data() else {
             continue;
         };
-        let _unsent = (text.len() >= TRACKED_MIN_BYTES).then(|| budget.reserve(text.len()));
+        let _unsent = budget
+            .memory()
+            .map(|memory| memory.reserve_unsent(text.len()));
         for line in text.split_inclusive(|byte| *byte == b'\n') {
             let ends_message = line.ends_with(b"\n") || body.is_end_stream();
             let mut rest = line.strip_suffix(b"\n").unwrap_or(line);
@@ -213,8 +214,8 @@ async fn write_messages(mut body: Body, writer: &Writer, budget: &CallBudget) ->
                 let is_last = ends_message && after.is_empty();
                 let frame = text_fragment(part, is_first, is_last);
                 writer.lock().await.write_all(&frame).await?;
-                if let Some(budget) = budget.0.as_ref().filter(|_| !after.is_empty()) {
-                    budget.record_progress();
+                if let Some(memory) = budget.memory() {
+                    memory.record_progress(part.len());
                 }
                 (rest, is_first) = (after, is_last);
             }

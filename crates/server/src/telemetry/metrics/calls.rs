@@ -214,6 +214,11 @@ pub struct CountedRequestBody<B> {
 }
 
 impl<B> CountedRequestBody<B> {
+    /// Whether this unread body belongs to a method that the server has.
+    pub fn is_of_known_method(&self) -> bool {
+        self.counted.is_some()
+    }
+
     /// Counts the end of a bidirectional stream as a received message too.
     fn end(&mut self) {
         if let Some((metrics, method)) = self.counted.take()

@@ -6,6 +6,7 @@ use ferrite_metrics::cells::Snapshot;
 use ferrite_metrics::table::on_scrape;
 use ferrite_metrics::{Family, Label, MetricFamilies};
 use ferrite_node::config::ETCD_VERSION;
+use ferrite_node::memory::Share;
 use ferrite_node::{Config, Node, hex};
 use ferrite_peer::{HistogramSnapshot, PeerStats, TransportStats};
 
@@ -21,6 +22,7 @@ pub fn gather(node: &Node) -> MetricFamilies {
     member(node, &mut page);
     waits(node.config(), &mut page);
     store(node, &mut page);
+    memory(node, &mut page);
     peers(node, &mut page);
     process::gather(&mut page);
     page
@@ -119,6 +121,7 @@ fn store(node: &Node, page: &mut MetricFamilies) {
         (&on_scrape::TXNS, stats.txns as f64),
         (&on_scrape::PUT_BYTES, stats.put_bytes as f64),
         (&on_scrape::COMPACTED_KEYS, stats.compacted as f64),
+        (&on_scrape::HELD_REVISIONS, stats.held_bytes as f64),
         (&on_scrape::KEYS, stats.keys as f64),
         (&on_scrape::DB_SIZE, backend.size() as f64),
         (&on_scrape::DB_SIZE_IN_USE, backend.size_in_use() as f64),
@@ -136,6 +139,34 @@ fn store(node: &Node, page: &mut MetricFamilies) {
     ] {
         plain(page, family, number);
     }
+}
+
+fn memory(node: &Node, page: &mut MetricFamilies) {
+    let config = node.config();
+    plain(
+        page,
+        &on_scrape::MEMORY_LIMIT,
+        config.memory_limit.unwrap_or(0) as f64,
+    );
+    for share in Share::all() {
+        let labels = [("share", share.name().into())];
+        page.number(
+            &on_scrape::MEMORY_SHARE,
+            &labels,
+            config.budget().bytes(share) as f64,
+        );
+        page.number(
+            &on_scrape::MEMORY_USED,
+            &labels,
+            node.memory_used(share) as f64,
+        );
+    }
+    let index_bytes = node.store().stats().index_bytes as f64;
+    page.number(
+        &on_scrape::MEMORY_USED,
+        &[("share", "key_index".into())],
+        index_bytes,
+    );
 }
 
 fn snapshot(seen: &HistogramSnapshot) -> Snapshot {

@@ -347,7 +347,7 @@ async fn malformed_input_closes_only_its_own_connection() {
 async fn unread_responses_end_their_connection() {
     const VALUE_BYTES: usize = 1 << 20;
     const VALUES: usize = 5;
-    const LIMIT_BYTES: u64 = 256 << 20;
+    const LIMIT_BYTES: u64 = 128 << 20;
     const CALLS: u32 = 50;
     let _turn = beside_others().await;
     let limit = LIMIT_BYTES.to_string();
@@ -375,7 +375,7 @@ async fn unread_responses_end_their_connection() {
     // The initial flow-control window of a stream: no data at all, or one byte.
     for window in [0_u32, 1] {
         let mut hoarders = Vec::new();
-        for _ in 0..4 {
+        for _ in 0..16 {
             let mut hoarder = Wire::open(member.endpoint()).await;
             let setting = [&[0, 4][..], &window.to_be_bytes()].concat();
             hoarder.send(&frame(SETTINGS, 0, 0, &setting)).await;
@@ -384,7 +384,7 @@ async fn unread_responses_end_their_connection() {
             }
             hoarders.push(hoarder);
         }
-        // The clients request a thousand megabytes. The server keeps an eighth of the limit, and closes
+        // The clients request four thousand megabytes. The server keeps an eighth of the limit, and closes
         // connections when they have read nothing for some seconds.
         let mut ends = tokio::task::JoinSet::new();
         for mut hoarder in hoarders {

@@ -347,20 +347,14 @@ async fn a_slow_reader_gets_its_revision_although_it_is_compacted() {
         revision: put(&client, "other", "v").await,
         physical: true,
     };
-    let mut kv = client.kv();
-    let compacting = tokio::spawn(async move { kv.compact(compaction).await });
+    client.kv().compact(compaction).await.expect("a compaction");
     let old = pb::RangeRequest {
         revision: 2,
         limit: 1,
         ..everything()
     };
-    ferrite_testkit::eventually("new reads see the compaction", WAIT_TIMEOUT, async || {
-        client.kv().range(old.clone()).await.err()
-    })
-    .await;
-    assert!(!compacting.is_finished());
+    client.kv().range(old).await.expect_err("it is compacted");
     assert_json(slow).await;
-    compacting.await.expect("a task").expect("a compaction");
 }
 
 #[tokio::test(flavor = "multi_thread")]

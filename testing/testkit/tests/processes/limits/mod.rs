@@ -7,4 +7,6 @@ mod large_responses;
 mod large_watches;
 mod limits_file;
 mod memory;
+mod memory_budget;
 mod overload;
+mod slow_readers;

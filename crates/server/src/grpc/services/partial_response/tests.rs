@@ -1,6 +1,7 @@
 //! What is sent in pieces must equal the message that one read produces.
 
 use ferrite_mvcc::{Backend, CompactionProgress, MemFile, NoLeases, RestoreOptions, kv};
+use ferrite_node::memory::Budget;
 use ferrite_proto::etcdserverpb::request_op::Request;
 use ferrite_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -9,7 +10,8 @@ use http_body_util::BodyExt as _;
 
 use super::*;
 use crate::grpc::request_body::PREFIX_BYTES;
-use crate::grpc::services::reads;
+use crate::net::keepalive::Activity;
+use crate::net::memory::ClientMemory;
 
 const KEYS: usize = 1_200;
 
@@ -141,8 +143,8 @@ async fn each_range_of_a_partial_transaction_sees_the_state_at_its_step() {
 }
 
 #[tokio::test]
-async fn a_compaction_waits_for_a_partial_response_until_it_is_forced() {
-    for ends_reads in [false, true] {
+async fn a_compaction_passes_a_partial_response_which_ends_only_if_space_is_short() {
+    for free_bytes in [u64::MAX, 0] {
         let store = store();
         let whole = kv::range(&store, &everything()).expect("one read");
         let response = select(&store, &everything()).await;
@@ -152,22 +154,43 @@ async fn a_compaction_waits_for_a_partial_response_until_it_is_forced() {
             txn.end();
         }
         store.compact(store.current_revision()).expect("compacted");
-        let waits = || loop {
-            match store.compaction_step(1_000) {
-                CompactionProgress::Working => {}
-                progress => return progress == CompactionProgress::AwaitingReaders,
-            }
-        };
-        assert!(waits());
-        if ends_reads {
-            store.end_old_reads();
-            assert!(!waits());
-            assert_eq!(sent(&store, response).await.1, "11");
-        } else {
-            assert!(sent(&store, response).await.0 == whole.encode_to_vec());
-            assert!(!waits());
+        while store.compaction_step(1_000) != CompactionProgress::Idle {}
+        assert_eq!(store.stats().garbage, 1);
+        store.review_held_versions(free_bytes);
+        let (message, code) = sent(&store, response).await;
+        match free_bytes {
+            0 => assert_eq!(code, "11"),
+            _ => assert!(message == whole.encode_to_vec()),
         }
     }
+}
+
+#[tokio::test]
+async fn large_values_arrive_whole_while_other_clients_hold_the_budget() {
+    let store = store();
+    let memory = ClientMemory::new(Budget::of(Some(128 << 20)), Arc::default());
+    let call = || {
+        let activity = Arc::new(Activity::new(std::time::Instant::now()));
+        memory.connection(&activity, "client".into()).call()
+    };
+    let _held = call().keep(1 << 30);
+    let mut extensions = http::Extensions::new();
+    extensions.insert(call());
+    let response = select(&store, &everything()).await;
+    let body = response.into_body(Arc::clone(&store), CallBudget::within(&extensions));
+    let (mut body, mut received) = (body.expect("a body"), Vec::new());
+    while let Ok(piece) = body
+        .frame()
+        .await
+        .expect("a frame")
+        .expect("no error")
+        .into_data()
+    {
+        assert!(piece.len() < 70_000, "{}", piece.len());
+        received.extend(piece);
+    }
+    let whole = kv::range(&store, &everything()).expect("one read");
+    assert!(received[PREFIX_BYTES..] == whole.encode_to_vec());
 }
 
 #[tokio::test]

@@ -38,7 +38,7 @@ async fn at_most_four_long_reads_run_even_if_their_callers_are_gone() {
             released.recv().expect_err("nothing is sent");
             Ok(())
         };
-        let call = async move { on_own_thread(&store, &CallBudget::default(), read).await };
+        let call = async move { on_own_thread(&store, read).await };
         (tokio::spawn(call), release)
     };
     let mut starts_within = async |limit| tokio::time::timeout(limit, starts.recv()).await.is_ok();

@@ -1,0 +1,196 @@
+//! Compactions beside unfinished responses: each response gets its own revision, and nothing else stays.
+
+mod common;
+
+use common::Member;
+use ferrite_mvcc::kv::{self, Selection};
+use ferrite_mvcc::{Error, Pairs};
+use ferrite_proto::etcdserverpb::RangeRequest;
+use ferrite_proto::mvccpb::KeyValue;
+
+fn range(key: &str, range_end: &str) -> RangeRequest {
+    RangeRequest {
+        key: key.to_owned().into(),
+        range_end: range_end.to_owned().into(),
+        ..RangeRequest::default()
+    }
+}
+
+fn select(member: &Member, request: &RangeRequest) -> Pairs {
+    let selection = Selection::begin(&member.store, request).unwrap();
+    selection.run(&member.store).unwrap().1
+}
+
+fn read(member: &Member, mut pairs: Pairs) -> Result<Vec<KeyValue>, Error> {
+    let mut all = Vec::new();
+    while let Some(page) = pairs.next_decoded(&member.store)? {
+        all.extend(page);
+    }
+    Ok(all)
+}
+
+fn compact(member: &Member) {
+    let _already_compacted = member.store.compact(member.store.current_revision());
+    member.finish_compactions();
+}
+
+fn review(member: &Member, free_bytes: u64) {
+    member.store.review_held_versions(free_bytes);
+    member.finish_compactions();
+}
+
+#[test]
+fn a_response_holds_only_its_own_versions_and_their_deletions() {
+    let mut member = Member::new();
+    let keys = ["a", "b", "c", "d", "e", "z"];
+    keys.iter().for_each(|key| _ = member.put(key, "first"));
+    // The selection looks at one key more than its limit.
+    let pairs = select(
+        &member,
+        &RangeRequest {
+            limit: 2,
+            ..range("a", "y")
+        },
+    );
+    for _ in 0..20 {
+        keys.iter().for_each(|key| _ = member.delete(key));
+        keys.iter().for_each(|key| _ = member.put(key, "later"));
+        compact(&member);
+    }
+    assert_eq!(member.stored().len(), keys.len() + 3 * 2);
+    let values: Vec<_> = read(&member, pairs)
+        .unwrap()
+        .into_iter()
+        .map(|kv| kv.value)
+        .collect();
+    assert_eq!(values, ["first", "first"]);
+    review(&member, u64::MAX);
+    assert_eq!(member.stored().len(), keys.len());
+}
+
+#[test]
+fn a_watcher_holds_only_the_previous_values_of_its_events() {
+    let mut member = Member::new();
+    member.put("a", "1");
+    member.put("b", "1");
+    let revision = member.put("a", "2");
+    let events = member.store.history(revision, 1, 1).unwrap().events;
+    let previous = member.store.previous_values(events.iter()).unwrap();
+    for key in [b"a", b"b", b"a"] {
+        let mut txn = member.store.write();
+        txn.put(key, b"3", 0, &mut member.leases);
+        txn.end();
+    }
+    compact(&member);
+    assert_eq!(member.stored().len(), 3);
+    assert!(previous.read(&events[0]).unwrap().unwrap().ends_with(b"1"));
+}
+
+#[test]
+fn the_oldest_readers_end_when_their_versions_need_the_space() {
+    let mut member = Member::new();
+    let readers = [(); 4].map(|()| {
+        member.put("k", &"v".repeat(1_000));
+        select(&member, &range("k", ""))
+    });
+    member.put("k", "last");
+    compact(&member);
+    review(&member, 5_000);
+    assert_eq!(member.stored().len(), 5);
+    review(&member, 3_000);
+    assert_eq!(member.stored().len(), 3);
+    let ended = readers.map(|pairs| read(&member, pairs) == Err(Error::Compacted));
+    assert_eq!(ended, [true, true, false, false]);
+}
+
+#[test]
+fn a_start_removes_what_was_held_and_revives_no_key() {
+    let mut member = Member::new();
+    member.put("deleted", "v");
+    let _pairs = select(&member, &range("deleted", ""));
+    member.delete("deleted");
+    member.put("other", "v");
+    compact(&member);
+    assert_eq!(member.stored().len(), 3);
+    member.restart();
+    assert_eq!(member.store.get(b"deleted", 0), Ok(None));
+    member.finish_compactions();
+    assert_eq!(member.stored().len(), 1);
+}
+
+/// One member has readers and the other has none. Both get the same writes and compactions.
+#[test]
+fn readers_change_no_result_whatever_the_order_of_writes_compactions_and_crashes() {
+    for seed in 1..=60_u64 {
+        let mut state = seed;
+        let mut below = |bound: u64| {
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            (state >> 33) % bound
+        };
+        let (mut member, mut plain) = (Member::new(), Member::new());
+        let mut readers: Vec<(Pairs, Vec<KeyValue>)> = Vec::new();
+        let everything = |it: &Member| kv::range(&it.store, &range("k", "l")).unwrap();
+        for step in 0..400 {
+            let key = format!("k{}", below(8));
+            match below(20) {
+                0..=5 => [&mut member, &mut plain]
+                    .into_iter()
+                    .for_each(|it| _ = it.put(&key, &step.to_string())),
+                6..=8 => [&mut member, &mut plain]
+                    .into_iter()
+                    .for_each(|it| _ = it.delete(&key)),
+                9 | 10 => {
+                    let request = RangeRequest {
+                        limit: below(4).cast_signed(),
+                        sort_order: below(3).try_into().unwrap(),
+                        sort_target: below(5).try_into().unwrap(),
+                        ..range(&key, &format!("k{}", below(10)))
+                    };
+                    readers.push((
+                        select(&member, &request),
+                        kv::range(&plain.store, &request).unwrap().kvs,
+                    ));
+                }
+                11 if !readers.is_empty() => {
+                    let (pairs, expected) =
+                        readers.swap_remove(below(readers.len() as u64) as usize);
+                    assert_eq!(read(&member, pairs), Ok(expected), "seed {seed}");
+                }
+                12 | 13 => {
+                    let revision = (plain.store.current_revision() - below(3).cast_signed()).max(1);
+                    assert_eq!(
+                        member.store.compact(revision),
+                        plain.store.compact(revision)
+                    );
+                    plain.finish_compactions();
+                }
+                14 => _ = member.store.review_held_versions(u64::MAX),
+                15 => {
+                    member.commit_all();
+                    let crashed =
+                        Member::open(member.file.clone(), member.leases.clone(), member.options);
+                    assert_eq!(everything(&crashed), everything(&plain), "seed {seed}");
+                    crashed.finish_compactions();
+                    assert_eq!(crashed.stored(), plain.stored(), "seed {seed}");
+                }
+                _ => (0..below(20)).for_each(|_| _ = member.store.compaction_step(3)),
+            }
+            assert_eq!(everything(&member), everything(&plain), "seed {seed}");
+            assert_eq!(
+                member.store.hash_kv(0),
+                plain.store.hash_kv(0),
+                "seed {seed}"
+            );
+        }
+        drop(readers);
+        member.finish_compactions();
+        review(&member, u64::MAX);
+        assert_eq!(
+            member.store.compaction_hashes().first().map(|it| it.hash),
+            plain.store.compaction_hashes().first().map(|it| it.hash)
+        );
+        assert_eq!(member.store.hash(), plain.store.hash(), "seed {seed}");
+    }
+}

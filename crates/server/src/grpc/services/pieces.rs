@@ -1,0 +1,100 @@
+//! Sends an encoded message in pieces, and holds no more of it than the call's budget allows.
+
+use tonic::Status;
+
+use super::CallBudget;
+use super::response_stream::ResponseSender;
+use crate::net::memory::{LARGE_BYTES, SMALL_BYTES};
+
+/// Most times that a large value is read for one response.
+const READS_MAX: usize = 32;
+
+/// The bytes of a message that are not sent, and where they go.
+pub struct Pieces<'a, T> {
+    /// The next piece. Short fields are appended to it directly.
+    pub piece: Vec<u8>,
+    budget: &'a CallBudget,
+    /// `None` if the whole message is gathered in `piece`.
+    sender: Option<&'a mut ResponseSender<T>>,
+    wrap: fn(Vec<u8>) -> T,
+}
+
+impl<'a, T> Pieces<'a, T> {
+    /// Begins a message. `wrap` makes an item of the stream from a piece.
+    pub fn new(
+        budget: &'a CallBudget,
+        sender: Option<&'a mut ResponseSender<T>>,
+        wrap: fn(Vec<u8>) -> T,
+    ) -> Self {
+        Pieces {
+            piece: Vec::new(),
+            budget,
+            sender,
+            wrap,
+        }
+    }
+
+    /// Sends the current piece.
+    pub async fn flush(&mut self) {
+        if let Some(sender) = &mut self.sender
+            && !self.piece.is_empty()
+        {
+            sender
+                .send((self.wrap)(std::mem::take(&mut self.piece)))
+                .await;
+        }
+    }
+
+    /// Sends the current piece if it is full, and then waits until there is room for the next one.
+    pub async fn flush_if_full(&mut self) {
+        if self.sender.is_some() && self.piece.len() >= self.budget.piece_bytes() {
+            self.flush().await;
+            self.budget.wait_for_room().await;
+        }
+    }
+
+    /// Appends bytes that are in memory anyway. Each piece copies only its part of them.
+    pub async fn put(&mut self, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            self.flush_if_full().await;
+            let (part, rest) = bytes.split_at(bytes.len().min(self.budget.piece_bytes()));
+            self.piece.extend_from_slice(part);
+            bytes = rest;
+        }
+    }
+
+    /// Appends what `read` appends to a buffer, which must be the same each time. Without room for a large value, the value is read again
+    /// for each piece, so that the call need not wait for slow clients.
+    ///
+    /// # Errors
+    /// The error of `read`.
+    pub async fn put_read(
+        &mut self,
+        read: impl Fn(&mut Vec<u8>) -> Result<(), Status>,
+    ) -> Result<(), Status> {
+        let (mut sent, mut has_room) = (0, self.sender.is_none());
+        loop {
+            let start = self.piece.len();
+            read(&mut self.piece)?;
+            let length = self.piece.len() - start;
+            let taken = match length - sent {
+                rest if rest <= LARGE_BYTES || has_room || self.budget.has_large_room() => rest,
+                _ if self.budget.takes_whole_values() => 0,
+                rest => (length / READS_MAX).clamp(SMALL_BYTES, rest),
+            };
+            if taken < length {
+                self.piece = [&self.piece[..start], &self.piece[start + sent..][..taken]].concat();
+            }
+            sent += taken;
+            if sent == length {
+                return Ok(());
+            }
+            self.flush().await;
+            self.budget.wait_for_turn().await;
+            if taken == 0 {
+                self.budget.wait_for_large_room().await;
+                has_room = true;
+            }
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Bounds the memory of requests, from their first byte until they are answered.
+//!
+//! A request that is still arriving cannot be made to wait. Its unread bytes would fill the flow-control window that it shares with the
+//! requests that are being read, and none of them would complete. So a request beyond the bound is refused.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::reservation::Kind;
+use super::{CallMemory, LARGE_BYTES, Reservation};
+
+/// A connection that holds more than this part of the share is refused first.
+const HEAVY_DIVISOR: usize = 32;
+
+/// The requests in progress take all the memory that this one may use.
+#[derive(Debug)]
+pub struct Exhausted;
+
+impl CallMemory {
+    /// Counts a request of this many bytes. The last quarter of the share is kept for connections that hold little, and half of that for
+    /// their small requests. A connection that holds next to nothing may always make a small request.
+    ///
+    /// # Errors
+    /// [`Exhausted`].
+    pub fn reserve_request(self: &Arc<Self>, bytes: usize) -> Result<Reservation, Exhausted> {
+        let all = &self.connection.all;
+        let (held, max) = (
+            self.connection.requests.load(Ordering::Relaxed),
+            all.requests_max,
+        );
+        let ceiling = match bytes {
+            _ if held + bytes <= LARGE_BYTES => usize::MAX,
+            _ if held > max / HEAVY_DIVISOR => max - max / 4,
+            LARGE_BYTES.. => max - max / 8,
+            _ => max,
+        };
+        match all.usage.requests.get() < ceiling {
+            true => Ok(self.count_request(bytes)),
+            false => Err(Exhausted),
+        }
+    }
+
+    /// Counts memory that a request has taken already.
+    pub fn count_request(self: &Arc<Self>, bytes: usize) -> Reservation {
+        Reservation::new(self, Kind::Request, bytes)
+    }
+
+    /// Marks counted bytes of a request as still arriving. If the client stops sending, its connection may be closed.
+    pub fn await_request(self: &Arc<Self>, bytes: usize) -> Reservation {
+        Reservation::new(self, Kind::Arriving, bytes)
+    }
+}

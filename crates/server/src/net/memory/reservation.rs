@@ -1,0 +1,146 @@
+//! Bytes that are counted for a call until a value is dropped.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
+use bytes::Bytes;
+use ferrite_node::pacing::constants::SLOW_READ_TIME;
+
+use super::{CallMemory, LARGE_BYTES, SMALL_BYTES};
+
+/// What the bytes of a reservation are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Unsent,
+    Kept,
+    /// The allocation at this address. The share counts it once, however many calls keep it alive.
+    Shared(usize),
+    Request,
+    /// Marks bytes of a request as still arriving. The share does not count them again.
+    Arriving,
+}
+
+/// Memory that is held for a call.
+#[derive(Debug)]
+pub struct Reservation {
+    call: Arc<CallMemory>,
+    kind: Kind,
+    bytes: usize,
+    /// When a large part of a response was reserved.
+    since: Option<Instant>,
+}
+
+/// Changes an account of a connection. Returns the change of the share, which counts each account in whole small pieces. So the threads
+/// do not share a counter for small calls.
+fn change(account: &AtomicUsize, bytes: isize) -> isize {
+    // An addition of the two's complement subtracts.
+    let before = account.fetch_add(bytes.cast_unsigned(), Ordering::SeqCst);
+    let counted = |bytes: usize| (bytes - bytes % SMALL_BYTES).cast_signed();
+    counted(before.wrapping_add_signed(bytes)) - counted(before)
+}
+
+impl Reservation {
+    pub(super) fn new(call: &Arc<CallMemory>, kind: Kind, bytes: usize) -> Self {
+        let is_timed = bytes >= LARGE_BYTES && !matches!(kind, Kind::Request | Kind::Arriving);
+        let reservation = Reservation {
+            call: Arc::clone(call),
+            kind,
+            bytes,
+            since: is_timed.then(Instant::now),
+        };
+        reservation.count(bytes.cast_signed());
+        reservation
+    }
+
+    /// Adds this reservation to its accounts, or subtracts it if `bytes` is negative.
+    fn count(&self, bytes: isize) {
+        let (call, connection) = (&self.call, &self.call.connection);
+        let all = &connection.all;
+        let responses = match self.kind {
+            Kind::Unsent => {
+                change(&call.unsent, bytes);
+                change(&connection.unsent, bytes)
+            }
+            Kind::Kept => {
+                change(&call.kept, bytes);
+                change(&connection.kept, bytes)
+            }
+            Kind::Shared(address) => {
+                change(&call.kept, bytes);
+                change(&connection.shared, bytes);
+                let mut shared = all.shared.lock();
+                let holders = shared.remove(&address).unwrap_or(0);
+                let after = holders.saturating_add_signed(bytes.signum());
+                shared.extend((after > 0).then_some((address, after)));
+                if holders == 0 || after == 0 { bytes } else { 0 }
+            }
+            Kind::Request => {
+                let counted = change(&connection.requests, bytes);
+                if counted != 0 {
+                    all.usage.requests.add(counted);
+                }
+                0
+            }
+            Kind::Arriving => {
+                change(&connection.arriving, bytes);
+                0
+            }
+        };
+        if responses != 0 {
+            all.count_responses(responses);
+        }
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        let connection = &self.call.connection;
+        if let Some(since) = self.since {
+            (connection.is_slow).store(since.elapsed() > SLOW_READ_TIME, Ordering::Relaxed);
+        }
+        if self.kind == Kind::Unsent {
+            self.call.record_progress(self.bytes);
+        }
+        self.count(-self.bytes.cast_signed());
+        connection.wake();
+    }
+}
+
+struct Tracked {
+    bytes: Bytes,
+    _reservation: Reservation,
+}
+
+impl AsRef<[u8]> for Tracked {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl CallMemory {
+    /// Counts encoded bytes of the response that wait to be sent.
+    pub fn reserve_unsent(self: &Arc<Self>, bytes: usize) -> Reservation {
+        Reservation::new(self, Kind::Unsent, bytes)
+    }
+
+    /// Returns the same bytes, which count as unsent until they are dropped.
+    pub fn track(self: &Arc<Self>, bytes: Bytes) -> Bytes {
+        let _reservation = self.reserve_unsent(bytes.len());
+        Bytes::from_owner(Tracked {
+            bytes,
+            _reservation,
+        })
+    }
+
+    /// Counts what the call keeps to produce its response.
+    pub fn keep(self: &Arc<Self>, bytes: usize) -> Reservation {
+        Reservation::new(self, Kind::Kept, bytes)
+    }
+
+    /// Like [`CallMemory::keep`], for a value that other calls may keep too. The caller must hold it for as long as the reservation,
+    /// and all callers must pass the same `bytes`.
+    pub fn keep_shared<T>(self: &Arc<Self>, value: &Arc<T>, bytes: usize) -> Reservation {
+        Reservation::new(self, Kind::Shared(Arc::as_ptr(value).addr()), bytes)
+    }
+}

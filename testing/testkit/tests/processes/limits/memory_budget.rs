@@ -1,0 +1,133 @@
+//! Clients that make a member hold much for them: it stays within its memory limit, and shows who holds the most.
+
+use std::time::Duration;
+
+use ferrite_client::ferritepb::LoadRequest;
+use ferrite_testkit::{Builder, Cluster, WAIT_TIMEOUT, eventually, pb};
+use pb::request_op::Request;
+use tonic::codec::CompressionEncoding::Gzip;
+
+use super::slow_readers::{Reader, TXN, WATCH, all_keys, fill, metric, put_of, txn, watch};
+use crate::beside_others;
+
+const LIMIT_BYTES: u64 = 128 << 20;
+
+fn limited() -> Builder {
+    Cluster::builder().extra_args(&[&format!("--memory-limit-bytes={LIMIT_BYTES}")])
+}
+
+fn assert_within_limit(cluster: &Cluster) {
+    let peak = cluster.member(0).peak_bytes();
+    eprintln!("{} MiB at most", peak >> 20);
+    assert!(peak < LIMIT_BYTES, "{peak} bytes");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_watcher_of_one_key_in_large_transactions_is_counted_and_named() {
+    let _turn = beside_others().await;
+    let cluster = limited().start().await;
+    let (member, client) = (cluster.member(0), cluster.client(0));
+    let _stopped = Reader::open(member, WATCH, &[watch("small", "", 0, false)]).await;
+    for round in 0..150 {
+        let puts = [
+            put_of("small".into(), 2_000),
+            put_of("large".into(), 1_000_000),
+        ];
+        client.kv().txn(txn(puts)).await.expect("a transaction");
+        if round == 3 {
+            assert!(
+                metric(member, "ferrite_memory_used_bytes{share=\"watch_queues\"}").await > 3e6
+            );
+            let load = client
+                .insight()
+                .load(LoadRequest::default())
+                .await
+                .expect("the load");
+            let rows = load.get_ref().clients.iter().filter_map(|row| row.load);
+            let largest = rows.max_by_key(|load| load.memory_bytes).expect("a client");
+            assert!(
+                largest.watchers == 1 && largest.memory_bytes > 3_000_000,
+                "{largest:?}"
+            );
+        }
+    }
+    assert_within_limit(&cluster);
+    assert_eq!(
+        metric(member, "ferrite_memory_limit_bytes").await,
+        LIMIT_BYTES as f64
+    );
+    assert!(metric(member, "ferrite_memory_used_bytes{share=\"key_index\"}").await > 0.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn paused_streams_with_many_watchers_of_history_stay_within_the_limit() {
+    let _turn = beside_others().await;
+    let cluster = limited().start().await;
+    let member = cluster.member(0);
+    fill(&cluster.client(0), 1_000, 1_000).await;
+    let mut streams = Vec::new();
+    for _ in 0..200 {
+        let mut stream = Reader::open(member, WATCH, &vec![watch("k", "l", 1, false); 100]).await;
+        stream.allow(64 << 10).await;
+        streams.push(stream);
+    }
+    eventually(
+        "the streams hold half of the budget",
+        WAIT_TIMEOUT,
+        async || {
+            (metric(member, "ferrite_memory_used_bytes{share=\"responses\"}").await > 8e6)
+                .then_some(())
+        },
+    )
+    .await;
+    assert_within_limit(&cluster);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_with_many_long_ranges_holds_one_list_at_most() {
+    let _turn = beside_others().await;
+    let cluster = limited().start().await;
+    fill(&cluster.client(0), 20_000, 1).await;
+    for (sort_order, limit) in [(0, 0), (2, 0), (2, 19_999)] {
+        let range = Request::RequestRange(pb::RangeRequest {
+            sort_order,
+            limit,
+            ..all_keys()
+        });
+        let request = txn([put_of("other".into(), 1)]
+            .into_iter()
+            .chain(vec![range; 127]));
+        let mut reader = Reader::open(cluster.member(0), TXN, &[request]).await;
+        reader.read(1_000_000).await;
+    }
+    assert_within_limit(&cluster);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn floods_of_compressed_and_of_small_puts_stay_within_the_limit() {
+    let _turn = beside_others().await;
+    let cluster = limited().sync_time(Duration::from_millis(50)).start().await;
+    for (calls, value_bytes, is_compressed) in [(150, 1_000_000, true), (6_000, 20_000, false)] {
+        let clients = [(); 4].map(|()| cluster.client(0));
+        let request = pb::PutRequest {
+            key: "k".into(),
+            value: vec![0; value_bytes].into(),
+            ..Default::default()
+        };
+        let puts = clients.iter().cycle().take(calls).map(|client| {
+            let (kv, request) = (client.kv(), request.clone());
+            let mut kv = if is_compressed {
+                kv.send_compressed(Gzip).accept_compressed(Gzip)
+            } else {
+                kv
+            };
+            async move { kv.put(request).await.err() }
+        });
+        let errors = puts.collect::<tokio::task::JoinSet<_>>().join_all().await;
+        assert!(errors.iter().any(Option::is_none));
+        for error in errors.into_iter().flatten() {
+            assert_eq!(error.message(), "etcdserver: too many requests");
+        }
+    }
+    assert_within_limit(&cluster);
+}

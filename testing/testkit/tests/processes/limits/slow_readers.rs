@@ -1,0 +1,205 @@
+//! Clients that read slowly or not at all delay no other client and no compaction.
+
+use std::time::Duration;
+
+use ferrite_testkit::{Client, Cluster, Member, WAIT_TIMEOUT, eventually, pb};
+use prost::Message;
+use tokio::net::TcpStream;
+
+use crate::support::wire::{self, DATA, SETTINGS, Wire, call, frame};
+use crate::{beside_others, http_get, put};
+
+pub const WATCH: &str = "/etcdserverpb.Watch/Watch";
+pub const TXN: &str = "/etcdserverpb.KV/Txn";
+const WINDOW_UPDATE: u8 = 8;
+
+/// A connection with one call, whose response arrives only as far as the test allows.
+pub struct Reader(Wire<TcpStream>);
+
+impl Reader {
+    /// Sends the messages, and returns when the first bytes of the response have arrived.
+    pub async fn open(member: &Member, path: &str, messages: &[impl Message]) -> Self {
+        let mut wire = Wire::open(member.endpoint()).await;
+        let body = messages
+            .iter()
+            .flat_map(|it| wire::message(false, &it.encode_to_vec()));
+        // The window of a stream begins with one byte.
+        wire.send(&frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 1])).await;
+        wire.begin(1, &call(path, &[]), &body.collect::<Vec<u8>>())
+            .await;
+        wire.next_of(DATA).await.expect("a response");
+        Reader(wire)
+    }
+
+    /// Lets the member send this many more bytes. Returns whether the connection is open.
+    pub async fn allow(&mut self, bytes: u32) -> bool {
+        let updates = [0, 1].map(|stream| frame(WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes()));
+        self.0.send(&updates.concat()).await
+    }
+
+    /// Receives this many bytes of the response.
+    pub async fn read(&mut self, mut bytes: usize) {
+        self.allow(bytes.try_into().expect("a window")).await;
+        while bytes > 0 {
+            bytes -= self.0.next_of(DATA).await.expect("more data").payload.len();
+        }
+    }
+}
+
+pub fn watch(key: &str, range_end: &str, start_revision: i64, prev_kv: bool) -> pb::WatchRequest {
+    let create = pb::WatchCreateRequest {
+        key: key.to_owned().into(),
+        range_end: range_end.to_owned().into(),
+        start_revision,
+        prev_kv,
+        ..Default::default()
+    };
+    pb::WatchRequest {
+        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
+    }
+}
+
+/// The range of the keys that begin with `k`.
+pub fn all_keys() -> pb::RangeRequest {
+    pb::RangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        ..Default::default()
+    }
+}
+
+pub fn txn(requests: impl IntoIterator<Item = pb::request_op::Request>) -> pb::TxnRequest {
+    let operations = requests
+        .into_iter()
+        .map(|it| pb::RequestOp { request: Some(it) });
+    pb::TxnRequest {
+        success: operations.collect(),
+        ..Default::default()
+    }
+}
+
+pub fn put_of(key: String, bytes: usize) -> pb::request_op::Request {
+    pb::request_op::Request::RequestPut(pb::PutRequest {
+        key: key.into(),
+        value: vec![b'v'; bytes].into(),
+        ..Default::default()
+    })
+}
+
+/// Puts keys that begin with `k`, at most 100 in a transaction. Returns the revision.
+pub async fn fill(client: &Client, keys: usize, value_bytes: usize) -> i64 {
+    let (each, mut revision) = ((1_000_000 / value_bytes).clamp(1, 100), 0);
+    for first in (0..keys).step_by(each) {
+        let puts = (first..keys.min(first + each)).map(|n| put_of(format!("k{n:05}"), value_bytes));
+        let response = client.kv().txn(txn(puts)).await.expect("puts");
+        revision = response.into_inner().header.expect("a header").revision;
+    }
+    revision
+}
+
+/// Returns the value of the sample with this name and these labels.
+pub async fn metric(member: &Member, sample: &str) -> f64 {
+    let page = http_get(member.endpoint(), "/metrics").await;
+    let value = page
+        .lines()
+        .find_map(|line| line.strip_prefix(sample)?.trim().parse().ok());
+    value.unwrap_or_else(|| panic!("no sample {sample}"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lists_transactions_and_live_events_pass_watchers_that_catch_up_slowly() {
+    const RESPONSES: &str = "ferrite_memory_used_bytes{share=\"responses\"}";
+    let _turn = beside_others().await;
+    for value_bytes in [5_000, 1_000_000] {
+        let flags = ["--memory-limit-bytes=268435456"];
+        let cluster = Cluster::builder().extra_args(&flags).start().await;
+        let (member, client) = (cluster.member(0), cluster.client(0));
+        let keys = 5_000_000 / value_bytes;
+        fill(&client, keys, value_bytes).await;
+        let mut readers = tokio::task::JoinSet::new();
+        for _ in 0..60 {
+            let mut reader = Reader::open(member, WATCH, &[watch("k", "l", 1, false)]).await;
+            readers.spawn(async move {
+                while reader.allow(10_000).await {
+                    tokio::time::sleep(Duration::from_millis(200)).await;
+                }
+            });
+        }
+        eventually(
+            "the watchers hold half of the budget",
+            WAIT_TIMEOUT,
+            async || (metric(member, RESPONSES).await > 16e6).then_some(()),
+        )
+        .await;
+        let found = client.kv().range(all_keys()).await.expect("a list");
+        assert_eq!(found.get_ref().kvs.len(), keys);
+        let empty = pb::RangeRequest {
+            key: "j".into(),
+            range_end: "k".into(),
+            ..all_keys()
+        };
+        let request = txn([pb::request_op::Request::RequestRange(empty)]);
+        client.kv().txn(request).await.expect("a transaction");
+        let mut live = Reader::open(member, WATCH, &[watch("live", "", 0, false)]).await;
+        put(&client, "live", &"v".repeat(1_000_000)).await;
+        live.read(1_000_000).await;
+        // At their rate the watchers need 100 s, so no call above has waited for their end.
+        assert!(metric(member, "etcd_debugging_mvcc_slow_watcher_total").await >= 30.0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compactions_free_all_but_the_revisions_of_stopped_responses() {
+    const HELD: &str = "ferrite_compaction_held_bytes";
+    let _turn = beside_others().await;
+    let flags = ["--quota-backend-bytes=33554432"];
+    let cluster = Cluster::builder().extra_args(&flags).start().await;
+    let (member, client) = (cluster.member(0), cluster.client(0));
+    fill(&client, 100, 10_000).await;
+    let mut watcher = Reader::open(member, WATCH, &[watch("k", "l", 0, true)]).await;
+    let mut range = Reader::open(member, "/etcdserverpb.KV/Range", &[all_keys()]).await;
+    let revision = fill(&client, 100, 10_000).await;
+    watcher.read(1_000).await;
+    for round in 1..=50 {
+        fill(&client, 100, 10_000).await;
+        if round % 5 == 0 {
+            let compaction = pb::CompactionRequest {
+                revision: revision + round,
+                physical: true,
+            };
+            client.kv().compact(compaction).await.expect("a compaction");
+        }
+    }
+    assert!((1e6..1.1e6).contains(&metric(member, HELD).await));
+    watcher.read(2_000_000).await;
+    range.allow(2_000_000).await;
+    let (headers, body) = range.0.answer(1).await;
+    assert_eq!(headers["grpc-status"], "0");
+    let found = pb::RangeResponse::decode(&body[4..]).expect("a response");
+    assert!(found.kvs.len() == 100 && found.kvs.iter().all(|pair| pair.version == 1));
+    drop(watcher);
+    eventually("the revisions are removed", WAIT_TIMEOUT, async || {
+        (metric(member, HELD).await == 0.0).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stopped_responses_at_many_revisions_do_not_fill_the_quota() {
+    let _turn = beside_others().await;
+    let flags = ["--quota-backend-bytes=33554432"];
+    let cluster = Cluster::builder().extra_args(&flags).start().await;
+    let (member, client) = (cluster.member(0), cluster.client(0));
+    let mut readers = Vec::new();
+    for _ in 0..50 {
+        let revision = fill(&client, 100, 10_000).await;
+        readers.push(Reader::open(member, "/etcdserverpb.KV/Range", &[all_keys()]).await);
+        let compaction = pb::CompactionRequest {
+            revision,
+            physical: true,
+        };
+        client.kv().compact(compaction).await.expect("a compaction");
+    }
+    let line = "ending the responses that still read compacted revisions";
+    member.wait_for_log(line, WAIT_TIMEOUT).await;
+}
