@@ -97,7 +97,7 @@ async fn left_after_a_change(checkpoints: bool) -> i64 {
     let left = at_the_beginning(&running.node, began).await;
     if checkpoints {
         // A renewal restores the full TTL, also for the next leader.
-        assert_eq!(running.node.renew_lease(7).await, Ok(TTL));
+        assert_eq!(running.node.renew_lease_for_peer(7).await, Ok(TTL));
         stop(running).await;
         let began = Instant::now();
         let running = start(&config).await;

@@ -1,6 +1,7 @@
 //! Requests to peers: their time limits and errors.
 
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use hyper::body::Incoming;
 use serde::de::DeserializeOwned;
 
 use crate::body::{Body, full_body};
-use crate::conn::{ConnState, Connector, DeadlineIo, Dialer, dial};
+use crate::conn::{ConnState, Connector, DeadlineIo, Dialed, Dialer, dial};
 use crate::url::PeerUrl;
 
 /// Why a request to a peer failed.
@@ -88,7 +89,11 @@ impl From<ClientError> for FetchError {
 }
 
 /// A connection to a peer, with limits on the time of each read and write.
-pub(crate) struct Conn(Client<DeadlineIo, Body>);
+pub(crate) struct Conn {
+    client: Client<DeadlineIo, Body>,
+    /// The address of the peer; `None` for a Unix socket.
+    pub(crate) address: Option<SocketAddr>,
+}
 
 /// The time limits of an outgoing connection.
 #[derive(Clone, Copy)]
@@ -104,7 +109,7 @@ impl Conn {
         url: &PeerUrl,
         limits: Timeouts,
     ) -> Result<Conn, FetchError> {
-        let io = dial(connector, url, limits.dial)
+        let Dialed { io, address } = dial(connector, url, limits.dial)
             .await
             .map_err(FetchError::Dial)?;
         let io = DeadlineIo::new(
@@ -113,18 +118,19 @@ impl Conn {
             limits.read,
             limits.write,
         );
-        Ok(Conn(Client::new(io).await?))
+        let client = Client::new(io).await?;
+        Ok(Conn { client, address })
     }
 
     pub(crate) async fn send(
         &mut self,
         request: Request<Body>,
     ) -> Result<Response<Incoming>, FetchError> {
-        Ok(self.0.send(request).await?)
+        Ok(self.client.send(request).await?)
     }
 
     pub(crate) async fn chunk(&mut self, body: &mut Incoming) -> Result<Option<Bytes>, FetchError> {
-        Ok(self.0.chunk(body).await?)
+        Ok(self.client.chunk(body).await?)
     }
 
     pub(crate) async fn collect(
@@ -132,11 +138,26 @@ impl Conn {
         body: &mut Incoming,
         limit: usize,
     ) -> Result<Bytes, FetchError> {
-        Ok(self.0.collect(body, limit).await?)
+        Ok(self.client.collect(body, limit).await?)
+    }
+
+    /// Sends a request, and reads a response of at most `limit` bytes.
+    pub(crate) async fn fetch(
+        &mut self,
+        request: Request<Body>,
+        limit: usize,
+    ) -> Result<HttpReply, FetchError> {
+        let (parts, body) = self.client.fetch(request, limit).await?.into_parts();
+        Ok(HttpReply {
+            status: parts.status,
+            headers: parts.headers,
+            body,
+        })
     }
 
     pub(crate) async fn ready(self) -> Option<Conn> {
-        self.0.ready().await.map(Conn)
+        let client = self.client.ready().await?;
+        Some(Conn { client, ..self })
     }
 }
 
@@ -151,8 +172,8 @@ pub struct HttpReply {
     pub body: Bytes,
 }
 
-/// A client for small requests between servers, such as `/members`, `/version` and `/leases`. Every request opens its
-/// own connection.
+/// A client for small requests between servers, such as `/members` and `/version`. Every request opens its own
+/// connection. Requests on behalf of clients use [`Transport::forward`](crate::Transport::forward).
 #[derive(Clone)]
 pub struct HttpClient {
     connector: Arc<dyn Connector>,
@@ -199,12 +220,7 @@ impl HttpClient {
                 write: None,
             };
             let mut conn = Conn::open(&*self.connector, &url, limits).await?;
-            let (parts, body) = conn.0.fetch(request, self.body_limit).await?.into_parts();
-            Ok(HttpReply {
-                status: parts.status,
-                headers: parts.headers,
-                body,
-            })
+            conn.fetch(request, self.body_limit).await
         };
         match tokio::time::timeout(self.timeout, work).await {
             Ok(result) => result,

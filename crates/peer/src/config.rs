@@ -88,6 +88,8 @@ pub trait Handler: Send + Sync + 'static {
     }
     /// Reports that a message to the member was lost.
     fn report_unreachable(&self, id: u64);
+    /// Takes back a `MsgProp` of which no byte has left this process. The transport keeps no copy.
+    fn return_unsent(&self, _msg: Message) {}
     /// Reports that the member's process seems to have ended; see [`Contact`](crate::Contact). Repeated with every attempt
     /// to connect until the member is back.
     fn report_stopped(&self, _id: u64) {}

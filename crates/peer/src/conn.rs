@@ -5,7 +5,7 @@
 
 use std::future::Future;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,10 +23,18 @@ use crate::url::PeerUrl;
 /// A boxed future that may move between threads.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
+/// A connection that this member has opened.
+pub struct Dialed {
+    /// The connection, after any handshake.
+    pub io: BoxedIo,
+    /// The address of the other side; `None` for a Unix socket.
+    pub address: Option<SocketAddr>,
+}
+
 /// Opens connections to peers.
 pub trait Connector: Send + Sync + 'static {
     /// Connects to the host of `url`, including any handshake. The caller limits the time.
-    fn connect<'a>(&'a self, url: &'a PeerUrl) -> BoxFuture<'a, io::Result<BoxedIo>>;
+    fn connect<'a>(&'a self, url: &'a PeerUrl) -> BoxFuture<'a, io::Result<Dialed>>;
 }
 
 /// Shared handle to the [`Connector`] of a member.
@@ -78,23 +86,28 @@ pub struct PlainConnector {
 }
 
 impl PlainConnector {
-    /// Opens the connection.
+    /// Opens the connection. Also returns the address that has accepted it.
     ///
     /// # Errors
     /// The host is unknown, or none of its addresses accepts the connection.
-    pub async fn dial(&self, url: &PeerUrl) -> io::Result<Socket> {
+    pub async fn dial(&self, url: &PeerUrl) -> io::Result<(Socket, Option<SocketAddr>)> {
         if let Some(path) = url.socket_path() {
-            return UnixStream::connect(path).await.map(Socket::Unix);
+            return Ok((Socket::Unix(UnixStream::connect(path).await?), None));
         }
-        let address = ferrite_net::join_host_port(url.host(), url.port());
-        let addresses = ferrite_net::resolve(&address).await?;
+        let addresses = match url.address {
+            Some(address) => vec![address],
+            None => {
+                ferrite_net::resolve(&ferrite_net::join_host_port(url.host(), url.port())).await?
+            }
+        };
         let stream = ferrite_net::dial_addresses(&addresses, self.from).await?;
-        Ok(Socket::Tcp(stream))
+        let address = stream.peer_addr().ok();
+        Ok((Socket::Tcp(stream), address))
     }
 }
 
 impl Connector for PlainConnector {
-    fn connect<'a>(&'a self, url: &'a PeerUrl) -> BoxFuture<'a, io::Result<BoxedIo>> {
+    fn connect<'a>(&'a self, url: &'a PeerUrl) -> BoxFuture<'a, io::Result<Dialed>> {
         Box::pin(async move {
             if url.is_tls() {
                 return Err(io::Error::new(
@@ -102,7 +115,9 @@ impl Connector for PlainConnector {
                     format!("peer URL {url} needs TLS, and this member has no peer TLS configured"),
                 ));
             }
-            Ok(Box::new(self.dial(url).await?) as BoxedIo)
+            let (socket, address) = self.dial(url).await?;
+            let io = Box::new(socket);
+            Ok(Dialed { io, address })
         })
     }
 }
@@ -127,9 +142,9 @@ pub(crate) async fn dial(
     connector: &dyn Connector,
     url: &PeerUrl,
     limit: Duration,
-) -> io::Result<BoxedIo> {
+) -> io::Result<Dialed> {
     match tokio::time::timeout(limit, connector.connect(url)).await {
-        Ok(Ok(io)) => Ok(io),
+        Ok(Ok(dialed)) => Ok(dialed),
         Ok(Err(e)) if e.kind() == io::ErrorKind::InvalidData => Err(e),
         Ok(Err(e)) => Err(io::Error::new(
             e.kind(),

@@ -12,6 +12,7 @@ use crate::config::{Config, Handler, ReceiveError};
 use crate::conn::Connector;
 use crate::contact::Contact;
 use crate::format::{hex, type_name};
+use crate::forward::Forwarding;
 use crate::headers::OwnHeaders;
 use crate::queue::{PipelineQueue, Queued};
 use crate::shared_task::SharedTask;
@@ -51,6 +52,7 @@ pub(crate) struct Peer {
     pub(crate) msgapp: StreamSlot,
     pub(crate) message: StreamSlot,
     pub(crate) pipeline: PipelineQueue,
+    pub(crate) forwarding: Forwarding,
     pub(crate) rtt: RttCell,
     /// Streams on which the member sends to this one.
     pub(crate) streams_in: AtomicUsize,
@@ -138,6 +140,7 @@ impl Peer {
             msgapp: StreamSlot::new(),
             message: StreamSlot::new(),
             pipeline: PipelineQueue::new(),
+            forwarding: Forwarding::new(&core.config),
             rtt: RttCell::default(),
             streams_in: AtomicUsize::new(0),
             is_refused: AtomicBool::new(false),
@@ -203,7 +206,7 @@ impl Peer {
                                 StreamKind::MsgApp => "streamMsgAppV2",
                                 StreamKind::Message => "streamMsg",
                             };
-                            return self.drop_unsent(&item.msg, channel);
+                            return self.drop_unsent(item, channel);
                         }
                     }
                 }
@@ -211,11 +214,27 @@ impl Peer {
         }
         match self.pipeline.push(item) {
             Ok(()) => Ok(None),
-            Err(item) => self.drop_unsent(&item.msg, channel),
+            Err(item) => self.drop_unsent(item, channel),
         }
     }
 
-    fn drop_unsent(&self, msg: &Message, channel: &str) -> Result<Option<Arc<SharedTask>>, ()> {
+    /// Gives up a message of which no byte was written. Raft repeats what it needs, except proposals.
+    pub(crate) fn give_up(&self, item: Queued) {
+        if item.msg.msg_type == MessageType::MsgProp as i32 {
+            self.core.handler.return_unsent(*item.msg);
+        }
+    }
+
+    /// Gives up the messages that waited for a connection which has ended.
+    pub(crate) fn give_up_all(&self, unsent: Vec<Queued>) {
+        if !unsent.is_empty() {
+            self.core.handler.report_unreachable(self.id);
+        }
+        unsent.into_iter().for_each(|item| self.give_up(item));
+    }
+
+    fn drop_unsent(&self, item: Queued, channel: &str) -> Result<Option<Arc<SharedTask>>, ()> {
+        let msg = &item.msg;
         add(&self.counters.sent_failures, 1);
         if let Some(others) = self.send_dropped.allow() {
             tracing::warn!(
@@ -229,6 +248,7 @@ impl Peer {
                 "dropped internal Raft message since sending buffer is full"
             );
         }
+        self.give_up(item);
         Err(())
     }
 

@@ -114,82 +114,71 @@ pub(crate) async fn run(peer: Arc<Peer>, worker: usize) {
         } else {
             peer.pipeline.pop(worker).await
         };
-        match post(&peer, &mut kept, &item).await {
-            Ok(()) => {
+        let Some(url) = peer.picker.pick() else {
+            peer.give_up(item);
+            note_failure(&peer, "the member has no peer URL that can be used");
+            continue;
+        };
+        let bytes = item.len as u64;
+        let posted = match connect(&peer, kept.take(), &url).await {
+            Ok(conn) => post(&peer, conn, &url, item).await,
+            Err(error) => {
+                peer.give_up(item);
+                Err(error.into())
+            }
+        };
+        match posted {
+            Ok(conn) => {
+                kept = Some((conn, url));
                 peer.status.activate();
-                peer.sent(item.len as u64);
+                peer.sent(bytes);
             }
             Err(error) => {
-                kept = None;
-                peer.status
-                    .deactivate("pipeline", "write", &error.to_string());
-                add(&peer.counters.sent_failures, 1);
-                peer.core.handler.report_unreachable(peer.id);
+                peer.picker.unreachable(&url);
+                note_failure(&peer, &error.to_string());
             }
         }
     }
 }
 
-async fn post(
-    peer: &Peer,
-    kept: &mut Option<(Conn, Arc<PeerUrl>)>,
-    item: &Queued,
-) -> Result<(), PostError> {
-    let Some(url) = peer.picker.pick() else {
-        return Err(PostError::Other(
-            "the member has no peer URL that can be used".to_owned(),
-        ));
-    };
-    let work = async {
-        let usable = match kept.take() {
-            Some((conn, of)) if of == url => conn.ready().await,
-            _ => None,
-        };
-        let mut conn = match usable {
-            Some(conn) => conn,
-            None => {
-                let config = &peer.core.config;
-                let limits = Timeouts {
-                    dial: config.dial_timeout,
-                    read: None,
-                    write: Some(config.write_timeout),
-                };
-                Conn::open(&*peer.core.connector, &url, limits).await?
-            }
-        };
-        let reply = exchange(peer, &mut conn, &url, item.msg.encode_to_vec().into()).await?;
-        *kept = Some((conn, url.clone()));
-        check_answer(peer, &url, "/raft", &reply)
-    };
-    let result = match tokio::time::timeout(POST_TIMEOUT, work).await {
-        Ok(result) => result,
-        Err(_) => Err(FetchError::Timeout {
-            url: url.to_string(),
-            limit: POST_TIMEOUT,
-        }
-        .into()),
-    };
-    if result.is_err() {
-        peer.picker.unreachable(&url);
-    }
-    result
+fn note_failure(peer: &Peer, error: &str) {
+    peer.status.deactivate("pipeline", "write", error);
+    add(&peer.counters.sent_failures, 1);
+    peer.core.handler.report_unreachable(peer.id);
 }
 
-async fn exchange(
+/// Returns the kept connection if it can carry a request to `url`, otherwise a new one.
+async fn connect(
     peer: &Peer,
-    conn: &mut Conn,
+    kept: Option<(Conn, Arc<PeerUrl>)>,
     url: &PeerUrl,
-    body: bytes::Bytes,
-) -> Result<HttpReply, FetchError> {
+) -> Result<Conn, FetchError> {
+    let config = &peer.core.config;
+    if let Some((conn, _)) = kept.filter(|(_, of)| **of == *url)
+        && let Ok(Some(conn)) = tokio::time::timeout(config.dial_timeout, conn.ready()).await
+    {
+        return Ok(conn);
+    }
+    let limits = Timeouts {
+        dial: config.dial_timeout,
+        read: None,
+        write: Some(config.write_timeout),
+    };
+    Conn::open(&*peer.core.connector, url, limits).await
+}
+
+/// Sends a message, and returns the connection for the next one.
+async fn post(peer: &Peer, mut conn: Conn, url: &PeerUrl, item: Queued) -> Result<Conn, PostError> {
     let request = peer
         .request(Method::POST, url, "/raft")
         .header(http::header::CONTENT_TYPE, "application/protobuf")
-        .body(full_body(body))?;
-    let (parts, mut body) = conn.send(request).await?.into_parts();
-    let body = conn.collect(&mut body, ANSWER_LIMIT).await?;
-    Ok(HttpReply {
-        status: parts.status,
-        headers: parts.headers,
-        body,
-    })
+        .body(full_body(item.msg.encode_to_vec()))
+        .map_err(FetchError::from)?;
+    let reply = tokio::time::timeout(POST_TIMEOUT, conn.fetch(request, ANSWER_LIMIT)).await;
+    let reply = reply.map_err(|_| FetchError::Timeout {
+        url: url.to_string(),
+        limit: POST_TIMEOUT,
+    })??;
+    check_answer(peer, url, "/raft", &reply)?;
+    Ok(conn)
 }

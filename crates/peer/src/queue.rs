@@ -111,12 +111,10 @@ impl Lanes {
         self.urgent.len() + self.bulk.len()
     }
 
-    /// Removes all messages and frees their memory.
-    pub(crate) fn clear(&mut self) {
-        self.urgent = VecDeque::new();
-        self.bulk = VecDeque::new();
-        self.urgent_bytes = 0;
-        self.bulk_bytes = 0;
+    /// Removes all messages and frees the memory of the lanes.
+    pub(crate) fn take_all(&mut self) -> Vec<Queued> {
+        let all = std::mem::replace(self, Lanes::new(self.max_count, self.max_bytes));
+        all.urgent.into_iter().chain(all.bulk).collect()
     }
 }
 
@@ -155,7 +153,7 @@ impl PipelineQueue {
     pub(crate) fn close(&self) {
         let mut guard = self.lanes.lock();
         guard.1 = true;
-        guard.0.clear();
+        guard.0.take_all();
     }
 
     pub(crate) fn len(&self) -> usize {

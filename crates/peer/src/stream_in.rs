@@ -18,6 +18,7 @@ use crate::headers::{self, CLUSTER_ID, Incompatible, RAFT_TO, SERVER_VERSION};
 use crate::peer::Peer;
 use crate::stats::add;
 use crate::stream_slot::StreamKind;
+use crate::url::PeerUrl;
 
 /// Shortest interval between two connection attempts.
 const REDIAL_MIN: Duration = Duration::from_millis(100);
@@ -111,7 +112,7 @@ pub(crate) async fn run(peer: Arc<Peer>, kind: StreamKind) {
                 peer.status.deactivate(kind.name(), "dial", &error);
                 peer.report_if_stopped();
             }
-            Ok((mut conn, mut body)) => {
+            Ok((url, mut conn, mut body)) => {
                 delay = REDIAL_MIN;
                 peer.status.activate();
                 tracing::info!(
@@ -121,7 +122,9 @@ pub(crate) async fn run(peer: Arc<Peer>, kind: StreamKind) {
                     "established TCP streaming connection with remote peer"
                 );
                 peer.streams_in.fetch_add(1, Ordering::AcqRel);
+                let route = peer.forwarding.route_like(&url, &conn);
                 let lost = read(&peer, kind, &mut conn, &mut body).await;
+                drop(route);
                 peer.streams_in.fetch_sub(1, Ordering::AcqRel);
                 let error = lost.as_deref().unwrap_or("EOF");
                 tracing::warn!(
@@ -190,7 +193,7 @@ async fn read(
     }
 }
 
-async fn dial(peer: &Peer, kind: StreamKind) -> Result<(Conn, Incoming), DialError> {
+async fn dial(peer: &Peer, kind: StreamKind) -> Result<(Arc<PeerUrl>, Conn, Incoming), DialError> {
     let Some(url) = peer.picker.pick() else {
         return Err(DialError::Failed(
             "the member has no peer URL that can be used".to_owned(),
@@ -209,13 +212,13 @@ async fn dial(peer: &Peer, kind: StreamKind) -> Result<(Conn, Incoming), DialErr
             );
         }
     }
-    result
+    result.map(|(conn, body)| (url, conn, body))
 }
 
 async fn dial_url(
     peer: &Peer,
     kind: StreamKind,
-    url: &crate::url::PeerUrl,
+    url: &PeerUrl,
 ) -> Result<(Conn, Incoming), DialError> {
     let fail = |e: FetchError| DialError::new(&e);
     let core = &peer.core;

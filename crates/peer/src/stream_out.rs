@@ -40,6 +40,8 @@ pub(crate) struct StreamBody {
     /// Parts of encoded messages that the connection has not taken yet.
     parts: VecDeque<Bytes>,
     heartbeat: Pin<Box<Sleep>>,
+    /// Since when the connection has waited for something to write.
+    idle_since: Option<Instant>,
     conn: Arc<ConnState>,
     task: Arc<SharedTask>,
 }
@@ -57,9 +59,7 @@ impl StreamBody {
             replaced,
             unsent,
         } = peer.slot(kind).attach();
-        if unsent {
-            peer.core.handler.report_unreachable(peer.id);
-        }
+        peer.give_up_all(unsent);
         conn.set_mode(ReadMode::Silent);
         peer.status.activate();
         let local = hex(peer.core.config.member_id);
@@ -92,6 +92,7 @@ impl StreamBody {
             drained: Vec::new(),
             parts: VecDeque::new(),
             heartbeat,
+            idle_since: Some(Instant::now()),
             conn,
             task,
         }
@@ -110,6 +111,18 @@ impl http_body::Body for StreamBody {
         if let Some(part) = this.parts.pop_front() {
             return Poll::Ready(Some(Ok(Frame::data(part))));
         }
+        // Only a process that has stood still misses its link heartbeats. The peer has then closed the stream, or is about to,
+        // and what is written to it would be lost without a notice. Queued proposals go back to the node instead.
+        let config = &this.peer.core.config;
+        let silence_max = config
+            .read_timeout
+            .saturating_sub(config.heartbeat_period() / 2);
+        if this
+            .idle_since
+            .is_some_and(|since| since.elapsed() > silence_max)
+        {
+            return Poll::Ready(None);
+        }
         let mut beat = false;
         while this.heartbeat.as_mut().poll(cx).is_ready() {
             beat = true;
@@ -122,8 +135,10 @@ impl http_body::Body for StreamBody {
             return Poll::Ready(None);
         }
         if this.drained.is_empty() && !beat {
+            this.idle_since.get_or_insert_with(Instant::now);
             return Poll::Pending;
         }
+        this.idle_since = None;
         let size: usize = this.drained.iter().map(|q| q.len + 24).sum::<usize>() + 16;
         // Large entries are not copied into the buffer, so it need not have room for them.
         let mut out = BytesMut::with_capacity(size.min(FRAME_BYTES));
@@ -162,9 +177,7 @@ impl Drop for StreamBody {
             add(&peer.counters.sent_failures, 1);
             peer.status.deactivate(self.kind.name(), "write", error);
         }
-        if unsent {
-            peer.core.handler.report_unreachable(peer.id);
-        }
+        peer.give_up_all(unsent);
         tracing::warn!(
             "stream-writer-type" = self.kind.name(),
             "local-member-id" = hex(peer.core.config.member_id),

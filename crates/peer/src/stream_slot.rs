@@ -43,8 +43,8 @@ pub(crate) struct Attached {
     pub(crate) number: u64,
     /// Whether another connection was attached.
     pub(crate) replaced: bool,
-    /// Whether messages were dropped.
-    pub(crate) unsent: bool,
+    /// The messages that waited for it.
+    pub(crate) unsent: Vec<Queued>,
 }
 
 /// Another connection, or none, takes the messages of the stream.
@@ -99,7 +99,7 @@ impl StreamSlot {
         let mut inner = self.0.lock();
         inner.closed = true;
         inner.attached = 0;
-        inner.lanes.clear();
+        inner.lanes.take_all();
         let writer = inner.writer.take();
         drop(inner);
         if let Some(writer) = writer {
@@ -107,7 +107,7 @@ impl StreamSlot {
         }
     }
 
-    /// Attaches a new connection in place of the previous one, whose unsent messages are dropped.
+    /// Attaches a new connection in place of the previous one.
     pub(crate) fn attach(&self) -> Attached {
         let mut inner = self.0.lock();
         let replaced = inner.attached != 0;
@@ -115,8 +115,7 @@ impl StreamSlot {
         if !inner.closed {
             inner.attached = inner.connections;
         }
-        let unsent = inner.lanes.len() > 0;
-        inner.lanes.clear();
+        let unsent = inner.lanes.take_all();
         let writer = inner.writer.take();
         let number = inner.connections;
         drop(inner);
@@ -153,16 +152,14 @@ impl StreamSlot {
         Ok(())
     }
 
-    /// Detaches connection `number`. Returns whether its unsent messages were dropped, or `None` if it was not attached.
-    pub(crate) fn detach(&self, number: u64) -> Option<bool> {
+    /// Detaches connection `number`. Returns its unsent messages, or `None` if it was not attached.
+    pub(crate) fn detach(&self, number: u64) -> Option<Vec<Queued>> {
         let mut inner = self.0.lock();
         if inner.attached != number {
             return None;
         }
         inner.attached = 0;
         inner.writer = None;
-        let unsent = inner.lanes.len() > 0;
-        inner.lanes.clear();
-        Some(unsent)
+        Some(inner.lanes.take_all())
     }
 }

@@ -8,9 +8,11 @@ use std::time::{Duration, Instant};
 use ferrite_proto::raftpb::{Message, MessageType};
 use parking_lot::{Mutex, RwLock};
 
+use crate::client::{FetchError, HttpReply};
 use crate::config::{Config, Handler};
 use crate::conn::Dialer;
 use crate::format::{hex, type_name};
+use crate::forward::{self, Forward};
 use crate::headers::OwnHeaders;
 use crate::peer::{Peer, TransportContext};
 use crate::prober::RoundTripper;
@@ -74,6 +76,7 @@ fn start_peer(
         for tripper in [RoundTripper::RaftMessage, RoundTripper::Snapshot] {
             peer.spawn(prober::run(peer.clone(), tripper));
         }
+        peer.spawn(forward::close_idle_connections(peer.clone()));
         tracing::info!("remote-peer-id" = hex(id), "started remote peer");
     }
     peer
@@ -181,6 +184,18 @@ impl Transport {
         }
         for id in unreachable {
             handler.report_unreachable(id);
+        }
+    }
+
+    /// Sends a request to a member on behalf of a client, once, and reads the response, whatever its status. Run it in a task
+    /// that does not wait for the client: a future that is not polled keeps a connection from other requests.
+    ///
+    /// # Errors
+    /// The member is unknown, unreachable or does not respond in time, or the response is too long.
+    pub async fn forward(&self, to: u64, request: Forward) -> Result<HttpReply, FetchError> {
+        match self.peer(to) {
+            Some(peer) => forward::send(peer, request).await,
+            None => Err(FetchError::Url(format!("member {to:x} is unknown"))),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Peer URLs: parsing, and the choice between several URLs of one member.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use http::Uri;
@@ -16,6 +17,8 @@ pub struct PeerUrl {
     authority: String,
     /// The path of a unix socket.
     socket: Option<String>,
+    /// The address to connect to without a lookup of the host.
+    pub(crate) address: Option<SocketAddr>,
 }
 
 /// Host name in requests over a Unix socket.
@@ -35,6 +38,7 @@ impl PeerUrl {
             port: 0,
             authority: SOCKET_AUTHORITY.to_owned(),
             socket: Some(path.to_owned()),
+            address: None,
         })
     }
 
@@ -82,6 +86,7 @@ impl PeerUrl {
             port,
             authority: authority.to_owned(),
             socket: None,
+            address: None,
         })
     }
 

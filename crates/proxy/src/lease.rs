@@ -2,7 +2,7 @@
 //!
 //! The keep-alives of all clients use one stream to a member. At most one request per lease is in progress, and its
 //! response goes to every client that sent one in the meantime. A broken stream is opened again and its requests are
-//! repeated, which is harmless for keep-alives.
+//! repeated, which is harmless for keep-alives. Each client gets its responses in the order of its requests.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ferrite_client::{Client, Code, pb};
 use ferrite_proto::etcdserverpb::lease_server::Lease;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -18,7 +18,10 @@ use crate::call::{Caller, strip_status};
 use crate::leader::{LeaderMonitor, no_leader};
 use crate::namespace::Namespace;
 
-/// Maximum number of responses queued for a client. Further ones are dropped.
+/// Maximum number of a client's requests that wait for a response; further ones stay unread. They carry 50,000 renewals a
+/// second over a round trip of 80 ms.
+const IN_FLIGHT_MAX: usize = 4_096;
+/// Maximum number of responses queued for a client.
 const ANSWERS_MAX: usize = 256;
 /// Maximum number of queued requests to the member.
 const REQUESTS_MAX: usize = 1024;
@@ -26,6 +29,8 @@ const REQUESTS_MAX: usize = 1024;
 const PAUSE: Duration = Duration::from_millis(100);
 
 type KeepAliveResult = Result<pb::LeaseKeepAliveResponse, Status>;
+/// The requests in progress, by lease.
+type Waiting = HashMap<i64, Vec<oneshot::Sender<KeepAliveResult>>>;
 
 /// Implements the Lease service; see the module documentation.
 #[derive(Clone)]
@@ -51,7 +56,7 @@ impl LeaseService {
 
 /// Renews leases for all clients.
 struct SharedKeepAlive {
-    waiting: Mutex<HashMap<i64, Vec<mpsc::Sender<KeepAliveResult>>>>,
+    waiting: Mutex<Waiting>,
     wanted: mpsc::Sender<i64>,
 }
 
@@ -66,29 +71,56 @@ impl SharedKeepAlive {
         keeper
     }
 
-    fn waiting(&self) -> MutexGuard<'_, HashMap<i64, Vec<mpsc::Sender<KeepAliveResult>>>> {
+    fn waiting(&self) -> MutexGuard<'_, Waiting> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Renews a lease and sends the response to `answers`. Joins a request in progress if there is one.
-    async fn renew(&self, lease: i64, answers: &mpsc::Sender<KeepAliveResult>) {
+    /// Renews a lease and sends the response to `answer`. Joins a request in progress if there is one.
+    async fn renew(&self, lease: i64, answer: oneshot::Sender<KeepAliveResult>) {
+        // Reserve first: a client that leaves during the wait must not leave a request behind that was never sent.
+        let Ok(room) = self.wanted.reserve().await else {
+            return;
+        };
         let first = {
             let mut waiting = self.waiting();
             let all = waiting.entry(lease).or_default();
-            all.push(answers.clone());
+            all.push(answer);
             all.len() == 1
         };
         if first {
-            // Fails only when the proxy shuts down.
-            let _stopped = self.wanted.send(lease).await;
+            room.send(lease);
         }
+    }
+
+    /// Answers the requests of one client in order, until it has closed its side of the stream and has all responses.
+    async fn serve(
+        &self,
+        mut requests: Streaming<pb::LeaseKeepAliveRequest>,
+        answers: &mpsc::Sender<KeepAliveResult>,
+    ) {
+        let (order, mut in_flight) = mpsc::channel(IN_FLIGHT_MAX);
+        let ask = async move {
+            while let Ok(Some(request)) = requests.message().await {
+                let (sender, receiver) = oneshot::channel();
+                if order.send(receiver).await.is_err() {
+                    return;
+                }
+                self.renew(request.id, sender).await;
+            }
+        };
+        let answer = async move {
+            while let Some(receiver) = in_flight.recv().await
+                && let Ok(answer) = receiver.await
+                && answers.send(answer).await.is_ok()
+            {}
+        };
+        tokio::join!(ask, answer);
     }
 
     fn answer(&self, answer: &pb::LeaseKeepAliveResponse) {
         let all = self.waiting().remove(&answer.id).unwrap_or_default();
         for one in all {
-            // Drop the response if the client does not read its stream.
-            let _full = one.try_send(Ok(*answer));
+            let _gone = one.send(Ok(*answer));
         }
     }
 
@@ -105,7 +137,7 @@ impl SharedKeepAlive {
     fn refuse(&self, status: &Status) {
         let all: Vec<_> = self.waiting().drain().flat_map(|(_, all)| all).collect();
         for one in all {
-            let _gone = one.try_send(Err(strip_status(status)));
+            let _gone = one.send(Err(strip_status(status)));
         }
     }
 }
@@ -157,23 +189,31 @@ async fn forward(
     requests: &mpsc::Sender<pb::LeaseKeepAliveRequest>,
     mut answers: Streaming<pb::LeaseKeepAliveResponse>,
 ) -> Result<(), Status> {
-    loop {
-        tokio::select! {
-            id = wanted.recv() => {
-                let Some(id) = id else { return Ok(()) };
-                let request = pb::LeaseKeepAliveRequest { id };
-                if requests.send(request).await.is_err() {
-                    return Err(Status::unavailable("the stream takes no more requests"));
-                }
+    // Responses are read while a request waits for room: the member may read requests only after it has sent them.
+    let send = async {
+        loop {
+            let room = requests.reserve().await;
+            let room =
+                room.map_err(|_| Status::unavailable("the stream takes no more requests"))?;
+            match wanted.recv().await {
+                Some(id) => room.send(pb::LeaseKeepAliveRequest { id }),
+                None => return Ok(()),
             }
-            answer = answers.message() => match answer? {
-                Some(answer) => match keeper.upgrade() {
-                    Some(keeper) => keeper.answer(&answer),
-                    None => return Ok(()),
-                },
-                None => return Err(Status::unavailable("the member ended the stream")),
-            },
         }
+    };
+    let receive = async {
+        while let Some(answer) = answers.message().await? {
+            match keeper.upgrade() {
+                Some(keeper) => keeper.answer(&answer),
+                None => return Ok(()),
+            }
+        }
+        Err(Status::unavailable("the member ended the stream"))
+    };
+    tokio::select! {
+        biased;
+        ended = receive => ended,
+        ended = send => ended,
     }
 }
 
@@ -208,24 +248,14 @@ impl Lease for LeaseService {
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let mut required = self.leader.require(request.metadata()).await?;
-        let mut requests = request.into_inner();
+        let requests = request.into_inner();
         let (answers, answered) = mpsc::channel(ANSWERS_MAX);
         let keeper = Arc::clone(&self.keeper);
         tokio::spawn(async move {
-            loop {
-                let asked = tokio::select! {
-                    asked = requests.message() => asked,
-                    () = required.lost() => {
-                        let _gone = answers.send(Err(no_leader())).await;
-                        return;
-                    }
-                    () = answers.closed() => return,
-                };
-                match asked {
-                    Ok(Some(asked)) => keeper.renew(asked.id, &answers).await,
-                    // Responses to earlier requests are still delivered.
-                    Ok(None) | Err(_) => return,
-                }
+            tokio::select! {
+                () = keeper.serve(requests, &answers) => {}
+                () = required.lost() => drop(answers.send(Err(no_leader())).await),
+                () = answers.closed() => {}
             }
         });
         Ok(Response::new(ReceiverStream::new(answered)))

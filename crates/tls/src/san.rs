@@ -1,8 +1,10 @@
 //! Compares the names in a member's certificate with the address of its connection.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::IpAddr;
 use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use futures_util::stream::{self, StreamExt};
 
@@ -20,6 +22,42 @@ pub(crate) fn no_names(
     _address: IpAddr,
 ) -> Pin<Box<dyn Future<Output = Result<Vec<String>, String>> + Send>> {
     Box::pin(std::future::ready(Ok(Vec::new())))
+}
+
+/// Proves that the names of a certificate fit an address. The connection keeps it while it is open.
+#[derive(Debug)]
+pub(crate) struct Match;
+
+/// The certificates and addresses of the open connections of a listener.
+///
+/// A further connection with the same ones gives its holder no further access, so it needs no lookup. A member whose raft
+/// streams work can therefore forward requests while no name resolves.
+#[derive(Debug, Default)]
+pub(crate) struct Matches(Mutex<BTreeMap<Origin, Weak<Match>>>);
+
+/// The address of a connection, and its encoded certificate.
+type Origin = (IpAddr, Vec<u8>);
+
+impl Matches {
+    /// Awaits `check` unless a connection with this address and certificate is open.
+    pub(crate) async fn check(
+        &self,
+        origin: Origin,
+        check: impl Future<Output = Result<(), String>>,
+    ) -> Result<Arc<Match>, String> {
+        let all = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = all().get(&origin).and_then(Weak::upgrade);
+        if let Some(open) = open {
+            return Ok(open);
+        }
+        check.await?;
+        let mut all = all();
+        all.retain(|_, open| open.strong_count() > 0);
+        let open = all.get(&origin).and_then(Weak::upgrade);
+        let open = open.unwrap_or_else(|| Arc::new(Match));
+        all.insert(origin, Arc::downgrade(&open));
+        Ok(open)
+    }
 }
 
 /// Checks that a certificate contains the address, a name from its reverse lookup, or a hostname that resolves to it.

@@ -50,6 +50,8 @@ pub struct Accepted<IO> {
     pub stream: ServerStream<IO>,
     /// Common name of the verified client certificate; `None` if no certificate was requested or the name is empty.
     pub common_name: Option<String>,
+    /// Set if the certificate was compared with the address.
+    pub(crate) san_match: Option<Arc<san::Match>>,
 }
 
 /// A rejected connection, with the details for a log line.
@@ -125,6 +127,7 @@ pub struct ServerTls {
     loaded: Mutex<Loaded>,
     crl: Mutex<Crl>,
     reverse_lookup: ReverseLookup,
+    matches: san::Matches,
 }
 
 impl fmt::Debug for ServerTls {
@@ -159,6 +162,7 @@ impl ServerTls {
             loaded: Mutex::new(Loaded { files, material }),
             crl: Mutex::default(),
             reverse_lookup: san::no_names,
+            matches: san::Matches::default(),
         };
         tls.config(&Arc::default())?;
         Ok(tls)
@@ -208,17 +212,21 @@ impl ServerTls {
     where
         IO: AsyncRead + AsyncWrite + Unpin,
     {
-        let accepted = self.accept(io).await?;
+        let mut accepted = self.accept(io).await?;
         if self.info.skip_client_san_verify {
             return Ok(accepted);
         }
         let session = accepted.stream.get_ref().1;
         let certificate = session.peer_certificates().and_then(|all| all.first());
-        if let Some(names) = certificate.map(|certificate| Certificate::names_in(certificate))
-            && let Err(error) = san::check_cert_san(&names, remote, self.reverse_lookup).await
-        {
+        if let Some(certificate) = certificate {
+            let names = Certificate::names_in(certificate);
+            let check = san::check_cert_san(&names, remote, self.reverse_lookup);
+            let checked = self
+                .matches
+                .check((remote, certificate.to_vec()), check)
+                .await;
             let name = session.server_name().unwrap_or_default();
-            return Err(Rejected::of(name, error, &names));
+            accepted.san_match = Some(checked.map_err(|error| Rejected::of(name, error, &names))?);
         }
         Ok(accepted)
     }
@@ -266,6 +274,7 @@ impl ServerTls {
                 Ok(Accepted {
                     stream,
                     common_name,
+                    san_match: None,
                 })
             }
             Err(error) => match failure.take() {

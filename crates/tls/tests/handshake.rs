@@ -598,7 +598,7 @@ async fn after_a_word(broken: bool) -> std::io::Result<usize> {
     };
     let serving = async {
         let accepted = server.accept(server_end).await.expect("accepted");
-        let mut stream = MemberStream::from(accepted.stream);
+        let mut stream = MemberStream::from(accepted);
         let mut word = [0; 4];
         stream.read_exact(&mut word).await.expect("a word");
         if broken {

@@ -53,7 +53,7 @@ const EXECUTOR_BUGS: [InjectedBug; 11] = [
 ];
 
 /// The bugs inside the production crates, by the name in `injected_bug!`.
-const PRODUCTION_BUGS: [&str; 65] = [
+const PRODUCTION_BUGS: [&str; 66] = [
     "histories-are-mixed",
     "restored-is-empty",
     "silent-is-empty",
@@ -105,6 +105,7 @@ const PRODUCTION_BUGS: [&str; 65] = [
     "any-requester-confirms",
     "repeat-too-early",
     "repeat-answered",
+    "repeat-sent",
     "stalled-leader-renews",
     "scrub-keeps-damaged-segment",
     "scrub-removes-needed-segment",

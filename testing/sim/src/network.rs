@@ -44,6 +44,21 @@ impl World {
             if self.rng.per_mille(200) {
                 self.push_raft(from, Input::Unreachable(message.to));
             }
+            if message.msg_type() == MessageType::MsgProp && self.rng.per_mille(700) {
+                // The connection fails before the message is written, at once or after a long wait.
+                self.stats.count("proposals returned unsent");
+                let wait_max = [1_000, 3_000_000][self.rng.below(2)];
+                let delay = self.rng.range(0, wait_max);
+                let (life, message) = (self.members[from].run, Box::new(message));
+                self.after(
+                    delay,
+                    Event::Unsent {
+                        from,
+                        life,
+                        message,
+                    },
+                );
+            }
             return;
         }
         let confirms_read = message.msg_type() == MessageType::MsgReadIndexResp;
@@ -70,6 +85,12 @@ impl World {
             }
         }
         self.carry(from, to, Box::new(message));
+    }
+
+    pub(crate) fn return_unsent(&mut self, from: usize, life: u64, message: Message) {
+        if self.is_current_run(from, life) {
+            self.push_raft(from, Input::Unsent(message));
+        }
     }
 
     fn carry(&mut self, from: usize, to: usize, message: Box<Message>) {

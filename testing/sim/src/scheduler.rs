@@ -211,6 +211,11 @@ impl World {
                 message,
                 view,
             } => self.transfer(from, life, to, *message, &view),
+            Event::Unsent {
+                from,
+                life,
+                message,
+            } => self.return_unsent(from, life, *message),
             Event::TransferEnded { from, life, id, ok } => {
                 if self.is_current_run(from, life) {
                     self.push_raft(from, Input::SnapshotSent { id, ok });

@@ -56,6 +56,12 @@ pub(crate) enum Event {
         message: Box<Message>,
         view: Arc<DatabaseView>,
     },
+    /// The transport returns a message that it has not written.
+    Unsent {
+        from: usize,
+        life: u64,
+        message: Box<Message>,
+    },
     /// The sender learns the result of a transfer.
     TransferEnded {
         from: usize,

@@ -3,6 +3,7 @@
 mod admission;
 pub mod decision;
 mod expiry_observer;
+mod forward;
 pub mod history_filter;
 mod leadership;
 pub mod leases;
@@ -14,6 +15,8 @@ mod peer_handler;
 mod physical_compaction;
 mod propose;
 mod read;
+mod renewal_batches;
+pub mod renewals;
 mod repair;
 mod scrub;
 mod start;
@@ -40,9 +43,11 @@ use crate::state::tokens::Tokens;
 use crate::state::watch_hub::WatchHub;
 use crate::threads::links::Links;
 use crate::threads::raft::RaftThread;
+use crate::threads::refusals::Refusals;
 use admission::Admission;
 use history_filter::HistoryFilter;
 use no_space::NoSpaceAlarm;
+use renewal_batches::RenewalBatches;
 
 struct Threads {
     raft: JoinHandle<()>,
@@ -73,6 +78,9 @@ struct Inner {
     ids: IdGenerator,
     admission: Admission,
     transport: Transport,
+    renewal_batches: Mutex<RenewalBatches>,
+    /// Limits the log lines about requests that could not be forwarded.
+    forward_failures: Mutex<Refusals>,
     auth: AuthView,
     raft: SharedStage<RaftThread>,
     threads: Mutex<Option<Threads>>,

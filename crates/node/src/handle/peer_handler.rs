@@ -94,6 +94,10 @@ impl Handler for PeerHandler {
         self.links.raft.push(Input::Unreachable(id));
     }
 
+    fn return_unsent(&self, msg: Message) {
+        self.links.raft.push(Input::Unsent(msg));
+    }
+
     fn report_stopped(&self, id: u64) {
         self.links.raft.push(Input::Stopped(id));
     }

@@ -111,6 +111,8 @@ impl Node {
             raft,
             threads: Mutex::new(Some(threads)),
             no_space: Arc::default(),
+            renewal_batches: Mutex::default(),
+            forward_failures: Mutex::default(),
             history,
             expiry_observer: Default::default(),
         }));

@@ -9,7 +9,7 @@ mod hash;
 mod heartbeats;
 pub mod links;
 pub mod raft;
-mod refusals;
+pub mod refusals;
 pub mod transfer;
 pub mod wal;
 

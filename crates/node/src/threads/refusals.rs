@@ -1,4 +1,4 @@
-//! Limits the log lines about refused messages to a few per minute.
+//! Limits the log lines about refused messages or failed requests to a few per minute.
 
 use std::time::{Duration, Instant};
 

@@ -12,7 +12,8 @@ use ferrite_mvcc::kv;
 use ferrite_node::background::corruption::HASH_PATH;
 use ferrite_node::background::versions::DOWNGRADE_PATH;
 use ferrite_node::config::ETCD_VERSION;
-use ferrite_node::handle::leases::{INTERNAL_PATH, RENEW_PATH};
+use ferrite_node::handle::leases::INTERNAL_PATH;
+use ferrite_node::handle::renewals::{BATCH_PATH, RENEW_PATH};
 use ferrite_node::{Error, Node, failpoint_in_call, hex};
 use ferrite_proto::etcdserverpb::{
     AlarmType, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest,
@@ -525,7 +526,7 @@ pub async fn serve_peer(node: &Node, request: Request<Incoming>) -> Response<Byt
                 }
             }
         },
-        RENEW_PATH | INTERNAL_PATH => {
+        RENEW_PATH | BATCH_PATH | INTERNAL_PATH => {
             return if parts.method == Method::POST {
                 lease(node, parts.uri.path(), body).await
             } else {
@@ -614,7 +615,7 @@ async fn promote(node: &Node, method: &Method, id: &str) -> Response<Bytes> {
     }
 }
 
-/// Renews or describes a lease for a member that considers this one the leader.
+/// Renews or describes leases for a member that considers this one the leader.
 async fn lease(node: &Node, path: &str, body: Incoming) -> Response<Bytes> {
     let limited =
         tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, PEER_BODY_MAX).collect()).await;
@@ -625,6 +626,13 @@ async fn lease(node: &Node, path: &str, body: Incoming) -> Response<Bytes> {
         }
         Ok(Err(_)) | Err(_) => return text(StatusCode::BAD_REQUEST, "error reading body\n"),
     };
+    if path == BATCH_PATH {
+        return match node.renew_batch_for_peer(&body).await {
+            Ok(Some(ttls)) => answer(StatusCode::OK, "application/octet-stream", ttls),
+            Ok(None) => text(StatusCode::BAD_REQUEST, "error unmarshalling request\n"),
+            Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
+        };
+    }
     let answered = if path == RENEW_PATH {
         let Ok(LeaseKeepAliveRequest { id }) = LeaseKeepAliveRequest::decode(body) else {
             return text(StatusCode::BAD_REQUEST, "error unmarshalling request\n");

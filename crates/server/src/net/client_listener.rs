@@ -30,6 +30,7 @@ use crate::net::http2;
 use crate::net::keepalive::{CallGuard, KeepaliveStream};
 use crate::net::listeners::{BoundListener, Traffic, TransportSecurity};
 use crate::net::memory::{CallMemory, ClientMemory};
+use crate::net::small_frames::SmallFrames;
 use crate::telemetry::metrics::calls::CountedResponseBody;
 use crate::telemetry::slow_requests::RemoteAddr;
 
@@ -393,7 +394,7 @@ async fn serve_connection<H: RequestHandler>(
                 header_timeout: Some(HEADER_TIMEOUT),
                 title_case_headers: true,
             };
-            let connection = http.serve(stream, service).with_upgrades();
+            let connection = http.serve_client(stream, service).with_upgrades();
             run_to_end(
                 connection,
                 slot,
@@ -421,7 +422,7 @@ async fn serve_connection<H: RequestHandler>(
             let min = (!serves_http).then_some(limits.keepalive_min_time);
             let writes = GatheredWrites::new(stream);
             let stream = KeepaliveStream::new(writes.clone(), min, &slot.activity);
-            let stream = AuthorityRewrite::new(stream);
+            let stream = SmallFrames::new(AuthorityRewrite::new(stream));
             let mut calls = ConnectionCalls::default();
             let mut builder = http2::builder(limits, calls.executor());
             // HTTP responses need a date, gRPC responses do not. The library adds it to all of a connection or to none.

@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
 use tokio::time::Sleep;
 
-use crate::net::connection::PREFACE;
+use crate::net::frames::{DATA, FrameHeader, FrameTracker, HEADERS};
 
 /// Number of early pings that are tolerated; the same as in gRPC.
 const STRIKES_MAX: u32 = 2;
@@ -29,9 +29,6 @@ const IDLE_MIN_TIME: Duration = Duration::from_secs(2 * 3600);
 /// Time limit for delivering GOAWAY. Input is discarded meanwhile, because closing a socket with unread bytes resets
 /// it and loses the frame.
 const GOAWAY_TIMEOUT: Duration = Duration::from_secs(1);
-const FRAME_HEADER: usize = 9;
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
 const PING: u8 = 6;
 const ACK: u8 = 1;
 const GOAWAY: u8 = 7;
@@ -116,43 +113,6 @@ impl Drop for CallGuard {
     }
 }
 
-/// Finds the frame boundaries in a stream of bytes.
-#[derive(Debug, Default)]
-struct FrameTracker {
-    /// Number of bytes left in the current payload.
-    skip: usize,
-    header: [u8; FRAME_HEADER],
-    have: usize,
-}
-
-impl FrameTracker {
-    /// Calls `each` with the type, flags and stream of every frame that begins in `bytes`.
-    fn walk(&mut self, mut bytes: &[u8], mut each: impl FnMut(u8, u8, u32)) {
-        while !bytes.is_empty() {
-            let now = self.skip.min(bytes.len());
-            self.skip -= now;
-            bytes = bytes.get(now..).unwrap_or_default();
-            let wanted = (FRAME_HEADER - self.have).min(bytes.len());
-            let (more, rest) = bytes.split_at(wanted);
-            if let Some(room) = self.header.get_mut(self.have..self.have + wanted) {
-                room.copy_from_slice(more);
-            }
-            self.have += wanted;
-            bytes = rest;
-            if self.have == FRAME_HEADER {
-                let [a, b, c, kind, flags, stream @ ..] = self.header;
-                self.skip = u32::from_be_bytes([0, a, b, c]) as usize;
-                self.have = 0;
-                each(kind, flags, u32::from_be_bytes(stream) & (u32::MAX >> 1));
-            }
-        }
-    }
-
-    fn is_between_frames(&self) -> bool {
-        self.skip == 0 && self.have == 0
-    }
-}
-
 /// Counts pings that come too early.
 #[derive(Debug)]
 struct Strikes {
@@ -218,14 +178,22 @@ impl KeepalivePolicy {
         } = self;
         let mut now = None;
         let mut enough = false;
-        incoming.walk(bytes, |kind, flags, stream| {
-            if kind == HEADERS {
-                *newest_stream = stream.max(*newest_stream);
-            } else if kind == PING && flags & ACK == 0 {
-                let now = *now.get_or_insert_with(Instant::now);
-                enough |= strikes.ping(activity, now);
-            }
-        });
+        incoming.walk(
+            bytes,
+            |FrameHeader {
+                 kind,
+                 flags,
+                 stream,
+                 ..
+             }| {
+                if kind == HEADERS {
+                    *newest_stream = stream.max(*newest_stream);
+                } else if kind == PING && flags & ACK == 0 {
+                    let now = *now.get_or_insert_with(Instant::now);
+                    enough |= strikes.ping(activity, now);
+                }
+            },
+        );
         enough
     }
 
@@ -234,7 +202,7 @@ impl KeepalivePolicy {
         let KeepalivePolicy {
             strikes, outgoing, ..
         } = self;
-        outgoing.walk(bytes, |kind, _, _| strikes.wrote(kind));
+        outgoing.walk(bytes, |frame| strikes.wrote(frame.kind));
     }
 
     fn goaway(&self) -> PendingGoAway {
@@ -271,10 +239,7 @@ impl<S> KeepaliveStream<S> {
                     count: 0,
                     response_since_ping: false,
                 },
-                incoming: FrameTracker {
-                    skip: PREFACE.len(),
-                    ..FrameTracker::default()
-                },
+                incoming: FrameTracker::of_client(),
                 outgoing: FrameTracker::default(),
                 newest_stream: 0,
                 ending: None,
@@ -414,6 +379,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for KeepaliveStream<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::net::connection::PREFACE;
+    use crate::net::frames::HEADER_BYTES;
 
     fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
         let length = u32::try_from(payload.len()).expect("short").to_be_bytes();
@@ -436,15 +403,20 @@ mod tests {
         ]
         .concat();
         for step in [1, 2, 9, 10, input.len()] {
-            let mut walker = FrameTracker {
-                skip: PREFACE.len(),
-                ..FrameTracker::default()
-            };
+            let mut walker = FrameTracker::of_client();
             let mut seen = Vec::new();
             for bytes in input.chunks(step) {
-                walker.walk(bytes, |kind, flags, stream| {
-                    seen.push((kind, flags, stream));
-                });
+                walker.walk(
+                    bytes,
+                    |FrameHeader {
+                         kind,
+                         flags,
+                         stream,
+                         ..
+                     }| {
+                        seen.push((kind, flags, stream));
+                    },
+                );
             }
             assert_eq!(
                 seen,
@@ -526,7 +498,7 @@ mod tests {
             let _ended = server.read(&mut input).await;
         };
         let told = async {
-            let mut told = vec![0; FRAME_HEADER + 8 + DEBUG_DATA.len()];
+            let mut told = vec![0; HEADER_BYTES + 8 + DEBUG_DATA.len()];
             client.read_exact(&mut told).await.expect("a GOAWAY frame");
             drop(client);
             told

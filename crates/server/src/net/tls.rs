@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use ferrite_net::{Remote, Socket};
 use ferrite_peer::{
-    Acceptor, BoxFuture, BoxedIo, Connector, Dialer, PeerUrl, PlainAcceptor, PlainConnector,
-    RejectedConnection,
+    Acceptor, BoxFuture, BoxedIo, Connector, Dialed, Dialer, PeerUrl, PlainAcceptor,
+    PlainConnector, RejectedConnection,
 };
 use ferrite_tls::{ClientTls, MemberStream, ServerTls, TlsError, TlsInfo, self_signed};
 
@@ -149,7 +149,7 @@ impl Acceptor for TlsAcceptor {
                 Remote::Unix => self.0.accept(stream).await,
             };
             match accepted {
-                Ok(accepted) => Ok(Box::new(MemberStream::from(accepted.stream)) as BoxedIo),
+                Ok(accepted) => Ok(Box::new(MemberStream::from(accepted)) as BoxedIo),
                 Err(why) => Err(RejectedConnection {
                     log_at_debug: why.is_silent(),
                     error: why.error,
@@ -167,14 +167,14 @@ struct TlsConnector {
 }
 
 impl Connector for TlsConnector {
-    fn connect<'a>(&'a self, url: &'a PeerUrl) -> BoxFuture<'a, std::io::Result<BoxedIo>> {
+    fn connect<'a>(&'a self, url: &'a PeerUrl) -> BoxFuture<'a, std::io::Result<Dialed>> {
         if !url.is_tls() {
             return self.plain.connect(url);
         }
         Box::pin(async move {
-            let stream = self.plain.dial(url).await?;
-            let stream = self.tls.connect(url.host(), stream).await?;
-            Ok(Box::new(stream) as BoxedIo)
+            let (socket, address) = self.plain.dial(url).await?;
+            let io = Box::new(self.tls.connect(url.host(), socket).await?);
+            Ok(Dialed { io, address })
         })
     }
 }

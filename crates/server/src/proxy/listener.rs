@@ -34,6 +34,7 @@ use crate::net::connection::{Established, Protocol, establish};
 use crate::net::http2;
 use crate::net::keepalive::{Activity, KeepaliveStream};
 use crate::net::listeners::{Traffic, TransportSecurity};
+use crate::net::small_frames::SmallFrames;
 use crate::telemetry::call_record::CallRecord;
 use crate::telemetry::metrics::calls::{self, CountedRequestBody, CountedResponseBody};
 
@@ -149,12 +150,13 @@ async fn connection(
                 header_timeout: Some(HEADER_TIMEOUT),
                 title_case_headers: true,
             };
-            http.serve(stream, service).await
+            http.serve_client(stream, service).await
         }
         Protocol::Http2 => {
             let activity = Arc::new(Activity::new(Instant::now()));
             let min = Some(server.calls.keepalive_min_time);
             let stream = AuthorityRewrite::new(KeepaliveStream::new(stream, min, &activity));
+            let stream = SmallFrames::new(stream);
             let builder = http2::builder(server.calls, TokioExecutor::new());
             let service = service_fn(move |request: Request<Incoming>| {
                 let (server, remote) = (Arc::clone(&server), remote.clone());

@@ -10,7 +10,7 @@ use ferrite_cli::flags::ParsedFlags;
 use ferrite_client::tls::{ClientTls, TlsError, TlsInfo};
 use ferrite_membership::Version;
 use ferrite_peer::{
-    BoxFuture, BoxedIo, Connector, Dialer, FetchError, PeerUrl, PlainConnector, get_json,
+    BoxFuture, Connector, Dialed, Dialer, FetchError, PeerUrl, PlainConnector, get_json,
 };
 
 use crate::error::{BAD_ARGS, Failure};
@@ -234,14 +234,14 @@ struct Encrypted {
 }
 
 impl Connector for Encrypted {
-    fn connect<'a>(&'a self, url: &'a PeerUrl) -> BoxFuture<'a, io::Result<BoxedIo>> {
+    fn connect<'a>(&'a self, url: &'a PeerUrl) -> BoxFuture<'a, io::Result<Dialed>> {
         if !url.is_tls() {
             return self.plain.connect(url);
         }
         Box::pin(async move {
-            let stream = self.plain.dial(url).await?;
-            let stream = self.tls.connect(url.host(), stream).await?;
-            Ok(Box::new(stream) as BoxedIo)
+            let (socket, address) = self.plain.dial(url).await?;
+            let io = Box::new(self.tls.connect(url.host(), socket).await?);
+            Ok(Dialed { io, address })
         })
     }
 }

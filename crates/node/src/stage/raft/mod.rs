@@ -11,6 +11,7 @@ mod proposals;
 mod reads;
 mod succession;
 mod unconfirmed;
+mod unsent;
 
 use std::collections::VecDeque;
 
@@ -31,6 +32,7 @@ use proposals::Held;
 use reads::ReadRound;
 use succession::Succession;
 use unconfirmed::Unconfirmed;
+use unsent::Unsent;
 
 pub use catch_up::CatchUpLimits;
 pub use unconfirmed::Proposal;
@@ -129,6 +131,8 @@ pub enum Input<R> {
     Skipped,
     /// A message to this member was lost.
     Unreachable(u64),
+    /// The transport returns forwarded proposals of which no byte has left this process.
+    Unsent(Message),
     /// The process of this member seems to have ended: all its connections are closed, and new ones fail.
     Stopped(u64),
     /// The transfer of a snapshot to a member has ended.
@@ -172,8 +176,8 @@ pub struct Effects<R> {
     pub reads_failed: Vec<(ReadFailure, Vec<R>)>,
     /// IDs of the proposals that raft dropped.
     pub dropped: Vec<u64>,
-    /// Proposals of an earlier term whose entries are all applied. [`RaftStage::step_for_clients`] leaves only those that
-    /// were lost; propose each of them again.
+    /// Proposals that have not left this member, and those of an earlier term whose entries are all applied.
+    /// [`RaftStage::step_for_clients`] leaves only those that were lost; propose each of them again.
     pub lost: Vec<Proposal>,
     /// Whether there is a new leader.
     pub leader_changed: bool,
@@ -263,6 +267,7 @@ pub struct RaftStage<R> {
     held_forwarded: Vec<Message>,
     proposals: Vec<Proposal>,
     unconfirmed: Unconfirmed,
+    unsent: Unsent,
     succession: Option<Succession>,
     early_votes: EarlyVotes,
     catch_up: CatchUp,
@@ -290,6 +295,7 @@ impl<R> RaftStage<R> {
             held_forwarded: Vec::new(),
             proposals: Vec::new(),
             unconfirmed: Unconfirmed::default(),
+            unsent: Unsent::default(),
             succession: None,
             catch_up: CatchUp::default(),
             unsent_reads: Vec::new(),
@@ -404,6 +410,7 @@ impl<R> RaftStage<R> {
             Input::HandOver => self.hand_over(),
             Input::Skipped => self.unconfirmed.clear(),
             Input::Unreachable(id) => self.raw.report_unreachable(id),
+            Input::Unsent(message) => self.unsent.push(message),
             Input::Stopped(id) => self.member_stopped(id),
             Input::SnapshotSent { id, ok } => {
                 let status = if ok {

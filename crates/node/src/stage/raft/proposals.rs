@@ -32,6 +32,8 @@ impl<R> RaftStage<R> {
         let mut effects = self.step(inputs);
         if has_ticked {
             self.unconfirmed.retain(&is_waiting);
+            self.held.retain(|held| is_waiting(held.proposal.id));
+            self.repeat_unsent(&is_waiting, &mut effects);
         }
         if !injected_bug!("repeat-answered") {
             effects.lost.retain(|proposal| is_waiting(proposal.id));

@@ -72,6 +72,20 @@ impl Unconfirmed {
         taken
     }
 
+    /// Takes the proposals that `is_chosen` selects by their term and their data.
+    pub fn take_if(&mut self, is_chosen: impl Fn(u64, &Bytes) -> bool) -> Vec<Proposal> {
+        let mut taken = Vec::new();
+        self.proposals.retain(|(term, proposal)| {
+            let take = is_chosen(*term, &proposal.data);
+            if take {
+                self.bytes -= proposal.data.len();
+                taken.push(proposal.clone());
+            }
+            !take
+        });
+        taken
+    }
+
     /// Forgets everything.
     pub fn clear(&mut self) {
         *self = Unconfirmed::default();

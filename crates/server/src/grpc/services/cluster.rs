@@ -2,9 +2,10 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use bytes::Bytes;
 use ferrite_membership::{Member as ClusterMember, member_id};
 use ferrite_node::{Error, Node};
-use ferrite_peer::HttpClient;
+use ferrite_peer::Purpose;
 use ferrite_proto::etcdserverpb::cluster_server::Cluster;
 use ferrite_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
@@ -18,9 +19,6 @@ use crate::config::urls::parse_url_list;
 use crate::grpc::credentials::Caller;
 use crate::grpc::status;
 use crate::telemetry::call_record::CallRecord;
-
-/// Maximum size in bytes of the leader's response to a promotion: a list of members.
-const PROMOTE_ANSWER_MAX: usize = 1 << 20;
 
 /// Implements `etcdserverpb.Cluster`.
 #[derive(Clone)]
@@ -196,36 +194,25 @@ impl Cluster for ClusterService {
 
 /// Returns `None` if no leader is known or its response is unusable.
 async fn ask_leader_to_promote(node: &Node, id: u64) -> Option<Result<Vec<Member>, Status>> {
-    let cluster = node.published().cluster();
-    let leader = cluster.member(node.status().leader())?;
-    let client = HttpClient::new(
-        &node.config().dialer,
-        node.config().request_timeout(),
-        PROMOTE_ANSWER_MAX,
-    );
-    for url in &leader.peer_urls {
-        let path = format!("/members/promote/{id}");
-        let Ok(reply) = client
-            .request(url, ::http::Method::POST, &path, &[], bytes::Bytes::new())
-            .await
-        else {
-            continue;
-        };
-        let text = String::from_utf8_lossy(&reply.body);
-        let error = match reply.status.as_u16() {
-            200 => {
-                let members: Vec<ClusterMember> = serde_json::from_slice(&reply.body).ok()?;
-                return Some(Ok(members.iter().map(to_proto).collect()));
-            }
-            404 => membership(ferrite_membership::Error::IdNotFound),
-            412 if text.contains("in sync") => Error::LearnerNotReady,
-            412 => membership(ferrite_membership::Error::MemberNotLearner),
-            408 => Error::Timeout,
-            _ => continue,
-        };
-        return Some(Err(refused(&error)));
-    }
-    None
+    let leader =
+        Some(node.status().leader()).filter(|leader| ![0, node.member_id()].contains(leader))?;
+    let path = format!("/members/promote/{id}");
+    let reply = node
+        .forward(leader, Purpose::Other, &path, Bytes::new())
+        .await?;
+    let text = String::from_utf8_lossy(&reply.body);
+    let error = match reply.status.as_u16() {
+        200 => {
+            let members: Vec<ClusterMember> = serde_json::from_slice(&reply.body).ok()?;
+            return Some(Ok(members.iter().map(to_proto).collect()));
+        }
+        404 => membership(ferrite_membership::Error::IdNotFound),
+        412 if text.contains("in sync") => Error::LearnerNotReady,
+        412 => membership(ferrite_membership::Error::MemberNotLearner),
+        408 => Error::Timeout,
+        _ => return None,
+    };
+    Some(Err(refused(&error)))
 }
 
 fn membership(error: ferrite_membership::Error) -> Error {

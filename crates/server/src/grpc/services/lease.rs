@@ -1,19 +1,21 @@
 //! `etcdserverpb.Lease`.
 
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
+use std::task::Poll;
 
-use ferrite_apply::{ApplyError, Response as Applied};
+use ferrite_apply::Response as Applied;
 use ferrite_http2::next_turn;
 use ferrite_mvcc::kv::LEASE_GRANT_COST;
-use ferrite_node::Error;
+use ferrite_node::handle::renewals::{RENEWALS_MAX, Renewal};
 use ferrite_proto::etcdserverpb::lease_server::Lease;
 use ferrite_proto::etcdserverpb::{
     InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest,
     LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
     LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    ResponseHeader,
 };
-use tokio_stream::Stream;
+use futures_util::stream::{self, Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::access::LeaseChecker;
@@ -24,8 +26,16 @@ use crate::grpc::credentials::Caller;
 use crate::grpc::status;
 use crate::telemetry::spans::{SpanContext, number};
 
-/// Number of renewals on a stream after which other calls on the thread get a turn. A client may send thousands at once.
-const RENEWALS_PER_TURN: usize = 256;
+/// Most groups of one stream that are being renewed; further requests stay unread. Full groups carry 100,000 renewals a second
+/// over a round trip of 80 ms.
+const GROUPS_MAX: usize = 32;
+
+/// Renewals of one stream that have arrived together.
+struct Group {
+    renewals: Vec<Renewal>,
+    /// Set if the stream ends after the responses to this group.
+    end: Option<Result<(), Status>>,
+}
 
 /// Implements `etcdserverpb.Lease`.
 #[derive(Clone)]
@@ -57,60 +67,95 @@ impl LeaseService {
         permission.await?.still_holds(&self.member)
     }
 
-    async fn keep_alive(&self, caller: &Caller, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-        // Read the revision before the renewal, so that the lease still existed at it.
-        let header = Some(self.member.header_now());
-        if let Err(refused) = self.authorize_renewal(caller, id).await {
-            caller
-                .record()
-                .audit(|entry| entry.id("lease", id.cast_unsigned()));
-            caller.record().audit_result(Some(&refused));
-            return Err(refused);
+    /// Waits for a request, and takes it with those that have arrived behind it. Stops at the first that is not permitted.
+    async fn read_group(
+        &self,
+        requests: &mut Streaming<LeaseKeepAliveRequest>,
+        caller: &Caller,
+    ) -> Group {
+        let mut renewals = Vec::new();
+        let mut end = poll_fn(|cx| {
+            while renewals.len() < RENEWALS_MAX {
+                match Pin::new(&mut *requests).poll_next(cx) {
+                    Poll::Ready(Some(Ok(request))) => renewals.push(Renewal::new(request.id)),
+                    Poll::Ready(ended) => return Poll::Ready(Some(ended.transpose().map(drop))),
+                    Poll::Pending if renewals.is_empty() => return Poll::Pending,
+                    Poll::Pending => break,
+                }
+            }
+            Poll::Ready(None)
+        })
+        .await;
+        if matches!(&end, Some(Err(status)) if is_failure(status)) {
+            let metrics = self.member.node.metrics();
+            metrics.stream_failed("receive", "lease-keepalive");
         }
-        let ttl = match self.member.node.renew_lease(id).await {
-            Ok(ttl) => ttl,
-            Err(Error::Apply(ApplyError::LeaseNotFound)) => 0,
-            Err(error) => return Err(status::status(&error)),
-        };
-        Ok(LeaseKeepAliveResponse { header, id, ttl })
+        if renewals.len() == RENEWALS_MAX {
+            // A client may send thousands at once. Other calls on the thread get a turn.
+            next_turn().await;
+        }
+        let mut permitted = 0;
+        for Renewal { id, .. } in &renewals {
+            if let Err(refused) = self.authorize_renewal(caller, *id).await {
+                let record = caller.record();
+                record.audit(|entry| entry.id("lease", id.cast_unsigned()));
+                record.audit_result(Some(&refused));
+                end = Some(Err(refused));
+                break;
+            }
+            permitted += 1;
+        }
+        renewals.truncate(permitted);
+        Group { renewals, end }
     }
 
-    /// Answers renewals until the client closes its side of the stream.
+    /// Renews the leases of a group. Returns it with the header of its responses.
+    async fn renew_group(
+        &self,
+        mut group: Group,
+        span: Option<&SpanContext>,
+    ) -> (ResponseHeader, Group) {
+        // Read the revision before the renewals, so that the leases still existed at it.
+        let header = self.member.header_now();
+        let child = |renewal: &Renewal| span?.child("lease_renew", vec![number("id", renewal.id)]);
+        let _spans: Vec<_> = group.renewals.iter().filter_map(child).collect();
+        if let Err(error) = self.member.node.renew_leases(&mut group.renewals).await {
+            group.end = Some(Err(status::status(&error)));
+        }
+        (header, group)
+    }
+
+    /// Answers renewals in order until the client closes its side of the stream.
     async fn serve_keep_alives(
         &self,
-        mut requests: Streaming<LeaseKeepAliveRequest>,
+        requests: Streaming<LeaseKeepAliveRequest>,
         mut responses: ResponseSender<LeaseKeepAliveResponse>,
         caller: &Caller,
         span: Option<&SpanContext>,
     ) -> Result<(), Status> {
-        let count_failure = |status: &Status| {
-            if is_failure(status) {
-                let metrics = self.member.node.metrics();
-                metrics.stream_failed("receive", "lease-keepalive");
+        let groups = stream::unfold(Some(requests), |requests| async move {
+            let mut requests = requests?;
+            let group = self.read_group(&mut requests, caller).await;
+            let rest = group.end.is_none().then_some(requests);
+            Some((group, rest))
+        });
+        // Without the box the compiler cannot prove that the future of the call may move between threads.
+        let renewed = groups.boxed().map(|group| self.renew_group(group, span));
+        let mut renewed = pin!(renewed.buffered(GROUPS_MAX));
+        while let Some((header, Group { renewals, end })) = renewed.next().await {
+            for Renewal { id, ttl } in renewals {
+                let (header, Some(ttl)) = (Some(header), ttl) else {
+                    break;
+                };
+                responses
+                    .send(LeaseKeepAliveResponse { header, id, ttl })
+                    .await;
             }
-        };
-        let mut renewals_in_turn = 0;
-        loop {
-            let request = poll_fn(|cx| {
-                let polled = Pin::new(&mut requests).poll_next(cx);
-                if polled.is_pending() {
-                    renewals_in_turn = 0;
-                }
-                polled
-            });
-            let Some(request) = request.await else {
-                return Ok(());
-            };
-            let id = request.inspect_err(count_failure)?.id;
-            let span = span.and_then(|span| span.child("lease_renew", vec![number("id", id)]));
-            let response = self.keep_alive(caller, id).await?;
-            drop(span);
-            responses.send(response).await;
-            renewals_in_turn += 1;
-            if renewals_in_turn % RENEWALS_PER_TURN == 0 {
-                next_turn().await;
+            if let Some(end) = end {
+                return end;
             }
         }
+        Ok(())
     }
 }
 
@@ -172,7 +217,7 @@ impl Lease for LeaseService {
             ..InternalRaftRequest::default()
         };
         let applied = self.member.propose(&caller, request).await?;
-        let Applied::LeaseRevoke(mut response) = applied else {
+        let Applied::LeaseRevoke(mut response, _) = applied else {
             return Err(unexpected_response());
         };
         response.header = self.member.complete_header(response.header);

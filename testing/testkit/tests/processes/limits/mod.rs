@@ -10,3 +10,4 @@ mod memory;
 mod memory_budget;
 mod overload;
 mod slow_readers;
+mod small_messages;

@@ -1,6 +1,7 @@
 //! Leader changes, and followers that catch up.
 
 mod failover;
+mod forwarding;
 mod no_leader;
 mod snapshot_transfer;
 mod suspended_members;

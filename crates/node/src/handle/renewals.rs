@@ -1,0 +1,259 @@
+//! Renews leases. Followers hold no deadlines, and forward renewals to the leader.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use ferrite_apply::ApplyError;
+use ferrite_lease::CHECKPOINTS_MAX;
+use ferrite_peer::Purpose;
+use ferrite_proto::etcdserverpb::{
+    InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseKeepAliveRequest,
+    LeaseKeepAliveResponse,
+};
+use futures_util::future::join_all;
+use http::StatusCode;
+use prost::Message as _;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+
+use super::Node;
+use super::forward::Attempts;
+use crate::channel::failpoint::failpoint_in_call;
+use crate::error::Error;
+use crate::state::leases::RenewalOutcome;
+
+/// HTTP path to which one renewal is forwarded.
+pub const RENEW_PATH: &str = "/leases";
+/// HTTP path to which a batch of renewals is forwarded. etcd and Ferrite 0.2.0 do not know it.
+pub const BATCH_PATH: &str = "/ferrite/leases";
+/// Most renewals in one call of [`Node::renew_leases`].
+pub const RENEWALS_MAX: usize = 256;
+/// Most requests that one such call has in flight to a leader that takes no batches. Other calls get their turns between them.
+const SINGLE_REQUESTS_MAX: usize = 16;
+
+/// The renewal of one lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Renewal {
+    /// ID of the lease.
+    pub id: i64,
+    /// The full TTL in seconds, or 0 if the lease does not exist; `None` without an answer.
+    pub ttl: Option<i64>,
+}
+
+impl Renewal {
+    /// A renewal without an answer.
+    pub fn new(id: i64) -> Self {
+        Renewal { id, ttl: None }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.ttl.is_none()
+    }
+}
+
+fn count_open(renewals: &[Renewal]) -> usize {
+    renewals.iter().filter(|renewal| renewal.is_open()).count()
+}
+
+impl Node {
+    /// Renews leases on this member or, if it is a follower, on the leader. The time limit starts again with each answer.
+    ///
+    /// # Errors
+    /// Some renewals have no answer: [`Error::NotPrimary`] when this member cannot confirm that it leads;
+    /// [`Error::NoLeader`], [`Error::Timeout`], [`Error::AppliedIndexTimeout`], [`Error::Stopped`].
+    ///
+    /// # Panics
+    /// If there are more than [`RENEWALS_MAX`].
+    pub async fn renew_leases(&self, renewals: &mut Vec<Renewal>) -> Result<(), Error> {
+        assert!(
+            renewals.len() <= RENEWALS_MAX,
+            "{} renewals",
+            renewals.len()
+        );
+        if renewals.is_empty() {
+            return Ok(());
+        }
+        if self.status().is_leader() {
+            if !self.confirms_leadership().await {
+                return Err(Error::NotPrimary);
+            }
+            // A lease may be committed but not applied yet.
+            let view = &self.0.links.leases.view;
+            if !self.0.config.maintenance.fast_lease_keep_alive
+                || renewals
+                    .iter()
+                    .any(|renewal| view.ttl(renewal.id).is_none())
+            {
+                self.wait_applied().await?;
+            }
+            match self.renew_locally(renewals).await {
+                Err(Error::NotPrimary) => {}
+                answered => return answered,
+            }
+        }
+        // The caller is not polled while its client does not read. The task goes on, and ends when the caller is dropped.
+        let (node, mut own) = (self.clone(), std::mem::take(renewals));
+        let mut task = JoinSet::new();
+        task.spawn(async move { (node.renew_at_leader(&mut own).await, own) });
+        let Some(Ok((outcome, own))) = task.join_next().await else {
+            return Err(Error::Stopped);
+        };
+        *renewals = own;
+        outcome
+    }
+
+    async fn renew_at_leader(&self, renewals: &mut [Renewal]) -> Result<(), Error> {
+        let mut attempts = Attempts::new(self, RENEW_PATH);
+        let mut open = count_open(renewals);
+        while open > 0 {
+            let leader = attempts.next_leader().await?;
+            let attempt = attempts.run(leader, self.renew_once(leader, renewals));
+            match attempt.await {
+                None | Some(Ok(()) | Err(Error::NotPrimary)) => {}
+                Some(Err(error)) => return Err(error),
+            }
+            if count_open(renewals) < open {
+                open = count_open(renewals);
+                attempts.note_progress();
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes one attempt for each open renewal.
+    async fn renew_once(&self, leader: u64, renewals: &mut [Renewal]) -> Result<(), Error> {
+        if leader == self.0.member_id {
+            // Boxed, so that the futures of forwarded renewals stay small.
+            return match Box::pin(self.confirms_leadership()).await {
+                true => Box::pin(self.renew_locally(renewals)).await,
+                false => Err(Error::NotPrimary),
+            };
+        }
+        if self.leader_takes_batches() {
+            self.renew_in_batch(renewals).await;
+        } else {
+            let mut parts = Vec::new();
+            for part in renewals.chunks_mut(renewals.len().div_ceil(SINGLE_REQUESTS_MAX)) {
+                parts.push(self.renew_one_by_one(leader, part));
+            }
+            join_all(parts).await;
+        }
+        Ok(())
+    }
+
+    /// Sends a request for each open renewal, until one fails.
+    async fn renew_one_by_one(&self, leader: u64, renewals: &mut [Renewal]) {
+        for renewal in renewals {
+            if renewal.is_open() {
+                renewal.ttl = self.forward_renewal(leader, renewal.id).await;
+            }
+            if renewal.is_open() {
+                return;
+            }
+        }
+    }
+
+    async fn forward_renewal(&self, leader: u64, id: i64) -> Option<i64> {
+        let body = Bytes::from(LeaseKeepAliveRequest { id }.encode_to_vec());
+        let reply = self
+            .forward(leader, Purpose::Renewal, RENEW_PATH, body)
+            .await?;
+        match (reply.status, LeaseKeepAliveResponse::decode(&*reply.body)) {
+            (StatusCode::OK, Ok(response)) if response.id == id => Some(response.ttl),
+            (StatusCode::NOT_FOUND, _) => Some(0),
+            _ => {
+                self.log_unusable_reply(leader, RENEW_PATH, &reply);
+                None
+            }
+        }
+    }
+
+    /// Renews a lease for another member, which considers this member the leader. Returns the full TTL in seconds.
+    ///
+    /// # Errors
+    /// [`ApplyError::LeaseNotFound`], and those of [`Node::renew_leases`]. The request is not forwarded again.
+    pub async fn renew_lease_for_peer(&self, id: i64) -> Result<i64, Error> {
+        self.prepare_for_peer().await?;
+        let mut renewals = [Renewal::new(id)];
+        self.renew_locally(&mut renewals).await?;
+        let [Renewal { ttl, .. }] = renewals;
+        (ttl.filter(|ttl| *ttl != 0)).ok_or(Error::Apply(ApplyError::LeaseNotFound))
+    }
+
+    /// Waits until this member may answer the renewals that another one has forwarded.
+    pub(super) async fn prepare_for_peer(&self) -> Result<(), Error> {
+        failpoint_in_call("beforeServeHTTPLeaseRenew").await;
+        self.wait_applied().await?;
+        match self.confirms_leadership().await {
+            true => Ok(()),
+            false => Err(Error::NotPrimary),
+        }
+    }
+
+    /// Answers the open renewals on this member. If a lease has expired, waits until it is revoked or extended.
+    async fn renew_locally(&self, renewals: &mut [Renewal]) -> Result<(), Error> {
+        loop {
+            let expired = self.renew_unexpired(renewals).await?;
+            if expired.is_empty() {
+                return Ok(());
+            }
+            for gone in expired {
+                let _either_way = gone.await;
+            }
+        }
+    }
+
+    /// Answers the open renewals on this member, except those of expired leases. Returns a channel for each of them, which
+    /// closes when the lease is revoked or extended.
+    pub(super) async fn renew_unexpired(
+        &self,
+        renewals: &mut [Renewal],
+    ) -> Result<Vec<oneshot::Receiver<()>>, Error> {
+        let leases = &self.0.links.leases;
+        let (mut renewed, mut expired) = (Vec::new(), Vec::new());
+        for renewal in renewals.iter_mut().filter(|renewal| renewal.is_open()) {
+            match leases.try_renew(renewal.id, Instant::now()) {
+                RenewalOutcome::NotFound => renewal.ttl = Some(0),
+                RenewalOutcome::NotPrimary => return Err(Error::NotPrimary),
+                RenewalOutcome::Expired(gone) => expired.push(gone),
+                RenewalOutcome::Renewed(ttl) => renewed.push((renewal, ttl)),
+            }
+        }
+        if renewed.is_empty() {
+            return Ok(expired);
+        }
+        self.metrics().lease_renewed.add(renewed.len() as u64);
+        failpoint_in_call("beforeCheckpointInLeaseRenew").await;
+        let ids = renewed.iter().map(|(renewal, _)| renewal.id);
+        let checkpointed: Vec<i64> = ids.filter(|id| leases.has_checkpoint(*id)).collect();
+        for ids in checkpointed.chunks(CHECKPOINTS_MAX) {
+            // Boxed, because a proposal is large and seldom needed.
+            Box::pin(self.clear_checkpoints(ids)).await?;
+        }
+        for (renewal, ttl) in renewed {
+            renewal.ttl = Some(ttl);
+        }
+        Ok(expired)
+    }
+
+    /// Clears the checkpointed remaining TTLs of renewed leases, so that the next leader starts from the full TTL.
+    /// This costs one log entry after each checkpoint. Members write checkpoints only with etcd's feature gate
+    /// LeaseCheckpoint.
+    async fn clear_checkpoints(&self, ids: &[i64]) -> Result<(), Error> {
+        let cleared = |&id| LeaseCheckpoint {
+            id,
+            remaining_ttl: 0,
+        };
+        let checkpoints = ids.iter().map(cleared).collect();
+        let request = InternalRaftRequest {
+            lease_checkpoint: Some(LeaseCheckpointRequest { checkpoints }),
+            ..InternalRaftRequest::default()
+        };
+        let proposed = Instant::now();
+        self.propose(request).await?;
+        for id in ids {
+            self.0.links.leases.checkpoint_cleared(*id, proposed);
+        }
+        Ok(())
+    }
+}
