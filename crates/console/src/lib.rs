@@ -96,7 +96,7 @@ impl Console {
                             async move { service.respond(request).await }
                         });
                         // An error affects only this connection, and the browser opens another one.
-                        tokio::spawn(http1::Server::default().serve(stream, service));
+                        tokio::spawn(http1::Server::default().serve_client(stream, service));
                     }
                     Err(error) if is_transient(&error) => {}
                     Err(error) => return Err(error),

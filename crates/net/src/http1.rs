@@ -1,6 +1,7 @@
 //! HTTP/1 on a stream that is already open: one connection of a [`Client`] or of a [`Server`].
 
 use std::io;
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -17,6 +18,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
+use crate::half_close::{self, WatchedHandler, WatchedStream};
 use crate::socket::Io;
 
 /// Pause after a failed accept. The process is probably out of file descriptors.
@@ -43,17 +45,36 @@ impl Default for Server {
 }
 
 impl Server {
-    /// Returns the future that serves one connection.
+    /// Returns the future that serves one connection. The end of its input ends the call.
     pub fn serve<S: Io, H, B>(self, stream: S, handler: H) -> server::Connection<TokioIo<S>, H>
     where
         H: Service<Request<Incoming>, Response = Response<B>, Error: Into<BoxError>>,
         B: Body<Error: Into<BoxError>> + 'static,
     {
-        server::Builder::new()
+        (self.builder()).serve_connection(TokioIo::new(stream), handler)
+    }
+
+    /// Like [`Server::serve`], for a client that may close its sending side and still read the response.
+    pub fn serve_client<S: Io + AsFd, H, B>(
+        self,
+        stream: S,
+        handler: H,
+    ) -> server::Connection<TokioIo<WatchedStream<S>>, WatchedHandler<H>>
+    where
+        H: Service<Request<Incoming>, Response = Response<B>, Error: Into<BoxError>>,
+        B: Body<Error: Into<BoxError>> + Unpin + 'static,
+    {
+        let (stream, handler) = half_close::watch(stream, handler);
+        (self.builder().half_close(true)).serve_connection(TokioIo::new(stream), handler)
+    }
+
+    fn builder(self) -> server::Builder {
+        let mut builder = server::Builder::new();
+        builder
             .timer(TokioTimer::new())
             .header_read_timeout(self.header_timeout)
-            .title_case_headers(self.title_case_headers)
-            .serve_connection(TokioIo::new(stream), handler)
+            .title_case_headers(self.title_case_headers);
+        builder
     }
 
     /// Serves a listener on a thread of its own until the process ends. Connections beyond `connections_max` wait in
@@ -71,7 +92,7 @@ impl Server {
     where
         H: Service<Request<Incoming>, Response = Response<B>, Error: Into<BoxError>, Future: Send>,
         H: Clone + Send + 'static,
-        B: Body<Data: Send, Error: Into<BoxError>> + Send + 'static,
+        B: Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static,
     {
         listener.set_nonblocking(true)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -88,7 +109,7 @@ impl Server {
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 };
-                let connection = self.serve(stream, handler.clone());
+                let connection = self.serve_client(stream, handler.clone());
                 // An error affects only this connection.
                 tokio::spawn(async move { drop((connection.await, slot)) });
             }

@@ -7,6 +7,7 @@ mod address;
 mod delegate;
 mod dial;
 mod dns;
+pub mod half_close;
 pub mod http1;
 mod listen;
 mod resolv_conf;

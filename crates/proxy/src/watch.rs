@@ -114,9 +114,10 @@ impl ClientStream {
         mut required: LeaderRequirement,
     ) {
         let outlet = Arc::clone(&self.outlet);
+        let mut may_ask = true;
         let status = loop {
             let asked = tokio::select! {
-                asked = requests.message() => asked,
+                asked = requests.message(), if may_ask => asked,
                 () = required.lost() => break no_leader(),
                 () = outlet.slow.notified() => {
                     tracing::error!(
@@ -138,7 +139,9 @@ impl ClientStream {
                     };
                     tracing::error!(request = kind, "not supported request type by gRPC proxy");
                 }
-                Ok(None) | Err(_) => break Status::cancelled(ENDED),
+                // The watchers stay until the client cancels the call, as at a member.
+                Ok(None) => may_ask = false,
+                Err(_) => break Status::cancelled(ENDED),
             }
         };
         for (id, range) in &self.watchers {

@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 
 use crate::grpc::credentials::Caller;
 use crate::grpc::services::LocalMember;
-use crate::net::connection::CertificateName;
+use crate::net::connection::TlsConnectInfo;
 use crate::telemetry::audit;
 use crate::telemetry::call_record::{CallRecord, Sender};
 use crate::telemetry::load::ThreadLoad;
@@ -29,7 +29,9 @@ pub fn begin<B>(
     let user_agent = headers
         .get(USER_AGENT)
         .or_else(|| headers.get(&GATEWAY_USER_AGENT));
-    let certificate = request.extensions().get::<CertificateName>();
+    // Unlike `CertificateName`, this extension also passes the JSON gateway, and authenticates no user.
+    let tls = request.extensions().get::<TlsConnectInfo>();
+    let certificate = tls.and_then(|tls| tls.0.as_ref());
     let sender = Sender {
         address: Arc::clone(&remote.0),
         user_agent: user_agent.cloned(),

@@ -2,7 +2,7 @@
 //!
 //! The calls are made within the process and handled like those from a client connection: with the same limits,
 //! metrics, authentication, deadlines and slow-request log. `ferrite-gateway` converts between JSON and messages;
-//! this module moves the bytes. The client's certificate is not passed on, so only a token can authenticate the user.
+//! this module moves the bytes. The client's certificate only names it in logs: a token alone authenticates the user.
 
 mod form;
 mod grpc_response;
@@ -14,7 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, TE, TRAILER, WWW_AUTHENTICATE};
-use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version};
+use ::http::{
+    Extensions, HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version,
+};
 use bytes::Bytes;
 use ferrite_gateway::{
     JsonError, JsonTarget, Route, RpcStatus, error_body, error_line, find, http_status,
@@ -32,9 +34,10 @@ use crate::grpc::request_body::RequestBody;
 use crate::grpc::services::{CallBudget, WholeValues};
 use crate::grpc::status;
 use crate::http::Handler;
+use crate::net::connection::TlsConnectInfo;
 use crate::telemetry::slow_requests::RemoteAddr;
 use grpc_response::ResponseMessages;
-use json_input::JsonInput;
+use json_input::{InputError, JsonInput};
 use json_messages::JsonMessages;
 
 /// Maximum size of JSON input, as a multiple of the size limit for its message.
@@ -67,6 +70,34 @@ impl Gateway {
     }
 }
 
+/// What a call gets from the connection of its client.
+struct Origin {
+    remote: RemoteAddr,
+    budget: CallBudget,
+    tls: Option<TlsConnectInfo>,
+}
+
+impl Origin {
+    fn of(extensions: &Extensions, remote: &RemoteAddr) -> Self {
+        Origin {
+            remote: remote.clone(),
+            budget: CallBudget::within(extensions),
+            tls: extensions.get().cloned(),
+        }
+    }
+
+    fn insert_into(&self, extensions: &mut Extensions) {
+        extensions.insert(self.remote.clone());
+        if let Some(memory) = self.budget.memory() {
+            extensions.insert(Arc::clone(memory));
+            extensions.insert(WholeValues);
+        }
+        if let Some(tls) = &self.tls {
+            extensions.insert(tls.clone());
+        }
+    }
+}
+
 /// Handles a request for a path below `/v3/`.
 pub async fn serve(
     handler: &Arc<Handler>,
@@ -92,17 +123,8 @@ pub async fn serve(
     {
         parts.headers.insert(HOST, host);
     }
-    let budget = CallBudget::within(&parts.extensions);
-    answer(
-        handler,
-        path,
-        &parts.method,
-        &parts.headers,
-        json,
-        remote,
-        budget,
-    )
-    .await
+    let origin = Origin::of(&parts.extensions, remote);
+    answer(handler, path, &parts.method, &parts.headers, json, &origin).await
 }
 
 /// Makes the call for a request that came over HTTP or a WebSocket.
@@ -112,8 +134,7 @@ async fn answer(
     method: &Method,
     headers: &HeaderMap,
     mut json: JsonInput,
-    remote: &RemoteAddr,
-    budget: CallBudget,
+    origin: &Origin,
 ) -> Response<Body> {
     let Some(route) = find(path) else {
         json.drain_limited().await;
@@ -123,7 +144,7 @@ async fn answer(
         json.drain_limited().await;
         return error(Code::Unimplemented.into(), "Method Not Allowed", headers);
     }
-    match call_method(handler, route, headers, json, remote, budget).await {
+    match call_method(handler, route, headers, json, origin).await {
         Ok(response) => response,
         Err(refused) => error(refused.code, &refused.message, headers),
     }
@@ -134,8 +155,7 @@ async fn call_method(
     route: Route,
     headers: &HeaderMap,
     mut json: JsonInput,
-    remote: &RemoteAddr,
-    budget: CallBudget,
+    origin: &Origin,
 ) -> Result<Response<Body>, RpcStatus> {
     let (inner, deadline) = inner_headers(headers)?;
     let limit = handler.services.receive_max().saturating_mul(JSON_FACTOR);
@@ -144,9 +164,9 @@ async fn call_method(
         let source = RequestBody::Messages(Some(Box::pin(messages)));
         (source, Some(gone))
     } else {
-        let value = json.first_value(limit).await;
+        let value = json.first_value(limit, &origin.budget).await;
         let message = value.and_then(|value| match value {
-            Some(value) => to_message(&value, route.method.input),
+            Some(value) => Ok(to_message(&value, route.method.input)?),
             // An empty body is the default message.
             None => Ok(Vec::new()),
         });
@@ -166,12 +186,8 @@ async fn call_method(
     *request.version_mut() = Version::HTTP_2;
     *request.uri_mut() = ::http::Uri::from_static(route.method.path);
     *request.headers_mut() = inner;
-    request.extensions_mut().insert(remote.clone());
-    if let Some(memory) = budget.memory() {
-        request.extensions_mut().insert(Arc::clone(memory));
-        request.extensions_mut().insert(WholeValues);
-    }
-    let response = handler.services.answer(request, remote).await;
+    origin.insert_into(request.extensions_mut());
+    let response = handler.services.answer(request, &origin.remote).await;
     let mut answers = ResponseMessages::new(response, gone, slot);
     if route.method.server_streaming {
         return Ok(stream(answers, route, headers).await);
@@ -297,13 +313,20 @@ fn refusing(code: i32, body: Vec<u8>, headers: &HeaderMap, may_trail: bool) -> R
     response
 }
 
-fn unreadable(broken: JsonError, max: usize) -> RpcStatus {
+fn unreadable(broken: InputError, max: usize) -> RpcStatus {
     match broken {
-        JsonError::Invalid(message) => RpcStatus {
+        InputError::Exhausted => {
+            let status = status::status(&ferrite_node::Error::TooManyRequests);
+            RpcStatus {
+                code: status.code().into(),
+                message: status.message().to_owned(),
+            }
+        }
+        InputError::Json(JsonError::Invalid(message)) => RpcStatus {
             code: Code::InvalidArgument.into(),
             message,
         },
-        JsonError::TooLarge(size) => RpcStatus {
+        InputError::Json(JsonError::TooLarge(size)) => RpcStatus {
             code: Code::ResourceExhausted.into(),
             message: format!("grpc: received message larger than max ({size} vs. {max})"),
         },

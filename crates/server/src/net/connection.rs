@@ -3,6 +3,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -74,6 +75,15 @@ pub enum MaybeTlsStream {
     Plain(Rewind<Socket>),
     /// TLS.
     Tls(Box<Rewind<ServerStream<Rewind<Socket>>>>),
+}
+
+impl AsFd for MaybeTlsStream {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        match self {
+            MaybeTlsStream::Plain(stream) => stream.inner.as_fd(),
+            MaybeTlsStream::Tls(stream) => stream.inner.get_ref().0.inner.as_fd(),
+        }
+    }
 }
 
 /// The HTTP version of a connection.

@@ -10,7 +10,9 @@ use http_body::Body as _;
 use hyper::body::Incoming;
 use tokio::sync::mpsc;
 
+use crate::grpc::services::CallBudget;
 use crate::http::endpoints;
+use crate::net::memory::Reservation;
 
 /// A source of JSON.
 pub enum JsonInput {
@@ -23,6 +25,17 @@ pub enum JsonInput {
 /// The client disconnected in the middle of the input.
 #[derive(Debug)]
 pub struct Disconnected;
+
+/// Why the value of a request was not read.
+#[derive(Debug, thiserror::Error)]
+pub enum InputError {
+    /// The input is wrong.
+    #[error(transparent)]
+    Json(#[from] JsonError),
+    /// The requests in progress take too much memory.
+    #[error("too many requests")]
+    Exhausted,
+}
 
 impl JsonInput {
     /// Polls for the next chunk; `None` at the end.
@@ -54,16 +67,30 @@ impl JsonInput {
     /// Returns the first value; `None` if the input is empty.
     ///
     /// # Errors
-    /// Fails if the input is not valid JSON or exceeds the limit.
-    pub async fn first_value(&mut self, limit: usize) -> Result<Option<Vec<u8>>, JsonError> {
-        let mut values = ValueDecoder::new(limit);
-        while let Some(piece) = self.piece().await {
+    /// Fails if the input is not valid JSON, exceeds the limit or the budget, or is cut off.
+    pub async fn first_value(
+        &mut self,
+        limit: usize,
+        budget: &CallBudget,
+    ) -> Result<Option<Vec<u8>>, InputError> {
+        let (mut values, mut reservations) = (ValueDecoder::new(limit), Vec::new());
+        while let Some(piece) = poll_fn(|cx| self.poll_piece(cx)).await {
+            let piece = piece.map_err(|_| JsonError::Invalid("unexpected EOF".to_owned()))?;
+            if let Some(memory) = budget.memory() {
+                // The decoder's buffer grows by doubling.
+                let bytes = 2 * (piece.len() + size_of::<[Reservation; 2]>());
+                let reserved = memory
+                    .reserve_request(bytes)
+                    .map_err(|_| InputError::Exhausted)?;
+                reservations.push([reserved, memory.await_request(bytes)]);
+                memory.record_progress(piece.len());
+            }
             values.push(&piece);
             if let Some(value) = values.next_value()? {
                 return Ok(Some(value));
             }
         }
-        values.end()
+        Ok(values.end()?)
     }
 
     /// Discards the input of a rejected request, within the limits of [`endpoints::drain_body`].

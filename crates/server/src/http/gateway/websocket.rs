@@ -16,6 +16,7 @@ use bytes::Bytes;
 use ferrite_gateway::websocket::{
     Event, FrameDecoder, FrameError, accept_key, close_frame, is_key, pong_frame, text_fragment,
 };
+use ferrite_net::half_close;
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
@@ -25,7 +26,7 @@ use tokio::sync::{Mutex, mpsc};
 use tonic::body::Body;
 
 use super::json_input::JsonInput;
-use super::{JSON_FACTOR, answer, with_authorization};
+use super::{JSON_FACTOR, Origin, answer, with_authorization};
 use crate::grpc::services::CallBudget;
 use crate::http::Handler;
 use crate::net::client_listener::UpgradeTask;
@@ -89,13 +90,13 @@ pub fn handshake(
     let Some(afterwards) = request.extensions().get::<UpgradeTask>().cloned() else {
         return refused(StatusCode::INTERNAL_SERVER_ERROR);
     };
-    let budget = CallBudget::within(request.extensions());
+    let origin = Origin::of(request.extensions(), remote);
     let upgrade = hyper::upgrade::on(request);
-    let (handler, path, remote) = (Arc::clone(handler), path.to_owned(), remote.clone());
+    let (handler, path) = (Arc::clone(handler), path.to_owned());
     afterwards.set(async move {
         if let Ok(connection) = upgrade.await {
             let connection = TokioIo::new(connection);
-            serve_connection(&handler, &path, &inner, connection, &remote, budget).await;
+            serve_connection(&handler, &path, &inner, connection, &origin).await;
         }
     });
     let mut response = Response::new(Body::empty());
@@ -168,8 +169,7 @@ async fn serve_connection(
     path: &str,
     headers: &HeaderMap,
     connection: Connection,
-    remote: &RemoteAddr,
-    budget: CallBudget,
+    origin: &Origin,
 ) {
     let (reader, writer) = tokio::io::split(connection);
     let writer = Mutex::new(writer);
@@ -178,16 +178,8 @@ async fn serve_connection(
     let (messages, json) = mpsc::channel(1);
     let answering = async {
         let json = JsonInput::Socket(json);
-        let call = answer(
-            handler,
-            path,
-            &Method::POST,
-            headers,
-            json,
-            remote,
-            budget.clone(),
-        );
-        write_messages(call.await.into_body(), &writer, &budget).await
+        let call = answer(handler, path, &Method::POST, headers, json, origin);
+        write_messages(call.await.into_body(), &writer, &origin.budget).await
     };
     tokio::select! {
         _ = answering => {}
@@ -229,7 +221,7 @@ async fn write_messages(mut body: Body, writer: &Writer, budget: &CallBudget) ->
     Ok(())
 }
 
-/// Passes on the client's messages until the connection closes.
+/// Passes on the client's messages until it sends a close frame or has left.
 async fn read_messages(
     mut reader: ReadHalf<Connection>,
     writer: &Writer,
@@ -251,7 +243,10 @@ async fn read_messages(
             Ok(Some(Event::Close(reason))) => return send_close(writer, reason).await,
             Ok(None) => {
                 match reader.read(&mut piece).await {
-                    Ok(0) | Err(_) => return,
+                    Ok(0) => break,
+                    // TLS reports this if the client does not announce the end of its input.
+                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break,
+                    Err(_) => return,
                     Ok(count) => frames.push(piece.get(..count).unwrap_or_default()),
                 }
                 continue;
@@ -261,18 +256,29 @@ async fn read_messages(
                 return send_close(writer, Some(FrameError::reason(broken))).await;
             }
         };
-        let mut writer = writer.lock().await;
-        if writer.write_all(&reply).await.is_err() || writer.flush().await.is_err() {
+        if send_frame(writer, &reply).await.is_err() {
             return;
         }
     }
+    drop(messages);
+    // The client may still read. If it has left, a write fails; an unsolicited pong asks for no reply.
+    for delay in half_close::probe_delays() {
+        if send_frame(writer, &pong_frame(&[])).await.is_err() {
+            return;
+        }
+        tokio::time::sleep(delay).await;
+    }
+}
+
+async fn send_frame(writer: &Writer, frame: &[u8]) -> io::Result<()> {
+    let mut writer = writer.lock().await;
+    writer.write_all(frame).await?;
+    writer.flush().await
 }
 
 async fn send_close(writer: &Writer, reason: Option<u16>) {
-    let mut writer = writer.lock().await;
     // Ignore errors: the client may have disconnected.
-    let _gone = writer.write_all(&close_frame(reason)).await;
-    let _gone = writer.flush().await;
+    let _gone = send_frame(writer, &close_frame(reason)).await;
 }
 
 #[cfg(test)]

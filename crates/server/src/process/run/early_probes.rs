@@ -170,6 +170,7 @@ impl Address {
             response.headers_mut().insert(header::CONNECTION, close);
             std::future::ready(Ok::<_, Infallible>(response.map(Full::new)))
         });
-        let _client_left = Server::default().serve(connection.stream, service).await;
+        let served = Server::default().serve_client(connection.stream, service);
+        let _client_left = served.await;
     }
 }

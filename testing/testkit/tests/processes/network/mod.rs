@@ -3,6 +3,7 @@
 mod address_families;
 mod addresses;
 mod firewalls;
+mod half_close;
 mod http_proxy;
 mod listeners;
 mod peer_port;

@@ -16,14 +16,18 @@ use crate::{beside_others, get, put};
 use ServerKind::{Etcd, Ferrite};
 
 /// A gateway that ends with the test.
-struct Gateway {
+pub(crate) struct Gateway {
     running: TestProcess,
-    address: String,
+    pub(crate) address: String,
     _ports: Ports,
 }
 
 impl Gateway {
-    async fn start(dir: &TempDir, arguments: &[&str], variables: &[(&str, &str)]) -> Self {
+    pub(crate) async fn start(
+        dir: &TempDir,
+        arguments: &[&str],
+        variables: &[(&str, &str)],
+    ) -> Self {
         let mut ports = Ports::default();
         let address = format!("127.0.0.1:{}", ports.take());
         let first = ["gateway", "start", "--listen-addr", &address];

@@ -1,5 +1,5 @@
 //! `etcd gateway` and `etcd grpc-proxy`.
 
-mod gateway;
+pub mod gateway;
 pub mod grpc_proxy;
 mod leasing;
