@@ -618,9 +618,11 @@ impl Applier {
         }
         self.lessor.remove(id, &self.backend);
         effects.push(Effect::LeaseRevoked(id));
-        Ok(Response::LeaseRevoke(pb::LeaseRevokeResponse {
-            header: Some(self.header()),
-        }))
+        let header = Some(self.header());
+        Ok(Response::LeaseRevoke(
+            pb::LeaseRevokeResponse { header },
+            keys,
+        ))
     }
 
     fn header(&self) -> pb::ResponseHeader {

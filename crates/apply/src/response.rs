@@ -23,8 +23,8 @@ pub enum Response {
     Compaction(pb::CompactionResponse, bool),
     /// Response to a lease grant.
     LeaseGrant(pb::LeaseGrantResponse),
-    /// Response to a lease revocation.
-    LeaseRevoke(pb::LeaseRevokeResponse),
+    /// Response to a lease revocation, and the keys that it deleted.
+    LeaseRevoke(pb::LeaseRevokeResponse, Vec<Box<[u8]>>),
     /// Response to a lease checkpoint.
     LeaseCheckpoint(pb::LeaseCheckpointResponse),
     /// Response to an alarm request.

@@ -733,7 +733,7 @@ fn check_response(
         Response::Partial(..) => return Err("a short response lacks its pairs".to_owned()),
         Response::Compaction(compaction, _) => (revision(compaction.header.as_ref())?, 0),
         Response::LeaseGrant(grant) => (revision(grant.header.as_ref())?, 0),
-        Response::LeaseRevoke(revoke) => (revision(revoke.header.as_ref())?, 0),
+        Response::LeaseRevoke(revoke, _) => (revision(revoke.header.as_ref())?, 0),
         Response::Auth { revision, .. } => (*revision, 0),
         Response::Members(_)
         | Response::Alarm(_)

@@ -46,10 +46,13 @@ async fn run(node: &Node) {
             () = sleep_until(due) => {}
         }
         not_before = Instant::now() + EXPIRY_INTERVAL;
+        let mut under_way = JoinSet::new();
         tokio::select! {
-            () = revoke_and_checkpoint(node) => {}
+            () = revoke_and_checkpoint(node, &mut under_way) => {}
             _ = leader.changed() => {}
         }
+        // The next leader may commit these revocations, and only this member knows that they are expiries.
+        under_way.detach_all();
     }
 }
 
@@ -61,7 +64,7 @@ async fn sleep_until(due: Option<Instant>) {
 }
 
 /// Revokes some of the expired leases, and checkpoints the remaining TTL of others.
-async fn revoke_and_checkpoint(node: &Node) {
+async fn revoke_and_checkpoint(node: &Node, under_way: &mut JoinSet<()>) {
     let leases = node.leases();
     let check = LeaderCheck::for_expiry(leases.primary_term());
     if check == LeaderCheck::Refused {
@@ -76,7 +79,6 @@ async fn revoke_and_checkpoint(node: &Node) {
     };
     let now = Instant::now();
     let expired = leases.take_expired(now, now + node.config().request_timeout());
-    let mut under_way = JoinSet::new();
     for id in expired {
         if under_way.len() >= REVOKES_MAX {
             under_way.join_next().await;
@@ -123,21 +125,23 @@ pub fn revoke_request(id: i64) -> InternalRaftRequest {
 
 async fn revoke(node: &Node, term: u64, id: i64) {
     let observer = node.expiry_observer();
-    let keys = observer.and_then(|_| node.leases().keys(id));
     match node.propose_in_term(term, revoke_request(id)).await {
-        Ok(Response::LeaseRevoke(response)) => {
+        Ok(Response::LeaseRevoke(response, keys)) => {
             if let Some(observer) = observer {
-                observer(
-                    id,
-                    keys.unwrap_or_default(),
-                    response.header.unwrap_or_default().revision,
-                );
+                observer(id, keys, Ok(response.header.unwrap_or_default().revision));
             }
         }
-        // The lease was revoked by a client in the meantime.
+        // The lease was revoked by a client or the next leader in the meantime.
         Ok(_) | Err(Error::Apply(ApplyError::LeaseNotFound)) => {}
         Err(error) => {
             tracing::warn!("lease-id" = %format!("{id:016x}"), error = %error, "failed to revoke lease");
+            let is_refused = matches!(
+                error,
+                Error::Apply(_) | Error::Dropped | Error::TooManyRequests
+            );
+            if let Some(observer) = observer.filter(|_| !is_refused) {
+                observer(id, node.leases().keys(id).unwrap_or_default(), Err(&error));
+            }
         }
     }
 }

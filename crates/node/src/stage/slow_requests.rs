@@ -65,7 +65,7 @@ fn size(response: &Response) -> Option<usize> {
         Response::Partial(answer, deferred) => size(answer)? + deferred.bytes(),
         Response::Compaction(answer, _) => answer.encoded_len(),
         Response::LeaseGrant(answer) => answer.encoded_len(),
-        Response::LeaseRevoke(answer) => answer.encoded_len(),
+        Response::LeaseRevoke(answer, _) => answer.encoded_len(),
         Response::LeaseCheckpoint(answer) => answer.encoded_len(),
         Response::Alarm(answer) => answer.encoded_len(),
         Response::Auth { revision, answer } => auth_size(*revision, answer),

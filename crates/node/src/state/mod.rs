@@ -32,7 +32,8 @@ pub enum ProposalStage {
 }
 
 /// Is told the ID of a lease that this leader has revoked at its expiry, its keys, and the revision of their deletion.
-pub type ExpiryObserver = fn(i64, Vec<Box<[u8]>>, i64);
+/// After an error the revocation may still take effect.
+pub type ExpiryObserver = fn(i64, Vec<Box<[u8]>>, Result<i64, &Error>);
 /// A waiting linearizable read.
 pub type ReadWaiter = Reply<Result<(), Error>>;
 

@@ -11,7 +11,7 @@ use std::time::SystemTime;
 use ferrite_auth::Error as AuthError;
 use ferrite_cli::key_text::json_string;
 use ferrite_metrics::grpc::code_name;
-use ferrite_node::Node;
+use ferrite_node::{Error, Node};
 use tonic::{Code, Status};
 
 use super::load::ClientName;
@@ -61,12 +61,13 @@ pub fn follow_expiries(node: &Node) {
     }
 }
 
-fn write_expiry(lease: i64, keys: Vec<Box<[u8]>>, revision: i64) {
+fn write_expiry(lease: i64, keys: Vec<Box<[u8]>>, revision: Result<i64, &Error>) {
     let mut entry = Entry::default();
     entry.revocation(lease, keys);
-    entry.set_revision(revision);
+    entry.set_revision(revision.unwrap_or_default());
+    let unknown = revision.map_err(|error| Status::unavailable(error.to_string()));
     if let Some(log) = log() {
-        log.write(None, "LeaseExpire", entry, None);
+        log.write(None, "LeaseExpire", entry, unknown.as_ref().err());
     }
 }
 
@@ -90,6 +91,8 @@ fn is_refusal(status: &Status) -> bool {
     use AuthError::{InvalidToken, OldRevision, PermissionDenied, UserEmpty};
     let is_message = |error: &AuthError| status.message().ends_with(&error.to_string());
     status.code() == Code::ResourceExhausted
+        || status.message().starts_with("etcdserver: limit ")
+        || status.message() == "etcdserver: too many requests"
         || [InvalidToken, OldRevision, PermissionDenied, UserEmpty]
             .iter()
             .any(is_message)

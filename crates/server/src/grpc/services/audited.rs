@@ -55,7 +55,10 @@ pub fn applied(entry: &mut Entry, applied: &Applied, node: &Node) {
             response.header
         }
         Applied::Txn(response) => response.header,
-        Applied::LeaseRevoke(response) => response.header,
+        Applied::LeaseRevoke(response, keys) => {
+            entry.set_deleted_keys(keys.clone());
+            response.header
+        }
         _ => None,
     };
     let revision = header.map(|header| header.revision).filter(|it| *it != 0);

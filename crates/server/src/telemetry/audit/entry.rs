@@ -152,6 +152,12 @@ impl Entry {
     /// Adds a lease that is revoked, and the keys that are deleted with it.
     pub fn revocation(&mut self, lease: i64, keys: Vec<Box<[u8]>>) {
         self.id("lease", lease.cast_unsigned());
+        self.set_deleted_keys(keys);
+    }
+
+    /// Replaces the keys with those that a revocation deletes.
+    pub fn set_deleted_keys(&mut self, keys: Vec<Box<[u8]>>) {
+        self.operations.clear();
         for key in keys {
             self.access(Access::DeleteRange, &key.into(), &Bytes::new());
         }

@@ -3,10 +3,13 @@
 use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use ferrite_proto::authpb::permission::Type;
 use ferrite_proto::v3lockpb::LockRequest;
-use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, eventually, ferrite_program, pb, run};
+use ferrite_testkit::{
+    CertParams, Client, Cluster, Pki, WAIT_TIMEOUT, eventually, ferrite_program, pb, run,
+};
 use pb::request_op::Request as Op;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -14,6 +17,7 @@ use tempfile::TempDir;
 use crate::security::auth::{
     CHEAP, add_role, add_user, change_password, grant_role, permit, switch_on, token, with_token,
 };
+use crate::support::wire::{Wire, call, connect};
 use crate::{beside_others, get, put};
 
 async fn start(more: &[&str]) -> (TempDir, PathBuf, Cluster) {
@@ -378,6 +382,76 @@ async fn a_blocked_output_delays_no_request_and_counts_what_it_lost() {
         .recv_timeout(WAIT_TIMEOUT)
         .expect("every request is written or counted");
     assert!(lost > 0 && written + lost == REQUESTS, "{written} + {lost}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_certificate_names_a_client_of_the_json_gateway() {
+    let _turn = beside_others().await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let (pki, path) = (Pki::new(dir.path(), "ca"), dir.path().join("audit.log"));
+    let server = pki.issue("server", &CertParams::hosts(&["127.0.0.1"]));
+    let tls = pki.client(Some(&pki.issue("app", &CertParams::common_name("app"))));
+    let cluster = Cluster::builder().encrypted_clients(tls.clone());
+    let cluster = cluster.extra_args(&[
+        &format!("--audit-log={}", path.display()),
+        &format!("--cert-file={}", server.cert),
+        &format!("--key-file={}", server.key),
+        &format!("--trusted-ca-file={}", pki.ca()),
+        "--client-cert-auth",
+    ]);
+    let cluster = cluster.start().await;
+    let stream = connect(cluster.member(0).endpoint()).await;
+    let mut wire = Wire::over(tls.connect("127.0.0.1", stream).await.expect("TLS")).await;
+    let json = [(":scheme", "https"), ("content-type", "application/json")];
+    let head = call("/v3/kv/put", &json);
+    wire.begin(1, &head, br#"{"key":"YQ=="}"#).await;
+    wire.answer(1).await;
+    let expected = json!({"user": "", "certificate": "app", "method": "Put", "result": "OK",
+        "key": "a", "revision": 2});
+    assert_eq!(lines_until(&path, "Put").await, [expected]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_expired_key_has_a_line_while_leadership_moves() {
+    const LEASES: i64 = 100;
+    let _turn = beside_others().await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let paths = [0, 1, 2].map(|index| dir.path().join(format!("{index}.log")));
+    let mut builder = Cluster::builder().members(3).sync_time(Duration::ZERO);
+    for (index, path) in paths.iter().enumerate() {
+        builder = builder.extra_args_at(index, &[&format!("--audit-log={}", path.display())]);
+    }
+    let cluster = builder.start().await;
+    let leader = cluster.leader().await;
+    let writes = (1..=LEASES).map(|id| {
+        let client = cluster.client(leader);
+        async move {
+            grant(&client, id, 2).await;
+            let put = pb::PutRequest {
+                key: format!("k{id}").into(),
+                ..put_of(b"", id)
+            };
+            client.kv().put(put).await.is_ok()
+        }
+    });
+    let written = writes.collect::<tokio::task::JoinSet<_>>().join_all().await;
+    // The others commit its revocations long before it applies them.
+    let member = cluster.member(leader);
+    member.set_sync_time(Duration::from_millis(400));
+    lines_until(&paths[leader], "LeaseExpire").await;
+    cluster.move_leader((leader + 1) % 3).await;
+    member.set_sync_time(Duration::ZERO);
+    eventually("a line for each key", WAIT_TIMEOUT, async || {
+        let texts = paths
+            .each_ref()
+            .map(|path| std::fs::read_to_string(path).expect("a log"));
+        let text = texts.concat();
+        let expiries = text
+            .lines()
+            .filter(|line| line.contains(r#""LeaseExpire","result":"OK","ops""#));
+        (expiries.count() == written.iter().filter(|it| **it).count()).then_some(())
+    })
+    .await;
 }
 
 #[test]
