@@ -41,17 +41,21 @@ impl KvService {
         self.metrics.cache_keys.set(keys);
     }
 
-    /// Invalidates cached responses for these ranges. This also applies to failed writes, which may still have been
-    /// applied.
-    fn invalidate(&self, ranges: &[Range], header: Option<&pb::ResponseHeader>) {
-        let mut cache = self.cache();
-        if let Some(header) = header {
-            cache.wrote(header.revision);
-        }
-        for (key, end) in ranges {
-            cache.invalidate(key, end);
-        }
-        self.count(&cache);
+    /// Runs a write, and invalidates cached responses for its ranges. `header` returns the header if it has written.
+    async fn write<T>(
+        &self,
+        ranges: &[Range],
+        write: impl Future<Output = Result<T, Status>>,
+        header: impl FnOnce(&T) -> Option<pb::ResponseHeader>,
+    ) -> Result<T, Status> {
+        let mut invalidation = Invalidation {
+            service: self,
+            ranges,
+            header: None,
+        };
+        let answer = write.await?;
+        invalidation.header = header(&answer);
+        Ok(answer)
     }
 
     /// Caches the reads of a transaction if it wrote nothing. Otherwise a read could precede a write of the same
@@ -70,6 +74,26 @@ impl KvService {
             }
         }
         self.count(&cache);
+    }
+}
+
+/// Invalidates cached responses when it is dropped: a write that failed or was cancelled may still have been applied.
+struct Invalidation<'a> {
+    service: &'a KvService,
+    ranges: &'a [Range],
+    header: Option<pb::ResponseHeader>,
+}
+
+impl Drop for Invalidation<'_> {
+    fn drop(&mut self) {
+        let mut cache = self.service.cache();
+        if let Some(header) = self.header {
+            cache.wrote(header.revision);
+        }
+        for (key, end) in self.ranges {
+            cache.invalidate(key, end);
+        }
+        self.service.count(&cache);
     }
 }
 
@@ -148,8 +172,8 @@ impl Kv for KvService {
         let caller = Caller::of(request.metadata());
         let request = request.into_inner();
         let range = [(request.key.clone(), bytes::Bytes::new())];
-        let answer = call::put(&*self.kv, &caller, request).await;
-        self.invalidate(&range, answer.as_ref().ok().and_then(|a| a.header.as_ref()));
+        let answer = call::put(&*self.kv, &caller, request);
+        let answer = self.write(&range, answer, |answer| answer.header).await;
         answer.map(Response::new)
     }
 
@@ -160,8 +184,8 @@ impl Kv for KvService {
         let caller = Caller::of(request.metadata());
         let request = request.into_inner();
         let range = [(request.key.clone(), request.range_end.clone())];
-        let answer = call::delete(&*self.kv, &caller, request).await;
-        self.invalidate(&range, answer.as_ref().ok().and_then(|a| a.header.as_ref()));
+        let answer = call::delete(&*self.kv, &caller, request);
+        let answer = self.write(&range, answer, |answer| answer.header).await;
         answer.map(Response::new)
     }
 
@@ -178,10 +202,9 @@ impl Kv for KvService {
         // A compare can reveal a change that this proxy has not seen, so invalidate the compared keys too.
         let compared = request.compare.iter();
         ranges.extend(compared.map(|one| (one.key.clone(), one.range_end.clone())));
-        let answer = call::txn(&*self.kv, &caller, request.clone()).await;
-        let header = answer.as_ref().ok().and_then(|a| a.header.as_ref());
-        self.invalidate(&ranges, header.filter(|_| !reads_only));
-        let answer = answer?;
+        let answer = call::txn(&*self.kv, &caller, request.clone());
+        let header = |answer: &pb::TxnResponse| answer.header.filter(|_| !reads_only);
+        let answer = self.write(&ranges, answer, header).await?;
         if reads_only && is_whole(&answer.responses) {
             let taken = match answer.succeeded {
                 true => &request.success,

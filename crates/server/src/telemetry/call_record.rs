@@ -266,6 +266,11 @@ impl CallRecord {
         self.with(|_, state| state.enter(stage, at));
     }
 
+    /// Returns the current stage.
+    pub fn stage(&self) -> Option<Stage> {
+        self.with(|_, state| Some(state.stage))
+    }
+
     /// Counts a message from the client. In a stream of requests, each is one.
     pub fn received(&self, bytes: u64) {
         self.with(|record, state| {

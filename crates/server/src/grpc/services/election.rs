@@ -1,10 +1,7 @@
 //! `v3electionpb.Election`: elects one leader for a name, which can proclaim a value.
 
 use bytes::Bytes;
-use ferrite_proto::etcdserverpb::request_op::Request as Op;
-use ferrite_proto::etcdserverpb::{
-    DeleteRangeRequest, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
-};
+use ferrite_proto::etcdserverpb::ResponseHeader;
 use ferrite_proto::mvccpb::KeyValue;
 use ferrite_proto::mvccpb::event::EventType;
 use ferrite_proto::v3electionpb::election_server::Election;
@@ -20,7 +17,8 @@ use super::internal_client::{Disconnect, InternalClient, WatchUpdate, run_to_com
 use super::kv::KvService;
 use super::leader::LeaderLost;
 use super::lease::LeaseService;
-use super::{LocalMember, lock_queue, requires_leader, unexpected_response};
+use super::lock_queue::{self, Contender};
+use super::{LocalMember, requires_leader};
 use crate::grpc::status;
 
 /// Implements `v3electionpb.Election`.
@@ -32,52 +30,18 @@ pub struct ElectionService {
     pub(crate) leader_lost: LeaderLost,
 }
 
-/// The leader of an election, or a candidate.
-struct Candidate {
-    key: Bytes,
-    /// Create revision of its key.
-    revision: i64,
-    lease: i64,
-}
-
-impl Candidate {
-    /// Sets the value if the key still belongs to this candidate.
-    async fn proclaim(
-        &self,
-        client: &InternalClient,
-        value: Bytes,
-    ) -> Result<Option<ResponseHeader>, Status> {
-        let put = lock_queue::put(self.key.clone(), value, self.lease);
-        let answer = self.if_own(client, put).await?;
-        if !answer.succeeded {
-            return Err(status::election_not_leader());
-        }
-        Ok(answer.header)
+/// Sets the value if the key still belongs to this candidate.
+async fn proclaim(
+    client: &InternalClient,
+    candidate: &Contender,
+    value: Bytes,
+) -> Result<Option<ResponseHeader>, Status> {
+    let put = lock_queue::put(candidate.key.clone(), value, candidate.lease);
+    let answer = client.txn(candidate.if_own(put)).await?;
+    if !answer.succeeded {
+        return Err(status::election_not_leader());
     }
-
-    /// Deletes the key if it still belongs to this candidate.
-    async fn resign(&self, client: &InternalClient) -> Result<Option<ResponseHeader>, Status> {
-        let delete = RequestOp {
-            request: Some(Op::RequestDeleteRange(DeleteRangeRequest {
-                key: self.key.clone(),
-                ..DeleteRangeRequest::default()
-            })),
-        };
-        Ok(self.if_own(client, delete).await?.header)
-    }
-
-    async fn if_own(&self, client: &InternalClient, op: RequestOp) -> Result<TxnResponse, Status> {
-        client
-            .txn(TxnRequest {
-                compare: vec![lock_queue::compare_create_revision(
-                    self.key.clone(),
-                    self.revision,
-                )],
-                success: vec![op],
-                failure: Vec::new(),
-            })
-            .await
-    }
+    Ok(answer.header)
 }
 
 #[tonic::async_trait]
@@ -104,12 +68,12 @@ impl Election for ElectionService {
         let client = InternalClient::of(&self.kv, &self.lease, &request);
         let ProclaimRequest { leader, value } = request.into_inner();
         let leader = leader.ok_or_else(status::missing_leader_key)?;
-        let candidate = Candidate {
+        let candidate = Contender {
             lease: client.session_lease(leader.lease).await?,
             key: leader.key,
             revision: leader.rev,
         };
-        let header = candidate.proclaim(&client, value).await?;
+        let header = proclaim(&client, &candidate, value).await?;
         Ok(Response::new(ProclaimResponse { header }))
     }
 
@@ -168,12 +132,12 @@ impl Election for ElectionService {
             .into_inner()
             .leader
             .ok_or_else(status::missing_leader_key)?;
-        let candidate = Candidate {
+        let candidate = Contender {
             lease: leader.lease,
             key: leader.key,
             revision: leader.rev,
         };
-        let header = candidate.resign(&client).await?;
+        let header = candidate.leave(&client).await?;
         Ok(Response::new(ResignResponse { header }))
     }
 }
@@ -183,40 +147,18 @@ async fn campaign(
     request: CampaignRequest,
     mut gone: Disconnect,
 ) -> Result<CampaignResponse, Status> {
-    let lease = client.session_lease(request.lease).await?;
     let prefix = lock_queue::prefix(&request.name);
-    let key = lock_queue::key(&prefix, lease);
-    let entered = client
-        .txn(TxnRequest {
-            compare: vec![lock_queue::compare_create_revision(key.clone(), 0)],
-            success: vec![lock_queue::put(key.clone(), request.value.clone(), lease)],
-            failure: vec![lock_queue::get(key.clone())],
-        })
-        .await?;
-    let own = lock_queue::range_response(&entered, 0).and_then(|own| own.kvs.first());
-    let revision = if entered.succeeded {
-        entered.header.map(|header| header.revision)
-    } else {
-        own.map(|own| own.create_revision)
-    };
-    let candidate = Candidate {
-        key,
-        revision: revision.ok_or_else(unexpected_response)?,
-        lease,
-    };
-    if own.is_some_and(|own| own.value != request.value)
-        && let Err(status) = candidate.proclaim(&client, request.value).await
-    {
-        // If this fails, the key is deleted when its lease expires.
-        let _left = candidate.resign(&client).await;
-        return Err(status);
+    let value = request.value;
+    let entered =
+        lock_queue::enter(&client, &mut gone, &prefix, request.lease, value.clone()).await?;
+    let candidate = entered.contender;
+    if entered.value != value {
+        let proclaimed = proclaim(&client, &candidate, value);
+        candidate.or_leave(&client, &mut gone, proclaimed).await?;
     }
-    tokio::select! {
-        waited = lock_queue::wait_for_turn(&client, &prefix, candidate.revision) => waited?,
-        () = gone.wait() => {
-            let _left = candidate.resign(&client).await;
-            return Err(status::canceled());
-        }
+    if !entered.is_holder {
+        let waited = lock_queue::wait_for_turn(&client, &prefix, candidate.revision);
+        candidate.or_leave(&client, &mut gone, waited).await?;
     }
     Ok(CampaignResponse {
         header: entered.header,
@@ -224,7 +166,7 @@ async fn campaign(
             name: request.name,
             key: candidate.key,
             rev: candidate.revision,
-            lease,
+            lease: candidate.lease,
         }),
     })
 }

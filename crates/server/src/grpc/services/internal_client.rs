@@ -22,9 +22,9 @@ use tonic::{Code, Extensions, Request, Status};
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::partial_response::{PartialResponse, Segmented};
-use crate::grpc::credentials::Caller;
+use crate::grpc::credentials::{Caller, Deadline};
 use crate::grpc::status;
-use crate::telemetry::call_record::CallRecord;
+use crate::telemetry::call_record::{CallRecord, Stage};
 
 /// TTL in seconds of a lease that is created for a client that names none.
 const SESSION_TTL_SECONDS: i64 = 60;
@@ -45,11 +45,14 @@ impl InternalClient {
         let mut metadata = request.metadata().clone();
         // The outer call has already met this requirement.
         metadata.remove("hasleader");
+        let mut extensions = request.extensions().clone();
+        // The deadline ends the outer call, and must not end the calls that clean up after it.
+        extensions.remove::<Deadline>();
         InternalClient {
             kv: kv.clone(),
             lease: lease.clone(),
             metadata,
-            extensions: request.extensions().clone(),
+            extensions,
         }
     }
 
@@ -111,6 +114,32 @@ impl InternalClient {
     pub async fn txn(&self, txn: TxnRequest) -> Result<TxnResponse, Status> {
         let answer = self.kv.answer_txn(self.request(txn)).await;
         self.whole(answer).await
+    }
+
+    /// Executes a transaction, unless the outer call ends before raft has it. One that raft has cannot be recalled, so
+    /// its result is awaited for the cleanup. That wait ends with the leader: the next one must not get it again.
+    ///
+    /// # Errors
+    /// Returns the service's error with code Unknown, or code Canceled.
+    pub async fn txn_unless(
+        &self,
+        gone: &mut Disconnect,
+        txn: TxnRequest,
+    ) -> Result<TxnResponse, Status> {
+        let mut answer = std::pin::pin!(self.txn(txn));
+        if let Ok(answer) = gone.unless(async { Ok(answer.as_mut().await) }).await {
+            return answer;
+        }
+        let stage = self.extensions.get().and_then(CallRecord::stage);
+        let mut leader = self.kv.member.node.status().watch_leader();
+        let known = *leader.borrow();
+        if known == 0 || !matches!(stage, Some(Stage::Commit)) {
+            return Err(status::canceled());
+        }
+        tokio::select! {
+            answer = answer => answer,
+            _changed = leader.wait_for(|id| *id != known) => Err(status::canceled()),
+        }
     }
 
     /// Deletes one key.
@@ -219,19 +248,28 @@ impl Watcher {
     }
 }
 
-/// Signals that the client disconnected.
+/// Signals that a call has ended: its client disconnected or cancelled it, or its deadline passed.
 pub struct Disconnect(mpsc::Receiver<std::convert::Infallible>);
 
 impl Disconnect {
-    /// Waits until the client has disconnected.
-    pub async fn wait(&mut self) {
-        if let Some(never) = self.0.recv().await {
-            match never {}
+    /// Runs `work` until the call ends.
+    ///
+    /// # Errors
+    /// Returns the error of `work`, or code Canceled.
+    pub async fn unless<T>(
+        &mut self,
+        work: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        tokio::select! {
+            biased;
+            None = self.0.recv() => Err(status::canceled()),
+            done = work => done,
         }
     }
 }
 
-/// Runs `work` to completion even if the client disconnects, so that it can clean up.
+/// Runs `work` to completion even if the client disconnects, so that it can clean up. All its other steps must
+/// end with the [`Disconnect`].
 ///
 /// # Errors
 /// Returns the error of `work`.

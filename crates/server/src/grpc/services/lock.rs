@@ -4,8 +4,7 @@
 //! that it holds the lock. The response therefore contains the key, whose create revision a transaction can compare.
 
 use bytes::Bytes;
-use ferrite_proto::etcdserverpb::request_op::Request as Op;
-use ferrite_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
+use ferrite_proto::etcdserverpb::RangeRequest;
 use ferrite_proto::v3lockpb::lock_server::Lock;
 use ferrite_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::{Request, Response, Status};
@@ -13,7 +12,7 @@ use tonic::{Request, Response, Status};
 use super::internal_client::{Disconnect, InternalClient, run_to_completion};
 use super::kv::KvService;
 use super::lease::LeaseService;
-use super::{LocalMember, lock_queue, unexpected_response};
+use super::{LocalMember, lock_queue};
 use crate::grpc::status;
 
 /// Implements `v3lockpb.Lock`.
@@ -55,66 +54,27 @@ async fn lock(
     request: LockRequest,
     mut gone: Disconnect,
 ) -> Result<LockResponse, Status> {
-    let lease = client.session_lease(request.lease).await?;
     let prefix = lock_queue::prefix(&request.name);
-    let key = lock_queue::key(&prefix, lease);
-    let holder = RequestOp {
-        request: Some(Op::RequestRange(lock_queue::holder(&prefix))),
-    };
-    let entered = client
-        .txn(TxnRequest {
-            compare: vec![lock_queue::compare_create_revision(key.clone(), 0)],
-            success: vec![
-                lock_queue::put(key.clone(), Bytes::new(), lease),
-                holder.clone(),
-            ],
-            failure: vec![lock_queue::get(key.clone()), holder],
-        })
-        .await?;
-    let own_revision = if entered.succeeded {
-        entered.header.map(|header| header.revision)
-    } else {
-        lock_queue::range_response(&entered, 0)
-            .and_then(|own| own.kvs.first())
-            .map(|own| own.create_revision)
-    };
-    let (Some(own_revision), Some(holder)) =
-        (own_revision, lock_queue::range_response(&entered, 1))
-    else {
-        return Err(unexpected_response());
-    };
-    if holder
-        .kvs
-        .first()
-        .is_none_or(|holder| holder.create_revision == own_revision)
-    {
-        return Ok(LockResponse {
-            header: entered.header,
-            key,
-        });
-    }
-    let waited = async {
-        lock_queue::wait_for_turn(&client, &prefix, own_revision).await?;
-        let own = RangeRequest {
-            key: key.clone(),
-            ..RangeRequest::default()
+    let entered =
+        lock_queue::enter(&client, &mut gone, &prefix, request.lease, Bytes::new()).await?;
+    let (contender, mut header) = (entered.contender, entered.header);
+    if !entered.is_holder {
+        let waited = async {
+            lock_queue::wait_for_turn(&client, &prefix, contender.revision).await?;
+            let own = RangeRequest {
+                key: contender.key.clone(),
+                ..RangeRequest::default()
+            };
+            client.range_with_retry(own).await
         };
-        client.range_with_retry(own).await
-    };
-    let waited = tokio::select! {
-        waited = waited => waited,
-        () = gone.wait() => Err(status::canceled()),
-    };
-    match waited {
-        Ok(own) if own.kvs.is_empty() => Err(status::lock_session_expired()),
-        Ok(own) => Ok(LockResponse {
-            header: own.header,
-            key,
-        }),
-        Err(status) => {
-            // If this fails, the key is deleted when its lease expires.
-            let _left = client.delete(key).await;
-            Err(status)
+        let own = contender.or_leave(&client, &mut gone, waited).await?;
+        if own.kvs.is_empty() {
+            return Err(status::lock_session_expired());
         }
+        header = own.header;
     }
+    Ok(LockResponse {
+        header,
+        key: contender.key,
+    })
 }

@@ -9,12 +9,123 @@ use ferrite_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use ferrite_proto::etcdserverpb::request_op::Request as Op;
 use ferrite_proto::etcdserverpb::response_op::Response as OpResponse;
 use ferrite_proto::etcdserverpb::{
-    Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnResponse,
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
+    ResponseHeader, TxnRequest, TxnResponse,
 };
 use ferrite_proto::mvccpb::event::EventType;
 use tonic::Status;
 
-use super::internal_client::{InternalClient, WatchUpdate};
+use super::internal_client::{Disconnect, InternalClient, WatchUpdate};
+use super::unexpected_response;
+
+/// A contender for a lock or an election.
+pub struct Contender {
+    /// Its key.
+    pub key: Bytes,
+    /// Create revision of its key.
+    pub revision: i64,
+    /// The lease of its key.
+    pub lease: i64,
+}
+
+impl Contender {
+    /// Deletes the key if it still belongs to this contender.
+    ///
+    /// # Errors
+    /// Returns the error of the transaction.
+    pub async fn leave(&self, client: &InternalClient) -> Result<Option<ResponseHeader>, Status> {
+        let delete = RequestOp {
+            request: Some(Op::RequestDeleteRange(DeleteRangeRequest {
+                key: self.key.clone(),
+                ..DeleteRangeRequest::default()
+            })),
+        };
+        Ok(client.txn(self.if_own(delete)).await?.header)
+    }
+
+    /// Returns a transaction that executes `op` if the key still belongs to this contender.
+    pub fn if_own(&self, op: RequestOp) -> TxnRequest {
+        TxnRequest {
+            compare: vec![compare_create_revision(self.key.clone(), self.revision)],
+            success: vec![op],
+            failure: Vec::new(),
+        }
+    }
+
+    /// Runs `work` until the call ends. Unless it succeeds, leaves the queue: the key would take its turn later.
+    ///
+    /// # Errors
+    /// Returns the error of `work`, or code Canceled.
+    pub async fn or_leave<T>(
+        &self,
+        client: &InternalClient,
+        gone: &mut Disconnect,
+        work: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        let done = gone.unless(work).await;
+        if done.is_err() {
+            // If this fails, the key is deleted when its lease expires.
+            let _left = self.leave(client).await;
+        }
+        done
+    }
+}
+
+/// The result of [`enter`].
+pub struct Entered {
+    /// The contender.
+    pub contender: Contender,
+    /// Whether it is the holder. It then keeps its key even if the call has ended: the client may have repeated the
+    /// call at any member, and been told that it holds the lock.
+    pub is_holder: bool,
+    /// The value of its key, which an earlier call with the same lease may have put.
+    pub value: Bytes,
+    /// The header of the transaction.
+    pub header: Option<ResponseHeader>,
+}
+
+/// Puts the key of a lease at the end of the queue, unless it is in the queue already.
+///
+/// # Errors
+/// Returns the error of a failed write, or code Canceled.
+pub async fn enter(
+    client: &InternalClient,
+    gone: &mut Disconnect,
+    prefix: &Bytes,
+    lease: i64,
+    value: Bytes,
+) -> Result<Entered, Status> {
+    let lease = gone.unless(client.session_lease(lease)).await?;
+    let key = key(prefix, lease);
+    let holder = RequestOp {
+        request: Some(Op::RequestRange(holder(prefix))),
+    };
+    let txn = TxnRequest {
+        compare: vec![compare_create_revision(key.clone(), 0)],
+        success: vec![put(key.clone(), value.clone(), lease), holder.clone()],
+        failure: vec![get(key.clone()), holder],
+    };
+    let answer = client.txn_unless(gone, txn).await?;
+    let own = if answer.succeeded {
+        answer.header.map(|header| (header.revision, value))
+    } else {
+        let own = range_response(&answer, 0).and_then(|own| own.kvs.first());
+        own.map(|own| (own.create_revision, own.value.clone()))
+    };
+    let (Some((revision, value)), Some(holder)) = (own, range_response(&answer, 1)) else {
+        return Err(unexpected_response());
+    };
+    Ok(Entered {
+        is_holder: (holder.kvs.first()).is_none_or(|holder| holder.create_revision == revision),
+        contender: Contender {
+            key,
+            revision,
+            lease,
+        },
+        value,
+        header: answer.header,
+    })
+}
 
 /// Returns the prefix of a name's keys.
 pub fn prefix(name: &[u8]) -> Bytes {
@@ -31,14 +142,14 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
 }
 
 /// Returns a contender's key.
-pub fn key(prefix: &[u8], lease: i64) -> Bytes {
+fn key(prefix: &[u8], lease: i64) -> Bytes {
     let sign = if lease < 0 { "-" } else { "" };
     let lease = format!("{sign}{:x}", lease.unsigned_abs());
     [prefix, lease.as_bytes()].concat().into()
 }
 
 /// Compares a key's create revision; 0 means that the key does not exist.
-pub fn compare_create_revision(key: Bytes, revision: i64) -> Compare {
+fn compare_create_revision(key: Bytes, revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal as i32,
         target: CompareTarget::Create as i32,
@@ -61,7 +172,7 @@ pub fn put(key: Bytes, value: Bytes, lease: i64) -> RequestOp {
 }
 
 /// Returns a read of one key, for a transaction.
-pub fn get(key: Bytes) -> RequestOp {
+fn get(key: Bytes) -> RequestOp {
     RequestOp {
         request: Some(Op::RequestRange(RangeRequest {
             key,
@@ -83,7 +194,7 @@ pub fn holder(prefix: &Bytes) -> RangeRequest {
 }
 
 /// Returns the response to the read at this position in a transaction.
-pub fn range_response(response: &TxnResponse, index: usize) -> Option<&RangeResponse> {
+fn range_response(response: &TxnResponse, index: usize) -> Option<&RangeResponse> {
     match response.responses.get(index)?.response.as_ref()? {
         OpResponse::ResponseRange(range) => Some(range),
         _ => None,

@@ -1,6 +1,7 @@
 //! The client API: errors, leases, watches and the JSON gateway.
 
 mod empty_range_end;
+mod ended_calls;
 pub mod errors;
 mod json_gateway;
 mod known_bugs;

@@ -1,0 +1,99 @@
+//! A call that has timed out or was cancelled does nothing later. `limits_file.rs` has those that wait for a rate.
+
+use std::time::Duration;
+
+use ferrite_proto::v3lockpb::LockRequest;
+use ferrite_testkit::{Client, ClientConfig, Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
+
+use crate::limits::fairness::{patient, sample};
+use crate::proxies::grpc_proxy::{Proxy, read, serializable};
+use crate::{beside_others, get, put};
+
+/// Returns a client whose calls time out soon.
+fn hasty(endpoint: &str) -> Client {
+    let mut config = ClientConfig::new([endpoint]);
+    config.call_timeout = Some(Duration::from_millis(200));
+    Client::new(config).expect("a loopback endpoint")
+}
+
+fn put_of(key: &'static str, value: &'static str) -> pb::PutRequest {
+    pb::PutRequest {
+        key: key.into(),
+        value: value.into(),
+        ..Default::default()
+    }
+}
+
+async fn lock(client: &Client, lease: i64) -> bool {
+    let name = "l".into();
+    client
+        .lock()
+        .lock(LockRequest { name, lease })
+        .await
+        .is_ok()
+}
+
+async fn grant(client: &Client, id: i64) {
+    let request = pb::LeaseGrantRequest { id, ttl: 600 };
+    client.lease().lease_grant(request).await.expect("a lease");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_timed_out_without_a_leader_is_not_proposed_to_the_next() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().members(2).start().await;
+    let client = patient(&cluster, 0);
+    grant(&client, 1).await;
+    cluster.member(1).pause();
+    eventually("no leader", WAIT_TIMEOUT, async || {
+        (sample(&cluster, 0, "etcd_server_has_leader").await == 0.0).then_some(())
+    })
+    .await;
+    let hasty = hasty(cluster.member(0).endpoint());
+    assert!(!lock(&hasty, 1).await);
+    hasty
+        .kv()
+        .put(put_of("k", ""))
+        .await
+        .expect_err("no leader");
+    // Takes longer than a tick, at which the member drops what no client waits for.
+    hasty
+        .kv()
+        .put(put_of("x", ""))
+        .await
+        .expect_err("no leader");
+    cluster.member(1).resume();
+    cluster.wait_healthy().await;
+    put(&client, "last", "").await;
+    assert_eq!(
+        (get(&client, "l/1").await, get(&client, "k").await),
+        (None, None)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_that_times_out_in_raft_leaves_no_contender_and_no_cached_read() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().sync_time(Duration::ZERO).start().await;
+    let (client, member) = (patient(&cluster, 0), cluster.member(0));
+    let dir = tempfile::tempdir().expect("a directory");
+    let proxy = Proxy::start(ServerKind::Ferrite, &dir, &[member.endpoint()], &[]).await;
+    grant(&client, 1).await;
+    grant(&client, 2).await;
+    assert!(lock(&client, 1).await);
+    put(&client, "k", "old").await;
+    let cached = async || read(&proxy.client(), serializable("k")).await.remove(0).1;
+    assert_eq!(cached().await, "old");
+
+    member.set_sync_time(Duration::from_secs(1));
+    let (direct, mut proxied) = (hasty(member.endpoint()), hasty(&proxy.address).kv());
+    let (is_locked, written) = tokio::join!(lock(&direct, 2), proxied.put(put_of("k", "new")));
+    assert!(!is_locked && written.is_err());
+    member.set_sync_time(Duration::ZERO);
+    put(&client, "last", "").await;
+    assert_eq!(Some(cached().await), get(&client, "k").await);
+    eventually("the contender leaves", WAIT_TIMEOUT, async || {
+        get(&client, "l/2").await.is_none().then_some(())
+    })
+    .await;
+}
