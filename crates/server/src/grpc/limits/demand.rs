@@ -1,6 +1,9 @@
 //! What a request asks of a rule: whether it touches the rule's prefix, and what it writes there.
 
+use std::collections::BTreeSet;
+
 use ferrite_auth::{AuthInfo, Checker, State};
+use ferrite_mvcc::{Store, kv};
 use ferrite_proto::etcdserverpb::request_op::Request as Op;
 use ferrite_proto::etcdserverpb::{
     InternalRaftRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -23,9 +26,7 @@ impl<'a> Demand<'a> {
     /// Returns `None` for proposals that always pass: deletes, revocations and administration.
     pub fn of_proposal(request: &'a InternalRaftRequest) -> Option<Self> {
         if let Some(txn) = &request.txn {
-            // Kubernetes deletes in a transaction that otherwise reads.
-            let has_put = any_op(txn, &|op| matches!(op, Op::RequestPut(_)));
-            return has_put.then_some(Demand::Txn(txn));
+            return (!only_deletes(txn)).then_some(Demand::Txn(txn));
         }
         let grant = request.lease_grant.as_ref().map(|_| Demand::LeaseGrant);
         request.put.as_ref().map(Demand::Put).or(grant)
@@ -43,16 +44,23 @@ impl<'a> Demand<'a> {
         checked.is_ok()
     }
 
-    /// Whether the request reads or puts a key under the prefix.
+    /// Whether the request reads, compares or puts a key under the prefix.
     pub(super) fn touches(self, prefix: &[u8]) -> bool {
         match self {
             Demand::Range(range) => overlaps(&range.key, &range.range_end, prefix),
             Demand::Put(put) => put.key.starts_with(prefix),
-            Demand::Txn(txn) => any_op(txn, &|op| match op {
-                Op::RequestRange(range) => Demand::Range(range).touches(prefix),
-                Op::RequestPut(put) => Demand::Put(put).touches(prefix),
-                Op::RequestDeleteRange(_) | Op::RequestTxn(_) => false,
-            }),
+            Demand::Txn(txn) => {
+                let compares = |txn: &TxnRequest| {
+                    (txn.compare.iter()).any(|it| overlaps(&it.key, &it.range_end, prefix))
+                };
+                compares(txn)
+                    || any_op(txn, &mut |op| match op {
+                        Op::RequestRange(range) => Demand::Range(range).touches(prefix),
+                        Op::RequestPut(put) => Demand::Put(put).touches(prefix),
+                        Op::RequestTxn(nested) => compares(nested),
+                        Op::RequestDeleteRange(_) => false,
+                    })
+            }
             Demand::LeaseGrant => false,
         }
     }
@@ -76,12 +84,65 @@ impl<'a> Demand<'a> {
     }
 }
 
+/// Returns the bytes of key and value that a put carries.
+pub(super) fn sent_by(put: &PutRequest) -> i64 {
+    (put.key.len() + put.value.len()) as i64
+}
+
+/// Returns the bytes of key and value that a put would write now. A value that it keeps is written again.
+pub(super) fn written_by(store: &Store, put: &PutRequest) -> i64 {
+    if !put.ignore_value {
+        return sent_by(put);
+    }
+    // An empty value would free the kept one. The index answers this, so no value is read.
+    let emptying = PutRequest {
+        key: put.key.clone(),
+        ..PutRequest::default()
+    };
+    sent_by(put) - store.growth_by(&emptying).min(0)
+}
+
+/// Returns by how many bytes a put would grow its prefixes now.
+pub(super) fn growth_by(store: &Store, put: &PutRequest) -> i64 {
+    if !put.ignore_lease || put.ignore_value {
+        return store.growth_by(put);
+    }
+    // Only the stored pair has the lease that the put keeps.
+    let read = RangeRequest {
+        key: put.key.clone(),
+        ..RangeRequest::default()
+    };
+    let stored = kv::range(store, &read).ok();
+    let lease = stored.and_then(|found| Some(found.kvs.first()?.lease));
+    store.growth_by(&PutRequest {
+        lease: lease.unwrap_or_default(),
+        ..put.clone()
+    })
+}
+
+/// Whether a transaction deletes, puts nothing, and reads only single keys that it deletes, as Kubernetes does.
+fn only_deletes(txn: &TxnRequest) -> bool {
+    let (mut deleted, mut read) = (BTreeSet::new(), BTreeSet::new());
+    let does_more = any_op(txn, &mut |op| match op {
+        Op::RequestPut(_) => true,
+        Op::RequestRange(range) => {
+            read.insert(&range.key);
+            !range.range_end.is_empty()
+        }
+        Op::RequestDeleteRange(delete) => {
+            deleted.insert(&delete.key);
+            false
+        }
+        Op::RequestTxn(_) => false,
+    });
+    !does_more && !deleted.is_empty() && read.is_subset(&deleted)
+}
+
 /// Whether an operation in any branch, at any depth, is wanted.
-fn any_op(txn: &TxnRequest, is_wanted: &impl Fn(&Op) -> bool) -> bool {
+fn any_op<'a>(txn: &'a TxnRequest, is_wanted: &mut impl FnMut(&'a Op) -> bool) -> bool {
     let ops = txn.success.iter().chain(&txn.failure);
-    ops.filter_map(|op| op.request.as_ref()).any(|op| match op {
-        Op::RequestTxn(nested) => any_op(nested, is_wanted),
-        op => is_wanted(op),
+    ops.filter_map(|op| op.request.as_ref()).any(|op| {
+        is_wanted(op) || matches!(op, Op::RequestTxn(nested) if any_op(nested, is_wanted))
     })
 }
 

@@ -11,7 +11,7 @@ use ferrite_node::pacing::rate::Rate;
 use parking_lot::Mutex;
 use tonic::Status;
 
-use super::Demand;
+use super::demand::{self, Demand};
 use crate::config::limits_file::Rule;
 
 /// Each rule logs at most one exceeded limit in this time. The metrics count all of them.
@@ -20,15 +20,55 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// A rule with its state.
 pub(super) struct ActiveRule {
     pub(super) rule: Rule,
-    /// Requests a second and bytes a second.
-    rates: Mutex<[Option<Rate>; 2]>,
-    /// The requests that wait, in the order of their arrival. A caller that leaves has taken nothing from the rates.
-    line: tokio::sync::Mutex<()>,
-    /// Cost of the requests in `line`.
-    waiting: Arc<AtomicU64>,
+    requests: Option<Line>,
+    bytes: Option<Line>,
     /// Growth of the prefix by requests that have passed and are not answered yet.
     growing: Arc<AtomicU64>,
     logged: Mutex<Option<Instant>>,
+}
+
+/// A rate, and the requests that wait for it. Each rate has its own, so that none waits for a rate that it does not use.
+struct Line {
+    rate: Mutex<Rate>,
+    /// Held by the first request that waits; the others queue for it in the order of their arrival.
+    first: tokio::sync::Mutex<()>,
+    /// Cost of the requests that wait.
+    waiting: Arc<AtomicU64>,
+}
+
+impl Line {
+    fn new(per_second: f64) -> Self {
+        Line {
+            rate: Mutex::new(Rate::new(per_second, Instant::now())),
+            first: tokio::sync::Mutex::new(()),
+            waiting: Arc::default(),
+        }
+    }
+
+    fn waiting(&self) -> u64 {
+        self.waiting.load(Ordering::Acquire)
+    }
+
+    /// Takes an amount from the rate, or returns how long it has to wait.
+    fn take(&self, amount: u64) -> Result<(), Duration> {
+        let (now, mut rate) = (Instant::now(), self.rate.lock());
+        match rate.delay(amount, now) {
+            Duration::ZERO => {
+                rate.take(amount, now);
+                Ok(())
+            }
+            delay => Err(delay),
+        }
+    }
+
+    /// Waits until `amount` is taken, which may change meanwhile. A caller that leaves has taken nothing.
+    async fn wait(&self, cost: u64, amount: impl Fn() -> u64) {
+        let _waiting = Share::add(&self.waiting, cost);
+        let _first = self.first.lock().await;
+        while let Err(delay) = self.take(amount()) {
+            tokio::time::sleep(delay).await;
+        }
+    }
 }
 
 /// A part of a sum, which is subtracted when this is dropped.
@@ -50,12 +90,9 @@ impl Drop for Share {
 
 impl ActiveRule {
     pub(super) fn new(rule: Rule) -> Self {
-        let now = Instant::now();
-        let rates = [rule.requests_per_second, rule.bytes_per_second];
         ActiveRule {
-            rates: Mutex::new(rates.map(|rate| Some(Rate::new(rate?, now)))),
-            line: tokio::sync::Mutex::new(()),
-            waiting: Arc::default(),
+            requests: rule.requests_per_second.map(Line::new),
+            bytes: rule.bytes_per_second.map(Line::new),
             growing: Arc::default(),
             logged: Mutex::new(None),
             rule,
@@ -79,44 +116,32 @@ impl ActiveRule {
         demand: Demand<'_>,
         waiting_max: u64,
     ) -> Result<(), Status> {
-        let written =
-            |prefix| demand.sum_puts(prefix, &|put| (put.key.len() + put.value.len()) as i64);
-        let bytes = written(self.prefix()).unsigned_abs();
-        if self.waiting.load(Ordering::Acquire) == 0 && self.take(bytes).is_ok() {
-            return Ok(());
-        }
-        let metrics = node.metrics();
-        self.report(&metrics.limit_waits, "rate");
-        if self.rule.log_only {
-            return Ok(());
-        }
-        let cost = fair_queue::cost(written(b"").unsigned_abs() as usize);
-        let (_share, waiting) = Share::add(&self.waiting, cost);
-        if waiting - cost >= waiting_max {
-            self.report(&metrics.limit_refusals, "rate");
-            return Err(self.refusal("too many requests wait for its rate"));
-        }
-        let _first = self.line.lock().await;
-        while let Err(delay) = self.take(bytes) {
-            tokio::time::sleep(delay).await;
-        }
-        Ok(())
-    }
-
-    /// Takes a request from both rates, or returns how long it has to wait.
-    fn take(&self, bytes: u64) -> Result<(), Duration> {
-        let now = Instant::now();
-        let mut rates = self.rates.lock();
-        let amounts = [1, bytes];
-        let delays = rates.iter().zip(amounts).filter(|(_, amount)| *amount > 0);
-        let delays = delays.filter_map(|(rate, amount)| Some(rate.as_ref()?.delay(amount, now)));
-        if let Some(delay) = delays.max().filter(|delay| !delay.is_zero()) {
-            return Err(delay);
-        }
-        for (rate, amount) in rates.iter_mut().zip(amounts) {
-            if let Some(rate) = rate {
-                rate.take(amount, now);
+        let sent = |prefix| demand.sum_puts(prefix, &demand::sent_by).unsigned_abs();
+        let written = || {
+            let measure = |put: &_| demand::written_by(node.store(), put);
+            demand.sum_puts(self.prefix(), &measure).unsigned_abs()
+        };
+        let bytes = self.bytes.as_ref().filter(|_| sent(self.prefix()) > 0);
+        let amounts: [&(dyn Fn() -> u64 + Sync); 2] = [&|| 1, &written];
+        let mut is_reported = false;
+        for (line, amount) in [self.requests.as_ref(), bytes].into_iter().zip(amounts) {
+            let Some(line) = line else { continue };
+            if line.waiting() == 0 && line.take(amount()).is_ok() {
+                continue;
             }
+            if !std::mem::replace(&mut is_reported, true) {
+                self.report(&node.metrics().limit_waits, "rate");
+            }
+            if self.rule.log_only {
+                continue;
+            }
+            let lines = self.requests.iter().chain(&self.bytes);
+            if lines.map(Line::waiting).sum::<u64>() >= waiting_max {
+                self.report(&node.metrics().limit_refusals, "rate");
+                return Err(self.refusal("too many requests wait for its rate"));
+            }
+            line.wait(fair_queue::cost(sent(b"") as usize), amount)
+                .await;
         }
         Ok(())
     }
@@ -126,7 +151,7 @@ impl ActiveRule {
         let Some(limit) = self.rule.stored_bytes else {
             return Ok(None);
         };
-        let growth = demand.sum_puts(self.prefix(), &|put| node.store().growth_by(put));
+        let growth = demand.sum_puts(self.prefix(), &|put| demand::growth_by(node.store(), put));
         if growth <= 0 {
             return Ok(None);
         }

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use ferrite_proto::v3electionpb::CampaignRequest;
+use ferrite_proto::v3lockpb::LockRequest;
 use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, eventually, pb};
 use pb::request_op::Request as Op;
 use tempfile::NamedTempFile;
@@ -266,4 +268,143 @@ async fn a_rule_for_a_user_spares_others_and_refused_callers_use_no_rate() {
     reaches(&cluster, 0, waits, 1.0).await;
     put(&root, "k", "v").await;
     assert!(!waiting.is_finished());
+}
+
+fn waits(rule: &str) -> String {
+    format!("ferrite_limit_waits_total{{mode=\"enforce\",rule=\"{rule}\"}}")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_do_not_wait_behind_puts_that_wait_for_bytes() {
+    let _turn = beside_others().await;
+    let rules = "{name: a, prefix: /a/, bytes-per-second: 1}, \
+        {name: b, prefix: /b/, bytes-per-second: 1, requests-per-second: 1000}";
+    let (cluster, _file) = limited(1, rules).await;
+    let client = patient(&cluster, 0);
+    for (rule, key) in [("a", "/a/k"), ("b", "/b/k")] {
+        written(&client, key, 1_000).await.expect("the burst");
+        let waiting = write(&client, key, 1_000);
+        reaches(&cluster, 0, &waits(rule), 1.0).await;
+        assert!(get(&client, key).await.is_some());
+        assert!(!waiting.is_finished());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_counts_by_what_it_does_in_any_form() {
+    let _turn = beside_others().await;
+    let (cluster, file) = limited(1, "").await;
+    let client = patient(&cluster, 0);
+    written(&client, "/b/k", 500_000).await.expect("no rule");
+    let rules = "rules: [{name: r, prefix: /r/, requests-per-second: 0.001}, \
+        {name: b, prefix: /b/, bytes-per-second: 1kB}]";
+    reload(&cluster, &file, rules);
+    let member = cluster.member(0);
+    member.wait_for_log("\"rules\":2", WAIT_TIMEOUT).await;
+    let keep = pb::PutRequest {
+        ignore_value: true,
+        ..put_of("/b/k", 0)
+    };
+    client.kv().put(keep.clone()).await.expect("the burst");
+    get(&client, "/r/k").await;
+
+    let nested = |op: Op| Op::RequestTxn(txn_of(op.clone(), op));
+    let read = Op::RequestRange(pb::RangeRequest {
+        key: "/r/".into(),
+        range_end: "/r0".into(),
+        ..Default::default()
+    });
+    let remove = Op::RequestDeleteRange(pb::DeleteRangeRequest {
+        key: "other".into(),
+        ..Default::default()
+    });
+    let compare = Op::RequestTxn(pb::TxnRequest {
+        compare: vec![pb::Compare {
+            key: "/r/k".into(),
+            ..Default::default()
+        }],
+        ..Default::default()
+    });
+    for (rule, count, success, failure) in [
+        ("b", 1.0, nested(Op::RequestPut(keep)), remove.clone()),
+        ("r", 1.0, nested(read.clone()), nested(read.clone())),
+        ("r", 2.0, read, remove),
+        ("r", 3.0, compare.clone(), compare),
+    ] {
+        let mut kv = client.kv();
+        tokio::spawn(async move { kv.txn(txn_of(success, failure)).await });
+        reaches(&cluster, 0, &waits(rule), count).await;
+    }
+    delete(&client, "/r/k").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_kept_lease_counts_for_stored_bytes() {
+    let _turn = beside_others().await;
+    let (cluster, _file) = limited(1, "{name: ev, prefix: /events/, stored-bytes: 1000}").await;
+    let (mut kv, lease) = (patient(&cluster, 0).kv(), i64::MAX);
+    grant(&patient(&cluster, 0), lease).await;
+    let first = pb::PutRequest {
+        lease,
+        ..put_of("/events/k", 960)
+    };
+    kv.put(first).await.expect("room");
+    let keeping = |bytes| pb::PutRequest {
+        ignore_lease: true,
+        ..put_of("/events/k", bytes)
+    };
+    let mut bytes = 960;
+    while bytes < 1_000 && kv.put(keeping(bytes + 1)).await.is_ok() {
+        bytes += 1;
+    }
+    assert_eq!(sample(&cluster, 0, STORED).await, 1_000.0);
+    kv.put(keeping(bytes)).await.expect("the same size");
+}
+
+async fn grant(client: &Client, id: i64) {
+    let request = pb::LeaseGrantRequest { id, ttl: 600 };
+    client.lease().lease_grant(request).await.expect("a lease");
+}
+
+/// Calls `Lock` or `Campaign` for the name `/l`.
+async fn contend(client: Client, is_lock: bool, lease: i64) -> Result<(), Status> {
+    let name = "/l".into();
+    if is_lock {
+        let request = LockRequest { name, lease };
+        return client.lock().lock(request).await.map(drop);
+    }
+    let value = "v".into();
+    let request = CampaignRequest { name, lease, value };
+    client.election().campaign(request).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_or_campaign_that_ends_while_it_waits_for_a_rate_writes_nothing() {
+    let _turn = beside_others().await;
+    let (cluster, file) = limited(1, "{name: l, prefix: /l/, requests-per-second: 0.001}").await;
+    let client = patient(&cluster, 0);
+    grant(&client, 1).await;
+    let before = put(&client, "/l/burst", "").await;
+    let mut config = ferrite_client::Config::new([cluster.member(0).endpoint()]);
+    config.call_timeout = Some(Duration::from_millis(200));
+    let hasty = Client::new(config).expect("a loopback endpoint");
+    for is_lock in [true, false] {
+        let timed_out = contend(hasty.clone(), is_lock, 1).await;
+        timed_out.expect_err("it waits for the rate");
+        let waited = sample(&cluster, 0, &waits("l")).await;
+        let cancelled = tokio::spawn(contend(client.clone(), is_lock, 1));
+        eventually("it waits", WAIT_TIMEOUT, async || {
+            (sample(&cluster, 0, &waits("l")).await > waited).then_some(())
+        })
+        .await;
+        cancelled.abort();
+    }
+    // These follow the cancellations on their connections.
+    get(&client, "other").await;
+    get(&hasty, "other").await;
+    reload(&cluster, &file, "rules: []");
+    let member = cluster.member(0);
+    member.wait_for_log("\"rules\":0", WAIT_TIMEOUT).await;
+    put(&client, "other", "").await;
+    assert_eq!(put(&client, "other", "").await, before + 2);
 }
