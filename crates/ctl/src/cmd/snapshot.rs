@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -20,8 +20,8 @@ use crate::session::Session;
 const SECTOR_BYTES: u64 = 512;
 /// Length of the SHA-256 checksum that follows the database.
 const SUM_BYTES: u64 = 32;
-/// Directory of the devices. A file there is never replaced.
-const DEVICES: &str = "/dev";
+/// Directory with an entry for each open file of this process.
+const OPEN_FILES: &str = "/dev/fd";
 const STDOUT: &str = "/dev/stdout";
 
 /// Parses the output path of `snapshot save`.
@@ -89,14 +89,14 @@ pub async fn save(session: &Session, path: &Path) -> Result<(), Failure> {
 enum Target<'a> {
     /// A file, which gets its final name only when it is complete and synced.
     File { part: PathBuf, path: &'a Path },
-    /// A named pipe or a device, which is written directly.
+    /// A named pipe, a device, or a link to a file that the shell has opened for this process. It is written directly.
     Stream(&'a Path),
 }
 
 impl<'a> Target<'a> {
     fn of(path: &'a Path) -> Self {
         let is_stream = fs::metadata(path).is_ok_and(|found| !found.is_file() && !found.is_dir());
-        if is_stream || path.starts_with(DEVICES) {
+        if is_stream || is_link_to_open_file(path) {
             return Self::Stream(path);
         }
         let mut part = path.as_os_str().to_owned();
@@ -115,34 +115,23 @@ impl<'a> Target<'a> {
     }
 
     fn is_stdout(&self) -> bool {
-        let identity = |path| {
-            fs::metadata(path)
-                .map(|found| (found.dev(), found.ino()))
-                .ok()
-        };
         match self {
             Self::File { .. } => false,
-            Self::Stream(path) => identity(*path) == identity(Path::new(STDOUT)),
+            Self::Stream(path) => identity(path) == identity(Path::new(STDOUT)),
         }
     }
 
     /// Opens the file on another thread, because opening a named pipe blocks until another process reads from it.
     async fn open(&self) -> std::io::Result<File> {
         let path = self.written().to_owned();
-        let truncate = matches!(self, Self::File { .. });
+        let create = matches!(self, Self::File { .. });
         let open = move || {
             let mut options = fs::OpenOptions::new();
-            options.write(true).create(truncate).truncate(truncate);
+            // The system truncates only regular files.
+            options.write(true).create(create).truncate(true);
             options.mode(0o600).open(path)
         };
         tokio::task::spawn_blocking(open).await?
-    }
-
-    fn sync(&self, file: &File) -> std::io::Result<()> {
-        match self {
-            Self::File { .. } => file.sync_all(),
-            Self::Stream(_) => Ok(()),
-        }
     }
 
     /// Gives the file its final name.
@@ -170,6 +159,30 @@ impl<'a> Target<'a> {
             // The file may not exist yet.
             let _ = fs::remove_file(part);
         }
+    }
+}
+
+/// Returns the device and the inode of a file.
+fn identity(path: &Path) -> Option<(u64, u64)> {
+    let found = fs::metadata(path).ok()?;
+    Some((found.dev(), found.ino()))
+}
+
+/// Whether a path is a link such as `/dev/stdout`. A rename would replace the link, and leave the file empty.
+fn is_link_to_open_file(path: &Path) -> bool {
+    let Some(target) = identity(path).filter(|_| path.is_symlink()) else {
+        return false;
+    };
+    let mut open = fs::read_dir(OPEN_FILES).into_iter().flatten().flatten();
+    open.any(|file| identity(&file.path()) == Some(target))
+}
+
+/// Syncs a file that is on a disk. Pipes and terminals refuse the call.
+fn sync(file: &File) -> std::io::Result<()> {
+    let kind = file.metadata()?.file_type();
+    match kind.is_file() || kind.is_block_device() {
+        true => file.sync_all(),
+        false => Ok(()),
     }
 }
 
@@ -228,9 +241,7 @@ async fn receive(client: &Client, endpoint: &str, target: &Target<'_>) -> Result
             "sha256 checksum not found [bytes: {size}]"
         )));
     }
-    target
-        .sync(&file)
-        .map_err(|error| wrong("fsync snapshot: ", "sync", &error))?;
+    sync(&file).map_err(|error| wrong("fsync snapshot: ", "sync", &error))?;
     drop(progress);
     console::log(
         "info",

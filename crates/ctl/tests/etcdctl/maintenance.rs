@@ -134,6 +134,40 @@ fn a_snapshot_can_go_into_a_pipe() {
     }
 }
 
+#[test]
+fn a_snapshot_replaces_a_longer_file_wherever_it_is() {
+    let (data, members) = cluster_of(&ferrite_testkit::ferrite_program("etcd"), 1, &[]);
+    // On Linux this directory holds regular files among the devices.
+    let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+    let dir = dir.unwrap();
+    let file = dir.path().join("x.db");
+    let script = |save: &str| format!("\"$0\" --endpoints \"$1\" snapshot save {save}");
+    for (save, has_older) in [
+        ("\"$2\"", false),
+        ("\"$2\"", true),
+        ("/dev/stdout 1<>\"$2\"", true),
+        ("/dev/fd/3 3<>\"$2\"", true),
+    ] {
+        if has_older {
+            std::fs::write(&file, vec![7; 4 << 20]).unwrap();
+        }
+        let mut command = Command::new("sh");
+        command.args(["-c", &script(save)]).arg(ferrite_etcdctl());
+        let saved = command.arg(&members[0].endpoint).arg(&file).output();
+        let saved = saved.unwrap();
+        assert!(saved.status.success(), "{save}: {saved:?}");
+        let restored = tempfile::tempdir_in(data.path()).unwrap();
+        let mut command = Command::new(ferrite_testkit::ferrite_program("etcdutl"));
+        command.args(["snapshot", "restore", "--data-dir"]);
+        let outcome = command
+            .arg(restored.path().join("data"))
+            .arg(&file)
+            .output();
+        let outcome = outcome.unwrap();
+        assert!(outcome.status.success(), "{save}: {outcome:?}");
+    }
+}
+
 /// As in etcd, these commands have no time limit. They wait for longer than the default of `--command-timeout`.
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
