@@ -4,6 +4,7 @@
 //! are printed as they are. Different bytes can still give the same text, for example with fields in another order: compare
 //! values, never their texts.
 
+mod frame;
 mod json;
 mod node;
 mod protobuf;
@@ -20,8 +21,9 @@ use node::{Key, Node};
 pub struct Object(Node);
 
 impl Object {
-    /// Reads a value in protobuf or JSON. Returns `None` if it is no object of Kubernetes.
+    /// Reads a value in protobuf or JSON, also in a compression frame. Returns `None` if it is no object of Kubernetes.
     pub fn read(value: &[u8]) -> Option<Self> {
+        let value = &*frame::content(value)?;
         let object = Self(match value.strip_prefix(protobuf::MAGIC) {
             Some(envelope) => protobuf::object(envelope)?,
             None => json::parse(value)?,
@@ -65,6 +67,12 @@ impl Object {
 /// Returns any value as a YAML document that consists of one string.
 pub fn bytes_as_yaml(value: &[u8]) -> String {
     yaml::document(&Node::string(value))
+}
+
+/// Returns a YAML document with only the size of a value that [`Object::read`] refuses, if it may be a Secret. `key` is
+/// empty if it is not known.
+pub fn masked_as_yaml(key: &[u8], value: &[u8]) -> Option<String> {
+    secret::may_be_one(key, value).then(|| yaml::document(&secret::masked(value.len())))
 }
 
 #[cfg(test)]

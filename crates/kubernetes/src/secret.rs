@@ -1,6 +1,12 @@
 //! Masks the content of Secrets.
 
 use crate::node::{Key, Node};
+use crate::{frame, protobuf};
+
+/// The first bytes of a value that is encrypted at rest.
+const ENCRYPTED: &[u8] = b"k8s:enc:";
+/// The first bytes of an object in CBOR.
+const CBOR: &[u8] = b"\xd9\xd9\xf7";
 
 /// The fields of a Secret that are not masked. Unknown and damaged fields are, because they may hold its data.
 const PUBLIC: [&str; 5] = ["apiVersion", "kind", "metadata", "type", "immutable"];
@@ -23,6 +29,23 @@ pub fn mask(object: &mut Node) -> bool {
         }
     }
     true
+}
+
+/// Whether a value that cannot be read may show the content of a Secret.
+pub fn may_be_one(key: &[u8], value: &[u8]) -> bool {
+    let Some(value) = frame::content(value) else {
+        return true;
+    };
+    if value.starts_with(ENCRYPTED) {
+        return false;
+    }
+    let has = |part: &[u8]| value.windows(part.len()).any(|window| window == part);
+    let is_map = value.trim_ascii_start().starts_with(b"{") || value.starts_with(CBOR);
+    // The API server stores them under `/registry/secrets/`, unless it has another prefix.
+    key.split(|byte| *byte == b'/').nth(2) == Some(b"secrets")
+        || value.starts_with(protobuf::MAGIC)
+        || has(b"\x12\x06Secret")
+        || (is_map && has(b"apiVersion") && has(b"Secret"))
 }
 
 fn entries(node: &mut Node) -> std::slice::IterMut<'_, (Key, Node)> {
@@ -49,6 +72,11 @@ fn mask_all(node: &mut Node) {
         Node::Number(text) | Node::Text(text) => text.len(),
         Node::Bytes(bytes) | Node::Binary(bytes) => bytes.len(),
     };
+    *node = masked(size);
+}
+
+/// Returns what is printed instead of this number of bytes.
+pub fn masked(size: usize) -> Node {
     // The parentheses are not valid in base64, so the API server refuses a masked Secret that is applied by mistake.
-    *node = Node::Text(format!("(masked, length {size})"));
+    Node::Text(format!("(masked, length {size})"))
 }

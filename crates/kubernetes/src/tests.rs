@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
-use super::Object;
+use super::{Object, masked_as_yaml};
 
 fn field(number: u32, content: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -156,6 +156,70 @@ fn no_form_of_a_secret_shows_its_content() {
     }
     assert!(masked(&whole).contains("  password: (masked, length 7)\n"));
     assert!(masked(&stored("ConfigMap", &data)).contains("  password: hunter2\n"));
+}
+
+/// Written by `k8s.io/apiserver` v0.38.0: a Secret in protobuf without compression.
+const STORED_FRAME: &[u8] =
+    b"\0k8s\0\xdd\xf2H\xe3k8s\0\n\x0c\n\x02v1\x12\x06Secret\x12\x10\n\x03\n\x01a\x12\t\n\x02pw\x12\x03abc";
+/// Written by the same code: a Secret of 1,276 bytes in JSON, with DEFLATE.
+const DEFLATE_FRAME: &[u8] =
+    b"\x00\x6b\x38\x73\x01\xcf\x54\xa4\x7c\xfc\x09\xec\xd2\x21\x0e\xc3\x30\x10\x44\xd1\xbb\x7c\
+    \x6c\x52\xba\x47\x28\xad\xd4\xaa\x70\x55\x2f\x70\x23\x3b\x96\x63\x25\xc0\xf2\xdd\x83\x72\
+    \x88\x48\x0b\x86\x0c\xfc\x7a\x83\x25\x95\x88\xf0\xb2\x5f\xb3\x4e\x40\x6b\x7a\x5b\xdb\xd2\
+    \x5a\x10\xf6\x07\x81\x6c\x5d\xa3\x76\x45\x06\x45\xb3\x21\x28\x33\x70\x7d\xf5\x40\xf8\x7e\
+    \x9e\x7f\x9f\x37\x70\x03\x6e\xe0\x0e\x06\x98\xf3\x0c\x00\x00\xff\xff";
+
+fn frame(algorithm: u8, body: &[u8]) -> Vec<u8> {
+    let head = [0, b'k', b'8', b's', algorithm];
+    let checksum = crc32c::crc32c(&[&head, body].concat());
+    [&head, &checksum.to_le_bytes()[..], body].concat()
+}
+
+fn deflated(declared: usize, content: &[u8]) -> Vec<u8> {
+    let mut body = Vec::new();
+    encode_varint(declared as u64, &mut body);
+    let mut encoder = flate2::write::DeflateEncoder::new(body, flate2::Compression::fast());
+    std::io::Write::write_all(&mut encoder, content).expect("in memory");
+    frame(1, &encoder.finish().expect("in memory"))
+}
+
+#[test]
+fn compression_frames_are_opened() {
+    assert!(masked(STORED_FRAME).contains("  pw: (masked, length 3)\n"));
+    assert!(masked(DEFLATE_FRAME).contains("  pw: (masked, length 1200)\n"));
+    let pod = stored("Pod", b"");
+    assert_eq!(masked(&deflated(pod.len(), &pod)), masked(&pod));
+}
+
+#[test]
+fn what_cannot_be_read_and_may_be_a_secret_is_masked() {
+    let pod = stored("Pod", b"");
+    let large = stored("Pod", &field(50, &vec![0; 1472 << 10]));
+    let mut values = vec![
+        frame(2, &pod),
+        frame(1, &[&DEFLATE_FRAME[9..], b"x"].concat()),
+        deflated(pod.len() - 1, &pod),
+        deflated(pod.len() + 1, &pod),
+        deflated(large.len(), &large),
+        deflated(usize::MAX, &pod),
+        b"k8s\0\xffhunter2".to_vec(),
+        br#"{"kind":"Secret","apiVersion":"v1","data":{"pw":"hunter2""#.to_vec(),
+        frame(0, b"\xd9\xd9\xf7\xa2DkindFSecretJapiVersionBv1"),
+    ];
+    values.extend((4..DEFLATE_FRAME.len()).map(|length| DEFLATE_FRAME[..length].to_vec()));
+    values.extend((0..STORED_FRAME.len()).map(|at| {
+        let mut damaged = STORED_FRAME.to_vec();
+        damaged[at] ^= 1;
+        damaged
+    }));
+    for value in values {
+        assert!(Object::read(&value).is_none(), "{value:?}");
+        let expected = format!("(masked, length {})\n", value.len());
+        assert_eq!(masked_as_yaml(b"", &value), Some(expected), "{value:?}");
+    }
+    assert!(masked_as_yaml(b"/registry/secrets/a/b", b"hunter2").is_some());
+    assert!(masked_as_yaml(b"/registry/secrets/a/b", b"k8s:enc:aescbc:v1:key:x").is_none());
+    assert!(masked_as_yaml(b"/registry/leases/secrets/b", b"Secret").is_none());
 }
 
 #[test]

@@ -36,7 +36,8 @@ function indent(text) {
 }
 
 /** Whether a value is worth sending to the local process, which decides whether it is an object of Kubernetes. */
-const mayBeObject = (bytes) => bytes.startsWith("k8s\0") || (/^\s*\{/.test(bytes) && bytes.includes('"apiVersion"'));
+const mayBeObject = (bytes) => /^(k8s\0|\0k8s)/.test(bytes) || bytes.includes("\x12\x06Secret")
+  || (/^(\s*\{|\xd9\xd9\xf7)/.test(bytes) && bytes.includes("apiVersion"));
 
 /**
  * Reads a value. `forms` are the names of its forms, the most readable one first, and `format` returns one of them.

@@ -78,6 +78,8 @@ async fn objects_are_shown_whole_and_secrets_on_request() {
         r#"{"data":{"pw":"aHVudGVy"},"apiVersion":"v1","kind":"Secret","metadata":{"name":"db"}}"#,
     )
     .await;
+    put(&client, "/new/frame", "\0k8s\x07hunter2").await;
+    browser.shows("(masked, length 12)").await;
     browser.shows("Pod default/web").await;
     browser.shows("Secret db").await;
     assert_eq!(browser.eval(LEAKS).await, false);

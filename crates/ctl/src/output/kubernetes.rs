@@ -1,12 +1,15 @@
 //! `get --kubernetes`: a stream of YAML documents, one for each key.
 
 use ferrite_cli::flags::ParsedFlags;
-use ferrite_kubernetes::{Object, bytes_as_yaml};
+use ferrite_kubernetes::{Object, bytes_as_yaml, masked_as_yaml};
 use ferrite_proto::mvccpb::KeyValue;
 
 use super::{OutputFormat, Printer};
 use crate::exit::Failure;
 use crate::go_text::quote;
+
+/// The comment of a document in which something is masked.
+const MASKED: &str = "# --show-secrets shows what is masked.\n";
 
 /// What the documents contain.
 #[derive(Clone, Copy, Debug)]
@@ -36,18 +39,21 @@ impl Style {
         }))
     }
 
-    /// Returns the document of a key. A value that is no object becomes a string.
+    /// Returns the document of a key. A value that is no object becomes a string, unless it may be a Secret.
     pub fn document(self, pair: &KeyValue) -> String {
         let mut text = "---\n".to_owned();
         if self.shows_keys {
             text += &format!("# {}\n", quote(&pair.key));
         }
         let Some(mut object) = Object::read(&pair.value) else {
-            return text + &bytes_as_yaml(&pair.value);
+            return match masked_as_yaml(&pair.key, &pair.value).filter(|_| !self.shows_secrets) {
+                Some(masked) => text + MASKED + &masked,
+                None => text + &bytes_as_yaml(&pair.value),
+            };
         };
         object.set_revision(pair.mod_revision);
         if !self.shows_secrets && object.mask_secret() {
-            text += "# --show-secrets shows what is masked.\n";
+            text += MASKED;
         }
         text + &object.yaml()
     }

@@ -31,6 +31,18 @@ fn objects_and_other_values_become_yaml_documents() {
     );
     let shown = etcdctl("get --kubernetes --show-secrets --print-value-only /a", b"");
     assert_eq!(shown.stdout, format!("---\n{secret}"));
+    // A frame of Kubernetes 1.38, and one with an unknown algorithm.
+    let frame = b"\0k8s\0\xdd\xf2H\xe3k8s\0\n\x0c\n\x02v1\x12\x06Secret\x12\x10\n\x03\n\x01a\x12\t\n\x02pw\x12\x03abc";
+    etcdctl("put framed/1", frame);
+    etcdctl("put framed/2", b"\0k8s\x07abc");
+    let framed = etcdctl("get --kubernetes --prefix framed/", b"").stdout;
+    assert!(framed.contains("  pw: (masked, length 3)\n"), "{framed}");
+    assert!(
+        framed.ends_with("masked.\n(masked, length 8)\n"),
+        "{framed}"
+    );
+    let shown = etcdctl("get --kubernetes --show-secrets framed/2", b"").stdout;
+    assert!(shown.contains("abc"), "{shown}");
     for line in [
         "get /a --show-secrets",
         "get /a --kubernetes -w json",
