@@ -10,8 +10,6 @@ use ferrite_node::pacing::fair_queue::{
 const MB: usize = 1 << 20;
 const UNLIMITED: Limits = Limits {
     window: u64::MAX,
-    narrow_min: u64::MAX / 2,
-    allowance: u64::MAX,
     waiting_max: u64::MAX,
 };
 
@@ -35,18 +33,16 @@ fn clients(count: usize, bytes: usize) -> Clients {
 /// Runs for 20 s at 50 MB/s. Returns the sorted latencies of each connection, without the first two seconds.
 fn run(limits: Limits, sync: Duration, connections: &[Clients]) -> Vec<Vec<Duration>> {
     let start = Instant::now();
-    let (mut now, mut foreign) = (start, 0);
-    let mut queue = FairQueue::<(usize, Instant)>::new(limits, now);
+    let mut now = start;
+    let mut queue = FairQueue::<(usize, Instant)>::new(limits);
     let mut in_raft = VecDeque::<(usize, Instant, Option<Slot>)>::new();
     let mut latencies = vec![Vec::new(); connections.len()];
     let all = connections.iter().enumerate();
     let mut sending: Vec<usize> = all.flat_map(|(at, some)| vec![at; some.count]).collect();
     while now < start + Duration::from_secs(20) {
-        queue.advance(|| foreign, now);
         for at in sending.drain(..) {
             let (id, cost) = (ConnectionId(at as u64), cost(connections[at].bytes));
             if connections[at].are_foreign {
-                foreign += cost;
                 in_raft.push_back((at, now, None));
             } else if let Arrival::Granted(slot) = queue.arrive(id, cost, now, || (at, now)) {
                 in_raft.push_back((at, now, Some(slot)));
@@ -59,7 +55,7 @@ fn run(limits: Limits, sync: Duration, connections: &[Clients]) -> Vec<Vec<Durat
         now += sync + Duration::from_micros(bytes / 50);
         for (at, sent, slot) in in_raft.drain(..) {
             if let Some(slot) = slot {
-                queue.release(slot, Ending::Applied, now);
+                queue.release(slot, Ending::Applied);
             }
             if (2..20).contains(&(now - start).as_secs()) {
                 latencies[at].push(now - sent);
@@ -81,8 +77,8 @@ fn p99(sorted: &[Duration]) -> Duration {
 }
 
 #[test]
-fn a_flood_delays_a_light_writer_little_on_any_member() {
-    for flood in [clients(512, 4_000), clients(32, MB)] {
+fn a_flood_delays_a_light_writer_by_one_window_on_any_member() {
+    for flood in [clients(4_000, 20_000), clients(128, MB)] {
         for are_foreign in [false, true] {
             let light = Clients {
                 are_foreign,
@@ -90,9 +86,10 @@ fn a_flood_delays_a_light_writer_little_on_any_member() {
             };
             let seen = paced(5, &[flood, light]);
             let unpaced = run(UNLIMITED, Duration::from_millis(5), &[flood, light]);
-            assert!(p99(&unpaced[1]) > Duration::from_millis(55));
+            assert!(p99(&unpaced[1]) > Duration::from_millis(1_500));
+            // The device writes a window in a third of a second.
             assert!(
-                p99(&seen[1]) < Duration::from_millis(50),
+                p99(&seen[1]) < Duration::from_millis(400),
                 "{:?}",
                 p99(&seen[1])
             );
@@ -118,10 +115,17 @@ fn equal_writers_keep_their_throughput() {
 }
 
 #[test]
-fn a_distant_quorum_widens_the_window_of_a_heavy_writer() {
-    let seen = paced(50, &[clients(512, 4_000), clients(1, 900)]);
-    // The smallest windows would allow 50 proposals for each of the 340 syncs.
-    assert!(seen[0].len() > 2 * 50 * 340, "{}", seen[0].len());
+fn a_light_writer_takes_no_throughput_from_heavy_ones_at_any_distance() {
+    for sync_ms in [1, 5, 30, 200] {
+        for heavy in [clients(4, 300_000), clients(512, 4_000), clients(32, MB)] {
+            let alone = paced(sync_ms, &[heavy])[0].len();
+            let beside = paced(sync_ms, &[heavy, clients(1, 900)])[0].len();
+            assert!(
+                beside * 10 >= alone * 9,
+                "{sync_ms} ms: {beside} of {alone}"
+            );
+        }
+    }
 }
 
 #[test]
@@ -137,7 +141,7 @@ fn tiny(waiting_max: u64, now: Instant) -> (FairQueue<&'static str>, Slot) {
         waiting_max,
         ..UNLIMITED
     };
-    let mut queue = FairQueue::new(limits, now);
+    let mut queue = FairQueue::new(limits);
     let Arrival::Granted(slot) = queue.arrive(ConnectionId(1), 100, now, || "first") else {
         panic!("a proposal of any size enters an idle queue");
     };
@@ -163,12 +167,12 @@ fn an_abandoned_proposal_counts_until_a_later_one_is_applied() {
     for caller in ["second", "third"] {
         queue.arrive(ConnectionId(1), 1, now, || caller);
     }
-    queue.release(slot, Ending::Abandoned, now);
+    queue.release(slot, Ending::Abandoned);
     let Some(("second", Some(slot))) = queue.next_turn(now) else {
         panic!("one proposal finds out whether raft has room");
     };
     assert!(queue.next_turn(now).is_none());
-    queue.release(slot, Ending::Applied, now);
+    queue.release(slot, Ending::Applied);
     assert_eq!(queue.in_raft(), 0);
     assert!(matches!(queue.next_turn(now), Some(("third", Some(_)))));
 }

@@ -557,9 +557,6 @@ impl World {
                 running.tokens.follow(changes, now);
             }
         }
-        if let Some(running) = self.running(member_index) {
-            running.turns.foreign_cost += effects.foreign_cost;
-        }
         for (id, answer) in &effects.answers {
             if !self.continue_or_crash(member_index) {
                 return;

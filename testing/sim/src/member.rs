@@ -396,7 +396,7 @@ impl Member {
             applied: AppliedIndex::new(applied),
             ids,
             waiting: BTreeSet::new(),
-            turns: Turns::new(seed, now),
+            turns: Turns::new(seed),
 
             shadow,
             revision,

@@ -23,7 +23,6 @@ impl World {
         };
         let turns = &mut running.turns;
         let connection = ConnectionId((client % CONNECTIONS) as u64);
-        turns.queue.advance(|| turns.foreign_cost, now);
         let cost = cost(proposal.data.len());
         match (turns.queue).arrive(connection, cost, now, || proposal.clone()) {
             Arrival::Granted(slot) => {
@@ -40,7 +39,6 @@ impl World {
 
     /// Gives up what a request holds in the queue, if anything.
     pub(crate) fn end_turn(&mut self, member_index: usize, id: u64, is_answered: bool) {
-        let now = self.instant(member_index);
         let Some(running) = &mut self.members[member_index].running else {
             return;
         };
@@ -53,7 +51,7 @@ impl World {
                 true => Ending::Applied,
                 false => Ending::Abandoned,
             };
-            turns.queue.release(slot, ending, now);
+            turns.queue.release(slot, ending);
         }
         self.give_turns(member_index);
     }

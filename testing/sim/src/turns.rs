@@ -1,7 +1,6 @@
 //! A member's queue of client proposals, which is the production code, and what each request holds in it.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
 use ferrite_node::pacing::fair_queue::{FairQueue, Limits, Place, Slot, cost};
 use ferrite_node::stage::raft::Proposal;
@@ -11,24 +10,19 @@ pub struct Turns {
     pub(crate) queue: FairQueue<Proposal>,
     pub(crate) places: BTreeMap<u64, Place>,
     pub(crate) slots: BTreeMap<u64, Slot>,
-    /// Total cost of the applied entries that other members proposed.
-    pub(crate) foreign_cost: u64,
 }
 
 impl Turns {
     /// One in four runs has room for so few proposals that the handful of clients have to wait.
-    pub(crate) fn new(seed: u64, now: Instant) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         let mut limits = Limits::for_memory(None);
         if seed.is_multiple_of(4) {
             limits.window = cost(0) * (1 + seed / 4 % 3);
-            limits.narrow_min = cost(0);
-            limits.allowance = cost(0);
         }
         Turns {
-            queue: FairQueue::new(limits, now),
+            queue: FairQueue::new(limits),
             places: BTreeMap::new(),
             slots: BTreeMap::new(),
-            foreign_cost: 0,
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Makes the proposals of clients wait as [`FairQueue`] decides.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use ferrite_metrics::Metrics;
@@ -18,8 +17,6 @@ type Caller = oneshot::Sender<Slot>;
 /// The queue of a member, shared by the threads that serve clients.
 pub(crate) struct Admission {
     state: Mutex<State>,
-    /// Cost of the applied entries that other members proposed.
-    foreign_cost: Arc<AtomicU64>,
     metrics: Arc<Metrics>,
 }
 
@@ -39,14 +36,13 @@ pub(crate) struct Turn<'a> {
 }
 
 impl Admission {
-    pub(crate) fn new(config: &Config, foreign_cost: Arc<AtomicU64>, now: Instant) -> Self {
+    pub(crate) fn new(config: &Config, now: Instant) -> Self {
         let limits = Limits::for_memory(config.memory_limit);
         Admission {
             state: Mutex::new(State {
-                queue: FairQueue::new(limits, now),
+                queue: FairQueue::new(limits),
                 progressed: now,
             }),
-            foreign_cost,
             metrics: Arc::clone(&config.metrics),
         }
     }
@@ -60,7 +56,6 @@ impl Admission {
     pub(crate) fn arrive(&self, connection: ConnectionId, cost: u64, now: Instant) -> Turn<'_> {
         let mut receiver = None;
         let queue = &mut self.state.lock().queue;
-        queue.advance(|| self.foreign_cost.load(Ordering::Relaxed), now);
         let arrival = queue.arrive(connection, cost, now, || {
             let channel = oneshot::channel();
             receiver = Some(channel.1);
@@ -84,7 +79,7 @@ impl Admission {
         while let Some((caller, slot)) = queue.next_turn(now) {
             match slot.map(|slot| caller.send(slot)) {
                 Some(Ok(())) => {}
-                Some(Err(slot)) => queue.release(slot, Ending::Unused, now),
+                Some(Err(slot)) => queue.release(slot, Ending::Unused),
                 None => self.metrics.pacing_refusals.inc(),
             }
         }
@@ -140,7 +135,7 @@ impl Drop for Turn<'_> {
             self.slot = receiver.try_recv().ok();
         }
         if let Some(slot) = self.slot.take() {
-            state.queue.release(slot, self.ending, now);
+            state.queue.release(slot, self.ending);
         }
         if self.ending == Ending::Applied {
             state.progressed = now;

@@ -59,6 +59,7 @@ impl Node {
         let ids = recovered.request_ids(unix_ms, nonce);
         let marker = Marker::of_running(&recovered.disk, &config, &recovered.history);
         let history = Arc::new(HistoryFilter::new(Arc::clone(&recovered.history)));
+        let disk = recovered.disk.clone();
         let stages = assemble(&config, recovered, nonce, nonce >> 1, now)?;
         let applier = stages.apply.applier();
         let (store, auth) = (Arc::clone(applier.store()), applier.auth().view().clone());
@@ -86,7 +87,7 @@ impl Node {
             member_id,
             warn_apply: config.warn_apply,
             compacting: None,
-            on_fatal,
+            on_fatal: on_fatal.clone(),
         };
         let own = raft.clone();
         let threads = Threads {
@@ -98,7 +99,9 @@ impl Node {
             commit: spawn("commit", move || commit.run())?,
         };
         let node = Node(Arc::new(Inner {
-            admission: Admission::new(&config, Arc::clone(&links.foreign_cost), now),
+            disk,
+            on_fatal,
+            admission: Admission::new(&config, now),
             config,
             member_id,
             cluster_id,

@@ -10,31 +10,6 @@ pub const WINDOW_BYTES: u64 = 16 << 20;
 /// Most proposals of a member's clients in raft. It is below the backlog of 5,000 entries at which a member refuses
 /// proposals, so that a flood of small writes waits too.
 pub const WINDOW_PROPOSALS: usize = 4_096;
-/// Cost that each connection may have in raft regardless of the narrow window: what a client of 2 MB/s sends during a
-/// slow commit.
-pub const ALLOWANCE_BYTES: u64 = 128 << 10;
-/// Smallest narrow window. Some dozens of writes still share a sync.
-pub const NARROW_MIN_BYTES: u64 = 128 << 10;
-
-/// Interval over which the load is averaged and connections are compared. It covers several commits on a slow disk.
-pub const PERIOD: Duration = Duration::from_millis(250);
-/// A connection counts as a writer for this long after its last proposal. Kubernetes renews its leader locks every 2 s.
-pub const WRITER_MEMORY: Duration = Duration::from_secs(3);
-/// A connection needs protection if another one asks for this many times as much. Equal clients differ by less.
-pub const DEMAND_RATIO: u64 = 8;
-/// The clients of other members need protection if this member's clients write this many times as much as all of them.
-pub const MEMBER_RATIO: u64 = 2;
-
-/// The narrow window shrinks if a proposal takes this many times as long as with the smallest window, and grows below
-/// the square root of it. Durations vary by about as much without any change.
-pub const LATENCY_TOLERANCE: f64 = 1.5;
-/// Most growth of the narrow window for one proposal. A second large proposal in raft doubles the delay of the others,
-/// so it is tried seldom.
-pub const GROWTH_STEP_BYTES: u64 = 16 << 10;
-/// Interval at which the narrow window starts again from its minimum, because the usual duration changes with the load.
-pub const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// Length of that measurement, in commits. It is a small part of the interval even with a distant quorum.
-pub const PROBE_COMMITS: u32 = 8;
 /// A proposal whose caller has left counts as in raft for at most this long. Raft has applied or lost it by then.
 pub const ABANDONED_MAX: Duration = Duration::from_secs(10);
 
@@ -56,6 +31,8 @@ pub const RATE_BURST: Duration = Duration::from_secs(1);
 /// One request uses up at most this much of a rate, which keeps the arithmetic of times in range.
 pub const RATE_DEBT_MAX: Duration = Duration::from_secs(86_400);
 
+/// Interval over which the load of the log is averaged. It covers several commits on a slow disk.
+pub const PERIOD: Duration = Duration::from_millis(250);
 /// While the log writes all the time, background work pauses this many times as long as it worked. It keeps a quarter of
 /// one thread, in which a compaction deletes what 100,000 nodes write.
 pub const BACKGROUND_PAUSE_FACTOR: f64 = 3.0;

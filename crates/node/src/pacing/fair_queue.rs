@@ -4,18 +4,14 @@
 //! The order is self-clocked fair queueing: each proposal gets a tag, which is its connection's previous tag plus its
 //! cost, and the lowest tag goes first.
 //!
-//! There are two windows. The wide one always applies. The narrow one applies under contention, to what a connection
-//! has in raft beyond its allowance.
+//! The window does not depend on who else writes. A smaller one would shorten the wait of a light writer, but only by taking
+//! throughput from the others: most of it if the quorum is far away.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::time::Instant;
 
-use super::constants::{
-    ABANDONED_MAX, ALLOWANCE_BYTES, NARROW_MIN_BYTES, PERIOD, PROPOSAL_OVERHEAD_BYTES,
-    WINDOW_BYTES, WINDOW_PROPOSALS, WRITER_MEMORY,
-};
-use super::contention::Contention;
-use super::narrow_window::NarrowWindow;
+use super::constants::{ABANDONED_MAX, PROPOSAL_OVERHEAD_BYTES, WINDOW_BYTES, WINDOW_PROPOSALS};
 use crate::memory::Budget;
 
 /// Identifies a client connection among those that are open.
@@ -25,12 +21,8 @@ pub struct ConnectionId(pub u64);
 /// The sizes of a queue, as costs.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// The wide window.
+    /// What may be in raft.
     pub window: u64,
-    /// The smallest narrow window.
-    pub narrow_min: u64,
-    /// What a connection may have in raft regardless of the narrow window.
-    pub allowance: u64,
     /// What may wait. Beyond it, the proposals that would go last are refused.
     pub waiting_max: u64,
 }
@@ -40,8 +32,6 @@ impl Limits {
     pub fn for_memory(memory_limit: Option<u64>) -> Self {
         Limits {
             window: WINDOW_BYTES,
-            narrow_min: NARROW_MIN_BYTES,
-            allowance: ALLOWANCE_BYTES,
             waiting_max: Budget::of(memory_limit).waiting_bytes(),
         }
     }
@@ -55,9 +45,7 @@ pub fn cost(bytes: usize) -> u64 {
 /// The right of one proposal to be in raft. It must be returned with [`FairQueue::release`].
 #[derive(Debug)]
 pub struct Slot {
-    connection: ConnectionId,
     cost: u64,
-    is_beyond_allowance: bool,
     granted: Instant,
 }
 
@@ -69,7 +57,7 @@ pub enum Ending {
     /// It never entered raft.
     Unused,
     /// Its caller has left, and it may still be in raft. It counts until a later proposal is applied, so that short
-    /// deadlines are no way around the windows.
+    /// deadlines are no way around the window.
     Abandoned,
 }
 
@@ -93,16 +81,13 @@ struct Waiting<T> {
     caller: T,
 }
 
-#[derive(Debug)]
+/// A connection with proposals that wait.
+#[derive(Debug, Default)]
 struct Writer {
-    in_raft: u64,
-    waiting: u64,
-    /// Tag of its last waiting proposal.
+    /// Number of these proposals.
+    waiting: usize,
+    /// Tag of the last one.
     tag: u64,
-    /// Highest demand in the current period, and in the last period that had any.
-    peak: u64,
-    last_peak: u64,
-    active_at: Instant,
 }
 
 /// The proposals of a member's clients. `T` stands for a caller that waits.
@@ -118,16 +103,12 @@ pub struct FairQueue<T> {
     /// Number and cost of all slots, including the abandoned ones.
     slots: usize,
     in_raft: u64,
-    beyond_allowances: u64,
     abandoned: Vec<Slot>,
-    narrow: NarrowWindow,
-    contention: Contention,
-    period_start: Instant,
 }
 
 impl<T> FairQueue<T> {
     /// Creates an empty queue.
-    pub fn new(limits: Limits, now: Instant) -> Self {
+    pub fn new(limits: Limits) -> Self {
         FairQueue {
             limits,
             writers: BTreeMap::new(),
@@ -137,11 +118,7 @@ impl<T> FairQueue<T> {
             arrivals: 0,
             slots: 0,
             in_raft: 0,
-            beyond_allowances: 0,
             abandoned: Vec::new(),
-            narrow: NarrowWindow::new(limits.narrow_min, limits.window),
-            contention: Contention::default(),
-            period_start: now,
         }
     }
 
@@ -160,26 +137,6 @@ impl<T> FairQueue<T> {
         self.slots == self.abandoned.len()
     }
 
-    /// Compares the writers once in a period. `foreign_total` is the cost of all entries so far that did not come
-    /// from this member's clients. Call it before [`FairQueue::arrive`].
-    pub fn advance(&mut self, foreign_total: impl FnOnce() -> u64, now: Instant) {
-        let age = |at: Instant| now.saturating_duration_since(at);
-        if age(self.period_start) < PERIOD {
-            return;
-        }
-        self.period_start = now;
-        self.free_abandoned(|slot| age(slot.granted) >= ABANDONED_MAX);
-        self.writers.retain(|_, writer| {
-            let demand = writer.in_raft + writer.waiting;
-            if writer.peak > 0 {
-                writer.last_peak = std::mem::replace(&mut writer.peak, demand);
-            }
-            demand > 0 || age(writer.active_at) < WRITER_MEMORY
-        });
-        let peaks = self.writers.values().map(|writer| writer.last_peak);
-        self.contention.end_period(peaks, foreign_total(), now);
-    }
-
     /// Decides about a new proposal. `caller` is called if it has to wait.
     pub fn arrive(
         &mut self,
@@ -188,29 +145,18 @@ impl<T> FairQueue<T> {
         now: Instant,
         caller: impl FnOnce() -> T,
     ) -> Arrival {
-        let writer = self.writers.entry(connection).or_insert(Writer {
-            in_raft: 0,
-            waiting: 0,
-            tag: 0,
-            peak: 0,
-            last_peak: 0,
-            active_at: now,
-        });
-        writer.active_at = now;
-        writer.peak = writer.peak.max(writer.in_raft + writer.waiting + cost);
-        self.contention.note_demand(writer.peak);
-        let is_beyond = writer.in_raft + cost > self.limits.allowance;
-        let is_first = writer.waiting == 0;
-        let previous = if is_first { 0 } else { writer.tag };
-        let may_overtake = is_first && !is_beyond;
-        if (self.waiting.is_empty() || may_overtake) && self.has_room(cost, is_beyond) {
-            return Arrival::Granted(self.grant(connection, cost, is_beyond, now));
+        let is_old = |slot: &Slot| now.saturating_duration_since(slot.granted) >= ABANDONED_MAX;
+        if self.abandoned.first().is_some_and(is_old) {
+            self.free_abandoned(is_old);
+        }
+        if self.waiting.is_empty() && self.has_room() {
+            return Arrival::Granted(self.grant(cost, now));
         }
         self.arrivals += 1;
-        let place = Place(previous.max(self.clock) + cost, self.arrivals);
-        let writer = self.writer(connection);
+        let writer = self.writers.entry(connection).or_default();
+        let place = Place(writer.tag.max(self.clock) + cost, self.arrivals);
         writer.tag = place.0;
-        writer.waiting += cost;
+        writer.waiting += 1;
         self.waiting_cost += cost;
         let waiting = Waiting {
             connection,
@@ -224,13 +170,11 @@ impl<T> FairQueue<T> {
     /// Returns the next caller whose wait is over: with a slot, or without one if too much waits. Call it after each
     /// change, until it returns `None`.
     pub fn next_turn(&mut self, now: Instant) -> Option<(T, Option<Slot>)> {
-        let (&place, first) = self.waiting.first_key_value()?;
-        let (connection, cost) = (first.connection, first.cost);
-        let is_beyond = self.writer(connection).in_raft + cost > self.limits.allowance;
-        if self.has_room(cost, is_beyond) {
-            self.clock = self.clock.max(place.0);
-            let caller = self.take(place)?.caller;
-            return Some((caller, Some(self.grant(connection, cost, is_beyond, now))));
+        let first = *self.waiting.first_key_value()?.0;
+        if self.has_room() {
+            self.clock = self.clock.max(first.0);
+            let waiting = self.take(first)?;
+            return Some((waiting.caller, Some(self.grant(waiting.cost, now))));
         }
         if self.waiting_cost <= self.limits.waiting_max {
             return None;
@@ -243,86 +187,51 @@ impl<T> FairQueue<T> {
     pub fn cancel(&mut self, place: Place) -> Option<T> {
         let waiting = self.take(place)?;
         // The connection is not charged for it.
-        let writer = self.writer(waiting.connection);
-        writer.tag = writer.tag.saturating_sub(waiting.cost);
+        if let Some(writer) = self.writers.get_mut(&waiting.connection) {
+            writer.tag = writer.tag.saturating_sub(waiting.cost);
+        }
         Some(waiting.caller)
     }
 
     /// Returns a slot.
-    pub fn release(&mut self, slot: Slot, ending: Ending, now: Instant) {
+    pub fn release(&mut self, slot: Slot, ending: Ending) {
         match ending {
             Ending::Abandoned => return self.abandoned.push(slot),
             Ending::Unused => {}
-            Ending::Applied => {
-                let is_limiting = !self.waiting.is_empty() && self.contention.exists();
-                if is_limiting && slot.is_beyond_allowance {
-                    self.narrow.answered(slot.cost, slot.granted, now);
-                }
-                self.contention.note_answer(slot.cost);
-                self.free_abandoned(|earlier| earlier.granted <= slot.granted);
-            }
+            Ending::Applied => self.free_abandoned(|earlier| earlier.granted <= slot.granted),
         }
-        self.free(&slot);
-    }
-
-    /// One proposal may exceed a window, so that a proposal of any size gets its turn. An idle queue always has room:
-    /// only an applied proposal shows that the abandoned ones have left raft.
-    fn has_room(&self, cost: u64, is_beyond_allowance: bool) -> bool {
-        let is_full = self.in_raft >= self.limits.window || self.slots >= WINDOW_PROPOSALS;
-        let is_narrowed = is_beyond_allowance
-            && self.beyond_allowances > 0
-            && self.beyond_allowances + cost > self.narrow.bytes()
-            && self.contention.exists();
-        !(is_full || is_narrowed) || self.is_idle()
-    }
-
-    fn grant(
-        &mut self,
-        connection: ConnectionId,
-        cost: u64,
-        is_beyond_allowance: bool,
-        now: Instant,
-    ) -> Slot {
-        self.writer(connection).in_raft += cost;
-        self.slots += 1;
-        self.in_raft += cost;
-        self.beyond_allowances += if is_beyond_allowance { cost } else { 0 };
-        Slot {
-            connection,
-            cost,
-            is_beyond_allowance,
-            granted: now,
-        }
-    }
-
-    fn free(&mut self, slot: &Slot) {
-        self.writer(slot.connection).in_raft -= slot.cost;
         self.slots -= 1;
         self.in_raft -= slot.cost;
-        if slot.is_beyond_allowance {
-            self.beyond_allowances -= slot.cost;
-        }
+    }
+
+    /// One proposal may exceed the window, so that a proposal of any size gets its turn. An idle queue always has room:
+    /// only an applied proposal shows that the abandoned ones have left raft.
+    fn has_room(&self) -> bool {
+        (self.in_raft < self.limits.window && self.slots < WINDOW_PROPOSALS) || self.is_idle()
+    }
+
+    fn grant(&mut self, cost: u64, granted: Instant) -> Slot {
+        self.slots += 1;
+        self.in_raft += cost;
+        Slot { cost, granted }
     }
 
     fn free_abandoned(&mut self, has_left: impl Fn(&Slot) -> bool) {
-        if self.abandoned.is_empty() {
-            return;
-        }
-        let left = self.abandoned.extract_if(.., |slot| has_left(slot));
-        for slot in left.collect::<Vec<_>>() {
-            self.free(&slot);
+        for slot in self.abandoned.extract_if(.., |slot| has_left(slot)) {
+            self.slots -= 1;
+            self.in_raft -= slot.cost;
         }
     }
 
     fn take(&mut self, place: Place) -> Option<Waiting<T>> {
         let waiting = self.waiting.remove(&place)?;
-        self.writer(waiting.connection).waiting -= waiting.cost;
         self.waiting_cost -= waiting.cost;
+        if let Entry::Occupied(mut writer) = self.writers.entry(waiting.connection) {
+            writer.get_mut().waiting -= 1;
+            if writer.get().waiting == 0 {
+                writer.remove();
+            }
+        }
         Some(waiting)
-    }
-
-    fn writer(&mut self, connection: ConnectionId) -> &mut Writer {
-        let writer = self.writers.get_mut(&connection);
-        writer.unwrap_or_else(|| unreachable!("a writer is kept while it has proposals"))
     }
 }

@@ -4,7 +4,5 @@
 
 pub mod background;
 pub mod constants;
-mod contention;
 pub mod fair_queue;
-mod narrow_window;
 pub mod rate;

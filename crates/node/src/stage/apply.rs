@@ -34,11 +34,10 @@ use super::raft::{ApplyJob, Input as RaftInput};
 use crate::database::engine::DatabaseView;
 use crate::database::history_file::HistoryFile;
 use crate::database::metadata::DatabaseMetadata;
-use crate::pacing::fair_queue;
 use crate::state::leases::LeaseChange;
+use crate::state::version;
 use crate::state::watch_hub::WatchChange;
 use crate::state::{Event, ProposalResult};
-use crate::state::{ids, version};
 use repair::RepairState;
 
 pub use repair::Order;
@@ -85,8 +84,6 @@ pub struct Effects<R> {
     pub tokens: Vec<TokenChange>,
     /// Replies to clients, by request ID.
     pub answers: Vec<(u64, ProposalResult)>,
-    /// Cost of the applied entries that other members proposed.
-    pub foreign_cost: u64,
     /// Events for the rest of the server.
     pub events: Vec<Event>,
     /// Changes for watchers, in order.
@@ -114,7 +111,6 @@ impl<R> Default for Effects<R> {
             leases: Vec::new(),
             tokens: Vec::new(),
             answers: Vec::new(),
-            foreign_cost: 0,
             events: Vec::new(),
             watch: Vec::new(),
             commit: Vec::new(),
@@ -436,10 +432,6 @@ impl ApplyStage {
                 super::slow_requests::warn_of_entry(entry, &applied, took, self.params.warn_apply);
             }
             seen(applied.operation, succeeded(&applied), took);
-            let is_own = ids::is_from(applied.request_id, self.applier.member_id());
-            if applied.request_id != 0 && !is_own {
-                effects.foreign_cost += fair_queue::cost(entry.data.len());
-            }
             if applied.effects.contains(&Effect::ClusterAttributes) {
                 (self.history).note_change(&self.cluster, self.applier.cluster(), &entry.data);
             }

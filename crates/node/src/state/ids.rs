@@ -31,7 +31,7 @@ fn prefix_of(member_id: u64) -> u64 {
 }
 
 /// Whether a request ID has the prefix of this member. Two members rarely have the same prefix.
-pub(crate) fn is_from(request_id: u64, member_id: u64) -> bool {
+fn is_from(request_id: u64, member_id: u64) -> bool {
     request_id & !LOW_48 == prefix_of(member_id)
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ferrite_apply::Alarms;
@@ -171,7 +170,6 @@ impl ApplyThread {
     }
 
     fn execute(&self, effects: Effects<ReadWaiter>) {
-        (self.links.foreign_cost).fetch_add(effects.foreign_cost, Ordering::Relaxed);
         let cluster = effects.cluster;
         if let Some(cluster) = &cluster {
             set_version_metric(&self.links.metrics, cluster);

@@ -1,7 +1,6 @@
 //! The queues and the state that connect the threads of a member with each other and with its callers.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
 use ferrite_metrics::Metrics;
@@ -72,8 +71,6 @@ pub struct Links {
     pub pacer: Pacer,
     /// Measures the sync in progress, to detect a stalled disk.
     pub sync_timer: SyncTimer,
-    /// Total cost of the applied entries that other members proposed.
-    pub foreign_cost: Arc<AtomicU64>,
     /// Receives events for the rest of the server.
     pub events: UnboundedSender<Event>,
     /// The metrics of this process.
@@ -120,7 +117,6 @@ impl Links {
             repair: Arc::clone(stages.apply.repair_status()),
             pacer: stages.pacer.clone(),
             sync_timer: SyncTimer::new(now),
-            foreign_cost: Arc::default(),
             events,
             metrics: Arc::clone(&config.metrics),
         }

@@ -79,6 +79,21 @@ async fn a_write_overtakes_a_flood_on_a_follower_and_none_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_light_writer_makes_no_other_write_wait() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().sync_time(Duration::from_millis(100));
+    let cluster = builder.election_ms(3_000).start().await;
+    let (heavy, light) = (patient(&cluster, 0), patient(&cluster, 0));
+    for _ in 0..4 {
+        put(&light, "light", "v").await;
+        for put in flood(&heavy, 4, 300_000).join_all().await {
+            put.expect("a heavy write");
+        }
+    }
+    assert!(sample(&cluster, 0, "ferrite_pacing_waits_total").await < 1.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_health_check_overtakes_a_flood_on_its_own_connection() {
     let _turn = beside_others().await;
     let builder = Cluster::builder().sync_time(Duration::from_millis(1));
