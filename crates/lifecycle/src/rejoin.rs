@@ -141,6 +141,9 @@ pub enum Refusal {
     /// The successor might copy wrong data.
     #[error("the CORRUPT alarm is raised")]
     Corrupt,
+    /// The successor could not join, and the lost voter may return.
+    #[error("a downgrade is under way")]
+    Downgrade,
     /// The successor is absent or behind.
     #[error("the member at {0} has lost its log, and its successor has not caught up")]
     Behind(String),
@@ -227,6 +230,9 @@ fn change_for(facts: &Facts<'_>, request: &Request) -> Result<Option<Change>, Re
     }
     if let Some(used) = entries.iter().find(|m| facts.links.contains_key(&m.id)) {
         return Err(Refusal::Connected(used.id));
+    }
+    if cluster.downgrade.as_ref().is_some_and(|it| it.enabled) {
+        return Err(Refusal::Downgrade);
     }
     facts.check_quorum(|id| facts.links.get(&id) == Some(&Link::Stable))?;
     let lost_learner = entries.holder.filter(|holder| holder.is_learner);

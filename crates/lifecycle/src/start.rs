@@ -70,6 +70,14 @@ pub enum Obstacle {
         "a new ID needs a voter that runs Ferrite; beside etcd before 3.7, one newer than 0.2.0"
     )]
     NoProgram,
+    /// The new ID could not be used.
+    #[error(
+        "this program cannot join the cluster: a downgrade is under way, or its version is another one"
+    )]
+    Incompatible,
+    /// The old files may hold the last copy of a write.
+    #[error("the disk needs {0} MiB more for the leader's database and a segment of the log")]
+    NoSpace(u64),
     /// The members have refused a request.
     #[error("the cluster has not given this member a new ID ({0})")]
     Refused(String),
@@ -99,6 +107,12 @@ impl Obstacle {
             }
             Obstacle::NoProgram => {
                 "Replace this member with etcdctl member remove and etcdctl member add"
+            }
+            Obstacle::Incompatible => {
+                "Mount the volume of this member. If it is lost, cancel the downgrade, or replace this member with etcdctl member remove and etcdctl member add"
+            }
+            Obstacle::NoSpace(_) => {
+                "Free space on this disk, enlarge it, or move the data directory to another disk and leave it empty here"
             }
             Obstacle::Refused(_) => {
                 "A leader with a healthy quorum of the others continues by itself. If the quorum is lost, see docs/disaster-recovery.md"
@@ -356,6 +370,46 @@ impl<'a> Survey<'a> {
     }
 }
 
+/// Sizes on the disk of a member that joins with the files of an old ID, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub struct SpaceFacts {
+    /// What is free.
+    pub available: u64,
+    /// What the leader's database and a new log take.
+    pub needed: u64,
+    /// What the old files take.
+    pub old: u64,
+}
+
+/// Whether a member that joins has space for its new files.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Space {
+    /// The old files can be kept.
+    Enough,
+    /// The old files must be removed, and may be.
+    WithoutOldFiles,
+    /// The member waits.
+    Lacking(Obstacle),
+}
+
+/// Decides for a member that joins `cluster` as `new`. Its old files go only if a rejoin has removed their ID. A quorum was current then,
+/// so it has every write that this ID has acknowledged.
+pub fn space_for_join(
+    bytes: SpaceFacts,
+    cluster: &Cluster,
+    old: Option<Identity>,
+    new: Identity,
+) -> Space {
+    let is_replaced = old.is_some_and(|old| {
+        cluster.is_removed(old.member_id) && are_related(new.member_id, old.member_id)
+    });
+    match bytes.needed.saturating_sub(bytes.available) {
+        0 => Space::Enough,
+        lacking if is_replaced && lacking <= bytes.old => Space::WithoutOldFiles,
+        lacking => Space::Lacking(Obstacle::NoSpace(lacking.div_ceil(1 << 20))),
+    }
+}
+
 /// Why the cluster has removed the ID of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Removal {
@@ -365,7 +419,7 @@ pub enum Removal {
     Final,
 }
 
-/// Decides for a member that has learned of its removal. Returns `None` if no member that answers has applied it.
+/// Decides for a member that has learned of its removal. Returns `None` if the answers cannot tell.
 pub fn after_removal(own: Identity, own_urls: &[String], answers: &Answers) -> Option<Removal> {
     let has_applied = |it: &&Running| {
         let is_removed = match it.role() {
@@ -377,10 +431,15 @@ pub fn after_removal(own: Identity, own_urls: &[String], answers: &Answers) -> O
     let informed = sources(answers).map(|(_, it)| it).filter(has_applied);
     let newest = informed.max_by_key(|it| it.role().map(|role| role.applied))?;
     let mut entries = Entries::at(&newest.cluster, own_urls).iter();
+    // etcd does not know a successor that a removal has named. A voter of Ferrite that is silent or behind may.
+    let is_etcd = |voter: &Member| {
+        running_at(answers, &real_urls(voter)).is_some_and(|it| it.role().is_none())
+    };
+    let may_miss_successor = newest.role().is_none() && !newest.cluster.voters().all(is_etcd);
     match entries.any(|entry| are_related(entry.id, own.member_id))
         && !injected_bug!("replacement-is-final")
     {
         true => Some(Removal::Replaced),
-        false => Some(Removal::Final),
+        false => (!may_miss_successor).then_some(Removal::Final),
     }
 }

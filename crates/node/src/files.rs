@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 /// The end of the name of a file that a repair or a rejoin has replaced, and keeps for a while.
 pub const DAMAGED_SUFFIX: &str = ".damaged";
+/// The file in the member's directory which records that `--force-new-cluster` was executed.
+pub const FORCED_FILE: &str = "forced";
 
 /// The files of one data directory.
 #[derive(Debug, Clone)]

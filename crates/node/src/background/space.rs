@@ -8,7 +8,6 @@ use ferrite_proto::etcdserverpb::{
 };
 use tokio::time::Instant;
 
-use crate::database::disk::Disk;
 use crate::{Node, hex};
 
 /// Interval between two checks of the database's size.
@@ -74,7 +73,7 @@ pub async fn run(node: Node) {
 /// Returns `false` if the database cannot be defragmented.
 async fn defragment(node: &Node, usage: Usage) -> bool {
     let needed = usage.in_use + DISK_RESERVE_BYTES;
-    let available = Disk::real().available_bytes(&node.config().data_dir);
+    let available = node.disk().available_bytes(&node.config().data_dir);
     if available.is_some_and(|available| available < needed) {
         tracing::warn!(
             "current-db-size-bytes" = usage.size,

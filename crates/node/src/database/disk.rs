@@ -9,12 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_bolt::{Db, Error as BoltError, Opening, Options, PageFile};
-use ferrite_wal::fs::{Fs, LogFile, OpenMode, RealFs};
+use ferrite_wal::fs::{Fs, LogFile, OpenMode};
 use ferrite_wal::snap::SnapDir;
 use ferrite_wal::{FileUpkeep, Options as WalOptions};
 
 use super::engine::{self, Engine};
 use super::index_file::Location;
+use super::pinned_fs::PinnedFs;
 use crate::config::{Config, DatabaseOptions};
 use crate::files::DatabaseFiles;
 
@@ -29,19 +30,21 @@ pub struct Disk {
     upkeep: FileUpkeep,
     /// Overrides the configured size of the database's page cache, in bytes.
     cache_bytes: Option<usize>,
-    real: bool,
+    /// Set on the real disk.
+    real: Option<Arc<PinnedFs>>,
 }
 
 impl Disk {
     /// The operating system's files.
     pub fn real() -> Disk {
         let options = WalOptions::default();
+        let fs = Arc::new(PinnedFs::default());
         Disk {
-            fs: Arc::new(RealFs),
+            fs: fs.clone(),
             segment_bytes: options.segment_bytes,
             upkeep: options.upkeep,
             cache_bytes: None,
-            real: true,
+            real: Some(fs),
         }
     }
 
@@ -53,7 +56,7 @@ impl Disk {
             segment_bytes,
             upkeep: FileUpkeep::Inline,
             cache_bytes: None,
-            real: false,
+            real: None,
         }
     }
 
@@ -72,6 +75,27 @@ impl Disk {
             cache_bytes: self.cache_bytes.unwrap_or(options.cache_bytes),
             ..options
         }
+    }
+
+    /// Pins the directories of the member that exist. If another one appears at their paths, all operations of this disk fail.
+    pub fn pin_directories(&self, config: &Config) {
+        if let Some(fs) = &self.real {
+            fs.pin(config.member_dir());
+            fs.pin(config.wal_dir());
+        }
+    }
+
+    /// Lets the paths lead to any directories again.
+    pub fn unpin_directories(&self) {
+        self.real.iter().for_each(|fs| fs.unpin_all());
+    }
+
+    /// Checks that the paths lead to the pinned directories.
+    ///
+    /// # Errors
+    /// A volume was mounted over one of them.
+    pub fn check_directories(&self) -> io::Result<()> {
+        self.real.as_ref().map_or(Ok(()), |fs| fs.check())
     }
 
     /// Its file operations.
@@ -101,7 +125,7 @@ impl Disk {
     /// # Errors
     /// The disk reports an error other than a missing file.
     pub fn exists(&self, path: &Path) -> io::Result<bool> {
-        if self.real {
+        if self.real.is_some() {
             return path.try_exists();
         }
         Ok(self.open_if_there(path)?.is_some())
@@ -164,13 +188,15 @@ impl Disk {
     }
 
     fn lock(&self, path: &Path, options: Options) -> Result<Opening, BoltError> {
-        if self.real {
-            return engine::lock(path, options);
-        }
-        let pages = self.pages(path).map_err(|error| BoltError::Io {
+        let failed = |error| BoltError::Io {
             action: format!("open {}", path.display()),
             source: Arc::new(error),
-        })?;
+        };
+        if self.real.is_some() {
+            self.check_directories().map_err(failed)?;
+            return engine::lock(path, options);
+        }
+        let pages = self.pages(path).map_err(failed)?;
         Opening::on(Arc::new(pages), options)
     }
 
@@ -212,7 +238,7 @@ impl Disk {
 
     /// The space that this process can still use on the disk of a path, in bytes; `None` if the system does not report it.
     pub fn available_bytes(&self, path: &Path) -> Option<u64> {
-        if !self.real {
+        if self.real.is_none() {
             return self.fs.free_bytes();
         }
         let disk = rustix::fs::statvfs(path).ok()?;
@@ -226,7 +252,7 @@ impl Disk {
 
     /// The time since a file was last written or renamed. A simulated disk does not know it.
     pub fn age(&self, path: &Path) -> Option<Duration> {
-        let metadata = self.real.then(|| std::fs::metadata(path))?.ok()?;
+        let metadata = self.real.as_ref().map(|_| std::fs::metadata(path))?.ok()?;
         let changed = u64::try_from(std::os::unix::fs::MetadataExt::ctime(&metadata)).ok()?;
         std::time::UNIX_EPOCH
             .elapsed()
@@ -244,7 +270,7 @@ impl Disk {
             cache_bytes: READ_ONLY_CACHE_BYTES,
             ..Options::default()
         };
-        if self.real {
+        if self.real.is_some() {
             return Db::open(path, options);
         }
         let file = (self.fs.open(path, OpenMode::Read)).map_err(|error| BoltError::Io {

@@ -10,6 +10,7 @@ pub mod history_file;
 pub mod incoming;
 pub mod index_file;
 pub mod metadata;
+mod pinned_fs;
 mod read_ahead;
 pub mod replay;
 pub mod snapshot;

@@ -31,9 +31,11 @@ use ferrite_mvcc::Store;
 use ferrite_peer::Transport;
 use parking_lot::Mutex;
 
+use crate::OnFatal;
 use crate::channel::queue;
 use crate::channel::shared_stage::SharedStage;
 use crate::config::Config;
+use crate::database::disk::Disk;
 use crate::database::engine::Engine;
 use crate::state::ExpiryObserver;
 use crate::state::applied_state::AppliedState;
@@ -69,6 +71,8 @@ unsafe impl Sync for Node {}
 const _: fn(&Node) -> &(dyn Send + Sync) = |Node(field)| field;
 
 struct Inner {
+    disk: Disk,
+    on_fatal: OnFatal,
     config: Config,
     member_id: u64,
     cluster_id: u64,
@@ -108,6 +112,18 @@ impl Node {
     /// The history of this member, and what it knows of other ones.
     pub fn history(&self) -> &HistoryFilter {
         &self.0.history
+    }
+
+    /// The disk of this member.
+    pub fn disk(&self) -> &Disk {
+        &self.0.disk
+    }
+
+    /// Ends the process if a volume was mounted over the member's directory. The next start uses that volume. This blocks.
+    pub fn check_directories(&self) {
+        if let Err(error) = self.0.disk.check_directories() {
+            self.0.on_fatal.report(error);
+        }
     }
 
     /// Whether this member had run before this start.

@@ -12,7 +12,6 @@ use super::log_scrub::{self, Replacement};
 use crate::Node;
 use crate::background::tasks::publish;
 use crate::database::damage::Scrub;
-use crate::database::disk::Disk;
 use crate::presence::Topic;
 
 /// Sets a gauge to the current time.
@@ -102,7 +101,7 @@ async fn scrub_database(node: &Node) -> Result<usize, String> {
 /// Returns the number of damaged segments, and has them replaced.
 async fn scrub_log(node: &Node) -> Result<usize, String> {
     let damaged = paced(node, |node, pause| {
-        log_scrub::find_damage(&Disk::real(), node.config(), node.applied_index(), pause)
+        log_scrub::find_damage(node.disk(), node.config(), node.applied_index(), pause)
             .map_err(|error| error.to_string())
     })
     .await?;
@@ -136,7 +135,7 @@ async fn replace(node: &Node, replacement: Replacement) -> Result<(), String> {
 
 async fn take_steps(node: &Node, mut replacement: Replacement) -> Result<(), String> {
     loop {
-        let step = replacement.step(&Disk::real(), node.config());
+        let step = replacement.step(node.disk(), node.config());
         let Some(effects) = step.map_err(|error| error.to_string())? else {
             return Ok(());
         };

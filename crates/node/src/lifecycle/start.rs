@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use ferrite_lifecycle::Wait;
 use ferrite_lifecycle::answer::{Answers, Request, Starting};
-use ferrite_lifecycle::directory::{Force, Remedy, remedy};
+use ferrite_lifecycle::directory::{Force, Identity, Remedy, remedy};
 use ferrite_lifecycle::flags::Flags;
-use ferrite_lifecycle::start::{self, Directory, Obstacle, Removal, Step};
+use ferrite_lifecycle::start::{self, Directory, Obstacle, Removal, Space, SpaceFacts, Step};
+use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::Cluster;
 use ferrite_wal::Wal;
 
@@ -14,6 +15,7 @@ use super::repair::{self, AtStart, Donors};
 use crate::database::disk::Disk;
 use crate::database::fault_marker::Marker;
 use crate::database::history_file::{HistoryFile, read_identity};
+use crate::files::FORCED_FILE;
 use crate::lifecycle::scrub::set_to_now;
 use crate::presence::Topic;
 use crate::recovery::error::io;
@@ -76,6 +78,7 @@ impl Start<'_> {
     /// Why the member ends.
     pub fn attempt(&self) -> Result<Attempt, StartError> {
         let (disk, config) = (self.disk, self.config);
+        disk.unpin_directories();
         let (marker, force) = force_of(disk, config)?;
         let attempt = if self.has_log()? {
             self.with_log(force)
@@ -84,6 +87,8 @@ impl Start<'_> {
         } else {
             self.without_log(Directory::Empty, None)
         };
+        // A new log has its directory only now.
+        disk.pin_directories(config);
         match (force, &attempt) {
             (Force::Ordered, Ok(Attempt::Started(_))) => {
                 let written = marker.write("--force-new-cluster was executed");
@@ -110,6 +115,7 @@ impl Start<'_> {
         // A volume may have been mounted since the last attempt.
         config.presence.withdraw_emptiness();
         directories::create(self.disk, &config)?;
+        self.disk.pin_directories(&config);
         match recover::recover_on(self.disk, &config, None) {
             Ok(recovered) => Ok(Attempt::Started(Box::new(recovered))),
             Err(error) => self.heal(error, force),
@@ -193,6 +199,10 @@ impl Start<'_> {
             // The volume was mounted during the questions.
             _ if stated.is_empty && self.has_log()? => return Ok(Attempt::Advanced),
             Step::Wait(obstacle) => return Ok(Attempt::Waits(obstacle.wait())),
+            // The voter must keep its place if this program could not take it.
+            Step::Rejoin { cluster_id, .. } if !self.is_compatible_with(cluster_id, &answers) => {
+                return Ok(Attempt::Waits(Obstacle::Incompatible.wait()));
+            }
             Step::End(obstacle) => {
                 return Err(cause.unwrap_or_else(|| {
                     StartError::Config(format!("{obstacle}. {}", obstacle.way_out()))
@@ -219,8 +229,15 @@ impl Start<'_> {
                 )?
             }
             Step::Join(cluster, identity) => {
+                let space = self.space_for(&cluster, identity, directory)?;
+                if let Space::Lacking(obstacle) = space {
+                    return Ok(Attempt::Waits(obstacle.wait()));
+                }
                 self.prepare_directory()?;
                 lost_log::set_aside(disk, config)?;
+                if space == Space::WithoutOldFiles {
+                    lost_log::remove_kept(disk, config)?;
+                }
                 recover::join(disk, config, &cluster, identity)?
             }
         };
@@ -234,6 +251,49 @@ impl Start<'_> {
             (marker, Force::Ordered) => marker.write("").map_err(io("write", marker.path())),
             _ => Ok(()),
         }
+    }
+
+    fn is_compatible_with(&self, cluster_id: u64, answers: &Answers) -> bool {
+        let mut clusters = answers
+            .values()
+            .filter_map(|it| Some(&it.running()?.cluster));
+        (clusters.find(|it| it.id == cluster_id)).is_none_or(|it| self.members.is_compatible(it))
+    }
+
+    /// Decides whether the leader's database fits beside the files of the old ID.
+    fn space_for(
+        &self,
+        cluster: &Cluster,
+        new: Identity,
+        directory: Directory,
+    ) -> Result<Space, StartError> {
+        let (disk, config) = (self.disk, self.config);
+        let (Directory::Used(old), Some(available)) =
+            (directory, disk.available_bytes(&config.member_dir()))
+        else {
+            return Ok(Space::Enough);
+        };
+        let others = cluster
+            .voters()
+            .filter(|it| it.id != new.member_id)
+            .flat_map(real_urls);
+        let others: Vec<String> = others
+            .filter(|url| !config.peer_urls.contains(url))
+            .collect();
+        let offers = self.donors.offers(&others).into_iter().flatten().flatten();
+        let Some(database) = offers
+            .filter(|it| it.cluster_id == cluster.id)
+            .map(|it| it.bytes)
+            .max()
+        else {
+            return Ok(Space::Enough);
+        };
+        let bytes = SpaceFacts {
+            available,
+            needed: database + disk.segment_bytes(),
+            old: lost_log::old_bytes(disk, config)?,
+        };
+        Ok(start::space_for_join(bytes, cluster, old, new))
     }
 
     fn check_version(&self, cluster: &Cluster) -> Result<(), StartError> {
@@ -272,7 +332,7 @@ impl Start<'_> {
 
 /// Returns the record of `--force-new-cluster` and the state of that flag. Without the flag, the record is removed.
 fn force_of(disk: &Disk, config: &Config) -> Result<(Marker, Force), StartError> {
-    let marker = Marker::at(disk, config.member_dir().join("forced"));
+    let marker = Marker::at(disk, config.member_dir().join(FORCED_FILE));
     let is_recorded = match disk.exists(marker.path()) {
         // The recovery names an unusable directory more precisely.
         Err(_) if !config.force_new_cluster => false,

@@ -83,7 +83,7 @@ pub fn cause_of_removal(node: &Node, runtime: Handle) -> Result<Removal, StartEr
         .collect();
     let (members, mut backoff) = (PeerPorts { config, runtime }, Backoff::up_to(PAUSE_MAX));
     loop {
-        if let Some(removal) = start::after_removal(&Disk::real(), config, &members, own, &urls)? {
+        if let Some(removal) = start::after_removal(node.disk(), config, &members, own, &urls)? {
             return Ok(removal);
         }
         let wait = Wait {

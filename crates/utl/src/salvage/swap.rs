@@ -13,7 +13,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use ferrite_node::files::DatabaseFiles;
+use ferrite_node::files::{DatabaseFiles, FORCED_FILE};
 
 use super::error::SalvageError;
 use crate::error::Error;
@@ -121,9 +121,10 @@ impl Target {
             for name in names.iter().filter(|name| dir.join(name) != self.database) {
                 replace(&from.join(name), &dir.join(name))?;
             }
+            // Without its record, a `--force-new-cluster` that was left in the flags would be executed again.
             for name in files(&dir, part)?
                 .iter()
-                .filter(|name| !names.contains(name))
+                .filter(|name| !names.contains(name) && *name != FORCED_FILE)
             {
                 remove(&dir.join(name))?;
             }

@@ -10,11 +10,12 @@ use tokio::runtime::Handle;
 
 use super::{PeerDonors, Repairer, Running, Surroundings, kept_files};
 use crate::Node;
-use crate::database::disk::Disk;
 use crate::stage::apply::Order;
 
 /// Interval between two checks for damage, and between two steps of a repair.
 const POLL: Duration = Duration::from_millis(100);
+/// Interval between two checks for a volume that was mounted over the data directory. Each file operation checks that too.
+const DIRECTORIES_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between two checks of the kept files.
 const KEPT_FILES_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -33,10 +34,22 @@ impl Running {
     }
 }
 
+/// Checks regularly that the paths of the member lead to its own directories. Ends with the runtime.
+async fn watch_directories(node: Node) {
+    loop {
+        tokio::time::sleep(DIRECTORIES_INTERVAL).await;
+        let node = node.clone();
+        // A disk that hangs must not stop the runtime, which sends heartbeats.
+        let _stopping = tokio::task::spawn_blocking(move || node.check_directories()).await;
+    }
+}
+
 /// Repairs the database whenever it is damaged. Ends with the runtime.
 pub async fn run(node: Node) {
+    tokio::spawn(watch_directories(node.clone()));
     // The member has started with its own database, so a crash has interrupted the installation of this one.
-    let _absent = Disk::real()
+    let _absent = node
+        .disk()
         .fs()
         .remove_file(&node.config().files().replacement_database());
     let (origin, mut handover) = (Instant::now(), Handover::default());
@@ -75,7 +88,7 @@ pub async fn run(node: Node) {
             files_checked = Instant::now();
             tokio::task::spawn_blocking(move || {
                 kept_files::remove_expired(
-                    &Disk::real(),
+                    node.disk(),
                     node.config(),
                     node.store().backend().size(),
                 )
@@ -97,7 +110,7 @@ fn is_healthy(node: &Node) -> bool {
 fn repair(node: &Node, donors: &PeerDonors) {
     let (origin, mut repairer) = (Instant::now(), Repairer::default());
     let around = Surroundings {
-        disk: &Disk::real(),
+        disk: node.disk(),
         config: node.config(),
         donors,
         is_connected: &|id| node.transport().active_since(id).is_some(),

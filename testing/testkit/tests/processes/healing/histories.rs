@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite, Ferrite02};
-use ferrite_testkit::{Cluster, Member, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{Cluster, Member, WAIT_TIMEOUT, pb};
 
 use super::mistakes::{add_voter, mount, unmount};
 use super::rejoin::{filled_cluster, id_of, votes_again, wipe};
@@ -253,13 +253,11 @@ async fn a_volume_that_is_mounted_under_a_running_member_stays_sound() {
         std::fs::rename(dir, dir.with_extension(others_are_empty.to_string()))
             .expect("a directory");
         std::fs::rename(dir.with_extension("volume"), dir).expect("a volume");
-        others.iter().for_each(Member::start);
-        eventually("the member notices the volume", WAIT_TIMEOUT, async || {
-            member
-                .log_contains("another data directory is mounted")
-                .then_some(())
-        })
-        .await;
+        if others_are_empty {
+            others.iter().for_each(Member::start);
+        }
+        assert!(!member.exit(WAIT_TIMEOUT).await.success());
+        assert!(others_are_empty || member.log_contains("another data directory is mounted"));
         cluster.members().iter().for_each(Member::kill9);
         others.iter().for_each(if others_are_empty {
             mount

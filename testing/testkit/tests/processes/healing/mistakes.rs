@@ -4,7 +4,7 @@ use ferrite_testkit::ServerKind::Ferrite;
 use ferrite_testkit::{Cluster, Member, WAIT_TIMEOUT, eventually, ferrite_program, pb};
 
 use super::rejoin::{filled_cluster, has_members, id_of, votes_again, wipe};
-use super::{damage_value, fill, listed, segment, serves_all};
+use super::{SmallDisk, damage_value, fill, listed, segment, serves_all};
 use crate::support::wire;
 use crate::{STABLE_ELECTION_MS, beside_others, put};
 
@@ -211,4 +211,79 @@ async fn force_new_cluster_is_executed_once() {
     others.iter().for_each(wipe);
     assert_eq!(restart_with(&force).await, 1);
     serves_all(&cluster, 0).await;
+}
+
+#[tokio::test]
+async fn a_member_whose_volume_is_late_during_a_downgrade_keeps_its_id() {
+    let _shared = beside_others().await;
+    let cluster = filled_cluster(Cluster::builder().members(3)).await;
+    let (member, id) = (cluster.member(2), id_of(&cluster, 0, 2).await);
+    let request = pb::DowngradeRequest {
+        action: pb::downgrade_request::DowngradeAction::Enable.into(),
+        version: "3.6".into(),
+    };
+    eventually("the downgrade begins", WAIT_TIMEOUT, async || {
+        cluster
+            .client(0)
+            .maintenance()
+            .downgrade(request.clone())
+            .await
+            .ok()
+    })
+    .await;
+    unmount(member);
+    std::fs::create_dir(member.data_dir()).expect("a mount point");
+    member.start();
+    member
+        .wait_for_log("a downgrade is under way", WAIT_TIMEOUT)
+        .await;
+    mount(member);
+    serves_all(&cluster, 2).await;
+    assert_eq!(id_of(&cluster, 0, 2).await, id);
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn old_files_give_way_on_a_full_disk_only_if_their_id_is_removed() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder()
+        .members(3)
+        .extra_args(&["--auto-rejoin"])
+        .build();
+    let (member, dir) = (cluster.member(2), cluster.member(2).data_dir());
+    std::fs::create_dir_all(dir).expect("a data directory");
+    let disk = SmallDisk(dir);
+    disk.mount("size=72m,mode=700");
+    cluster.start_all().await;
+    // A new log and this database fit, but not beside the old ones.
+    for key in ["a", "b", "c", "d", "e"] {
+        put(&cluster.client(0), key, &"v".repeat(1 << 20)).await;
+    }
+    fill(&cluster.client(0)).await;
+    cluster.wait_healthy().await;
+    let first = id_of(&cluster, 0, 2).await;
+    member.kill9();
+    std::fs::rename(dir.join("member"), dir.join("late")).expect("a directory");
+    member.start();
+    votes_again(&cluster, 2, first).await;
+
+    let second = id_of(&cluster, 0, 2).await;
+    member.kill9();
+    std::fs::remove_dir_all(dir.join("member")).expect("a directory");
+    std::fs::rename(dir.join("late"), dir.join("member")).expect("a directory");
+    member.start();
+    votes_again(&cluster, 2, second).await;
+    assert!(member.log_contains("removed a file of a replaced ID"));
+
+    let third = id_of(&cluster, 0, 2).await;
+    member.kill9();
+    let damaged = segment(member);
+    (0..2).for_each(|bit| super::flip(&damaged, 100, bit));
+    member.start();
+    member
+        .wait_for_log("more for the leader's database", WAIT_TIMEOUT)
+        .await;
+    assert!(damaged.exists());
+    disk.mount("remount,size=400m");
+    votes_again(&cluster, 2, third).await;
 }

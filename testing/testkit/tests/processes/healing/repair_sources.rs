@@ -1,14 +1,12 @@
 //! A member that needs a whole database: where it takes one from, and what it keeps until then.
 
-use std::path::Path;
-use std::process::Command;
-
 use ferrite_testkit::ServerKind::{Ferrite, Ferrite02};
 use ferrite_testkit::{Cluster, WAIT_TIMEOUT, pb};
 
 use super::repair::{DAMAGED, REPLACED, SOUND, compact, compare, stops_sound};
 use super::{
-    damage_value, database, etcdutl, fill, key, listed, refuses_range, restart, serves_all, value,
+    SmallDisk, damage_value, database, etcdutl, fill, key, listed, refuses_range, restart,
+    serves_all, value,
 };
 use crate::{beside_others, get, put};
 
@@ -148,25 +146,6 @@ async fn a_member_that_the_corrupt_alarm_names_is_no_source() {
         sound.log_contains("sending the database") && !alarmed.log_contains("sending the database")
     );
     stops_sound(victim).await;
-}
-
-/// A file system in memory, for as long as this value lives.
-struct SmallDisk<'a>(&'a Path);
-
-impl SmallDisk<'_> {
-    fn mount(&self, options: &str) {
-        let status = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", options, "small"])
-            .arg(self.0)
-            .status();
-        assert!(status.expect("mount runs").success());
-    }
-}
-
-impl Drop for SmallDisk<'_> {
-    fn drop(&mut self) {
-        let _not_mounted = Command::new("umount").arg("-l").arg(self.0).status();
-    }
 }
 
 #[tokio::test]

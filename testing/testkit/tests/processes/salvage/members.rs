@@ -45,7 +45,11 @@ async fn a_zeroed_sector_costs_only_its_keys_and_the_old_files_are_a_way_back() 
 
     let lost = named(&success(salvage(dir)), "lost");
     assert!(lost.len() <= 2, "{lost:?}");
-    assert!(!markers.iter().any(|marker| marker.exists()) && !dir.join("member/index").exists());
+    assert_eq!(
+        markers.each_ref().map(|marker| marker.exists()),
+        [false, true, false, false]
+    );
+    assert!(!dir.join("member/index").exists());
     let result = read(&database(dir));
     assert!(success(salvage(dir)).contains("no damage found") && read(&database(dir)) == result);
     start(member, &[]).await;
