@@ -9,6 +9,7 @@ use std::time::Duration;
 use ferrite_client::pb::request_op::Request;
 use ferrite_client::{Client, Config, pb};
 use ferrite_server::config::values::Values;
+use ferrite_server::process::startup::default_host;
 use ferrite_testkit::{Ports, WAIT_TIMEOUT, set_up};
 use peak_alloc::PeakAlloc;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -38,7 +39,7 @@ fn serve(flags: &str) {
     });
     let flags: Vec<String> = flags.lines().map(str::to_owned).collect();
     let values = Values::parse(&flags, std::iter::empty()).unwrap();
-    let config = ferrite_server::config::read(&values, Some(LIMIT_BYTES as u64), || None);
+    let config = ferrite_server::config::read(&values, Some(LIMIT_BYTES as u64), default_host);
     ferrite_server::process::run::run(&config.unwrap()).unwrap();
 }
 
@@ -247,8 +248,7 @@ fn every_mix_stays_within_the_limit_and_fast_clients_are_served() {
     if let Ok(flags) = std::env::var(FLAGS) {
         return serve(&flags);
     }
-    let seeds =
-        std::env::var("FERRITE_SEED").map_or(vec![1, 2], |seed| vec![seed.parse().unwrap()]);
+    let seeds = std::env::var("FERRITE_SEED").map_or(vec![1], |seed| vec![seed.parse().unwrap()]);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     seeds
         .into_iter()

@@ -115,7 +115,7 @@ async fn a_health_check_overtakes_a_flood_on_its_own_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_that_wait_stay_within_a_quarter_of_the_memory_limit() {
+async fn writes_that_wait_stay_within_their_share_of_the_memory_limit() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder()
         .sync_time(Duration::from_millis(1))

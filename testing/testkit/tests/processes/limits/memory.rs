@@ -11,7 +11,7 @@ const WRITERS: usize = 8;
 const PUTS_EACH: usize = 1_050;
 
 /// A value from `/proc/<pid>/status`.
-fn status(member: &Member, name: &str) -> u64 {
+pub fn status(member: &Member, name: &str) -> u64 {
     let pid = member.pid().expect("it runs");
     let status =
         std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the process is there");

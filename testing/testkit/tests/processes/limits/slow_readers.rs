@@ -6,12 +6,11 @@ use ferrite_testkit::{Client, Cluster, Member, WAIT_TIMEOUT, eventually, pb};
 use prost::Message;
 use tokio::net::TcpStream;
 
-use crate::support::wire::{self, DATA, SETTINGS, Wire, call, frame};
+use crate::support::wire::{self, DATA, SETTINGS, WINDOW_UPDATE, Wire, call, frame};
 use crate::{beside_others, http_get, put};
 
 pub const WATCH: &str = "/etcdserverpb.Watch/Watch";
 pub const TXN: &str = "/etcdserverpb.KV/Txn";
-const WINDOW_UPDATE: u8 = 8;
 
 /// A connection with one call, whose response arrives only as far as the test allows.
 pub struct Reader(Wire<TcpStream>);

@@ -1,7 +1,6 @@
 //! The addresses that a member listens on, the protocols and pages that each serves, and the limits for
 //! connections.
 
-use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
@@ -335,7 +334,7 @@ async fn invalid_calls_get_grpcs_error_messages() {
         )
     );
     // A few kilobytes that decompress to eight megabytes.
-    let bomb = gzipped(&vec![0; 8 << 20]);
+    let bomb = wire::gzipped(&vec![0; 8 << 20]);
     assert!(bomb.len() < 16_000);
     assert_eq!(
         refused(
@@ -351,20 +350,6 @@ async fn invalid_calls_get_grpcs_error_messages() {
     );
 }
 
-/// Compresses with the system's `gzip`.
-fn gzipped(bytes: &[u8]) -> Vec<u8> {
-    let mut child = std::process::Command::new("gzip")
-        .arg("-c")
-        .stdin(std::process::Stdio::piped())
-        .stdout(std::process::Stdio::piped())
-        .spawn()
-        .expect("gzip is installed");
-    let mut input = child.stdin.take().expect("a pipe");
-    input.write_all(bytes).expect("gzip reads");
-    drop(input);
-    child.wait_with_output().expect("gzip ends").stdout
-}
-
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 async fn compressing_clients_get_compressed_responses() {
@@ -373,7 +358,7 @@ async fn compressing_clients_get_compressed_responses() {
         let cluster = Cluster::builder().kinds(&[kind]).start().await;
         put(&cluster.client(0), "a", &"v".repeat(5_000)).await;
         let endpoint = cluster.member(0).endpoint();
-        let zipped = message(true, &gzipped(KEY_A));
+        let zipped = message(true, &wire::gzipped(KEY_A));
         let mut wire = Wire::open(endpoint).await;
         wire.begin(1, &call(RANGE, &[("grpc-encoding", "gzip")]), &zipped)
             .await;

@@ -15,6 +15,7 @@ pub const RESET: u8 = 3;
 pub const SETTINGS: u8 = 4;
 pub const PING: u8 = 6;
 pub const GOAWAY: u8 = 7;
+pub const WINDOW_UPDATE: u8 = 8;
 pub const CONTINUATION: u8 = 9;
 pub const END_STREAM: u8 = 1;
 pub const ACK: u8 = 1;
@@ -152,6 +153,20 @@ pub fn call(path: &str, more: &[(&str, &str)]) -> Vec<u8> {
 pub fn message(compressed: bool, bytes: &[u8]) -> Vec<u8> {
     let length = u32::try_from(bytes.len()).expect("short").to_be_bytes();
     [&[u8::from(compressed)][..], &length, bytes].concat()
+}
+
+/// Compresses with the system's `gzip`.
+pub fn gzipped(bytes: &[u8]) -> Vec<u8> {
+    let mut child = std::process::Command::new("gzip")
+        .arg("-c")
+        .stdin(std::process::Stdio::piped())
+        .stdout(std::process::Stdio::piped())
+        .spawn()
+        .expect("gzip is installed");
+    let mut input = child.stdin.take().expect("a pipe");
+    std::io::Write::write_all(&mut input, bytes).expect("gzip reads");
+    drop(input);
+    child.wait_with_output().expect("gzip ends").stdout
 }
 
 /// An HTTP/2 connection.
