@@ -44,12 +44,13 @@ const NEVER_SHIPPED: &[&str] = &[
 
 /// External crates that a pure crate may use. `parking_lot` provides the lock of a shared view, which is held only
 /// briefly. `bcrypt` is a pure function that gets the salt as an argument. `time` only converts dates. The stubs of `tonic` are behind a
-/// feature that no pure crate enables.
+/// feature that no pure crate enables. `flate2` only converts buffers.
 const PURE: &[&str] = &[
     "base64",
     "bcrypt",
     "bytes",
     "crc32c",
+    "flate2",
     "parking_lot",
     "prost",
     "serde",
