@@ -413,7 +413,7 @@ async fn a_certificate_names_a_client_of_the_json_gateway() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_expired_key_has_a_line_while_leadership_moves() {
-    const LEASES: i64 = 100;
+    const LEASES: i64 = 200;
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a directory");
     let paths = [0, 1, 2].map(|index| dir.path().join(format!("{index}.log")));
@@ -438,7 +438,12 @@ async fn every_expired_key_has_a_line_while_leadership_moves() {
     // The others commit its revocations long before it applies them.
     let member = cluster.member(leader);
     member.set_sync_time(Duration::from_millis(400));
-    lines_until(&paths[leader], "LeaseExpire").await;
+    // The first check may find only one lease.
+    eventually("revocations follow each other", WAIT_TIMEOUT, async || {
+        let text = std::fs::read_to_string(&paths[leader]).ok()?;
+        (text.matches("LeaseExpire").count() > 32).then_some(())
+    })
+    .await;
     cluster.move_leader((leader + 1) % 3).await;
     member.set_sync_time(Duration::ZERO);
     eventually("a line for each key", WAIT_TIMEOUT, async || {
