@@ -18,6 +18,7 @@ mod forward;
 mod headers;
 mod peer;
 mod pipeline;
+mod pools;
 mod prober;
 mod queue;
 mod serve;
@@ -43,7 +44,8 @@ pub use conn::{
 pub use contact::Contact;
 pub use ferrite_go_text::duration as go_duration;
 pub use ferrite_net::BoxedIo;
-pub use forward::{Forward, Purpose};
+pub use forward::Forward;
+pub use pools::Purpose;
 pub use serve::{Fallback, serve};
 pub use snapshot_fetch::{
     Download, FETCH_PATH, REVISIONS_BYTES, REVISIONS_PATH, RevisionsRequest, SnapshotOffer,

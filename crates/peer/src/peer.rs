@@ -12,8 +12,8 @@ use crate::config::{Config, Handler, ReceiveError};
 use crate::conn::Connector;
 use crate::contact::Contact;
 use crate::format::{hex, type_name};
-use crate::forward::Forwarding;
 use crate::headers::OwnHeaders;
+use crate::pools::Pools;
 use crate::queue::{PipelineQueue, Queued};
 use crate::shared_task::SharedTask;
 use crate::stats::{Counters, RateLimited, add};
@@ -52,7 +52,7 @@ pub(crate) struct Peer {
     pub(crate) msgapp: StreamSlot,
     pub(crate) message: StreamSlot,
     pub(crate) pipeline: PipelineQueue,
-    pub(crate) forwarding: Forwarding,
+    pub(crate) pools: Pools,
     pub(crate) rtt: RttCell,
     /// Streams on which the member sends to this one.
     pub(crate) streams_in: AtomicUsize,
@@ -140,7 +140,7 @@ impl Peer {
             msgapp: StreamSlot::new(),
             message: StreamSlot::new(),
             pipeline: PipelineQueue::new(),
-            forwarding: Forwarding::new(&core.config),
+            pools: Pools::new(&core.config),
             rtt: RttCell::default(),
             streams_in: AtomicUsize::new(0),
             is_refused: AtomicBool::new(false),

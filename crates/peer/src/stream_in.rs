@@ -122,7 +122,7 @@ pub(crate) async fn run(peer: Arc<Peer>, kind: StreamKind) {
                     "established TCP streaming connection with remote peer"
                 );
                 peer.streams_in.fetch_add(1, Ordering::AcqRel);
-                let route = peer.forwarding.route_like(&url, &conn);
+                let route = peer.pools.route_like(&url, &conn);
                 let lost = read(&peer, kind, &mut conn, &mut body).await;
                 drop(route);
                 peer.streams_in.fetch_sub(1, Ordering::AcqRel);

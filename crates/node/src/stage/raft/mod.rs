@@ -707,6 +707,59 @@ mod tests {
         );
     }
 
+    fn from_leader(from: u64, term: u64) -> Input<u8> {
+        Input::Peer(Message {
+            msg_type: MessageType::MsgHeartbeat as i32,
+            from,
+            to: 1,
+            term,
+            ..Message::default()
+        })
+    }
+
+    fn forwarded(effects: Effects<u8>) -> Option<Message> {
+        (effects.send.into_iter()).find(|message| message.msg_type() == MessageType::MsgProp)
+    }
+
+    const TICK: Input<u8> = Input::Tick {
+        disk_stalled: false,
+    };
+
+    #[test]
+    fn only_a_returned_proposal_whose_client_waits_is_repeated() {
+        let mut stage = member(1);
+        stage.step([from_leader(3, 2)]);
+        let [returned, _sent, abandoned] = [1, 2, 3].map(|id: u64| {
+            let data = Bytes::from(id.to_string());
+            forwarded(stage.step([Input::Propose(Proposal { id, data })])).expect("a message")
+        });
+        // A copy from an earlier term says nothing about the one that was sent.
+        let mut earlier = returned.clone();
+        (earlier.term, earlier.entries[0].data) = (1, Bytes::from("2"));
+        stage.step([returned, abandoned, earlier].map(Input::Unsent));
+        for expected in [&[1][..], &[]] {
+            let lost = stage.step_for_clients([TICK], |id| id != 3).lost;
+            let ids: Vec<u64> = lost.iter().map(|proposal| proposal.id).collect();
+            assert_eq!(ids, expected);
+        }
+    }
+
+    #[test]
+    fn a_returned_membership_change_is_repeated_while_its_caller_waits() {
+        for is_waiting in [true, false] {
+            let mut stage = member(1);
+            let change = Input::ProposeConfChange(ConfChange {
+                id: 7,
+                node_id: 4,
+                ..ConfChange::default()
+            });
+            let message = forwarded(stage.step([from_leader(3, 2), change])).expect("a message");
+            stage.step_for_clients([Input::Unsent(message.clone()), TICK], |_| is_waiting);
+            assert_eq!(forwarded(stage.step([TICK])), is_waiting.then_some(message));
+            assert_eq!(forwarded(stage.step([TICK])), None);
+        }
+    }
+
     /// Passes inputs to the members 1 and 2 at the same moment, then their messages to each other until there are none.
     fn exchange(stages: &mut [RaftStage<u8>; 2], mut inputs: [Vec<Input<u8>>; 2]) {
         while inputs.iter().any(|inputs| !inputs.is_empty()) {
