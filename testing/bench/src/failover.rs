@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 use ferrite_proto::etcdserverpb as pb;
+use tokio::time::timeout;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -13,17 +14,19 @@ use crate::servers::{Cluster, Program};
 const MEMBERS: usize = 3;
 /// A member that returned must be followed by the others before the next kill.
 const SETTLE: Duration = Duration::from_secs(1);
+/// Deadline of each put. Without one, a put that went to the dead leader would measure the server's timeout of seven seconds.
+const DEADLINE: Duration = Duration::from_millis(250);
 /// No put may wait longer than this.
 const PUT_MAX: Duration = Duration::from_secs(60);
 
-/// Kills the leader of each cluster `rounds` times, sends one put to a follower right after each kill, and returns the
-/// latencies of these puts as a Markdown table.
+/// Kills the leader of each cluster `rounds` times, and repeats a put at a follower from each kill until it succeeds.
+/// Returns these times as a Markdown table.
 ///
 /// # Errors
 /// A cluster does not start, or accepts no put.
 pub async fn run(programs: &[Program], rounds: usize) -> Result<String> {
     let mut table = String::from(
-        "| put after `kill -9` of the leader | median, ms | slowest, ms |\n|---|---|---|\n",
+        "| first successful put after `kill -9` of the leader | median, ms | slowest, ms |\n|---|---|---|\n",
     );
     for program in programs {
         let mut cluster = Cluster::start(program, MEMBERS).await?;
@@ -35,7 +38,7 @@ pub async fn run(programs: &[Program], rounds: usize) -> Result<String> {
             let mut client = Client::connect(&cluster.endpoints()[follower]).await?;
             let killed = Instant::now();
             cluster.kill(leader)?;
-            while client.put(put(round)).await.is_err() {
+            while !matches!(timeout(DEADLINE, client.put(put(round))).await, Ok(Ok(_))) {
                 if killed.elapsed() > PUT_MAX {
                     return Err(Error::msg(format!("{} accepts no put", cluster.name())));
                 }

@@ -12,6 +12,7 @@ mod error;
 mod exercise;
 mod failover;
 mod fixed_rate;
+mod flood;
 mod floor;
 mod idle;
 mod kubernetes;
@@ -59,6 +60,8 @@ enum Commands {
     Large(LargeArgs),
     /// The repair of one flipped bit in a large database.
     Repair(RepairArgs),
+    /// Heavy writers alone and beside a light one.
+    Flood(FloodArgs),
     /// One process of the floor.
     #[command(hide = true)]
     FloorMember(floor::MemberArgs),
@@ -68,7 +71,7 @@ enum Commands {
     Proxies(ProxiesArgs),
     /// CPU time and memory of three members without clients, etcd and Ferrite side by side.
     Idle(IdleArgs),
-    /// How long a put waits after `kill -9` of the leader, with Ferrite and with etcd.
+    /// How long a client that repeats its put every 250 ms waits after `kill -9` of the leader, with Ferrite and with etcd.
     Failover(FailoverArgs),
     /// What `etcdutl backup` costs: the time of a restore, CPU time and memory.
     Backup(backup::BackupArgs),
@@ -222,6 +225,28 @@ impl RepairArgs {
     }
 }
 
+#[derive(Args)]
+struct FloodArgs {
+    #[command(flatten)]
+    ferrite: Ferrite,
+    /// Measure the program `etcd` in this directory too.
+    #[arg(long)]
+    oracle: Option<PathBuf>,
+    #[command(flatten)]
+    load: flood::Load,
+}
+
+impl FloodArgs {
+    fn run(&self) -> Result<()> {
+        let mut programs = vec![self.ferrite.program()?];
+        if let Some(dir) = &self.oracle {
+            programs.push(self.ferrite.with_conditions(Program::in_dir("etcd", dir))?);
+        }
+        say(&until_interrupted(flood::table(&programs, self.load))?);
+        Ok(())
+    }
+}
+
 impl LargeArgs {
     fn run(&self) -> Result<()> {
         let mut programs = vec![self.ferrite.program()?];
@@ -359,6 +384,7 @@ fn main() -> ExitCode {
         Commands::Proxies(args) => proxies(&args),
         Commands::Idle(args) => idle(&args),
         Commands::Large(args) => args.run(),
+        Commands::Flood(args) => args.run(),
         Commands::Repair(args) => args.run(),
         Commands::Failover(args) => failover(&args),
         Commands::Backup(args) => until_interrupted(backup::run(&args)),
