@@ -21,7 +21,7 @@ use std::time::Duration;
 pub struct OpenReaders {
     /// Their number.
     pub count: usize,
-    /// Transaction ID that the oldest one reads. Pages freed after it cannot be reused yet.
+    /// Transaction ID that the oldest one reads. Its pages cannot be reused yet.
     pub oldest_txid: Option<u64>,
     /// Transaction ID of the last commit.
     pub current_txid: u64,

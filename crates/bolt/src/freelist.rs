@@ -1,6 +1,7 @@
 //! The free list: pages that can be reused, and pages that a reader may still need.
 //!
-//! The rule for reuse: a page freed by transaction N becomes free when no reader of an older transaction remains.
+//! The rule for reuse: a page that transaction M wrote and transaction N freed becomes free when no reader of M to N − 1 remains. So a
+//! reader that has stopped holds only the pages of its own commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +14,11 @@ pub(crate) struct FreeList {
     runs: BTreeMap<u64, u64>,
     by_length: BTreeSet<(u64, u64)>,
     free: u64,
-    /// Runs by the ID of the transaction that freed them.
-    pending: BTreeMap<u64, Vec<Run>>,
+    /// Freed runs by the ID of the newest transaction whose readers may need them. Each has the ID of the transaction that wrote it, or 0.
+    pending: BTreeMap<u64, Vec<(Run, u64)>>,
     pending_pages: u64,
+    /// The transactions that wrote runs while a reader was open for long.
+    written: BTreeMap<Run, u64>,
 }
 
 impl FreeList {
@@ -41,7 +44,7 @@ impl FreeList {
 
     /// Returns the pending runs in no particular order.
     pub fn pending(&self) -> impl Iterator<Item = Run> + '_ {
-        self.pending.values().flatten().copied()
+        self.pending.values().flatten().map(|(run, _)| *run)
     }
 
     fn remove(&mut self, start: u64, len: u64) {
@@ -100,19 +103,36 @@ impl FreeList {
     /// Adds the runs that transaction `txid` freed.
     pub fn add_pending(&mut self, txid: u64, runs: Vec<Run>) {
         self.pending_pages += runs.iter().map(|r| r.1).sum::<u64>();
-        self.pending.entry(txid).or_default().extend(runs);
+        let runs = (runs.into_iter()).map(|run| (run, self.written.remove(&run).unwrap_or(0)));
+        self.pending
+            .entry(txid.saturating_sub(1))
+            .or_default()
+            .extend(runs);
     }
 
-    /// Makes the pages reusable that transactions up to and including `oldest_reader` have freed; without readers,
-    /// all of them.
-    pub fn release(&mut self, oldest_reader: Option<u64>) {
-        while let Some(entry) = self.pending.first_entry() {
-            if oldest_reader.is_some_and(|oldest| *entry.key() > oldest) {
-                break;
-            }
-            for run in entry.remove() {
-                self.pending_pages -= run.1;
-                self.insert(run);
+    /// Records the runs that transaction `txid` wrote, if a reader has outlasted an earlier commit. Otherwise no run needs that record.
+    pub fn add_written(&mut self, txid: u64, runs: Vec<Run>, has_long_reader: bool) {
+        match has_long_reader {
+            true => self.written.extend(runs.into_iter().map(|run| (run, txid))),
+            false => self.written.clear(),
+        }
+    }
+
+    /// Makes the pending pages reusable that no reader needs. `readers` are the transactions that are being read.
+    pub fn release(&mut self, readers: &BTreeSet<u64>) {
+        let unread = self.pending.keys().filter(|txid| !readers.contains(txid));
+        for txid in unread.copied().collect::<Vec<_>>() {
+            let older = readers.range(..txid).next_back();
+            for (run, written) in self.pending.remove(&txid).unwrap_or_default() {
+                if let Some(reader) = older.filter(|reader| **reader >= written) {
+                    self.pending
+                        .entry(*reader)
+                        .or_default()
+                        .push((run, written));
+                } else {
+                    self.pending_pages -= run.1;
+                    self.insert(run);
+                }
             }
         }
     }

@@ -469,14 +469,16 @@ impl WriteTx {
             inner.writer_done.wait(&mut state);
         }
         state.writing = true;
-        // Pages freed by commit N can be reused when no reader of an earlier commit remains. Commit N itself is
+        // Pages freed by commit N can be reused when no reader of an earlier commit needs them. Commit N itself is
         // durable, because it is not later than the last commit.
-        let oldest = state.readers.keys().next().copied();
-        let oldest = oldest.filter(|_| !injected_bug!("reuse-under-readers"));
+        let readers = state.readers.keys().copied();
+        let readers = readers
+            .filter(|_| !injected_bug!("reuse-under-readers"))
+            .collect();
         let pin = Pin::writer(inner, &state);
         let meta = pin.meta;
         drop(state);
-        inner.allocator.lock().free.release(oldest);
+        inner.allocator.lock().free.release(&readers);
         Ok(WriteTx {
             pin,
             root: BucketState::loaded(Root::Page(meta.root), meta.sequence),
@@ -671,8 +673,10 @@ impl WriteTx {
         }
 
         keep_lost_values(&inner, &pages, checksums.as_deref(), txid);
+        let written = pages.iter().map(|(id, page)| (*id, page.span()));
+        let written = written.chain(freelist_page).collect();
         update_cache(&inner, pages, freelist_page);
-        publish(&inner, &old, (meta, checksums), slot, freed);
+        publish(&inner, &old, (meta, checksums), slot, [freed, written]);
         Ok(stats)
     }
 }
@@ -772,7 +776,7 @@ fn publish(
     old: &Meta,
     (meta, checksums): (Meta, Option<Arc<Checksums>>),
     slot: u64,
-    freed: Vec<(u64, u64)>,
+    [freed, written]: [Vec<Run>; 2],
 ) {
     let mut allocator = inner.allocator.lock();
     let mut state = inner.state.lock();
@@ -786,6 +790,8 @@ fn publish(
     state.slot = slot;
     allocator.allocated.clear();
     allocator.free.add_pending(meta.txid, freed);
+    let has_long_reader = state.readers.range(..old.txid).next().is_some();
+    (allocator.free).add_written(meta.txid, written, has_long_reader);
     drop(allocator);
     let page_size = inner.page_size as u64;
     state.file_len = state.file_len.max(meta.high_water * page_size);

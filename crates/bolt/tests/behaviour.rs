@@ -68,11 +68,13 @@ fn a_freed_page_waits_for_older_readers_only() {
     for n in 4..14 {
         fill(&db, 0..500, &[n; 100]);
     }
-    assert!(
-        db.size() > settled + 9 * 12 * 4096,
-        "a reader pins what it may see"
-    );
-    assert!(db.open_readers().pending_pages > 100);
+    let pinned = db.size();
+    assert!(pinned > settled, "a reader pins what it may see");
+    for n in 14..50 {
+        fill(&db, 0..500, &[n; 100]);
+    }
+    assert_eq!(db.size(), pinned, "later pages go round beside it");
+    assert!(db.open_readers().pending_pages > 24);
     assert_eq!(read_all(&reader).unwrap(), seen);
 
     // A bucket keeps the view open after its transaction was dropped.
@@ -86,7 +88,7 @@ fn a_freed_page_waits_for_older_readers_only() {
     drop(bucket);
     assert_eq!(db.open_readers().oldest_txid, None);
     fill(&db, 0..1, &[0; 100]);
-    assert!(db.free_pages() > 100);
+    assert!(db.free_pages() > 24);
     let size = db.size();
     for n in 0..5 {
         fill(&db, 0..500, &[n; 100]);

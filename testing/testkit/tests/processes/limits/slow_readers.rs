@@ -202,3 +202,23 @@ async fn stopped_responses_at_many_revisions_do_not_fill_the_quota() {
     let line = "ending the responses that still read compacted revisions";
     member.wait_for_log(line, WAIT_TIMEOUT).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_snapshot_holds_only_its_own_pages() {
+    let _turn = beside_others().await;
+    let flags = ["--quota-backend-bytes=33554432"];
+    let cluster = Cluster::builder().extra_args(&flags).start().await;
+    let (member, client) = (cluster.member(0), cluster.client(0));
+    fill(&client, 400, 10_000).await;
+    let request = [pb::SnapshotRequest {}];
+    let _stopped = Reader::open(member, "/etcdserverpb.Maintenance/Snapshot", &request).await;
+    for _ in 0..50 {
+        let revision = fill(&client, 100, 10_000).await;
+        let compaction = pb::CompactionRequest {
+            revision,
+            physical: true,
+        };
+        client.kv().compact(compaction).await.expect("a compaction");
+    }
+    assert!(metric(member, "etcd_mvcc_db_open_read_transactions").await >= 2.0);
+}
