@@ -15,6 +15,9 @@ use crate::range::{RangeOptions, RangeResult, ReadPoint};
 /// Most bytes of pairs that a response usually holds itself.
 pub const INLINE_BYTES: usize = 64 << 10;
 
+/// The same for a write. Thousands of writes are applied before one of their responses is sent, and each is counted as a call only.
+const WRITE_INLINE_BYTES: usize = 4 << 10;
+
 /// Memory of one deferred selection with its pin, without a list.
 const SELECTION_BYTES: usize = 512;
 
@@ -32,8 +35,9 @@ pub struct Deferred {
 }
 
 impl Default for Deferred {
+    /// For the response to a write.
     fn default() -> Self {
-        Deferred::above(INLINE_BYTES)
+        Deferred::above(WRITE_INLINE_BYTES)
     }
 }
 

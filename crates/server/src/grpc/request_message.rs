@@ -15,10 +15,7 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 
 use crate::grpc::request_body::{PREFIX_BYTES, put_prefix};
-use crate::net::memory::{CallMemory, Exhausted, Reservation};
-
-/// Memory of a call besides its message: the state of its stream, its headers and its futures.
-const CALL_BYTES: usize = 6 << 10;
+use crate::net::memory::{CALL_BYTES, CallMemory, Exhausted, Reservation};
 
 /// A request body whose first frames were read already.
 #[derive(Default)]

@@ -385,6 +385,7 @@ async fn serve_connection<H: RequestHandler>(
                 _counted: counted,
                 memory,
                 rest: Bytes::new(),
+                is_first: true,
             }))
         })
     });
@@ -492,6 +493,8 @@ struct TrackedBody {
     memory: Arc<CallMemory>,
     /// The part of a large frame that the HTTP library has not taken.
     rest: Bytes,
+    /// No frame was taken yet.
+    is_first: bool,
 }
 
 impl http_body::Body for TrackedBody {
@@ -506,7 +509,9 @@ impl http_body::Body for TrackedBody {
         if this.rest.is_empty() {
             match ready!(Pin::new(&mut this.body).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => this.rest = this.memory.track(data),
+                    Ok(data) => {
+                        this.rest = this.memory.track(data, std::mem::take(&mut this.is_first))
+                    }
                     Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
                 },
                 end => return Poll::Ready(end),

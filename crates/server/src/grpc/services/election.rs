@@ -244,7 +244,10 @@ async fn until_deleted(
     revision: i64,
     answers: &Answers,
 ) -> Result<(), Ended> {
-    let mut watcher = client.watch(key, &[], revision).await?;
+    let mut watcher = client
+        .watch(key, &[], revision)
+        .await?
+        .for_client_of(client);
     loop {
         for update in watcher.next().await? {
             let WatchUpdate::Events(revision, events) = update else {

@@ -19,9 +19,11 @@ use tokio::sync::mpsc;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Status};
 
+use super::CallBudget;
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::partial_response::{PartialResponse, Segmented};
+use super::watch_budget::{self, Taken, WatchBudget};
 use crate::grpc::credentials::{Caller, Deadline};
 use crate::grpc::status;
 use crate::telemetry::call_record::{CallRecord, Stage};
@@ -201,7 +203,11 @@ impl InternalClient {
             start_revision,
             ..WatcherRequest::default()
         });
-        Ok(Watcher { stream })
+        Ok(Watcher {
+            stream,
+            budget: None,
+            taken: Taken::default(),
+        })
     }
 
     /// Returns a header with this revision.
@@ -213,6 +219,10 @@ impl InternalClient {
 /// Receives the events of a watch.
 pub struct Watcher {
     stream: WatchStream,
+    /// Set if the events go to the client.
+    budget: Option<CallBudget>,
+    /// Counts the last updates, which the caller holds until it asks for the next ones.
+    taken: Taken,
 }
 
 /// An update for a watcher.
@@ -224,14 +234,34 @@ pub enum WatchUpdate {
 }
 
 impl Watcher {
+    /// Takes events within the budget of the call, because they are held until its client reads them.
+    pub fn for_client_of(self, client: &InternalClient) -> Self {
+        Watcher {
+            budget: Some(CallBudget::within(&client.extensions)),
+            ..self
+        }
+    }
+
     /// Waits for updates.
     ///
     /// # Errors
     /// Fails if the member stops or its history is damaged.
     pub async fn next(&mut self) -> Result<Vec<WatchUpdate>, Status> {
-        let deliveries = self.stream.next().await;
+        self.taken = Taken::default();
+        let deliveries = match &self.budget {
+            Some(budget) => {
+                let on_history = || {};
+                self.stream
+                    .next_within(&WatchBudget { budget, on_history })
+                    .await
+            }
+            None => self.stream.next().await,
+        };
         let deliveries = deliveries
             .map_err(|error| status::from_internal_client(status::watch_ended(&error)))?;
+        if let Some(budget) = &self.budget {
+            self.taken = watch_budget::keep(budget, &deliveries);
+        }
         Ok(deliveries
             .into_iter()
             .filter_map(|delivery| match delivery {

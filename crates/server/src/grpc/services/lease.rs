@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::access::LeaseChecker;
 use super::leader::LeaderLost;
 use super::response_stream::{ResponseSender, ResponseStream};
-use super::{LocalMember, is_failure, requires_leader, unexpected_response};
+use super::{CallBudget, LocalMember, is_failure, requires_leader, unexpected_response};
 use crate::grpc::credentials::Caller;
 use crate::grpc::status;
 use crate::telemetry::spans::{SpanContext, number};
@@ -254,7 +254,10 @@ impl Lease for LeaseService {
         self.member.require_capability()?;
         self.member.admit(request.metadata(), false)?;
         let caller = Caller::of(&request);
-        let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
+        let LeaseTimeToLiveRequest { id, keys } = *request.get_ref();
+        if keys {
+            CallBudget::of(&request).wait_for_turn().await;
+        }
         // Any authenticated user may read a lease's TTL; listing its keys needs read permission on each.
         let check = |checker: &LeaseChecker<'_>| if keys { checker.lease_keys(id) } else { Ok(()) };
         let permission = self.member.authorize_leases(&caller, check).await?;
@@ -283,6 +286,7 @@ impl Lease for LeaseService {
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
         self.member.require_capability()?;
         self.member.admit(request.metadata(), false)?;
+        CallBudget::of(&request).wait_for_turn().await;
         let leases = self.member.node.leases().ids();
         let check =
             |checker: &LeaseChecker<'_>| leases.iter().try_for_each(|id| checker.lease_keys(*id));

@@ -20,7 +20,7 @@ use ferrite_node::pacing::constants::{STALL_CHECK_INTERVAL, STALL_TIME, STALL_TI
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-pub use self::requests::Exhausted;
+pub use self::requests::{CALL_BYTES, Exhausted};
 pub use self::reservation::Reservation;
 pub use self::responses::{LARGE_BYTES, Need, SMALL_BYTES};
 use crate::net::bulk_turns::BulkTurns;
@@ -75,8 +75,8 @@ pub struct ConnectionMemory {
     shared: AtomicUsize,
     /// Requests that are not answered.
     requests: AtomicUsize,
-    /// The part of `requests` whose last bytes have not arrived.
-    arriving: AtomicUsize,
+    /// The part of `requests` that waits for the client to send or to read.
+    awaited: AtomicUsize,
     /// Bytes that the client has read or sent so far.
     progress: AtomicUsize,
     /// Whether the client took long for the last large thing that was held for it.
@@ -124,7 +124,7 @@ impl ClientMemory {
             kept: AtomicUsize::new(0),
             shared: AtomicUsize::new(0),
             requests: AtomicUsize::new(0),
-            arriving: AtomicUsize::new(0),
+            awaited: AtomicUsize::new(0),
             progress: AtomicUsize::new(0),
             is_slow: AtomicBool::new(false),
             room: Notify::new(),
@@ -170,7 +170,7 @@ impl ClientMemory {
             // Whether a call may go on also depends on the other connections.
             connection.wake();
             let progress = connection.progress.load(Ordering::Relaxed);
-            let holds = connection.for_responses() + connection.for_arriving() > 0;
+            let holds = connection.for_responses() + connection.for_awaited() > 0;
             if !holds || progress.wrapping_sub(observed.progress) >= SMALL_BYTES {
                 (observed.progress, observed.since) = (progress, now);
             } else if !connection.activity.evicted() {
@@ -198,7 +198,7 @@ impl ClientMemory {
             connections.close(
                 &holding,
                 STALL_TIME,
-                ConnectionMemory::for_arriving,
+                ConnectionMemory::for_awaited,
                 self.requests_max,
                 now,
             );
@@ -253,8 +253,8 @@ impl ConnectionMemory {
         accounts.iter().map(|it| it.load(Ordering::SeqCst)).sum()
     }
 
-    fn for_arriving(&self) -> usize {
-        self.arriving.load(Ordering::Relaxed)
+    fn for_awaited(&self) -> usize {
+        self.awaited.load(Ordering::Relaxed)
     }
 
     fn wake(&self) {

@@ -9,6 +9,8 @@ use std::sync::atomic::Ordering;
 use super::reservation::Kind;
 use super::{CallMemory, LARGE_BYTES, Reservation};
 
+/// Memory of a call besides its messages: the state of its stream, its headers and its futures.
+pub const CALL_BYTES: usize = 6 << 10;
 /// A connection that holds more than this part of the share is refused first.
 const HEAVY_DIVISOR: usize = 32;
 

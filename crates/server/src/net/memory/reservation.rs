@@ -7,7 +7,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use ferrite_node::pacing::constants::SLOW_READ_TIME;
 
-use super::{CallMemory, LARGE_BYTES, SMALL_BYTES};
+use super::{CALL_BYTES, CallMemory, LARGE_BYTES, SMALL_BYTES};
 
 /// What the bytes of a reservation are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +19,8 @@ pub(super) enum Kind {
     Request,
     /// Marks bytes of a request as still arriving. The share does not count them again.
     Arriving,
+    /// A call whose response has not left. It counts as a request, so that a client that reads nothing cannot open calls without end.
+    Unread,
 }
 
 /// Memory that is held for a call.
@@ -42,7 +44,8 @@ fn change(account: &AtomicUsize, bytes: isize) -> isize {
 
 impl Reservation {
     pub(super) fn new(call: &Arc<CallMemory>, kind: Kind, bytes: usize) -> Self {
-        let is_timed = bytes >= LARGE_BYTES && !matches!(kind, Kind::Request | Kind::Arriving);
+        let is_timed =
+            bytes >= LARGE_BYTES && !matches!(kind, Kind::Request | Kind::Arriving | Kind::Unread);
         let reservation = Reservation {
             call: Arc::clone(call),
             kind,
@@ -75,7 +78,10 @@ impl Reservation {
                 shared.extend((after > 0).then_some((address, after)));
                 if holders == 0 || after == 0 { bytes } else { 0 }
             }
-            Kind::Request => {
+            Kind::Request | Kind::Unread => {
+                if self.kind == Kind::Unread {
+                    change(&connection.awaited, bytes);
+                }
                 let counted = change(&connection.requests, bytes);
                 if counted != 0 {
                     all.usage.requests.add(counted);
@@ -83,7 +89,7 @@ impl Reservation {
                 0
             }
             Kind::Arriving => {
-                change(&connection.arriving, bytes);
+                change(&connection.awaited, bytes);
                 0
             }
         };
@@ -110,6 +116,7 @@ impl Drop for Reservation {
 struct Tracked {
     bytes: Bytes,
     _reservation: Reservation,
+    _call: Option<Reservation>,
 }
 
 impl AsRef<[u8]> for Tracked {
@@ -124,12 +131,13 @@ impl CallMemory {
         Reservation::new(self, Kind::Unsent, bytes)
     }
 
-    /// Returns the same bytes, which count as unsent until they are dropped.
-    pub fn track(self: &Arc<Self>, bytes: Bytes) -> Bytes {
+    /// Returns the same bytes, which count as unsent until they are dropped. The first ones of a response count for its call too.
+    pub fn track(self: &Arc<Self>, bytes: Bytes, is_first: bool) -> Bytes {
         let _reservation = self.reserve_unsent(bytes.len());
         Bytes::from_owner(Tracked {
             bytes,
             _reservation,
+            _call: is_first.then(|| Reservation::new(self, Kind::Unread, CALL_BYTES)),
         })
     }
 

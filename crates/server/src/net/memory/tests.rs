@@ -101,10 +101,25 @@ fn a_client_that_stops_within_its_requests_is_closed_and_one_that_waits_is_not()
 }
 
 #[test]
+fn a_client_that_reads_none_of_its_small_responses_is_refused_and_then_closed() {
+    let all = memory();
+    let connection = Arc::clone(&call(&all).connection);
+    let answer = || {
+        let call = connection.call();
+        call.reserve_request(CALL_BYTES).ok()?;
+        Some(call.track(Bytes::from_static(b"ok"), true))
+    };
+    let unread: Vec<_> = std::iter::from_fn(answer).take(100_000).collect();
+    assert!(unread.len() < 5_000, "{}", unread.len());
+    all.check(Instant::now() + STALL_TIME);
+    assert!(connection.activity.evicted());
+}
+
+#[test]
 fn bytes_count_until_their_last_holder_drops_them() {
     let all = memory();
     let (first, second) = (call(&all), call(&all));
-    let part = first.track(Bytes::from(vec![3; MIB])).slice(10..20);
+    let part = first.track(Bytes::from(vec![3; MIB]), false).slice(10..20);
     let value = Arc::new(());
     let holders = [&first, &second].map(|it| it.keep_shared(&value, 2 * MIB));
     assert_eq!(
