@@ -649,11 +649,11 @@ impl WriteTx {
             }
         }
         pages.sort_unstable_by_key(|p| p.0);
-        let pages_written =
-            pages.iter().map(|p| p.1.span()).sum::<u64>() + freelist_page.map_or(0, |f| f.1);
+        let written = pages.iter().map(|(id, page)| (*id, page.span()));
+        let written: Vec<Run> = written.chain(freelist_page).collect();
         let mut stats = CommitStats {
             txid,
-            pages_written,
+            pages_written: written.iter().map(|run| run.1).sum(),
             pages_freed: freed.iter().map(|r| r.1).sum(),
             splits,
             merges,
@@ -673,8 +673,6 @@ impl WriteTx {
         }
 
         keep_lost_values(&inner, &pages, checksums.as_deref(), txid);
-        let written = pages.iter().map(|(id, page)| (*id, page.span()));
-        let written = written.chain(freelist_page).collect();
         update_cache(&inner, pages, freelist_page);
         publish(&inner, &old, (meta, checksums), slot, [freed, written]);
         Ok(stats)

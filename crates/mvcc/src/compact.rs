@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::error::Error;
 use crate::hash::HashJob;
 use crate::hash_scan::{HashScan, KEPT_HASHES};
-use crate::pin::Need;
+use crate::need::Need;
 use crate::schema::{self, Bucket, Revision};
 use crate::store::{Compaction, HashProgress, PendingHash, Phase, Store, Writer};
 use ferrite_failpoints::failpoint;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::error::Error;
 use crate::hash_scan::{HashKv, HashScan, KeepRule};
-use crate::pin::Need;
+use crate::need::Need;
 use crate::schema::{self, Bucket};
 use crate::state::SLICE_KEYS;
 use crate::store::{Compaction, Store};

@@ -7,8 +7,9 @@ use parking_lot::RwLock;
 
 use crate::crc;
 use crate::error::Error;
-use crate::index::{KeyRange, ResumeVersions};
+use crate::index::ResumeVersions;
 use crate::key_history::KeyHistory;
+use crate::key_range::KeyRange;
 use crate::pin::Pin;
 use crate::schema::{Bucket, BucketKey, Revision};
 use crate::state::{SLICE_KEYS, State};

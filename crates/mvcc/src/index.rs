@@ -10,8 +10,9 @@ use ferrite_injected_bugs::injected_bug;
 
 use crate::held::{Held, HeldId};
 use crate::key_history::KeyHistory;
+use crate::key_range::KeyRange;
 use crate::key_tree::{KeyTree, Position};
-use crate::pin::Need;
+use crate::need::Need;
 use crate::prefix_sizes::PrefixSizes;
 use crate::schema::{BucketKey, Revision};
 use crate::summary::Summary;
@@ -21,47 +22,6 @@ use crate::version::Version;
 const KEY_MEMORY_BYTES: usize = 120;
 /// Memory of each further version, with its place in the queue of garbage.
 const VERSION_MEMORY_BYTES: usize = 70;
-
-/// A key range, as etcd defines it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum KeyRange<'a> {
-    /// A single key.
-    Key(&'a [u8]),
-    /// Keys from the first (inclusive) to the second (exclusive).
-    Until(&'a [u8], &'a [u8]),
-    /// This key and all after it.
-    From(&'a [u8]),
-}
-
-impl<'a> KeyRange<'a> {
-    /// Creates a range from a request. An empty `range_end` means a single key, a single zero byte means no upper
-    /// bound.
-    pub(crate) fn new(key: &'a [u8], range_end: &'a [u8]) -> Self {
-        match range_end {
-            [] => KeyRange::Key(key),
-            [0] => KeyRange::From(key),
-            end => KeyRange::Until(key, end),
-        }
-    }
-
-    fn start(self) -> &'a [u8] {
-        match self {
-            KeyRange::Key(key) | KeyRange::Until(key, _) | KeyRange::From(key) => key,
-        }
-    }
-
-    pub(crate) fn contains(self, key: &[u8]) -> bool {
-        key >= self.start() && !self.is_past(key)
-    }
-
-    fn is_past(self, key: &[u8]) -> bool {
-        match self {
-            KeyRange::Key(only) => key != only,
-            KeyRange::Until(_, end) => key >= end,
-            KeyRange::From(_) => false,
-        }
-    }
-}
 
 /// A walk continues strictly after this key.
 pub(crate) type Resume = Option<Arc<[u8]>>;

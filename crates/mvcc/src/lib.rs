@@ -21,10 +21,12 @@ mod history;
 mod index;
 mod indexed_fields;
 mod key_history;
+mod key_range;
 mod key_tree;
 pub mod kv;
 #[cfg(feature = "simulated-disk")]
 mod memfile;
+mod need;
 mod pairs;
 mod pin;
 mod prefix_sizes;

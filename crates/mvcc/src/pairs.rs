@@ -11,8 +11,9 @@ use ferrite_proto::mvccpb::KeyValue;
 use prost::Message as _;
 
 use crate::error::Error;
-use crate::index::{KeyRange, Resume};
+use crate::index::Resume;
 use crate::indexed_fields::IndexedFields;
+use crate::key_range::KeyRange;
 use crate::kv::Selection;
 use crate::pin::Pin;
 use crate::range::{decode, missing, without_value};

@@ -10,46 +10,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::error::Error;
-use crate::index::KeyRange;
+use crate::need::{Need, end_after};
 use crate::state::State;
-
-/// The versions that one reader needs: those of a key range that were written and replaced within bounds.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Need {
-    /// The versions were replaced after this main revision. Needs are ordered by it.
-    pub(crate) replaced_after: i64,
-    /// They were replaced at this main revision or before.
-    pub(crate) replaced_by: i64,
-    /// They were written at this main revision or before.
-    pub(crate) written_by: i64,
-    /// The key and the end of the range, as in a request.
-    pub(crate) keys: (Bytes, Bytes),
-}
-
-impl Need {
-    /// Every version that is visible at `revision` or later.
-    pub(crate) fn everything_from(revision: i64) -> Self {
-        Need {
-            replaced_after: revision,
-            replaced_by: i64::MAX,
-            written_by: i64::MAX,
-            keys: (Bytes::new(), Bytes::from_static(&[0])),
-        }
-    }
-
-    /// Whether the reader needs the version of `key` with these main revisions.
-    pub(crate) fn covers(&self, key: &[u8], written: i64, replaced: i64) -> bool {
-        self.replaced_after < replaced
-            && replaced <= self.replaced_by
-            && written <= self.written_by
-            && KeyRange::new(&self.keys.0, &self.keys.1).contains(key)
-    }
-}
-
-/// Returns the end of a key range whose last key is `last`.
-pub(crate) fn end_after(last: &[u8]) -> Bytes {
-    [last, &[0]].concat().into()
-}
 
 /// The needs of the readers, each with its number of pins.
 #[derive(Debug, Default)]

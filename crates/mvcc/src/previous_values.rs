@@ -3,8 +3,9 @@
 use bytes::Bytes;
 
 use crate::error::Error;
+use crate::need::{Need, end_after};
 use crate::pairs::{Entry, read_stored};
-use crate::pin::{Need, Pin, end_after};
+use crate::pin::Pin;
 use crate::store::Store;
 use crate::write::Event;
 

@@ -12,7 +12,8 @@ use prost::Message;
 
 use crate::error::Error;
 use crate::file::FileView;
-use crate::index::{KeyRange, Resume};
+use crate::index::Resume;
+use crate::key_range::KeyRange;
 use crate::schema::{Bucket, Revision};
 use crate::state::{SLICE_KEYS, State};
 use crate::store::Store;

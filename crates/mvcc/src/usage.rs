@@ -6,7 +6,7 @@ use bytes::Bytes;
 use ferrite_proto::ferritepb::{Usage, UsageRequest};
 use ferrite_proto::usage::{Size, UsageTally};
 
-use crate::index::KeyRange;
+use crate::key_range::KeyRange;
 use crate::state::SLICE_KEYS;
 use crate::store::Store;
 

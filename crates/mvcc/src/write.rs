@@ -14,7 +14,7 @@ use parking_lot::{MutexGuard, RwLockUpgradableReadGuard};
 use prost::Message;
 
 use crate::error::Error;
-use crate::index::KeyRange;
+use crate::key_range::KeyRange;
 use crate::range::{RangeOptions, RangeResult, ReadPoint};
 use crate::schema::Bucket;
 use crate::store::{LeaseAttachments, Store, Writer};

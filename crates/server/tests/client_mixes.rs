@@ -33,7 +33,9 @@ const GROUPS: [(usize, u64); 3] = [(100, 5_000), (20_000, 300), (1_000_000, 8)];
 fn serve(flags: &str) {
     std::thread::spawn(|| {
         for _ in std::io::stdin().lines() {
-            writeln!(std::io::stdout(), "\npeak {}", ALLOCATOR.peak_usage()).unwrap();
+            // The test harness would capture `println!`.
+            let line = format!("\npeak {}\n", ALLOCATOR.peak_usage());
+            std::io::stdout().write_all(line.as_bytes()).unwrap();
         }
         std::process::exit(0);
     });

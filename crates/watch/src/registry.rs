@@ -4,7 +4,7 @@
 //! with a future start revision is also synced, and waits. An unsynced watcher is behind and reads history in
 //! batches. A compacted watcher receives nothing more, but keeps its ID. If a stream's queue is full, the watcher
 //! becomes unsynced at exactly the revision that did not fit. Its stream then sends the queued events before it
-//! reads history. If all queues together are too large, the streams that are furthest behind lose theirs, and read history too.
+//! reads history. If all queues together are too large, the streams that are furthest behind lose their queues, and read history too.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

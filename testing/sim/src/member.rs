@@ -367,7 +367,7 @@ impl Member {
             Arc::clone(recovered.applier.store()),
             WatchLimits {
                 responses: plan.watch_queue,
-                // With a short queue, streams also lose theirs to each other.
+                // With a short queue, streams also lose it to each other.
                 total_bytes: plan.watch_queue << 10,
                 ..WatchLimits::default()
             },

@@ -117,7 +117,7 @@ fn range_txn_once(
         store.counters.ranges.inc();
         reads.set(reads.get() + 1);
         store.range_at(
-            crate::index::KeyRange::new(key, end),
+            crate::key_range::KeyRange::new(key, end),
             options,
             Some(current),
         )

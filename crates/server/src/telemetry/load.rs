@@ -189,6 +189,7 @@ mod tests {
         watchers: 0,
         watcher_lag: 0,
         history_reads: 0,
+        memory_bytes: 0,
     };
 
     fn subject<'a>(address: &'a Arc<str>, key: &'a str) -> Subject<'a> {

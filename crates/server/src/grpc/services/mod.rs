@@ -15,6 +15,7 @@ pub mod leader;
 pub mod lease;
 pub mod lock;
 pub mod lock_queue;
+mod long_reads;
 pub mod maintenance;
 pub mod partial_response;
 mod pieces;

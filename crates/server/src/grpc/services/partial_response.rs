@@ -19,7 +19,7 @@ use tonic::{Response, Status};
 
 use super::pieces::Pieces;
 use super::response_stream::ResponseStream;
-use super::{CallBudget, reads};
+use super::{CallBudget, long_reads};
 use crate::grpc::own_body::{OwnBody, trailers};
 use crate::grpc::request_body::put_prefix;
 use crate::grpc::status;
@@ -224,7 +224,7 @@ async fn send<T>(
         if has_page && pairs.count() > 0 {
             pieces.flush().await;
         }
-        let (mut pairs, _list) = reads::sort(store, pairs, budget).await?;
+        let (mut pairs, _list) = long_reads::sort(store, pairs, budget).await?;
         while pairs.count() > 0 {
             if std::mem::replace(&mut has_page, true) {
                 pieces.flush().await;

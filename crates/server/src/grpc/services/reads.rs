@@ -5,21 +5,16 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use ferrite_mvcc::Store;
 use ferrite_mvcc::kv::{self, Deferred, Selection};
-use ferrite_mvcc::{Pairs, RequestError, Store};
-use ferrite_node::Error;
 use ferrite_proto::etcdserverpb::request_op::Request as Operation;
 use ferrite_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
-use tokio::sync::Semaphore;
 use tonic::Status;
 
 use super::CallBudget;
+use super::long_reads::on_own_thread;
 use super::partial_response::PartialResponse;
 use crate::grpc::status;
-use crate::net::memory::{LARGE_BYTES, Reservation};
-
-/// Limits the sorts and long transactions that run at the same time. Each takes a thread, and memory for a list of its keys.
-static LONG_READS: Semaphore = Semaphore::const_new(4);
 
 /// Bytes of pairs that a response may always hold. The call itself takes more memory.
 const INLINE_MIN_BYTES: usize = 1 << 10;
@@ -82,32 +77,6 @@ pub async fn txn(
     }
 }
 
-/// Sorts the pairs of a response when it is their turn to be sent, if they need that. Returns them with the reservation of their list.
-///
-/// # Errors
-/// Returns the status for the client.
-pub async fn sort(
-    store: &Arc<Store>,
-    mut pairs: Pairs,
-    budget: &CallBudget,
-) -> Result<(Pairs, Option<Reservation>), Status> {
-    let Some(bytes) = pairs.sort_memory() else {
-        return Ok((pairs, None));
-    };
-    if bytes > LARGE_BYTES {
-        budget.wait_for_large_room().await;
-    }
-    // The thread holds the reservation, because it continues if the client cancels the call.
-    let sorting = budget.keep(bytes);
-    let sort = move |store: &Store| {
-        pairs.sort(store)?;
-        Ok((pairs, sorting))
-    };
-    let (pairs, _sorting) = on_own_thread(store, sort).await?;
-    let list = budget.keep(pairs.memory());
-    Ok((pairs, list))
-}
-
 /// The most bytes that a response may hold without waiting for the send budget.
 fn inline_bytes(budget: &CallBudget) -> usize {
     match budget.has_room() {
@@ -127,18 +96,6 @@ fn may_read_many(txn: &TxnRequest) -> bool {
             }
             _ => false,
         })
-}
-
-async fn on_own_thread<T: Send + 'static>(
-    store: &Arc<Store>,
-    read: impl FnOnce(&Store) -> Result<T, RequestError> + Send + 'static,
-) -> Result<T, Status> {
-    let permit = LONG_READS.acquire().await.ok();
-    let store = Arc::clone(store);
-    // The thread holds the permit, because it continues if the client cancels the call.
-    let reading = tokio::task::spawn_blocking(move || (read(&store), permit));
-    let (found, _permit) = reading.await.map_err(|_| status::status(&Error::Stopped))?;
-    found.map_err(|error| status::request(&error))
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use http_body_util::BodyExt as _;
 
 use super::*;
 use crate::grpc::request_body::PREFIX_BYTES;
+use crate::grpc::services::reads;
 use crate::net::keepalive::Activity;
 use crate::net::memory::ClientMemory;
 

@@ -1,0 +1,57 @@
+//! Runs sorts and long transactions on other threads, a few at a time.
+
+use std::sync::Arc;
+
+use ferrite_mvcc::{Pairs, RequestError, Store};
+use ferrite_node::Error;
+use tokio::sync::Semaphore;
+use tonic::Status;
+
+use super::CallBudget;
+use crate::grpc::status;
+use crate::net::memory::{LARGE_BYTES, Reservation};
+
+/// Limits the sorts and long transactions that run at the same time. Each takes a thread, and memory for a list of its keys.
+static LONG_READS: Semaphore = Semaphore::const_new(4);
+
+/// Sorts the pairs of a response when it is their turn to be sent, if they need that. Returns them with the reservation of their list.
+///
+/// # Errors
+/// Returns the status for the client.
+pub async fn sort(
+    store: &Arc<Store>,
+    mut pairs: Pairs,
+    budget: &CallBudget,
+) -> Result<(Pairs, Option<Reservation>), Status> {
+    let Some(bytes) = pairs.sort_memory() else {
+        return Ok((pairs, None));
+    };
+    if bytes > LARGE_BYTES {
+        budget.wait_for_large_room().await;
+    }
+    // The thread holds the reservation, because it continues if the client cancels the call.
+    let sorting = budget.keep(bytes);
+    let sort = move |store: &Store| {
+        pairs.sort(store)?;
+        Ok((pairs, sorting))
+    };
+    let (pairs, _sorting) = on_own_thread(store, sort).await?;
+    let list = budget.keep(pairs.memory());
+    Ok((pairs, list))
+}
+
+/// Runs a read on another thread, once it is its turn.
+///
+/// # Errors
+/// Returns the status for the client.
+pub async fn on_own_thread<T: Send + 'static>(
+    store: &Arc<Store>,
+    read: impl FnOnce(&Store) -> Result<T, RequestError> + Send + 'static,
+) -> Result<T, Status> {
+    let permit = LONG_READS.acquire().await.ok();
+    let store = Arc::clone(store);
+    // The thread holds the permit, because it continues if the client cancels the call.
+    let reading = tokio::task::spawn_blocking(move || (read(&store), permit));
+    let (found, _permit) = reading.await.map_err(|_| status::status(&Error::Stopped))?;
+    found.map_err(|error| status::request(&error))
+}
