@@ -139,7 +139,6 @@ fn tiny(waiting_max: u64, now: Instant) -> (FairQueue<&'static str>, Slot) {
     let limits = Limits {
         window: 10,
         waiting_max,
-        ..UNLIMITED
     };
     let mut queue = FairQueue::new(limits);
     let Arrival::Granted(slot) = queue.arrive(ConnectionId(1), 100, now, || "first") else {
