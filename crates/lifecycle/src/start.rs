@@ -76,7 +76,7 @@ pub enum Obstacle {
     )]
     Incompatible,
     /// The old files may hold the last copy of a write.
-    #[error("the disk needs {0} MiB more for the leader's database and a segment of the log")]
+    #[error("the disk needs {0} MiB more for the leader's database and a new log")]
     NoSpace(u64),
     /// The members have refused a request.
     #[error("the cluster has not given this member a new ID ({0})")]
@@ -112,7 +112,7 @@ impl Obstacle {
                 "Mount the volume of this member. If it is lost, cancel the downgrade, or replace this member with etcdctl member remove and etcdctl member add"
             }
             Obstacle::NoSpace(_) => {
-                "Free space on this disk, enlarge it, or move the data directory to another disk and leave it empty here"
+                "Free space on this disk, or enlarge it. If the other members are sound, you can instead stop this member, move its directory member/ away, and start it"
             }
             Obstacle::Refused(_) => {
                 "A leader with a healthy quorum of the others continues by itself. If the quorum is lost, see docs/disaster-recovery.md"
@@ -370,44 +370,14 @@ impl<'a> Survey<'a> {
     }
 }
 
-/// Sizes on the disk of a member that joins with the files of an old ID, in bytes.
-#[derive(Debug, Clone, Copy)]
-pub struct SpaceFacts {
-    /// What is free.
-    pub available: u64,
-    /// What the leader's database and a new log take.
-    pub needed: u64,
-    /// What the old files take.
-    pub old: u64,
-}
-
-/// Whether a member that joins has space for its new files.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Space {
-    /// The old files can be kept.
-    Enough,
-    /// The old files must be removed, and may be.
-    WithoutOldFiles,
-    /// The member waits.
-    Lacking(Obstacle),
-}
-
-/// Decides for a member that joins `cluster` as `new`. Its old files go only if a rejoin has removed their ID. A quorum was current then,
-/// so it has every write that this ID has acknowledged.
-pub fn space_for_join(
-    bytes: SpaceFacts,
-    cluster: &Cluster,
-    old: Option<Identity>,
-    new: Identity,
-) -> Space {
-    let is_replaced = old.is_some_and(|old| {
-        cluster.is_removed(old.member_id) && are_related(new.member_id, old.member_id)
-    });
-    match bytes.needed.saturating_sub(bytes.available) {
-        0 => Space::Enough,
-        lacking if is_replaced && lacking <= bytes.old => Space::WithoutOldFiles,
-        lacking => Space::Lacking(Obstacle::NoSpace(lacking.div_ceil(1 << 20))),
-    }
+/// Decides whether a member that joins must wait for space. Its old files never give way: if the others' databases are damaged, these
+/// files have the last copy of a value. All sizes are in bytes.
+pub fn lack_of_space(available: u64, database: u64, segment: u64) -> Option<Obstacle> {
+    // A new log begins with a sixteenth of a segment.
+    let lacking = database
+        .saturating_add(segment / 16)
+        .saturating_sub(available);
+    (lacking > 0).then(|| Obstacle::NoSpace(lacking.div_ceil(1 << 20)))
 }
 
 /// Why the cluster has removed the ID of a member.

@@ -80,8 +80,15 @@ impl Disk {
     /// Pins the directories of the member that exist. If another one appears at their paths, all operations of this disk fail.
     pub fn pin_directories(&self, config: &Config) {
         if let Some(fs) = &self.real {
-            fs.pin(config.member_dir());
-            fs.pin(config.wal_dir());
+            let data_dir = config.data_dir.clone();
+            for dir in [
+                data_dir,
+                config.member_dir(),
+                config.snap_dir(),
+                config.wal_dir(),
+            ] {
+                fs.pin(dir);
+            }
         }
     }
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use ferrite_lifecycle::Wait;
 use ferrite_lifecycle::answer::{Answers, Request, Starting};
-use ferrite_lifecycle::directory::{Force, Identity, Remedy, remedy};
+use ferrite_lifecycle::directory::{Force, Remedy, remedy};
 use ferrite_lifecycle::flags::Flags;
-use ferrite_lifecycle::start::{self, Directory, Obstacle, Removal, Space, SpaceFacts, Step};
-use ferrite_lifecycle::succession::real_urls;
+use ferrite_lifecycle::start::{self, Directory, Obstacle, Removal, Step};
+use ferrite_lifecycle::succession::{real_urls, returning_voter};
 use ferrite_membership::Cluster;
 use ferrite_wal::Wal;
 
@@ -78,7 +78,21 @@ impl Start<'_> {
     /// Why the member ends.
     pub fn attempt(&self) -> Result<Attempt, StartError> {
         let (disk, config) = (self.disk, self.config);
-        disk.unpin_directories();
+        // What the attempt concludes from these directories must not be done to a volume that is mounted meanwhile.
+        disk.pin_directories(config);
+        let attempt = self.attempt_pinned();
+        let is_replaced = disk.check_directories().is_err();
+        if is_replaced || !matches!(attempt, Ok(Attempt::Started(_))) {
+            disk.unpin_directories();
+        }
+        match is_replaced {
+            true => Ok(Attempt::Advanced),
+            false => attempt,
+        }
+    }
+
+    fn attempt_pinned(&self) -> Result<Attempt, StartError> {
+        let (disk, config) = (self.disk, self.config);
         let (marker, force) = force_of(disk, config)?;
         let attempt = if self.has_log()? {
             self.with_log(force)
@@ -87,8 +101,6 @@ impl Start<'_> {
         } else {
             self.without_log(Directory::Empty, None)
         };
-        // A new log has its directory only now.
-        disk.pin_directories(config);
         match (force, &attempt) {
             (Force::Ordered, Ok(Attempt::Started(_))) => {
                 let written = marker.write("--force-new-cluster was executed");
@@ -190,10 +202,26 @@ impl Start<'_> {
             Step::FollowFlags(Some(_)) if flags.is_new => {}
             // A new cluster has no version at first, and etcd does not check that of a late bootstrap member either.
             Step::Join(_, own) if flags.is_new && flags.listed.member(own.member_id).is_some() => {}
+            Step::Join(cluster, own)
+                if returning_voter(cluster).is_some_and(|it| it.id == own.member_id) =>
+            {
+                if !self.members.is_compatible(cluster) {
+                    return Ok(Attempt::Waits(Obstacle::Incompatible.wait()));
+                }
+            }
             Step::FollowFlags(Some(cluster)) | Step::Join(cluster, _) => {
                 self.check_version(cluster)?
             }
             _ => {}
+        }
+        if let Step::Join(cluster, _) = &step
+            && directory != Directory::Empty
+            && let Some(obstacle) = self.lack_of_space(cluster)
+        {
+            return Ok(Attempt::Waits(obstacle.wait()));
+        }
+        if matches!(step, Step::FollowFlags(_) | Step::Join(..)) {
+            self.create_directories()?;
         }
         let recovered = match step {
             // The volume was mounted during the questions.
@@ -221,7 +249,7 @@ impl Start<'_> {
                 return self.request_id(&urls, cluster_id, &request);
             }
             Step::FollowFlags(running) => {
-                self.prepare_directory()?;
+                self.record_force()?;
                 recover::recover_on(
                     disk,
                     config,
@@ -229,24 +257,24 @@ impl Start<'_> {
                 )?
             }
             Step::Join(cluster, identity) => {
-                let space = self.space_for(&cluster, identity, directory)?;
-                if let Space::Lacking(obstacle) = space {
-                    return Ok(Attempt::Waits(obstacle.wait()));
-                }
-                self.prepare_directory()?;
+                self.record_force()?;
                 lost_log::set_aside(disk, config)?;
-                if space == Space::WithoutOldFiles {
-                    lost_log::remove_kept(disk, config)?;
-                }
                 recover::join(disk, config, &cluster, identity)?
             }
         };
         Ok(Attempt::Started(Box::new(recovered)))
     }
 
-    /// Records `--force-new-cluster` before there is a log, so that no restart applies it to the cluster that this member enters.
-    fn prepare_directory(&self) -> Result<(), StartError> {
+    fn create_directories(&self) -> Result<(), StartError> {
         directories::create(self.disk, self.config)?;
+        // The log reports why its directory cannot be created.
+        let _failed = self.disk.fs().create_dir_all(&self.config.wal_dir());
+        self.disk.pin_directories(self.config);
+        Ok(())
+    }
+
+    /// Records `--force-new-cluster` before there is a log, so that no restart applies it to the cluster that this member enters.
+    fn record_force(&self) -> Result<(), StartError> {
         match force_of(self.disk, self.config)? {
             (marker, Force::Ordered) => marker.write("").map_err(io("write", marker.path())),
             _ => Ok(()),
@@ -260,40 +288,16 @@ impl Start<'_> {
         (clusters.find(|it| it.id == cluster_id)).is_none_or(|it| self.members.is_compatible(it))
     }
 
-    /// Decides whether the leader's database fits beside the files of the old ID.
-    fn space_for(
-        &self,
-        cluster: &Cluster,
-        new: Identity,
-        directory: Directory,
-    ) -> Result<Space, StartError> {
-        let (disk, config) = (self.disk, self.config);
-        let (Directory::Used(old), Some(available)) =
-            (directory, disk.available_bytes(&config.member_dir()))
-        else {
-            return Ok(Space::Enough);
-        };
-        let others = cluster
-            .voters()
-            .filter(|it| it.id != new.member_id)
-            .flat_map(real_urls);
-        let others: Vec<String> = others
-            .filter(|url| !config.peer_urls.contains(url))
-            .collect();
+    /// Tells whether the leader's database does not fit beside the old files. Only members of Ferrite state its size.
+    fn lack_of_space(&self, cluster: &Cluster) -> Option<Obstacle> {
+        let available = self.disk.available_bytes(&self.config.member_dir())?;
+        let mut others: Vec<String> = cluster.voters().flat_map(real_urls).collect();
+        others.retain(|url| !self.config.peer_urls.contains(url));
         let offers = self.donors.offers(&others).into_iter().flatten().flatten();
-        let Some(database) = offers
+        let sizes = offers
             .filter(|it| it.cluster_id == cluster.id)
-            .map(|it| it.bytes)
-            .max()
-        else {
-            return Ok(Space::Enough);
-        };
-        let bytes = SpaceFacts {
-            available,
-            needed: database + disk.segment_bytes(),
-            old: lost_log::old_bytes(disk, config)?,
-        };
-        Ok(start::space_for_join(bytes, cluster, old, new))
+            .map(|it| it.bytes);
+        start::lack_of_space(available, sizes.max()?, self.disk.segment_bytes())
     }
 
     fn check_version(&self, cluster: &Cluster) -> Result<(), StartError> {

@@ -1,7 +1,7 @@
 //! The data directory of a member that rejoins its cluster with a new ID.
 
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use ferrite_wal::fs::OpenMode;
 use ferrite_wal::names::{SNAP_DB_SUFFIX, SNAP_SUFFIX, WAL_SUFFIX};
@@ -49,59 +49,6 @@ pub fn has_remains(disk: &Disk, config: &Config) -> Result<bool, StartError> {
         }
     };
     Ok(has_entries)
-}
-
-/// Returns the paths of the logs and databases of earlier IDs that share a disk with the database, whether they are set aside or not.
-fn old_files(disk: &Disk, config: &Config) -> Vec<PathBuf> {
-    let files = config.files();
-    let wal_dir = config.wal_dir();
-    let names = disk
-        .fs()
-        .list(&wal_dir)
-        .ok()
-        .filter(|_| config.wal_dir.is_none());
-    let segments = names
-        .into_iter()
-        .flatten()
-        .filter(|name| name.trim_end_matches(DAMAGED_SUFFIX).ends_with(WAL_SUFFIX));
-    let databases = [files.damaged_database(), files.database];
-    segments
-        .map(|name| wal_dir.join(name))
-        .chain(databases)
-        .collect()
-}
-
-/// The space that [`set_aside`] and [`remove_kept`] would free on the disk of the database, in bytes.
-///
-/// # Errors
-/// The I/O error.
-pub fn old_bytes(disk: &Disk, config: &Config) -> Result<u64, StartError> {
-    let length = |path: PathBuf| match disk
-        .fs()
-        .open(&path, OpenMode::Read)
-        .and_then(|file| file.len())
-    {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
-        length => length.map_err(io("open", &path)),
-    };
-    old_files(disk, config).into_iter().map(length).sum()
-}
-
-/// Removes what [`set_aside`] has kept on the disk of the database.
-///
-/// # Errors
-/// The I/O error.
-pub fn remove_kept(disk: &Disk, config: &Config) -> Result<(), StartError> {
-    for path in old_files(disk, config) {
-        match disk.fs().remove_file(&path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            removed => {
-                removed.map_err(io("remove the file", &path))?;
-                tracing::warn!(path = %path.display(), "removed a file of a replaced ID, to have space for the database");
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Keeps any later start from using the log, whose ID a rejoin has replaced.

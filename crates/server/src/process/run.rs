@@ -133,12 +133,11 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
         if removal.await.is_err() {
             std::future::pending::<()>().await;
         }
-        program.restart_if_replaced(node.clone()).await;
     });
     spawn_background_tasks(config, &node);
 
     let mut clients = None;
-    let outcome = tokio::select! {
+    let mut outcome = tokio::select! {
         served = publish_and_serve(ports.client, &frontend) => {
             clients = Some(served?);
             tokio::select! {
@@ -150,14 +149,31 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
         () = &mut removed => Outcome::Removed,
     };
     if outcome == Outcome::Removed {
+        tokio::select! {
+            () = end_after_removal(&program, &node, clients.take()) => {}
+            number = signals.recv() => outcome = Outcome::Signal(number),
+        }
+    }
+    stop_member(config, &node, [clients, watched], tracer, peers).await;
+    Ok(outcome)
+}
+
+/// Returns if the removal is final. Finding that out can take long, so the clients are sent to other members meanwhile.
+async fn end_after_removal(program: &restart::Program, node: &Node, clients: Option<ClientServer>) {
+    let cause = async {
+        program.restart_if_replaced(node.clone()).await;
         tracing::warn!(
             "local-member-id" = %hex(node.member_id()),
             "the member has been permanently removed from the cluster; where `etcdctl member list` shows that it is, its data folder must be removed"
         );
+    };
+    let stop_clients = async {
+        // The client that has removed this member gets its response first.
         tokio::time::sleep(Duration::from_secs(1)).await;
-    }
-    stop_member(config, &node, [clients, watched], tracer, peers).await;
-    Ok(outcome)
+        node.watch_hub().close();
+        let _panicked = tokio::task::spawn_blocking(|| clients.map(ClientServer::stop)).await;
+    };
+    tokio::join!(cause, stop_clients);
 }
 
 /// The bound sockets of a member.

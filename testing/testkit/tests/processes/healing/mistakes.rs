@@ -1,6 +1,6 @@
 //! Volumes that are mounted late, flags that are left in place, and requests of strangers.
 
-use ferrite_testkit::ServerKind::Ferrite;
+use ferrite_testkit::ServerKind::{Etcd, Ferrite};
 use ferrite_testkit::{Cluster, Member, WAIT_TIMEOUT, eventually, ferrite_program, pb};
 
 use super::rejoin::{filled_cluster, has_members, id_of, votes_again, wipe};
@@ -244,7 +244,7 @@ async fn a_member_whose_volume_is_late_during_a_downgrade_keeps_its_id() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn old_files_give_way_on_a_full_disk_only_if_their_id_is_removed() {
+async fn a_member_without_space_beside_its_old_files_keeps_them_and_waits() {
     let _shared = beside_others().await;
     let cluster = Cluster::builder()
         .members(3)
@@ -253,37 +253,60 @@ async fn old_files_give_way_on_a_full_disk_only_if_their_id_is_removed() {
     let (member, dir) = (cluster.member(2), cluster.member(2).data_dir());
     std::fs::create_dir_all(dir).expect("a data directory");
     let disk = SmallDisk(dir);
-    disk.mount("size=72m,mode=700");
+    disk.mount("size=60m,mode=700");
     cluster.start_all().await;
-    // A new log and this database fit, but not beside the old ones.
-    for key in ["a", "b", "c", "d", "e"] {
-        put(&cluster.client(0), key, &"v".repeat(1 << 20)).await;
-    }
     fill(&cluster.client(0)).await;
     cluster.wait_healthy().await;
-    let first = id_of(&cluster, 0, 2).await;
-    member.kill9();
-    std::fs::rename(dir.join("member"), dir.join("late")).expect("a directory");
-    member.start();
-    votes_again(&cluster, 2, first).await;
-
-    let second = id_of(&cluster, 0, 2).await;
-    member.kill9();
-    std::fs::remove_dir_all(dir.join("member")).expect("a directory");
-    std::fs::rename(dir.join("late"), dir.join("member")).expect("a directory");
-    member.start();
-    votes_again(&cluster, 2, second).await;
-    assert!(member.log_contains("removed a file of a replaced ID"));
-
-    let third = id_of(&cluster, 0, 2).await;
+    let lost = id_of(&cluster, 0, 2).await;
     member.kill9();
     let damaged = segment(member);
-    (0..2).for_each(|bit| super::flip(&damaged, 100, bit));
+    damage_value(&damaged, 20);
+    // The error at the end leaves the disk full.
+    let filler = dir.join("filler");
+    std::fs::write(&filler, vec![1; 60 << 20]).expect_err("too much");
+    let file = std::fs::File::options()
+        .write(true)
+        .open(&filler)
+        .expect("a file");
+    let length = file.metadata().expect("its length").len();
+    file.set_len(length - (1 << 20))
+        .expect("a megabyte is free");
     member.start();
     member
         .wait_for_log("more for the leader's database", WAIT_TIMEOUT)
         .await;
     assert!(damaged.exists());
-    disk.mount("remount,size=400m");
-    votes_again(&cluster, 2, third).await;
+    file.set_len(0).expect("space");
+    votes_again(&cluster, 2, lost).await;
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_removed_member_that_cannot_learn_why_sends_its_clients_away() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder()
+        .kinds(&[Etcd, Etcd, Etcd, Etcd, Ferrite])
+        .extra_args_of(Ferrite, &["--auto-rejoin"])
+        .extra_args(&["--strict-reconfig-check=false"])
+        .start()
+        .await;
+    let (member, id) = (cluster.member(4), id_of(&cluster, 0, 4).await);
+    cluster.move_leader(0).await;
+    cluster.member(3).kill9();
+    has_members(&cluster, 4, async || {
+        let _refused = cluster
+            .client(0)
+            .cluster()
+            .member_remove(pb::MemberRemoveRequest { id })
+            .await;
+    })
+    .await;
+    eventually("the client port is closed", WAIT_TIMEOUT, async || {
+        tokio::net::TcpStream::connect(wire::address(member.endpoint()))
+            .await
+            .err()
+    })
+    .await;
+    cluster.member(3).start();
+    assert!(member.exit(WAIT_TIMEOUT).await.success());
 }
