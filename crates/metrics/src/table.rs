@@ -316,7 +316,7 @@ pub mod on_scrape {
         MEMORY_USED, Gauge, "ferrite_memory_used_bytes",
             "Memory that each share holds, and an estimate for the key index.";
         HELD_REVISIONS, Gauge, "ferrite_compaction_held_bytes",
-            "Size of the compacted revisions that stay in the database because unfinished responses need them.";
+            "Size of the compacted revisions that are kept in temporary files because unfinished responses need them.";
         LIMIT_STORED, Gauge, "ferrite_limit_stored_bytes",
             "Bytes of the current keys and values under a prefix for which the limits file sets stored-bytes.";
         HAS_LEADER, Gauge, "etcd_server_has_leader",

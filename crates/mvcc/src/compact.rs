@@ -3,9 +3,10 @@
 //! [`Store::compact`] sets the compacted revision, which alone determines what can be read and is the same on every
 //! member. Each member removes old revisions at its own pace, which must never affect a response.
 //!
-//! A compaction waits for no reader. It holds the versions that unfinished responses need, and is repeated when these have ended. The
-//! file names a compaction as finished only if nothing is held, so that a start removes the rest.
+//! A compaction waits for no reader. It holds the versions that unfinished responses need, and is repeated when these have ended.
+//! Readers have no effect on the database: it loses the same revisions on every member.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -14,6 +15,7 @@ use crate::hash::HashJob;
 use crate::hash_scan::{HashScan, KEPT_HASHES};
 use crate::need::Need;
 use crate::schema::{self, Bucket, Revision};
+use crate::spill::{Spill, SpillWriter};
 use crate::store::{Compaction, HashProgress, PendingHash, Phase, Store, Writer};
 use ferrite_failpoints::failpoint;
 use ferrite_injected_bugs::injected_bug;
@@ -29,6 +31,9 @@ const RELEASED_MAX: usize = 1 << 16;
 
 /// Most different needs for which a compaction holds versions. It compares each version with all of them under the lock of the index.
 const NEEDS_MAX: usize = 1024;
+
+/// Bytes of pairs after which a step copies no more.
+const COPY_BYTES: usize = 1 << 20;
 
 /// The state of compaction after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,31 +86,29 @@ impl Store {
         Ok(())
     }
 
-    /// Schedules the removal of held versions whose readers have ended. If the held versions take more than `free_bytes` in the file,
-    /// ends the older half of their readers, and returns how many needs that were. Call it after each compaction, and regularly while
+    /// Chooses where compactions copy the pairs that readers need.
+    pub fn set_spill(&self, spill: Spill) {
+        self.writer.lock().spill.spill = spill;
+    }
+
+    /// Schedules the removal of held versions whose readers have ended. Call it after each compaction, and regularly while
     /// [`Store::holds_versions`].
-    pub fn review_held_versions(&self, free_bytes: u64) -> usize {
+    ///
+    /// # Errors
+    /// A compaction since the last call could not copy a pair, and has ended the readers that it passed.
+    pub fn review_held_versions(&self) -> io::Result<()> {
         let mut writer = self.writer.lock();
-        let (held_bytes, compacted) = {
-            let state = self.state.read();
-            (state.index.held.stored_bytes(), state.compacted)
-        };
-        if held_bytes == 0 {
-            return 0;
-        }
-        let mut needs = self.overtaken_needs(compacted);
-        let has_unneeded = |needs: &[Need]| !is_subset(&writer.needs, needs);
-        let mut ended = 0;
-        if held_bytes > free_bytes && !has_unneeded(&needs) {
-            ended = self.end_oldest(&mut needs, writer.needs.len().div_ceil(2));
-        }
-        if has_unneeded(&needs) && writer.compactions.is_empty() {
+        let compacted = self.compact_revision();
+        if writer.compactions.is_empty()
+            && self.holds_versions()
+            && !is_subset(&writer.needs, &self.overtaken_needs(compacted))
+        {
             writer.compactions.push_back(Compaction {
                 is_repetition: true,
                 ..Compaction::new(compacted, None)
             });
         }
-        ended
+        writer.spill_failure.take().map_or(Ok(()), Err)
     }
 
     /// Whether versions that a compaction has passed are kept for readers.
@@ -117,15 +120,15 @@ impl Store {
         self.pins.overtaken(self.state.read().kept_from, compacted)
     }
 
-    /// Makes the readers of at least the first `count` needs fail. Removes these needs, and returns their number.
-    fn end_oldest(&self, needs: &mut Vec<Need>, count: usize) -> usize {
+    /// Makes the readers of at least the first `count` needs fail, and removes these needs.
+    fn end_oldest(&self, needs: &mut Vec<Need>, count: usize) {
         let Some(last) = needs.iter().take(count).next_back() else {
-            return 0;
+            return;
         };
         let kept_from = last.replaced_after + 1;
         self.state.write().kept_from = kept_from;
         let ended = needs.partition_point(|need| need.replaced_after < kept_from);
-        needs.drain(..ended).count()
+        needs.drain(..ended);
     }
 
     /// Whether a compaction is unfinished.
@@ -149,7 +152,12 @@ impl Store {
     /// calls this between batches.
     pub fn compaction_step(&self, max: usize) -> CompactionProgress {
         let mut writer = self.writer.lock();
-        let Writer { compactions, needs } = &mut *writer;
+        let Writer {
+            compactions,
+            needs,
+            spill,
+            spill_failure,
+        } = &mut *writer;
         let Some(compaction) = compactions.front_mut() else {
             return CompactionProgress::Idle;
         };
@@ -167,6 +175,13 @@ impl Store {
                 false => Phase::Held(None),
             };
             *needs = current;
+        }
+        if !self.state.read().index.held.uncopied.is_empty() {
+            if let Err(error) = self.copy_held(spill, revision, max) {
+                self.state.write().kept_from = revision;
+                *spill_failure = Some(error);
+            }
+            return CompactionProgress::Working;
         }
         failpoint("compactAfterAcquiredBatchTxLock");
         let more = match compaction.released.next_to_delete(max) {
@@ -188,14 +203,36 @@ impl Store {
         let is_repetition = compaction.is_repetition;
         compactions.pop_front();
         failpoint("compactBeforeSetFinishedCompact");
-        if !self.holds_versions() {
-            self.mark(schema::FINISHED_COMPACT, revision);
-        }
+        self.mark(schema::FINISHED_COMPACT, revision);
         failpoint("compactAfterSetFinishedCompact");
         match is_repetition {
             true => CompactionProgress::Idle,
             false => CompactionProgress::Finished(revision),
         }
+    }
+
+    /// Copies up to `max` pairs that the compaction at `revision` holds, unless all readers before it are ended.
+    fn copy_held(&self, spill: &mut SpillWriter, revision: i64, max: usize) -> io::Result<()> {
+        let mut bytes = 0;
+        for _ in 0..max {
+            let version = {
+                let mut state = self.state.write();
+                if state.kept_from >= revision {
+                    state.index.held.uncopied.clear();
+                }
+                state.index.held.uncopied.pop()
+            };
+            let Some(version) = version else { break };
+            let pair = self.backend.get(Bucket::Key, &version.key().encode());
+            let pair = pair.map_err(io::Error::other)?;
+            let copy = spill.append(&pair.ok_or(io::ErrorKind::NotFound)?)?;
+            self.state.write().index.held.add_copy(&version, copy);
+            bytes += version.stored_bytes();
+            if bytes >= COPY_BYTES {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Advances the hash of a compaction. Returns `None` if the compaction may delete.
@@ -238,7 +275,7 @@ impl Store {
             left -= slice;
             let index = &mut self.state.write().index;
             if let Phase::Held(resume) = &mut compaction.phase {
-                let resume = index.sweep(resume.take(), needs, slice, released.list());
+                let resume = index.sweep(resume.take(), needs, slice);
                 compaction.phase = resume.map_or(Phase::Garbage, |id| Phase::Held(Some(id)));
             } else {
                 more = index.collect(compaction.revision, needs, slice, released.list());

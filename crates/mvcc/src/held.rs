@@ -1,13 +1,15 @@
-//! Versions that a compaction has passed, and that stay in the index and in the file because a reader needs them.
+//! Versions that a compaction has passed, and that stay in the index because a reader needs them. They leave the database like all
+//! others, so the pairs that readers need are copied first.
 //!
 //! The versions after a held one can be removed, except for the key's deletion. Without that, the key would exist again for other
-//! readers and after a crash.
+//! readers.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::schema::Revision;
+use crate::spill::SpilledPair;
 use crate::version::Version;
 
 /// Names a held version by its key, whether it is a tombstone, and its revision. The puts of a key come before its tombstones,
@@ -18,7 +20,10 @@ pub(crate) type HeldId = (Arc<[u8]>, bool, Revision);
 #[derive(Default)]
 pub(crate) struct Held {
     versions: BTreeMap<HeldId, (Version, i64)>,
-    stored_bytes: u64,
+    /// Versions whose pairs must be copied before the database deletes them.
+    pub(crate) uncopied: Vec<Version>,
+    copies: BTreeMap<Revision, SpilledPair>,
+    copied_bytes: u64,
 }
 
 impl Held {
@@ -26,13 +31,27 @@ impl Held {
         self.versions.len()
     }
 
-    /// Size of the held pairs in the file.
-    pub(crate) fn stored_bytes(&self) -> u64 {
-        self.stored_bytes
+    /// Size of the copied pairs.
+    pub(crate) fn copied_bytes(&self) -> u64 {
+        self.copied_bytes
+    }
+
+    pub(crate) fn copy_of(&self, version: &Version) -> Option<&SpilledPair> {
+        self.copies.get(&version.revision())
+    }
+
+    pub(crate) fn add_copy(&mut self, version: &Version, copy: SpilledPair) {
+        self.copied_bytes += u64::from(version.length);
+        self.copies.insert(version.revision(), copy);
+    }
+
+    pub(crate) fn remove_copy(&mut self, version: &Version) {
+        if self.copies.remove(&version.revision()).is_some() {
+            self.copied_bytes -= u64::from(version.length);
+        }
     }
 
     pub(crate) fn insert(&mut self, key: Arc<[u8]>, version: Version, replaced: i64) {
-        self.stored_bytes += u64::from(version.length);
         let id = (key, version.tombstone, version.revision());
         let before = self.versions.insert(id, (version, replaced));
         assert!(before.is_none(), "a version is held once");
@@ -43,7 +62,6 @@ impl Held {
         let from = id.map_or(Bound::Unbounded, Bound::Excluded);
         let next = self.versions.range((from, Bound::Unbounded)).next()?.0;
         let (id, (version, replaced)) = self.versions.remove_entry(&next.clone())?;
-        self.stored_bytes -= u64::from(version.length);
         Some((id, version, replaced))
     }
 

@@ -136,7 +136,7 @@ impl Index {
     }
 
     /// Adds versions from the file, which are sorted by key and then by revision. All of them are newer than those of earlier
-    /// calls. A tombstone can follow a held one. [`Index::end_restore`] must follow the last call.
+    /// calls. A tombstone of an already deleted key is ignored. [`Index::end_restore`] must follow the last call.
     ///
     /// # Errors
     /// The first version that is not newer than its key's newest one.
@@ -152,6 +152,7 @@ impl Index {
             last = place.unwrap_or_else(|position| position);
             match place.map(|position| &self.tree.get(position).newest) {
                 Ok(newest) if version.revision() <= newest.revision() => return Err(version),
+                Ok(newest) if version.tombstone && newest.tombstone => {}
                 _ => drop(self.add(place, summary)),
             }
         }
@@ -308,7 +309,7 @@ impl Index {
     }
 
     /// Removes up to `max` versions that no reader at or after main revision `compacted` needs; returns whether there
-    /// are more. Those that `needs` cover are held.
+    /// are more. All go into `out`, but those that `needs` cover are held in the index.
     ///
     /// A version can be removed if its successor is at or before `compacted`. A tombstone can be removed only if it
     /// is before `compacted`: one exactly at `compacted` is still needed by watchers that start there.
@@ -346,7 +347,13 @@ impl Index {
                 let oldest = versions.find(|version| version.tombstone == due.1).copied();
                 drop(versions);
                 let oldest = oldest.unwrap_or_else(|| panic!("garbage is a version of its key"));
-                out.extend(self.remove_or_hold(position, (key, oldest, due.0), needs));
+                let is_read =
+                    |need: &Need| need.reads_pairs && need.covers(&key, oldest.main, due.0);
+                if !oldest.tombstone && needs.iter().any(is_read) {
+                    self.held.uncopied.push(oldest);
+                }
+                out.push(oldest.key());
+                self.remove_or_hold(position, (key, oldest, due.0), needs);
             }
         }
         true
@@ -358,12 +365,11 @@ impl Index {
         mut resume: Option<HeldId>,
         needs: &[Need],
         max: usize,
-        out: &mut Vec<BucketKey>,
     ) -> Option<HeldId> {
         for _ in 0..max {
             let (id, version, replaced) = self.held.take_after(resume.as_ref())?;
             let position = self.position_of_garbage(&id.0);
-            out.extend(self.remove_or_hold(position, (id.0.clone(), version, replaced), needs));
+            self.remove_or_hold(position, (id.0.clone(), version, replaced), needs);
             resume = Some(id);
         }
         resume
@@ -374,13 +380,13 @@ impl Index {
         position.unwrap_or_else(|_| panic!("a key with garbage is in the index"))
     }
 
-    /// Removes a version and returns its key in the file, unless a reader needs it or it is the deletion of a held version.
+    /// Removes a version, unless a reader needs it or it is the deletion of a held version.
     fn remove_or_hold(
         &mut self,
         position: Position,
         (key, version, replaced): (Arc<[u8]>, Version, i64),
         needs: &[Need],
-    ) -> Option<BucketKey> {
+    ) {
         let ends_held_version = version.tombstone && self.held.len() > 0 && {
             let previous = self.tree.get(position).before(version.revision());
             previous.is_some_and(|previous| !previous.tombstone)
@@ -388,10 +394,10 @@ impl Index {
         if ends_held_version || (needs.iter()).any(|need| need.covers(&key, version.main, replaced))
         {
             self.held.insert(key, version, replaced);
-            return None;
+        } else {
+            self.held.remove_copy(&version);
+            self.tree.remove_version(position, version.revision());
         }
-        self.tree.remove_version(position, version.revision());
-        Some(version.key())
     }
 }
 

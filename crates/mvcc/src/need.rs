@@ -15,16 +15,19 @@ pub(crate) struct Need {
     pub(crate) written_by: i64,
     /// The key and the end of the range, as in a request.
     pub(crate) keys: (Bytes, Bytes),
+    /// Whether the reader needs the stored pairs, and not only what the index knows.
+    pub(crate) reads_pairs: bool,
 }
 
 impl Need {
-    /// Every version that is visible at `revision` or later.
+    /// What the index knows about every version that is visible at `revision` or later.
     pub(crate) fn everything_from(revision: i64) -> Self {
         Need {
             replaced_after: revision,
             replaced_by: i64::MAX,
             written_by: i64::MAX,
             keys: (Bytes::new(), Bytes::from_static(&[0])),
+            reads_pairs: false,
         }
     }
 

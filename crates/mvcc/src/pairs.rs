@@ -236,15 +236,28 @@ pub(crate) fn read_stored(
     entries: &[Entry],
 ) -> Result<Vec<Bytes>, Error> {
     let mut buffered = Vec::with_capacity(entries.len());
+    let mut copies = Vec::new();
     let file = {
         let state = store.state.read();
         pin.check(&state)?;
+        let held = &state.index.held;
+        if held.copied_bytes() > 0 {
+            copies.extend(
+                entries
+                    .iter()
+                    .map(|(_, version)| held.copy_of(version).cloned()),
+            );
+        }
         let keys = entries
             .iter()
             .map(|(_, version)| version.revision().encode());
         store.backend.buffered(Bucket::Key, keys, &mut buffered)
     };
+    let mut copies = copies.into_iter();
     let read = |((key, version), buffered): (&Entry, Option<Bytes>)| {
+        if let Some(copy) = copies.next().flatten() {
+            return copy.read(version);
+        }
         let revision = version.revision();
         let stored = match buffered {
             Some(stored) => stored,

@@ -41,6 +41,7 @@ impl Store {
                 Bytes::copy_from_slice(first.unwrap_or_default()),
                 end_after(last.unwrap_or_default()),
             ),
+            reads_pairs: true,
         };
         Ok(PreviousValues {
             store: self,

@@ -20,6 +20,7 @@ use crate::need::Need;
 use crate::pin::Pins;
 use crate::released::Released;
 use crate::restore::{Restored, scan};
+use crate::spill::SpillWriter;
 use crate::state::{SLICE_KEYS, State};
 
 /// The store's interface to the leases.
@@ -72,7 +73,7 @@ pub struct StoreStats {
     pub index_keys: usize,
     /// Number of versions that later compactions can remove.
     pub garbage: usize,
-    /// Size of the compacted pairs that stay in the file because readers need them, in bytes.
+    /// Size of the compacted pairs that are copied because readers need them, in bytes.
     pub held_bytes: u64,
     /// An estimate of the index's memory in bytes.
     pub index_bytes: usize,
@@ -163,6 +164,9 @@ pub(crate) struct Writer {
     pub(crate) compactions: VecDeque<Compaction>,
     /// The needs of the readers when the latest compaction began to release versions, in order.
     pub(crate) needs: Vec<Need>,
+    pub(crate) spill: SpillWriter,
+    /// Why pairs could not be copied, until the caller has taken it.
+    pub(crate) spill_failure: Option<std::io::Error>,
 }
 
 /// The store, shared by the apply thread and readers.
@@ -204,6 +208,8 @@ impl Store {
             writer: Mutex::new(Writer {
                 compactions: VecDeque::new(),
                 needs: Vec::new(),
+                spill: SpillWriter::default(),
+                spill_failure: None,
             }),
             hashes: Mutex::default(),
             pins: Arc::default(),
@@ -342,7 +348,7 @@ impl Store {
             keys: state.index.live_keys(),
             index_keys: state.index.keys(),
             garbage: state.index.garbage(),
-            held_bytes: state.index.held.stored_bytes(),
+            held_bytes: state.index.held.copied_bytes(),
             index_bytes: state.index.memory(),
             ranges: self.counters.ranges.get(),
             puts: self.counters.puts.get(),

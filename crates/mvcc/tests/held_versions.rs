@@ -4,7 +4,7 @@ mod common;
 
 use common::Member;
 use ferrite_mvcc::kv::{self, Selection};
-use ferrite_mvcc::{Error, Pairs};
+use ferrite_mvcc::{Error, Pairs, Spill};
 use ferrite_proto::etcdserverpb::RangeRequest;
 use ferrite_proto::mvccpb::KeyValue;
 
@@ -34,8 +34,8 @@ fn compact(member: &Member) {
     member.finish_compactions();
 }
 
-fn review(member: &Member, free_bytes: u64) {
-    member.store.review_held_versions(free_bytes);
+fn review(member: &Member) {
+    member.store.review_held_versions().unwrap();
     member.finish_compactions();
 }
 
@@ -57,15 +57,17 @@ fn a_response_holds_only_its_own_versions_and_their_deletions() {
         keys.iter().for_each(|key| _ = member.put(key, "later"));
         compact(&member);
     }
-    assert_eq!(member.stored().len(), keys.len() + 3 * 2);
+    assert_eq!(member.stored().len(), keys.len());
+    assert_eq!(member.store.stats().garbage, 3 * 2);
     let values: Vec<_> = read(&member, pairs)
         .unwrap()
         .into_iter()
         .map(|kv| kv.value)
         .collect();
     assert_eq!(values, ["first", "first"]);
-    review(&member, u64::MAX);
-    assert_eq!(member.stored().len(), keys.len());
+    review(&member);
+    let stats = member.store.stats();
+    assert_eq!((stats.garbage, stats.held_bytes), (0, 0));
 }
 
 #[test]
@@ -82,40 +84,57 @@ fn a_watcher_holds_only_the_previous_values_of_its_events() {
         txn.end();
     }
     compact(&member);
-    assert_eq!(member.stored().len(), 3);
+    assert_eq!(member.store.stats().garbage, 1);
     assert!(previous.read(&events[0]).unwrap().unwrap().ends_with(b"1"));
 }
 
 #[test]
-fn the_oldest_readers_end_when_their_versions_need_the_space() {
+fn readers_end_when_their_copies_find_no_room_and_the_room_comes_back() {
     let mut member = Member::new();
-    let readers = [(); 4].map(|()| {
-        member.put("k", &"v".repeat(1_000));
-        select(&member, &range("k", ""))
+    member.store.set_spill(Spill {
+        bytes_max: 2_500,
+        ..Spill::default()
     });
-    member.put("k", "last");
-    compact(&member);
-    review(&member, 5_000);
-    assert_eq!(member.stored().len(), 5);
-    review(&member, 3_000);
-    assert_eq!(member.stored().len(), 3);
-    let ended = readers.map(|pairs| read(&member, pairs) == Err(Error::Compacted));
-    assert_eq!(ended, [true, true, false, false]);
+    for (readers, fits) in [(2, true), (3, false), (2, true)] {
+        let readers = (0..readers).map(|_| {
+            member.put("k", &"v".repeat(1_000));
+            select(&member, &range("k", ""))
+        });
+        let readers: Vec<_> = readers.collect();
+        member.put("k", "last");
+        let current = select(&member, &range("k", ""));
+        compact(&member);
+        assert_eq!(member.store.review_held_versions().is_ok(), fits);
+        for pairs in readers {
+            assert_eq!(
+                read(&member, pairs).err(),
+                (!fits).then_some(Error::Compacted)
+            );
+        }
+        assert_eq!(read(&member, current).unwrap()[0].value, "last");
+        member.finish_compactions();
+        review(&member);
+        assert_eq!(member.store.stats().garbage, 0);
+    }
 }
 
 #[test]
-fn a_start_removes_what_was_held_and_revives_no_key() {
+fn a_response_without_values_needs_no_copies() {
     let mut member = Member::new();
     member.put("deleted", "v");
-    let _pairs = select(&member, &range("deleted", ""));
+    let pairs = select(
+        &member,
+        &RangeRequest {
+            keys_only: true,
+            ..range("deleted", "")
+        },
+    );
     member.delete("deleted");
     member.put("other", "v");
     compact(&member);
-    assert_eq!(member.stored().len(), 3);
-    member.restart();
+    assert_eq!(member.store.stats().held_bytes, 0);
     assert_eq!(member.store.get(b"deleted", 0), Ok(None));
-    member.finish_compactions();
-    assert_eq!(member.stored().len(), 1);
+    assert_eq!(read(&member, pairs).unwrap()[0].key, "deleted");
 }
 
 /// One member has readers and the other has none. Both get the same writes and compactions.
@@ -166,7 +185,7 @@ fn readers_change_no_result_whatever_the_order_of_writes_compactions_and_crashes
                     );
                     plain.finish_compactions();
                 }
-                14 => _ = member.store.review_held_versions(u64::MAX),
+                14 => _ = member.store.review_held_versions(),
                 15 => {
                     member.commit_all();
                     let crashed =
@@ -177,6 +196,9 @@ fn readers_change_no_result_whatever_the_order_of_writes_compactions_and_crashes
                 }
                 _ => (0..below(20)).for_each(|_| _ = member.store.compaction_step(3)),
             }
+            if !member.store.compaction_pending() {
+                assert_eq!(member.stored(), plain.stored(), "seed {seed}");
+            }
             assert_eq!(everything(&member), everything(&plain), "seed {seed}");
             assert_eq!(
                 member.store.hash_kv(0),
@@ -186,7 +208,7 @@ fn readers_change_no_result_whatever_the_order_of_writes_compactions_and_crashes
         }
         drop(readers);
         member.finish_compactions();
-        review(&member, u64::MAX);
+        review(&member);
         assert_eq!(
             member.store.compaction_hashes().first().map(|it| it.hash),
             plain.store.compaction_hashes().first().map(|it| it.hash)

@@ -87,6 +87,7 @@ impl Selection {
             replaced_by: i64::MAX,
             written_by: revision,
             keys: (key.clone(), range_end.clone()),
+            reads_pairs: !request.keys_only || has_leases_only(request),
         };
         let is_sorted = request.sort_target != SortTarget::Key as i32
             || request.sort_order == SortOrder::Descend as i32;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_bolt::{Db, Error as BoltError, Opening, Options, PageFile};
+use ferrite_mvcc::Spill;
 use ferrite_wal::fs::{Fs, LogFile, OpenMode};
 use ferrite_wal::snap::SnapDir;
 use ferrite_wal::{FileUpkeep, Options as WalOptions};
@@ -16,6 +17,7 @@ use ferrite_wal::{FileUpkeep, Options as WalOptions};
 use super::engine::{self, Engine};
 use super::index_file::Location;
 use super::pinned_fs::PinnedFs;
+use super::spill_files;
 use crate::config::{Config, DatabaseOptions};
 use crate::files::DatabaseFiles;
 
@@ -125,6 +127,16 @@ impl Disk {
     /// The directory of the `.snap` files.
     pub fn snap_dir(&self, dir: &Path) -> SnapDir {
         SnapDir::new(Arc::clone(&self.fs), dir)
+    }
+
+    /// The temporary files for compacted pairs that responses need. A simulated disk has none.
+    pub fn spill(&self, config: &Config) -> Option<Spill> {
+        let fs = Arc::clone(self.real.as_ref()?);
+        Some(spill_files::in_directory(
+            fs,
+            config.snap_dir(),
+            config.quota_bytes,
+        ))
     }
 
     /// Whether the file exists.

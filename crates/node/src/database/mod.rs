@@ -14,3 +14,4 @@ mod pinned_fs;
 mod read_ahead;
 pub mod replay;
 pub mod snapshot;
+mod spill_files;

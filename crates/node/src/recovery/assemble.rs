@@ -94,6 +94,9 @@ pub fn assemble<R>(
         config.max_wals,
         recovered.last_snapshot,
     );
+    if let Some(spill) = recovered.disk.spill(config) {
+        recovered.applier.store().set_spill(spill);
+    }
     let commit = CommitStage {
         backend: recovered.applier.backend().clone(),
         engine: Arc::new(Mutex::new(recovered.engine)),
@@ -124,7 +127,6 @@ pub fn assemble<R>(
                 batch_limit: config.maintenance.compaction_batch_limit,
                 pause: config.maintenance.compaction_pause,
                 commit_limit: config.batch_limit,
-                quota_bytes: config.quota_bytes,
             },
         },
         pacer.clone(),

@@ -23,8 +23,6 @@ pub struct Settings {
     pub pause: Duration,
     /// Number of deletions that fill a commit.
     pub commit_limit: usize,
-    /// The quota of the database. Held revisions may take as much of it as stays free.
-    pub quota_bytes: Option<u64>,
 }
 
 /// The schedule of the compactions that a member has applied and not finished.
@@ -87,16 +85,8 @@ impl Schedule {
     }
 
     fn review_held(&mut self, store: &Store, now: Instant) {
-        let in_use = store.backend().size_in_use();
-        let free =
-            (self.settings.quota_bytes).map_or(u64::MAX, |quota| quota.saturating_sub(in_use));
-        let ended = store.review_held_versions(free);
-        if ended > 0 {
-            tracing::warn!(
-                responses = ended,
-                "free-bytes" = free,
-                "ending the responses that still read compacted revisions"
-            );
+        if let Err(error) = store.review_held_versions() {
+            tracing::warn!(%error, "ended the responses that still read compacted revisions");
         }
         if store.compaction_pending() {
             self.begin(now);

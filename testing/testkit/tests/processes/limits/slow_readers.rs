@@ -199,7 +199,7 @@ async fn stopped_responses_at_many_revisions_do_not_fill_the_quota() {
         };
         client.kv().compact(compaction).await.expect("a compaction");
     }
-    let line = "ending the responses that still read compacted revisions";
+    let line = "ended the responses that still read compacted revisions";
     member.wait_for_log(line, WAIT_TIMEOUT).await;
 }
 

@@ -324,6 +324,10 @@ const SECOND_STORE: &str = "etcd_debugging_store_";
 /// Families that are newer than 3.5.1 (marked [3.6] and [3.7] in the contract) or come from newer libraries, and
 /// Ferrite's own.
 const NEW: &[&str] = &[
+    "ferrite_compaction_held_bytes",
+    "ferrite_memory_limit_bytes",
+    "ferrite_memory_share_bytes",
+    "ferrite_memory_used_bytes",
     "ferrite_pacing_compaction_pause_seconds",
     "ferrite_pacing_defragmentation_pause_seconds",
     "ferrite_pacing_hash_pause_seconds",

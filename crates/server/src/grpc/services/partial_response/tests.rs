@@ -145,8 +145,12 @@ async fn each_range_of_a_partial_transaction_sees_the_state_at_its_step() {
 
 #[tokio::test]
 async fn a_compaction_passes_a_partial_response_which_ends_only_if_space_is_short() {
-    for free_bytes in [u64::MAX, 0] {
+    for bytes_max in [u64::MAX, 0] {
         let store = store();
+        store.set_spill(ferrite_mvcc::Spill {
+            bytes_max,
+            ..Default::default()
+        });
         let whole = kv::range(&store, &everything()).expect("one read");
         let response = select(&store, &everything()).await;
         for _ in 0..2 {
@@ -157,9 +161,8 @@ async fn a_compaction_passes_a_partial_response_which_ends_only_if_space_is_shor
         store.compact(store.current_revision()).expect("compacted");
         while store.compaction_step(1_000) != CompactionProgress::Idle {}
         assert_eq!(store.stats().garbage, 1);
-        store.review_held_versions(free_bytes);
         let (message, code) = sent(&store, response).await;
-        match free_bytes {
+        match bytes_max {
             0 => assert_eq!(code, "11"),
             _ => assert!(message == whole.encode_to_vec()),
         }
