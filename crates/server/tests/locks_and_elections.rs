@@ -397,6 +397,21 @@ async fn an_election_without_a_leader_is_observed_from_its_first_leader_on() {
     assert_eq!(first.header.unwrap().revision, kv.mod_revision);
 }
 
+#[tokio::test]
+async fn a_candidate_whose_lease_ends_while_it_waits_is_not_elected() {
+    let cluster = Cluster::builder().start().await;
+    let client = client_without_timeout(&cluster, 0);
+    grant(&client, 0xa, 600).await;
+    grant(&client, 0xb, 600).await;
+    let first = campaign(&client, "e", 0xa, "first").await.unwrap();
+    let second = campaign_later(&client, "e", 0xb, "second");
+    until_contenders(&client, "e", 2).await;
+    revoke(&client, 0xb).await;
+    resign(&client, first.leader).await.unwrap();
+    let refusal = second.await.unwrap().unwrap_err();
+    assert_eq!(refusal.message(), "election: not leader");
+}
+
 /// Renews a lease until `stop` is set.
 fn keep_alive(client: &Client, id: i64, stop: Arc<AtomicBool>) -> JoinHandle<()> {
     let client = client.clone();

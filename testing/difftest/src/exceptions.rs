@@ -308,6 +308,20 @@ pub const LIST: &[Exception] = &[
         },
     },
     Exception {
+        row: "CL-03",
+        what: "a member that is added twice has the same ID only within the same second",
+        against: ALL,
+        apply: |_, ferrite, etcd| {
+            for answer in [ferrite, etcd] {
+                if let Answer::Refused { message, .. } = answer
+                    && message == "etcdserver: member ID already exist"
+                {
+                    "etcdserver: Peer URLs already exists".clone_into(message);
+                }
+            }
+        },
+    },
+    Exception {
         row: "LE-06",
         what: "what is left of a lease depends on the moment",
         against: ALL,

@@ -189,6 +189,7 @@ impl Pair {
                 at += 1;
                 continue;
             }
+            let has_key = matches!(&ahead.1, Answer::Range(range) if range.kvs.iter().any(|kv| kv.create_revision == since));
             let mut waiter = self.waiters.remove(at);
             let began = Instant::now();
             while !(waiter.ferrite.is_finished() && waiter.etcd.is_finished())
@@ -198,6 +199,7 @@ impl Pair {
             }
             let (ferrite, etcd) =
                 tokio::join!(so_far(&mut waiter.ferrite), so_far(&mut waiter.etcd));
+            let etcd = if has_key { etcd } else { without_key(etcd) };
             let answers = self.decided(waiter.client, ferrite, etcd);
             if answers.0 != answers.1 {
                 return Some(answers);
@@ -220,6 +222,14 @@ impl Pair {
         };
         // If the key does not exist, it is not visible when the servers notice the abort.
         if !own(&self.ferrite.queue(&prefix).await) || !own(&self.etcd.queue(&prefix).await) {
+            return (Answer::Nothing, Answer::Nothing);
+        }
+        // With authentication, etcd cannot delete the key (docs/compat.md).
+        let status = self.etcd.clients[ROOT]
+            .auth()
+            .auth_status(pb::AuthStatusRequest {})
+            .await;
+        if status.is_ok_and(|status| status.get_ref().enabled) {
             return (Answer::Nothing, Answer::Nothing);
         }
         drop(self.waiters.remove(0));
@@ -254,6 +264,16 @@ impl Pair {
         };
         self.both(&step).await
     }
+}
+
+/// Returns what Ferrite answers to a waiter that has lost its key. etcd can tell it that it has won (docs/compat.md).
+fn without_key(etcd: Answer) -> Answer {
+    let message = match etcd {
+        Answer::Elected(_) => "election: not leader",
+        Answer::Locked(_) => "mutex: session is expired",
+        other => return other,
+    };
+    Answer::refused(&tonic::Status::unknown(message))
 }
 
 fn holds(line: &Answer) -> bool {

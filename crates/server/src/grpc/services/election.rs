@@ -154,11 +154,16 @@ async fn campaign(
     let candidate = entered.contender;
     if entered.value != value {
         let proclaimed = proclaim(&client, &candidate, value);
-        candidate.or_leave(&client, &mut gone, proclaimed).await?;
+        candidate
+            .or_leave(&client, &mut gone, &prefix, proclaimed)
+            .await?;
     }
     if !entered.is_holder {
-        let waited = lock_queue::wait_for_turn(&client, &prefix, candidate.revision);
-        candidate.or_leave(&client, &mut gone, waited).await?;
+        let waited = candidate.wait_until_first(&client, &prefix);
+        let confirmed = candidate
+            .or_leave(&client, &mut gone, &prefix, waited)
+            .await?;
+        confirmed.ok_or_else(status::election_not_leader)?;
     }
     Ok(CampaignResponse {
         header: entered.header,

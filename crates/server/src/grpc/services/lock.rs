@@ -4,7 +4,6 @@
 //! that it holds the lock. The response therefore contains the key, whose create revision a transaction can compare.
 
 use bytes::Bytes;
-use ferrite_proto::etcdserverpb::RangeRequest;
 use ferrite_proto::v3lockpb::lock_server::Lock;
 use ferrite_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::{Request, Response, Status};
@@ -59,19 +58,11 @@ async fn lock(
         lock_queue::enter(&client, &mut gone, &prefix, request.lease, Bytes::new()).await?;
     let (contender, mut header) = (entered.contender, entered.header);
     if !entered.is_holder {
-        let waited = async {
-            lock_queue::wait_for_turn(&client, &prefix, contender.revision).await?;
-            let own = RangeRequest {
-                key: contender.key.clone(),
-                ..RangeRequest::default()
-            };
-            client.range_with_retry(own).await
-        };
-        let own = contender.or_leave(&client, &mut gone, waited).await?;
-        if own.kvs.is_empty() {
-            return Err(status::lock_session_expired());
-        }
-        header = own.header;
+        let waited = contender.wait_until_first(&client, &prefix);
+        let confirmed = contender
+            .or_leave(&client, &mut gone, &prefix, waited)
+            .await?;
+        header = Some(confirmed.ok_or_else(status::lock_session_expired)?);
     }
     Ok(LockResponse {
         header,

@@ -34,13 +34,53 @@ impl Contender {
     /// # Errors
     /// Returns the error of the transaction.
     pub async fn leave(&self, client: &InternalClient) -> Result<Option<ResponseHeader>, Status> {
-        let delete = RequestOp {
+        Ok(client.txn(self.if_own(self.deletion())).await?.header)
+    }
+
+    fn deletion(&self) -> RequestOp {
+        RequestOp {
             request: Some(Op::RequestDeleteRange(DeleteRangeRequest {
                 key: self.key.clone(),
                 ..DeleteRangeRequest::default()
             })),
+        }
+    }
+
+    /// Returns a transaction that deletes the key unless it is the holder's. The client may have repeated its call at another member,
+    /// and been told that it holds the lock.
+    fn deletion_unless_first(&self, prefix: &Bytes) -> TxnRequest {
+        let is_first = Compare {
+            result: CompareResult::Greater as i32,
+            range_end: prefix_end(prefix),
+            ..compare_create_revision(prefix.clone(), self.revision - 1)
         };
-        Ok(client.txn(self.if_own(delete)).await?.header)
+        let unless_first = TxnRequest {
+            compare: vec![is_first],
+            success: Vec::new(),
+            failure: vec![self.deletion()],
+        };
+        self.if_own(RequestOp {
+            request: Some(Op::RequestTxn(unless_first)),
+        })
+    }
+
+    /// Waits until all older keys are gone. Returns the header of the read that has confirmed its own key, or `None` if that is gone too.
+    ///
+    /// # Errors
+    /// Returns the error of a failed read or watch.
+    pub async fn wait_until_first(
+        &self,
+        client: &InternalClient,
+        prefix: &Bytes,
+    ) -> Result<Option<ResponseHeader>, Status> {
+        wait_for_turn(client, prefix, self.revision).await?;
+        let own = RangeRequest {
+            key: self.key.clone(),
+            ..RangeRequest::default()
+        };
+        let own = client.range_with_retry(own).await?;
+        let exists = (own.kvs.first()).is_some_and(|own| own.create_revision == self.revision);
+        Ok(exists.then(|| own.header.unwrap_or_default()))
     }
 
     /// Returns a transaction that executes `op` if the key still belongs to this contender.
@@ -60,12 +100,13 @@ impl Contender {
         &self,
         client: &InternalClient,
         gone: &mut Disconnect,
+        prefix: &Bytes,
         work: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
         let done = gone.unless(work).await;
         if done.is_err() {
             // If this fails, the key is deleted when its lease expires.
-            let _left = self.leave(client).await;
+            let _left = client.txn(self.deletion_unless_first(prefix)).await;
         }
         done
     }
@@ -205,7 +246,7 @@ fn range_response(response: &TxnResponse, index: usize) -> Option<&RangeResponse
 ///
 /// # Errors
 /// Returns the error of a failed read or watch.
-pub async fn wait_for_turn(
+async fn wait_for_turn(
     client: &InternalClient,
     prefix: &Bytes,
     own_revision: i64,

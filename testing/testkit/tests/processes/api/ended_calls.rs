@@ -72,6 +72,48 @@ async fn what_timed_out_without_a_leader_is_not_proposed_to_the_next() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_ended_call_does_not_delete_the_key_of_the_holder() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().sync_time(Duration::ZERO).start().await;
+    let (client, member) = (patient(&cluster, 0), cluster.member(0));
+    grant(&client, 1).await;
+    let campaign = async |client: &Client, value: &'static str| {
+        let request = ferrite_proto::v3electionpb::CampaignRequest {
+            name: "l".into(),
+            lease: 1,
+            value: value.into(),
+        };
+        client.election().campaign(request).await.is_ok()
+    };
+    assert!(campaign(&client, "first").await);
+    // The leader campaigns again. Its call ends after the first of two writes, and is then cleaned up by a third.
+    let index = async || {
+        client
+            .maintenance()
+            .status(pb::StatusRequest {})
+            .await
+            .expect("a status")
+            .into_inner()
+            .raft_applied_index
+    };
+    let before = index().await;
+    member.set_sync_time(Duration::from_millis(700));
+    let mut pending = Box::pin(campaign(&client, "second"));
+    let entered = eventually("the first write is applied", WAIT_TIMEOUT, async || {
+        (index().await > before).then_some(())
+    });
+    tokio::select! {
+        _ = &mut pending => panic!("the call needs two writes"),
+        () = entered => drop(pending),
+    }
+    eventually("the call is cleaned up", WAIT_TIMEOUT, async || {
+        (index().await >= before + 3).then_some(())
+    })
+    .await;
+    assert!(get(&client, "l/1").await.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_times_out_in_raft_leaves_no_contender_and_no_cached_read() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().sync_time(Duration::ZERO).start().await;
