@@ -19,7 +19,7 @@ pub const STALL_TIME: Duration = Duration::from_secs(3);
 pub const STALL_TIME_LONG: Duration = Duration::from_secs(30);
 /// Interval between two searches for clients that have stopped.
 pub const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// A client that takes longer for a large part of a response is slow. The part has 64 KiB to a few megabytes.
+/// A client that takes longer for a large request or a large part of a response is slow. The part has 64 KiB to a few megabytes.
 pub const SLOW_READ_TIME: Duration = Duration::from_secs(1);
 
 /// Bytes of one message that a watch stream sends before other calls of its thread run. A watcher that is behind catches up only

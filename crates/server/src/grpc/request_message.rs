@@ -8,6 +8,7 @@ use std::io::Read as _;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Instant;
 
 use bytes::Bytes;
 use flate2::bufread::GzDecoder;
@@ -63,14 +64,14 @@ impl<B: HttpBody<Data = Bytes, Error = hyper::Error> + Unpin> Resumed<B> {
         };
         let mut data = self.next_data().await.unwrap_or_default();
         if data.len() < PREFIX_BYTES {
-            data = self.gather(data, PREFIX_BYTES, memory).await;
+            data = self.gather(data, PREFIX_BYTES, memory).await?;
         }
         // The library refuses a message above the maximum unread.
         let length = announced_length(&data).filter(|length| *length <= receive_max);
         let mut reservation = reserve(length.unwrap_or(0))?;
         if let Some(end) = length.map(|length| PREFIX_BYTES + length) {
             if data.len() < end {
-                data = self.gather(data, end, memory).await;
+                data = self.gather(data, end, memory).await?;
             }
             if is_compressed
                 && let Some([1, _, _, _, _, compressed @ ..]) = data.get(..end)
@@ -111,7 +112,8 @@ impl<B: HttpBody<Data = Bytes, Error = hyper::Error> + Unpin> Resumed<B> {
         first: Bytes,
         length: usize,
         memory: Option<&Arc<CallMemory>>,
-    ) -> Bytes {
+    ) -> Result<Bytes, Exhausted> {
+        let began = Instant::now();
         let _arriving = memory.map(|it| it.await_request(length));
         let mut whole = Vec::with_capacity(length);
         whole.extend_from_slice(&first);
@@ -121,9 +123,12 @@ impl<B: HttpBody<Data = Bytes, Error = hyper::Error> + Unpin> Resumed<B> {
         {
             whole.reserve_exact(data.len());
             whole.extend_from_slice(&data);
-            memory.inspect(|it| it.record_progress(data.len()));
+            if let Some(memory) = memory {
+                memory.record_progress(data.len());
+                memory.check_arrival(length, began.elapsed(), whole.len() >= length)?;
+            }
         }
-        whole.into()
+        Ok(whole.into())
     }
 
     /// Returns the message if the received body is one uncompressed message of at most `receive_max` bytes. The whole body can still be

@@ -74,6 +74,13 @@ impl CallBudget {
         }
     }
 
+    /// Like [`CallBudget::wait_for_large_room`], if the size is known.
+    pub async fn wait_for_room_to_read(&self, bytes: usize) {
+        if let Some(memory) = self.memory() {
+            memory.wait_for_large_room(memory.need_to_read(bytes)).await;
+        }
+    }
+
     /// Counts what the call keeps to produce its response, until the result is dropped.
     pub fn keep(&self, bytes: usize) -> Option<Reservation> {
         self.memory().map(|memory| memory.keep(bytes))

@@ -27,10 +27,10 @@ pub async fn sort(
         return Ok((pairs, None));
     };
     if bytes > LARGE_BYTES {
-        budget.wait_for_large_room().await;
+        budget.wait_for_room_to_read(bytes).await;
     }
     // The thread holds the reservation, because it continues if the client cancels the call.
-    let sorting = budget.keep(bytes);
+    let sorting = budget.memory().map(|memory| memory.keep_for_work(bytes));
     let sort = move |store: &Store| {
         pairs.sort(store)?;
         Ok((pairs, sorting))

@@ -92,7 +92,7 @@ impl<'a, T> Pieces<'a, T> {
             self.flush().await;
             self.budget.wait_for_turn().await;
             if taken == 0 {
-                self.budget.wait_for_large_room().await;
+                self.budget.wait_for_room_to_read(length).await;
                 has_room = true;
             }
         }

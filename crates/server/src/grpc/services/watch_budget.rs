@@ -38,6 +38,7 @@ impl<F: Fn() + Sync> StreamBudget for WatchBudget<'_, F> {
                 .min(WATCH_TURN_BYTES),
             revision_bytes: match memory.has_large_room(need_of(origin)) {
                 true => usize::MAX,
+                false if memory.has_large_room(Need::Modest) => memory.modest_bytes(),
                 false => LARGE_BYTES,
             },
         }
@@ -103,10 +104,12 @@ impl LongKeys {
         budget: &CallBudget,
         key_bytes: usize,
     ) -> Result<Option<Reservation>, Exhausted> {
-        match key_bytes {
-            ..=COUNTED_KEYS_MIN_BYTES => Ok(None),
-            _ => budget.reserve_request(2 * key_bytes),
-        }
+        let memory = budget
+            .memory()
+            .filter(|_| key_bytes > COUNTED_KEYS_MIN_BYTES);
+        memory
+            .map(|it| it.reserve_lasting(2 * key_bytes))
+            .transpose()
     }
 
     /// Sets the reservation of a watcher; `None` ends it.

@@ -74,6 +74,7 @@ impl JsonInput {
         budget: &CallBudget,
     ) -> Result<Option<Vec<u8>>, InputError> {
         let (mut values, mut reservations) = (ValueDecoder::new(limit), Vec::new());
+        let (began, mut received) = (std::time::Instant::now(), 0);
         while let Some(piece) = poll_fn(|cx| self.poll_piece(cx)).await {
             let piece = piece.map_err(|_| JsonError::Invalid("unexpected EOF".to_owned()))?;
             if let Some(memory) = budget.memory() {
@@ -86,8 +87,14 @@ impl JsonInput {
                 memory.record_progress(piece.len());
             }
             values.push(&piece);
-            if let Some(value) = values.next_value()? {
-                return Ok(Some(value));
+            received += piece.len();
+            let value = values.next_value()?;
+            if let Some(memory) = budget.memory() {
+                (memory.check_arrival(received, began.elapsed(), value.is_some()))
+                    .map_err(|_| InputError::Exhausted)?;
+            }
+            if value.is_some() {
+                return Ok(value);
             }
         }
         Ok(values.end()?)

@@ -1,7 +1,7 @@
 //! Counts the memory that a member holds for its clients, and keeps it within the shares of responses and of requests.
 //!
-//! What holds bytes for a client holds a [`Reservation`] for them. [`responses`] decides when a call may produce more, and
-//! [`requests`] when a request is refused. In both, a connection that holds little is served although others have used the share up.
+//! What holds bytes for a client holds a [`Reservation`] for them. `responses.rs` decides when a call may produce more, and
+//! `requests.rs` when a request is refused. In both, a connection that holds little is served although others have used the share up.
 //! Only closing a connection frees what its client does not read. This file does that when other clients need the memory.
 
 mod requests;
@@ -73,6 +73,10 @@ pub struct ConnectionMemory {
     kept: AtomicUsize,
     /// The same, for allocations that other connections may keep too.
     shared: AtomicUsize,
+    /// What the member takes while it prepares a response. The client cannot free it by reading.
+    working: AtomicUsize,
+    /// Number of its calls that hold a small piece or more for their responses.
+    holding_calls: AtomicUsize,
     /// Requests that are not answered.
     requests: AtomicUsize,
     /// The part of `requests` that waits for the client to send or to read.
@@ -81,6 +85,8 @@ pub struct ConnectionMemory {
     progress: AtomicUsize,
     /// Whether the client took long for the last large thing that was held for it.
     is_slow: AtomicBool,
+    /// Whether its last large request took long to arrive.
+    sends_slowly: AtomicBool,
     /// Wakes its calls that wait for room, if `has_waiters` is set.
     room: Notify,
     has_waiters: AtomicBool,
@@ -94,6 +100,8 @@ pub struct CallMemory {
     unsent: AtomicUsize,
     /// Includes shared allocations.
     kept: AtomicUsize,
+    /// The sum of both.
+    held: AtomicUsize,
 }
 
 impl ClientMemory {
@@ -123,10 +131,13 @@ impl ClientMemory {
             unsent: AtomicUsize::new(0),
             kept: AtomicUsize::new(0),
             shared: AtomicUsize::new(0),
+            working: AtomicUsize::new(0),
+            holding_calls: AtomicUsize::new(0),
             requests: AtomicUsize::new(0),
             awaited: AtomicUsize::new(0),
             progress: AtomicUsize::new(0),
             is_slow: AtomicBool::new(false),
+            sends_slowly: AtomicBool::new(false),
             room: Notify::new(),
             has_waiters: AtomicBool::new(false),
             turns: BulkTurns::default(),
@@ -167,10 +178,14 @@ impl ClientMemory {
             let Some(connection) = observed.connection.upgrade() else {
                 return false;
             };
+            let holds = connection.for_unread() + connection.for_awaited() > 0;
+            if !holds && !connection.has_waiters.load(Ordering::SeqCst) {
+                // The client has caught up.
+                connection.is_slow.store(false, Ordering::Relaxed);
+            }
             // Whether a call may go on also depends on the other connections.
             connection.wake();
             let progress = connection.progress.load(Ordering::Relaxed);
-            let holds = connection.for_responses() + connection.for_awaited() > 0;
             if !holds || progress.wrapping_sub(observed.progress) >= SMALL_BYTES {
                 (observed.progress, observed.since) = (progress, now);
             } else if !connection.activity.evicted() {
@@ -186,13 +201,7 @@ impl ClientMemory {
             } else {
                 STALL_TIME_LONG
             };
-            connections.close(
-                &holding,
-                patience,
-                ConnectionMemory::for_responses,
-                max,
-                now,
-            );
+            connections.close(&holding, patience, ConnectionMemory::for_unread, max, now);
         }
         if self.usage.requests.get() > self.requests_max / 2 {
             connections.close(
@@ -245,10 +254,16 @@ impl ConnectionMemory {
             connection: Arc::clone(self),
             unsent: AtomicUsize::new(0),
             kept: AtomicUsize::new(0),
+            held: AtomicUsize::new(0),
         })
     }
 
     fn for_responses(&self) -> usize {
+        self.for_unread() + self.working.load(Ordering::SeqCst)
+    }
+
+    /// The part of the responses that is freed when the client reads.
+    fn for_unread(&self) -> usize {
         let accounts = [&self.unsent, &self.kept, &self.shared];
         accounts.iter().map(|it| it.load(Ordering::SeqCst)).sum()
     }

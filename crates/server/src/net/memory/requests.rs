@@ -5,6 +5,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use ferrite_node::pacing::constants::SLOW_READ_TIME;
 
 use super::reservation::Kind;
 use super::{CallMemory, LARGE_BYTES, Reservation};
@@ -32,12 +35,49 @@ impl CallMemory {
         );
         let ceiling = match bytes {
             _ if held + bytes <= LARGE_BYTES => usize::MAX,
+            LARGE_BYTES.. if self.connection.sends_slowly.load(Ordering::Relaxed) => max / 2,
             _ if held > max / HEAVY_DIVISOR => max - max / 4,
             LARGE_BYTES.. => max - max / 8,
             _ => max,
         };
         match all.usage.requests.get() < ceiling {
             true => Ok(self.count_request(bytes)),
+            false => Err(Exhausted),
+        }
+    }
+
+    /// Like [`CallMemory::reserve_request`], for memory that the client keeps as long as it likes. That may take a quarter of the share.
+    ///
+    /// # Errors
+    /// [`Exhausted`].
+    pub fn reserve_lasting(self: &Arc<Self>, bytes: usize) -> Result<Reservation, Exhausted> {
+        let all = &self.connection.all;
+        let held = self.connection.requests.load(Ordering::Relaxed);
+        match held + bytes <= LARGE_BYTES || all.usage.requests.get() < all.requests_max / 4 {
+            true => Ok(self.count_request(bytes)),
+            false => Err(Exhausted),
+        }
+    }
+
+    /// Checks a request of this size that has been arriving for `elapsed`. Slow requests may take half of the share.
+    ///
+    /// # Errors
+    /// [`Exhausted`]: the request must fail.
+    pub fn check_arrival(
+        &self,
+        bytes: usize,
+        elapsed: Duration,
+        is_complete: bool,
+    ) -> Result<(), Exhausted> {
+        let (all, is_slow) = (&self.connection.all, elapsed > SLOW_READ_TIME);
+        if bytes < LARGE_BYTES || !(is_slow || is_complete) {
+            return Ok(());
+        }
+        self.connection
+            .sends_slowly
+            .store(is_slow, Ordering::Relaxed);
+        match is_complete || all.usage.requests.get() <= all.requests_max / 2 {
+            true => Ok(()),
             false => Err(Exhausted),
         }
     }

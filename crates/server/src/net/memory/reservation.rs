@@ -14,6 +14,8 @@ use super::{CALL_BYTES, CallMemory, LARGE_BYTES, SMALL_BYTES};
 pub(super) enum Kind {
     Unsent,
     Kept,
+    /// Like `Kept`, while the member works and the client has nothing to read.
+    Working,
     /// The allocation at this address. The share counts it once, however many calls keep it alive.
     Shared(usize),
     Request,
@@ -45,7 +47,7 @@ fn change(account: &AtomicUsize, bytes: isize) -> isize {
 impl Reservation {
     pub(super) fn new(call: &Arc<CallMemory>, kind: Kind, bytes: usize) -> Self {
         let is_timed =
-            bytes >= LARGE_BYTES && !matches!(kind, Kind::Request | Kind::Arriving | Kind::Unread);
+            bytes >= LARGE_BYTES && matches!(kind, Kind::Unsent | Kind::Kept | Kind::Shared(_));
         let reservation = Reservation {
             call: Arc::clone(call),
             kind,
@@ -62,15 +64,19 @@ impl Reservation {
         let all = &connection.all;
         let responses = match self.kind {
             Kind::Unsent => {
-                change(&call.unsent, bytes);
+                call.count(&call.unsent, bytes);
                 change(&connection.unsent, bytes)
             }
             Kind::Kept => {
-                change(&call.kept, bytes);
+                call.count(&call.kept, bytes);
                 change(&connection.kept, bytes)
             }
+            Kind::Working => {
+                call.count(&call.kept, bytes);
+                change(&connection.working, bytes)
+            }
             Kind::Shared(address) => {
-                change(&call.kept, bytes);
+                call.count(&call.kept, bytes);
                 change(&connection.shared, bytes);
                 let mut shared = all.shared.lock();
                 let holders = shared.remove(&address).unwrap_or(0);
@@ -126,6 +132,17 @@ impl AsRef<[u8]> for Tracked {
 }
 
 impl CallMemory {
+    /// Changes an account of the call.
+    fn count(&self, account: &AtomicUsize, bytes: isize) {
+        change(account, bytes);
+        let before = self.held.fetch_add(bytes.cast_unsigned(), Ordering::SeqCst);
+        let holds = |bytes: usize| isize::from(bytes >= SMALL_BYTES);
+        let calls = holds(before.wrapping_add_signed(bytes)) - holds(before);
+        if calls != 0 {
+            (self.connection.holding_calls).fetch_add(calls.cast_unsigned(), Ordering::SeqCst);
+        }
+    }
+
     /// Counts encoded bytes of the response that wait to be sent.
     pub fn reserve_unsent(self: &Arc<Self>, bytes: usize) -> Reservation {
         Reservation::new(self, Kind::Unsent, bytes)
@@ -144,6 +161,11 @@ impl CallMemory {
     /// Counts what the call keeps to produce its response.
     pub fn keep(self: &Arc<Self>, bytes: usize) -> Reservation {
         Reservation::new(self, Kind::Kept, bytes)
+    }
+
+    /// Like [`CallMemory::keep`], while the member computes the response. That time does not count against the client.
+    pub fn keep_for_work(self: &Arc<Self>, bytes: usize) -> Reservation {
+        Reservation::new(self, Kind::Working, bytes)
     }
 
     /// Like [`CallMemory::keep`], for a value that other calls may keep too. The caller must hold it for as long as the reservation,

@@ -16,18 +16,22 @@ pub const SMALL_BYTES: usize = 16 << 10;
 pub const LARGE_BYTES: usize = 64 << 10;
 /// A connection that holds more than this part of the budget is heavy.
 const HEAVY_DIVISOR: usize = 16;
+/// A read of at most this part of the budget is [`Need::Modest`].
+const MODEST_DIVISOR: usize = 64;
 
 /// What a call needs room for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
     /// Something that it reads from the store.
     Read,
+    /// The same, of at most [`CallMemory::modest_bytes`]. It need not wait behind larger things.
+    Modest,
     /// Events that are in memory already. They go first, so that watchers that keep up stay synced.
     Live,
 }
 
 impl ClientMemory {
-    /// The use of the budget up to which there is room: for slow and heavy connections, for reads, and for live events.
+    /// The use of the budget up to which there is room: for slow and heavy connections, for reads, and for the rest.
     fn ceilings(&self) -> [usize; 3] {
         let max = self.responses_max;
         [max / 2, max - max / 4, max]
@@ -57,13 +61,28 @@ impl CallMemory {
 
     /// The bytes that are free for something large.
     fn large_room(&self, need: Need) -> usize {
-        let [others, read, live] = self.connection.all.ceilings();
+        let [others, read, all] = self.connection.all.ceilings();
         let ceiling = match need {
+            // A live event is shared with other watchers, so that a slow one adds little.
+            Need::Live if !self.is_heavy() => all,
             _ if !self.is_preferred() => others,
             Need::Read => read,
-            Need::Live => live,
+            Need::Modest | Need::Live => all,
         };
         ceiling.saturating_sub(self.used())
+    }
+
+    /// The largest size in bytes of a [`Need::Modest`].
+    pub fn modest_bytes(&self) -> usize {
+        (self.connection.all.responses_max / MODEST_DIVISOR).max(LARGE_BYTES)
+    }
+
+    /// The need for reading this many bytes.
+    pub fn need_to_read(&self, bytes: usize) -> Need {
+        match bytes <= self.modest_bytes() {
+            true => Need::Modest,
+            false => Need::Read,
+        }
     }
 
     /// Whether more than half of the budget is used.
@@ -83,8 +102,12 @@ impl CallMemory {
 
     /// `is_drained` tells whether the connection holds next to nothing.
     fn may_go_on(&self, is_drained: impl Fn() -> bool) -> bool {
-        // A call need not wait for another one of its connection that the client has paused, unless that takes much.
-        let has_spare_room = || self.used() < self.connection.all.responses_max && !self.is_heavy();
+        // A call need not wait for others of its connection that the client has paused, unless their pieces alone would make it heavy.
+        let max = self.connection.all.responses_max;
+        let pieces = || {
+            (self.connection.holding_calls.load(Ordering::SeqCst)).saturating_mul(2 * SMALL_BYTES)
+        };
+        let has_spare_room = || self.used() < max && pieces() <= max / HEAVY_DIVISOR;
         !self.is_scarce()
             || (self.unsent.load(Ordering::SeqCst) < SMALL_BYTES
                 && (is_drained() || has_spare_room()))

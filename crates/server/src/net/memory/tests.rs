@@ -39,8 +39,14 @@ fn a_paused_call_does_not_stop_the_others_of_its_connection() {
     let all = memory();
     let _held = call(&all).keep(SEND_BUDGET / 2);
     let paused = call(&all);
-    let _unsent = paused.reserve_unsent(400 << 10);
-    assert!(!paused.has_room() && paused.connection.call().has_room());
+    let _revision = [paused.keep(2 * MIB), paused.reserve_unsent(SMALL_BYTES)];
+    let sibling = paused.connection.call();
+    assert!(!paused.has_room() && sibling.has_room());
+    assert!(sibling.wait_to_keep().now_or_never().is_some());
+    let many = [(); 32].map(|()| paused.connection.call().reserve_unsent(SMALL_BYTES));
+    assert!(!sibling.has_room());
+    drop(many);
+    assert!(sibling.has_room());
 }
 
 #[test]
@@ -50,9 +56,9 @@ fn slow_clients_leave_room_for_reads_and_reads_for_live_events() {
     slow.connection.is_slow.store(true, Ordering::Relaxed);
     let room = || {
         [
-            slow.has_large_room(Need::Live),
-            fast.has_large_room(Need::Read),
-            fast.has_large_room(Need::Live),
+            slow.has_large_room(Need::Modest),
+            fast.has_large_room(fast.need_to_read(MIB)),
+            fast.has_large_room(fast.need_to_read(100_000)) && slow.has_large_room(Need::Live),
         ]
     };
     let _half = call(&all).keep(SEND_BUDGET / 2);
@@ -63,6 +69,48 @@ fn slow_clients_leave_room_for_reads_and_reads_for_live_events() {
     assert!(waits.as_mut().now_or_never().is_none());
     drop(quarter);
     assert!(waits.now_or_never().is_some());
+}
+
+#[test]
+fn a_client_that_has_caught_up_is_not_slow() {
+    let all = memory();
+    let slow = call(&all);
+    let _half = call(&all).keep(SEND_BUDGET / 2);
+    slow.connection.is_slow.store(true, Ordering::Relaxed);
+    let unsent = slow.reserve_unsent(100);
+    all.check(Instant::now());
+    assert!(!slow.has_large_room(Need::Read));
+    drop(unsent);
+    all.check(Instant::now());
+    assert!(slow.has_large_room(Need::Read));
+}
+
+#[test]
+fn a_client_is_not_closed_while_the_member_sorts_for_it() {
+    let all = memory();
+    let waiting = call(&all);
+    let _list = waiting.keep_for_work(SEND_BUDGET);
+    all.check(Instant::now() + STALL_TIME_LONG);
+    assert!(waiting.is_scarce() && !waiting.connection.activity.evicted());
+}
+
+#[test]
+fn slow_uploads_and_long_keys_leave_room_for_other_requests() {
+    let all = memory();
+    let clients = [(); 40].map(|()| call(&all));
+    let upload = |client: &Arc<CallMemory>| client.reserve_request(MIB).ok();
+    let mut uploads: Vec<_> = clients.iter().map_while(upload).collect();
+    assert!(upload(&call(&all)).is_none());
+    let mut client = clients.iter();
+    let fails = |it: &Arc<CallMemory>| it.check_arrival(MIB, STALL_TIME, false).is_err();
+    while client.next().is_some_and(fails) {
+        uploads.remove(0);
+    }
+    assert_eq!(uploads.len(), 18);
+    assert!(upload(&clients[0]).is_none() && upload(&call(&all)).is_some());
+    drop(uploads);
+    let watchers = std::iter::from_fn(|| clients[0].reserve_lasting(MIB).ok());
+    assert_eq!(watchers.take(100).collect::<Vec<_>>().len(), 9);
 }
 
 #[test]
