@@ -27,7 +27,7 @@ use crate::socket::Io;
 const STATUS_LINE_START: &[u8] = b"HTTP/1.";
 /// Time for the reset after the first probe: a round trip in a local network.
 const PROBE_DELAY_MIN: Duration = Duration::from_millis(1);
-/// Longest time for which a client that has left goes unnoticed.
+/// Longest time between two checks whether the client has left.
 const PROBE_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Returns the times between the probes of a client whose input has ended. They never end.
@@ -49,6 +49,8 @@ enum Next {
     Chunk,
     /// The rest of a body without chunks.
     Content,
+    /// The rest of a body that ends with the connection. No probe fits into it, so the end of the input ends the call.
+    ContentUntilClose,
 }
 
 type SharedNext = Arc<Mutex<Next>>;
@@ -122,6 +124,7 @@ impl<S: Io + AsFd> WatchedStream<S> {
             Next::StatusLine => STATUS_LINE_START.get(self.sent_early),
             Next::Chunk => Some(&b'0'),
             Next::Nothing | Next::Content => None,
+            Next::ContentUntilClose => return Err(io::ErrorKind::UnexpectedEof.into()),
         };
         if let Some(byte) = byte.filter(|_| self.probes < STATUS_LINE_START.len())
             && let Poll::Ready(1) = Pin::new(&mut self.stream).poll_write(cx, &[*byte])?
@@ -243,9 +246,10 @@ impl<F: Future<Output = Result<Response<B>, E>>, B: Body, E> Future for WatchedC
         let response = ready!(self.response.as_mut().poll(cx))?;
         let has_length = response.headers().contains_key(CONTENT_LENGTH)
             || response.body().size_hint().exact().is_some();
-        *self.next.lock() = match self.may_chunk && !has_length {
-            true => Next::Chunk,
-            false => Next::Content,
+        *self.next.lock() = match (has_length, self.may_chunk) {
+            (true, _) => Next::Content,
+            (false, true) => Next::Chunk,
+            (false, false) => Next::ContentUntilClose,
         };
         let next = Arc::clone(&self.next);
         Poll::Ready(Ok(response.map(|body| WatchedBody { body, next })))

@@ -13,9 +13,12 @@ use crate::client::Conn;
 use crate::config::Config;
 use crate::url::PeerUrl;
 
-/// A pool may have the limit of incoming connections divided by this. A leader with the same limit then has room for both
+/// A pool may have the limit of incoming connections divided by this. A leader with the same limit then has room for the
 /// pools of six followers, beside raft's connections.
 const POOL_DIVISOR: usize = 32;
+/// The same for renewals. A leader that takes batches gets only a few connections. Any other answers one renewal per connection and
+/// round trip, so that a small pool would lose leases.
+const RENEWAL_POOL_DIVISOR: usize = 4;
 /// Most connections of a pool that are being opened. A burst of requests is served by the first ones meanwhile.
 const DIALS_MAX: usize = 4;
 
@@ -74,16 +77,18 @@ impl Drop for RouteGuard<'_> {
 
 impl Pools {
     pub(crate) fn new(config: &Config) -> Self {
-        let size = (config.connections_max / POOL_DIVISOR).clamp(DIALS_MAX, Semaphore::MAX_PERMITS);
-        let pool = || Pool {
-            turns: Arc::new(Semaphore::new(size)),
+        let size = |divisor: usize| {
+            (config.connections_max / divisor).clamp(DIALS_MAX, Semaphore::MAX_PERMITS)
+        };
+        let pool = |divisor| Pool {
+            turns: Arc::new(Semaphore::new(size(divisor))),
             dials: Semaphore::new(DIALS_MAX),
             idle: Mutex::default(),
             returned: Notify::new(),
         };
         Pools {
-            renewals: pool(),
-            others: pool(),
+            renewals: pool(RENEWAL_POOL_DIVISOR),
+            others: pool(POOL_DIVISOR),
             idle_max: config.read_timeout * 4 / 5,
             routes: Mutex::default(),
         }
