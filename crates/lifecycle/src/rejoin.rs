@@ -142,7 +142,7 @@ pub enum Refusal {
     #[error("the CORRUPT alarm is raised")]
     Corrupt,
     /// The successor could not join, and the lost voter may return.
-    #[error("a downgrade is under way")]
+    #[error("a downgrade is under way, which etcdctl downgrade cancel ends")]
     Downgrade,
     /// The successor is absent or behind.
     #[error("the member at {0} has lost its log, and its successor has not caught up")]

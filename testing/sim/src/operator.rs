@@ -33,6 +33,9 @@ impl World {
         if self.faults_ended_at.is_some() {
             self.lift_alarms();
             self.switch_off();
+            if self.operator.asked.is_none() {
+                self.cancel_obstructing_downgrade();
+            }
             return;
         }
         // Tokens require users and authentication.

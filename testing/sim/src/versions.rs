@@ -110,6 +110,18 @@ impl World {
         self.asks(member_index, downgrade_request(begins));
     }
 
+    /// The operator cancels a downgrade for which a member waits.
+    pub(crate) fn cancel_obstructing_downgrade(&mut self) {
+        let mut waits = (self.members.iter()).flat_map(|member| member.config.presence.waits());
+        if waits.any(|wait| wait.reason.contains("downgrade"))
+            && self.model.target_version(own()) != own()
+            && let Some(member_index) = self.some_running()
+        {
+            self.stats.count("downgrades ended");
+            self.asks(member_index, downgrade_request(None));
+        }
+    }
+
     /// Whether the cluster has reached its target version, and all databases the storage version for it.
     pub(crate) fn versions_are_settled(&self) -> bool {
         let to_be = self.model.target_version(own());

@@ -80,8 +80,13 @@ impl Start<'_> {
         let (disk, config) = (self.disk, self.config);
         // What the attempt concludes from these directories must not be done to a volume that is mounted meanwhile.
         disk.pin_directories(config);
+        let had_log_directory = config.wal_dir().exists();
         let attempt = self.attempt_pinned();
         let is_replaced = disk.check_directories().is_err();
+        if attempt.is_err() && !had_log_directory && !is_replaced {
+            // An empty directory would be in the way of a restore.
+            let _not_empty = std::fs::remove_dir(config.wal_dir());
+        }
         if is_replaced || !matches!(attempt, Ok(Attempt::Started(_))) {
             disk.unpin_directories();
         }

@@ -276,7 +276,7 @@ async fn a_member_without_space_beside_its_old_files_keeps_them_and_waits() {
         .wait_for_log("more for the leader's database", WAIT_TIMEOUT)
         .await;
     assert!(damaged.exists());
-    file.set_len(0).expect("space");
+    disk.mount("remount,size=400m");
     votes_again(&cluster, 2, lost).await;
 }
 
