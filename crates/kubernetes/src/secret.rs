@@ -41,8 +41,9 @@ pub fn may_be_one(key: &[u8], value: &[u8]) -> bool {
     }
     let has = |part: &[u8]| value.windows(part.len()).any(|window| window == part);
     let is_map = value.trim_ascii_start().starts_with(b"{") || value.starts_with(CBOR);
-    // The API server stores them under `/registry/secrets/`, unless it has another prefix.
-    (key.split(|byte| *byte == b'/')).any(|segment| segment == b"secrets")
+    // The API server stores them as `/registry/secrets/NAMESPACE/NAME`, or under another prefix.
+    let segments = || key.split(|byte| *byte == b'/');
+    [segments().nth(2), segments().nth_back(2)].contains(&Some(b"secrets"))
         || value.starts_with(protobuf::MAGIC)
         || has(b"\x12\x06Secret")
         || (is_map && has(b"apiVersion") && has(b"Secret"))

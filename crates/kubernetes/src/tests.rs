@@ -219,6 +219,7 @@ fn what_cannot_be_read_and_may_be_a_secret_is_masked() {
     }
     assert!(masked_as_yaml(b"/registry/secrets/a/b", b"hunter2").is_some());
     assert!(masked_as_yaml(b"/registry/secrets/a/b", b"k8s:enc:aescbc:v1:key:x").is_none());
+    assert!(masked_as_yaml(b"/clusters/a/secrets/d/n", b"damaged").is_some());
     assert!(masked_as_yaml(b"/registry/leases/secrets/b", b"Secret").is_none());
 }
 
