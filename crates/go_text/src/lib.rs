@@ -1,7 +1,11 @@
 //! Go's text formats, which scripts and log parsers may depend on: quoted strings, numbers, durations, sizes and error
 //! messages.
 
+mod text_file;
+
 use std::time::Duration;
+
+pub use text_file::decode_text;
 
 /// Formats bytes like Go's `%q`.
 pub fn quote(bytes: &[u8]) -> String {
