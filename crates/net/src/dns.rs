@@ -1,16 +1,21 @@
-//! A DNS client for record types that the standard library does not support.
+//! Looks up record types that the standard library does not support, at the name servers in `/etc/resolv.conf` or
+//! `FERRITE_DNS`.
 //!
-//! It queries the name servers in `/etc/resolv.conf` or `FERRITE_DNS` over UDP. If a response does not fit, it uses
-//! TCP.
+//! The crate `domain` exchanges the messages. This module only tries the servers in Go's order, and words the errors.
+//! That crate's `StubResolver` does not say which server failed, and panics if its task is cancelled before a query.
 //!
-//! With `hickory-resolver`, users would lose name servers at link-local addresses, such as `fe80::1%eth0`.
+//! With `hickory-resolver`, users would lose answers that are truncated inside a record, and name servers at link-local
+//! addresses, such as `fe80::1%eth0`.
 
 use std::net::SocketAddr;
 
-use simple_dns::rdata::RData;
-use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, UdpSocket};
+use bytes::Bytes;
+use domain::base::iana::Rcode;
+use domain::base::{Message, MessageBuilder, Name, ParsedName, Rtype};
+use domain::net::client::protocol::{TcpConnect, UdpConnect};
+use domain::net::client::request::{self, RequestMessage, SendRequest};
+use domain::net::client::{dgram_stream, multi_stream};
+use domain::rdata::AllRecordData;
 
 use crate::resolv_conf::{self, ResolvConf, SERVERS_DEFAULT};
 
@@ -19,6 +24,29 @@ pub const SERVERS_VARIABLE: &str = "FERRITE_DNS";
 
 /// Buffer size for UDP responses. A server truncates a longer one and marks it as truncated.
 const DATAGRAM_BYTES: usize = 4096;
+
+/// The data of a record in an answer.
+pub(crate) type RecordData = AllRecordData<Bytes, ParsedName<Bytes>>;
+type Query = RequestMessage<Vec<u8>>;
+
+/// Why a name server gave no records, in Go's wording.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum QueryError {
+    #[error("no such host")]
+    NotFound,
+    #[error("i/o timeout")]
+    Timeout,
+    #[error("{0:?} is no domain name")]
+    InvalidName(String),
+    #[error("cannot unmarshal DNS message")]
+    Malformed,
+    #[error("server misbehaving")]
+    ServerFailure,
+    #[error("server misbehaving ({0})")]
+    Rejected(Rcode),
+    #[error(transparent)]
+    Transport(#[from] request::Error),
+}
 
 /// Why a lookup failed, in Go's wording.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -51,6 +79,12 @@ impl Resolver {
         Self { conf }
     }
 
+    /// Queries these servers instead of the configured ones.
+    pub(crate) fn with_servers(mut self, servers: Vec<SocketAddr>) -> Self {
+        self.conf.servers = servers;
+        self
+    }
+
     #[cfg(test)]
     pub(crate) fn parse(text: &str) -> Self {
         let conf = ResolvConf::parse(text, |_| None);
@@ -69,105 +103,95 @@ impl Resolver {
     pub(crate) async fn query<T>(
         &self,
         name: &str,
-        kind: TYPE,
-        read: fn(&RData<'_>) -> Option<T>,
-    ) -> Result<Vec<T>, (SocketAddr, String)> {
+        kind: Rtype,
+        read: fn(&RecordData) -> Option<T>,
+    ) -> Result<Vec<T>, (SocketAddr, QueryError)> {
         // There is at least one server and one attempt.
-        let mut failure = (SERVERS_DEFAULT[0], "no such host".to_owned());
+        let mut failure = (SERVERS_DEFAULT[0], QueryError::NotFound);
         for _ in 0..self.conf.attempts {
             for server in &self.conf.servers {
-                let answer = tokio::time::timeout(
-                    self.conf.timeout,
-                    exchange(*server, name, kind, self.conf.use_tcp, read),
-                )
-                .await;
-                match answer.unwrap_or_else(|_| Err("i/o timeout".to_owned())) {
-                    Ok(Some(records)) => return Ok(records),
+                let answer = self.ask(*server, name, kind).await;
+                match answer.and_then(|answer| records(&answer, read)) {
+                    Ok(records) => return Ok(records),
                     // The name certainly does not exist, so do not query another server.
-                    Ok(None) => return Err((*server, "no such host".to_owned())),
+                    Err(QueryError::NotFound) => return Err((*server, QueryError::NotFound)),
                     Err(reason) => failure = (*server, reason),
                 }
             }
         }
         Err(failure)
     }
-}
 
-/// Sends a query and returns its records; `None` if the name or the records do not exist.
-async fn exchange<T>(
-    server: SocketAddr,
-    name: &str,
-    kind: TYPE,
-    use_tcp: bool,
-    read: fn(&RData<'_>) -> Option<T>,
-) -> Result<Option<Vec<T>>, String> {
-    let id = getrandom::u32().map_err(|e| e.to_string())?.to_le_bytes();
-    let id = u16::from_le_bytes([id[0], id[1]]);
-    let question = Name::new(name).map_err(|e| format!("{name:?} is no domain name: {e}"))?;
-    let mut query = Packet::new_query(id);
-    query.set_flags(PacketFlag::RECURSION_DESIRED);
-    query.questions.push(Question::new(
-        question,
-        kind.into(),
-        CLASS::IN.into(),
-        false,
-    ));
-    let query = query.build_bytes_vec().map_err(|e| e.to_string())?;
-    let mut bytes = match use_tcp {
-        true => over_tcp(server, &query).await?,
-        false => over_udp(server, &query, id).await?,
-    };
-    let is_truncated = Packet::parse(&bytes).is_ok_and(|r| r.has_flags(PacketFlag::TRUNCATION));
-    if is_truncated && !use_tcp {
-        bytes = over_tcp(server, &query).await?;
+    async fn ask(
+        &self,
+        server: SocketAddr,
+        name: &str,
+        kind: Rtype,
+    ) -> Result<Message<Bytes>, QueryError> {
+        let query = question(name, kind).ok_or_else(|| QueryError::InvalidName(name.to_owned()))?;
+        let mut config = dgram_stream::Config::new();
+        config.dgram_mut().set_recv_size(DATAGRAM_BYTES);
+        config.dgram_mut().set_read_timeout(self.conf.timeout);
+        let answer = self.exchange(server, query.clone(), config.clone()).await?;
+        if answer.header().rcode() != Rcode::FORMERR {
+            return Ok(answer);
+        }
+        // This is the answer of a server without EDNS (RFC 6891).
+        config.dgram_mut().set_udp_payload_size(None);
+        self.exchange(server, query, config).await
     }
-    let reply = Packet::parse(&bytes).map_err(|_| "cannot unmarshal DNS message".to_owned())?;
-    if reply.id() != id {
-        return Err("cannot unmarshal DNS message".to_owned());
-    }
-    match reply.rcode() {
-        RCODE::NoError => {}
-        RCODE::NameError => return Ok(None),
-        RCODE::ServerFailure => return Err("server misbehaving".to_owned()),
-        other => return Err(format!("server misbehaving ({other:?})")),
-    }
-    let records: Vec<T> = reply
-        .answers
-        .iter()
-        .filter_map(|answer| read(&answer.rdata))
-        .collect();
-    Ok((!records.is_empty()).then_some(records))
-}
 
-async fn over_udp(server: SocketAddr, query: &[u8], id: u16) -> Result<Vec<u8>, String> {
-    let local: SocketAddr = match server {
-        SocketAddr::V4(_) => ([0, 0, 0, 0], 0).into(),
-        SocketAddr::V6(_) => ([0u16; 8], 0).into(),
-    };
-    let text = |e: std::io::Error| e.to_string();
-    let socket = UdpSocket::bind(local).await.map_err(text)?;
-    // A connected socket only receives packets from this server.
-    socket.connect(server).await.map_err(text)?;
-    socket.send(query).await.map_err(text)?;
-    let mut buffer = vec![0; DATAGRAM_BYTES];
-    loop {
-        let size = socket.recv(&mut buffer).await.map_err(text)?;
-        // Ignore a late response to an earlier query.
-        if buffer.get(..2) == Some(&id.to_be_bytes()) {
-            buffer.truncate(size);
-            return Ok(buffer);
+    async fn exchange(
+        &self,
+        server: SocketAddr,
+        query: Query,
+        config: dgram_stream::Config,
+    ) -> Result<Message<Bytes>, QueryError> {
+        let (udp, tcp) = (UdpConnect::new(server), TcpConnect::new(server));
+        let (mut request, transport) = if self.conf.use_tcp {
+            let (connection, transport) = multi_stream::Connection::<Query>::new(tcp);
+            (connection.send_request(query), transport)
+        } else {
+            let (connection, transport) =
+                dgram_stream::Connection::<_, Query>::with_config(udp, tcp, config);
+            (connection.send_request(query), transport)
+        };
+        // The transport is no task of its own, so its sockets close when the caller gives up.
+        let transport = Box::pin(async {
+            transport.run().await;
+            std::future::pending::<()>().await;
+        });
+        tokio::select! {
+            answer = request.get_response() => Ok(answer?),
+            _ = tokio::time::timeout(self.conf.timeout, transport) => Err(QueryError::Timeout),
         }
     }
 }
 
-async fn over_tcp(server: SocketAddr, query: &[u8]) -> Result<Vec<u8>, String> {
-    let text = |e: std::io::Error| e.to_string();
-    let mut stream = TcpStream::connect(server).await.map_err(text)?;
-    let length = u16::try_from(query.len()).map_err(|e| e.to_string())?;
-    let message = [&length.to_be_bytes()[..], query].concat();
-    stream.write_all(&message).await.map_err(text)?;
-    let length = stream.read_u16().await.map_err(text)?;
-    let mut answer = vec![0; usize::from(length)];
-    stream.read_exact(&mut answer).await.map_err(text)?;
-    Ok(answer)
+fn question(name: &str, kind: Rtype) -> Option<Query> {
+    let mut message = MessageBuilder::new_vec().question();
+    message.header_mut().set_rd(true);
+    message.push((Name::vec_from_str(name).ok()?, kind)).ok()?;
+    RequestMessage::new(message.into_message()).ok()
+}
+
+fn records<T>(
+    answer: &Message<Bytes>,
+    read: fn(&RecordData) -> Option<T>,
+) -> Result<Vec<T>, QueryError> {
+    match answer.header().rcode() {
+        Rcode::NOERROR => {}
+        Rcode::NXDOMAIN => return Err(QueryError::NotFound),
+        Rcode::SERVFAIL => return Err(QueryError::ServerFailure),
+        other => return Err(QueryError::Rejected(other)),
+    }
+    let section = answer.answer().map_err(|_| QueryError::Malformed)?;
+    let mut found = Vec::new();
+    for record in section.limit_to_in::<RecordData>() {
+        found.extend(read(record.map_err(|_| QueryError::Malformed)?.data()));
+    }
+    match found.is_empty() {
+        true => Err(QueryError::NotFound),
+        false => Ok(found),
+    }
 }

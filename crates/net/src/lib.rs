@@ -21,5 +21,5 @@ pub mod url;
 pub use address::{join_host_port, split_host_port};
 pub use dial::{dial, dial_addresses};
 pub use listen::{ListenError, ListenOptions, accept, listen};
-pub use resolve::{first_of_each_family, resolve, resolve_blocking};
+pub use resolve::{first_of_each_family, resolve, resolve_at, resolve_blocking};
 pub use socket::{BoxedIo, Io, Listener, Remote, Socket};

@@ -12,13 +12,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use domain::base::Rtype;
 use parking_lot::Mutex;
-use simple_dns::TYPE;
-use simple_dns::rdata::RData;
 use tokio::sync::SetOnce;
 
 use crate::address::split_host_port;
-use crate::dns::Resolver;
+use crate::dns::{QueryError, RecordData, Resolver};
 
 const HOSTS: &str = "/etc/hosts";
 /// Time limit for the name servers. After that the number is used as an address.
@@ -42,7 +41,7 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     }
     let mut found = Vec::new();
     if is_number(host) {
-        let hosts = std::fs::read_to_string(HOSTS).unwrap_or_default();
+        let hosts = hosts_file();
         let named = named_by_number(&hosts, &Resolver::of_the_system(), host).await;
         found.extend(named.into_iter().map(|ip| SocketAddr::new(ip, 0)));
     }
@@ -54,6 +53,22 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
         address.set_port(port);
     }
     Ok(found)
+}
+
+/// Like [`resolve`], but asks the name server at `server` instead of the system's.
+///
+/// # Errors
+/// The same as those of [`resolve`], for either address.
+pub async fn resolve_at(server: &str, address: &str) -> io::Result<Vec<SocketAddr>> {
+    let (host, port) = parse(address)?;
+    if let Some(found) = literal(host, port) {
+        return Ok(found);
+    }
+    let resolver = Resolver::of_the_system().with_servers(resolve(server).await?);
+    let found = addresses_of(&hosts_file(), &resolver, host).await;
+    let found =
+        found.map_err(|reason| io::Error::other(format!("lookup {host} on {server}: {reason}")))?;
+    Ok(found.into_iter().map(|ip| (ip, port).into()).collect())
 }
 
 /// Like [`resolve`], for callers without a runtime.
@@ -154,32 +169,42 @@ fn is_number(host: &str) -> bool {
     !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Returns the addresses of a host in the hosts file or, if there are none, in DNS.
-async fn named_by_number(hosts: &str, resolver: &Resolver, host: &str) -> Vec<IpAddr> {
-    let listed = listed(hosts, host);
-    if !listed.is_empty() {
-        return listed;
-    }
-    let lookup = async {
-        for name in resolver.names(host) {
-            for kind in [TYPE::A, TYPE::AAAA] {
-                match resolver.query(&name, kind, address).await {
-                    Ok(found) if !found.is_empty() => return found,
-                    Ok(_) | Err(_) => {}
-                }
-            }
-        }
-        Vec::new()
-    };
-    tokio::time::timeout(DNS_TIMEOUT, lookup)
-        .await
-        .unwrap_or_default()
+/// Reads the hosts file. Its comments may have any encoding.
+pub(crate) fn hosts_file() -> String {
+    String::from_utf8_lossy(&std::fs::read(HOSTS).unwrap_or_default()).into_owned()
 }
 
-fn address(data: &RData<'_>) -> Option<IpAddr> {
+async fn named_by_number(hosts: &str, resolver: &Resolver, host: &str) -> Vec<IpAddr> {
+    let found = tokio::time::timeout(DNS_TIMEOUT, addresses_of(hosts, resolver, host)).await;
+    found.ok().and_then(Result::ok).unwrap_or_default()
+}
+
+/// Returns the addresses of a host in the hosts file or, if there are none, in DNS.
+async fn addresses_of(
+    hosts: &str,
+    resolver: &Resolver,
+    host: &str,
+) -> Result<Vec<IpAddr>, QueryError> {
+    let listed = listed(hosts, host);
+    if !listed.is_empty() {
+        return Ok(listed);
+    }
+    let mut failure = QueryError::NotFound;
+    for name in resolver.names(host) {
+        for kind in [Rtype::A, Rtype::AAAA] {
+            match resolver.query(&name, kind, address).await {
+                Ok(found) => return Ok(found),
+                Err((_, reason)) => failure = reason,
+            }
+        }
+    }
+    Err(failure)
+}
+
+fn address(data: &RecordData) -> Option<IpAddr> {
     match data {
-        RData::A(a) => Some(IpAddr::V4(a.address.into())),
-        RData::AAAA(aaaa) => Some(IpAddr::V6(aaaa.address.into())),
+        RecordData::A(a) => Some(IpAddr::V4(a.addr())),
+        RecordData::Aaaa(aaaa) => Some(IpAddr::V6(aaaa.addr())),
         _ => None,
     }
 }
@@ -196,29 +221,42 @@ fn listed(hosts: &str, name: &str) -> Vec<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use simple_dns::rdata::A;
-    use simple_dns::{CLASS, Packet, ResourceRecord};
+    use domain::base::iana::Rcode;
+    use domain::base::{Message, MessageBuilder};
+    use domain::rdata::A;
 
     use super::*;
 
-    #[tokio::test]
-    async fn dns_may_name_a_host_by_a_number() {
+    /// Starts a name server without EDNS, for which every name has the address 10.0.0.7.
+    async fn name_server() -> SocketAddr {
         let server = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = server.local_addr().unwrap();
         tokio::spawn(async move {
             let mut query = [0; 512];
-            let (size, from) = server.recv_from(&mut query).await.unwrap();
-            let query = Packet::parse(&query[..size]).unwrap();
-            let name = query.questions[0].qname.clone();
-            let mut reply = query.into_reply();
-            let address = A {
-                address: u32::from_be_bytes([10, 0, 0, 7]),
-            };
-            let record = ResourceRecord::new(name, CLASS::IN, 60, RData::A(address));
-            reply.answers.push(record);
-            let reply = reply.build_bytes_vec().unwrap();
-            server.send_to(&reply, from).await.unwrap();
+            while let Ok((size, from)) = server.recv_from(&mut query).await {
+                let query = Message::from_octets(query[..size].to_vec()).unwrap();
+                let code = query.opt().map_or(Rcode::NOERROR, |_| Rcode::FORMERR);
+                let mut reply = MessageBuilder::new_vec()
+                    .start_answer(&query, code)
+                    .unwrap();
+                let name = query.sole_question().unwrap().into_qname();
+                reply.push((name, 60, A::from_octets(10, 0, 0, 7))).unwrap();
+                server.send_to(&reply.finish(), from).await.unwrap();
+            }
         });
+        address
+    }
+
+    #[tokio::test]
+    async fn a_given_name_server_replaces_those_of_the_system() {
+        let server = name_server().await.to_string();
+        let found = resolve_at(&server, "collector.test:1").await.unwrap();
+        assert_eq!(found, ["10.0.0.7:1".parse().unwrap()]);
+    }
+
+    #[tokio::test]
+    async fn dns_may_name_a_host_by_a_number() {
+        let address = name_server().await;
         let resolver = Resolver::parse(&format!("nameserver {address}"));
         let expected: IpAddr = "10.0.0.7".parse().unwrap();
         assert_eq!(named_by_number("", &resolver, "7").await, [expected]);

@@ -5,12 +5,10 @@ use std::future::Future;
 use std::net::IpAddr;
 use std::pin::Pin;
 
-use simple_dns::TYPE;
-use simple_dns::rdata::RData;
+use domain::base::Rtype;
 
-use crate::dns::Resolver;
-
-const HOSTS: &str = "/etc/hosts";
+use crate::dns::{RecordData, Resolver};
+use crate::resolve::hosts_file;
 
 /// Returns all names of an address, or why there are none.
 #[must_use]
@@ -18,22 +16,22 @@ pub fn names_of(
     address: IpAddr,
 ) -> Pin<Box<dyn Future<Output = Result<Vec<String>, String>> + Send>> {
     Box::pin(async move {
-        let hosts = std::fs::read_to_string(HOSTS).unwrap_or_default();
+        let hosts = hosts_file();
         let listed = listed(&hosts, address);
         if !listed.is_empty() {
             return Ok(listed);
         }
         let name = pointer(address);
         let found = Resolver::of_the_system()
-            .query(&name, TYPE::PTR, host)
+            .query(&name, Rtype::PTR, host)
             .await;
         found.map_err(|(server, reason)| format!("lookup {name} on {server}: {reason}"))
     })
 }
 
-fn host(data: &RData<'_>) -> Option<String> {
+fn host(data: &RecordData) -> Option<String> {
     match data {
-        RData::PTR(pointer) => Some(pointer.0.to_string()),
+        RecordData::Ptr(pointer) => Some(pointer.ptrdname().to_string()),
         _ => None,
     }
 }

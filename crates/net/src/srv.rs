@@ -2,11 +2,10 @@
 //!
 //! The records are sorted according to RFC 2782. The caller resolves the hostnames.
 
-use simple_dns::TYPE;
-use simple_dns::rdata::RData;
+use domain::base::Rtype;
 
-use crate::dns::Resolver;
 pub use crate::dns::{LookupError, SERVERS_VARIABLE};
+use crate::dns::{RecordData, Resolver};
 
 /// A host that provides the service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,13 +20,13 @@ pub struct Record {
     pub weight: u16,
 }
 
-fn record(data: &RData<'_>) -> Option<Record> {
+fn record(data: &RecordData) -> Option<Record> {
     match data {
-        RData::SRV(srv) => Some(Record {
-            target: format!("{}.", srv.target),
-            port: srv.port,
-            priority: srv.priority,
-            weight: srv.weight,
+        RecordData::Srv(srv) => Some(Record {
+            target: format!("{}.", srv.target().to_string().trim_end_matches('.')),
+            port: srv.port(),
+            priority: srv.priority(),
+            weight: srv.weight(),
         }),
         _ => None,
     }
@@ -41,13 +40,13 @@ async fn lookup_service(
     let asked = format!("_{service}._tcp.{domain}");
     let mut first = None;
     for name in resolver.names(&asked) {
-        match resolver.query(&name, TYPE::SRV, record).await {
+        match resolver.query(&name, Rtype::SRV, record).await {
             Ok(records) => return Ok(order(records)),
             Err((server, reason)) => {
                 first.get_or_insert(LookupError {
                     name: asked.clone(),
                     server: server.to_string(),
-                    reason,
+                    reason: reason.to_string(),
                 });
             }
         }

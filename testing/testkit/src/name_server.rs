@@ -18,8 +18,8 @@ pub struct NameServer {
 }
 
 impl NameServer {
-    /// Starts a server with these records. With `cut`, it answers over UDP that the response was truncated, so that
-    /// clients must use TCP.
+    /// Starts a server with these records. With `cut`, it truncates responses over UDP inside their last record, so
+    /// that clients must use TCP.
     ///
     /// # Panics
     /// If there is no free port.
@@ -101,13 +101,12 @@ fn answer(query: &[u8], records: &Mutex<Records>, cut: bool) -> Vec<u8> {
     let found = records.iter().find(|(known, _)| *known == name);
     let hosts = found.map_or(&[][..], |(_, hosts)| hosts);
     let code = if found.is_some() { 0 } else { 3 };
-    let listed = if cut { &[][..] } else { hosts };
     let mut reply = query[..2].to_vec();
     reply.extend([0x81 | if cut { 2 } else { 0 }, 0x80 | code]);
-    let count = u8::try_from(listed.len()).expect("a few hosts");
+    let count = u8::try_from(hosts.len()).expect("a few hosts");
     reply.extend([0, 1, 0, count, 0, 0, 0, 0]);
     reply.extend(&query[12..end]);
-    for (host, port) in listed {
+    for (host, port) in hosts {
         let mut data = vec![0, 10, 0, 1];
         data.extend(port.to_be_bytes());
         for label in host.split('.') {
@@ -120,6 +119,9 @@ fn answer(query: &[u8], records: &Mutex<Records>, cut: bool) -> Vec<u8> {
         let length = u16::try_from(data.len()).expect("a short record");
         reply.extend(length.to_be_bytes());
         reply.extend(data);
+    }
+    if cut && !hosts.is_empty() {
+        reply.truncate(reply.len() - 3);
     }
     reply
 }

@@ -34,7 +34,7 @@ fn resolv_conf_selects_name_servers_and_search_domains() {
     let address = server.address();
     let found = look_up(&format!(
         "; written by a DHCP client\r\nnameserver fe80::1%gone\r\nnameserver {address}\r\n\
-         search a.example.test example.test\r\noptions timeout:1 attempts:1 ndots:5\r\n"
+         search a.example.test example.test\r\noptions timeout:1 attempts:1 ndots:5 use-vc\r\n"
     ));
     assert!(found.contains(&format!("localhost.:{port}")), "{found}");
     let missing = look_up(&format!("nameserver {address}\n"));
