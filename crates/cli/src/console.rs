@@ -3,6 +3,8 @@
 use std::io::{self, Write};
 use std::time::SystemTime;
 
+pub use ferrite_os::stdio::stdin;
+use ferrite_os::stdio::{stderr, stdout};
 use time::OffsetDateTime;
 
 /// Exit code that shells report for a program that wrote to a closed pipe.
@@ -12,8 +14,7 @@ const IO_FAILURE: i32 = 6;
 
 /// Writes to standard output. If the reader has closed the pipe, exits without a message.
 pub fn out(bytes: &[u8]) {
-    let mut stdout = io::stdout().lock();
-    if let Err(error) = stdout.write_all(bytes).and_then(|()| stdout.flush()) {
+    if let Err(error) = stdout().write_all(bytes) {
         if error.kind() == io::ErrorKind::BrokenPipe {
             std::process::exit(BROKEN_PIPE);
         }
@@ -32,7 +33,7 @@ pub fn line(text: &str) {
 
 /// Writes a line to standard error. An error is ignored, because it could not be reported.
 pub fn err(text: &str) {
-    let _ = writeln!(io::stderr().lock(), "{text}");
+    let _ = writeln!(stderr(), "{text}");
 }
 
 /// A time that is formatted in UTC.

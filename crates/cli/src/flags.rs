@@ -205,9 +205,9 @@ impl ParsedFlags {
     ///
     /// # Errors
     /// [`ParseError`].
-    pub fn parse(&mut self, arguments: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, ParseError> {
+    pub fn parse(&mut self, words: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, ParseError> {
         let mut operands = Vec::new();
-        let mut arguments = Arguments::new(&Syntax::PFLAG, arguments);
+        let mut arguments = Arguments::new(&Syntax::PFLAG, words);
         while let Some(argument) = arguments.next() {
             match argument.map_err(wrong)? {
                 Argument::Operand(operand) => operands.push(operand.clone()),
@@ -219,7 +219,15 @@ impl ParsedFlags {
                 }
             }
         }
-        Ok(operands)
+        // With its bytes replaced, the value of a flag would name another file or another key.
+        let mut binary = words.iter().filter(|word| str::from_utf8(word).is_err());
+        match binary.find(|word| !operands.contains(word)) {
+            Some(word) => Err(wrong(format!(
+                "{} is not UTF-8, which the value of a flag must be",
+                go_text::quote(word)
+            ))),
+            None => Ok(operands),
+        }
     }
 
     fn parse_short(

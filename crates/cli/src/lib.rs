@@ -6,6 +6,7 @@
 pub mod arguments;
 pub mod completion;
 pub mod console;
+pub mod environment;
 pub mod examples;
 pub mod flags;
 pub mod key_text;

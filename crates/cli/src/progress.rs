@@ -1,8 +1,10 @@
 //! Shows the progress of a long operation on standard error: a bar if the total is known, otherwise a count. Writes
 //! nothing if standard error is not a terminal.
 
-use std::io::{IsTerminal, Write, stderr};
+use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
+
+use ferrite_os::stdio::stderr;
 
 use crate::go_text;
 
@@ -53,7 +55,7 @@ impl Progress {
             done: 0,
             begun: Instant::now(),
             drawn: None,
-            terminal: stderr().is_terminal(),
+            terminal: std::io::stderr().is_terminal(),
         }
     }
 

@@ -29,7 +29,8 @@ pub(crate) struct HttpProxy {
 }
 
 fn variable(names: [&str; 2]) -> String {
-    let values = names.iter().filter_map(|name| std::env::var(name).ok());
+    let values = names.iter().filter_map(std::env::var_os);
+    let values = values.map(|value| value.to_string_lossy().into_owned());
     let mut given = values.filter(|value| !value.is_empty());
     given.next().unwrap_or_default()
 }

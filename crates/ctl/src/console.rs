@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use ferrite_cli::console::Timestamp;
-pub use ferrite_cli::console::{err, line, out};
+pub use ferrite_cli::console::{err, line, out, stdin};
 use ferrite_client::{ClientEvent, Observer};
 
 use crate::go_text::json_string;
@@ -14,10 +14,8 @@ use crate::go_text::json_string;
 /// Returns the width of the terminal on standard output, in characters. `None` if standard output is not a terminal:
 /// lines then have no maximum length.
 pub fn width() -> Option<usize> {
-    let stdout = std::io::stdout();
-    let size = stdout
-        .is_terminal()
-        .then(|| rustix::termios::tcgetwinsize(&stdout).ok())??;
+    let is_terminal = std::io::stdout().is_terminal();
+    let size = is_terminal.then(|| rustix::termios::tcgetwinsize(std::io::stdout()).ok())??;
     (size.ws_col > 0).then(|| size.ws_col.into())
 }
 

@@ -36,7 +36,7 @@ impl KeyInput {
             // This thread runs until the program exits, because a blocking read cannot be interrupted.
             std::thread::spawn(move || {
                 let mut key = [0];
-                while let Ok(1) = io::stdin().lock().read(&mut key) {
+                while let Ok(1) = crate::console::stdin().read(&mut key) {
                     if sender.blocking_send(key[0]).is_err() {
                         return;
                     }

@@ -170,7 +170,7 @@ async fn dispatch(
     };
     match action {
         Action::Put => {
-            let request = kv::put_request(&values, words, &mut std::io::stdin().lock())?;
+            let request = kv::put_request(&values, words, &mut console::stdin())?;
             kv::put(&open(values)?, request).await
         }
         Action::Get => {

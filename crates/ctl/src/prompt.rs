@@ -52,7 +52,7 @@ impl Drop for NoEchoGuard {
 /// Standard input cannot be read.
 pub fn answer(question: &str) -> io::Result<String> {
     console::out(question.as_bytes());
-    line(&mut io::stdin().lock(), false)
+    line(&mut console::stdin(), false)
 }
 
 /// Asks for a password.
@@ -62,7 +62,7 @@ pub fn answer(question: &str) -> io::Result<String> {
 pub fn password(question: &str) -> io::Result<String> {
     let hidden = NoEchoGuard::new();
     console::out(question.as_bytes());
-    let line = line(&mut io::stdin().lock(), hidden.is_some());
+    let line = line(&mut console::stdin(), hidden.is_some());
     drop(hidden);
     console::out(b"\n");
     line
@@ -94,7 +94,7 @@ pub fn new_password(user: &str) -> Result<String, Failure> {
 
 /// Reads a password from standard input without a prompt: the first word of the first line.
 pub fn piped_password() -> Result<String, Failure> {
-    let line = line(&mut io::stdin().lock(), false)
+    let line = line(&mut console::stdin(), false)
         .map_err(|error| Failure::new(exit::ERROR, error.to_string()))?;
     Ok(line
         .split_whitespace()

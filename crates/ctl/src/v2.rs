@@ -171,7 +171,7 @@ fn parse(arguments: &[String]) -> Result<Start, Failure> {
     let environment = || {
         ["ETCDCTL_ENDPOINTS", "ETCDCTL_ENDPOINT", "ETCDCTL_PEERS"]
             .iter()
-            .filter_map(|name| std::env::var(name).ok())
+            .filter_map(|name| ferrite_cli::environment::variable(name))
             .find(|value| !value.is_empty())
     };
     let endpoints = value("endpoints")
@@ -180,7 +180,7 @@ fn parse(arguments: &[String]) -> Result<Start, Failure> {
     let file = |what: &str| {
         let variable = format!("ETCDCTL_{}_FILE", what.to_uppercase());
         value(&format!("{what}-file"))
-            .or_else(|| std::env::var(variable).ok())
+            .or_else(|| ferrite_cli::environment::variable(&variable))
             .unwrap_or_default()
     };
     let options = Options {

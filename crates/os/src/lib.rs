@@ -1,4 +1,4 @@
-//! The calls that differ between Linux and macOS. Both modules have the same functions.
+//! The standard streams, and the calls that differ between Linux and macOS. The modules of both systems have the same functions.
 //!
 //! Syncs need no function here: on macOS, `File::sync_data` and `File::sync_all` use `F_FULLFSYNC`, which also flushes the
 //! cache of the disk. Other crates may read `/proc`, if they work without it.
@@ -7,6 +7,7 @@
 mod linux;
 #[cfg(target_os = "macos")]
 mod macos;
+pub mod stdio;
 
 #[cfg(target_os = "linux")]
 pub use linux::*;

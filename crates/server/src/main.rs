@@ -5,11 +5,13 @@ mod disable_thp;
 use std::process::ExitCode;
 
 use ferrite_cli::arguments::SHADOWED;
+use ferrite_cli::environment;
 use ferrite_node::StartError;
+use ferrite_os::stdio::{stderr, stdout};
 use ferrite_server::config;
 use ferrite_server::config::ConfigError;
 use ferrite_server::config::flag_docs;
-use ferrite_server::config::values::{FlagError, Values};
+use ferrite_server::config::values::{FlagError, FlagNotice, Values};
 use ferrite_server::process::allocator;
 use ferrite_server::process::lock_memory::lock_memory;
 use ferrite_server::process::memory;
@@ -46,9 +48,40 @@ fn abort_on_panic() {
     }
 }
 
+/// A setting with replaced bytes would name another directory or another member, so it is refused.
+fn not_utf8(what: &str) -> FlagError {
+    FlagError::Invalid(format!(
+        "{what} is not UTF-8; for a path with such bytes, use a symbolic link"
+    ))
+}
+
+fn arguments() -> Result<Vec<String>, FlagError> {
+    let given = std::env::args_os()
+        .skip(1)
+        .map(std::ffi::OsString::into_string);
+    let texts: Result<Vec<String>, _> = given.collect();
+    texts.map_err(|argument| not_utf8(&format!("the argument {argument:?}")))
+}
+
+/// Reads the settings. Variables that set nothing may hold any bytes.
+fn settings(arguments: &[String]) -> Result<Values, FlagError> {
+    let values = Values::parse(arguments, environment::variables())?;
+    for notice in &values.notices {
+        if let FlagNotice::Recognized(name, _) | FlagNotice::Removed { name, .. } = notice
+            && std::env::var_os(name).is_some_and(|value| value.to_str().is_none())
+        {
+            return Err(not_utf8(name));
+        }
+    }
+    Ok(values)
+}
+
 fn main() -> ExitCode {
     abort_on_panic();
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let arguments = match arguments() {
+        Ok(arguments) => arguments,
+        Err(error) => return report(error),
+    };
     match proxy::run(&arguments) {
         Some(proxy::Exit::Code(code)) => return code,
         Some(proxy::Exit::Signal(number)) => {
@@ -57,30 +90,12 @@ fn main() -> ExitCode {
         }
         None => {}
     }
-    let values = match Values::parse(&arguments, std::env::vars()) {
+    let values = match settings(&arguments) {
         Ok(values) => values,
-        Err(FlagError::Help) => {
-            say(std::io::stderr(), flag_docs::USAGE);
-            say(std::io::stdout(), &flag_docs::help());
-            return ExitCode::SUCCESS;
-        }
-        Err(FlagError::Usage(text)) => {
-            say(std::io::stderr(), &text);
-            say(std::io::stderr(), flag_docs::USAGE);
-            return ExitCode::from(2);
-        }
-        Err(FlagError::Invalid(text)) => return invalid(&text),
-        Err(FlagError::Unlogged(text)) => {
-            say(std::io::stderr(), &text);
-            return ExitCode::FAILURE;
-        }
-        Err(FlagError::Shadowed(variable)) => {
-            start_default_log();
-            log::fatal(SHADOWED, &[("environment-variable", &variable)]);
-        }
+        Err(error) => return report(error),
     };
     if values.bool("version") {
-        say(std::io::stdout(), &version());
+        say(stdout(), &version());
         return ExitCode::SUCCESS;
     }
     let architecture =
@@ -147,6 +162,31 @@ fn main() -> ExitCode {
     }
 }
 
+/// Prints the help, or why the settings cannot be read.
+fn report(error: FlagError) -> ExitCode {
+    match error {
+        FlagError::Help => {
+            say(stderr(), flag_docs::USAGE);
+            say(stdout(), &flag_docs::help());
+            ExitCode::SUCCESS
+        }
+        FlagError::Usage(text) => {
+            say(stderr(), &text);
+            say(stderr(), flag_docs::USAGE);
+            ExitCode::from(2)
+        }
+        FlagError::Invalid(text) => invalid(&text),
+        FlagError::Unlogged(text) => {
+            say(stderr(), &text);
+            ExitCode::FAILURE
+        }
+        FlagError::Shadowed(variable) => {
+            start_default_log();
+            log::fatal(SHADOWED, &[("environment-variable", &variable)]);
+        }
+    }
+}
+
 /// Starts the log with default settings, before the configured ones are known.
 fn start_default_log() {
     log::start(
@@ -157,7 +197,7 @@ fn start_default_log() {
 }
 
 fn log_arguments() {
-    tracing::info!(args = ?std::env::args().collect::<Vec<_>>(), "Running: ");
+    tracing::info!(args = ?environment::command_line(), "Running: ");
 }
 
 /// Reports an invalid configuration before the log is configured.

@@ -19,6 +19,7 @@ const UNSAFE: &[&str] = &[
     "testing/testkit/tests/faults/net.rs",
     "crates/os/src/linux.rs",
     "crates/os/src/macos.rs",
+    "crates/os/src/stdio.rs",
 ];
 
 /// The order of their entries differs from run to run.
@@ -158,4 +159,30 @@ fn calls_of_one_system_are_in_the_crate_os(files: &[File]) -> Vec<String> {
 test_rule!(
     calls_of_one_system_are_in_the_crate_os,
     ["crates/os/src/linux.rs" => "use std::os::linux::net;", "crates/wal/src/fs.rs" => "rustix::fs::fdatasync(&file)?;"] is "fs.rs:1: fs::fdatasync",
+);
+
+/// These calls fail on a non-blocking stream, or panic on bytes that are not UTF-8. `ferrite_os::stdio` and
+/// `ferrite_cli::environment` replace them.
+fn programs_accept_any_stream_and_environment(files: &[File]) -> Vec<String> {
+    let ships = |path: &str| path.starts_with("crates/") && path.contains("/src/");
+    let is_harmless = |line: &Line<'_>| {
+        let harmless = ["is_terminal()", "tcgetwinsize(", "Blocking("];
+        harmless.iter().any(|call| line.code().contains(call))
+    };
+    uses(
+        lines(files, ships).filter(|line| !is_harmless(line)),
+        &[
+            "io::stdout",
+            "io::stderr",
+            "stdin().lock",
+            "env::args",
+            "env::vars",
+        ],
+    )
+}
+
+test_rule!(
+    programs_accept_any_stream_and_environment,
+    ["crates/ctl/src/main.rs" => "io::stdout().is_terminal();\nio::stdout().write_all(b);"] is ":2: io::stdout",
+    ["crates/server/src/main.rs" => "env::vars_os();\nenv::vars();"] is ":2: env::vars",
 );

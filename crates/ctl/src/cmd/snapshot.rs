@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Write;
+use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -9,6 +10,7 @@ use std::time::Instant;
 
 use ferrite_cli::progress::{Progress, Unit};
 use ferrite_client::{Client, Status, pb};
+use ferrite_os::stdio::{Blocking, stdout};
 
 use super::Words;
 use crate::console;
@@ -124,6 +126,10 @@ impl<'a> Target<'a> {
     /// Opens the file on another thread, because opening a named pipe blocks until another process reads from it.
     async fn open(&self) -> std::io::Result<File> {
         let path = self.written().to_owned();
+        // A socket cannot be opened by its name. Node.js and systemd pass one as standard output.
+        if self.is_stdout() && fs::metadata(&path)?.file_type().is_socket() {
+            return stdout().0.as_fd().try_clone_to_owned().map(File::from);
+        }
         let create = matches!(self, Self::File { .. });
         let open = move || {
             let mut options = fs::OpenOptions::new();
@@ -202,7 +208,7 @@ async fn receive(client: &Client, endpoint: &str, target: &Target<'_>) -> Result
         let reason = go_text::system(error);
         failure(format!("could not {what}{step} {name}: {reason}"))
     };
-    let mut file = target.open().await.map_err(|error| {
+    let file = target.open().await.map_err(|error| {
         failure(format!(
             "could not open {name} (open {name}: {})",
             go_text::system(&error)
@@ -230,7 +236,8 @@ async fn receive(client: &Client, endpoint: &str, target: &Target<'_>) -> Result
     let mut version = String::new();
     let mut size = 0u64;
     while let Some(piece) = stream.message().await.map_err(failed_call)? {
-        file.write_all(&piece.blob)
+        Blocking(&file)
+            .write_all(&piece.blob)
             .map_err(|error| wrong("write snapshot: ", "write", &error))?;
         size += piece.blob.len() as u64;
         progress.set(size);

@@ -36,7 +36,7 @@ pub async fn run(session: &Session) -> Result<(), Failure> {
         true => Mode::Prompts,
         false => Mode::Silent,
     };
-    let request = read(&mut std::io::stdin().lock(), mode)?;
+    let request = read(&mut console::stdin(), mode)?;
     let response = client.kv().txn(request).await?;
     session.printer.txn(response.get_ref())
 }

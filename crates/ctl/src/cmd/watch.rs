@@ -195,7 +195,7 @@ fn lines() -> tokio::sync::mpsc::Receiver<Result<Vec<u8>, String>> {
     std::thread::spawn(move || {
         loop {
             let mut line = Vec::new();
-            let read = std::io::stdin().lock().read_until(b'\n', &mut line);
+            let read = console::stdin().read_until(b'\n', &mut line);
             let line = match read {
                 Ok(_) if line.pop() == Some(b'\n') => Ok(line),
                 Ok(_) => Err("EOF".to_owned()),

@@ -47,7 +47,7 @@ pub fn serve_pprof(
     match path.strip_prefix(PROFILES)? {
         "" => Some(endpoints::plain_text(StatusCode::OK, INDEX)),
         "cmdline" => {
-            let arguments: Vec<String> = std::env::args().collect();
+            let arguments = ferrite_cli::environment::command_line();
             Some(endpoints::plain_text(StatusCode::OK, arguments.join("\0")))
         }
         "goroutine" => Some(endpoints::plain_text(
@@ -73,7 +73,7 @@ Go's other profiles do not exist here: perf(1) profiles a running member.
 
 /// Formats the variables like Go's expvar: one per line, sorted by name.
 fn vars(node: &Node) -> String {
-    let arguments: Vec<String> = std::env::args().collect();
+    let arguments = ferrite_cli::environment::command_line();
     let memory = Memory::now();
     let all = [
         ("cmdline", serde_json::json!(arguments).to_string()),

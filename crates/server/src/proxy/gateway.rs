@@ -17,7 +17,7 @@ use crate::process::signals::Signals;
 /// Runs until a signal arrives.
 pub(super) fn start(values: &ParsedFlags) -> Result<i32, StartError> {
     start_log(Severity::Info);
-    tracing::info!(args = ?std::env::args().collect::<Vec<_>>(), "Running: ");
+    tracing::info!(args = ?ferrite_cli::environment::command_line(), "Running: ");
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()

@@ -164,7 +164,11 @@ pub fn fatal(message: &str, fields: &[(&str, &str)]) -> ! {
         flush();
     } else {
         let values: Vec<&str> = fields.iter().map(|(_, value)| *value).collect();
-        let _unwritable = writeln!(std::io::stderr(), "{message}: {}", values.join(" "));
+        let _unwritable = writeln!(
+            ferrite_os::stdio::stderr(),
+            "{message}: {}",
+            values.join(" ")
+        );
     }
     std::process::exit(1)
 }

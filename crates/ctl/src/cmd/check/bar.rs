@@ -1,6 +1,8 @@
 //! A progress bar on standard error. Without a terminal, only the full bar is printed.
 
-use std::io::{IsTerminal, Write, stderr};
+use std::io::{IsTerminal, Write};
+
+use ferrite_os::stdio::stderr;
 
 /// Width in characters.
 const WIDTH: u64 = 40;
@@ -20,7 +22,7 @@ impl Bar {
             total: total.max(1),
             done: 0,
             shown: u64::MAX,
-            terminal: stderr().is_terminal(),
+            terminal: std::io::stderr().is_terminal(),
         }
     }
 

@@ -128,7 +128,6 @@ fn size() -> (usize, usize) {
 }
 
 fn write(text: &str) {
-    let mut out = io::stdout().lock();
     // Ignore errors: if the terminal was closed, a signal ends the program.
-    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+    let _ = ferrite_os::stdio::stdout().write_all(text.as_bytes());
 }

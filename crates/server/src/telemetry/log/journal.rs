@@ -30,7 +30,8 @@ impl Journal {
         };
         let socket = UnixDatagram::unbound().map_err(failed)?;
         socket.connect(path).map_err(failed)?;
-        let program = std::env::args().next().unwrap_or_default();
+        let arguments = ferrite_cli::environment::command_line();
+        let program = arguments.into_iter().next().unwrap_or_default();
         let name = Path::new(&program).file_name();
         let identifier = name.map_or("etcd".into(), |name| name.to_string_lossy().into_owned());
         Ok(Journal { socket, identifier })

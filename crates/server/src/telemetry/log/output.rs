@@ -1,14 +1,16 @@
 //! The outputs of the log, each with its own queue, so that logging never waits for a terminal, a pipe or a disk. Lines
 //! that do not fit into a queue are dropped and counted. The count is logged when there is space again. Lines that
-//! cannot be written to a file go to standard error.
+//! cannot be written to a file or to standard output go to standard error.
 
 use std::fs::File;
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar, LazyLock, Mutex};
 use std::time::Instant;
+
+use ferrite_os::stdio::Blocking;
 
 use super::journal::{self, Journal};
 use super::line_file::{LineFile, Unwritten};
@@ -20,6 +22,11 @@ use crate::config::log::{Format, LogConfig, LogTarget, Severity};
 const QUEUE_LINES_MAX: usize = 8_192;
 /// Maximum size of the lines in a queue, in bytes. A line has a few hundred.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
+
+/// The log and the audit log may share a stream. The lock keeps their lines apart.
+type Stream<T> = LazyLock<Mutex<LineFile<Blocking<T>>>>;
+static STDOUT: Stream<io::Stdout> = LazyLock::new(|| LineFile::new(Blocking(io::stdout())).into());
+static STDERR: Stream<io::Stderr> = LazyLock::new(|| LineFile::new(Blocking(io::stderr())).into());
 
 /// An output of the log.
 #[derive(Debug)]
@@ -109,7 +116,7 @@ impl Output {
         }
     }
 
-    /// Writes lines. Those that cannot be written to a file go to standard error. Returns their number and the error.
+    /// Writes lines. Those that cannot be written go to standard error. Returns their number and the error.
     fn write(&mut self, lines: &[Arc<Line>], buffer: &mut Vec<u8>) -> Option<(usize, io::Error)> {
         let mut diverted = None;
         match self {
@@ -117,7 +124,7 @@ impl Output {
                 for line in lines {
                     let sent = journal.send(line.severity, &line.caller, &line.text);
                     if sent.is_err() {
-                        let _unwritable = std::io::stderr().write_all(line.text.as_bytes());
+                        let _unwritable = lock(&STDERR).write(line.text.as_bytes());
                     }
                 }
             }
@@ -136,29 +143,33 @@ impl Output {
                     let text = line.readable.as_ref().unwrap_or(&line.text);
                     buffer.extend_from_slice(text.as_bytes());
                 }
-                stream.write_bytes(buffer);
+                diverted = stream.write_bytes(buffer);
             }
             Output::Stderr | Output::Stdout | Output::File(..) => {
                 buffer.clear();
                 for line in lines {
                     buffer.extend_from_slice(line.text.as_bytes());
                 }
-                if let Output::File(file, ..) = self {
-                    diverted = file.write(buffer).err().map(divert);
-                } else {
-                    self.write_bytes(buffer);
-                }
+                diverted = self.write_bytes(buffer);
             }
         }
         diverted
     }
 
-    /// Writes to a standard stream. Ignores errors, because they could not be reported.
-    fn write_bytes(&mut self, bytes: &[u8]) {
-        let _unwritable = match self {
-            Output::Stdout => std::io::stdout().lock().write_all(bytes),
-            _ => std::io::stderr().write_all(bytes),
-        };
+    /// Writes whole lines to a file or a standard stream. Returns the same as [`Self::write`].
+    fn write_bytes(&mut self, bytes: &[u8]) -> Option<(usize, io::Error)> {
+        match self {
+            Output::File(file, ..) => file.write(bytes).err().map(divert),
+            Output::Stdout => lock(&STDOUT).write(bytes).err().map(divert),
+            _ => lock(&STDERR).write(bytes).err().map(count),
+        }
+    }
+
+    fn is_stderr(&self) -> bool {
+        match self {
+            Output::Terminal(stream) => stream.is_stderr(),
+            other => matches!(other, Output::Stderr),
+        }
     }
 
     /// Reopens the file by its name. If that fails, continues with the file that is open.
@@ -191,17 +202,22 @@ impl Output {
     }
 }
 
-/// Writes to standard error the lines that could not be written to a file. Returns their number and the error.
+/// Writes to standard error the lines that another output did not take. Returns their number and the error.
 fn divert(unwritten: Unwritten<'_>) -> (usize, io::Error) {
-    let _unwritable = std::io::stderr().write_all(unwritten.lines);
+    let _unwritable = lock(&STDERR).write(unwritten.lines);
+    count(unwritten)
+}
+
+fn count(unwritten: Unwritten<'_>) -> (usize, io::Error) {
     let lines = unwritten.lines.iter().filter(|byte| **byte == b'\n');
     (lines.count(), unwritten.error)
 }
 
 /// Logs when writing to a file begins to fail, and when it succeeds again.
-#[derive(Default)]
 struct Outage {
-    /// Number of lines that went to standard error since the file failed.
+    /// Whether the output is standard error itself, whose lines are lost.
+    is_stderr: bool,
+    /// Number of lines that the output has not taken since it failed.
     lines: usize,
 }
 
@@ -209,13 +225,20 @@ impl Outage {
     fn update(&mut self, diverted: Option<(usize, io::Error)>) {
         match diverted {
             Some((lines, error)) => {
-                if self.lines == 0 {
+                if self.lines == 0 && !self.is_stderr {
                     tracing::warn!(
                         error = %error,
                         "the log file cannot be written; lines go to standard error"
                     );
                 }
                 self.lines += lines;
+            }
+            None if self.lines > 0 && self.is_stderr => {
+                let lines = std::mem::take(&mut self.lines);
+                tracing::warn!(
+                    lines,
+                    "log lines were dropped: standard error could not be written"
+                );
             }
             None if self.lines > 0 => {
                 let lines = std::mem::take(&mut self.lines);
@@ -272,7 +295,10 @@ impl Queue {
             .spawn(move || {
                 let mut batch = Vec::new();
                 let mut buffer = Vec::new();
-                let mut outage = Outage::default();
+                let mut outage = Outage {
+                    is_stderr: output.is_stderr(),
+                    lines: 0,
+                };
                 let mut lost = 0;
                 loop {
                     shared.take(&mut batch);

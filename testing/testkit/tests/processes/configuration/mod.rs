@@ -1,5 +1,6 @@
 //! Flags, variables and configuration files.
 
+mod inherited;
 mod peer_and_storage_flags;
 mod settings;
 mod startup_errors;
