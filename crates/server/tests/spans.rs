@@ -571,3 +571,31 @@ async fn spans_are_sent_over_http() {
         ],
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn grpc_targets_reach_the_collector() {
+    let collector = Collector::default();
+    let address = collector.start().await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("otlp.sock");
+    let listener = tokio::net::UnixListener::bind(&path).expect("a socket");
+    let service = TowerToHyperService::new(TraceServiceServer::new(collector.clone()));
+    tokio::spawn(async move {
+        let (socket, _) = listener.accept().await.expect("a connection");
+        let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+        drop(server.serve_connection(TokioIo::new(socket), service).await);
+    });
+    let reaches = async |number, target: String| {
+        let cluster = cluster(&target, 0).await;
+        let put = traced(put_request(), number, true);
+        cluster.client(0).kv().put(put).await.expect("a put");
+        collector.span(trace(number), "etcdserverpb.KV/Put").await;
+    };
+    let (invalid, (), ()) = tokio::join!(
+        cluster("xds:///collector", 0),
+        reaches(1, format!("dns:///{address}")),
+        reaches(2, format!("unix://{}", path.display())),
+    );
+    let warning = "tracing is off: --distributed-tracing-address";
+    assert!(invalid.member(0).logs(warning));
+}

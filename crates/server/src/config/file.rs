@@ -2,7 +2,7 @@
 //!
 //! Keys are the names of the flags in the common table; this module lists those that differ or are missing in files.
 //! Durations are integers in nanoseconds, lists of URLs are one string, and unknown keys are ignored. Error messages
-//! are those of Go's YAML and JSON decoders.
+//! are those of Go's YAML and JSON decoders, followed by the line and the cause.
 
 use ferrite_cli::go_text;
 use ferrite_cli::removed_flags::replacement;
@@ -11,7 +11,8 @@ use crate::config::feature_gates::Features;
 use crate::config::flags::{FLAGS, Flag, Kind};
 use crate::config::successors::{self, Successor};
 use crate::config::urls::{Origins, parse_urls};
-use crate::config::yaml::{self, Yaml};
+use crate::config::yaml::{self, KeyLines, Yaml};
+use crate::config::yaml_text;
 
 /// Maximum size of the file in bytes. A configuration takes a few kilobytes.
 const BYTES_MAX: u64 = 1 << 20;
@@ -220,6 +221,8 @@ pub struct Contents {
     pub removed: Vec<(String, Successor)>,
     /// Unknown keys, each with a similar key that exists.
     pub unknown: Vec<(String, Option<String>)>,
+    /// Where the keys are.
+    pub(super) lines: KeyLines,
 }
 
 /// Like [`read`], but also returns the keys that need a notice.
@@ -248,38 +251,100 @@ pub fn read_all(path: &str) -> Result<Contents, FileError> {
 /// # Errors
 /// Returns a [`FileError`] with etcd's message.
 pub fn parse(bytes: Vec<u8>) -> Result<Contents, FileError> {
-    let mut tree = decode(bytes)
-        .and_then(|text| yaml::parse(&text))
-        .map_err(invalid_yaml)?;
+    let text = yaml_text::prepare(&go_text::decode_text(&bytes));
+    let undecodable = check_encoding(&bytes)
+        .err()
+        .map(|why| (why, char::REPLACEMENT_CHARACTER));
+    // The parser would take a zero for the end of the file.
+    let zero = text
+        .contains('\0')
+        .then_some(("control characters are not allowed", '\0'));
+    if let Some((why, character)) = undecodable.or(zero) {
+        let before = text.chars().take_while(|c| *c != character);
+        let line = 1 + before.filter(|c| *c == '\n').count();
+        return Err(invalid_yaml(format!(
+            "{why}; line {line}: save the file as UTF-8"
+        )));
+    }
+    let mut tree = yaml::parse(&text).map_err(invalid_yaml)?;
     let removed = successors::replace_keys(&mut tree);
+    let lines = KeyLines::of(&text);
     Ok(Contents {
-        settings: settings(&tree)?,
+        settings: settings(&tree).map_err(|mistake| mistake.explained(&text, &lines, &removed))?,
         removed,
         unknown: unknown_keys(&tree),
+        lines,
     })
+}
+
+/// A value that its key does not accept.
+struct Mistake {
+    /// etcd's message.
+    error: FileError,
+    /// The key with its sections; empty for the whole file.
+    key: String,
+    /// What to write instead; `None` where keys are expected.
+    advice: Option<String>,
+}
+
+impl Mistake {
+    fn of_section(key: &str, message: String) -> Self {
+        Mistake {
+            error: FileError::Logged(message),
+            key: key.to_owned(),
+            advice: None,
+        }
+    }
+
+    /// Appends the line and the cause to etcd's message.
+    fn explained(
+        mut self,
+        text: &str,
+        lines: &KeyLines,
+        removed: &[(String, Successor)],
+    ) -> FileError {
+        let old_key = removed.iter().find_map(|(old, successor)| match successor {
+            Successor::Flag(flag, _) => (key_of(flag)? == self.key).then_some(old),
+            Successor::Gate(_) => (self.key == "feature-gates").then_some(old),
+            Successor::Off => None,
+        });
+        let line = lines
+            .find(&self.key)
+            .or_else(|| lines.find(old_key?))
+            .unwrap_or(1);
+        let typo = yaml_text::typos(text).find(|(at, _)| *at >= line);
+        let (line, cause) = match (self.advice, typo) {
+            (Some(advice), _) => (line, advice),
+            (None, Some((line, typo))) => (line, typo.to_string()),
+            (None, None) if self.key.is_empty() => (line, "expected `key: value`".into()),
+            (None, None) => (line, "expected indented keys below this line".into()),
+        };
+        let (FileError::Logged(message) | FileError::Unlogged(message)) = &mut self.error;
+        message.push_str(&format!("; line {line}: {cause}"));
+        self.error
+    }
 }
 
 fn invalid_yaml(why: String) -> FileError {
     FileError::Logged(format!("error converting YAML to JSON: yaml: {why}"))
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark, which PowerShell writes.
-fn decode(bytes: Vec<u8>) -> Result<String, String> {
-    let unit: fn([u8; 2]) -> u16 = match bytes.get(..2) {
-        Some([0xff, 0xfe]) => u16::from_le_bytes,
-        Some([0xfe, 0xff]) => u16::from_be_bytes,
-        _ => {
-            return String::from_utf8(bytes).map_err(|_| "invalid leading UTF-8 octet".to_owned());
-        }
+/// Checks that the bytes are UTF-8, or UTF-16 with a byte order mark, which PowerShell writes. Returns etcd's reason.
+fn check_encoding(bytes: &[u8]) -> Result<(), &'static str> {
+    let unit: fn([u8; 2]) -> u16 = match bytes {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ if str::from_utf8(bytes).is_ok() => return Ok(()),
+        _ => return Err("invalid leading UTF-8 octet"),
     };
     let (units, rest) = bytes.as_chunks::<2>();
     if !rest.is_empty() {
-        return Err("incomplete UTF-16 character".to_owned());
+        return Err("incomplete UTF-16 character");
     }
-    // The first unit is the byte order mark.
-    char::decode_utf16(units.iter().skip(1).map(|bytes| unit(*bytes)))
-        .collect::<Result<String, _>>()
-        .map_err(|_| "incomplete UTF-16 surrogate pair".to_owned())
+    match char::decode_utf16(units.iter().map(|bytes| unit(*bytes))).all(|c| c.is_ok()) {
+        true => Ok(()),
+        false => Err("incomplete UTF-16 surrogate pair"),
+    }
 }
 
 /// Returns the unknown keys in a file, each with the key that was probably meant. They are ignored, as in etcd, but
@@ -357,16 +422,15 @@ fn collect_unknown_keys(
 }
 
 /// Returns the flags that the file's tree sets.
-fn settings(tree: &Yaml) -> Result<Vec<(&'static str, String)>, FileError> {
+fn settings(tree: &Yaml) -> Result<Vec<(&'static str, String)>, Mistake> {
     let map = match tree {
         Yaml::Map(map) => map,
         Yaml::Null => return Ok(Vec::new()),
         other => {
-            return Err(FileError::Logged(mistyped(
-                other,
-                "Go value",
-                "embed.configYAML",
-            )));
+            return Err(Mistake::of_section(
+                "",
+                mistyped(other, "Go value", "embed.configYAML"),
+            ));
         }
     };
     let mut set = Vec::new();
@@ -448,7 +512,7 @@ fn section(
     above: &[&'static str],
     key: &str,
     value: &Yaml,
-) -> Result<(), FileError> {
+) -> Result<(), Mistake> {
     let known = NESTED.iter().find_map(|nested| {
         let name = nested.section.get(above.len())?;
         (nested.section.starts_with(above) && key_matches(name, key)).then_some(*name)
@@ -462,14 +526,14 @@ fn section(
         Yaml::Map(map) => map,
         // An empty section sets nothing, except for the one that etcd parses itself.
         Yaml::Null if path != PEER => return Ok(()),
-        Yaml::Null => return Err(FileError::Logged(format!("invalid {name}"))),
+        Yaml::Null => return Err(Mistake::of_section(name, format!("invalid {name}"))),
         other => {
             let owner = match above.len() {
                 0 => "configYAML",
                 _ => go_type(above).0,
             };
             let target = format!("Go struct field {owner}.{}.{dotted}", embedded(path[0]));
-            return Err(FileError::Logged(mistyped(other, &target, full)));
+            return Err(Mistake::of_section(&dotted, mistyped(other, &target, full)));
         }
     };
     for (key, value) in map {
@@ -535,6 +599,28 @@ impl ValueType {
         }
     }
 
+    /// Says what to write instead of a value that was refused.
+    fn advice(&self, value: &Yaml) -> String {
+        if let Yaml::Text(text) = value
+            && let Some(typo) = yaml_text::pasted_character(text)
+        {
+            return typo.to_string();
+        }
+        let expected = match self {
+            ValueType::Text => "one text; put it in quotes",
+            ValueType::Urls | ValueType::Origins => "one text such as http://a:2379,http://b:2379",
+            ValueType::Gates => "known gates in one text such as A=true,B=false",
+            ValueType::Hosts => "one text with commas between the hosts",
+            ValueType::Bool => "true or false, without quotes",
+            ValueType::Number(min, max, _) => {
+                &format!("a whole number from {min} to {max}, without quotes or a unit")
+            }
+            ValueType::Nanoseconds => "a number of nanoseconds, such as 5000000000 for 5s",
+            ValueType::Texts => "a list of texts such as [a, b]",
+        };
+        format!("expected {expected}")
+    }
+
     fn go_type(&self) -> &'static str {
         match self {
             ValueType::Text
@@ -572,18 +658,34 @@ fn set_flag(
     form: &ValueType,
     value: &Yaml,
     target: &str,
-) -> Result<(), FileError> {
+) -> Result<(), Mistake> {
+    let text = flag_value(flag, form, value, target).map_err(|error| Mistake {
+        error,
+        key: key_of(flag).unwrap_or_default(),
+        advice: Some(form.advice(value)),
+    })?;
+    set.extend(text.map(|text| (flag.name, text)));
+    Ok(())
+}
+
+/// Returns a value as on a command line; `None` for the default.
+fn flag_value(
+    flag: &Flag,
+    form: &ValueType,
+    value: &Yaml,
+    target: &str,
+) -> Result<Option<String>, FileError> {
     let wrong = |value: &Yaml| FileError::Logged(mistyped(value, target, form.go_type()));
     let text = match (form, value) {
         // A null value leaves the flag at its default.
-        (_, Yaml::Null) => return Ok(()),
+        (_, Yaml::Null) => return Ok(None),
         (ValueType::Text, Yaml::Text(text)) => text.clone(),
         // An empty string leaves the flag at its default.
         (
             ValueType::Urls | ValueType::Gates | ValueType::Origins | ValueType::Hosts,
             Yaml::Text(text),
         ) if text.is_empty() => {
-            return Ok(());
+            return Ok(None);
         }
         (ValueType::Hosts, Yaml::Text(text)) => text.clone(),
         (ValueType::Origins, Yaml::Text(text)) => {
@@ -610,7 +712,7 @@ fn set_flag(
             format!("{value}ns")
         }
         // An empty list leaves the flag at its default; a list with an empty string does not.
-        (ValueType::Texts, Yaml::List(list)) if list.is_empty() => return Ok(()),
+        (ValueType::Texts, Yaml::List(list)) if list.is_empty() => return Ok(None),
         (ValueType::Texts, Yaml::List(list)) => {
             let mut texts = Vec::new();
             for one in list {
@@ -626,8 +728,7 @@ fn set_flag(
         }
         (_, other) => return Err(wrong(other)),
     };
-    set.push((flag.name, text));
-    Ok(())
+    Ok(Some(text))
 }
 
 #[cfg(test)]
@@ -635,7 +736,7 @@ mod tests {
     use super::*;
 
     fn settings(text: &str) -> Result<Vec<(&'static str, String)>, FileError> {
-        super::settings(&yaml::parse(text).map_err(invalid_yaml)?)
+        super::settings(&yaml::parse(text).map_err(invalid_yaml)?).map_err(|mistake| mistake.error)
     }
 
     #[test]
@@ -680,7 +781,10 @@ enable-v2: false
         }
         std::fs::write(path, b"\xff\xfea\0b").expect("it is written");
         let error = read_all(path).expect_err("half a character");
-        assert_eq!(error, invalid_yaml("incomplete UTF-16 character".into()));
+        assert_eq!(
+            error,
+            invalid_yaml("incomplete UTF-16 character; line 1: save the file as UTF-8".into())
+        );
     }
 
     fn refused(text: &str) -> String {
@@ -942,5 +1046,36 @@ auto-compaction-retention: 5m
             assert_eq!(own, nested.flag == path, "{path}");
             assert!(own || known(nested.flag), "{}", nested.flag);
         }
+    }
+
+    #[test]
+    fn a_mistake_is_named_with_its_line_and_cause() {
+        let check = |bytes: &[u8], line: usize, cause: &str| {
+            let error = parse(bytes.to_vec()).expect_err(cause);
+            let (FileError::Logged(error) | FileError::Unlogged(error)) = error;
+            let added = error.split_once(&format!("; line {line}: "));
+            assert!(
+                added.is_some_and(|(_, added)| added.contains(cause)),
+                "{line}, {cause}: {error}"
+            );
+        };
+        for (text, line, cause) in [
+            ("# a\u{a0}b\nname:\u{a0}a\n", 2, "no-break space"),
+            ("name:\u{a0}a\n\nmax-wals: 1\n", 1, "no-break space"),
+            ("name: a\rmax-wals: 1\u{200b}\r", 2, "U+200B"),
+            ("name: a\nmax-wals:1\ncors: b\n", 2, "a colon and a space"),
+            ("ETCD_NAME=a\n", 1, "a colon and a space"),
+            ("socket-options:\n  reuse-port:true\n", 2, "a colon"),
+            ("socket-options:\n  a: b\n\tc: d\n", 3, "tabs"),
+            ("socket-options:\n  Reuse-Port: 1\nreuse-port: 1", 2, "true"),
+            ("a: &a\n  reuse-port: 1\nsocket-options: *a", 2, "true"),
+            ("name: a\nname: 007\n", 2, "quotes"),
+            ("\nexperimental-corrupt-check-time: 5m", 2, "nanoseconds"),
+            ("\nlisten-client-urls: a", 2, "http://"),
+            ("name: a\n\0max-wals: 1", 2, "UTF-8"),
+        ] {
+            check(text.as_bytes(), line, cause);
+        }
+        check(b"\nname: \xe9\n", 2, "UTF-8");
     }
 }

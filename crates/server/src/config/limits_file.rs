@@ -6,9 +6,11 @@
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use ferrite_cli::go_text::decode_text;
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput};
 
 use crate::config::values::Values;
+use crate::config::yaml_text;
 
 /// Maximum size of the file in bytes.
 const BYTES_MAX: u64 = 1 << 20;
@@ -87,24 +89,15 @@ pub fn read(path: &Path) -> Result<Vec<Rule>, LimitsError> {
 fn parse(bytes: &[u8]) -> Result<Vec<Rule>, LimitsError> {
     let text = decode(bytes)?;
     let mut reader = Reader {
-        parser: Parser::new_from_str(text.trim_start_matches('\u{feff}')),
+        parser: Parser::new_from_str(&text),
         text: &text,
         line: 1,
     };
     reader.file()
 }
 
-/// Decodes UTF-8 or UTF-16. As YAML specifies, a zero byte in the first character shows UTF-16 without a byte order mark.
 fn decode(bytes: &[u8]) -> Result<String, LimitsError> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().map(|pair| unit(*pair)).collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] | [_, 0, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, _, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    };
+    let text = yaml_text::prepare(&decode_text(bytes));
     // The parser would take a zero for the end of the file.
     let is_invalid = |line: &str| line.contains([char::REPLACEMENT_CHARACTER, '\0']);
     match text.lines().position(is_invalid) {
@@ -130,12 +123,11 @@ impl<'a> Reader<'a> {
                 return Ok(Event::StreamEnd);
             };
             let (event, span) = parsed.map_err(|error| {
-                let reason = format!("this is not YAML: {}", error.info());
-                let line = error.marker().line();
-                // For a tab, the parser names the line of the value before it.
-                let mut rest = (1..).zip(self.text.lines()).skip(line.saturating_sub(1));
-                let tab = rest.find(|(_, text)| text.contains('\t') && reason.contains("tab"));
-                LimitsError::Mistake(tab.map_or(line, |(line, _)| line), reason)
+                let (line, cause) = match yaml_text::cause_of(&error, self.text) {
+                    Some((line, typo)) => (line, typo.to_string()),
+                    None => (error.marker().line(), error.info().to_owned()),
+                };
+                LimitsError::Mistake(line, format!("this is not YAML: {cause}"))
             })?;
             self.line = span.start.line();
             if !matches!(
@@ -165,6 +157,11 @@ impl<'a> Reader<'a> {
         if !matches!(self.next()?, Event::MappingStart(..))
             || self.key()?.is_none_or(|key| key != "rules")
         {
+            if let Some((line, typo)) = yaml_text::typos(self.text).next()
+                && line == self.line
+            {
+                return self.mistake(typo.to_string());
+            }
             return self.mistake("the file must begin with `rules:`; for none, write `rules: []`");
         }
         let rules = match self.next()? {
@@ -359,6 +356,7 @@ mod tests {
                 2,
                 "\\u{a0}a\" is not `key:`",
             ),
+            ("user: ", "user:\u{a0}", 3, "no-break space"),
             ("007", "", 3, "expected one value"),
             ("007", "[a, b]", 3, "expected one value"),
             ("007", "“007”", 3, "straight quotes"),
@@ -381,5 +379,13 @@ mod tests {
         }
         let latin = parse(b"rules:\n  - name: \xe9v\n").expect_err("Latin-1");
         assert!(latin.to_string().starts_with("line 2: the text is neither"));
+    }
+
+    #[test]
+    fn a_limits_file_may_have_all_escapes_of_json() {
+        let text = r#"{"rules": [{"name": "\u00e9\ud83d\udd27", "prefix": "\/\\ud83d\\udd27", "stored-bytes": 1}]}"#;
+        let rules = parse(text.replace(' ', "\t").as_bytes()).expect("valid");
+        assert_eq!(rules[0].name, "é🔧");
+        assert_eq!(rules[0].prefix.as_deref(), Some(r"/\ud83d\udd27"));
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod audit;
 pub mod auth;
+pub mod collector_address;
 pub mod discovery;
 pub mod dns;
 pub mod feature_gates;
@@ -20,6 +21,7 @@ pub mod tls;
 pub mod urls;
 pub mod values;
 pub mod yaml;
+mod yaml_text;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -186,7 +188,8 @@ pub fn read(
     }
     let (tokens, bcrypt_cost) = authentication(values, &mut warnings)?;
     let tls = tls::read(values)?;
-    let tracing = spans::Settings::read(values, &|name| std::env::var(name).ok(), &mut warnings)?;
+    let tracing =
+        spans::Settings::read(values, &ferrite_cli::environment::variable, &mut warnings)?;
     let local_address = features
         .enabled(Feature::SetMemberLocalAddr)
         .then(|| local_address(&urls.peer))

@@ -5,6 +5,7 @@ use std::time::Duration;
 use ferrite_tls::TlsInfo;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 
+use crate::config::collector_address::{self, AddressError, Route};
 use crate::config::values::Values;
 
 /// The sampling rate is a number of requests per million.
@@ -30,6 +31,8 @@ pub enum Protocol {
 pub struct Collector {
     /// Its protocol.
     pub protocol: Protocol,
+    /// How the connection is opened.
+    pub route: Route,
     /// Its host, without brackets.
     pub host: String,
     /// Its port.
@@ -108,8 +111,18 @@ impl Settings {
             return Err(invalid("tracing sampling rate must be less than 1000000"));
         }
         let variables = Variables { get: variable };
+        let endpoint = match endpoint(values, &variables, warnings) {
+            Ok(endpoint) => endpoint,
+            // etcd serves with any address.
+            Err(error) => {
+                warnings.push(format!(
+                    "tracing is off: --distributed-tracing-address: {error}"
+                ));
+                return Ok(None);
+            }
+        };
         Ok(Some(Settings {
-            collector: collector(values, &variables, warnings),
+            collector: collector(endpoint, &variables, warnings),
             resource: resource(values, &variables),
             call_attributes: call_attributes(&variables),
             rate_per_million: u32::try_from(rate).unwrap_or(0),
@@ -120,6 +133,7 @@ impl Settings {
 /// An address that was parsed.
 struct Endpoint {
     uri: Uri,
+    route: Route,
     /// Whether the path is complete.
     is_whole: bool,
 }
@@ -128,7 +142,7 @@ fn endpoint(
     values: &Values,
     variables: &Variables<'_>,
     warnings: &mut Vec<String>,
-) -> Option<Endpoint> {
+) -> Result<Endpoint, AddressError> {
     let flag = values.text("distributed-tracing-address");
     let given = [
         ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", true),
@@ -139,32 +153,38 @@ fn endpoint(
             let Some(text) = variables.get(name) else {
                 continue;
             };
-            match parse_endpoint(&text) {
-                Some(uri) => return Some(Endpoint { uri, is_whole }),
-                None => warnings.push(format!(
-                    "{name} is ignored: {text:?} is neither an http or https URL nor host:port"
-                )),
+            match collector_address::parse(&text) {
+                Ok((uri, route)) => {
+                    return Ok(Endpoint {
+                        uri,
+                        route,
+                        is_whole,
+                    });
+                }
+                Err(error) => warnings.push(format!("{name} is ignored: {error}")),
             }
         }
     }
-    let uri = parse_endpoint(flag)?;
-    Some(Endpoint {
+    let (uri, route) = collector_address::parse(flag)?;
+    Ok(Endpoint {
         uri,
+        route,
         is_whole: false,
     })
 }
 
-fn parse_endpoint(text: &str) -> Option<Uri> {
-    let uri: Uri = text.trim().parse().ok()?;
-    let known = matches!(uri.scheme_str(), None | Some("http" | "https"));
-    (known && uri.host().is_some_and(|host| !host.is_empty())).then_some(uri)
-}
-
-fn collector(values: &Values, variables: &Variables<'_>, warnings: &mut Vec<String>) -> Collector {
-    let endpoint = endpoint(values, variables, warnings);
-    let uri = endpoint.as_ref().map(|endpoint| &endpoint.uri);
-    let port = uri.and_then(Uri::port_u16);
-    let path = uri.map_or("", Uri::path).trim_end_matches('/');
+fn collector(
+    endpoint: Endpoint,
+    variables: &Variables<'_>,
+    warnings: &mut Vec<String>,
+) -> Collector {
+    let Endpoint {
+        uri,
+        route,
+        is_whole,
+    } = endpoint;
+    let port = uri.port_u16();
+    let path = uri.path().trim_end_matches('/');
     let protocol = match variables.exporter("PROTOCOL").as_deref().map(str::trim) {
         Some("grpc") => Protocol::Grpc,
         Some("http/protobuf") => Protocol::Http,
@@ -191,16 +211,16 @@ fn collector(values: &Values, variables: &Variables<'_>, warnings: &mut Vec<Stri
         key_file: file("CLIENT_KEY"),
         ..TlsInfo::default()
     };
-    let is_encrypted = match uri.and_then(Uri::scheme_str) {
+    let is_encrypted = match uri.scheme_str() {
         Some(scheme) => scheme == "https",
         None => tls != TlsInfo::default(),
     };
-    let is_whole = endpoint.as_ref().is_some_and(|endpoint| endpoint.is_whole);
     Collector {
         protocol,
+        route,
         host: uri
-            .and_then(Uri::host)
-            .unwrap_or(values.text("distributed-tracing-address"))
+            .host()
+            .unwrap_or_default()
             .trim_matches(['[', ']'])
             .to_owned(),
         port: port.unwrap_or(match (protocol, is_encrypted) {

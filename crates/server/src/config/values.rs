@@ -55,6 +55,8 @@ pub enum FlagNotice {
     UnknownKey {
         /// The file.
         file: String,
+        /// The line of the key.
+        line: Option<usize>,
         /// The key, with its sections.
         key: String,
         /// The key that was probably meant.
@@ -95,10 +97,12 @@ impl FlagNotice {
             ),
             FlagNotice::UnknownKey {
                 file,
+                line,
                 key,
                 suggestion,
             } => tracing::warn!(
                 path = file,
+                line,
                 key,
                 "did-you-mean" = suggestion.as_deref().unwrap_or_default(),
                 "unknown key in the configuration file; it sets nothing"
@@ -282,6 +286,7 @@ impl Values {
         let unknown = contents.unknown.into_iter();
         notices.extend(unknown.map(|(key, suggestion)| FlagNotice::UnknownKey {
             file: path.to_owned(),
+            line: contents.lines.find(&key),
             key,
             suggestion,
         }));

@@ -7,6 +7,8 @@
 
 use saphyr_parser::{Event, Parser, ScalarStyle, StrInput, Tag};
 
+use crate::config::yaml_text;
+
 /// Maximum nesting depth of lists and mappings.
 const DEPTH_MAX: usize = 64;
 /// Maximum number of values, including those repeated by aliases. A configuration has a few hundred.
@@ -46,24 +48,47 @@ impl Yaml {
     }
 }
 
+/// The lines of a document's keys.
+#[derive(Debug, Default)]
+pub(super) struct KeyLines(Vec<KeyLine>);
+
+#[derive(Debug)]
+struct KeyLine {
+    /// Index of the key whose value contains this one.
+    parent: Option<usize>,
+    key: String,
+    line: usize,
+}
+
+impl KeyLines {
+    /// Finds the keys of a text, as far as it is valid.
+    pub(super) fn of(text: &str) -> Self {
+        let mut reader = Reader::new(text);
+        let _reported_by_parse = reader.document();
+        reader.keys
+    }
+
+    /// Returns the line of `section.key`. For a key that an alias has added, returns the line that defines it.
+    pub(super) fn find(&self, path: &str) -> Option<usize> {
+        let last = |wanted: &dyn Fn(&KeyLine) -> bool| self.0.iter().rposition(wanted);
+        let mut found = last(&|one| one.parent.is_none() && one.key == path);
+        if found.is_none() {
+            for key in path.split('.') {
+                let is_named = |one: &KeyLine| one.key.eq_ignore_ascii_case(key);
+                let own = last(&|one| one.parent == found && is_named(one));
+                found = own.or_else(|| last(&is_named)).or(found);
+            }
+        }
+        Some(self.0.get(found?)?.line)
+    }
+}
+
 /// Parses the first document of a text.
 ///
 /// # Errors
 /// Returns the reason and the line.
 pub fn parse(text: &str) -> Result<Yaml, String> {
-    let mut reader = Reader {
-        parser: Parser::new_from_str(text),
-        anchors: Vec::new(),
-        left: VALUES_MAX,
-        line: 1,
-    };
-    loop {
-        match reader.next()? {
-            None | Some(Event::StreamEnd) => return Ok(Yaml::Null),
-            Some(Event::StreamStart | Event::DocumentStart(_)) => {}
-            Some(event) => return reader.value(event, 0),
-        }
-    }
+    Reader::new(text).document()
 }
 
 struct Reader<'a> {
@@ -71,10 +96,36 @@ struct Reader<'a> {
     /// The anchored values, by the parser's number for the anchor.
     anchors: Vec<(usize, Yaml)>,
     left: usize,
+    text: &'a str,
+    keys: KeyLines,
+    /// Index of the key whose value is being read.
+    parent: Option<usize>,
     line: usize,
 }
 
 impl<'a> Reader<'a> {
+    fn new(text: &'a str) -> Self {
+        Reader {
+            parser: Parser::new_from_str(text),
+            anchors: Vec::new(),
+            left: VALUES_MAX,
+            text,
+            keys: KeyLines::default(),
+            parent: None,
+            line: 1,
+        }
+    }
+
+    fn document(&mut self) -> Result<Yaml, String> {
+        loop {
+            match self.next()? {
+                None | Some(Event::StreamEnd) => return Ok(Yaml::Null),
+                Some(Event::StreamStart | Event::DocumentStart(_)) => {}
+                Some(event) => return self.value(event, 0),
+            }
+        }
+    }
+
     /// Adds the mappings of a merge key (`<<`). If several contain the same key, the first one applies.
     fn merge(&self, into: &mut Vec<(String, Yaml)>, value: Yaml) -> Result<(), String> {
         let maps = match value {
@@ -113,7 +164,10 @@ impl<'a> Reader<'a> {
             }
             Some(Err(error)) => {
                 let line = error.marker().line();
-                Err(format!("line {line}: {}", error.info()))
+                let cause = yaml_text::cause_of(&error, self.text);
+                let cause =
+                    cause.map_or_else(String::new, |(line, typo)| format!("; line {line}: {typo}"));
+                Err(format!("line {line}: {}{cause}", error.info()))
             }
         }
     }
@@ -202,10 +256,17 @@ impl<'a> Reader<'a> {
                     return Err(format!("line {}: invalid map key", self.line));
                 }
             };
+            let parent = self.parent.replace(self.keys.0.len());
+            self.keys.0.push(KeyLine {
+                parent,
+                key: key.clone(),
+                line: self.line,
+            });
             let value = match self.next()? {
                 Some(event) => self.value(event, depth + 1)?,
                 None => return Err("unexpected end of stream".into()),
             };
+            self.parent = parent;
             map.retain(|(known, _)| *known != key);
             map.push((key, value));
         }

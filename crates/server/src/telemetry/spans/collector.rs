@@ -14,6 +14,7 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 
+use crate::config::collector_address::Route;
 use crate::config::spans::{Collector, Protocol};
 
 /// Maximum size of a response in bytes. It contains at most a message for people.
@@ -69,8 +70,15 @@ impl CollectorClient {
         }
     }
 
-    /// Returns `host:port` of the collector.
+    /// Returns `host:port` or the socket of the collector.
     pub fn address(&self) -> String {
+        match &self.collector.route {
+            Route::Unix(path) => path.to_string_lossy().replace('\0', "@"),
+            Route::Tcp | Route::NameServer(_) => self.authority(),
+        }
+    }
+
+    fn authority(&self) -> String {
         ferrite_net::join_host_port(&self.collector.host, self.collector.port)
     }
 
@@ -114,7 +122,7 @@ impl CollectorClient {
     }
 
     fn request(&self, batch: Bytes) -> Result<Request<Full<Bytes>>, ExportError> {
-        let address = self.address();
+        let address = self.authority();
         let scheme = match self.collector.tls {
             Some(_) => "https",
             None => "http",
@@ -169,8 +177,8 @@ impl CollectorClient {
         let address = self.address();
         let failed = |error: &dyn std::fmt::Display| format!("dial {address}: {error}");
         let is_grpc = self.collector.protocol == Protocol::Grpc;
-        let socket = ferrite_net::dial(&address).await.map_err(|e| failed(&e))?;
-        let mut stream: BoxedIo = Box::new(socket);
+        let dialled = dial(&self.collector.route, &address).await;
+        let mut stream = dialled.map_err(|e| failed(&e))?;
         if let Some(info) = &self.collector.tls {
             let offered = if is_grpc { "h2" } else { "http/1.1" };
             let tls = ClientTls::new(info, &[offered]).map_err(|e| failed(&e))?;
@@ -210,6 +218,17 @@ impl Connection {
         let trailers = body.trailers().cloned().unwrap_or_default();
         Ok((Response::from_parts(head, body.to_bytes()), trailers))
     }
+}
+
+async fn dial(route: &Route, address: &str) -> std::io::Result<BoxedIo> {
+    Ok(match route {
+        Route::Tcp => Box::new(ferrite_net::dial(address).await?),
+        Route::NameServer(server) => {
+            let found = ferrite_net::resolve_at(server, address).await?;
+            Box::new(ferrite_net::dial_addresses(&found, None).await?)
+        }
+        Route::Unix(path) => Box::new(tokio::net::UnixStream::connect(path).await?),
+    })
 }
 
 fn with_grpc_prefix(message: &[u8]) -> Bytes {

@@ -180,12 +180,14 @@ fn invalid_config_files_get_etcds_errors() {
         "{ferrite:#?}"
     );
     let etcd = words(&oracle().join("etcd"));
-    // Ferrite also names the file.
+    // Ferrite also names the line, the cause and the file.
     let place = format!(" (in {})", path.display());
     assert!(ferrite[0].1.ends_with(&place), "{:?}", ferrite[0]);
+    assert!(ferrite[0].1.contains("; line 2: expected a whole number"));
     let same: Vec<(Option<i32>, String)> = ferrite
         .iter()
-        .map(|(code, text)| (*code, text.replace(&place, "")))
+        .map(|(code, text)| (*code, text.split("; line ").next().unwrap_or(text)))
+        .map(|(code, text)| (code, text.replace(&place, "")))
         .collect();
     assert_eq!(same, etcd);
     for (text, words) in [
