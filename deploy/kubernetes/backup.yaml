@@ -6,7 +6,7 @@
 #   kubectl logs job/etcd-backup-now
 #
 # Copy the files to another place. To be alerted when backups stop, use kube-state-metrics and
-# `time() - kube_cronjob_status_last_successful_time{cronjob="etcd-backup"} > 86400`.
+# the rule EtcdBackupJobFailing in docs/prometheus/alerts.yml.
 #
 # Written by `cargo xtask manifests` from the chart in deploy/helm.
 apiVersion: v1
@@ -75,6 +75,8 @@ spec:
                   now=$(date -u +%Y%m%dT%H%M%SZ)
                   cd /var/lib/etcd-backup
                   find . -maxdepth 1 -name "*.part" -mtime +0 -delete
+                  # Without a member, fail here: at the job's deadline the pod is deleted with its log.
+                  etcdctl endpoint status --dial-timeout=5m --command-timeout=5m
                   etcdctl snapshot save "$now.part"
                   etcdutl snapshot status "$now.part"
                   mv "$now.part" "$now.db"

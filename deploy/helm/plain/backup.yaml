@@ -6,7 +6,7 @@
 #   kubectl logs job/etcd-backup-now
 #
 # Copy the files to another place. To be alerted when backups stop, use kube-state-metrics and
-# `time() - kube_cronjob_status_last_successful_time{cronjob="etcd-backup"} > 86400`.
+# the rule EtcdBackupJobFailing in docs/prometheus/alerts.yml.
 tls:
   enabled: true
   existingSecret: etcd-tls

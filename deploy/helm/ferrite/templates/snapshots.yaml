@@ -36,6 +36,8 @@ spec:
                   now=$(date -u +%Y%m%dT%H%M%SZ)
                   cd /var/lib/etcd-backup
                   find . -maxdepth 1 -name "*.part" -mtime +0 -delete
+                  # Without a member, fail here: at the job's deadline the pod is deleted with its log.
+                  etcdctl endpoint status --dial-timeout=5m --command-timeout=5m
                   etcdctl snapshot save "$now.part"
                   etcdutl snapshot status "$now.part"
                   mv "$now.part" "$now.db"

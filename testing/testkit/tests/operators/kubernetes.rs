@@ -260,6 +260,12 @@ fn the_backup_manifest_matches_the_members_manifest() {
         backup_container["securityContext"],
         member_container["securityContext"]
     );
+    let script = text(&backup_container["command"][2]);
+    let (before, _) = script.split_once("snapshot save").expect("a snapshot");
+    assert!(
+        before.contains("--command-timeout"),
+        "no limit for the wait for a member"
+    );
     let [backups, pki] = list(&pod["volumes"]) else {
         panic!("{}", pod["volumes"]);
     };
