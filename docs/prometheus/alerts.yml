@@ -6,6 +6,9 @@
 #
 # Give each cluster its own job, because the rules count the members of a job. The group etcd-outside uses metrics that
 # members do not have; metrics.md lists their exporters. Without these metrics its alerts never fire.
+#
+# A pod that is replaced gets another address, and often another name. A backup is therefore identified by the labels job,
+# cluster, namespace and app, as far as it has them.
 groups:
   - name: etcd
     rules:
@@ -29,14 +32,35 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: one more member down, and the quorum is lost"
           description: "{{ $value }} members cannot be scraped. See disaster-recovery.md, \"One member is lost\"."
-      # The reason may change while the member waits, so it is not a label of the alert.
+      # A pod without an address is no target, so `up` is absent instead of 0.
+      - alert: EtcdMembersMissing
+        expr: |
+          max by (job) (sum by (job, instance) (etcd_network_known_peers{job=~".*etcd.*"}))
+            - count by (job) (up{job=~".*etcd.*"}) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }}: {{ $value }} members are not among the targets"
+          description: "Look for pods that are pending, or add the members to the job."
+      - alert: EtcdClusterMissing
+        expr: |
+          group by (job) (last_over_time(etcd_server_has_leader{job=~".*etcd.*"}[1d]))
+            unless on (job) up{job=~".*etcd.*"}
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }}: no member is among the targets"
+          description: "The job had members during the last day. Look for pods that are pending."
+      # The state and the reason may change while the member waits, so they are not labels of the alert.
       - alert: EtcdMemberWaiting
-        expr: max without (reason, way_out) (ferrite_member_waiting{job=~".*etcd.*"}) == 1
+        expr: max without (state, reason, way_out) (ferrite_member_waiting{job=~".*etcd.*"}) == 1
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has waited for 5 minutes in the state {{ $labels.state }}"
+          summary: "{{ $labels.instance }} has waited for 5 minutes"
           description: "`etcdctl top` and its `/readyz` name the reason and the way out. See metrics.md, \"Waits\"."
       - alert: EtcdDatabaseDamaged
         expr: ferrite_database_damaged{job=~".*etcd.*"} == 1
@@ -108,10 +132,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the database has {{ $value | humanizePercentage }} of its quota"
           description: "At the quota every write is refused. See disaster-recovery.md, \"No space\": the same steps help before."
+      # The series of a new pod is too short for a prediction, and jumps when the member receives the database.
       - alert: EtcdDatabaseWillFillUp
         expr: |
           predict_linear(etcd_mvcc_db_total_size_in_bytes{job=~".*etcd.*"}[4h], 4 * 3600)
             > etcd_server_quota_backend_bytes{job=~".*etcd.*"}
+          and etcd_mvcc_db_total_size_in_bytes{job=~".*etcd.*"} offset 1h
           and etcd_server_quota_backend_bytes{job=~".*etcd.*"} > 0
         for: 10m
         labels:
@@ -212,6 +238,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: no backup was tried for {{ $value | humanizeDuration }}"
           description: "`systemctl list-timers etcd-backup.timer` on that machine."
+      # A job may run for an hour.
+      - alert: EtcdBackupJobFailing
+        expr: |
+          max by (cluster, namespace, cronjob) (
+            kube_cronjob_status_last_schedule_time{cronjob="etcd-backup"}
+              unless kube_cronjob_status_last_successful_time >= kube_cronjob_status_last_schedule_time)
+        for: 70m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.cronjob }}: the last snapshot was not saved"
+          description: "The logs of the job's pods say why."
       - alert: EtcdBackupLate
         expr: ferrite_backup_age_seconds > 300
         for: 5m
@@ -235,18 +273,34 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: full snapshots have been failing for {{ $value | humanizeDuration }}"
           description: "Changes of users and roles are not saved. `/health` of that address says why. See backup.md."
+      - alert: EtcdBackupCleanupFailing
+        expr: ferrite_backup_cleanup_failing_seconds > 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }}: listing, reading back or deleting old files has been failing for {{ $value | humanizeDuration }}"
+          description: "The log of `etcdutl backup run` says why. See backup.md."
+      # The second part compares a new pod with those before it.
       - alert: EtcdBackupDamaged
-        expr: ferrite_backup_damaged_files > min_over_time(ferrite_backup_damaged_files[1d])
+        expr: |
+          ferrite_backup_damaged_files > min_over_time(ferrite_backup_damaged_files[1d])
+            or ferrite_backup_damaged_files > on (job, cluster, namespace, app) group_left ()
+              min_over_time((max by (job, cluster, namespace, app) (ferrite_backup_damaged_files))[1d:1m])
         labels:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }}: {{ $value }} files of the backup are damaged"
           description: "`etcdutl backup list` names them, and the revisions that are lost. Check the disk or the bucket."
+      # A target that does not respond, or a backup that has no target left.
       - alert: EtcdBackupStopped
-        expr: last_over_time(ferrite_backup_age_seconds[1d]) unless ferrite_backup_age_seconds
+        expr: |
+          (up == 0 and last_over_time(ferrite_backup_age_seconds[1d]))
+            or on (job, cluster, namespace, app) (
+              group by (job, cluster, namespace, app) (last_over_time(ferrite_backup_age_seconds[1d]))
+                unless on (job, cluster, namespace, app) ferrite_backup_age_seconds)
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }}: `etcdutl backup run` does not respond"
+          summary: "{{ or $labels.instance $labels.job }}: `etcdutl backup run` does not respond"
           description: "It ran during the last day. Start it again: it continues where it was. See backup.md."

@@ -17,7 +17,7 @@ use crate::{clients, kubernetes, oracle, previous, root, setup, target_dir, vari
 pub const ANNOUNCEMENT: &str = "\
 these programs are downloaded into target/ if they are missing:
   cargo-nextest and cargo-deny; etcd 3.7, 3.6, 3.5 and 3.4; clients in Go, Java, Python and Rust; the servers of Kubernetes;
-  Helm, actionlint, ruff and mypy
+  Helm, promtool, actionlint, ruff and mypy
 earlier versions of Ferrite are built from the history of git
 rustup adds clippy, rustfmt and llvm-tools if they are missing
 these system packages are installed only with --install or in CI:
@@ -63,6 +63,7 @@ const NEEDS: &[(&str, InCi, Source)] = &[
     (oracle::V3_4, InCi::Optional, Source::Download(oracle::V3_4_PROGRAM, oracle::v3_4)),
     (kubernetes::VARIABLE, InCi::Optional, Source::Download(kubernetes::DIR, kubernetes::programs)),
     ("FERRITE_HELM", InCi::Required, Source::Download(tools::HELM_PROGRAM, || tools::HELM.provide())),
+    ("FERRITE_PROMTOOL", InCi::Optional, Source::Download(tools::PROMTOOL_PROGRAM, tools::promtool)),
     (previous::V0_1.variable, InCi::Optional, Source::Download(previous::V0_1.program, || previous::program(previous::V0_1))),
     (previous::V0_2.variable, InCi::Optional, Source::Download(previous::V0_2.program, || previous::program(previous::V0_2))),
     ("FERRITE_RAFT_SCRIPTS", InCi::Optional, Source::Variable(Some("../shared/reference/raft-testdata"))),

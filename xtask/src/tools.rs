@@ -140,3 +140,21 @@ impl Download {
         }
     }
 }
+
+/// Where [`promtool`] is unpacked, in cargo's output directory.
+pub const PROMTOOL_PROGRAM: &str = "tools/prometheus/usr/bin/promtool";
+
+/// Returns the program that tests the alert rules. It comes from Debian, because the package of conda-forge lacks it.
+///
+/// # Errors
+/// This is not Debian.
+pub fn promtool() -> Result<PathBuf> {
+    let program = target_dir().join(PROMTOOL_PROGRAM);
+    // Later versions than Debian 12 have a package for the program alone.
+    for package in ["prometheus", "promtool"] {
+        if !program.is_file() {
+            setup::unpack(&[package], &target_dir().join("tools/prometheus"))?;
+        }
+    }
+    Ok(program)
+}

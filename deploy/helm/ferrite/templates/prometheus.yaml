@@ -26,7 +26,8 @@ spec:
 {{- end }}
 {{- end }}
 {{- if .Values.prometheus.rules }}
-{{- $rules := .Files.Get "files/alerts.yml" | replace `job=~".*etcd.*"` (printf "job=%q" $job) | fromYaml }}
+{{- $cronJob := printf `namespace=%q, cronjob="%s-backup"` .Release.Namespace $name }}
+{{- $rules := .Files.Get "files/alerts.yml" | replace `job=~".*etcd.*"` (printf "job=%q" $job) | replace `cronjob="etcd-backup"` $cronJob | fromYaml }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule

@@ -3,6 +3,7 @@
 mod container;
 mod guides;
 mod helm;
+mod hosts;
 mod kubeadm;
 mod kubernetes;
 mod memory_limit;

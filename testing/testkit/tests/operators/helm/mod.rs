@@ -277,6 +277,8 @@ fn the_rules_select_the_members_of_their_release() {
         "up{job=\"etcd/shop/db\"} == 0"
     );
     assert!(!groups.to_string().contains(".*etcd.*"));
+    let cron_job = r#"{namespace=\"shop\", cronjob=\"db-backup\"}"#;
+    assert!(groups.to_string().contains(cron_job));
 }
 
 #[tokio::test(flavor = "multi_thread")]

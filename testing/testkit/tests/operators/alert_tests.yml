@@ -1,0 +1,171 @@
+# Input of `promtool test rules`. Each check lists all alerts that fire.
+rule_files:
+  - ../../../../docs/prometheus/alerts.yml
+tests:
+  - name: a backup's pod is replaced, and later deleted
+    interval: 1m
+    input_series:
+      - series: ferrite_backup_age_seconds{job="backup", instance="old", pod="old"}
+        values: 1x9 stale
+      - series: ferrite_backup_age_seconds{job="backup", instance="new", pod="new"}
+        values: _x12 1x18 stale
+    promql_expr_test:
+      - expr: &firing count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 40m
+        exp_samples:
+          - { labels: '{alertname="EtcdBackupStopped"}', value: 1 }
+  - name: one of two backups in a job does not respond
+    interval: 1m
+    input_series:
+      - series: ferrite_backup_age_seconds{job="backup", instance="a", pod="a"}
+        values: 1x20
+      - series: ferrite_backup_age_seconds{job="backup", instance="b", pod="b"}
+        values: 1x5 stale
+      - series: up{job="backup", instance="b", pod="b"}
+        values: 1x5 0x15
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="EtcdBackupStopped", instance="b"}', value: 1 }
+  - name: the only backup does not respond
+    interval: 1m
+    input_series:
+      - series: ferrite_backup_age_seconds{job="backup", instance="a", pod="a"}
+        values: 1x5 stale
+      - series: up{job="backup", instance="a", pod="a"}
+        values: 1x5 0x15
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="EtcdBackupStopped", instance="a"}', value: 1 }
+  - name: a backup in another namespace is no replacement
+    interval: 1m
+    input_series:
+      - series: ferrite_backup_age_seconds{job="backup", instance="a", pod="a", namespace="a"}
+        values: 1x20
+      - series: ferrite_backup_age_seconds{job="backup", instance="b", pod="b", namespace="b"}
+        values: 1x5 stale
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="EtcdBackupStopped"}', value: 1 }
+  - name: a new pod finds damage before its first scrape
+    interval: 1m
+    input_series:
+      - series: ferrite_backup_damaged_files{job="backup", instance="old", pod="old"}
+        values: 0x5 stale
+      - series: ferrite_backup_damaged_files{job="backup", instance="new", pod="new"}
+        values: _x7 2x10
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="EtcdBackupDamaged", instance="new"}', value: 1 }
+  - name: old damage is not reported again
+    interval: 1m
+    input_series:
+      - series: ferrite_backup_damaged_files{job="backup", instance="old", pod="old"}
+        values: 2x5 stale
+      - series: ferrite_backup_damaged_files{job="backup", instance="new", pod="new"}
+        values: _x7 2x10
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+  - name: the cleanup fails
+    interval: 1m
+    input_series:
+      - series: ferrite_backup_cleanup_failing_seconds{job="backup", instance="a", pod="a"}
+        values: 3000+60x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 11m
+        exp_samples:
+          - { labels: '{alertname="EtcdBackupCleanupFailing", instance="a"}', value: 1 }
+  - name: the first snapshot job fails while kube-state-metrics is replaced
+    interval: 1m
+    input_series:
+      - series: kube_cronjob_status_last_schedule_time{namespace="a", cronjob="etcd-backup", instance="old"}
+        values: 1x30 stale
+      - series: kube_cronjob_status_last_schedule_time{namespace="a", cronjob="etcd-backup", instance="new"}
+        values: _x31 1x50
+      - series: kube_cronjob_status_last_successful_time{namespace="a", cronjob="etcd-backup", instance="new"}
+        values: _x75 4500x5
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 60m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 72m
+        exp_samples:
+          - { labels: '{alertname="EtcdBackupJobFailing"}', value: 1 }
+      - expr: *firing
+        eval_time: 76m
+        exp_samples: []
+  - name: a member waits in changing states
+    interval: 1m
+    input_series:
+      - series: ferrite_member_waiting{job="etcd", instance="a", state="repair"}
+        values: 1x3 stale
+      - series: ferrite_member_waiting{job="etcd", instance="a", state="rejoin"}
+        values: _x4 1x3
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="EtcdMemberWaiting", instance="a"}', value: 1 }
+  - name: a member's pod is replaced, then pending, and then all are gone
+    interval: 1m
+    input_series:
+      - series: up{job="etcd", instance="a"}
+        values: 1x40 stale
+      - series: up{job="etcd", instance="old"}
+        values: 1x3 stale
+      - series: up{job="etcd", instance="new"}
+        values: _x5 1x15 stale
+      - series: etcd_server_has_leader{job="etcd", instance="a"}
+        values: 1x40 stale
+      - series: etcd_network_known_peers{job="etcd", instance="a", Remote="1"}
+        values: 1x40 stale
+      - series: etcd_network_known_peers{job="etcd", instance="a", Remote="2"}
+        values: 1x40 stale
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 35m
+        exp_samples:
+          - { labels: '{alertname="EtcdMembersMissing"}', value: 1 }
+      - expr: *firing
+        eval_time: 50m
+        exp_samples:
+          - { labels: '{alertname="EtcdClusterMissing"}', value: 1 }
+  - name: a new pod receives the database, and another one grows
+    interval: 1m
+    input_series:
+      - series: etcd_mvcc_db_total_size_in_bytes{job="etcd", instance="new"}
+        values: 0 500x80
+      - series: etcd_mvcc_db_total_size_in_bytes{job="etcd", instance="a"}
+        values: 0+5x80
+      - series: etcd_server_quota_backend_bytes{job="etcd", instance="new"}
+        values: 1000x80
+      - series: etcd_server_quota_backend_bytes{job="etcd", instance="a"}
+        values: 1000x80
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 75m
+        exp_samples:
+          - { labels: '{alertname="EtcdDatabaseWillFillUp", instance="a"}', value: 1 }
