@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::path::Path;
 
 use ferrite_bolt::{Db, Options, ReadTx, WriteTx};
 use ferrite_mvcc::schema::{self, Bucket, BucketKey, Revision};
@@ -18,7 +17,7 @@ use crate::changes::Record;
 use crate::database;
 use crate::error::Error;
 use crate::history::{self, Chosen, History};
-use crate::temporary::{self, WorkDir};
+use crate::temporary::WorkDir;
 
 /// Size at which buffered changes are committed, in bytes.
 const COMMIT_BYTES: usize = 32 << 20;
@@ -50,18 +49,18 @@ pub struct Restored {
     pub is_auth_enabled: bool,
 }
 
-/// Creates a database at `path`, which is missing or an empty file. It is on disk when this function returns.
+/// Creates a database in an empty file. It is on disk when this function returns.
 ///
 /// # Errors
 /// The backup does not contain the revision, no undamaged files contain it, or the disk is full.
 pub async fn database(
     history: &mut History,
     chosen: &Chosen,
-    path: &Path,
+    file: &File,
     progress: impl FnMut(u64),
 ) -> Result<Restored, Error> {
     let replayed = replay(history, chosen, progress).await?;
-    let mut target = Writer::open(path)?;
+    let mut target = Writer::open(file)?;
     let leases = replayed.compact(history.work(), |key, value| target.put(key, value.to_vec()))?;
     target.commit()?;
     let mut tx = target.db.begin_write()?;
@@ -111,7 +110,7 @@ pub async fn replay(
     chosen: &Chosen,
     mut progress: impl FnMut(u64),
 ) -> Result<Replayed, Error> {
-    let start = |file| Replayed::open(file, chosen.revision);
+    let start = |file| Replayed::open(&file, chosen.revision);
     let mut changes = 0;
     let apply = |replayed: &mut Replayed, record| {
         match record {
@@ -139,8 +138,6 @@ pub async fn replay(
 #[derive(Debug)]
 pub struct Replayed {
     writer: Writer,
-    /// The file of the database, which has no name.
-    _file: File,
     revision: i64,
     /// Revision of the last change, and its position in the transaction.
     at: Revision,
@@ -156,8 +153,8 @@ struct LeaseOnly {
 }
 
 impl Replayed {
-    fn open(file: File, revision: i64) -> Result<Self, Error> {
-        let writer = Writer::open(&temporary::path_of(&file))?;
+    fn open(file: &File, revision: i64) -> Result<Self, Error> {
+        let writer = Writer::open(file)?;
         let mut ttls = BTreeMap::new();
         database::scan(&writer.db.begin_read()?, Bucket::Lease, |_, value| {
             let lease: Lease = database::decode(value)?;
@@ -166,7 +163,6 @@ impl Replayed {
         })?;
         Ok(Self {
             writer,
-            _file: file,
             revision,
             at: Revision::default(),
             ttls,
@@ -244,7 +240,7 @@ struct Writer {
 }
 
 impl Writer {
-    fn open(path: &Path) -> Result<Self, Error> {
+    fn open(file: &File) -> Result<Self, Error> {
         let options = Options {
             // The file is useless until it is complete. It is synced at most once, at the end.
             no_sync: true,
@@ -252,7 +248,7 @@ impl Writer {
             ..Options::default()
         };
         Ok(Self {
-            db: Db::open(path, options)?,
+            db: Db::open_file(file, options)?,
             changes: Vec::new(),
             bytes: 0,
         })
@@ -287,7 +283,7 @@ mod tests {
     /// Returns the leases after a put with each of the IDs 1 and 2, given these recorded times to live.
     fn leases(recorded: &[(i64, i64)]) -> (Vec<i64>, Vec<i64>) {
         let work = WorkDir::new(None);
-        let mut replayed = Replayed::open(work.file().expect("a file"), 3).expect("a database");
+        let mut replayed = Replayed::open(&work.file().expect("a file"), 3).expect("a database");
         replayed.ttls.extend(recorded.iter().copied());
         for lease in [1, 2] {
             let kv = KeyValue {

@@ -26,7 +26,7 @@ pub struct Series {
     pub name: String,
     /// Why the series was started.
     pub reason: String,
-    /// ID of the cluster.
+    /// ID of the cluster; 0 if it is unknown.
     pub cluster_id: u64,
     /// Full snapshots in ascending order.
     pub fulls: Vec<File<FullName>>,
@@ -89,8 +89,12 @@ pub enum Located<'a> {
 pub struct Catalog {
     /// All series, the oldest first.
     pub series: Vec<Series>,
-    /// The content of `state.json`, if it is readable.
+    /// The latest state, if there is one.
     pub state: Option<State>,
+    /// Paths of the numbered state files.
+    pub(crate) state_files: Vec<String>,
+    /// A file whose length cannot be read, and the error. Such files count as present.
+    pub(crate) unexamined: Option<(String, String)>,
 }
 
 impl Catalog {
@@ -115,26 +119,37 @@ impl Catalog {
     /// The store does not respond, or the backup has a newer layout.
     pub async fn read(storage: &Storage) -> Result<Self, Error> {
         let state = State::read(storage).await?;
-        let mut catalog = Self::of(storage.list().await?);
+        let mut catalog = Self::list(storage).await?;
         for series in &mut catalog.series {
             let name = format!("{}/{}", series.name, names::SERIES);
-            // The reason is only informative: without it, the series can still be restored.
-            let Some(info) = storage.get(&name).await? else {
-                continue;
-            };
+            let info = storage.get_optional(&name).await?.unwrap_or_default();
             if let Ok(info) = serde_json::from_slice::<SeriesInfo>(&info) {
                 series.reason = info.reason;
                 series.cluster_id = info.cluster_id;
+            } else {
+                let state = state.as_ref().filter(|state| state.series == series.name);
+                series.reason = format!("the reason is unknown: {name} is archived or lost");
+                series.cluster_id = state.map_or(0, |state| state.cluster_id);
             }
         }
         catalog.state = state;
         Ok(catalog)
     }
 
+    /// Lists a backup, and reads no file: the catalog has no state, no reasons and no cluster IDs.
+    pub(crate) async fn list(storage: &Storage) -> Result<Self, Error> {
+        storage.list(None).await.map(Self::of)
+    }
+
     /// Groups the files by series, and sorts them by revision.
     fn of(files: Vec<Stored>) -> Self {
         let mut series: BTreeMap<String, Series> = BTreeMap::new();
+        let mut catalog = Self::default();
         for file in files {
+            if names::is_numbered_state(&file.name) {
+                catalog.state_files.push(file.name);
+                continue;
+            }
             let Some((folder, name)) = file.name.split_once('/') else {
                 continue;
             };
@@ -158,9 +173,13 @@ impl Catalog {
                 FileName::Full(full) => full.sum,
                 FileName::Changes(changes) => changes.sum,
             };
-            if sum.bytes != file.bytes {
-                found.cut.push(file.name);
-                continue;
+            match file.bytes {
+                Ok(bytes) if bytes == sum.bytes => {}
+                Ok(_) => {
+                    found.cut.push(file.name);
+                    continue;
+                }
+                Err(error) => catalog.unexamined = Some((file.name.clone(), error)),
             }
             let path = file.name;
             match name {
@@ -175,10 +194,7 @@ impl Catalog {
             one.changes
                 .sort_by_key(|File { name, .. }| (name.from, name.to, Reverse(name.end)));
         }
-        Self {
-            series,
-            state: None,
-        }
+        Self { series, ..catalog }
     }
 
     /// Whether the backup has a file with this path.
@@ -484,7 +500,7 @@ mod tests {
         };
         Stored {
             name: format!("00000001-r/{name}"),
-            bytes: 9,
+            bytes: Ok(9),
         }
     }
 
@@ -500,7 +516,7 @@ mod tests {
         };
         Stored {
             name: format!("00000001-r/{name}"),
-            bytes: 9,
+            bytes: Ok(9),
         }
     }
 
@@ -532,7 +548,7 @@ mod tests {
             assert!(plan(revision).is_none(), "{revision}");
         }
         // A truncated file leaves a gap.
-        files[3].bytes -= 1;
+        files[3].bytes = Ok(8);
         let catalog = Catalog::of(files);
         assert_eq!(reach(&catalog), [(10, 15), (27, 30)]);
         assert_eq!(catalog.series[0].cut.len(), 1);

@@ -131,13 +131,8 @@ impl<'a> Reader<'a> {
     }
 
     fn fill(&mut self, bytes: &mut [u8]) -> Result<(), Error> {
-        self.source.read_exact(bytes).map_err(|error| {
-            let reason = match error.kind() {
-                ErrorKind::UnexpectedEof => "it was cut off".to_owned(),
-                _ => error.to_string(),
-            };
-            Error::damaged(self.name, reason)
-        })
+        let read = self.source.read_exact(bytes);
+        read.map_err(|error| Error::decoding(self.name, error))
     }
 
     /// Reads the start of the next block. Returns `false` at the end of the file.
@@ -147,7 +142,7 @@ impl<'a> Reader<'a> {
             match self.source.read(&mut magic[..1]) {
                 Ok(read) => break read,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(self.damaged(error.to_string())),
+                Err(error) => return Err(Error::decoding(self.name, error)),
             }
         };
         if first == 0 {
@@ -187,7 +182,7 @@ impl<'a> Reader<'a> {
             let read = (&mut self.source)
                 .take(length.into())
                 .read_to_end(&mut payload)
-                .map_err(|error| Error::damaged(self.name, error.to_string()))?;
+                .map_err(|error| Error::decoding(self.name, error))?;
             if read != length as usize {
                 return Err(self.damaged("it was cut off"));
             }

@@ -1,4 +1,4 @@
-//! Makes sure that restores on several machines give equal members.
+//! Makes sure that restores on several machines give equal members, and that none gives less than was requested.
 //!
 //! Keys and leases follow from the series and the revision. Users, roles and the auth switch change without a new
 //! revision, and come from a snapshot. A revision is refused if that snapshot can depend on when the restore runs.
@@ -8,6 +8,39 @@ use crate::error::Error;
 use crate::history::{Chosen, History, Target};
 use crate::moment::Moment;
 use crate::names::{FullName, Mark};
+
+/// Checks that the latest state that can be restored is the latest one that was saved.
+///
+/// # Errors
+/// The latest state was requested, and the state file or the name of a file shows a later one.
+pub fn refuse_incomplete(history: &History, chosen: &Chosen) -> Result<(), Error> {
+    let (Target::Latest, Some(series)) = (chosen.target, history.series_named(&chosen.series))
+    else {
+        return Ok(());
+    };
+    // A later series has lost nothing if it never had a snapshot.
+    let state = history.catalog().state.as_ref().filter(|state| {
+        state.series == series.name || state.full_ms.is_some() && !history.is_one_series()
+    });
+    let named = series
+        .changes
+        .iter()
+        .map(|file| (&series.name, file.name.to));
+    match named
+        .chain(state.map(|state| (&state.series, state.revision)))
+        .max()
+    {
+        Some(saved) if saved > (&series.name, chosen.revision) => Err(Error::NotCovered(format!(
+            "revision {} was saved, but files that it needs are missing or cut off in {}: \
+             to restore what is there, add --series {} --revision {}",
+            saved.1,
+            saved.0,
+            series.number(),
+            chosen.revision
+        ))),
+        _ => Ok(()),
+    }
+}
 
 /// Checks that the chosen revision means one state, now and later.
 ///

@@ -18,7 +18,19 @@ pub enum Error {
         /// The operating system's error.
         source: io::Error,
     },
-    /// The store of the backup does not respond, or refuses a request.
+    /// The store has answered that a file does not exist.
+    #[error("{name} is not in the backup")]
+    Absent {
+        /// The file.
+        name: String,
+    },
+    /// A file is in a storage class from which it must be retrieved before it can be read.
+    #[error("{name} is archived: retrieve it with the tools of the bucket first")]
+    Archived {
+        /// The file.
+        name: String,
+    },
+    /// The store of the backup does not respond, or refuses a request. This says nothing about the file.
     #[error("cannot {action} {name} in the backup: {source}")]
     Store {
         /// The attempted operation.
@@ -36,7 +48,7 @@ pub enum Error {
         /// What is wrong with it.
         reason: String,
     },
-    /// A file of the backup is damaged.
+    /// A file of the backup was read, and its content is wrong.
     #[error("{name} is damaged: {reason}")]
     Damaged {
         /// The file.
@@ -106,6 +118,15 @@ impl Error {
                 source,
             },
             error => error,
+        }
+    }
+
+    /// Converts the error of a reader that decrypts or decompresses. Only errors of the system are no damage.
+    pub(crate) fn decoding(name: &str, error: io::Error) -> Self {
+        match error.kind() {
+            _ if error.raw_os_error().is_some() => Self::store("read", name)(error),
+            io::ErrorKind::UnexpectedEof => Self::damaged(name, "it was cut off"),
+            _ => Self::damaged(name, error.to_string()),
         }
     }
 

@@ -107,6 +107,11 @@ impl History {
         self.snapshot = Some(id.trim().to_ascii_lowercase());
     }
 
+    /// Whether `--series` has selected one series.
+    pub(crate) fn is_one_series(&self) -> bool {
+        self.series.is_some()
+    }
+
     /// Lists the backup again.
     pub(crate) async fn list_again(&mut self) -> Result<(), Error> {
         let mut catalog = Catalog::read_existing(&self.storage).await?;
@@ -263,7 +268,10 @@ impl History {
                 }
                 Ok(())
             }
-            Error::Store { ref name, .. } if self.catalog.contains(name) => {
+            // A share can answer with any error for a file that another machine has deleted.
+            Error::Absent { ref name } | Error::Store { ref name, .. }
+                if self.catalog.contains(name) =>
+            {
                 match self.list_again().await.is_err() || self.catalog.contains(name) {
                     true => Err(error),
                     false => Ok(()),
@@ -350,7 +358,7 @@ impl History {
 
     /// Opens a stored file and compares it with the checksum in its name.
     async fn checked(&self, path: &str, sum: Checksum) -> Result<File, Error> {
-        let mut file = fetch(&self.storage, &self.work, path).await?;
+        let mut file = self.storage.open_file(path, &self.work).await?;
         seal::check(&mut file, path, sum)?;
         Ok(file)
     }
@@ -365,7 +373,7 @@ impl History {
         loop {
             let read = source
                 .read(&mut buffer)
-                .map_err(|error| Error::damaged(path, error.to_string()))?;
+                .map_err(|error| Error::decoding(path, error))?;
             if read == 0 {
                 break;
             }
@@ -439,16 +447,6 @@ impl TimeSearch {
             Record::Lease(_) | Record::LaterLease(_) => {}
         }
     }
-}
-
-/// Opens a stored file. A file in a bucket is downloaded into a temporary file.
-pub(crate) async fn fetch(storage: &Storage, work: &WorkDir, path: &str) -> Result<File, Error> {
-    let copy = match storage.folder() {
-        // A local file is opened in place, so the copy is not used.
-        Some(_) => File::open("/dev/null").map_err(Error::store("open", path))?,
-        None => work.file()?,
-    };
-    storage.open_file(path, copy).await
 }
 
 /// The revision at which a change was made.

@@ -5,7 +5,7 @@
 //! plans and makes changes in a running cluster, and [`verify`] compares a backup with it. `docs/formats/backup.md`
 //! describes the files.
 //!
-//! This crate prints nothing. It never changes a file that it has written, except `state.json`.
+//! This crate prints nothing. It never changes a file that it has written, except that of the state.
 
 pub mod assemble;
 pub mod catalog;

@@ -5,8 +5,10 @@ use std::fmt;
 
 use crate::moment::Moment;
 
-/// File with the state of the last run. It is the only file that is replaced.
+/// File with the state of the last run in a folder.
 pub const STATE: &str = "state.json";
+/// Directory with the numbered states of a bucket.
+pub const STATES: &str = "state";
 /// File that describes a series.
 pub const SERIES: &str = "series.json";
 const ENCRYPTED: &str = ".age";
@@ -66,7 +68,7 @@ pub enum FileName {
 /// A fact about a stored file. It is an empty file whose name is that of the stored file with another ending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mark {
-    /// The file differed from its checksum, or could not be read, when a run last read it.
+    /// The file differed from its checksum when a run last read it.
     Damaged,
     /// The revision of the snapshot could be restored before the snapshot existed, with other users or leases.
     Revises,
@@ -186,6 +188,17 @@ impl FileName {
 fn positive(text: &str) -> Option<i64> {
     // Use only half of the range, so that arithmetic on revisions cannot overflow.
     text.parse().ok().filter(|n| (1..i64::MAX / 2).contains(n))
+}
+
+/// Returns the path of a numbered state. Paths sort by their numbers.
+pub fn numbered_state(number: u64) -> String {
+    format!("{STATES}/{number:019}.json")
+}
+
+/// Whether this is the path of a numbered state.
+pub fn is_numbered_state(path: &str) -> bool {
+    let number = path.split(['/', '.']).nth(1).map(str::parse);
+    matches!(number, Some(Ok(number)) if numbered_state(number) == path)
 }
 
 /// Returns the name of a series. Names sort in the order in which the series were started.

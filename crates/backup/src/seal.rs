@@ -13,6 +13,9 @@ use crate::names::Checksum;
 
 /// Size of the buffers for reading and writing, in bytes.
 const BUFFER_BYTES: usize = 256 << 10;
+/// How post-quantum keys and the keys of plugins begin. No backup is encrypted to them.
+#[cfg(feature = "encryption")]
+const OTHER_IDENTITIES: [&str; 2] = ["AGE-SECRET-KEY-PQ-1", "AGE-PLUGIN-"];
 
 /// The public keys to which files are encrypted. Without a key, files are not encrypted.
 #[derive(Clone, Default)]
@@ -60,6 +63,10 @@ impl Recipients {
                         true => format!(
                             "key {number} of --encrypt-to is a secret key: give its public key, which `age-keygen -y key.txt` prints"
                         ),
+                        // The last `1` ends the type of a key.
+                        false if key.trim().starts_with("age1") && key.matches('1').count() > 1 => format!(
+                            "key {number} of --encrypt-to is not a public key of age of the type X25519; post-quantum keys and plugins are not supported"
+                        ),
                         false => format!(
                             "key {number} of --encrypt-to is not a public key of age, which age-keygen prints as age1…: {reason}"
                         ),
@@ -105,20 +112,25 @@ impl Identities {
     /// Whether a text contains a secret key of age, and must therefore not be printed.
     #[must_use]
     pub fn occur_in(text: &str) -> bool {
-        text.to_ascii_uppercase().contains("AGE-SECRET-KEY-1")
+        text.to_ascii_uppercase().contains("AGE-SECRET-KEY-")
     }
 
-    /// Parses the content of an identity file of age: one `AGE-SECRET-KEY-1…` a line, and comments.
+    /// Parses the content of an identity file of age: one `AGE-SECRET-KEY-1…` a line, and comments. Keys of other types
+    /// are skipped.
     ///
     /// # Errors
     /// The text contains no key, or a line that is neither a key nor a comment.
     pub fn parse(text: &str) -> Result<Self, Error> {
         #[cfg(feature = "encryption")]
         {
-            let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+            let lines = text.lines().map(str::trim);
             let mut keys = Vec::new();
             for (number, line) in lines.enumerate() {
-                if line.is_empty() || line.starts_with('#') {
+                let upper = line.to_ascii_uppercase();
+                let is_other = OTHER_IDENTITIES
+                    .iter()
+                    .any(|start| upper.starts_with(start));
+                if line.is_empty() || line.starts_with('#') || is_other {
                     continue;
                 }
                 // The message must not contain the line: it may be a damaged secret.
@@ -131,7 +143,7 @@ impl Identities {
             }
             if keys.is_empty() {
                 return Err(Error::Key(
-                    "the identity file contains no line AGE-SECRET-KEY-1…".to_owned(),
+                    "the identity file contains no line AGE-SECRET-KEY-1…; post-quantum keys and plugins are not supported".to_owned(),
                 ));
             }
             Ok(Self { keys })
@@ -264,15 +276,16 @@ pub fn open(
                 "{name} is encrypted: name the file with the secret key with --identity"
             )));
         }
-        let decryptor = age::Decryptor::new_buffered(file)
-            .map_err(|error| Error::damaged(name, error.to_string()))?;
-        let identities = keys.keys.iter().map(|key| key as &dyn age::Identity);
-        let plain = decryptor.decrypt(identities).map_err(|error| match error {
+        let failed = |error| match error {
             age::DecryptError::NoMatchingKeys => {
                 Error::Key(format!("no key in the file of --identity decrypts {name}"))
             }
+            age::DecryptError::Io(error) => Error::decoding(name, error),
             error => Error::damaged(name, error.to_string()),
-        })?;
+        };
+        let decryptor = age::Decryptor::new_buffered(file).map_err(failed)?;
+        let identities = keys.keys.iter().map(|key| key as &dyn age::Identity);
+        let plain = decryptor.decrypt(identities).map_err(failed)?;
         let plain = BufReader::with_capacity(BUFFER_BYTES, plain);
         Ok(Box::new(MultiGzDecoder::new(plain)))
     }

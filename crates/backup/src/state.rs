@@ -1,4 +1,8 @@
-//! `state.json`: which run writes to a backup, and what it has saved. It is the only file that is replaced.
+//! The state of a backup: which run writes to it, and what it has saved.
+//!
+//! A folder has it in `state.json`. A bucket may keep every version of an object, and refuse more than some thousands.
+//! The state therefore moves through numbered files there. Ferrite 0.2.0 writes `state.json` in buckets too, and a backup
+//! can be copied to another kind of store, so readers look at both.
 
 use std::time::Duration;
 
@@ -14,8 +18,10 @@ use crate::storage::{Content, Storage};
 
 /// The version of the layout.
 pub const VERSION: u32 = 1;
+/// Number of writes to one numbered file. Some releases of MinIO refuse more than 10,000 versions of an object.
+const WRITES_PER_FILE: u64 = 1000;
 
-/// The content of `state.json`.
+/// The content of a state file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
     /// Version of the layout of the whole backup.
@@ -58,6 +64,9 @@ pub struct State {
     pub cluster_id: u64,
     /// The highest term of the cluster so far.
     pub raft_term: u64,
+    /// CRC-32C of the `state.json` that this state supersedes. With another content, that file is the newer one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub supersedes: Option<u32>,
 }
 
 /// A change of users, roles or the auth switch that waits for a snapshot.
@@ -80,35 +89,63 @@ pub fn age_max(every: Duration) -> Duration {
 }
 
 impl State {
-    /// Reads the file. Returns `None` if it does not exist or is damaged: everything that a restore needs is in the
-    /// names of the other files.
+    /// Reads the latest state. Returns `None` if it is absent, damaged or archived: everything that a restore needs is in
+    /// the names of the other files.
     ///
     /// # Errors
     /// The store does not respond, or a newer version of the layout is in use.
     pub async fn read(storage: &Storage) -> Result<Option<Self>, Error> {
-        let Some(bytes) = storage.get(names::STATE).await? else {
-            return Ok(None);
-        };
+        let single = storage.get_optional(names::STATE).await?;
+        let supersedes = single.as_deref().map(crc32c::crc32c);
+        let single = Self::parse(names::STATE, &single.unwrap_or_default())?;
+        Ok(match (single, Self::read_numbered(storage).await?) {
+            (Some(single), None) => Some(Self {
+                supersedes,
+                ..single
+            }),
+            (Some(single), Some(numbered)) if numbered.supersedes != supersedes => Some(Self {
+                // The next write must go to the highest number.
+                counter: single.counter.max(numbered.counter),
+                supersedes,
+                ..single
+            }),
+            (_, numbered) => numbered,
+        })
+    }
+
+    async fn read_numbered(storage: &Storage) -> Result<Option<Self>, Error> {
+        let files = storage.list(Some(names::STATES)).await?;
+        let paths = files.iter().rev().map(|file| &file.name);
+        for path in paths.filter(|path| names::is_numbered_state(path)) {
+            let content = storage.get_optional(path).await?.unwrap_or_default();
+            if let Some(state) = Self::parse(path, &content)? {
+                return Ok(Some(state));
+            }
+        }
+        Ok(None)
+    }
+
+    fn parse(path: &str, bytes: &[u8]) -> Result<Option<Self>, Error> {
         // All fields but the version may have changed in a newer layout.
         #[derive(Deserialize)]
         struct Version {
             version: u32,
         }
-        let Ok(Version { version }) = serde_json::from_slice(&bytes) else {
+        let Ok(Version { version }) = serde_json::from_slice(bytes) else {
             return Ok(None);
         };
         if version > VERSION {
             return Err(Error::damaged(
-                names::STATE,
+                path,
                 format!(
                     "the backup has layout {version}, and this etcdutl knows layouts up to {VERSION}"
                 ),
             ));
         }
-        Ok(serde_json::from_slice(&bytes).ok())
+        Ok(serde_json::from_slice(bytes).ok())
     }
 
-    /// Replaces the file.
+    /// Stores the state.
     ///
     /// # Errors
     /// The store does not respond, refuses or is full.
@@ -116,7 +153,16 @@ impl State {
         let mut text = serde_json::to_string(self)
             .map_err(|error| Error::damaged(names::STATE, error.to_string()))?;
         text.push('\n');
-        storage.put(names::STATE, Content::Bytes(text.into())).await
+        let path = match storage.folder() {
+            Some(_) => names::STATE.to_owned(),
+            None => names::numbered_state(self.counter / WRITES_PER_FILE),
+        };
+        storage.put(&path, Content::Bytes(text.into())).await
+    }
+
+    /// The first numbered file to keep. It is the one before that of this state, which a reader may just have listed.
+    pub fn first_kept(&self) -> String {
+        names::numbered_state((self.counter / WRITES_PER_FILE).saturating_sub(1))
     }
 
     /// The last known time at which the last saved revision was the latest one.

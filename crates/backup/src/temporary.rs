@@ -2,11 +2,9 @@
 //! may contain the secrets of a cluster.
 
 use std::fs::File;
-
 use std::path::{Path, PathBuf};
 
 use ferrite_bolt::{Db, Options};
-pub use ferrite_os::path_of;
 
 use crate::error::Error;
 
@@ -55,11 +53,11 @@ impl WorkDir {
     }
 }
 
-/// Opens a database in a file without a name. The file must stay open as long as the database.
+/// Opens a database in a file without a name.
 pub(crate) fn open_database(file: &File) -> Result<Db, Error> {
     let options = Options {
         read_only: true,
         ..Options::default()
     };
-    Ok(Db::open(path_of(file), options)?)
+    Ok(Db::open_file(file, options)?)
 }

@@ -113,7 +113,7 @@ async fn catch_up(history: &mut History, client: &Client) -> Result<Chosen, Erro
     let begun = Instant::now();
     loop {
         let chosen = history.choose(Target::Latest).await?;
-        if now.cluster_id != chosen.cluster_id {
+        if chosen.cluster_id != 0 && now.cluster_id != chosen.cluster_id {
             return Err(Error::NotCovered(format!(
                 "the endpoints belong to the cluster {:x}, and the backup is of the cluster {:x}",
                 now.cluster_id, chosen.cluster_id

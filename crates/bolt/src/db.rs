@@ -8,9 +8,10 @@ use crate::error::Error;
 use crate::opening::{Opening, Options};
 use crate::read::ReadTx;
 use crate::shared::Inner;
-use crate::storage::PageFile;
+use crate::storage::{DiskFile, PageFile};
 use crate::walk::{Threads, compute_checksums};
 use crate::write::WriteTx;
+use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -64,6 +65,17 @@ impl Db {
         on_wait: impl FnMut(Duration) -> bool,
     ) -> Result<Db, Error> {
         Db::new(Opening::at(path.as_ref(), options, on_wait)?)
+    }
+
+    /// Opens or creates a database in an open file that no other process uses. The file needs no name.
+    ///
+    /// # Errors
+    /// The same as for [`Db::open_on`].
+    pub fn open_file(file: &File, options: Options) -> Result<Db, Error> {
+        let file = file
+            .try_clone()
+            .map_err(|e| Error::io("duplicate a descriptor", e))?;
+        Db::open_on(Arc::new(DiskFile::unlocked(file)), options)
     }
 
     /// Opens or creates a database on any [`PageFile`].

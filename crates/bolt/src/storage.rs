@@ -43,6 +43,11 @@ pub struct DiskFile {
 }
 
 impl DiskFile {
+    /// Uses an open file without a lock.
+    pub(crate) fn unlocked(file: File) -> DiskFile {
+        DiskFile { file }
+    }
+
     /// Opens `path` and takes the lock: a shared one for `read_only`, otherwise an exclusive one. Without
     /// `read_only`, creates a missing file with mode 0600. While another process holds the lock, `on_wait` is called
     /// with the time waited so far; `false` gives up.

@@ -37,7 +37,7 @@ pub fn try_lock(file: &File) -> io::Result<()> {
     }
 }
 
-/// Returns a path by which this process can open a file without a name again. It is valid while the file is open.
+/// Returns a path by which this process can give a name to a file that has none. It is valid while the file is open.
 #[must_use]
 pub fn path_of(file: &File) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))

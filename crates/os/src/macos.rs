@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::fs::File;
-use std::io::{self, Seek};
+use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -16,11 +16,9 @@ pub fn try_lock(file: &File) -> io::Result<()> {
     Ok(file.try_lock()?)
 }
 
-/// Returns a path by which this process can open a file without a name again. It is valid while the file is open.
+/// Returns a path for a file without a name. It is valid while the file is open.
 #[must_use]
-pub fn path_of(mut file: &File) -> PathBuf {
-    // Opening this path duplicates the descriptor, with its position. A regular file can always be rewound.
-    let _rewound = file.rewind();
+pub fn path_of(file: &File) -> PathBuf {
     PathBuf::from(format!("/dev/fd/{}", file.as_raw_fd()))
 }
 

@@ -5,13 +5,13 @@
 //! is no incomplete `member`. The snapshot file is only read.
 
 use std::fs::{DirBuilder, DirEntry, File, OpenOptions, Permissions};
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Seek, Write};
 use std::ops::ControlFlow;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, DirEntryExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ferrite_bolt::{Db, WriteTx};
+use ferrite_bolt::{Db, Options, WriteTx};
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_cli::progress::{Progress, Unit};
 use ferrite_membership::bootstrap::{BOOTSTRAP_TERM, conf_change_for_bootstrap};
@@ -114,7 +114,7 @@ impl Restore {
     /// The flags are inconsistent, or a target already exists.
     pub fn check(&self) -> Result<(), Error> {
         self.cluster()?;
-        self.refuse_existing()
+        self.refuse_existing(None).map(drop)
     }
 
     /// Creates a file without a name on the file system of the data directory. This needs no other permission than the
@@ -136,8 +136,20 @@ impl Restore {
     /// The flags are inconsistent, a target already exists, the snapshot is damaged or does not match its hash, or an
     /// I/O error occurred. The command then deletes everything that it created.
     pub fn run(&self) -> Result<(), Error> {
+        self.restore(None)
+    }
+
+    /// Runs the restore of the database in the file of [`Restore::unnamed_file`]. A share cannot open that file again.
+    ///
+    /// # Errors
+    /// The same as for [`Restore::run`].
+    pub fn run_on(&self, unnamed: &File) -> Result<(), Error> {
+        self.restore(Some(unnamed))
+    }
+
+    fn restore(&self, unnamed: Option<&File>) -> Result<(), Error> {
         let cluster = self.cluster()?;
-        self.refuse_existing()?;
+        let data_existed = self.refuse_existing(unnamed)?;
         let snap_dir = self.member_dir().join("snap");
         let fields = [
             ("path", Field::Text(&self.snapshot.to_string_lossy())),
@@ -146,8 +158,15 @@ impl Restore {
             ("snap-dir", Field::Text(&snap_dir.to_string_lossy())),
         ];
         log::info("restoring snapshot", &fields);
-        let source = File::open(&self.snapshot).map_err(Error::io("open", &self.snapshot))?;
-        let site = self.site();
+        let source = match unnamed {
+            Some(file) => file.try_clone(),
+            None => File::options()
+                .read(true)
+                .write(self.is_prepared)
+                .open(&self.snapshot),
+        };
+        let source = source.map_err(Error::io("open", &self.snapshot))?;
+        let site = self.site(data_existed);
         if let Err(error) = self.build(&site, source, &cluster) {
             self.undo(&site);
             return Err(error);
@@ -172,12 +191,26 @@ impl Restore {
         Ok(Cluster::from_initial_cluster(&self.token, &pairs)?)
     }
 
-    fn refuse_existing(&self) -> Result<(), Error> {
-        let present = |path: &Path| path.symlink_metadata().is_ok();
-        if present(&self.data_dir) {
+    /// Returns whether the data directory exists. A failed restore deletes what was missing, so an error is no absence.
+    fn refuse_existing(&self, unnamed: Option<&File>) -> Result<bool, Error> {
+        let present = |path: &Path| match path.symlink_metadata() {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
+                Ok(false)
+            }
+            found => found.map(|_| true).map_err(Error::io("stat", path)),
+        };
+        let data_existed = present(&self.data_dir)?;
+        if data_existed {
+            // A share lists a deleted file while it is open.
+            let own = unnamed
+                .and_then(|file| file.metadata().ok())
+                .map(|file| file.ino());
             // The root of a new file system contains `lost+found`. `snapshot restore` refuses it, as etcd's does.
-            let is_ignored =
-                |entry: &DirEntry| self.is_prepared && entry.file_name() == "lost+found";
+            let is_ignored = |entry: &DirEntry| {
+                Some(entry.ino()) == own || self.is_prepared && entry.file_name() == "lost+found"
+            };
             let empty = self.data_dir.read_dir().is_ok_and(|mut entries| {
                 entries.all(|entry| entry.is_ok_and(|entry| is_ignored(&entry)))
             });
@@ -185,7 +218,7 @@ impl Restore {
                 return Err(Error::DataDirExists(self.data_dir.clone()));
             }
         }
-        if present(&self.wal_dir) {
+        if present(&self.wal_dir)? {
             return Err(Error::WalDirExists(self.wal_dir.clone()));
         }
         if self.data_dir.starts_with(&self.wal_dir) || self.wal_dir == self.member_dir() {
@@ -194,17 +227,17 @@ impl Restore {
                 data: self.data_dir.clone(),
             });
         }
-        Ok(())
+        Ok(data_existed)
     }
 
-    fn site(&self) -> StagingPaths {
+    fn site(&self, data_existed: bool) -> StagingPaths {
         let member = self.data_dir.join("member.tmp");
         let inside = self.wal_dir.strip_prefix(self.member_dir()).ok();
         StagingPaths {
             wal: inside.map_or_else(|| self.wal_dir.clone(), |rest| member.join(rest)),
             wal_apart: inside.is_none(),
             member,
-            data_existed: self.data_dir.exists(),
+            data_existed,
         }
     }
 
@@ -223,14 +256,15 @@ impl Restore {
     fn build(&self, site: &StagingPaths, source: File, cluster: &Cluster) -> Result<(), Error> {
         let snap_dir = site.member.join("snap");
         let named = snap_dir.join("db");
-        let database = if self.is_prepared {
-            &self.snapshot
+        let (database, db) = if self.is_prepared {
+            let db = Db::open_file(&source, Options::default());
+            (&self.snapshot, db.map_err(Error::database(&self.snapshot))?)
         } else {
             make_dir(&snap_dir)?;
             self.copy(&source, &named)?;
-            &named
+            (&named, self.open_copy(&named)?)
         };
-        self.examine(database)?;
+        self.examine(&db)?;
 
         let entries = conf_change_for_bootstrap(cluster.members.values());
         let conf_state = cluster.conf_state();
@@ -239,7 +273,8 @@ impl Restore {
             vote: cluster.member_ids().first().copied().unwrap_or_default(),
             commit: entries.len() as u64,
         };
-        self.rewrite_metadata(database, cluster, &hard_state, &conf_state)?;
+        self.rewrite_metadata(&db, database, cluster, &hard_state, &conf_state)?;
+        drop(db);
 
         make_dir(&snap_dir)?;
         if let Some(parent) = site.wal.parent().filter(|p| !p.as_os_str().is_empty()) {
@@ -292,11 +327,14 @@ impl Restore {
     }
 
     /// Gives the prepared database its name. A file system that cannot do this, such as NFS, gets a copy.
-    fn link(&self, source: &File, to: &Path) -> Result<(), Error> {
+    fn link(&self, mut source: &File, to: &Path) -> Result<(), Error> {
         match linkat(CWD, &self.snapshot, CWD, to, AtFlags::SYMLINK_FOLLOW) {
             // The number of links is a part of the file's metadata.
             Ok(()) => source.sync_all().map_err(Error::io("sync", to)),
-            Err(_) => self.copy(source, to),
+            Err(_) => {
+                source.rewind().map_err(Error::io("read", &self.snapshot))?;
+                self.copy(source, to)
+            }
         }
     }
 
@@ -345,8 +383,7 @@ impl Restore {
         Ok(())
     }
 
-    /// Verifies every page. The hash only proves that the file was transferred correctly.
-    fn examine(&self, database: &Path) -> Result<(), Error> {
+    fn open_copy(&self, database: &Path) -> Result<Db, Error> {
         let named = |error: Error| match error {
             // Report the path of the snapshot, not of the temporary copy.
             Error::Database { source, .. } => Error::Database {
@@ -355,7 +392,11 @@ impl Restore {
             },
             error => error,
         };
-        let db = file::open_to_write(database, NO_WAIT).map_err(named)?;
+        file::open_to_write(database, NO_WAIT).map_err(named)
+    }
+
+    /// Verifies every page. The hash only proves that the file was transferred correctly.
+    fn examine(&self, db: &Db) -> Result<(), Error> {
         let damage = Error::database(&self.snapshot);
         let problems = db.check().map_err(&damage)?;
         if !problems.is_empty() {
@@ -390,13 +431,13 @@ impl Restore {
     /// Replaces the metadata of the old cluster with that of the new member, in one commit.
     fn rewrite_metadata(
         &self,
+        db: &Db,
         database: &Path,
         cluster: &Cluster,
         hard_state: &HardState,
         conf_state: &ConfState,
     ) -> Result<(), Error> {
-        let db = file::open_to_write(database, NO_WAIT)?;
-        let latest = latest_revision(&db, database)?;
+        let latest = latest_revision(db, database)?;
         let bumped = self.bumped(latest)?;
         let damage = Error::database(database);
         let mut tx = db.begin_write().map_err(&damage)?;

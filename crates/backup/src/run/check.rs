@@ -1,9 +1,10 @@
 //! Reads stored files back and compares them with the checksums in their names. Marks the damaged ones, and deletes
 //! files that whole ones have replaced.
 //!
-//! A new file is read at once. All others are read again and again, within a budget for each round.
+//! A new file is read at once. All others are read again and again, within a budget for each round. A file that
+//! cannot be read is not damaged: it gets no mark, and it replaces no other file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,8 +14,8 @@ use super::{Context, retention};
 use crate::catalog::Catalog;
 use crate::error::Error;
 use crate::names::{Checksum, FullName, Mark};
+use crate::seal;
 use crate::storage::Content;
-use crate::{history, seal};
 
 /// Bytes that a round may read again. With a round every ten seconds, this is about 2 GB a day.
 const ROUND_BYTES: u64 = 256 << 10;
@@ -30,7 +31,7 @@ const LIST_ROUNDS_MIN: usize = 6;
 const LIST_FILES_PER_ROUND: usize = 100;
 /// Maximum number of rounds between two listings.
 const LIST_ROUNDS_MAX: usize = 360;
-/// Number of failed reads of a listed file after which it counts as damaged.
+/// Number of failed reads of a listed file after which the backup does not rely on it.
 const FAILURES_MAX: u32 = 3;
 
 /// What the series must contain.
@@ -39,6 +40,8 @@ pub struct Expected {
     pub full: FullName,
     /// Its last saved revision.
     pub revision: i64,
+    /// The first numbered state file to keep.
+    pub first_state: String,
 }
 
 /// The result of a round.
@@ -51,20 +54,57 @@ pub struct Findings {
     pub has_new_damage: bool,
 }
 
+/// The result of the last attempt to read a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Condition {
+    Unread,
+    Whole,
+    Damaged,
+    Archived,
+    /// The attempt has failed with this error.
+    Failed(String),
+}
+
 /// What is known about a stored file.
 struct Entry {
     sum: Checksum,
     /// The round of the last attempt to read it; 0 if there was none.
     round: u64,
-    /// Whether it was whole when it was last read.
-    is_whole: bool,
+    condition: Condition,
+    /// Whether it was damaged when any run last read it.
+    is_damaged: bool,
+    /// Whether the last listing has its mark for damage.
     is_marked: bool,
     /// Whether the latest state needs it.
     is_latest: bool,
-    /// Whether it must be read in the next round, whatever the budget.
-    is_new: bool,
-    /// Number of failed attempts since the last successful one.
+    /// Whether this run has written it.
+    is_own: bool,
+    /// Number of consecutive attempts that the store has failed.
     failures: u32,
+}
+
+impl Entry {
+    /// Whether it is read after each listing, whatever the budget.
+    fn is_due(&self) -> bool {
+        self.failure().is_some() || self.is_own && self.condition == Condition::Unread
+    }
+
+    fn failure(&self) -> Option<&str> {
+        match &self.condition {
+            Condition::Failed(error) => Some(error),
+            _ => None,
+        }
+    }
+
+    /// Whether it counts as a part of the history. An archived file does, because it can be retrieved.
+    fn is_history(&self) -> bool {
+        !self.is_damaged && self.failures < FAILURES_MAX
+    }
+
+    /// Whether a restore can use it at once.
+    fn is_usable(&self) -> bool {
+        self.is_history() && self.condition != Condition::Archived
+    }
 }
 
 /// The state of the reading between two rounds.
@@ -79,6 +119,8 @@ pub struct Checker {
     listed_with: Option<FullName>,
     /// Bytes that were read beyond the budget of the earlier rounds.
     debt: u64,
+    /// Number of consecutive listings after which a read or a deletion has failed.
+    failures: u32,
     has_new_damage: bool,
 }
 
@@ -93,6 +135,7 @@ impl Checker {
             list_at: 0,
             listed_with: None,
             debt: 0,
+            failures: 0,
             has_new_damage: false,
         }
     }
@@ -101,8 +144,17 @@ impl Checker {
     pub async fn round(mut self, expected: Expected) -> (Self, Findings) {
         self.round += 1;
         let mut is_complete = None;
-        if let Err(error) = self.work(&expected, &mut is_complete).await {
-            self.context.status.failed(&error);
+        if self.round < self.list_at {
+            self.read_again().await;
+        }
+        if self.round >= self.list_at || self.listed_with.as_ref() != Some(&expected.full) {
+            match Catalog::list(&self.context.storage).await {
+                Ok(catalog) => is_complete = Some(self.examine(&catalog, &expected).await),
+                Err(error) => {
+                    self.context.status.failed(&error);
+                    self.context.status.cleaned(Some(&error.to_string()));
+                }
+            }
         }
         let findings = Findings {
             full: expected.full,
@@ -112,34 +164,41 @@ impl Checker {
         (self, findings)
     }
 
-    async fn work(
-        &mut self,
-        expected: &Expected,
-        is_complete: &mut Option<bool>,
-    ) -> Result<(), Error> {
-        let is_listing =
-            self.round >= self.list_at || self.listed_with.as_ref() != Some(&expected.full);
-        if !is_listing {
-            self.read_again().await;
-            if !self.has_new_damage {
-                return Ok(());
-            }
-        }
-        let catalog = Catalog::read(&self.context.storage).await?;
-        self.update(&catalog, expected);
-        let new = self.files.iter().filter(|(_, entry)| entry.is_new);
-        for path in new.map(|(path, _)| path.clone()).collect::<Vec<_>>() {
+    /// Does the work that follows a listing. Returns whether the latest state can be restored.
+    async fn examine(&mut self, catalog: &Catalog, expected: &Expected) -> bool {
+        self.update(catalog, expected);
+        for path in self.paths(Entry::is_due) {
             self.read(&path).await;
         }
-        if is_listing {
-            self.read_again().await;
-        }
-        let cleaned = self.clean(&catalog).await;
+        self.read_again().await;
+        let cleaned = self.clean(catalog, expected).await;
+        let changed = cleaned.and(self.mark().await);
+        let status = &self.context.status;
+        let error = changed.err().inspect(|error| status.failed(error));
+        let error = error.map(|error| error.to_string());
+        let failure = error
+            .as_deref()
+            .or_else(|| self.files.values().find_map(Entry::failure));
+        status.cleaned(failure);
+        // An attempt can read two snapshots, so the pauses after failures grow.
+        let rounds = match failure {
+            Some(_) => 2_usize.saturating_pow(self.failures),
+            None => LIST_ROUNDS_MIN + self.files.len() / LIST_FILES_PER_ROUND,
+        };
+        self.failures = failure.map_or(0, |_| self.failures + 1);
+        self.list_at = self.round + rounds.min(LIST_ROUNDS_MAX) as u64;
         let cut: usize = catalog.series.iter().map(|series| series.cut.len()).sum();
-        let marked = self.files.values().filter(|entry| entry.is_marked).count();
-        self.context.status.damaged(cut + marked);
-        *is_complete = Some(self.is_complete(&self.undamaged(&catalog), expected));
-        cleaned
+        status.damaged(cut + self.paths(|entry| entry.is_damaged).len());
+        status.archived(
+            self.paths(|entry| entry.condition == Condition::Archived)
+                .len(),
+        );
+        self.is_complete(&self.only(catalog, Entry::is_usable), expected)
+    }
+
+    fn paths(&self, is_selected: impl Fn(&Entry) -> bool) -> BTreeSet<String> {
+        let selected = self.files.iter().filter(|(_, entry)| is_selected(entry));
+        selected.map(|(path, _)| path.clone()).collect()
     }
 
     /// Takes over a listing.
@@ -161,23 +220,22 @@ impl Checker {
                 )
             });
             for (path, sum, run, is_latest) in fulls.chain(changes) {
+                let is_marked = series.is_marked(path, Mark::Damaged);
                 let mut entry = old.remove(path).unwrap_or(Entry {
                     sum,
                     round: 0,
-                    is_whole: false,
-                    is_marked: series.is_marked(path, Mark::Damaged),
+                    condition: Condition::Unread,
+                    is_damaged: is_marked,
+                    is_marked,
                     is_latest: false,
-                    is_new: is_current && *run == self.context.run,
+                    is_own: is_current && *run == self.context.run,
                     failures: 0,
                 });
                 entry.is_latest = is_current && is_latest;
-                // The file is still there, so that its read has failed for another reason.
-                entry.is_new |= entry.failures > 0 && !entry.is_marked;
+                entry.is_marked = is_marked;
                 self.files.insert(path.clone(), entry);
             }
         }
-        let rounds = LIST_ROUNDS_MIN + self.files.len() / LIST_FILES_PER_ROUND;
-        self.list_at = self.round + rounds.min(LIST_ROUNDS_MAX) as u64;
         self.listed_with = Some(expected.full.clone());
     }
 
@@ -202,60 +260,84 @@ impl Checker {
         self.debt = self.debt.saturating_sub(budget);
     }
 
-    /// Reads a file, and sets or removes its mark.
+    /// Reads a file, at most once in a round.
     async fn read(&mut self, path: &str) {
-        let Some(entry) = self.files.get_mut(path) else {
+        let Some(entry) = self
+            .files
+            .get_mut(path)
+            .filter(|entry| entry.round < self.round)
+        else {
             return;
         };
-        let Context {
-            storage, status, ..
-        } = &self.context;
-        (entry.round, entry.is_new, entry.is_whole) = (self.round, false, false);
-        let damage = match check(&self.context, path, entry.sum).await {
-            Ok(()) => None,
-            Err(error @ Error::Damaged { .. }) => Some(error),
+        let status = &self.context.status;
+        let was_usable = entry.is_usable();
+        let failures = std::mem::take(&mut entry.failures);
+        entry.round = self.round;
+        entry.condition = match check(&self.context, path, entry.sum).await {
+            Ok(()) => Condition::Whole,
+            Err(Error::Archived { .. }) => Condition::Archived,
+            Err(error @ Error::Damaged { .. }) => {
+                if !entry.is_damaged {
+                    self.has_new_damage = true;
+                    status.report("warn", &format!("{error}; taking a full snapshot"));
+                }
+                Condition::Damaged
+            }
             Err(error) => {
                 // A download also fails if the local disk is full.
-                let is_stored = matches!(error, Error::Store { action, .. } if action != "copy");
-                entry.failures += u32::from(is_stored);
-                // The file is tried again only after a listing has shown that it exists and the store responds.
-                if entry.failures < FAILURES_MAX {
-                    self.list_at = 0;
-                    return status.failed(&error);
-                }
-                Some(error)
+                entry.failures = failures + u32::from(!matches!(error, Error::Io { .. }));
+                status.failed(&error);
+                Condition::Failed(error.to_string())
             }
         };
-        status.checked(entry.sum.bytes);
-        (entry.is_whole, entry.failures) = (damage.is_none(), 0);
-        if entry.is_marked == damage.is_some() {
-            return;
+        if let Condition::Whole | Condition::Damaged = entry.condition {
+            status.checked(entry.sum.bytes);
+            entry.is_damaged = entry.condition == Condition::Damaged;
         }
-        entry.is_marked = damage.is_some();
-        self.list_at = 0;
-        let mark = Mark::Damaged.of(path);
-        let written = match damage {
-            Some(error) => {
-                self.has_new_damage = true;
-                status.report("warn", &format!("{error}; taking a full snapshot"));
-                storage.put(&mark, Content::Bytes(Bytes::new())).await
-            }
-            None => storage.delete(&mark).await,
-        };
-        if let Err(error) = written {
-            status.failed(&error);
+        // A listing shows whether the file still exists and the store responds, and whether the latest state is complete.
+        let is_first_failure = entry.failure().is_some() && self.failures == 0;
+        if is_first_failure
+            || self.has_new_damage
+            || entry.is_latest && entry.is_usable() != was_usable
+        {
+            self.list_at = 0;
         }
     }
 
-    fn undamaged(&self, catalog: &Catalog) -> Catalog {
-        let marked = self.files.iter().filter(|(_, entry)| entry.is_marked);
+    /// Sets and removes the marks for damage.
+    async fn mark(&self) -> Result<(), Error> {
+        let storage = &self.context.storage;
+        for (path, entry) in &self.files {
+            match (entry.is_damaged, entry.is_marked) {
+                (true, false) => {
+                    storage
+                        .put(&Mark::Damaged.of(path), Content::Bytes(Bytes::new()))
+                        .await?
+                }
+                (false, true) if entry.condition == Condition::Whole => {
+                    storage.delete(&Mark::Damaged.of(path)).await?
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a catalog with only these files.
+    fn only(&self, catalog: &Catalog, is_kept: fn(&Entry) -> bool) -> Catalog {
         let mut catalog = catalog.clone();
-        catalog.without(&marked.map(|(path, _)| path.clone()).collect());
+        catalog.without(&self.paths(|entry| !is_kept(entry)));
         catalog
     }
 
-    fn is_complete(&self, undamaged: &Catalog, expected: &Expected) -> bool {
-        let Some(series) = undamaged.series.iter().find(|one| one.name == self.series) else {
+    fn is(&self, path: &str, condition: &Condition) -> bool {
+        self.files
+            .get(path)
+            .is_some_and(|entry| entry.condition == *condition)
+    }
+
+    fn is_complete(&self, usable: &Catalog, expected: &Expected) -> bool {
+        let Some(series) = usable.series.iter().find(|one| one.name == self.series) else {
             return false;
         };
         let first = expected.full.revision;
@@ -267,32 +349,44 @@ impl Checker {
     }
 
     /// Deletes the files that a whole file has replaced, and those that are older than the history to keep.
-    async fn clean(&mut self, catalog: &Catalog) -> Result<(), Error> {
+    async fn clean(&mut self, catalog: &Catalog, expected: &Expected) -> Result<(), Error> {
+        if let Some((path, error)) = &catalog.unexamined {
+            return Err(Error::store("examine", path)(error.as_str()));
+        }
         let settings = &self.context.settings;
         let limits = retention::Limits {
             keep: settings.keep,
             between_fulls: settings.full_every + settings.every * PAUSE_INTERVALS,
         };
-        let undamaged = self.undamaged(catalog);
-        let is_whole = |path: &str| self.files.get(path).is_some_and(|entry| entry.is_whole);
-        let mut removable = retention::replaced(&undamaged, is_whole);
-        let old = retention::expired(catalog, &undamaged, limits, &self.series);
-        let mut are_whole = true;
-        // Old files are deleted only right after the snapshots that replace them were read.
-        for path in old.replaced_by.iter().filter(|_| !old.paths.is_empty()) {
-            if self
-                .files
-                .get(path)
-                .is_some_and(|one| one.round < self.round)
-            {
-                self.read(path).await;
-            }
-            are_whole &= self.files.get(path).is_some_and(|entry| entry.is_whole);
+        let history = self.only(catalog, Entry::is_history);
+        let merged = retention::replaced(&history, |path| self.is(path, &Condition::Whole));
+        let mut old = retention::expired(catalog, &history, limits, &self.series);
+        if !old.paths.is_empty() && !self.can_replace(&old.replaced_by).await {
+            old.paths.clear();
         }
-        if are_whole {
-            removable.extend(old.paths);
+        let states = catalog
+            .state_files
+            .iter()
+            .filter(|path| **path < expected.first_state);
+        let mut result = Ok(());
+        // A store that protects young files still deletes old ones.
+        for paths in [merged, old.paths, states.cloned().collect()] {
+            result = result.and(self.delete(paths).await);
         }
-        for path in removable {
+        result
+    }
+
+    /// Reads the snapshots that remain after a deletion. An archived one cannot be read, and was checked when it was new.
+    async fn can_replace(&mut self, [latest, oldest]: &[String; 2]) -> bool {
+        self.read(latest).await;
+        self.read(oldest).await;
+        self.is(latest, &Condition::Whole)
+            && (self.is(oldest, &Condition::Whole) || self.is(oldest, &Condition::Archived))
+    }
+
+    /// Deletes files in their order, up to the first error.
+    async fn delete(&mut self, paths: Vec<String>) -> Result<(), Error> {
+        for path in paths {
             self.context.storage.delete(&path).await?;
             self.files.remove(&path);
         }
@@ -302,7 +396,7 @@ impl Checker {
 
 /// Compares a stored file with its checksum.
 async fn check(context: &Context, path: &str, sum: Checksum) -> Result<(), Error> {
-    let mut file = history::fetch(&context.storage, &context.work, path).await?;
+    let mut file = context.storage.open_file(path, &context.work).await?;
     let name = path.to_owned();
     let checked = tokio::task::spawn_blocking(move || seal::check(&mut file, &name, sum));
     checked.await.map_err(Error::store("read", path))?

@@ -4,11 +4,13 @@
 use std::fs::File;
 use std::io::{Seek, Write};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use ferrite_client::pb;
 use ferrite_mvcc::schema::Bucket;
 use sha2::{Digest, Sha256};
+use tokio::time::timeout;
 
 use super::Context;
 use crate::database::{self, Auth};
@@ -21,6 +23,8 @@ use crate::temporary;
 
 /// Length of the SHA-256 hash after the database.
 const HASH_BYTES: usize = 32;
+/// Time limit for the next piece of a snapshot. A member whose disk hangs still answers keepalive pings.
+const SILENCE_MAX: Duration = Duration::from_secs(300);
 
 /// A snapshot that is ready to be stored.
 #[derive(Debug)]
@@ -99,7 +103,11 @@ async fn receive(context: &Context) -> Result<File, Error> {
     let mut hash = Sha256::new();
     // Hold back the last bytes: they may be the appended hash, which does not cover itself.
     let mut tail: Vec<u8> = Vec::new();
-    while let Some(piece) = stream.message().await? {
+    let silent = |_| Error::Snapshot("the member has stopped sending it".to_owned());
+    while let Some(piece) = timeout(SILENCE_MAX, stream.message())
+        .await
+        .map_err(silent)??
+    {
         file.write_all(&piece.blob)
             .map_err(Error::io("write to", context.work.path()))?;
         tail.extend_from_slice(&piece.blob);

@@ -1,5 +1,5 @@
 //! Makes sure that only one run at a time writes to a backup. A second one waits, and takes over when the first no
-//! longer changes `state.json`. It compares only the content of the file, so that the clocks of the machines do not
+//! longer changes the state. It compares only the content of the file, so that the clocks of the machines do not
 //! matter.
 //!
 //! If two runs take over at the same moment, both may write for one interval. This is harmless: their files have
@@ -14,9 +14,9 @@ use crate::catalog::Catalog;
 use crate::error::Error;
 use crate::state::{State, VERSION};
 
-/// Number of intervals without a change of `state.json` after which the other run counts as ended.
+/// Number of intervals without a change of the state after which the other run counts as ended.
 const MISSED_MAX: u32 = 3;
-/// Upper limit for the interval that another run has written to `state.json`.
+/// Upper limit for the interval that another run has written to the state.
 const EVERY_MAX: Duration = Duration::from_secs(3600);
 /// Time between a takeover and the check that no other run did the same.
 const SETTLE: Duration = Duration::from_millis(200);
@@ -31,13 +31,13 @@ pub async fn acquire(context: &Context) -> Result<State, Error> {
     loop {
         match try_acquire(context).await {
             Ok(Some(state)) => {
-                context.status.standby(false);
+                context.status.took_over();
                 return Ok(state);
             }
             Ok(None) => {}
             Err(error @ Error::Key(_)) => return Err(error),
             Err(error) => {
-                context.status.failed(&error);
+                context.status.save_failed(&error);
                 tokio::time::sleep(RETRY.min(context.settings.every)).await;
             }
         }
@@ -46,10 +46,11 @@ pub async fn acquire(context: &Context) -> Result<State, Error> {
 
 /// Fails if the backup is encrypted and this run has no key, or if the store cannot be used.
 pub async fn refuse_plain_text(context: &Context) -> Result<(), Error> {
+    State::read(&context.storage).await?;
     if context.settings.recipients.encrypt() {
-        return State::read(&context.storage).await.map(drop);
+        return Ok(());
     }
-    match Catalog::read(&context.storage).await?.is_encrypted() {
+    match Catalog::list(&context.storage).await?.is_encrypted() {
         true => Err(Error::Key(format!(
             "the backup in {} is encrypted: set --encrypt-to, or choose another place for a backup in plain text",
             context.storage.place()
@@ -70,8 +71,8 @@ async fn try_acquire(context: &Context) -> Result<Option<State>, Error> {
             tokio::time::sleep(every / 2).await;
             let after = State::read(storage).await?;
             if after.as_ref() != Some(before) {
-                if after.is_some_and(|state| !state.stopped) {
-                    context.status.standby(true);
+                if let Some(after) = after.filter(|state| !state.stopped) {
+                    context.status.stands_by(before, &after);
                     let text = "another `backup run` writes to this backup; waiting until it ends";
                     context.status.report("info", text);
                 }
@@ -95,16 +96,22 @@ async fn try_acquire(context: &Context) -> Result<Option<State>, Error> {
     };
     own.write(storage).await?;
     tokio::time::sleep(SETTLE).await;
-    if State::read(storage).await?.as_ref() != Some(&own) {
+    if State::read(storage)
+        .await?
+        .is_none_or(|found| found.run != own.run)
+    {
         return Ok(None);
     }
-    storage.clean().await?;
+    // Partial files only take space, so they must not prevent the saves.
+    if let Err(error) = storage.clean().await {
+        context.status.report("warn", &error.to_string());
+    }
     Ok(Some(own))
 }
 
 /// Whether no other run has taken over the backup.
 pub async fn is_owner(context: &Context) -> Result<bool, Error> {
-    // If `state.json` was deleted, this run stays the owner. Its next save writes the file again.
+    // If the state was deleted, this run stays the owner. Its next save writes the file again.
     let state = State::read(&context.storage).await?;
     Ok(state.is_none_or(|state| state.run == context.run))
 }

@@ -25,8 +25,8 @@ pub struct Limits {
 pub struct Expired {
     /// Their paths, in the order of deletion.
     pub paths: Vec<String>,
-    /// The latest snapshot and the oldest one that is kept. They must be whole.
-    pub replaced_by: Vec<String>,
+    /// The latest snapshot and the oldest one that is kept. They must be checked before a deletion.
+    pub replaced_by: [String; 2],
 }
 
 /// Returns the files whose changes are all in a whole file of the same run.
@@ -65,22 +65,23 @@ pub fn expired(catalog: &Catalog, undamaged: &Catalog, limits: Limits, current: 
         covered += coverage(series, &full.name, next.map(|next| &next.name), limits);
         covered >= limits.keep
     });
+    let Some((kept, oldest, _)) = oldest else {
+        return Expired::default();
+    };
     let mut expired = Expired {
         paths: Vec::new(),
-        replaced_by: vec![latest.path.clone()],
+        replaced_by: [latest.path.clone(), oldest.path.clone()],
     };
     for series in &catalog.series {
         let is_older = |other: &str| series.name.as_str() < other;
-        let is_expired = oldest.is_some_and(|(kept, _, _)| is_older(&kept.name));
-        if is_older(current) && (is_expired || series.fulls.is_empty()) {
+        // A series without a snapshot stays as long as any other: the snapshot may return.
+        if is_older(current) && is_older(&kept.name) {
             let info = format!("{}/{}", series.name, names::SERIES);
             expired.paths.extend(before(series, None).chain([info]));
-        } else if let Some((_, full, _)) = oldest.filter(|(kept, _, _)| kept.name == series.name) {
-            expired.paths.extend(before(series, Some(&full.name)));
+        } else if kept.name == series.name {
+            expired.paths.extend(before(series, Some(&oldest.name)));
         }
     }
-    let oldest = oldest.map(|(_, full, _)| full.path.clone());
-    expired.replaced_by.extend(oldest);
     expired
 }
 
@@ -181,7 +182,7 @@ mod tests {
         let current = series.last().expect("a series").name.clone();
         let mut catalog = Catalog {
             series,
-            state: None,
+            ..Catalog::default()
         };
         let mut undamaged = catalog.clone();
         undamaged.without(&damaged.iter().map(|full| full.path.clone()).collect());
@@ -200,6 +201,13 @@ mod tests {
         assert_eq!(catalog.series[0].changes[0].name.from, 31);
         assert!(catalog.series_of(32).is_ok() && catalog.series_of(29).is_err());
         assert_eq!(clean(catalog.series, 12, &[]).0, [30, 40]);
+    }
+
+    #[test]
+    fn a_series_whose_snapshot_is_not_listed_stays_until_it_expires() {
+        let both = || vec![series(FIRST, 11..15), series("00000002-r", 100..125)];
+        assert_eq!(clean(both(), 1000, &[]).1.series[0].changes.len(), 4);
+        assert_eq!(clean(both(), 5, &[]).1.series[0].changes.len(), 0);
     }
 
     #[test]
@@ -230,7 +238,7 @@ mod tests {
         series.changes.push(merged.clone());
         let catalog = Catalog {
             series: vec![series],
-            state: None,
+            ..Catalog::default()
         };
         assert_eq!(replaced(&catalog, |_| true), small[..3]);
         assert!(replaced(&catalog, |path| path != merged.path).is_empty());

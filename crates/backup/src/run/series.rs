@@ -39,6 +39,9 @@ pub async fn start(
         (None, None) => None,
         // The last series got no snapshot. The reason why the one before it has ended still holds.
         (None, Some(((series, _), last))) if series.name != last.name => Some(last.reason.clone()),
+        (None, Some(((series, _), _))) if series.cluster_id == 0 => {
+            Some("the cluster of the last series is unknown".to_owned())
+        }
         (None, Some(((series, _), _))) if series.cluster_id != now.cluster_id => Some(format!(
             "the endpoints belong to another cluster, {:x} instead of {:x}",
             now.cluster_id, series.cluster_id

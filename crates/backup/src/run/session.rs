@@ -158,7 +158,7 @@ impl<'a> Session<'a> {
             let mut session = match start {
                 Ok(start) => Self::new(context, &state, start),
                 Err(error) => {
-                    context.status.failed(&error);
+                    context.status.save_failed(&error);
                     tokio::select! {
                         () = &mut stop => return End::Stopped,
                         () = tokio::time::sleep(context.settings.every) => continue,
@@ -284,6 +284,7 @@ impl<'a> Session<'a> {
             let expected = Expected {
                 full: full.clone(),
                 revision: if is_written { self.state.revision } else { 0 },
+                first_state: self.state.first_kept(),
             };
             self.checking = Task::spawn(checker.round(expected));
         }
@@ -407,7 +408,7 @@ impl<'a> Session<'a> {
 
     fn save_failed(&mut self, error: &Error) {
         self.retry_at = Instant::now() + self.retries.delay();
-        self.context.status.failed(error);
+        self.context.status.save_failed(error);
     }
 
     /// Saves the received changes, with one attempt. Returns whether it has succeeded.
@@ -482,7 +483,8 @@ impl<'a> Session<'a> {
                 self.context.status.restorable();
             }
             Some(false) => {
-                let text = "files that the latest state needs are damaged or missing";
+                let text =
+                    "files that the latest state needs are damaged or missing, or cannot be read";
                 self.context.status.unrestorable(text);
                 let text = format!("{text}; taking a full snapshot");
                 self.context.status.report("warn", &text);

@@ -1,11 +1,14 @@
 //! The progress of a run, for the log, for metrics and for health checks.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::moment::Moment;
-use crate::state;
+use crate::state::{self, State};
+
+/// Number of intervals for which an operation may fail before the backup is unhealthy.
+const FAILING_INTERVALS_MAX: u32 = 6;
 
 /// Receives log lines: a level (`info`, `warn`) and a text.
 pub type Report = Box<dyn Fn(&str, &str) + Send + Sync>;
@@ -13,8 +16,7 @@ pub type Report = Box<dyn Fn(&str, &str) + Send + Sync>;
 /// The progress of a run.
 pub struct Status {
     report: Report,
-    /// Age of the last saved state above which the backup is unhealthy.
-    late_after: Duration,
+    every: Duration,
     started: Moment,
     saved_until_ms: AtomicI64,
     saved_revision: AtomicI64,
@@ -24,13 +26,19 @@ pub struct Status {
     stored_bytes: AtomicU64,
     failures: AtomicU64,
     gaps: AtomicU64,
-    standby: AtomicBool,
+    /// The interval of the other run that writes to the backup.
+    standby: Mutex<Option<Duration>>,
     checked_bytes: AtomicU64,
     damaged: AtomicU64,
+    archived: AtomicU64,
     /// Why the latest state cannot be restored.
     unrestorable: Mutex<Option<Problem>>,
     /// Why the full snapshot that is due is not saved.
     full_failure: Mutex<Option<Problem>>,
+    /// Why changes are not saved, or why a waiting run cannot see that they are.
+    save_failure: Mutex<Option<Problem>>,
+    /// Why files are not listed, read back or deleted.
+    cleanup_failure: Mutex<Option<Problem>>,
     last_report: Mutex<String>,
 }
 
@@ -38,6 +46,8 @@ pub struct Status {
 #[derive(Clone, Debug)]
 struct Problem {
     since: Moment,
+    /// When it was last seen.
+    seen: Moment,
     text: String,
 }
 
@@ -50,6 +60,7 @@ fn raise(problem: &Mutex<Option<Problem>>, text: &str) {
     let mut problem = lock(problem);
     *problem = Some(Problem {
         since: problem.as_ref().map_or_else(Moment::now, |old| old.since),
+        seen: Moment::now(),
         text: text.to_owned(),
     });
 }
@@ -66,7 +77,7 @@ impl Status {
     pub fn new(every: Duration, report: Report) -> Self {
         Self {
             report,
-            late_after: state::age_max(every),
+            every,
             started: Moment::now(),
             saved_until_ms: AtomicI64::new(0),
             saved_revision: AtomicI64::new(0),
@@ -76,14 +87,18 @@ impl Status {
             stored_bytes: AtomicU64::new(0),
             failures: AtomicU64::new(0),
             gaps: AtomicU64::new(0),
-            standby: AtomicBool::new(false),
+            standby: Mutex::new(None),
             checked_bytes: AtomicU64::new(0),
             damaged: AtomicU64::new(0),
+            archived: AtomicU64::new(0),
             unrestorable: Mutex::new(Some(Problem {
                 since: Moment::now(),
+                seen: Moment::now(),
                 text: "there is no full snapshot yet".to_owned(),
             })),
             full_failure: Mutex::new(None),
+            save_failure: Mutex::new(None),
+            cleanup_failure: Mutex::new(None),
             last_report: Mutex::new(String::new()),
         }
     }
@@ -103,7 +118,21 @@ impl Status {
         self.report("warn", &format!("{error}; trying again"));
     }
 
+    pub(crate) fn save_failed(&self, error: &dyn std::fmt::Display) {
+        raise(&self.save_failure, &error.to_string());
+        self.failed(error);
+    }
+
+    /// Records why the last attempt to list, read back and delete files has failed, if it has.
+    pub(crate) fn cleaned(&self, failure: Option<&str>) {
+        match failure {
+            Some(text) => raise(&self.cleanup_failure, text),
+            None => *lock(&self.cleanup_failure) = None,
+        }
+    }
+
     pub(crate) fn saved(&self, until: Moment, revision: i64) {
+        *lock(&self.save_failure) = None;
         self.saved_until_ms.store(until.0, Ordering::Relaxed);
         self.saved_revision.store(revision, Ordering::Relaxed);
     }
@@ -153,12 +182,48 @@ impl Status {
         self.damaged.store(files as u64, Ordering::Relaxed);
     }
 
+    pub(crate) fn archived(&self, files: usize) {
+        self.archived.store(files as u64, Ordering::Relaxed);
+    }
+
     pub(crate) fn gap(&self) {
         self.gaps.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn standby(&self, waits: bool) {
-        self.standby.store(waits, Ordering::Relaxed);
+    /// Records that another run has changed the state.
+    pub(crate) fn stands_by(&self, before: &State, after: &State) {
+        *lock(&self.standby) = Some(after.every());
+        for failure in [
+            &self.save_failure,
+            &self.full_failure,
+            &self.cleanup_failure,
+        ] {
+            *lock(failure) = None;
+        }
+        // A run that does not reach the cluster writes its state too, with the same time. That time is of another clock.
+        if after.time_ms != before.time_ms && after.full_ms.is_some() {
+            self.saved(Moment::now(), after.revision);
+            self.restorable();
+        }
+    }
+
+    pub(crate) fn took_over(&self) {
+        *lock(&self.standby) = None;
+    }
+
+    /// Describes an operation that has failed again and again.
+    fn lasting_failure(&self) -> Option<String> {
+        let limit = self.every.saturating_mul(FAILING_INTERVALS_MAX);
+        let lasting = |failure: &Mutex<Option<Problem>>, effect: &str| {
+            let Problem { since, seen, text } = lock(failure).clone()?;
+            (seen.since(since) > limit).then(|| format!("{effect} since {since}: {text}"))
+        };
+        lasting(&self.save_failure, "no save is known").or_else(|| {
+            lasting(
+                &self.cleanup_failure,
+                "the check or the deletion of files fails",
+            )
+        })
     }
 
     /// The age of the last saved state that can be restored. Before the first one, it is the time since the start.
@@ -174,15 +239,15 @@ impl Status {
     /// Whether the backup is up to date and can be restored, and a line that explains it.
     #[must_use]
     pub fn health(&self) -> (bool, String) {
-        if self.standby.load(Ordering::Relaxed) {
-            return (
-                true,
-                "waiting: another run writes to this backup".to_owned(),
-            );
-        }
-        let age = self.age(Moment::now());
+        self.health_at(Moment::now())
+    }
+
+    fn health_at(&self, now: Moment) -> (bool, String) {
+        let standby = *lock(&self.standby);
+        let age = self.age(now);
         let seconds = age.as_secs();
         let failure = lock(&self.full_failure).clone().map(|one| one.text);
+        let failure = failure.or_else(|| self.lasting_failure());
         let lost = lock(&self.unrestorable).clone();
         let last = || lock(&self.last_report).clone();
         if let Some(Problem { text, .. }) = lost {
@@ -196,14 +261,23 @@ impl Status {
         if let Some(failure) = failure {
             return (false, failure);
         }
-        if age > self.late_after {
+        if age > state::age_max(standby.unwrap_or(self.every)) {
             let text = format!("the backup is {seconds} s behind the cluster: {}", last());
             return (false, text);
+        }
+        if standby.is_some() {
+            return (
+                true,
+                "waiting: another run writes to this backup".to_owned(),
+            );
         }
         let revision = self.saved_revision.load(Ordering::Relaxed);
         let mut text = format!("saved up to revision {revision}, {seconds} s ago");
         if let files @ 1.. = self.damaged.load(Ordering::Relaxed) {
             text.push_str(&format!("; {files} older file(s) are damaged"));
+        }
+        if let files @ 1.. = self.archived.load(Ordering::Relaxed) {
+            text.push_str(&format!("; {files} older file(s) are archived"));
         }
         (true, text)
     }
@@ -214,17 +288,13 @@ impl Status {
         let number = |value: &AtomicU64| value.load(Ordering::Relaxed) as f64;
         let signed = |value: &AtomicI64| value.load(Ordering::Relaxed) as f64;
         let now = Moment::now();
-        let standby = self.standby.load(Ordering::Relaxed);
-        let failing = lock(&self.full_failure).as_ref().map(|one| one.since);
-        // A waiting run must not raise an alert. The active run reports the state of the backup.
-        let (age, failing, restorable) = match standby {
-            true => (Duration::ZERO, None, true),
-            false => {
-                let restorable = lock(&self.unrestorable).is_none();
-                (self.age(now), failing, restorable)
-            }
+        let age = self.age(now);
+        let standby = lock(&self.standby).is_some();
+        let restorable = lock(&self.unrestorable).is_none();
+        let failing = |failure: &Mutex<Option<Problem>>| {
+            let since = lock(failure).as_ref().map(|one| one.since);
+            since.map_or(0.0, |since| now.since(since).as_secs_f64())
         };
-        let failing = failing.map_or(0.0, |since| now.since(since).as_secs_f64());
         #[rustfmt::skip]
         let rows = [
             ("age_seconds", "Time since every change was saved and could be restored.", age.as_secs_f64()),
@@ -232,7 +302,9 @@ impl Status {
             ("saved_revision", "The last saved revision.", signed(&self.saved_revision)),
             ("full_timestamp_seconds", "When the last full snapshot began.", signed(&self.full_ms) / 1000.0),
             ("full_bytes", "Stored size of the last full snapshot.", number(&self.full_bytes)),
-            ("full_failing_seconds", "Time for which a full snapshot has been failing.", failing),
+            ("full_failing_seconds", "Time for which a full snapshot has been failing.", failing(&self.full_failure)),
+            ("cleanup_failing_seconds", "Time for which listing, reading back or deleting files has been failing.", failing(&self.cleanup_failure)),
+            ("archived_files", "Stored files that were found in an archive.", number(&self.archived)),
             ("damaged_files", "Stored files that are damaged.", number(&self.damaged)),
             ("changes_total", "Changes received from the cluster.", number(&self.changes)),
             ("stored_bytes_total", "Bytes written to the backup.", number(&self.stored_bytes)),
@@ -253,5 +325,34 @@ impl Status {
             ));
         }
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_waiting_run_is_healthy_only_while_it_sees_saves() {
+        let status = Status::new(Duration::from_secs(1), Box::new(|_, _| {}));
+        let state = |time_ms| State {
+            time_ms,
+            every_ms: 100_000,
+            full_ms: Some(1),
+            ..State::default()
+        };
+        let is_healthy_in = |seconds| {
+            status
+                .health_at(Moment::now().after(Duration::from_secs(seconds)))
+                .0
+        };
+        status.stands_by(&state(1), &state(1));
+        assert!(
+            !is_healthy_in(0),
+            "the other run does not reach the cluster"
+        );
+        status.stands_by(&state(1), &state(2));
+        assert!(is_healthy_in(200), "the other run has a longer interval");
+        assert!(!is_healthy_in(400));
     }
 }

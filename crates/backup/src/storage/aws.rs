@@ -1,14 +1,22 @@
 //! Configures S3 from the variables and the profile that the AWS command line reads. A source of credentials that
 //! `object_store` does not support is refused by name: it would silently use the role of the machine instead.
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
-use object_store::{Certificate, ClientOptions};
+use std::sync::Arc;
 
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
+use object_store::{Certificate, ClientOptions, StaticCredentialProvider};
+
+use super::aws_endpoint::{self, ENDPOINTS, REGIONS, STYLE};
+use super::credentials::{Provider, renewing};
 use super::environment::{self, Environment, Invalid};
-use super::profile::Profile;
+use super::profile::{self, Profile};
 
-const ENDPOINTS: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
-const REGIONS: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
+/// The settings of a profile with its access keys.
+const KEYS: [&str; 3] = [
+    "aws_access_key_id",
+    "aws_secret_access_key",
+    "aws_session_token",
+];
 const CHECKSUMS: &str = "AWS_REQUEST_CHECKSUM_CALCULATION";
 /// Variables that give a pod or a task a role, each with the variable that it needs.
 const ROLES: [(&str, Option<&str>); 3] = [
@@ -28,14 +36,18 @@ const UNSUPPORTED: [&str; 5] = [
     "credential_process",
 ];
 
-/// Returns a builder with the settings of the environment and the profile. Variables take precedence.
+/// Returns a builder with the settings of the environment and the profile, and whether uploads have checksums. Variables
+/// take precedence.
 pub fn builder(
     mut environment: Environment,
     mut options: ClientOptions,
-) -> Result<AmazonS3Builder, Invalid> {
+    bucket: &str,
+) -> Result<(AmazonS3Builder, bool), Invalid> {
+    let variables = environment.clone();
     let profile = Profile::read(&environment)?;
     credentials(&mut environment, &profile)?;
-    let settings: [(&[&str], &[&str]); 4] = [
+    let settings: [(&[&str], &[&str]); 5] = [
+        (&[STYLE], &["s3.addressing_style"]),
         (&ENDPOINTS, &["endpoint_url", "s3.endpoint_url"]),
         (&REGIONS, &["region"]),
         (&["AWS_CA_BUNDLE"], &["ca_bundle"]),
@@ -52,39 +64,53 @@ pub fn builder(
             options = options.with_root_certificate(certificate);
         }
     }
-    match (environment.first(&ENDPOINTS), environment.first(&REGIONS)) {
-        // An endpoint with `http://` is an explicit choice. `object_store` would also require a separate setting.
-        (Some(url), _) => options = options.with_allow_http(environment::is_plain_http(url)),
-        // The region becomes a part of the server's name.
-        (None, Some(region))
-            if !region
-                .chars()
-                .all(|c| c.is_ascii_alphanumeric() || c == '-') =>
-        {
-            return Err(Invalid(format!(
-                "{region:?} is not a region such as eu-west-1"
-            )));
-        }
-        (None, _) => {}
-    }
-    let mut builder = AmazonS3Builder::new().with_client_options(options);
-    // A bucket with Object Lock refuses an upload without a checksum.
-    if !is(&environment, CHECKSUMS, "when_required") {
-        builder = builder.with_checksum_algorithm(Checksum::SHA256);
-    }
+    // An endpoint with `http://` is an explicit choice. `object_store` would also require a separate setting.
+    let is_plain = environment
+        .first(&ENDPOINTS)
+        .is_some_and(environment::is_plain_http);
+    aws_endpoint::choose(&mut environment, bucket)?;
+    let mut builder = AmazonS3Builder::new()
+        .with_client_options(options.with_allow_http(is_plain))
+        // Files are deleted one at a time, and not every server has the request for many.
+        .with_disable_bulk_delete(true);
     for (key, value) in environment.settings::<AmazonS3ConfigKey>("AWS_")? {
         builder = builder.with_config(key, value);
     }
-    Ok(builder)
+    if let (None, Some(first)) = (
+        variables.get("AWS_ACCESS_KEY_ID"),
+        access_keys(&environment),
+    ) {
+        let files = profile::files(&variables).into_iter().flatten().collect();
+        builder = builder.with_credentials(renewing(files, first, move || {
+            let mut renewed = variables.clone();
+            take(&mut renewed, &Profile::read(&variables).ok()?, &KEYS).ok()?;
+            access_keys(&renewed)
+        }));
+    }
+    // A bucket with Object Lock refuses an upload without a checksum.
+    Ok((
+        builder.with_bucket_name(bucket),
+        !environment.is(CHECKSUMS, "when_required"),
+    ))
 }
 
-fn is(environment: &Environment, name: &str, expected: &str) -> bool {
-    let value = environment.get(name);
-    value.is_some_and(|value| value.eq_ignore_ascii_case(expected))
+fn access_keys(environment: &Environment) -> Option<Provider<AwsCredential>> {
+    let value = |name| environment.get(name).map(str::to_owned);
+    Some(Arc::new(StaticCredentialProvider::new(AwsCredential {
+        key_id: value("AWS_ACCESS_KEY_ID")?,
+        secret_key: value("AWS_SECRET_ACCESS_KEY")?,
+        token: value("AWS_SESSION_TOKEN"),
+    })))
 }
 
 /// Copies settings of the profile to their variables. A later setting replaces an earlier one.
 fn take(environment: &mut Environment, profile: &Profile, keys: &[&str]) -> Result<(), Invalid> {
+    if let Some(key) = keys.iter().find(|key| profile.is_malformed(key)) {
+        return Err(Invalid(format!(
+            "{key} of the profile {:?} has no = before its value",
+            profile.name
+        )));
+    }
     for (key, value) in keys.iter().filter_map(|key| Some((key, profile.get(key)?))) {
         let name = key.trim_start_matches("s3.").trim_start_matches("aws_");
         let variable = format!("AWS_{}", name.to_ascii_uppercase());
@@ -118,16 +144,11 @@ fn credentials(environment: &mut Environment, profile: &Profile) -> Result<(), I
     } else {
         refuse_unsupported(profile)?;
         if profile.variable.is_some() || !has_role {
-            let keys = [
-                "aws_access_key_id",
-                "aws_secret_access_key",
-                "aws_session_token",
-            ];
-            take(environment, profile, &keys)?;
+            take(environment, profile, &KEYS)?;
         }
     }
     if environment.get("AWS_ACCESS_KEY_ID").is_some()
-        || is(environment, "AWS_SKIP_SIGNATURE", "true")
+        || environment.is("AWS_SKIP_SIGNATURE", "true")
     {
         return Ok(());
     }
@@ -135,7 +156,7 @@ fn credentials(environment: &mut Environment, profile: &Profile) -> Result<(), I
         Some((name, Some(needed))) if environment.get(needed).is_none() => Err(Invalid(format!(
             "{name} is supported only together with {needed}"
         ))),
-        None if is(environment, "AWS_EC2_METADATA_DISABLED", "true") => Err(Invalid(
+        None if environment.is("AWS_EC2_METADATA_DISABLED", "true") => Err(Invalid(
             "no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE; AWS_EC2_METADATA_DISABLED excludes the role of the machine".to_owned(),
         )),
         _ => Ok(()),

@@ -3,10 +3,11 @@
 use std::fs::File;
 use std::io::{Seek, Write};
 use std::os::unix::fs::FileExt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use object_store::aws::AmazonS3Builder;
 use object_store::path::Path;
 use object_store::{
     Error as StoreError, GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutPayload,
@@ -15,6 +16,7 @@ use object_store::{
 
 use super::{Content, Stored, providers};
 use crate::error::Error;
+use crate::temporary::WorkDir;
 
 /// Maximum size of the content of a request in bytes. Larger files are sent and received in parts. S3 accepts 10,000
 /// parts, so that a file can have 80 GB.
@@ -26,10 +28,21 @@ const MISSING_BUCKET: [&str; 2] = [
     "<Code>NoSuchBucket</Code>",
     "<Code>ContainerNotFound</Code>",
 ];
+/// The codes of S3 and Azure for an archived file. Google reads its archive like any other storage class.
+const ARCHIVED: [&str; 2] = [
+    "<Code>InvalidObjectState</Code>",
+    "<Code>BlobArchived</Code>",
+];
+/// The status with which a server refuses a header that it does not support.
+const NOT_IMPLEMENTED: [&str; 1] = ["501 Not Implemented"];
 
 #[derive(Debug)]
 pub struct Cloud {
     store: Arc<dyn ObjectStore>,
+    /// The settings for uploads without checksums, if `store` sends them.
+    without_checksums: Option<AmazonS3Builder>,
+    /// The client with those settings, once the server has refused an upload with checksums and accepted it without.
+    uploader: OnceLock<Arc<dyn ObjectStore>>,
     bucket: String,
     /// The path below the bucket; it may be empty.
     prefix: Path,
@@ -55,8 +68,12 @@ impl Cloud {
                 reason: "the name of a bucket consists of letters, digits, - . and _; credentials are read from variables".to_owned(),
             });
         }
+        let (store, without_checksums) =
+            providers::store(scheme, bucket).map_err(|error| invalid(&error))?;
         Ok(Self {
-            store: providers::store(scheme, bucket).map_err(|error| invalid(&error))?,
+            store,
+            without_checksums,
+            uploader: OnceLock::new(),
             bucket: bucket.to_owned(),
             prefix: Path::parse(path.trim_matches('/')).map_err(|error| invalid(&error))?,
         })
@@ -69,7 +86,7 @@ impl Cloud {
 
     /// Returns a function for `map_err`.
     fn failed(&self, action: &'static str, name: &str) -> impl FnOnce(StoreError) -> Error {
-        move |error| match is_bucket_missing(&error) {
+        move |error| match mentions(&error, &MISSING_BUCKET) {
             true => {
                 let reason = format!("the bucket {:?} does not exist", self.bucket);
                 Error::store(action, name)(reason)
@@ -78,9 +95,24 @@ impl Cloud {
         }
     }
 
-    pub async fn list(&self) -> Result<Vec<Stored>, Error> {
+    /// Returns a function for `map_err` on a request for an existing file.
+    fn failed_on_file(&self, action: &'static str, name: &str) -> impl FnOnce(StoreError) -> Error {
+        move |error| match error {
+            StoreError::NotFound { .. } if !mentions(&error, &MISSING_BUCKET) => Error::Absent {
+                name: name.to_owned(),
+            },
+            _ if mentions(&error, &ARCHIVED) => Error::Archived {
+                name: name.to_owned(),
+            },
+            _ => self.failed(action, name)(error),
+        }
+    }
+
+    pub async fn list(&self, directory: Option<&str>) -> Result<Vec<Stored>, Error> {
         let prefix = self.prefix.as_ref().to_owned();
-        let mut objects = self.store.list(Some(&self.prefix));
+        let mut objects = self
+            .store
+            .list(Some(&self.path(directory.unwrap_or_default())));
         let mut found = Vec::new();
         while let Some(object) = objects
             .try_next()
@@ -91,22 +123,47 @@ impl Cloud {
             let below = path.strip_prefix(&prefix).unwrap_or(path);
             found.push(Stored {
                 name: below.trim_start_matches('/').to_owned(),
-                bytes: object.size,
+                bytes: Ok(object.size),
             });
         }
         Ok(found)
     }
 
     pub async fn put(&self, name: &str, content: Content) -> Result<(), Error> {
+        if let Some(uploader) = self.uploader.get() {
+            return self.upload(uploader, name, &content).await;
+        }
+        match (
+            self.upload(&self.store, name, &content).await,
+            &self.without_checksums,
+        ) {
+            (Err(error), Some(builder)) if mentions(&error, &NOT_IMPLEMENTED) => {
+                let built = builder
+                    .clone()
+                    .build()
+                    .map_err(self.failed("write", name))?;
+                self.upload(&built, name, &content).await?;
+                self.uploader.get_or_init(|| Arc::new(built));
+                Ok(())
+            }
+            (uploaded, _) => uploaded,
+        }
+    }
+
+    async fn upload(
+        &self,
+        store: &dyn ObjectStore,
+        name: &str,
+        content: &Content,
+    ) -> Result<(), Error> {
         let path = self.path(name);
-        let first = read_part(name, &content, 0).await?;
+        let first = read_part(name, content, 0).await?;
         if first.len() < PART_BYTES {
             // A small file needs one request. A multipart upload would need three.
-            let sent = self.store.put(&path, PutPayload::from(first)).await;
+            let sent = store.put(&path, PutPayload::from(first)).await;
             return sent.map(drop).map_err(self.failed("write", name));
         }
-        let upload = self
-            .store
+        let upload = store
             .put_multipart(&path)
             .await
             .map_err(self.failed("write", name))?;
@@ -121,9 +178,12 @@ impl Cloud {
                     .wait_for_capacity(PARTS_MAX)
                     .await
                     .map_err(self.failed("write", name))?;
-                part = read_part(name, &content, at).await?;
+                part = read_part(name, content, at).await?;
             }
-            Ok(())
+            upload
+                .wait_for_capacity(0)
+                .await
+                .map_err(self.failed("write", name))
         }
         .await;
         match sent {
@@ -140,23 +200,21 @@ impl Cloud {
         }
     }
 
-    pub async fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {
+    pub async fn get(&self, name: &str) -> Result<Bytes, Error> {
         let read = async { self.store.get(&self.path(name)).await?.bytes().await };
-        match read.await {
-            Ok(bytes) => Ok(Some(bytes)),
-            Err(error @ StoreError::NotFound { .. }) if !is_bucket_missing(&error) => Ok(None),
-            Err(error) => Err(self.failed("read", name)(error)),
-        }
+        read.await.map_err(self.failed_on_file("read", name))
     }
 
-    pub async fn copy_to(&self, name: &str, mut copy: File) -> Result<File, Error> {
+    /// Copies a file into a temporary one.
+    pub async fn download(&self, name: &str, work: &WorkDir) -> Result<File, Error> {
+        let mut copy = work.file()?;
         let path = self.path(name);
         let part_bytes = PART_BYTES as u64;
         let range = Some(GetRange::Bounded(0..part_bytes));
         let first = self
             .store
             .get_opts(&path, GetOptions::new().with_range(range));
-        let first = first.await.map_err(self.failed("read", name))?;
+        let first = first.await.map_err(self.failed_on_file("read", name))?;
         let size = first.meta.size;
         let later = (part_bytes..size).step_by(PART_BYTES).map(|from| {
             let range = from..size.min(from + part_bytes);
@@ -165,25 +223,31 @@ impl Cloud {
         let mut parts = stream::once(first.bytes())
             .chain(stream::iter(later).buffered(PARTS_MAX))
             .boxed();
-        while let Some(part) = parts.try_next().await.map_err(self.failed("read", name))? {
-            copy.write_all(&part).map_err(Error::store("copy", name))?;
+        while let Some(part) = parts
+            .try_next()
+            .await
+            .map_err(self.failed_on_file("read", name))?
+        {
+            copy.write_all(&part)
+                .map_err(Error::io("write to", work.path()))?;
         }
-        copy.rewind().map_err(Error::store("copy", name))?;
+        copy.rewind().map_err(Error::io("write to", work.path()))?;
         Ok(copy)
     }
 
     pub async fn delete(&self, name: &str) -> Result<(), Error> {
-        match self.store.delete(&self.path(name)).await {
-            Ok(()) | Err(StoreError::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed("delete", name)(error)),
+        let deleted = self.store.delete(&self.path(name)).await;
+        match deleted.map_err(self.failed_on_file("delete", name)) {
+            Err(Error::Absent { .. }) => Ok(()),
+            deleted => deleted,
         }
     }
 }
 
-/// Only the text of an error contains the response of the server.
-fn is_bucket_missing(error: &StoreError) -> bool {
+/// Whether an error has one of these answers. Only its text contains the response of the server.
+fn mentions(error: &dyn std::error::Error, answers: &[&str]) -> bool {
     let text = error.to_string();
-    MISSING_BUCKET.iter().any(|code| text.contains(code))
+    answers.iter().any(|answer| text.contains(answer))
 }
 
 /// Reads up to `PART_BYTES` from a position.
@@ -222,6 +286,8 @@ mod tests {
     async fn multipart_uploads_are_complete_and_in_order() {
         let cloud = Cloud {
             store: Arc::new(InMemory::new()),
+            without_checksums: None,
+            uploader: OnceLock::new(),
             bucket: "etcd".to_owned(),
             prefix: Path::default(),
         };
@@ -236,8 +302,8 @@ mod tests {
             ];
             for source in sources {
                 cloud.put("f", source).await.expect("it is stored");
-                let copy = tempfile::tempfile().expect("a file");
-                let mut copy = cloud.copy_to("f", copy).await.expect("it is read");
+                let work = WorkDir::new(None);
+                let mut copy = cloud.download("f", &work).await.expect("it is read");
                 let mut found = Vec::new();
                 copy.read_to_end(&mut found).expect("its content");
                 assert!(found == content, "{length} bytes");

@@ -47,6 +47,12 @@ impl Environment {
         names.iter().find_map(|name| self.get(name))
     }
 
+    /// Whether a variable has this value, in any letter case.
+    pub fn is(&self, name: &str, expected: &str) -> bool {
+        self.get(name)
+            .is_some_and(|value| value.eq_ignore_ascii_case(expected))
+    }
+
     pub fn set(&mut self, name: &str, value: &str) {
         // A secret of Kubernetes that was made from a file ends in a line feed.
         let value = value.trim_start_matches('\u{feff}').trim();

@@ -84,48 +84,57 @@ impl Folder {
         Ok(())
     }
 
-    pub fn list(&self) -> io::Result<Vec<Stored>> {
-        let mut found = Vec::new();
-        self.visit(&mut |name, bytes| {
-            if !name.ends_with(PART) {
-                found.push(Stored { name, bytes });
-            }
-            Ok(())
-        })?;
-        Ok(found)
+    pub fn list(&self, directory: Option<&str>) -> io::Result<Vec<Stored>> {
+        let names = self.names(directory)?.into_iter();
+        let examine = |name: String| {
+            let path = self.path.join(&name);
+            let bytes = match fs::metadata(&path) {
+                // The file was deleted during the listing. The target of a link may be on a disk that is not mounted.
+                Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => {
+                    return None;
+                }
+                found => found
+                    .map(|file| file.len())
+                    .map_err(|error| error.to_string()),
+            };
+            Some(Stored { name, bytes })
+        };
+        Ok(names
+            .filter(|name| is_backup_file(name))
+            .filter_map(examine)
+            .collect())
     }
 
     pub fn clean(&self) -> io::Result<()> {
-        self.visit(&mut |name, _| {
-            if name.strip_suffix(PART).is_some_and(is_backup_file) {
-                self.delete(&name)?;
-            }
-            Ok(())
-        })
+        let is_partial = |name: &&String| name.strip_suffix(PART).is_some_and(is_backup_file);
+        let names = self.names(None)?;
+        names
+            .iter()
+            .filter(is_partial)
+            .try_for_each(|name| self.delete(name))
     }
 
-    /// Visits the files in the backup's directory and in the directories of its series.
-    fn visit(&self, found: &mut dyn FnMut(String, u64) -> io::Result<()>) -> io::Result<()> {
+    /// Returns the paths in one directory, or in the backup's directory and in all that belong to it.
+    fn names(&self, directory: Option<&str>) -> io::Result<Vec<String>> {
         self.check()?;
-        for (path, name) in entries(&self.path)? {
-            // A file may be deleted while the directory is read.
-            let Ok(metadata) = fs::metadata(&path) else {
-                continue;
-            };
-            if !metadata.is_dir() {
-                found(name, metadata.len())?;
-                continue;
-            }
-            if names::series_number(&name).is_none() {
+        let top = match directory {
+            Some(directory) => vec![directory.to_owned()],
+            None => entries(&self.path)?,
+        };
+        let mut found = Vec::new();
+        for name in top {
+            if name != names::STATES && names::series_number(&name).is_none() {
+                found.push(name);
                 continue;
             }
-            for (path, below) in entries(&path)? {
-                if let Ok(metadata) = fs::metadata(&path) {
-                    found(format!("{name}/{below}"), metadata.len())?;
-                }
+            match entries(&self.path.join(&name)) {
+                // A file of another program has this name.
+                Err(error) if error.kind() == ErrorKind::NotADirectory => {}
+                Err(error) => return Err(io::Error::new(error.kind(), format!("{name}: {error}"))),
+                Ok(below) => found.extend(below.iter().map(|below| format!("{name}/{below}"))),
             }
         }
-        Ok(())
+        Ok(found)
     }
 
     pub fn put(&self, name: &str, content: &Content) -> io::Result<()> {
@@ -135,7 +144,7 @@ impl Folder {
         // Create only the directory of a series. If the backup's own directory is missing, its disk may not be mounted.
         if parent != self.path && !parent.is_dir() {
             DirBuilder::new().mode(0o700).create(parent)?;
-            File::open(&self.path)?.sync_all()?;
+            sync_directory(&self.path)?;
         }
         let part = self.path.join(format!("{name}{PART}"));
         let written = write(&part, content).and_then(|()| fs::rename(&part, &path));
@@ -144,27 +153,20 @@ impl Folder {
             let _ = fs::remove_file(&part);
             return Err(error);
         }
-        File::open(parent)?.sync_all()
+        sync_directory(parent)
     }
 
     pub fn get(&self, name: &str) -> io::Result<Option<Bytes>> {
-        match fs::read(self.path.join(name)) {
-            Ok(content) => Ok(Some(content.into())),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
+        Ok(if_present(fs::read(self.path.join(name)))?.map(Bytes::from))
     }
 
-    pub fn open(&self, name: &str) -> io::Result<File> {
-        File::open(self.path.join(name))
+    pub fn open(&self, name: &str) -> io::Result<Option<File>> {
+        if_present(File::open(self.path.join(name)))
     }
 
     pub fn delete(&self, name: &str) -> io::Result<()> {
         let path = self.path.join(name);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        if_present(fs::remove_file(&path))?;
         if let Some(parent) = path.parent().filter(|parent| *parent != self.path) {
             // Fails unless the directory of the series is empty.
             let _ = fs::remove_dir(parent);
@@ -176,6 +178,7 @@ impl Folder {
 /// Whether a run writes files with this path. Other programs may keep their files in the same directory.
 fn is_backup_file(path: &str) -> bool {
     match path.split_once('/') {
+        Some((names::STATES, _)) => names::is_numbered_state(path),
         Some((_, name)) => {
             name == names::SERIES || names::FileName::parse(names::without_mark(name)).is_some()
         }
@@ -183,21 +186,40 @@ fn is_backup_file(path: &str) -> bool {
     }
 }
 
-/// Returns the entries of a directory whose names are valid UTF-8. A missing directory has none.
-fn entries(folder: &Path) -> io::Result<Vec<(PathBuf, String)>> {
+/// Turns the answer that a file does not exist into `None`, and keeps every other error.
+fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Returns the names in a directory that are valid UTF-8. A missing directory has none, unless a link leads to it.
+fn entries(folder: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(folder) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(error),
+        Err(error) if folder.is_symlink() => return Err(error),
+        opened => if_present(opened)?,
     };
     let mut found = Vec::new();
-    for entry in entries {
-        let entry = entry?;
-        if let Ok(name) = entry.file_name().into_string() {
-            found.push((entry.path(), name));
-        }
+    for entry in entries.into_iter().flatten() {
+        found.extend(entry?.file_name().into_string());
     }
     Ok(found)
+}
+
+/// Makes the names in a directory durable. Some shares do not have this call, and leave it to their server.
+fn sync_directory(path: &Path) -> io::Result<()> {
+    match File::open(path)?.sync_all() {
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::InvalidInput | ErrorKind::Unsupported
+            ) =>
+        {
+            Ok(())
+        }
+        synced => synced,
+    }
 }
 
 fn write(path: &Path, content: &Content) -> io::Result<()> {
@@ -256,6 +278,6 @@ mod tests {
             written.expect_err("it is missing").kind(),
             ErrorKind::NotFound
         );
-        assert!(folder.list().is_ok_and(|files| files.is_empty()));
+        assert!(folder.list(None).is_ok_and(|files| files.is_empty()));
     }
 }

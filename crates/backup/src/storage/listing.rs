@@ -1,12 +1,8 @@
 //! Removes objects from the listings of a bucket whose names `object_store` cannot represent, such as `a//b`. It would
 //! fail the whole listing for one of them. No file of a backup has such a name.
 
-use async_trait::async_trait;
 use http::{Method, header};
-use object_store::ClientOptions;
-use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
-};
+use object_store::client::{HttpClient, HttpError, HttpRequest, HttpResponse};
 use object_store::path::Path;
 
 /// The XML of a provider's listing.
@@ -33,36 +29,20 @@ const DIALECTS: [Dialect; 2] = [
     },
 ];
 
-/// Connects like the default connector, and filters the listings.
-#[derive(Debug)]
-pub struct FilteringConnector;
-
-impl HttpConnector for FilteringConnector {
-    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let client = ReqwestConnector::default().connect(options)?;
-        Ok(HttpClient::new(Filter(client)))
-    }
-}
-
-#[derive(Debug)]
-struct Filter(HttpClient);
-
-#[async_trait]
-impl HttpService for Filter {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let query = request.uri().query().unwrap_or_default();
-        let dialect = DIALECTS.iter().find(|dialect| {
-            request.method() == Method::GET && query.split('&').any(|one| one == dialect.parameter)
-        });
-        let response = self.0.execute(request).await?;
-        let Some(dialect) = dialect.filter(|_| response.status().is_success()) else {
-            return Ok(response);
-        };
-        let (mut head, body) = response.into_parts();
-        head.headers.remove(header::CONTENT_LENGTH);
-        let kept = dialect.filter(&String::from_utf8_lossy(&body.bytes().await?));
-        Ok(HttpResponse::from_parts(head, kept.into()))
-    }
+/// Executes a request, and filters the response if it is a listing.
+pub async fn execute(client: &HttpClient, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    let query = request.uri().query().unwrap_or_default();
+    let dialect = DIALECTS.iter().find(|dialect| {
+        request.method() == Method::GET && query.split('&').any(|one| one == dialect.parameter)
+    });
+    let response = client.execute(request).await?;
+    let Some(dialect) = dialect.filter(|_| response.status().is_success()) else {
+        return Ok(response);
+    };
+    let (mut head, body) = response.into_parts();
+    head.headers.remove(header::CONTENT_LENGTH);
+    let kept = dialect.filter(&String::from_utf8_lossy(&body.bytes().await?));
+    Ok(HttpResponse::from_parts(head, kept.into()))
 }
 
 impl Dialect {

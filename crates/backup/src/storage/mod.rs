@@ -1,11 +1,18 @@
 //! Where a backup is stored: in a local directory, or in a bucket of a cloud provider.
 //!
 //! A file appears complete under its name or not at all, and is durable when [`Storage::put`] returns. Names use `/`.
+//! A file is absent only if the store says so. A listing has every name, or it fails.
 
 #[cfg(feature = "cloud")]
 mod aws;
 #[cfg(feature = "cloud")]
+mod aws_endpoint;
+#[cfg(feature = "cloud")]
 mod cloud;
+#[cfg(feature = "cloud")]
+mod connector;
+#[cfg(feature = "cloud")]
+mod credentials;
 #[cfg(feature = "cloud")]
 mod environment;
 mod folder;
@@ -24,6 +31,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::error::Error;
+use crate::temporary::WorkDir;
 use folder::Folder;
 
 /// URL schemes of the cloud providers.
@@ -34,8 +42,8 @@ const CLOUDS: [&str; 3] = ["s3://", "gs://", "az://"];
 pub struct Stored {
     /// Path relative to the root of the backup.
     pub name: String,
-    /// Its length in bytes.
-    pub bytes: u64,
+    /// Its length in bytes, or why that cannot be read.
+    pub bytes: Result<u64, String>,
 }
 
 /// What to store.
@@ -132,18 +140,19 @@ impl Storage {
         }
     }
 
-    /// Lists all files in ascending order of their names. A location that does not exist has no files.
+    /// Lists all files, or those of one directory, in ascending order of their names. A location that does not exist has
+    /// no files.
     ///
     /// # Errors
     /// The store does not respond or refuses.
-    pub async fn list(&self) -> Result<Vec<Stored>, Error> {
+    pub async fn list(&self, directory: Option<&'static str>) -> Result<Vec<Stored>, Error> {
         let mut found = match &self.kind {
             Kind::Folder(folder) => {
                 let folder = Arc::clone(folder);
-                blocking("list", &self.place, move || folder.list()).await?
+                blocking("list", &self.place, move || folder.list(directory)).await?
             }
             #[cfg(feature = "cloud")]
-            Kind::Cloud(cloud) => cloud.list().await?,
+            Kind::Cloud(cloud) => cloud.list(directory).await?,
         };
         found.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(found)
@@ -152,7 +161,7 @@ impl Storage {
     /// Stores a file, and replaces one with the same name.
     ///
     /// # Errors
-    /// The store does not respond, refuses or is full. The name is then missing or has its old content.
+    /// The store does not respond, refuses or is full. The file may have been stored nevertheless.
     pub async fn put(&self, name: &str, content: Content) -> Result<(), Error> {
         match &self.kind {
             Kind::Folder(folder) => {
@@ -164,34 +173,40 @@ impl Storage {
         }
     }
 
-    /// Reads a small file. Returns `None` if it does not exist.
+    /// Reads a small file that no restore needs. Returns `None` if it is absent or archived.
     ///
     /// # Errors
     /// The store does not respond or refuses.
-    pub async fn get(&self, name: &str) -> Result<Option<Bytes>, Error> {
+    pub async fn get_optional(&self, name: &str) -> Result<Option<Bytes>, Error> {
         match &self.kind {
             Kind::Folder(folder) => {
                 let (folder, file) = (Arc::clone(folder), name.to_owned());
                 blocking("read", name, move || folder.get(&file)).await
             }
             #[cfg(feature = "cloud")]
-            Kind::Cloud(cloud) => cloud.get(name).await,
+            Kind::Cloud(cloud) => match cloud.get(name).await {
+                Err(Error::Absent { .. } | Error::Archived { .. }) => Ok(None),
+                read => read.map(Some),
+            },
         }
     }
 
-    /// Opens a file for reading. A file in a bucket is first downloaded to `copy`.
+    /// Opens a file for reading. A file in a bucket is first downloaded into a temporary file.
     ///
     /// # Errors
-    /// The file does not exist, the store does not respond or refuses, or the local disk is full.
-    pub async fn open_file(&self, name: &str, copy: File) -> Result<File, Error> {
+    /// The file is absent or archived, the store does not respond or refuses, or the local disk is full.
+    #[cfg_attr(not(feature = "cloud"), expect(unused_variables))]
+    pub async fn open_file(&self, name: &str, work: &WorkDir) -> Result<File, Error> {
         match &self.kind {
             Kind::Folder(folder) => {
-                drop(copy);
                 let (folder, file) = (Arc::clone(folder), name.to_owned());
-                blocking("open", name, move || folder.open(&file)).await
+                let opened = blocking("open", name, move || folder.open(&file)).await?;
+                opened.ok_or_else(|| Error::Absent {
+                    name: name.to_owned(),
+                })
             }
             #[cfg(feature = "cloud")]
-            Kind::Cloud(cloud) => cloud.copy_to(name, copy).await,
+            Kind::Cloud(cloud) => cloud.download(name, work).await,
         }
     }
 

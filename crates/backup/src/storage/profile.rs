@@ -1,17 +1,28 @@
 //! Reads a profile from the files of `aws configure`.
+//!
+//! The AWS command line reads them by the rules of Python's `configparser`, which allow `key: value` and `[DEFAULT]`.
+//! AWS's libraries also allow a comment after a value, and some allow quotes around it. This reader accepts all of these.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use super::environment::{Environment, Invalid};
+
+const SEPARATORS: [char; 2] = ['=', ':'];
+const COMMENTS: [char; 2] = ['#', ';'];
+const QUOTES: [char; 2] = ['"', '\''];
 
 /// The settings of a profile. A nested setting has a name such as `s3.endpoint_url`.
 pub struct Profile {
     pub name: String,
     /// The variable that names the profile; `None` for the default profile.
     pub variable: Option<&'static str>,
-    values: BTreeMap<String, String>,
+    values: Values,
 }
+
+/// Settings by their names. A line without a separator has no value.
+type Values = BTreeMap<String, Option<String>>;
 
 impl Profile {
     /// Reads the profile that the environment selects. It is empty if the files do not have it.
@@ -19,13 +30,13 @@ impl Profile {
         let variables = ["AWS_PROFILE", "AWS_DEFAULT_PROFILE"];
         let variable = (variables.into_iter()).find(|name| environment.get(name).is_some());
         let name = environment.first(&variables).unwrap_or("default");
-        let config = file(environment, "AWS_CONFIG_FILE", "config")?;
-        let credentials = file(environment, "AWS_SHARED_CREDENTIALS_FILE", "credentials")?;
-        let mut values = section(&config, &format!("profile {name}"));
-        values.extend(section(&config, name));
-        values.extend(section(&credentials, name));
-        if let Some(services) = values.get("services") {
-            values.extend(section(&config, &format!("services {services}")));
+        let [config, credentials] = files(environment).map(read_file);
+        let (config, credentials) = (config?, credentials?);
+        let mut values = with_defaults(&config, &format!("profile {name}"));
+        values.extend(with_defaults(&config, name));
+        values.extend(with_defaults(&credentials, name));
+        if let Some(Some(services)) = values.get("services") {
+            values.extend(section(&config, &format!("services {services}")).unwrap_or_default());
         }
         Ok(Self {
             name: name.to_owned(),
@@ -35,7 +46,12 @@ impl Profile {
     }
 
     pub fn get(&self, key: &str) -> Option<&str> {
-        self.values.get(key).map(String::as_str)
+        self.values.get(key)?.as_deref()
+    }
+
+    /// Whether the line of this setting has no separator.
+    pub fn is_malformed(&self, key: &str) -> bool {
+        self.values.get(key) == Some(&None)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -43,51 +59,94 @@ impl Profile {
     }
 }
 
-/// Reads the file that a variable names, or the default file. A missing file is empty.
-fn file(environment: &Environment, variable: &str, default: &str) -> Result<String, Invalid> {
-    let path = environment.get(variable).map(PathBuf::from);
-    let path = path.or_else(|| Some(std::env::home_dir()?.join(".aws").join(default)));
-    let Some(path) = path.filter(|path| path.exists()) else {
+/// The paths of the config file and of the credentials file.
+pub fn files(environment: &Environment) -> [Option<PathBuf>; 2] {
+    let files = [
+        ("AWS_CONFIG_FILE", "~/.aws/config"),
+        ("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials"),
+    ];
+    files.map(|(variable, default)| {
+        let path = environment.get(variable).unwrap_or(default);
+        match path.strip_prefix("~/") {
+            Some(below) => Some(std::env::home_dir()?.join(below)),
+            None => Some(path.into()),
+        }
+    })
+}
+
+/// Reads a file. It is empty if it is missing, or in a directory that is closed, as the home directory is to a service.
+fn read_file(path: Option<PathBuf>) -> Result<String, Invalid> {
+    let Some(path) = path else {
         return Ok(String::new());
     };
     match std::fs::read(&path) {
-        // PowerShell writes UTF-16.
-        Ok(bytes) if bytes.starts_with(b"\xff\xfe") => {
-            let pairs = bytes.as_chunks().0.iter();
-            let units: Vec<u16> = pairs.map(|pair| u16::from_le_bytes(*pair)).collect();
-            Ok(String::from_utf16_lossy(&units))
-        }
-        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
-        Err(error) => Err(Invalid(format!("{}: {error}", path.display()))),
+        Ok(bytes) => Ok(ferrite_go_text::decode_text(&bytes)),
+        Err(error) => match error.kind() {
+            ErrorKind::NotFound | ErrorKind::NotADirectory => Ok(String::new()),
+            ErrorKind::PermissionDenied if !path.exists() => Ok(String::new()),
+            _ => Err(Invalid(format!("{}: {error}", path.display()))),
+        },
     }
 }
 
-/// Reads one section of an INI file. The lines that are indented below a key without a value are nested in it.
-fn section(text: &str, name: &str) -> BTreeMap<String, String> {
-    let mut values = BTreeMap::new();
-    let mut is_inside = false;
+/// Reads a section with the settings that it inherits from `[DEFAULT]`.
+fn with_defaults(text: &str, name: &str) -> Values {
+    let Some(own) = section(text, name) else {
+        return Values::new();
+    };
+    section(text, "DEFAULT")
+        .into_iter()
+        .flatten()
+        .chain(own)
+        .collect()
+}
+
+/// Reads one section, if the file has it. The lines that are indented below a key without a value are nested in it.
+fn section(text: &str, name: &str) -> Option<Values> {
+    let mut values = Values::new();
+    let (mut exists, mut is_inside) = (false, false);
     let mut parent: Option<(String, usize)> = None;
-    for line in text.trim_start_matches('\u{feff}').lines() {
+    for line in text.split(['\n', '\r']) {
         let indent = line.len() - line.trim_start().len();
         let line = line.trim();
         if let Some((header, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-            let words = header.split_whitespace().map(|word| word.trim_matches('"'));
+            let words = header
+                .split_whitespace()
+                .map(|word| word.trim_matches(QUOTES));
             is_inside = words.eq(name.split_whitespace());
+            exists |= is_inside;
             parent = None;
-        } else if is_inside
-            && !line.starts_with(['#', ';'])
-            && let Some((key, value)) = line.split_once('=')
-        {
-            let (key, value) = (key.trim().to_ascii_lowercase(), value.trim().to_owned());
+        } else if is_inside && !line.is_empty() && !line.starts_with(COMMENTS) {
+            let (key, value) = setting(line);
             parent = parent.filter(|(_, outer)| indent > *outer);
             match &parent {
-                None if value.is_empty() => parent = Some((key, indent)),
+                None if value.as_deref() == Some("") => parent = Some((key, indent)),
                 None => drop(values.insert(key, value)),
                 Some((outer, _)) => drop(values.insert(format!("{outer}.{key}"), value)),
             }
         }
     }
-    values
+    exists.then_some(values)
+}
+
+/// Splits a line into its key and its value, without a comment and without quotes.
+fn setting(line: &str) -> (String, Option<String>) {
+    let end = line.find(|c: char| c.is_whitespace() || SEPARATORS.contains(&c));
+    let (key, rest) = line.split_at(end.unwrap_or(line.len()));
+    let value = rest.trim_start().strip_prefix(SEPARATORS).map(|value| {
+        // The password of a private server can begin with `#`.
+        let value = value.trim_start();
+        let mut starts = value.match_indices(COMMENTS).map(|(at, _)| &value[..at]);
+        let before_comment = starts.find(|before| before.ends_with(char::is_whitespace));
+        let value = before_comment.unwrap_or(value).trim_end();
+        let unquoted = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
+        QUOTES
+            .into_iter()
+            .find_map(unquoted)
+            .unwrap_or(value)
+            .to_owned()
+    });
+    (key.to_ascii_lowercase(), value)
 }
 
 #[cfg(test)]
@@ -95,18 +154,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ini_sections_are_parsed() {
-        let text = "\u{feff}[default]\r\naws_access_key_id = A\r\n\r\n# [b]\r\n[b] ; second\r\nAWS_ACCESS_KEY_ID=B=\r\n";
-        let key = |name: &str| section(text, name).remove("aws_access_key_id");
-        assert_eq!(key("default").as_deref(), Some("A"));
-        assert_eq!(key("b").as_deref(), Some("B="));
-        assert_eq!(key("c"), None);
+    fn a_setting_is_read_in_each_form_that_a_tool_of_aws_accepts() {
+        for (text, expected) in [
+            (
+                "[a]\r\nkey = A\r\n# [b]\r\n[b] ; second\r\nKEY=B=\r\n",
+                Some("B="),
+            ),
+            ("[b]\rkey: eu-west-1\r", Some("eu-west-1")),
+            ("[b]\nkey : http://h:1/?a=b", Some("http://h:1/?a=b")),
+            ("['b']\n  key = \"v\" # comment", Some("v")),
+            ("[b]\nkey = #a;b", Some("#a;b")),
+            ("[DEFAULT]\nkey = inherited\n[b]", Some("inherited")),
+            ("[b]\nkey = own\n[DEFAULT]\nkey = inherited", Some("own")),
+            ("[DEFAULT]\nkey = inherited\n[a]", None),
+        ] {
+            let found = with_defaults(text, "b").remove("key").flatten();
+            assert_eq!(found.as_deref(), expected, "{text:?}");
+        }
     }
 
     #[test]
     fn the_endpoint_of_another_service_is_not_that_of_the_profile() {
         let text = "[profile  a]\ndynamodb =\n  endpoint_url = http://d\nregion = r\n";
-        let keys: Vec<String> = section(text, "profile a").into_keys().collect();
+        let keys: Vec<String> = with_defaults(text, "profile a").into_keys().collect();
         assert_eq!(keys, ["dynamodb.endpoint_url", "region"]);
     }
 }

@@ -1,54 +1,104 @@
 //! Creates the client of a bucket for S3, Google Cloud Storage or Azure, with the settings in the environment.
 
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
+use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
-use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::gcp::{GoogleCloudStorage, GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::{ClientOptions, Error as StoreError, ObjectStore, RetryConfig};
 
-use super::aws;
+use super::connector::{self, Connector};
 use super::environment::{self, Environment, Invalid};
-use super::listing::FilteringConnector;
+use super::{aws, credentials};
 
-/// Time limit for a request with its content. Two parts at once then need 2.3 Mbit/s.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time limit for a request and its retries. The caller then decides whether to repeat it.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+/// The types of Google's credential files that `object_store` reads.
+const GOOGLE_TYPES: [&str; 2] = ["service_account", "authorized_user"];
+/// The file of `gcloud auth application-default login`, below the home directory.
+const GOOGLE_LOGIN: &str = ".config/gcloud/application_default_credentials.json";
 
-/// Creates the client. It does not connect yet.
-pub fn store(scheme: &str, bucket: &str) -> Result<Arc<dyn ObjectStore>, Invalid> {
+impl From<StoreError> for Invalid {
+    fn from(error: StoreError) -> Self {
+        Self(explain(&error))
+    }
+}
+
+/// Creates the client, which does not connect yet. If it sends checksums, also returns the settings without them.
+pub fn store(
+    scheme: &str,
+    bucket: &str,
+) -> Result<(Arc<dyn ObjectStore>, Option<AmazonS3Builder>), Invalid> {
     let environment = Environment::read();
-    let retry = RetryConfig {
-        retry_timeout: RETRY_TIMEOUT,
-        ..RetryConfig::default()
-    };
     // The HTTP client refuses to start with an empty store of the system, even for `http://`.
     let has_no_cas = rustls_native_certs::load_native_certs().certs.is_empty();
     let options = ClientOptions::new()
-        .with_timeout(REQUEST_TIMEOUT)
+        .with_timeout(connector::REQUEST_TIMEOUT)
+        .with_connect_timeout(connector::CONNECT_TIMEOUT)
         .with_no_system_certificates(has_no_cas);
-    let built = match scheme {
-        "s3" => aws::builder(environment, options)?
-            .with_bucket_name(bucket)
-            .with_http_connector(FilteringConnector)
-            .with_retry(retry)
-            .build()
-            .map(|store| Arc::new(store) as Arc<dyn ObjectStore>),
-        "gs" => google(environment, options)?
-            .with_bucket_name(bucket)
-            .with_http_connector(FilteringConnector)
-            .with_retry(retry)
-            .build()
-            .map(|store| Arc::new(store) as Arc<dyn ObjectStore>),
-        _ => azure(environment, options)?
-            .with_container_name(bucket)
-            .with_http_connector(FilteringConnector)
-            .with_retry(retry)
-            .build()
-            .map(|store| Arc::new(store) as Arc<dyn ObjectStore>),
+    match scheme {
+        "s3" => {
+            let retries = retries(&environment, "AWS_TIMEOUT")?;
+            let (builder, has_checksums) = aws::builder(environment, options, bucket)?;
+            let builder = builder.with_http_connector(Connector).with_retry(retries);
+            if !has_checksums {
+                return Ok((Arc::new(builder.build()?), None));
+            }
+            let store = builder
+                .clone()
+                .with_checksum_algorithm(Checksum::SHA256)
+                .build()?;
+            Ok((Arc::new(store), Some(builder)))
+        }
+        "gs" => {
+            let retries = retries(&environment, "GOOGLE_TIMEOUT")?;
+            let builder = google(environment, options)?.with_bucket_name(bucket);
+            let builder = builder.with_http_connector(Connector).with_retry(retries);
+            Ok((Arc::new(build_google(builder)?), None))
+        }
+        _ => {
+            let retries = retries(&environment, "AZURE_TIMEOUT")?;
+            let builder = azure(environment, options)?.with_container_name(bucket);
+            let builder = builder.with_http_connector(Connector).with_retry(retries);
+            Ok((Arc::new(builder.build()?), None))
+        }
+    }
+}
+
+/// The retries for the time limit that `object_store` reads from this variable.
+fn retries(environment: &Environment, variable: &str) -> Result<RetryConfig, Invalid> {
+    let timeout = environment.get(variable);
+    let timeout = timeout.map_or(Ok(connector::REQUEST_TIMEOUT), humantime::parse_duration);
+    let invalid = |_| Invalid(format!("{variable} must be a duration such as 60s or 5m"));
+    timeout.map(connector::retries).map_err(invalid)
+}
+
+/// Creates a client that follows the changes of its credential file, if it has one.
+fn build_google(builder: GoogleCloudStorageBuilder) -> Result<GoogleCloudStorage, Invalid> {
+    let named = |key| builder.get_config_value(&key).map(PathBuf::from);
+    let file = named(GoogleConfigKey::ServiceAccount)
+        .or_else(|| named(GoogleConfigKey::ApplicationCredentials))
+        .or_else(|| Some(std::env::home_dir()?.join(GOOGLE_LOGIN)));
+    let Some(file) = file.filter(|file| file.is_file()) else {
+        return Ok(builder.build()?);
     };
-    built.map_err(|error| Invalid(explain(&error)))
+    let first = builder.clone().build().map_err(|error| {
+        let content = std::fs::read(&file).unwrap_or_default();
+        let content: serde_json::Value = serde_json::from_slice(&content).unwrap_or_default();
+        match content["type"].as_str() {
+            Some(kind) if !GOOGLE_TYPES.contains(&kind) => Invalid(format!(
+                "{} has credentials of the type {kind:?}, which is not supported: use the key file of a service account, or the service account of the machine",
+                file.display()
+            )),
+            _ => error.into(),
+        }
+    })?;
+    // With its path, a file that disappears is an error, and does not select the account of the machine.
+    let settings = builder
+        .clone()
+        .with_application_credentials(file.to_string_lossy());
+    let load = move || Some(Arc::clone(settings.clone().build().ok()?.credentials()));
+    let renewing = credentials::renewing(vec![file], Arc::clone(first.credentials()), load);
+    Ok(builder.with_credentials(renewing).build()?)
 }
 
 fn google(
@@ -116,6 +166,9 @@ pub fn explain(error: &StoreError) -> String {
     }
     if cause.contains("UnknownIssuer") {
         text.push_str("; the CA of the server is unknown: install the package ca-certificates, or name the CA's file in SSL_CERT_FILE or, for S3, in AWS_CA_BUNDLE");
+    }
+    if text.contains("S3") && text.to_ascii_lowercase().contains("checksum") {
+        text.push_str("; for a server that refuses checksums, set AWS_REQUEST_CHECKSUM_CALCULATION=when_required");
     }
     text
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ferrite_cli::environment::variable;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_client::{Client, Config, describe};
 
@@ -21,7 +22,7 @@ fn with_variables(values: &ParsedFlags) -> Result<ParsedFlags, Failure> {
     let mut values = values.clone();
     for flag in &CONNECTION {
         let name = format!("ETCDCTL_{}", flag.name.to_uppercase().replace('-', "_"));
-        let Some(value) = std::env::var(&name).ok().filter(|value| !value.is_empty()) else {
+        let Some(value) = variable(&name).filter(|value| !value.is_empty()) else {
             continue;
         };
         if !values.changed(flag.name) {
@@ -46,7 +47,7 @@ pub async fn client(values: &ParsedFlags) -> Result<Client, Failure> {
     let client = Client::new(config).map_err(|error| Failure::new(BAD_ARGS, error.to_string()))?;
     let user = values.text("user");
     if !user.is_empty() {
-        let password = std::env::var("ETCDCTL_PASSWORD").ok();
+        let password = variable("ETCDCTL_PASSWORD");
         let (name, password) = match (user.split_once(':'), &password) {
             (Some(pair), _) => pair,
             (None, Some(password)) => (&user[..], &password[..]),

@@ -84,7 +84,7 @@ pub fn run(what: BackupCommand, values: &ParsedFlags, words: &[Vec<u8>]) -> Resu
         .enable_all()
         .build()
         .map_err(|error| Failure::new(ERROR, format!("cannot start the runtime: {error}")))?;
-    runtime.block_on(async {
+    let result = runtime.block_on(async {
         match what {
             BackupCommand::Run => run::run(storage, values).await,
             BackupCommand::List => list::run(storage, values).await,
@@ -94,7 +94,10 @@ pub fn run(what: BackupCommand, values: &ParsedFlags, words: &[Vec<u8>]) -> Resu
             BackupCommand::Restore => restore::run(storage, values).await,
             BackupCommand::Verify => verify::run(storage, values).await,
         }
-    })
+    });
+    // A call to a share that hangs must not keep the process alive.
+    runtime.shutdown_background();
+    result
 }
 
 fn path(values: &ParsedFlags, flag: &str) -> Option<PathBuf> {
@@ -111,11 +114,11 @@ async fn history(storage: Storage, values: &ParsedFlags) -> Result<History, Fail
             ));
         }
         Some(file) => {
-            let text = std::fs::read_to_string(&file).map_err(|error| {
+            let bytes = std::fs::read(&file).map_err(|error| {
                 let reason = go_text::system(&error);
                 bad(format!("--identity {}: {reason}", file.display()))
             })?;
-            Identities::parse(&text)?
+            Identities::parse(&go_text::decode_text(&bytes))?
         }
         None => Identities::default(),
     };

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use ferrite_backup::assemble::{self, Leases};
 use ferrite_backup::history::{Chosen, History};
-use ferrite_backup::{Storage, choice, temporary};
+use ferrite_backup::{Storage, choice};
 use ferrite_cli::console;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_cli::progress::{Progress, Unit};
@@ -24,19 +24,20 @@ pub(super) async fn run(storage: Storage, values: &ParsedFlags) -> Result<(), Fa
     restore.check()?;
     let mut history = history(storage, values).await?;
     let chosen = history.choose(target).await?;
+    choice::refuse_incomplete(&history, &chosen)?;
     match values.text("snapshot") {
         id if id.is_empty() => choice::refuse_ambiguous(&history, &chosen)?,
         id => history.select_snapshot(&id),
     }
     let database = restore.unnamed_file()?;
-    restore.snapshot = temporary::path_of(&database);
+    restore.snapshot = ferrite_os::path_of(&database);
     let text = format!("restoring revision {}", chosen.revision);
     log::info(&text, &[]);
     let mut progress = Progress::new("changes applied", Unit::Count, None);
     let applied = |count| progress.set(count);
-    let restored = assemble::database(&mut history, &chosen, &restore.snapshot, applied).await?;
+    let restored = assemble::database(&mut history, &chosen, &database, applied).await?;
     drop(progress);
-    restore.run()?;
+    restore.run_on(&database)?;
     report_damage(&history);
     report_guessed(&restored.leases);
     if let Some(warning) = choice::auth_warning(&history, &chosen, restored.is_auth_enabled) {

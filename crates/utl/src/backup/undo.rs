@@ -1,6 +1,6 @@
 //! `backup undo`: restores keys of a running cluster to an earlier state.
 
-use std::io::IsTerminal;
+use std::io::{BufRead, IsTerminal};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -133,7 +133,7 @@ fn confirm(moment: &str, counts: Counts) -> bool {
         counts.create, counts.put, counts.delete
     ));
     let mut answer = String::new();
-    let read = std::io::stdin().read_line(&mut answer);
+    let read = console::stdin().read_line(&mut answer);
     read.is_ok() && matches!(answer.trim(), "y" | "Y" | "yes")
 }
 

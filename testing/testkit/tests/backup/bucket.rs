@@ -1,7 +1,7 @@
 //! A backup in a bucket, on a server with the S3 protocol.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -127,22 +127,26 @@ impl Server {
         }
     }
 
-    /// An explicit endpoint and explicit keys: no other address is ever asked.
     pub fn variables(&self) -> Vec<(String, String)> {
-        [
-            (
-                "AWS_ENDPOINT_URL",
-                format!("http://127.0.0.1:{}", self.port),
-            ),
-            ("AWS_ACCESS_KEY_ID", ACCESS.to_owned()),
-            ("AWS_SECRET_ACCESS_KEY", SECRET.to_owned()),
-            ("AWS_REGION", "us-east-1".to_owned()),
-            ("AWS_EC2_METADATA_DISABLED", "true".to_owned()),
-            ("HOME", self.folder.display().to_string()),
-        ]
-        .map(|(name, value)| (name.to_owned(), value))
-        .into()
+        variables(self.port, &self.folder)
     }
+}
+
+/// An explicit endpoint and explicit keys: no other address is ever asked.
+pub fn variables(port: u16, home: &Path) -> Vec<(String, String)> {
+    [
+        ("AWS_ENDPOINT_URL", format!("http://127.0.0.1:{port}")),
+        ("AWS_ACCESS_KEY_ID", ACCESS.to_owned()),
+        ("AWS_SECRET_ACCESS_KEY", SECRET.to_owned()),
+        ("AWS_REGION", "us-east-1".to_owned()),
+        ("AWS_EC2_METADATA_DISABLED", "true".to_owned()),
+        // Reading the CAs of the system would take most of the time of a command.
+        ("SSL_CERT_FILE", "/dev/null".to_owned()),
+        ("SSL_CERT_DIR", String::new()),
+        ("HOME", home.display().to_string()),
+    ]
+    .map(|(name, value)| (name.to_owned(), value))
+    .into()
 }
 
 #[tokio::test(flavor = "multi_thread")]

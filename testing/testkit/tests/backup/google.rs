@@ -24,7 +24,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use aws_lc_rs::signature::{RSA_PKCS1_2048_8192_SHA256, UnparsedPublicKey};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use ferrite_testkit::{Cluster, Ports, Random, pb};
+use ferrite_testkit::{Cluster, Ports};
 use http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use rcgen::KeyPair;
@@ -35,7 +35,7 @@ use tokio::task::JoinHandle;
 
 use crate::bucket::serve;
 use crate::point_in_time::{compare, witness};
-use crate::tool::{Backup, one_member, put};
+use crate::tool::{Backup, fill_two_parts, one_member, put};
 
 const EMAIL: &str = "backup@project.iam.gserviceaccount.com";
 const SCOPE: &str = "https://www.googleapis.com/auth/cloud-platform";
@@ -201,7 +201,7 @@ fn length(headers: &HeaderMap) -> u64 {
     length.unwrap_or(0)
 }
 
-fn refusal(status: StatusCode, code: &str, message: &str) -> Response<Body> {
+pub fn refusal(status: StatusCode, code: &str, message: &str) -> Response<Body> {
     let text = format!(
         "<?xml version='1.0' encoding='UTF-8'?><Error><Code>{code}</Code><Message>{message}</Message></Error>"
     );
@@ -240,19 +240,21 @@ async fn a_backup_in_google_cloud_storage_can_be_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_run_follows_its_key_file() {
+    let (cluster, client) = one_member().await;
+    let google = Google::start(&cluster).await;
+    let backup = Backup::of(&cluster).at("gs://etcd", google.variables(&google.storage.key));
+    let running = backup.start().await;
+    google.variables(&new_key());
+    running.logs("401 Unauthorized").await;
+    google.variables(&google.storage.key);
+    backup.saved(put(&client, "k", "1").await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn large_files_are_sent_and_received_in_parts() {
     let (cluster, client) = one_member().await;
-    let mut random = Random::of(1);
-    for n in 0..9 {
-        // These values cannot be compressed.
-        let words = (0..1 << 17).flat_map(|_| random.number().to_le_bytes());
-        let request = pb::PutRequest {
-            key: n.to_string().into(),
-            value: words.collect::<Vec<u8>>().into(),
-            ..Default::default()
-        };
-        client.kv().put(request).await.expect("a put");
-    }
+    fill_two_parts(&client).await;
     let google = Google::start(&cluster).await;
     let variables = google.variables(&google.storage.key);
     let backup = Backup::of(&cluster).at("gs://etcd", variables);

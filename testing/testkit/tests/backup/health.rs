@@ -1,12 +1,14 @@
 //! A backup that looks good can be restored, and one that cannot says so.
 
 use std::fs;
+use std::io::Write;
+use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ferrite_backup::Moment;
 use ferrite_proto::authpb::Permission;
-use ferrite_testkit::{Cluster, Ports, WAIT_TIMEOUT, eventually, pb, run};
+use ferrite_testkit::{Cluster, Ports, WAIT_TIMEOUT, eventually, pb};
 use serde_json::Value;
 
 use crate::restore_support::{
@@ -14,9 +16,17 @@ use crate::restore_support::{
 };
 use crate::tool::{Backup, one_member, put};
 
-fn page(port: u16, path: &str) -> String {
-    let url = format!("http://127.0.0.1:{port}{path}");
-    run(Path::new("curl"), &["-si", &url], WAIT_TIMEOUT).stdout
+/// The response of a run to a request, with its head. It is empty if no run listens.
+pub fn page(port: u16, path: &str) -> String {
+    let read = TcpStream::connect(("127.0.0.1", port)).and_then(|mut stream| {
+        stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
+        write!(
+            stream,
+            "GET {path} HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n"
+        )?;
+        std::io::read_to_string(stream)
+    });
+    read.unwrap_or_default()
 }
 
 /// The value of `ferrite_backup_<name>`.
@@ -34,7 +44,7 @@ pub fn observed(cluster: &Cluster) -> (Backup, u16) {
 }
 
 /// Waits for a status and a text of `/health`.
-async fn health(port: u16, status: u16, text: &str) {
+pub async fn health(port: u16, status: u16, text: &str) {
     eventually(text, WAIT_TIMEOUT, async || {
         let page = page(port, "/health");
         (page.starts_with(&format!("HTTP/1.1 {status} ")) && page.contains(text)).then_some(())
@@ -52,7 +62,7 @@ fn flip(file: &Path) {
     written.expect("a changed byte");
 }
 
-fn damaged(backup: &Backup) -> Vec<Value> {
+pub fn damaged(backup: &Backup) -> Vec<Value> {
     let all: Value = serde_json::from_str(&backup.ok("list", &["-w", "json"])).expect("JSON");
     all["damagedFiles"].as_array().expect("a list").clone()
 }
@@ -250,6 +260,10 @@ async fn an_encrypted_backup_stays_encrypted_and_a_new_key_is_enough() {
     new.saved(put(&client, "k", "3").await).await;
     assert!(!running.log().contains("snapshot"), "{}", running.log());
     let key = new.scratch("key.txt");
-    fs::write(&key, SECRET).expect("a file");
+    // A file of PowerShell, with keys of other types.
+    let text =
+        format!("\u{feff}AGE-SECRET-KEY-PQ-1QQQQ\r\nAGE-PLUGIN-YUBIKEY-1QQQQ\r\n{SECRET}\r\n");
+    let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(&key, utf16).expect("a file");
     assert_eq!(new.ok("get", &["k", "--identity", &key]), "k\n3\n");
 }

@@ -161,6 +161,12 @@ async fn each_storage_variable_is_used_or_reported() {
         ("GOOGLE_APPLICATION_CREDENTIALS", &content),
     ];
     fails(&bucket.list("gs://etcd", &google), "the name of a file");
+    let external = bucket.write("external.json", r#"{"type": "external_account"}"#);
+    let google = [google[0], ("GOOGLE_APPLICATION_CREDENTIALS", &external)];
+    fails(
+        &bucket.list("gs://etcd", &google),
+        "\"external_account\", which is not supported",
+    );
     let azure = [
         ("AZURE_STORAGE_ENDPOINT", bare),
         ("AZURE_STORAGE_ACCOUNT", "a"),
@@ -180,6 +186,17 @@ async fn a_profile_is_used_or_refused_by_name() {
         bucket.list("s3://etcd/one", &[&selected, variables].concat())
     };
     succeeds(&list(&format!("{keys}endpoint_url = {url}\r\n"), &[]));
+    succeeds(&list(&format!("{keys}endpoint_url: {url} # local\n"), &[]));
+    fails(
+        &list(
+            &format!("{keys}endpoint_url = {url}\nregion eu-west-1\n"),
+            &[],
+        ),
+        "region of the profile",
+    );
+    // The server is the proxy, and takes the first part of the path for the bucket.
+    let hosted = "endpoint_url = http://s3.localhost/etcd\ns3 =\n  addressing_style = virtual\n";
+    succeeds(&list(&format!("{keys}{hosted}"), &[]));
     let services = format!(
         "[services local]\ns3 =\n  endpoint_url = {url}\nsts =\n  endpoint_url = {url}/sts\n"
     );

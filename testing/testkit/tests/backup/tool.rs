@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use ferrite_testkit::{
-    Client, Cluster, Outcome, TestProcess, WAIT_TIMEOUT, eventually, ferrite_program, pb, run,
+    Client, Cluster, Outcome, Random, TestProcess, WAIT_TIMEOUT, eventually, ferrite_program, pb,
+    run,
 };
 use serde_json::Value;
 
@@ -153,6 +154,20 @@ pub async fn put(client: &Client, key: &str, value: &str) -> i64 {
     };
     let response = client.kv().put(request).await.expect("a put");
     response.into_inner().header.expect("a header").revision
+}
+
+/// Puts 9 MiB that cannot be compressed, so that a snapshot is uploaded in two parts.
+pub async fn fill_two_parts(client: &Client) {
+    let mut random = Random::of(1);
+    for n in 0..9 {
+        let words = (0..1 << 17).flat_map(|_| random.number().to_le_bytes());
+        let request = pb::PutRequest {
+            key: n.to_string().into(),
+            value: words.collect::<Vec<u8>>().into(),
+            ..Default::default()
+        };
+        client.kv().put(request).await.expect("a put");
+    }
 }
 
 /// Deletes all keys with a prefix. Returns the revision.
