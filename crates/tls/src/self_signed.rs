@@ -47,8 +47,12 @@ pub fn self_signed(dir: &Path, hosts: &[String], years: u64) -> Result<TlsInfo, 
     };
     let (cert_path, key_path) = (path("cert.pem"), path("key.pem"));
     // After a power failure, a file may exist without its content.
-    let is_there = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() > 0);
-    if !(is_there(&cert_path) && is_there(&key_path)) {
+    let is_there = |path: &Path| match fs::metadata(path) {
+        Ok(file) => Ok(file.len() > 0),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(failed("cannot stat the automatic certificate")(&error)),
+    };
+    if !(is_there(&cert_path)? && is_there(&key_path)?) {
         let not_after = OffsetDateTime::now_utc().saturating_add(Duration::days(
             i64::try_from(years.saturating_mul(365)).unwrap_or(i64::MAX),
         ));

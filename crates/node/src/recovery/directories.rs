@@ -39,9 +39,12 @@ pub fn create(disk: &Disk, config: &Config) -> Result<(), StartError> {
     }
     if !config.no_fsync {
         // Sync the parent directories too, so that a crash does not lose the names of these directories.
-        if let Some(above) = config.data_dir.parent() {
-            // If the process may not read the parent directory, it did not create it either.
-            let _unreadable = disk.fs().sync_dir(above);
+        // If the process may not read or sync the parent directory, it has created nothing there either.
+        if let Some(above) = config.data_dir.parent()
+            && let Err(error) = disk.fs().sync_dir(above)
+            && error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
+        {
+            return Err(io("sync the folder", above)(error));
         }
         for dir in [&config.data_dir, &member_dir] {
             disk.fs()
