@@ -210,7 +210,8 @@ impl Start<'_> {
             Step::Join(cluster, own)
                 if returning_voter(cluster).is_some_and(|it| it.id == own.member_id) =>
             {
-                if !self.members.is_compatible(cluster) {
+                let is_compatible = self.members.is_compatible(cluster);
+                if !is_compatible {
                     return Ok(Attempt::Waits(Obstacle::Incompatible.wait()));
                 }
             }
@@ -219,7 +220,8 @@ impl Start<'_> {
             }
             _ => {}
         }
-        if let Step::Join(cluster, _) = &step
+        let entered = entered_cluster(&step, &answers);
+        if let Some(cluster) = entered
             && directory != Directory::Empty
             && let Some(obstacle) = self.lack_of_space(cluster)
         {
@@ -233,7 +235,7 @@ impl Start<'_> {
             _ if stated.is_empty && self.has_log()? => return Ok(Attempt::Advanced),
             Step::Wait(obstacle) => return Ok(Attempt::Waits(obstacle.wait())),
             // The voter must keep its place if this program could not take it.
-            Step::Rejoin { cluster_id, .. } if !self.is_compatible_with(cluster_id, &answers) => {
+            Step::Rejoin { .. } if entered.is_some_and(|it| !self.members.is_compatible(it)) => {
                 return Ok(Attempt::Waits(Obstacle::Incompatible.wait()));
             }
             Step::End(obstacle) => {
@@ -286,13 +288,6 @@ impl Start<'_> {
         }
     }
 
-    fn is_compatible_with(&self, cluster_id: u64, answers: &Answers) -> bool {
-        let mut clusters = answers
-            .values()
-            .filter_map(|it| Some(&it.running()?.cluster));
-        (clusters.find(|it| it.id == cluster_id)).is_none_or(|it| self.members.is_compatible(it))
-    }
-
     /// Tells whether the leader's database does not fit beside the old files. Only members of Ferrite state its size.
     fn lack_of_space(&self, cluster: &Cluster) -> Option<Obstacle> {
         let available = self.disk.available_bytes(&self.config.member_dir())?;
@@ -336,6 +331,18 @@ impl Start<'_> {
             }
         }
         Ok(Attempt::Waits(Obstacle::Refused(reasons.join("; ")).wait()))
+    }
+}
+
+/// The cluster that a step enters. A rejoin changes its membership, so every check of a join comes before that too.
+fn entered_cluster<'a>(step: &'a Step, answers: &'a Answers) -> Option<&'a Cluster> {
+    let mut running = answers
+        .values()
+        .filter_map(|it| Some(&it.running()?.cluster));
+    match step {
+        Step::Join(cluster, _) => Some(cluster),
+        Step::Rejoin { cluster_id, .. } => running.find(|it| it.id == *cluster_id),
+        _ => None,
     }
 }
 

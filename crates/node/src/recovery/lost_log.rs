@@ -59,6 +59,20 @@ pub fn mark_replaced(marker: &Marker) -> Result<(), StartError> {
     (marker.write("its ID was replaced by a new one")).map_err(io("write", marker.path()))
 }
 
+/// Renames a file, if it exists. The files of an unfinished rejoin must not replace those that it has kept, which may have
+/// the last copy of a value. They get a number instead.
+fn keep(disk: &Disk, path: &Path, kept: &Path) -> Result<(), StartError> {
+    let (mut unused, mut number) = (kept.to_owned(), 1);
+    while disk.exists(&unused).map_err(io("open", &unused))? {
+        number += 1;
+        unused = kept.with_extension(format!("{number}{DAMAGED_SUFFIX}"));
+    }
+    match disk.rename(path, &unused) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        renamed => renamed.map_err(io("rename", path)),
+    }
+}
+
 /// Renames the log and the database of the old ID, so that the member can join as a new one. The marker `log-fault` keeps a
 /// start from using what a crash leaves of them.
 ///
@@ -78,12 +92,10 @@ pub fn set_aside(disk: &Disk, config: &Config) -> Result<(), StartError> {
     }
     for name in segments {
         let path = wal_dir.join(&name);
-        disk.rename(&path, &wal_dir.join(name + DAMAGED_SUFFIX))
-            .map_err(io("rename", &path))?;
+        keep(disk, &path, &wal_dir.join(name + DAMAGED_SUFFIX))?;
     }
     let names = list(&snap_dir)?;
-    disk.keep_damaged(&config.files())
-        .map_err(io("rename", &config.database()))?;
+    keep(disk, &config.database(), &config.files().damaged_database())?;
     for name in names
         .iter()
         .filter(|name| name.ends_with(SNAP_SUFFIX) || name.ends_with(SNAP_DB_SUFFIX))
@@ -103,4 +115,23 @@ pub fn set_aside(disk: &Disk, config: &Config) -> Result<(), StartError> {
             .map_err(io("remove the file", marker.path()))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kept_file_is_never_replaced() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = |name| dir.path().join(name);
+        let names = ["db.damaged", "db.2.damaged", "db.3.damaged"];
+        for content in names {
+            std::fs::write(path("db"), content).expect("a file");
+            keep(&Disk::real(), &path("db"), &path("db.damaged")).expect("a rename");
+        }
+        for name in names {
+            assert_eq!(std::fs::read_to_string(path(name)).expect("a file"), name);
+        }
+    }
 }
