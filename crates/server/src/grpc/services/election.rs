@@ -151,16 +151,16 @@ async fn campaign(
     let value = request.value;
     let entered =
         lock_queue::enter(&client, &mut gone, &prefix, request.lease, value.clone()).await?;
-    let candidate = entered.contender;
+    let candidate = &entered.contender;
     if entered.value != value {
-        let proclaimed = proclaim(&client, &candidate, value);
-        candidate
+        let proclaimed = proclaim(&client, candidate, value);
+        entered
             .or_leave(&client, &mut gone, &prefix, proclaimed)
             .await?;
     }
     if !entered.is_holder {
         let waited = candidate.wait_until_first(&client, &prefix);
-        let confirmed = candidate
+        let confirmed = entered
             .or_leave(&client, &mut gone, &prefix, waited)
             .await?;
         confirmed.ok_or_else(status::election_not_leader)?;
@@ -169,7 +169,7 @@ async fn campaign(
         header: entered.header,
         leader: Some(LeaderKey {
             name: request.name,
-            key: candidate.key,
+            key: candidate.key.clone(),
             rev: candidate.revision,
             lease: candidate.lease,
         }),

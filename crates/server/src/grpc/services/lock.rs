@@ -56,16 +56,16 @@ async fn lock(
     let prefix = lock_queue::prefix(&request.name);
     let entered =
         lock_queue::enter(&client, &mut gone, &prefix, request.lease, Bytes::new()).await?;
-    let (contender, mut header) = (entered.contender, entered.header);
+    let (contender, mut header) = (&entered.contender, entered.header);
     if !entered.is_holder {
         let waited = contender.wait_until_first(&client, &prefix);
-        let confirmed = contender
+        let confirmed = entered
             .or_leave(&client, &mut gone, &prefix, waited)
             .await?;
         header = Some(confirmed.ok_or_else(status::lock_session_expired)?);
     }
     Ok(LockResponse {
         header,
-        key: contender.key,
+        key: entered.contender.key,
     })
 }

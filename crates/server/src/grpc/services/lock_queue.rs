@@ -46,8 +46,8 @@ impl Contender {
         }
     }
 
-    /// Returns a transaction that deletes the key unless it is the holder's. The client may have repeated its call at another member,
-    /// and been told that it holds the lock.
+    /// Returns a transaction that deletes the key unless it is the holder's. An earlier call may have told the client that it
+    /// holds the lock.
     fn deletion_unless_first(&self, prefix: &Bytes) -> TxnRequest {
         let is_first = Compare {
             result: CompareResult::Greater as i32,
@@ -91,25 +91,6 @@ impl Contender {
             failure: Vec::new(),
         }
     }
-
-    /// Runs `work` until the call ends. Unless it succeeds, leaves the queue: the key would take its turn later.
-    ///
-    /// # Errors
-    /// Returns the error of `work`, or code Canceled.
-    pub async fn or_leave<T>(
-        &self,
-        client: &InternalClient,
-        gone: &mut Disconnect,
-        prefix: &Bytes,
-        work: impl Future<Output = Result<T, Status>>,
-    ) -> Result<T, Status> {
-        let done = gone.unless(work).await;
-        if done.is_err() {
-            // If this fails, the key is deleted when its lease expires.
-            let _left = client.txn(self.deletion_unless_first(prefix)).await;
-        }
-        done
-    }
 }
 
 /// The result of [`enter`].
@@ -123,6 +104,34 @@ pub struct Entered {
     pub value: Bytes,
     /// The header of the transaction.
     pub header: Option<ResponseHeader>,
+    /// Whether this call has put the key.
+    is_new: bool,
+}
+
+impl Entered {
+    /// Runs `work` until the call ends. Unless it succeeds, leaves the queue: the key would take its turn later. The key of an
+    /// earlier call stays if it is first.
+    ///
+    /// # Errors
+    /// Returns the error of `work`, or code Canceled.
+    pub async fn or_leave<T>(
+        &self,
+        client: &InternalClient,
+        gone: &mut Disconnect,
+        prefix: &Bytes,
+        work: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        let done = gone.unless(work).await;
+        if done.is_err() {
+            let deletion = match self.is_new {
+                true => self.contender.if_own(self.contender.deletion()),
+                false => self.contender.deletion_unless_first(prefix),
+            };
+            // If this fails, the key is deleted when its lease expires.
+            let _left = client.txn(deletion).await;
+        }
+        done
+    }
 }
 
 /// Puts the key of a lease at the end of the queue, unless it is in the queue already.
@@ -165,6 +174,7 @@ pub async fn enter(
         },
         value,
         header: answer.header,
+        is_new: answer.succeeded,
     })
 }
 

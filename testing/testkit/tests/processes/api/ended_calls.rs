@@ -72,6 +72,43 @@ async fn what_timed_out_without_a_leader_is_not_proposed_to_the_next() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_lock_that_ends_during_the_release_does_not_stay_taken() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().sync_time(Duration::ZERO).start().await;
+    let (client, member) = (patient(&cluster, 0), cluster.member(0));
+    let take = async |lease| {
+        grant(&client, lease).await;
+        let name = "l".into();
+        client
+            .lock()
+            .lock(ferrite_proto::v3lockpb::LockRequest { name, lease })
+            .await
+    };
+    let key = take(1).await.expect("the lock").into_inner().key;
+    let release = async {
+        eventually("the second call waits", WAIT_TIMEOUT, async || {
+            get(&client, "l/2").await
+        })
+        .await;
+        member.set_sync_time(Duration::from_secs(4));
+        let (mut locks, request) = (
+            client.lock(),
+            ferrite_proto::v3lockpb::UnlockRequest { key },
+        );
+        tokio::time::timeout(Duration::from_millis(300), locks.unlock(request)).await
+    };
+    tokio::select! {
+        _ = take(2) => panic!("the lock is held"),
+        released = release => assert!(released.is_err(), "the release waits for its sync"),
+    }
+    member.set_sync_time(Duration::ZERO);
+    eventually("the key is deleted", WAIT_TIMEOUT, async || {
+        get(&client, "l/2").await.is_none().then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_ended_call_does_not_delete_the_key_of_the_holder() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().sync_time(Duration::ZERO).start().await;
