@@ -49,8 +49,6 @@ enum Next {
     Chunk,
     /// The rest of a body without chunks.
     Content,
-    /// The rest of a body that ends with the connection. No probe fits into it, so the end of the input ends the call.
-    ContentUntilClose,
 }
 
 type SharedNext = Arc<Mutex<Next>>;
@@ -124,7 +122,6 @@ impl<S: Io + AsFd> WatchedStream<S> {
             Next::StatusLine => STATUS_LINE_START.get(self.sent_early),
             Next::Chunk => Some(&b'0'),
             Next::Nothing | Next::Content => None,
-            Next::ContentUntilClose => return Err(io::ErrorKind::UnexpectedEof.into()),
         };
         if let Some(byte) = byte.filter(|_| self.probes < STATUS_LINE_START.len())
             && let Poll::Ready(1) = Pin::new(&mut self.stream).poll_write(cx, &[*byte])?
@@ -246,10 +243,9 @@ impl<F: Future<Output = Result<Response<B>, E>>, B: Body, E> Future for WatchedC
         let response = ready!(self.response.as_mut().poll(cx))?;
         let has_length = response.headers().contains_key(CONTENT_LENGTH)
             || response.body().size_hint().exact().is_some();
-        *self.next.lock() = match (has_length, self.may_chunk) {
-            (true, _) => Next::Content,
-            (false, true) => Next::Chunk,
-            (false, false) => Next::ContentUntilClose,
+        *self.next.lock() = match self.may_chunk && !has_length {
+            true => Next::Chunk,
+            false => Next::Content,
         };
         let next = Arc::clone(&self.next);
         Poll::Ready(Ok(response.map(|body| WatchedBody { body, next })))

@@ -115,6 +115,7 @@ impl<B: HttpBody<Data = Bytes, Error = hyper::Error> + Unpin> Resumed<B> {
     ) -> Result<Bytes, Exhausted> {
         let began = Instant::now();
         let _arriving = memory.map(|it| it.await_request(length));
+        let mut arrival = memory.map(|it| it.arrival());
         let mut whole = Vec::with_capacity(length);
         whole.extend_from_slice(&first);
         drop(first);
@@ -123,9 +124,9 @@ impl<B: HttpBody<Data = Bytes, Error = hyper::Error> + Unpin> Resumed<B> {
         {
             whole.reserve_exact(data.len());
             whole.extend_from_slice(&data);
-            if let Some(memory) = memory {
+            if let Some((memory, arrival)) = memory.zip(arrival.as_mut()) {
                 memory.record_progress(data.len());
-                memory.check_arrival(length, began.elapsed(), whole.len() >= length)?;
+                arrival.check(length, began.elapsed(), whole.len() >= length)?;
             }
         }
         Ok(whole.into())

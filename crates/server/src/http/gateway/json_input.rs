@@ -75,6 +75,7 @@ impl JsonInput {
     ) -> Result<Option<Vec<u8>>, InputError> {
         let (mut values, mut reservations) = (ValueDecoder::new(limit), Vec::new());
         let (began, mut received) = (std::time::Instant::now(), 0);
+        let mut arrival = budget.memory().map(|it| it.arrival());
         while let Some(piece) = poll_fn(|cx| self.poll_piece(cx)).await {
             let piece = piece.map_err(|_| JsonError::Invalid("unexpected EOF".to_owned()))?;
             if let Some(memory) = budget.memory() {
@@ -89,8 +90,8 @@ impl JsonInput {
             values.push(&piece);
             received += piece.len();
             let value = values.next_value()?;
-            if let Some(memory) = budget.memory() {
-                (memory.check_arrival(received, began.elapsed(), value.is_some()))
+            if let Some(arrival) = &mut arrival {
+                (arrival.check(2 * received, began.elapsed(), value.is_some()))
                     .map_err(|_| InputError::Exhausted)?;
             }
             if value.is_some() {

@@ -36,6 +36,8 @@ pub struct ClientMemory {
     responses_max: usize,
     requests_max: usize,
     usage: Arc<Usage>,
+    /// Bytes of the large requests that arrive slowly.
+    slow_requests: AtomicUsize,
     /// Wakes the calls that wait for room for something large.
     large_room: Notify,
     /// Whether a client that reads quickly has waited for that room since the last check.
@@ -111,6 +113,7 @@ impl ClientMemory {
             responses_max: budget.bytes(Share::Responses),
             requests_max: budget.bytes(Share::Requests),
             usage,
+            slow_requests: AtomicUsize::new(0),
             large_room: Notify::new(),
             is_wanted: AtomicBool::new(false),
             shared: Mutex::default(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use ferrite_node::pacing::constants::SLOW_READ_TIME;
 
 use super::reservation::Kind;
-use super::{CallMemory, LARGE_BYTES, Reservation};
+use super::{CallMemory, ClientMemory, ConnectionMemory, LARGE_BYTES, Reservation};
 
 /// Memory of a call besides its messages: the state of its stream, its headers and its futures.
 pub const CALL_BYTES: usize = 6 << 10;
@@ -20,6 +20,60 @@ const HEAVY_DIVISOR: usize = 32;
 /// The requests in progress take all the memory that this one may use.
 #[derive(Debug)]
 pub struct Exhausted;
+
+/// A request that is arriving.
+pub struct Arrival<'a> {
+    connection: &'a ConnectionMemory,
+    /// The bytes with which it is admitted as a slow request.
+    slow_bytes: usize,
+}
+
+impl Arrival<'_> {
+    /// Checks a request of this size that has been arriving for `elapsed`. Bytes that were admitted once are never refused.
+    ///
+    /// # Errors
+    /// [`Exhausted`]: the request must fail.
+    pub fn check(
+        &mut self,
+        bytes: usize,
+        elapsed: Duration,
+        is_complete: bool,
+    ) -> Result<(), Exhausted> {
+        let (all, is_slow) = (&self.connection.all, elapsed > SLOW_READ_TIME);
+        if bytes < LARGE_BYTES || !(is_slow || is_complete) {
+            return Ok(());
+        }
+        self.connection
+            .sends_slowly
+            .store(is_slow, Ordering::Relaxed);
+        let more = bytes.saturating_sub(self.slow_bytes);
+        if is_complete || more == 0 {
+            return Ok(());
+        }
+        if !all.has_slow_room(more) {
+            return Err(Exhausted);
+        }
+        all.slow_requests.fetch_add(more, Ordering::Relaxed);
+        self.slow_bytes = bytes;
+        Ok(())
+    }
+}
+
+impl Drop for Arrival<'_> {
+    fn drop(&mut self) {
+        if self.slow_bytes > 0 {
+            let slow_requests = &self.connection.all.slow_requests;
+            slow_requests.fetch_sub(self.slow_bytes, Ordering::Relaxed);
+        }
+    }
+}
+
+impl ClientMemory {
+    /// Slow requests may take half of the share.
+    fn has_slow_room(&self, bytes: usize) -> bool {
+        self.slow_requests.load(Ordering::Relaxed) + bytes <= self.requests_max / 2
+    }
+}
 
 impl CallMemory {
     /// Counts a request of this many bytes. The last quarter of the share is kept for connections that hold little, and half of that for
@@ -35,7 +89,12 @@ impl CallMemory {
         );
         let ceiling = match bytes {
             _ if held + bytes <= LARGE_BYTES => usize::MAX,
-            LARGE_BYTES.. if self.connection.sends_slowly.load(Ordering::Relaxed) => max / 2,
+            LARGE_BYTES..
+                if self.connection.sends_slowly.load(Ordering::Relaxed)
+                    && !all.has_slow_room(bytes) =>
+            {
+                0
+            }
             _ if held > max / HEAVY_DIVISOR => max - max / 4,
             LARGE_BYTES.. => max - max / 8,
             _ => max,
@@ -59,26 +118,11 @@ impl CallMemory {
         }
     }
 
-    /// Checks a request of this size that has been arriving for `elapsed`. Slow requests may take half of the share.
-    ///
-    /// # Errors
-    /// [`Exhausted`]: the request must fail.
-    pub fn check_arrival(
-        &self,
-        bytes: usize,
-        elapsed: Duration,
-        is_complete: bool,
-    ) -> Result<(), Exhausted> {
-        let (all, is_slow) = (&self.connection.all, elapsed > SLOW_READ_TIME);
-        if bytes < LARGE_BYTES || !(is_slow || is_complete) {
-            return Ok(());
-        }
-        self.connection
-            .sends_slowly
-            .store(is_slow, Ordering::Relaxed);
-        match is_complete || all.usage.requests.get() <= all.requests_max / 2 {
-            true => Ok(()),
-            false => Err(Exhausted),
+    /// Begins to follow the arrival of a request.
+    pub fn arrival(&self) -> Arrival<'_> {
+        Arrival {
+            connection: &self.connection,
+            slow_bytes: 0,
         }
     }
 

@@ -101,13 +101,19 @@ fn slow_uploads_and_long_keys_leave_room_for_other_requests() {
     let upload = |client: &Arc<CallMemory>| client.reserve_request(MIB).ok();
     let mut uploads: Vec<_> = clients.iter().map_while(upload).collect();
     assert!(upload(&call(&all)).is_none());
-    let mut client = clients.iter();
-    let fails = |it: &Arc<CallMemory>| it.check_arrival(MIB, STALL_TIME, false).is_err();
-    while client.next().is_some_and(fails) {
-        uploads.remove(0);
+    let mut arrivals: Vec<_> = clients.iter().map(|it| it.arrival()).collect();
+    // The second check refuses none of those that the first has admitted.
+    for _ in 0..2 {
+        arrivals.retain_mut(|it| it.check(MIB, STALL_TIME, false).is_ok());
+        assert_eq!(arrivals.len(), 18);
     }
-    assert_eq!(uploads.len(), 18);
-    assert!(upload(&clients[0]).is_none() && upload(&call(&all)).is_some());
+    uploads.truncate(20);
+    assert!(upload(&clients[39]).is_none() && upload(&call(&all)).is_some());
+    drop(arrivals);
+    assert!(
+        upload(&clients[39]).is_some(),
+        "quick requests do not count"
+    );
     drop(uploads);
     let watchers = std::iter::from_fn(|| clients[0].reserve_lasting(MIB).ok());
     assert_eq!(watchers.take(100).collect::<Vec<_>>().len(), 9);
