@@ -360,16 +360,18 @@ async fn versions_are_checked_every_four_seconds() {
     followed().await;
     let older = "3.6.0".parse().expect("a version");
     let mut looked = Vec::new();
-    for _ in 0..2 {
-        node.set_storage_version(older);
+    for _ in 0..3 {
         let begun = Instant::now();
+        // A check can correct the version before the test sees it.
         while stored().as_deref() != Some("3.6.0") {
+            node.set_storage_version(older);
             assert!(begun.elapsed() < Duration::from_secs(30), "{:?}", stored());
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         looked.push(followed().await);
     }
-    let apart = looked[1] - looked[0];
+    // The first check may be that of the start.
+    let apart = looked[2] - looked[1];
     let expected = Duration::from_millis(3_500)..Duration::from_secs(8);
     assert!(expected.contains(&apart), "{apart:?}");
     stop(running).await;

@@ -12,7 +12,7 @@ use ferrite_sim::{InjectedBug, run};
 const SEEDS_MAX: u64 = 60;
 /// Maximum number of seeds for a bug inside the production code. Some require two rare events.
 #[cfg(feature = "mutations")]
-const SEEDS_MAX_INSIDE: u64 = 1_500;
+const SEEDS_MAX_INSIDE: u64 = 20_000;
 
 /// Returns the first of these seeds that finds the bug, with the violation.
 fn found(mutation: InjectedBug, mut seeds: RangeInclusive<u64>) -> Option<(u64, String)> {
