@@ -13,6 +13,13 @@ const SEEDS_MAX: u64 = 60;
 /// Maximum number of seeds for a bug inside the production code. Some require two rare events.
 #[cfg(feature = "mutations")]
 const SEEDS_MAX_INSIDE: u64 = 20_000;
+/// The seeds from which the search for the rarest bugs begins. They only save time, and the test prints the current ones.
+#[cfg(feature = "mutations")]
+const FIRST_SEEDS: [(&str, u64); 3] = [
+    ("confirm-by-any-answer", 1_963),
+    ("early-leader-ends-leases", 1_462),
+    ("flush-during-install", 1_127),
+];
 
 /// Returns the first of these seeds that finds the bug, with the violation.
 fn found(mutation: InjectedBug, mut seeds: RangeInclusive<u64>) -> Option<(u64, String)> {
@@ -34,7 +41,9 @@ fn every_injected_bug_in_a_production_crate_is_found() {
     let inside =
         InjectedBug::all().filter(|mutation| matches!(mutation, InjectedBug::InProduction(_)));
     let outcomes = common::parallel(inside, |mutation| {
-        (mutation, found(mutation, 1..=SEEDS_MAX_INSIDE))
+        let known = FIRST_SEEDS.iter().find(|it| it.0 == mutation.name());
+        let first = known.map_or(1, |it| it.1);
+        (mutation, found(mutation, first..=SEEDS_MAX_INSIDE))
     });
     assert!(outcomes.len() >= 25, "{} mistakes", outcomes.len());
     let mut missed = Vec::new();
