@@ -4,6 +4,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+
 use crate::error::Error;
 use crate::moment::Moment;
 use crate::names::{self, ChangesName, FileName, FullName, Mark};
@@ -120,15 +122,23 @@ impl Catalog {
     pub async fn read(storage: &Storage) -> Result<Self, Error> {
         let state = State::read(storage).await?;
         let mut catalog = Self::list(storage).await?;
-        for series in &mut catalog.series {
+        for (age, series) in catalog.series.iter_mut().rev().enumerate() {
             let name = format!("{}/{}", series.name, names::SERIES);
-            let info = storage.get_optional(&name).await?.unwrap_or_default();
+            let state = state.as_ref().filter(|state| state.series == series.name);
+            let (info, problem) = match storage.get_optional(&name).await {
+                Ok(info) => (
+                    info.unwrap_or_default(),
+                    format!("{name} is archived or lost"),
+                ),
+                // A run needs the cluster of the last series to continue it.
+                Err(error) if age == 0 && state.is_none() => return Err(error),
+                Err(error) => (Bytes::new(), error.to_string()),
+            };
             if let Ok(info) = serde_json::from_slice::<SeriesInfo>(&info) {
                 series.reason = info.reason;
                 series.cluster_id = info.cluster_id;
             } else {
-                let state = state.as_ref().filter(|state| state.series == series.name);
-                series.reason = format!("the reason is unknown: {name} is archived or lost");
+                series.reason = format!("the reason is unknown: {problem}");
                 series.cluster_id = state.map_or(0, |state| state.cluster_id);
             }
         }

@@ -7,7 +7,7 @@ use crate::catalog::Series;
 use crate::error::Error;
 use crate::history::{Chosen, History, Target};
 use crate::moment::Moment;
-use crate::names::{FullName, Mark};
+use crate::names::{FileName, FullName, Mark};
 
 /// Checks that the latest state that can be restored is the latest one that was saved.
 ///
@@ -22,10 +22,16 @@ pub fn refuse_incomplete(history: &History, chosen: &Chosen) -> Result<(), Error
     let state = history.catalog().state.as_ref().filter(|state| {
         state.series == series.name || state.full_ms.is_some() && !history.is_one_series()
     });
-    let named = series
-        .changes
+    let cut = series
+        .cut
         .iter()
-        .map(|file| (&series.name, file.name.to));
+        .filter_map(|path| FileName::parse(path.rsplit('/').next()?));
+    let cut = cut.map(|name| match name {
+        FileName::Full(full) => full.revision,
+        FileName::Changes(changes) => changes.to,
+    });
+    let named = series.changes.iter().map(|file| file.name.to).chain(cut);
+    let named = named.map(|revision| (&series.name, revision));
     match named
         .chain(state.map(|state| (&state.series, state.revision)))
         .max()

@@ -8,7 +8,7 @@ use crate::moment::Moment;
 /// File with the state of the last run in a folder.
 pub const STATE: &str = "state.json";
 /// Directory with the numbered states of a bucket.
-pub const STATES: &str = "state";
+pub const STATES: &str = "state-files";
 /// File that describes a series.
 pub const SERIES: &str = "series.json";
 const ENCRYPTED: &str = ".age";

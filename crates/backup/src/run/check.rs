@@ -15,6 +15,7 @@ use crate::catalog::Catalog;
 use crate::error::Error;
 use crate::names::{Checksum, FullName, Mark};
 use crate::seal;
+use crate::state::age_max;
 use crate::storage::Content;
 
 /// Bytes that a round may read again. With a round every ten seconds, this is about 2 GB a day.
@@ -33,6 +34,8 @@ const LIST_FILES_PER_ROUND: usize = 100;
 const LIST_ROUNDS_MAX: usize = 360;
 /// Number of failed reads of a listed file after which the backup does not rely on it.
 const FAILURES_MAX: u32 = 3;
+/// Bytes a second below which a read from a folder counts as hanging.
+const FOLDER_RATE_MIN: u64 = 1 << 20;
 
 /// What the series must contain.
 pub struct Expected {
@@ -48,7 +51,7 @@ pub struct Expected {
 pub struct Findings {
     /// The snapshot that the round has expected.
     pub full: FullName,
-    /// Whether the latest state can be restored; `None` if the round has not listed the backup.
+    /// Whether the latest state can be restored; `None` if the round has not found that out.
     pub is_complete: Option<bool>,
     /// Whether a file was found to be damaged for the first time.
     pub has_new_damage: bool,
@@ -148,8 +151,15 @@ impl Checker {
             self.read_again().await;
         }
         if self.round >= self.list_at || self.listed_with.as_ref() != Some(&expected.full) {
-            match Catalog::list(&self.context.storage).await {
-                Ok(catalog) => is_complete = Some(self.examine(&catalog, &expected).await),
+            match watched(
+                &self.context,
+                "the listing",
+                0,
+                Catalog::list(&self.context.storage),
+            )
+            .await
+            {
+                Ok(catalog) => is_complete = self.examine(&catalog, &expected).await,
                 Err(error) => {
                     self.context.status.failed(&error);
                     self.context.status.cleaned(Some(&error.to_string()));
@@ -164,8 +174,8 @@ impl Checker {
         (self, findings)
     }
 
-    /// Does the work that follows a listing. Returns whether the latest state can be restored.
-    async fn examine(&mut self, catalog: &Catalog, expected: &Expected) -> bool {
+    /// Does the work that follows a listing. Returns whether the latest state can be restored, if that is known.
+    async fn examine(&mut self, catalog: &Catalog, expected: &Expected) -> Option<bool> {
         self.update(catalog, expected);
         for path in self.paths(Entry::is_due) {
             self.read(&path).await;
@@ -193,7 +203,13 @@ impl Checker {
             self.paths(|entry| entry.condition == Condition::Archived)
                 .len(),
         );
-        self.is_complete(&self.only(catalog, Entry::is_usable), expected)
+        let is_complete = self.is_complete(&self.only(catalog, Entry::is_usable), expected);
+        // A snapshot that cannot be read back has mended nothing, so the pauses between snapshots must keep growing.
+        let is_doubtful = self
+            .files
+            .values()
+            .any(|entry| entry.is_latest && entry.failures > 0);
+        (!is_complete || !is_doubtful).then_some(is_complete)
     }
 
     fn paths(&self, is_selected: impl Fn(&Entry) -> bool) -> BTreeSet<String> {
@@ -273,7 +289,8 @@ impl Checker {
         let was_usable = entry.is_usable();
         let failures = std::mem::take(&mut entry.failures);
         entry.round = self.round;
-        entry.condition = match check(&self.context, path, entry.sum).await {
+        let checked = check(&self.context, path, entry.sum);
+        entry.condition = match watched(&self.context, path, entry.sum.bytes, checked).await {
             Ok(()) => Condition::Whole,
             Err(Error::Archived { .. }) => Condition::Archived,
             Err(error @ Error::Damaged { .. }) => {
@@ -287,6 +304,8 @@ impl Checker {
                 // A download also fails if the local disk is full.
                 entry.failures = failures + u32::from(!matches!(error, Error::Io { .. }));
                 status.failed(&error);
+                // A round whose reads time out can take hours.
+                status.cleaned(Some(&error.to_string()));
                 Condition::Failed(error.to_string())
             }
         };
@@ -387,10 +406,28 @@ impl Checker {
     /// Deletes files in their order, up to the first error.
     async fn delete(&mut self, paths: Vec<String>) -> Result<(), Error> {
         for path in paths {
-            self.context.storage.delete(&path).await?;
+            watched(&self.context, &path, 0, self.context.storage.delete(&path)).await?;
             self.files.remove(&path);
         }
         Ok(())
+    }
+}
+
+/// Waits for a call that reads this many bytes, and reports it while it hangs. Only the calls to a folder have no time limit.
+async fn watched<T>(context: &Context, what: &str, bytes: u64, call: impl Future<Output = T>) -> T {
+    if context.storage.folder().is_none() {
+        return call.await;
+    }
+    let (mut call, every) = (std::pin::pin!(call), context.settings.every);
+    let mut limit = age_max(every).saturating_add(Duration::from_secs(bytes / FOLDER_RATE_MIN));
+    loop {
+        if let Ok(result) = tokio::time::timeout(limit, &mut call).await {
+            return result;
+        }
+        let text = format!("the disk of the backup does not answer a call for {what}");
+        context.status.report("warn", &text);
+        context.status.cleaned(Some(&text));
+        limit = every;
     }
 }
 

@@ -15,6 +15,8 @@ use crate::restore_support::{restored, try_restore};
 use crate::tool::{compact, one_member, put};
 
 const CODE: &str = "InjectedFault";
+/// No command needs the result of this call, because the state has the cluster's ID too.
+const OPTIONAL: &str = "GET series.json";
 /// How many calls of each kind fail in turn in a run. Later ones are repetitions of each interval.
 const CALLS_MAX: usize = 6;
 /// Number of runs at the same time.
@@ -31,7 +33,13 @@ struct Fault {
 }
 
 fn kind(call: &Call) -> String {
-    let files = ["full-", "changes-", "series.json", "state.json", "state/"];
+    let files = [
+        "full-",
+        "changes-",
+        "series.json",
+        "state.json",
+        "state-files/",
+    ];
     let file = files.into_iter().find(|part| call.name.contains(part));
     format!("{} {}", call.method, file.unwrap_or("all"))
 }
@@ -88,8 +96,9 @@ async fn no_restore_or_verification_succeeds_with_less() {
     for fault in verifications {
         fault.inject(&bucket);
         let outcome = backup.outcome("verify", &endpoints);
-        assert_eq!(outcome.code(), Some(1), "{fault:?}: {outcome:?}");
-        assert!(outcome.stderr.contains(CODE), "{fault:?}: {outcome:?}");
+        let fails = fault.kind != OPTIONAL;
+        let found = (outcome.code(), outcome.stderr.contains(CODE));
+        assert_eq!(found, (Some(fails.into()), fails), "{fault:?}: {outcome:?}");
     }
 }
 
@@ -138,7 +147,7 @@ async fn run_with(cluster: &Cluster, objects: &Objects, fault: Option<&Fault>) -
     let must_report = Cell::new(fault.is_some_and(|fault| {
         let deletes =
             fault.kind.starts_with("DELETE") && matches!(fault.refusal, Refusal::AfterEffect(_));
-        fault.is_lasting && !deletes
+        fault.is_lasting && !deletes && fault.kind != OPTIONAL
     }));
     let running = RefCell::new(backup.start_until("").await);
     eventually(

@@ -4,7 +4,9 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use ferrite_testkit::{Cluster, Outcome, TestProcess, WAIT_TIMEOUT, ferrite_program, run};
+use ferrite_testkit::{
+    Cluster, Outcome, TestProcess, WAIT_TIMEOUT, eventually, ferrite_program, run,
+};
 
 use crate::health::{health, metric, observed};
 use crate::memory_bucket::{KEEP, Objects, expired_and_kept, old_backup};
@@ -78,6 +80,40 @@ async fn a_restore_refuses_to_end_before_the_last_saved_revision() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_name_of_a_cut_file_shows_what_was_saved() {
+    let (cluster, client) = one_member().await;
+    let (backup, _) = in_folder(&cluster, &old_backup(&cluster, &client).await);
+    fs::remove_dir_all(backup.folder().join("state-files")).expect("a deletion");
+    fs::write(backup.files("changes-").pop().expect("a file"), "").expect("a cut file");
+    let (outcome, _) = try_restore(&backup, &[]);
+    assert!(
+        outcome.stderr.contains("revision 8 was saved"),
+        "{outcome:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_that_hangs_is_unhealthy() {
+    let (cluster, _client) = one_member().await;
+    let (backup, port) = observed(&cluster);
+    let running = backup.start().await;
+    // Opening a pipe waits for a writer.
+    let name = format!("full-{:019}-20200101T000000000Z-r-0-00000000.db.gz", 1);
+    let pipe = backup.files("full-")[0]
+        .with_file_name(name)
+        .display()
+        .to_string();
+    assert_eq!(
+        run(Path::new("mkfifo"), &[pipe], WAIT_TIMEOUT).code(),
+        Some(0)
+    );
+    let is_reported = async || running.log().contains("does not answer").then_some(());
+    eventually("the hang is reported", 3 * WAIT_TIMEOUT, is_reported).await;
+    health(port, 503, "does not answer").await;
+    assert_eq!(running.terminate().await.code(), Some(0));
+}
+
 /// Runs `etcdutl` while system calls for a path fail with EIO. Returns `None` if there was no such call.
 fn with_error(
     backup: &Backup,
@@ -107,7 +143,7 @@ async fn no_failed_system_call_makes_a_restore_return_less() {
     let (cluster, client) = one_member().await;
     let (backup, _) = in_folder(&cluster, &old_backup(&cluster, &client).await);
     // The state would show that a revision is missing.
-    fs::remove_dir_all(backup.folder().join("state")).expect("a deletion");
+    fs::remove_dir_all(backup.folder().join("state-files")).expect("a deletion");
     let whole = try_restore(&backup, &[]).0.stdout;
     let [full, changes] =
         ["full-", "changes-"].map(|part| backup.files(part).pop().expect("a file"));

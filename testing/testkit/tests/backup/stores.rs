@@ -57,7 +57,7 @@ async fn the_state_moves_on_before_an_object_has_too_many_versions() {
     let bucket = MemoryBucket::start(Objects::new()).await;
     let (backup, _) = bucket.backup(&cluster);
     backup.start().await.terminate().await;
-    let first = bucket.names("state/").remove(0);
+    let first = bucket.names("state-files/").remove(0);
     let mut state: Value = serde_json::from_slice(&bucket.content().objects[&first]).expect("JSON");
     // Version 0.2.0 has continued the backup, and has used up the versions of its file.
     let write_as_0_2 = |state: &Value| {
@@ -73,9 +73,9 @@ async fn the_state_moves_on_before_an_object_has_too_many_versions() {
         is_change.then_some(Refusal::BeforeEffect("MaxVersionsExceeded"))
     });
     let running = backup.start_until("continuing after revision").await;
-    let expected = [9, 10].map(|number| format!("state/{number:019}.json"));
+    let expected = [9, 10].map(|number| format!("state-files/{number:019}.json"));
     eventually("the state has moved", WAIT_TIMEOUT, async || {
-        (bucket.names("state/") == expected).then_some(())
+        (bucket.names("state-files/") == expected).then_some(())
     })
     .await;
 
@@ -121,6 +121,21 @@ async fn a_waiting_run_with_an_expired_key_is_unhealthy_until_its_file_is_renewe
     write("NEW");
     first.saved(put(&client, "k", "1").await).await;
     health(port, 200, "saved up to").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changes_are_saved_while_listings_fail() {
+    let (cluster, client) = one_member().await;
+    let bucket = MemoryBucket::start(Objects::new()).await;
+    let (backup, port) = bucket.backup(&cluster);
+    let _running = backup.start().await;
+    bucket.refuse(|call| (call.method == "LIST").then_some(Refusal::BeforeEffect("AccessDenied")));
+    health(port, 503, "AccessDenied").await;
+    put(&client, "k", "1").await;
+    eventually("the change is saved", WAIT_TIMEOUT, async || {
+        bucket.names("changes-").pop()
+    })
+    .await;
 }
 
 /// Starts a run, and waits for a first snapshot whose requests are repeated.
