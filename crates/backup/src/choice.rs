@@ -22,16 +22,19 @@ pub fn refuse_incomplete(history: &History, chosen: &Chosen) -> Result<(), Error
     let state = history.catalog().state.as_ref().filter(|state| {
         state.series == series.name || state.full_ms.is_some() && !history.is_one_series()
     });
-    let cut = series
-        .cut
-        .iter()
-        .filter_map(|path| FileName::parse(path.rsplit('/').next()?));
-    let cut = cut.map(|name| match name {
-        FileName::Full(full) => full.revision,
-        FileName::Changes(changes) => changes.to,
+    let cut = history.catalog().series.iter().flat_map(|series| {
+        series.cut.iter().filter_map(move |path| {
+            Some(match FileName::parse(path.rsplit('/').next()?)? {
+                FileName::Full(full) => (&series.name, full.revision),
+                FileName::Changes(changes) => (&series.name, changes.to),
+            })
+        })
     });
-    let named = series.changes.iter().map(|file| file.name.to).chain(cut);
-    let named = named.map(|revision| (&series.name, revision));
+    let named = series
+        .changes
+        .iter()
+        .map(|file| (&series.name, file.name.to))
+        .chain(cut);
     match named
         .chain(state.map(|state| (&state.series, state.revision)))
         .max()

@@ -95,10 +95,43 @@ impl State {
     /// # Errors
     /// The store does not respond, or a newer version of the layout is in use.
     pub async fn read(storage: &Storage) -> Result<Option<Self>, Error> {
+        let files = storage.list(Some(names::STATES)).await?;
+        let mut paths: Vec<String> = files.into_iter().map(|file| file.name).collect();
+        paths.retain(|path| names::is_numbered_state(path));
+        let numbered = Self::read_numbered(storage, &paths).await?;
+        Self::unless_superseded(storage, numbered).await
+    }
+
+    /// Reads the state that this one is about to replace, without a listing while its file exists. A run that takes over
+    /// continues the counter, so its first write is at most one ahead of this state.
+    ///
+    /// # Errors
+    /// The same as for [`State::read`].
+    pub async fn read_previous(&self, storage: &Storage) -> Result<Option<Self>, Error> {
+        if storage.folder().is_some() {
+            return Self::unless_superseded(storage, None).await;
+        }
+        let [first, last] = [
+            self.counter.saturating_sub(1),
+            self.counter.saturating_add(1),
+        ]
+        .map(|counter| counter / WRITES_PER_FILE);
+        let paths: Vec<String> = (first..=last).map(names::numbered_state).collect();
+        match Self::read_numbered(storage, &paths).await? {
+            None => Self::read(storage).await,
+            numbered => Self::unless_superseded(storage, numbered).await,
+        }
+    }
+
+    /// Returns a numbered state, or the content of `state.json` if that is newer.
+    async fn unless_superseded(
+        storage: &Storage,
+        numbered: Option<Self>,
+    ) -> Result<Option<Self>, Error> {
         let single = storage.get_optional(names::STATE).await?;
         let supersedes = single.as_deref().map(crc32c::crc32c);
         let single = Self::parse(names::STATE, &single.unwrap_or_default())?;
-        Ok(match (single, Self::read_numbered(storage).await?) {
+        Ok(match (single, numbered) {
             (Some(single), None) => Some(Self {
                 supersedes,
                 ..single
@@ -113,10 +146,9 @@ impl State {
         })
     }
 
-    async fn read_numbered(storage: &Storage) -> Result<Option<Self>, Error> {
-        let files = storage.list(Some(names::STATES)).await?;
-        let paths = files.iter().rev().map(|file| &file.name);
-        for path in paths.filter(|path| names::is_numbered_state(path)) {
+    /// Reads the last valid one of these files.
+    async fn read_numbered(storage: &Storage, paths: &[String]) -> Result<Option<Self>, Error> {
+        for path in paths.iter().rev() {
             let content = storage.get_optional(path).await?.unwrap_or_default();
             if let Some(state) = Self::parse(path, &content)? {
                 return Ok(Some(state));

@@ -109,9 +109,9 @@ async fn try_acquire(context: &Context) -> Result<Option<State>, Error> {
     Ok(Some(own))
 }
 
-/// Whether no other run has taken over the backup.
-pub async fn is_owner(context: &Context) -> Result<bool, Error> {
+/// Whether no other run has taken over the backup. `next` is the state that this run is about to write.
+pub async fn is_owner(context: &Context, next: &State) -> Result<bool, Error> {
     // If the state was deleted, this run stays the owner. Its next save writes the file again.
-    let state = State::read(&context.storage).await?;
+    let state = next.read_previous(&context.storage).await?;
     Ok(state.is_none_or(|state| state.run == context.run))
 }

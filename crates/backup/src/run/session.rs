@@ -128,13 +128,10 @@ struct Stored {
 async fn store(context: Context, save: Save, state: State) -> Stored {
     let mut bytes = None;
     let written = async {
-        let is_owner = owner::is_owner(&context).await;
-        if matches!(is_owner, Ok(false)) {
+        if !owner::is_owner(&context, &state).await? {
             return Ok(None);
         }
         bytes = Some(save.store(&context, &state.series).await?);
-        // Changes that two runs store are harmless, so only the state needs a known owner.
-        is_owner?;
         state.write(&context.storage).await?;
         Ok(Some(state))
     };

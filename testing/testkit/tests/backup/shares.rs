@@ -91,6 +91,11 @@ async fn the_name_of_a_cut_file_shows_what_was_saved() {
         outcome.stderr.contains("revision 8 was saved"),
         "{outcome:?}"
     );
+    for full in &backup.files("full-")[1..] {
+        fs::write(full, "").expect("a cut file");
+    }
+    let (outcome, _) = try_restore(&backup, &[]);
+    assert!(outcome.stderr.contains("add --series 1"), "{outcome:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -131,9 +131,11 @@ async fn changes_are_saved_while_listings_fail() {
     let _running = backup.start().await;
     bucket.refuse(|call| (call.method == "LIST").then_some(Refusal::BeforeEffect("AccessDenied")));
     health(port, 503, "AccessDenied").await;
-    put(&client, "k", "1").await;
-    eventually("the change is saved", WAIT_TIMEOUT, async || {
-        bucket.names("changes-").pop()
+    let revision = put(&client, "k", "1").await;
+    eventually("the state has the change", WAIT_TIMEOUT, async || {
+        let name = bucket.names("state-files/").pop()?;
+        let state: Value = serde_json::from_slice(&bucket.content().objects[&name]).ok()?;
+        (state["revision"] == revision).then_some(())
     })
     .await;
 }
