@@ -122,7 +122,7 @@ impl Catalog {
     pub async fn read(storage: &Storage) -> Result<Self, Error> {
         let state = State::read(storage).await?;
         let mut catalog = Self::list(storage).await?;
-        for (age, series) in catalog.series.iter_mut().rev().enumerate() {
+        for series in &mut catalog.series {
             let name = format!("{}/{}", series.name, names::SERIES);
             let state = state.as_ref().filter(|state| state.series == series.name);
             let (info, problem) = match storage.get_optional(&name).await {
@@ -130,8 +130,6 @@ impl Catalog {
                     info.unwrap_or_default(),
                     format!("{name} is archived or lost"),
                 ),
-                // A run needs the cluster of the last series to continue it.
-                Err(error) if age == 0 && state.is_none() => return Err(error),
                 Err(error) => (Bytes::new(), error.to_string()),
             };
             if let Ok(info) = serde_json::from_slice::<SeriesInfo>(&info) {

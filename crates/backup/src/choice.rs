@@ -18,7 +18,7 @@ pub fn refuse_incomplete(history: &History, chosen: &Chosen) -> Result<(), Error
     else {
         return Ok(());
     };
-    // A later series has lost nothing if it never had a snapshot.
+    // A later series has lost nothing if it never had a snapshot. Only the state can tell that.
     let state = history.catalog().state.as_ref().filter(|state| {
         state.series == series.name || state.full_ms.is_some() && !history.is_one_series()
     });
@@ -30,10 +30,14 @@ pub fn refuse_incomplete(history: &History, chosen: &Chosen) -> Result<(), Error
             })
         })
     });
-    let named = series
-        .changes
-        .iter()
-        .map(|file| (&series.name, file.name.to))
+    let counts = |other: &&Series| other.name == series.name || history.catalog().state.is_none();
+    let named = (history.catalog().series.iter().filter(counts))
+        .flat_map(|series| {
+            series
+                .changes
+                .iter()
+                .map(|file| (&series.name, file.name.to))
+        })
         .chain(cut);
     match named
         .chain(state.map(|state| (&state.series, state.revision)))

@@ -38,8 +38,7 @@ pub struct State {
     pub series: String,
     /// The last saved revision.
     pub revision: i64,
-    /// Checksums of the changes of this revision, as the watch delivered them. `None` if the revision came with a
-    /// snapshot.
+    /// Checksums of the changes of this revision, as the watch delivered them. `None` if the cluster had none of them.
     pub revision_sums: Option<Sums>,
     /// The last known time at which this revision was the latest one, in milliseconds since 1970.
     pub time_ms: i64,
@@ -117,9 +116,18 @@ impl State {
         ]
         .map(|counter| counter / WRITES_PER_FILE);
         let paths: Vec<String> = (first..=last).map(names::numbered_state).collect();
-        match Self::read_numbered(storage, &paths).await? {
-            None => Self::read(storage).await,
-            numbered => Self::unless_superseded(storage, numbered).await,
+        let latest = match Self::read_numbered(storage, &paths).await {
+            Ok(None) => return Self::read(storage).await,
+            Ok(numbered) => Self::unless_superseded(storage, numbered).await,
+            Err(error) => Err(error),
+        };
+        match latest {
+            // S3 refuses to read an absent file without the permission to list. The file of the last write exists.
+            Err(error @ Error::Store { .. }) => {
+                let written = Self::read_numbered(storage, &paths[..1]).await?;
+                written.ok_or(error).map(Some)
+            }
+            latest => latest,
         }
     }
 
@@ -128,7 +136,19 @@ impl State {
         storage: &Storage,
         numbered: Option<Self>,
     ) -> Result<Option<Self>, Error> {
-        let single = storage.get_optional(names::STATE).await?;
+        let single = storage
+            .get_optional(names::STATE)
+            .await
+            .map_err(|error| match error {
+                Error::Store {
+                    action,
+                    name,
+                    source,
+                } if storage.folder().is_some() => Error::store(action, &name)(format!(
+                    "{source}; if only this file is unreadable, move it away"
+                )),
+                error => error,
+            })?;
         let supersedes = single.as_deref().map(crc32c::crc32c);
         let single = Self::parse(names::STATE, &single.unwrap_or_default())?;
         Ok(match (single, numbered) {
@@ -187,9 +207,14 @@ impl State {
         text.push('\n');
         let path = match storage.folder() {
             Some(_) => names::STATE.to_owned(),
-            None => names::numbered_state(self.counter / WRITES_PER_FILE),
+            None => self.numbered_file(),
         };
         storage.put(&path, Content::Bytes(text.into())).await
+    }
+
+    /// The file of this state in a bucket.
+    pub fn numbered_file(&self) -> String {
+        names::numbered_state(self.counter / WRITES_PER_FILE)
     }
 
     /// The first numbered file to keep. It is the one before that of this state, which a reader may just have listed.

@@ -10,12 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::schedule::PAUSE_INTERVALS;
-use super::{Context, retention};
+use super::{Context, hanging, retention};
 use crate::catalog::Catalog;
 use crate::error::Error;
 use crate::names::{Checksum, FullName, Mark};
 use crate::seal;
-use crate::state::age_max;
 use crate::storage::Content;
 
 /// Bytes that a round may read again. With a round every ten seconds, this is about 2 GB a day.
@@ -34,8 +33,6 @@ const LIST_FILES_PER_ROUND: usize = 100;
 const LIST_ROUNDS_MAX: usize = 360;
 /// Number of failed reads of a listed file after which the backup does not rely on it.
 const FAILURES_MAX: u32 = 3;
-/// Bytes a second below which a read from a folder counts as hanging.
-const FOLDER_RATE_MIN: u64 = 1 << 20;
 
 /// What the series must contain.
 pub struct Expected {
@@ -55,6 +52,8 @@ pub struct Findings {
     pub is_complete: Option<bool>,
     /// Whether a file was found to be damaged for the first time.
     pub has_new_damage: bool,
+    /// The last numbered state file, if the round has listed the backup.
+    pub last_state: Option<String>,
 }
 
 /// The result of the last attempt to read a file.
@@ -146,7 +145,7 @@ impl Checker {
     /// Does the work of one interval.
     pub async fn round(mut self, expected: Expected) -> (Self, Findings) {
         self.round += 1;
-        let mut is_complete = None;
+        let (mut is_complete, mut last_state) = (None, None);
         if self.round < self.list_at {
             self.read_again().await;
         }
@@ -159,7 +158,10 @@ impl Checker {
             )
             .await
             {
-                Ok(catalog) => is_complete = self.examine(&catalog, &expected).await,
+                Ok(mut catalog) => {
+                    is_complete = self.examine(&catalog, &expected).await;
+                    last_state = catalog.state_files.pop();
+                }
                 Err(error) => {
                     self.context.status.failed(&error);
                     self.context.status.cleaned(Some(&error.to_string()));
@@ -169,6 +171,7 @@ impl Checker {
         let findings = Findings {
             full: expected.full,
             is_complete,
+            last_state,
             has_new_damage: std::mem::take(&mut self.has_new_damage),
         };
         (self, findings)
@@ -182,7 +185,7 @@ impl Checker {
         }
         self.read_again().await;
         let cleaned = self.clean(catalog, expected).await;
-        let changed = cleaned.and(self.mark().await);
+        let changed = cleaned.and(watched(&self.context, "a mark", 0, self.mark()).await);
         let status = &self.context.status;
         let error = changed.err().inspect(|error| status.failed(error));
         let error = error.map(|error| error.to_string());
@@ -413,22 +416,13 @@ impl Checker {
     }
 }
 
-/// Waits for a call that reads this many bytes, and reports it while it hangs. Only the calls to a folder have no time limit.
+/// Waits for a call that reads this many bytes, and reports it while it hangs.
 async fn watched<T>(context: &Context, what: &str, bytes: u64, call: impl Future<Output = T>) -> T {
-    if context.storage.folder().is_none() {
-        return call.await;
-    }
-    let (mut call, every) = (std::pin::pin!(call), context.settings.every);
-    let mut limit = age_max(every).saturating_add(Duration::from_secs(bytes / FOLDER_RATE_MIN));
-    loop {
-        if let Ok(result) = tokio::time::timeout(limit, &mut call).await {
-            return result;
-        }
-        let text = format!("the disk of the backup does not answer a call for {what}");
-        context.status.report("warn", &text);
-        context.status.cleaned(Some(&text));
-        limit = every;
-    }
+    let report = |text: &str| {
+        context.status.report("warn", text);
+        context.status.cleaned(Some(text));
+    };
+    hanging::watched(context, what, bytes, call, report).await
 }
 
 /// Compares a stored file with its checksum.

@@ -16,6 +16,7 @@ use pb::watch_request::RequestUnion;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::Context;
@@ -133,6 +134,85 @@ async fn is_compacted_at(client: &Client, revision: i64) -> Result<bool, Status>
     }
 }
 
+/// Watches all keys from a revision on.
+async fn watch_from(
+    client: &Client,
+    start_revision: i64,
+) -> Result<
+    (
+        mpsc::Sender<pb::WatchRequest>,
+        tonic::Streaming<pb::WatchResponse>,
+    ),
+    Status,
+> {
+    let create = pb::WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
+            key: "\0".into(),
+            range_end: "\0".into(),
+            start_revision,
+            fragment: true,
+            ..Default::default()
+        })),
+    };
+    // The request stream stays open until this sender is dropped.
+    let (requests, receiver) = mpsc::channel(1);
+    let mut request =
+        tonic::Request::new(tokio_stream::once(create).chain(ReceiverStream::new(receiver)));
+    let leader = tonic::metadata::MetadataValue::from_static("true");
+    request.metadata_mut().insert("hasleader", leader);
+    Ok((requests, client.watch().watch(request).await?.into_inner()))
+}
+
+/// Reads the checksums of the changes of a revision that is not in the future; `None` if the cluster has none of them.
+pub async fn sums_of(client: &Client, wanted: i64) -> Result<Option<Sums>, Status> {
+    if wanted <= 1 {
+        return Ok(None);
+    }
+    // A watch does not say that a compaction has left no change of a revision.
+    let may_be_empty = is_compacted_at(client, wanted).await?;
+    let patience = if may_be_empty {
+        PATIENCE_MIN
+    } else {
+        SILENCE_MAX
+    };
+    let ((_open, mut responses), mut sums) = (watch_from(client, wanted).await?, None::<Sums>);
+    loop {
+        let response = match tokio::time::timeout(patience, responses.message()).await {
+            Err(_) if may_be_empty => return Ok(None),
+            Err(_) => None,
+            Ok(response) => response?,
+        };
+        let response = response.ok_or_else(|| Status::unavailable("the watch delivers nothing"))?;
+        if response.compact_revision != 0 {
+            return Ok(None);
+        }
+        if response.canceled {
+            return Err(Status::unavailable(response.cancel_reason));
+        }
+        for event in response
+            .events
+            .iter()
+            .filter(|event| revision(event) == wanted)
+        {
+            sums.get_or_insert_default().add(event);
+        }
+        if !response.events.is_empty() && !response.fragment {
+            return Ok(sums);
+        }
+    }
+}
+
+/// Whether the changes that the cluster has for a revision are the expected ones.
+pub async fn are_same(
+    client: &Client,
+    revision: i64,
+    found: Sums,
+    expected: Sums,
+) -> Result<bool, Status> {
+    Ok(found == expected
+        || found.puts == expected.puts && is_compacted_at(client, revision).await?)
+}
+
 /// Starts to receive the changes after a position. The task ends when the receiver is dropped.
 pub fn start(context: &Context, from: Position) -> mpsc::Receiver<Received> {
     let (sender, receiver) = mpsc::channel(BATCHES_MAX);
@@ -217,26 +297,9 @@ impl Follower {
             return Ended::Interrupted(reason);
         }
         self.at.raft_term = now.raft_term;
-        let create = pb::WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
-                key: "\0".into(),
-                range_end: "\0".into(),
-                // If the next revision was compacted, this start is refused. Its deletions may be gone.
-                start_revision: self.at.revision,
-                fragment: true,
-                ..Default::default()
-            })),
-        };
-        // The request stream stays open until this sender is dropped.
-        let (requests, receiver) = mpsc::channel(1);
-        if requests.try_send(create).is_err() {
-            return Ended::Broken(None);
-        }
-        let mut request = tonic::Request::new(ReceiverStream::new(receiver));
-        let leader = tonic::metadata::MetadataValue::from_static("true");
-        request.metadata_mut().insert("hasleader", leader);
-        let mut responses = match client.watch().watch(request).await {
-            Ok(responses) => responses.into_inner(),
+        // If the next revision was compacted, this start is refused. Its deletions may be gone.
+        let (_open, mut responses) = match watch_from(client, self.at.revision).await {
+            Ok(watch) => watch,
             Err(status) => return Ended::Broken(Some(status)),
         };
         let mut has_changes = false;
@@ -376,12 +439,8 @@ impl Follower {
     /// Checks that the last revision has the same changes as before. In a restored cluster, they can be others.
     async fn compare(&self, client: &Client, expected: Sums) -> Result<(), Ended> {
         let revision = self.at.revision;
-        let is_same = self.repeated == expected
-            || self.repeated.puts == expected.puts
-                && is_compacted_at(client, revision)
-                    .await
-                    .map_err(|status| Ended::Broken(Some(status)))?;
-        match is_same {
+        let is_same = are_same(client, revision, self.repeated, expected).await;
+        match is_same.map_err(|status| Ended::Broken(Some(status)))? {
             true => Ok(()),
             false => Err(Ended::Interrupted(format!(
                 "the cluster was restored: revision {revision} has other changes than before"

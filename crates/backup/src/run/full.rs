@@ -12,7 +12,7 @@ use ferrite_mvcc::schema::Bucket;
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
-use super::Context;
+use super::{Context, hanging};
 use crate::database::{self, Auth};
 use crate::error::Error;
 use crate::moment::Moment;
@@ -81,13 +81,17 @@ pub async fn store(
     revises: bool,
 ) -> Result<Arc<Prepared>, Error> {
     let path = format!("{series}/{}", prepared.name);
-    if revises {
-        // The snapshot must never exist without its mark.
-        let empty = Content::Bytes(Bytes::new());
-        context.storage.put(&Mark::Revises.of(&path), empty).await?;
-    }
-    let content = Content::File(Arc::clone(&prepared.sealed));
-    context.storage.put(&path, content).await?;
+    let stored = async {
+        if revises {
+            // The snapshot must never exist without its mark.
+            let empty = Content::Bytes(Bytes::new());
+            context.storage.put(&Mark::Revises.of(&path), empty).await?;
+        }
+        let content = Content::File(Arc::clone(&prepared.sealed));
+        context.storage.put(&path, content).await
+    };
+    let report = |text: &str| context.status.full_failed(&text);
+    hanging::watched(&context, &path, prepared.name.sum.bytes, stored, report).await?;
     Ok(prepared)
 }
 

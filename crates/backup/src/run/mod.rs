@@ -14,6 +14,7 @@ mod check;
 mod clock;
 pub(crate) mod follow;
 mod full;
+mod hanging;
 pub mod http;
 pub(crate) mod leases;
 mod owner;

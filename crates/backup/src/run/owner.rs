@@ -109,9 +109,17 @@ async fn try_acquire(context: &Context) -> Result<Option<State>, Error> {
     Ok(Some(own))
 }
 
-/// Whether no other run has taken over the backup. `next` is the state that this run is about to write.
-pub async fn is_owner(context: &Context, next: &State) -> Result<bool, Error> {
+/// Whether no other run has taken over the backup. `next` is the state that this run is about to write, and `listed` the
+/// last state file of the last listing. A run that stood still within a save can have missed a successor's move to that file.
+pub async fn is_owner(
+    context: &Context,
+    next: &State,
+    listed: Option<String>,
+) -> Result<bool, Error> {
     // If the state was deleted, this run stays the owner. Its next save writes the file again.
-    let state = next.read_previous(&context.storage).await?;
+    let state = match listed > Some(next.numbered_file()) {
+        true => State::read(&context.storage).await?,
+        false => next.read_previous(&context.storage).await?,
+    };
     Ok(state.is_none_or(|state| state.run == context.run))
 }

@@ -1,7 +1,7 @@
 //! Chooses the series of a session: continues the last one, or begins a new one if that is impossible.
 
 use super::Context;
-use super::follow::{self, Position};
+use super::follow::{self, Current, Position};
 use crate::catalog::Catalog;
 use crate::error::Error;
 use crate::moment::Moment;
@@ -47,23 +47,23 @@ pub async fn start(
             now.cluster_id, series.cluster_id
         )),
         (None, Some(((series, point), _))) => {
-            let text = format!("continuing after revision {}", point.revision);
-            context.status.report("info", &text);
-            let is_known = state.series == series.name && state.revision == point.revision;
-            return Ok(Start {
-                series: series.name.clone(),
-                at: Position {
-                    revision: point.revision,
-                    sums: state.revision_sums.filter(|_| is_known),
-                    cluster_id: now.cluster_id,
-                    raft_term: if is_known { state.raft_term } else { 0 },
-                },
-                current: now.revision,
-                confirmed: (now.revision != point.revision).then_some(point.time),
-                full: series.fulls.last().map(|full| full.name.clone()),
-            });
+            if state.series == series.name
+                && let Some(at) = position_at(context, state, point.revision, now).await?
+            {
+                let text = format!("continuing after revision {}", point.revision);
+                context.status.report("info", &text);
+                return Ok(Start {
+                    series: series.name.clone(),
+                    at,
+                    current: now.revision,
+                    confirmed: (now.revision != point.revision).then_some(point.time),
+                    full: series.fulls.last().map(|full| full.name.clone()),
+                });
+            }
+            Some("the state of the backup is missing or outdated, and does not show that the cluster is the same".to_owned())
         }
     };
+    let sums = follow::sums_of(&context.client, now.revision).await?;
     if let Some(reason) = &reason {
         context.status.gap();
         let text = format!("{reason}; starting again with a full snapshot");
@@ -78,7 +78,7 @@ pub async fn start(
         series: create(context, &catalog, &info).await?,
         at: Position {
             revision: now.revision,
-            sums: None,
+            sums,
             cluster_id: now.cluster_id,
             raft_term: now.raft_term,
         },
@@ -86,6 +86,35 @@ pub async fn start(
         confirmed: None,
         full: None,
     })
+}
+
+/// Returns the position at the last revision of the files; `None` if the cluster may be another one with the same ID. Only the state
+/// has checksums to compare. It has another revision if a run was killed between its two writes, or if files are lost.
+async fn position_at(
+    context: &Context,
+    state: &State,
+    revision: i64,
+    now: Current,
+) -> Result<Option<Position>, Error> {
+    let (client, mut sums) = (&context.client, state.revision_sums);
+    if revision != state.revision {
+        let Some(expected) = sums.filter(|_| now.revision >= revision.max(state.revision)) else {
+            return Ok(None);
+        };
+        let Some(found) = follow::sums_of(client, state.revision).await? else {
+            return Ok(None);
+        };
+        if !follow::are_same(client, state.revision, found, expected).await? {
+            return Ok(None);
+        }
+        sums = follow::sums_of(client, revision).await?;
+    }
+    Ok(Some(Position {
+        revision,
+        sums,
+        cluster_id: now.cluster_id,
+        raft_term: state.raft_term,
+    }))
 }
 
 /// Creates the next series. Returns its name.

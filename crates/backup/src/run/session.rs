@@ -51,6 +51,8 @@ pub struct Session<'a> {
     context: &'a Context,
     /// The state that was last written.
     state: State,
+    /// See [`Findings::last_state`].
+    listed_state: Option<String>,
     start: Start,
     clock: Clock,
     recorder: Recorder,
@@ -125,10 +127,10 @@ struct Stored {
 }
 
 /// Stores changes and the state.
-async fn store(context: Context, save: Save, state: State) -> Stored {
+async fn store(context: Context, save: Save, state: State, listed: Option<String>) -> Stored {
     let mut bytes = None;
     let written = async {
-        if !owner::is_owner(&context, &state).await? {
+        if !owner::is_owner(&context, &state, listed).await? {
             return Ok(None);
         }
         bytes = Some(save.store(&context, &state.series).await?);
@@ -186,6 +188,7 @@ impl<'a> Session<'a> {
         Self {
             context,
             state: state.clone(),
+            listed_state: None,
             clock,
             recorder: Recorder::new(start.at, confirmed, now),
             schedule: Schedule::new(&context.settings, start.full.clone(), state, now),
@@ -379,7 +382,12 @@ impl<'a> Session<'a> {
         };
         self.schedule.describe(&mut state);
         self.saving_to = save.last.revision;
-        self.saving = Task::spawn(store(self.context.clone(), save, state));
+        self.saving = Task::spawn(store(
+            self.context.clone(),
+            save,
+            state,
+            self.listed_state.take(),
+        ));
     }
 
     /// Takes the result of a save. Returns `false` if another run writes to the backup.
@@ -473,6 +481,7 @@ impl<'a> Session<'a> {
 
     fn checked(&mut self, checker: Checker, findings: Findings) {
         self.checker = Some(checker);
+        self.listed_state = findings.last_state.or(self.listed_state.take());
         // A snapshot that was stored during the round has replaced what the round has found.
         if self.schedule.last() != Some(&findings.full) {
             return;

@@ -147,7 +147,8 @@ async fn run_with(cluster: &Cluster, objects: &Objects, fault: Option<&Fault>) -
     let must_report = Cell::new(fault.is_some_and(|fault| {
         let deletes =
             fault.kind.starts_with("DELETE") && matches!(fault.refusal, Refusal::AfterEffect(_));
-        fault.is_lasting && !deletes && fault.kind != OPTIONAL
+        // A save does not need the absent `state.json`.
+        fault.is_lasting && !deletes && ![OPTIONAL, "GET state.json"].contains(&&fault.kind[..])
     }));
     let running = RefCell::new(backup.start_until("").await);
     eventually(

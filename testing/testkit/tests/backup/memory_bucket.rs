@@ -197,21 +197,20 @@ pub async fn old_backup(cluster: &Cluster, client: &Client) -> Objects {
             for _ in 3..=5 {
                 compact(client, put(client, "k", "unsaved").await).await;
             }
-        } else {
-            // A run without a state takes a snapshot.
-            bucket
-                .content()
-                .objects
-                .retain(|name, _| !name.starts_with("state"));
+        } else if let Some(name) = bucket.names("state-files/").pop() {
+            // A run takes a snapshot if its state names none.
+            let objects = &mut bucket.content().objects;
+            let mut state: serde_json::Value =
+                serde_json::from_slice(&objects[&name]).expect("JSON");
+            state["full_ms"].take();
+            objects.insert(name, state.to_string().into());
         }
         let running = backup.start().await;
         assert_eq!(put(client, "k", &saved.to_string()).await, saved);
         backup.saved(saved).await;
         running.terminate().await;
     }
-    // Such a run must also assume that its snapshot has other users.
     let objects = bucket.content().objects.clone().into_iter();
-    let objects = objects.filter(|(name, _)| !name.ends_with(".revises"));
     objects
         .map(|(name, object)| (with_hours(&name), object))
         .collect()

@@ -253,6 +253,8 @@ async fn exact(kinds: &[ServerKind]) {
             last = revision;
         }
         match n {
+            // The state of an empty cluster has no checksums by which the next run could recognize it.
+            40 => backups.saved(last).await,
             80 => backups.kill(),
             100 => backups.run("continuing after revision").await,
             140 => backups.stop_stores().await,

@@ -129,7 +129,10 @@ async fn changes_are_saved_while_listings_fail() {
     let bucket = MemoryBucket::start(Objects::new()).await;
     let (backup, port) = bucket.backup(&cluster);
     let _running = backup.start().await;
-    bucket.refuse(|call| (call.method == "LIST").then_some(Refusal::BeforeEffect("AccessDenied")));
+    bucket.refuse(|call| {
+        (call.method == "LIST" || call.name == "state.json")
+            .then_some(Refusal::BeforeEffect("AccessDenied"))
+    });
     health(port, 503, "AccessDenied").await;
     let revision = put(&client, "k", "1").await;
     eventually("the state has the change", WAIT_TIMEOUT, async || {
@@ -202,4 +205,67 @@ async fn a_part_or_a_download_that_hangs_is_repeated() {
     assert_eq!(hanging.lock().expect("no panic").replace(Method::GET), None);
     restored(&backup, &[]);
     assert_eq!(*hanging.lock().expect("no panic"), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_outdated_state_continues_only_the_same_cluster() {
+    let (cluster, client) = one_member().await;
+    let bucket = MemoryBucket::start(Objects::new()).await;
+    let (backup, _) = bucket.backup(&cluster);
+    put(&client, "k", "old").await;
+    backup.start().await.terminate().await;
+    // The revision of this state came with the snapshot.
+    let name = bucket.names("state-files/").remove(0);
+    let outdated = bucket.content().objects[&name].clone();
+    for _ in 0..2 {
+        let running = backup.start_until("continuing after revision").await;
+        backup.saved(put(&client, "old", "1").await).await;
+        running.terminate().await;
+        bucket
+            .content()
+            .objects
+            .insert(name.clone(), outdated.clone());
+    }
+    assert_eq!(backup.list().len(), 1);
+
+    let member = cluster.member(0);
+    member.kill9();
+    fs::remove_dir_all(member.data_dir()).expect("the data is deleted");
+    cluster.start_all().await;
+    let client = cluster.client(0);
+    for _ in 0..10 {
+        put(&client, "k", "new").await;
+    }
+    let running = backup.start().await;
+    backup.saved(put(&client, "k", "newest").await).await;
+    running.terminate().await;
+    assert_eq!(backup.ok("get", &["", "--prefix"]), "k\nnewest\n");
+
+    // The remaining changes show that the first series is not the latest one.
+    let snapshot = bucket.names("/full-").pop().expect("a snapshot");
+    bucket
+        .content()
+        .objects
+        .retain(|it, _| *it != name && *it != snapshot);
+    let (outcome, _) = try_restore(&backup, &[]);
+    assert!(
+        outcome.stderr.contains("revision 12 was saved"),
+        "{outcome:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_notices_a_successor_in_a_later_state_file() {
+    let (cluster, _) = one_member().await;
+    let bucket = MemoryBucket::start(Objects::new()).await;
+    let running = bucket.backup(&cluster).0.start().await;
+    let name = bucket.names("state-files/").remove(0);
+    let mut state: Value = serde_json::from_slice(&bucket.content().objects[&name]).expect("JSON");
+    (state["counter"], state["run"]) = (1000.into(), "another".into());
+    let later = name.replace("0.json", "1.json");
+    bucket
+        .content()
+        .objects
+        .insert(later, state.to_string().into());
+    running.logs("has taken over this backup").await;
 }
