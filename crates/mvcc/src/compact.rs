@@ -225,7 +225,7 @@ impl Store {
             let Some(version) = version else { break };
             let pair = self.backend.get(Bucket::Key, &version.key().encode());
             let pair = pair.map_err(io::Error::other)?;
-            let copy = spill.append(&pair.ok_or(io::ErrorKind::NotFound)?)?;
+            let copy = spill.write(&pair.ok_or(io::ErrorKind::NotFound)?)?;
             self.state.write().index.held.add_copy(&version, copy);
             bytes += version.stored_bytes();
             if bytes >= COPY_BYTES {

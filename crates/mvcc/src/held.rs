@@ -31,6 +31,15 @@ impl Held {
         self.versions.len()
     }
 
+    pub(crate) fn contains(&self, key: &Arc<[u8]>, version: &Version) -> bool {
+        !self.versions.is_empty()
+            && (self.versions).contains_key(&(
+                Arc::clone(key),
+                version.tombstone,
+                version.revision(),
+            ))
+    }
+
     /// Size of the copied pairs.
     pub(crate) fn copied_bytes(&self) -> u64 {
         self.copied_bytes

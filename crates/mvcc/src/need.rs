@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::key_range::KeyRange;
+use crate::write::Event;
 
 /// The versions that one reader needs: those of a key range that were written and replaced within bounds.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,6 +29,24 @@ impl Need {
             written_by: i64::MAX,
             keys: (Bytes::new(), Bytes::from_static(&[0])),
             reads_pairs: false,
+        }
+    }
+
+    /// The pairs that these events have written. The events are in the order of their revisions.
+    pub(crate) fn written_by<'e>(events: impl Iterator<Item = &'e Event> + Clone) -> Self {
+        let keys = events.clone().map(|event| &event.kv.key[..]);
+        let (first, last) = (keys.clone().min(), keys.max());
+        let mut revisions = events.map(|event| event.kv.mod_revision);
+        let from = revisions.next().unwrap_or_default();
+        Need {
+            replaced_after: from,
+            replaced_by: i64::MAX,
+            written_by: revisions.last().unwrap_or(from),
+            keys: (
+                Bytes::copy_from_slice(first.unwrap_or_default()),
+                end_after(last.unwrap_or_default()),
+            ),
+            reads_pairs: true,
         }
     }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::error::Error;
-use crate::need::{Need, end_after};
+use crate::need::Need;
 use crate::pairs::{Entry, read_stored};
 use crate::pin::Pin;
 use crate::store::Store;
@@ -26,22 +26,13 @@ impl Store {
         &self,
         events: impl Iterator<Item = &'e Event> + Clone,
     ) -> Result<PreviousValues<'_>, Error> {
-        let keys = events.clone().map(|event| &event.kv.key[..]);
-        let (first, last) = (keys.clone().min(), keys.max());
-        let mut revisions = events.map(|event| event.kv.mod_revision);
-        let from = revisions.next().unwrap_or_default();
-        let replaced_by = revisions.last().unwrap_or(from);
+        let written = Need::written_by(events);
         let state = self.state.read();
-        let oldest = (from - 1).max(state.compacted);
+        let oldest = (written.replaced_after - 1).max(state.compacted);
         let need = Need {
             replaced_after: oldest,
-            replaced_by,
-            written_by: replaced_by,
-            keys: (
-                Bytes::copy_from_slice(first.unwrap_or_default()),
-                end_after(last.unwrap_or_default()),
-            ),
-            reads_pairs: true,
+            replaced_by: written.written_by,
+            ..written
         };
         Ok(PreviousValues {
             store: self,

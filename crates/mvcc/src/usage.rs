@@ -28,7 +28,7 @@ impl Store {
             let span = KeyRange::From(&prefix);
             resume = (state.index).walk_versions(span, &resume, SLICE_KEYS, |history, version| {
                 is_inside = is_inside && history.key.starts_with(&prefix);
-                if !is_inside {
+                if !is_inside || state.index.held.contains(&history.key, version) {
                     return;
                 }
                 if *history.key != *key {

@@ -47,6 +47,8 @@ pub struct Batch {
     events: Vec<Event>,
     /// Memory of the events in bytes.
     event_memory: usize,
+    /// The part of it that the values take.
+    value_bytes: usize,
     /// Set if several watchers want the previous values.
     previous: Option<PreviousCache>,
     /// Number of queued deliveries of this batch. It changes only under the lock of the registry.
@@ -126,6 +128,7 @@ impl Batch {
             free_bytes: AtomicUsize::new(cache_bytes(event_memory)),
         });
         Batch {
+            value_bytes: events.iter().map(|event| event.kv.value.len()).sum(),
             events,
             event_memory,
             previous,
@@ -144,6 +147,12 @@ impl Batch {
             size_of_val(&*cache.cells) + cache_bytes(self.event_memory)
         });
         size_of::<Batch>() + self.event_memory + previous
+    }
+
+    /// The memory of a copy without the values, in bytes; `None` if such a copy would save little.
+    pub fn detached_memory(&self) -> Option<usize> {
+        let rest = size_of::<Batch>() + self.event_memory - self.value_bytes;
+        (self.memory() > INLINE_BYTES && rest < self.value_bytes).then_some(rest)
     }
 
     /// The events.

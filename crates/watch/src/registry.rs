@@ -56,6 +56,17 @@ pub struct Allowance {
     pub bytes: usize,
     /// It takes no revision that is larger than this.
     pub revision_bytes: usize,
+    /// Set if the stream does not keep large values, and reads them while it sends. The store has them from this revision on.
+    pub detaches_from: Option<i64>,
+}
+
+impl Allowance {
+    /// The memory that the stream would keep of a batch.
+    fn memory_of(self, batch: &Batch) -> usize {
+        let first = batch.events().first().map(|event| event.kv.mod_revision);
+        let detaches = self.detaches_from.is_some() && self.detaches_from <= first;
+        (batch.detached_memory().filter(|_| detaches)).unwrap_or(batch.memory())
+    }
 }
 
 impl Default for Allowance {
@@ -63,6 +74,7 @@ impl Default for Allowance {
         Allowance {
             bytes: 1 << 20,
             revision_bytes: usize::MAX,
+            detaches_from: None,
         }
     }
 }
@@ -184,13 +196,11 @@ pub struct HistoryPage {
 }
 
 impl HistoryPage {
-    /// The memory that the deliveries of this page keep alive, in bytes.
-    pub fn memory(&self) -> usize {
-        let selections = self.selections.values().map(Selection::memory);
-        match self.selections.is_empty() {
-            true => 0,
-            false => self.batch.memory() + selections.sum::<usize>(),
-        }
+    /// Whether a stream may keep the deliveries of this page.
+    pub fn is_within(&self, allowance: Allowance) -> bool {
+        let selections: usize = self.selections.values().map(Selection::memory).sum();
+        self.selections.is_empty()
+            || allowance.memory_of(&self.batch) + selections <= allowance.revision_bytes
     }
 }
 
@@ -290,7 +300,8 @@ fn count_within(queue: &VecDeque<Queued>, allowance: Allowance) -> usize {
         else {
             return true;
         };
-        let fits = bytes < allowance.bytes.max(1) && batch.memory() <= allowance.revision_bytes;
+        let fits = bytes < allowance.bytes.max(1)
+            && allowance.memory_of(batch) <= allowance.revision_bytes;
         bytes += batch.memory();
         fits
     };

@@ -337,7 +337,7 @@ impl WatchStream {
         let deliveries = match store.history(plan.from(), SLICE_EVENTS_MAX, allowance.bytes) {
             Ok(history) => {
                 let page = plan.into_page(history.events, history.next, store.current_revision());
-                if page.memory() > allowance.revision_bytes {
+                if !page.is_within(allowance) {
                     return Ok(Step::TooLarge(Origin::History));
                 }
                 self.hub.0.state.lock().registry.deliver_history(page)

@@ -73,14 +73,18 @@ impl<B: HttpBody<Data = Bytes, Error = hyper::Error> + Unpin> Resumed<B> {
             if data.len() < end {
                 data = self.gather(data, end, memory).await?;
             }
-            if is_compressed
-                && let Some([1, _, _, _, _, compressed @ ..]) = data.get(..end)
-                && let Some(inflated) = inflate(compressed, receive_max)
-            {
+            if is_compressed && let Some([1, _, _, _, _, compressed @ ..]) = data.get(..end) {
+                let expected = stated_length(compressed).min(receive_max);
                 drop(reservation);
-                reservation = reserve(inflated.len())?;
-                self.put_back(Bytes::copy_from_slice(&data[end..]));
-                data = inflated;
+                reservation = reserve(expected.max(compressed.len()))?;
+                if let Some(inflated) = inflate(compressed, expected, receive_max) {
+                    if inflated.len() > PREFIX_BYTES + expected {
+                        // The buffer has grown by doubling.
+                        reservation = reserve(2 * inflated.len())?;
+                    }
+                    self.put_back(Bytes::copy_from_slice(&data[end..]));
+                    data = inflated;
+                }
             }
         }
         self.put_back(data);
@@ -175,15 +179,20 @@ fn announced_length(data: &[u8]) -> Option<usize> {
     usize::try_from(u32::from_be_bytes(length)).ok()
 }
 
+/// The uncompressed length at the end of gzip data. The client may have appended other bytes.
+fn stated_length(compressed: &[u8]) -> usize {
+    (compressed.last_chunk()).map_or(0, |length| u32::from_le_bytes(*length) as usize)
+}
+
 /// Returns the uncompressed message with its prefix; `None` if it is invalid or longer than `receive_max`.
-fn inflate(compressed: &[u8], receive_max: usize) -> Option<Bytes> {
-    let mut message = vec![0; PREFIX_BYTES];
+fn inflate(compressed: &[u8], expected: usize, receive_max: usize) -> Option<Bytes> {
+    let mut message = Vec::with_capacity(PREFIX_BYTES + expected);
+    message.resize(PREFIX_BYTES, 0);
     let mut decoder = GzDecoder::new(compressed).take(receive_max as u64 + 1);
     let length = decoder.read_to_end(&mut message).ok();
     let length = u32::try_from(length.filter(|length| *length <= receive_max)?).ok()?;
     put_prefix(&mut &mut message[..PREFIX_BYTES], length);
-    // The buffer has grown by doubling, and the allocator does not shrink it by less than half.
-    Some(Bytes::copy_from_slice(&message))
+    Some(message.into())
 }
 
 fn is_empty_data(frame: &Result<Frame<Bytes>, hyper::Error>) -> bool {

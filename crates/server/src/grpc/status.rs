@@ -212,6 +212,9 @@ pub fn watch_cancel_reason(error: &Status) -> String {
             ("InvalidArgument", AuthError::OldRevision)
         }
         Code::InvalidArgument => ("InvalidArgument", AuthError::UserEmpty),
+        code if error.message() == status(&ferrite_node::Error::TooManyRequests).message() => {
+            return format!("rpc error: code = {code:?} desc = {}", error.message());
+        }
         _ => ("PermissionDenied", AuthError::PermissionDenied),
     };
     format!("rpc error: code = {code} desc = {}", auth(known).message())
@@ -311,6 +314,8 @@ mod tests {
         }
         let other = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
         assert_eq!(watch_cancel_reason(&no_leader()), other);
+        let refused = watch_cancel_reason(&status(&ferrite_node::Error::TooManyRequests));
+        assert!(refused.ends_with("desc = etcdserver: too many requests"));
     }
 
     #[test]

@@ -16,6 +16,11 @@ const PURGE_DELAY_MS: c_long = 10_000;
 /// A process with less memory than this keeps mimalloc's default, so that free memory does not bring it closer to its limit.
 const LONG_DELAY_MIN_BYTES: u64 = 1 << 30;
 
+/// The delay for a process with less than [`SHORT_DELAY_BELOW_BYTES`]. In one second, a flood of large writes leaves about 30 MiB of
+/// free memory, which such a limit has no room for.
+const SHORT_DELAY_MS: c_long = 100;
+const SHORT_DELAY_BELOW_BYTES: u64 = 256 << 20;
+
 /// Interval at which an idle process checks whether free memory is due to be returned.
 const PURGE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -31,9 +36,13 @@ pub unsafe fn set_purge_delay(usable_bytes: Option<u64>) {
     unsafe { sys::mi_option_set_default(PURGE_DELAY_OPTION, delay_ms) }
 }
 
-/// The delay that replaces mimalloc's default, if the process is known to have enough memory.
+/// The delay that replaces mimalloc's default, if the process has much or little memory.
 fn purge_delay_ms(usable_bytes: Option<u64>) -> Option<c_long> {
-    (usable_bytes? >= LONG_DELAY_MIN_BYTES).then_some(PURGE_DELAY_MS)
+    match usable_bytes? {
+        ..SHORT_DELAY_BELOW_BYTES => Some(SHORT_DELAY_MS),
+        LONG_DELAY_MIN_BYTES.. => Some(PURGE_DELAY_MS),
+        _ => None,
+    }
 }
 
 /// Returns free memory to the system whenever the purge delay has passed. The allocator checks that delay only when the process
@@ -62,6 +71,7 @@ mod tests {
     #[test]
     fn a_process_below_one_gibibyte_keeps_the_short_purge_delay() {
         assert_eq!(purge_delay_ms(None), None);
+        assert_eq!(purge_delay_ms(Some(128 << 20)), Some(100));
         assert_eq!(purge_delay_ms(Some((1 << 30) - 1)), None);
         assert_eq!(purge_delay_ms(Some(1 << 30)), Some(10_000));
     }

@@ -60,6 +60,11 @@ impl CallBudget {
         (self.memory()).is_none_or(|memory| memory.has_large_room(Need::Read))
     }
 
+    /// Whether the call may hold something large that it can do without.
+    pub fn has_spare_room(&self) -> bool {
+        (self.memory()).is_none_or(|memory| memory.has_large_room(Need::Optional))
+    }
+
     /// Waits until the call may produce the next piece.
     pub async fn wait_for_room(&self) {
         if let Some(memory) = self.memory() {

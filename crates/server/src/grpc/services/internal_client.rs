@@ -252,7 +252,11 @@ impl Watcher {
             Some(budget) => {
                 let on_history = || {};
                 self.stream
-                    .next_within(&WatchBudget { budget, on_history })
+                    .next_within(&WatchBudget {
+                        budget,
+                        store: None,
+                        on_history,
+                    })
                     .await
             }
             None => self.stream.next().await,

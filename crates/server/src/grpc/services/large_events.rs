@@ -3,7 +3,8 @@
 //! Each message takes two passes. The first adds up the lengths of its events; the index knows those of the previous values. The
 //! second reads the previous values and encodes the events, one piece at a time while the client receives them.
 
-use ferrite_mvcc::{Error, Event, PreviousValues, field_bytes};
+use bytes::Bytes;
+use ferrite_mvcc::{Error, Event, EventValues, PreviousValues, field_bytes};
 use ferrite_node::failpoint_in_call;
 use ferrite_node::pacing::constants::WATCH_TURN_BYTES;
 use ferrite_node::state::watch_hub::WatchError;
@@ -37,6 +38,8 @@ const PREV_KV_FIELD: u32 = 3;
 pub struct LargeEvents<'a> {
     /// The response without its events.
     pub head: WatchResponse,
+    /// Set if the events lack their values.
+    pub values: Option<&'a EventValues<'a>>,
     /// Set if the watcher wants previous values.
     pub previous: Option<PreviousValues<'a>>,
     /// The size in bytes that a message must stay below, if the watcher accepts fragments.
@@ -47,7 +50,7 @@ pub struct LargeEvents<'a> {
     pub budget: &'a CallBudget,
 }
 
-/// Returns the status for a previous value that cannot be read.
+/// Returns the status for a value that cannot be read.
 pub fn unreadable(error: Error) -> Status {
     match error {
         Error::Damaged(reason) => status::watch_ended(&WatchError::Damaged(reason)),
@@ -88,9 +91,7 @@ impl LargeEvents<'_> {
             None => MessageSizer::new(MESSAGE_BYTES_MAX, false),
         };
         for (index, event) in events.enumerate() {
-            let previous = self.previous_length(event)?;
-            let length =
-                mvccpb::Event::from(event.clone()).encoded_len() + previous.map_or(0, field_bytes);
+            let length = self.lengths(event)?.event;
             if !sizer.add(event.kv.mod_revision, field_bytes(length)) {
                 return Ok((sizer.extent(), false));
             }
@@ -108,7 +109,7 @@ impl LargeEvents<'_> {
         responses: &mut ResponseSender<Outgoing<WatchResponse>>,
     ) -> Result<(), Status> {
         let compresses =
-            self.compressed && extent.bytes <= MESSAGE_BYTES_MAX && self.budget.has_large_room();
+            self.compressed && extent.bytes <= MESSAGE_BYTES_MAX && self.budget.has_spare_room();
         let whole = compresses.then(|| self.budget.keep(extent.bytes));
         let sender = (!compresses).then_some(&mut *responses);
         let mut pieces = Pieces::new(self.budget, sender, Outgoing::Piece);
@@ -135,9 +136,18 @@ impl LargeEvents<'_> {
         Ok(())
     }
 
-    fn previous_length(&self, event: &Event) -> Result<Option<usize>, Status> {
-        let previous = self.previous.as_ref().map(|values| values.length(event));
-        Ok(previous.transpose().map_err(unreadable)?.flatten())
+    fn lengths(&self, event: &Event) -> Result<Lengths, Status> {
+        let stored = self.values.map_or(Ok(None), |it| it.length(event));
+        let previous = (self.previous.as_ref()).map_or(Ok(None), |it| it.length(event));
+        let (stored, previous) = (stored.map_err(unreadable)?, previous.map_err(unreadable)?);
+        let pair = stored.unwrap_or_else(|| event.kv.encoded_len());
+        Ok(Lengths {
+            event: kind_of(event).encoded_len()
+                + field_bytes(pair)
+                + previous.map_or(0, field_bytes),
+            stored,
+            previous,
+        })
     }
 
     /// Encodes an event field by field, so that a large value is not copied at once. Returns its length.
@@ -146,34 +156,65 @@ impl LargeEvents<'_> {
         pieces: &mut Pieces<'_, T>,
         event: &Event,
     ) -> Result<usize, Status> {
-        let previous = self.previous_length(event)?;
-        let mut kind = mvccpb::Event::from(event.clone());
-        let length = kind.encoded_len() + previous.map_or(0, field_bytes);
-        let mut head = kind.kv.take().unwrap_or_default();
-        let value = std::mem::take(&mut head.value);
-        let tail = mvccpb::KeyValue {
-            lease: std::mem::take(&mut head.lease),
-            ..mvccpb::KeyValue::default()
-        };
-        put_field_head(&mut pieces.piece, EVENTS_FIELD, length);
-        kind.encode_raw(&mut pieces.piece);
-        put_field_head(&mut pieces.piece, KV_FIELD, event.kv.encoded_len());
-        head.encode_raw(&mut pieces.piece);
-        if !value.is_empty() {
-            put_field_head(&mut pieces.piece, VALUE_FIELD, value.len());
-            pieces.put(&value).await;
+        let lengths = self.lengths(event)?;
+        put_field_head(&mut pieces.piece, EVENTS_FIELD, lengths.event);
+        kind_of(event).encode_raw(&mut pieces.piece);
+        match self.values.zip(lengths.stored) {
+            Some((values, length)) => {
+                put_stored(pieces, KV_FIELD, length, || values.read(event)).await?
+            }
+            None => put_pair(pieces, event.kv.clone()).await,
         }
-        tail.encode_raw(&mut pieces.piece);
-        if let Some((values, pair_length)) = self.previous.as_ref().zip(previous) {
-            put_field_head(&mut pieces.piece, PREV_KV_FIELD, pair_length);
-            let read = |out: &mut Vec<u8>| {
-                out.extend_from_slice(&values.read(event).map_err(unreadable)?.unwrap_or_default());
-                Ok(())
-            };
-            pieces.put_read(read).await?;
+        if let Some((values, length)) = self.previous.as_ref().zip(lengths.previous) {
+            put_stored(pieces, PREV_KV_FIELD, length, || values.read(event)).await?;
         }
-        Ok(length)
+        Ok(lengths.event)
     }
+}
+
+/// The encoded lengths of an event, in bytes.
+struct Lengths {
+    event: usize,
+    /// That of its pair, if it is read from the store.
+    stored: Option<usize>,
+    previous: Option<usize>,
+}
+
+/// The event without its pairs.
+fn kind_of(event: &Event) -> mvccpb::Event {
+    mvccpb::Event {
+        kv: None,
+        ..event.clone().into()
+    }
+}
+
+async fn put_pair<T>(pieces: &mut Pieces<'_, T>, mut pair: mvccpb::KeyValue) {
+    put_field_head(&mut pieces.piece, KV_FIELD, pair.encoded_len());
+    let value = std::mem::take(&mut pair.value);
+    let tail = mvccpb::KeyValue {
+        lease: std::mem::take(&mut pair.lease),
+        ..mvccpb::KeyValue::default()
+    };
+    pair.encode_raw(&mut pieces.piece);
+    if !value.is_empty() {
+        put_field_head(&mut pieces.piece, VALUE_FIELD, value.len());
+        pieces.put(&value).await;
+    }
+    tail.encode_raw(&mut pieces.piece);
+}
+
+async fn put_stored<T>(
+    pieces: &mut Pieces<'_, T>,
+    field: u32,
+    length: usize,
+    read: impl Fn() -> Result<Option<Bytes>, Error>,
+) -> Result<(), Status> {
+    put_field_head(&mut pieces.piece, field, length);
+    let append = |out: &mut Vec<u8>| {
+        out.extend_from_slice(&read().map_err(unreadable)?.unwrap_or_default());
+        Ok(())
+    };
+    pieces.put_read(append).await
 }
 
 #[cfg(test)]
@@ -195,6 +236,7 @@ mod tests {
             };
             let large = LargeEvents {
                 head: WatchResponse::default(),
+                values: None,
                 previous: None,
                 fragment_limit: None,
                 compressed: false,

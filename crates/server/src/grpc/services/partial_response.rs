@@ -167,7 +167,7 @@ impl<M: Segmented> PartialResponse<M> {
         compressed: bool,
     ) -> Result<Response<M>, Status> {
         let compresses = compressed && self.size() <= COMPRESSED_MAX;
-        if self.deferred.is_empty() || (compresses && budget.has_large_room()) {
+        if self.deferred.is_empty() || (compresses && budget.has_spare_room()) {
             let _whole = (!self.deferred.is_empty()).then(|| budget.keep(self.size()));
             let mut response = Response::new(self.into_whole(store).await?);
             if compressed && !compresses {

@@ -78,7 +78,7 @@ impl<'a, T> Pieces<'a, T> {
             read(&mut self.piece)?;
             let length = self.piece.len() - start;
             let taken = match length - sent {
-                rest if rest <= LARGE_BYTES || has_room || self.budget.has_large_room() => rest,
+                rest if rest <= LARGE_BYTES || has_room || self.budget.has_spare_room() => rest,
                 _ if self.budget.takes_whole_values() => 0,
                 rest => (length / READS_MAX).clamp(SMALL_BYTES, rest),
             };

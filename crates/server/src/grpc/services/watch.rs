@@ -24,7 +24,7 @@ use super::large_events::{LargeEvents, unreadable};
 use super::leader::LeaderLost;
 use super::response_stream::{ResponseSender, ResponseStream};
 use super::traced::WatchSpans;
-use super::watch_budget::{self, LongKeys, WatchBudget};
+use super::watch_budget::{self, Detached, LongKeys, WatchBudget};
 use super::watch_load::{count_events, count_history_read};
 use super::{CallBudget, LocalMember, is_compressed, is_failure, requires_leader};
 use crate::grpc::credentials::Caller;
@@ -123,9 +123,10 @@ impl WatchService {
         let mut stream = self.member.node.watch_hub().open();
         let record = call.caller.record();
         let _registration = self.activity.streams.register(&stream, record);
-        let id = stream.id();
+        let (id, store) = (stream.id(), self.member.node.store());
         let budget = WatchBudget {
             budget: &call.budget,
+            store: Some(store),
             on_history: || count_history_read(record, self.member.node.watch_hub(), id),
         };
         let mut long_keys = LongKeys::default();
@@ -159,9 +160,10 @@ impl WatchService {
                     }
                 },
                 deliveries = stream.next_within(&budget) => {
-                    let deliveries = deliveries.map_err(|error| status::watch_ended(&error))?;
-                    let _taken = watch_budget::keep(&call.budget, &deliveries);
+                    let mut deliveries = deliveries.map_err(|error| status::watch_ended(&error))?;
                     count_events(record, &deliveries);
+                    let detached = watch_budget::detach(&call.budget, store, &mut deliveries);
+                    let _taken = watch_budget::keep(&call.budget, &deliveries);
                     for (index, delivery) in deliveries.into_iter().enumerate() {
                         // A stream that gave way to the writers of its keys would fall further and further behind them.
                         if (index + 1) % DELIVERIES_PER_TURN == 0
@@ -171,7 +173,7 @@ impl WatchService {
                             next_turn().await;
                         }
                         let started = Instant::now();
-                        let events = self.deliver(&stream, delivery, responses, call).await?;
+                        let events = self.deliver(&stream, delivery, &detached, responses, call).await?;
                         let took = started.elapsed();
                         metrics.watch_send.observe(took);
                         metrics.watch_send_event.observe(took / events.max(1));
@@ -305,6 +307,7 @@ impl WatchService {
         &self,
         stream: &WatchStream,
         delivery: Delivery,
+        detached: &Detached<'_>,
         responses: &mut Responses,
         call: &Call,
     ) -> Result<u32, Status> {
@@ -326,8 +329,9 @@ impl WatchService {
                 // No limit for messages is as low as a piece, so these events need no fragments.
                 let piece_bytes = call.budget.piece_bytes();
                 let find = |key: &[u8], revision| stream.previous(key, revision);
+                let values = detached.values_of(&batch);
                 let small = match prev_kv {
-                    _ if batch.bytes(&selection) > piece_bytes => None,
+                    _ if values.is_some() || batch.bytes(&selection) > piece_bytes => None,
                     true => (batch.to_proto_with_previous(&selection, &find, piece_bytes))
                         .map_err(|error| status::watch_ended(&error))?,
                     false => Some(batch.to_proto(&selection)),
@@ -341,6 +345,7 @@ impl WatchService {
                     let limit = node.config().max_request_bytes + FRAGMENT_OVERHEAD;
                     let large = LargeEvents {
                         head,
+                        values,
                         previous: previous.transpose().map_err(unreadable)?,
                         fragment_limit: fragment.then_some(limit.min(MESSAGE_BYTES_MAX)),
                         compressed: call.compressed,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ferrite_mvcc::{EventValues, Store};
 use ferrite_node::pacing::constants::WATCH_TURN_BYTES;
 use ferrite_node::state::watch_hub::{Origin, StreamBudget};
 use ferrite_watch::{Allowance, Batch, Delivery};
@@ -16,6 +17,8 @@ const COUNTED_KEYS_MIN_BYTES: usize = 1 << 10;
 /// Makes a stream take events within the budget of its call.
 pub struct WatchBudget<'a, F> {
     pub budget: &'a CallBudget,
+    /// Set if the caller passes its deliveries to [`detach`].
+    pub store: Option<&'a Store>,
     /// Is called before each read of history.
     pub on_history: F,
 }
@@ -27,15 +30,20 @@ fn need_of(origin: Origin) -> Need {
     }
 }
 
+/// Whether a stream reads large values while it sends them, so that it need not wait for room.
+fn detaches(budget: &CallBudget) -> bool {
+    !budget.has_spare_room() && !budget.takes_whole_values()
+}
+
 impl<F: Fn() + Sync> StreamBudget for WatchBudget<'_, F> {
     fn allowance(&self, origin: Origin) -> Allowance {
         let Some(memory) = self.budget.memory() else {
             return Allowance::default();
         };
         Allowance {
-            bytes: memory
-                .read_ahead_bytes(need_of(origin))
-                .min(WATCH_TURN_BYTES),
+            bytes: memory.read_ahead_bytes().min(WATCH_TURN_BYTES),
+            detaches_from: (self.store.filter(|_| detaches(self.budget)))
+                .map(Store::compact_revision),
             revision_bytes: match memory.has_large_room(need_of(origin)) {
                 true => usize::MAX,
                 false if memory.has_large_room(Need::Modest) => memory.modest_bytes(),
@@ -67,6 +75,43 @@ pub struct Taken {
     _own: Option<Reservation>,
     /// The reservation comes first, so that it ends before the address of its batch can be reused.
     _shared: Vec<(Reservation, Arc<Batch>)>,
+}
+
+/// The batches whose values are read from the store.
+pub struct Detached<'a>(Vec<(Arc<Batch>, EventValues<'a>)>);
+
+impl Detached<'_> {
+    /// The values of a batch, if they are not in memory.
+    pub fn values_of(&self, batch: &Arc<Batch>) -> Option<&EventValues<'_>> {
+        let found = self.0.iter().find(|it| Arc::ptr_eq(&it.0, batch));
+        found.map(|(_, values)| values)
+    }
+}
+
+/// Replaces each large batch by a copy without its values, if the stream has no room for them. One that is compacted stays as it is.
+pub fn detach<'a>(
+    budget: &CallBudget,
+    store: &'a Store,
+    deliveries: &mut [Delivery],
+) -> Detached<'a> {
+    if !detaches(budget) {
+        return Detached(Vec::new());
+    }
+    let address = |delivery: &Delivery| delivery.batch().map(Arc::as_ptr);
+    let replace = |deliveries: &mut [Delivery]| {
+        let whole = deliveries.first()?.batch()?;
+        whole.detached_memory()?;
+        let (events, values) = store.detach_values(whole.events()).ok()?;
+        let copy = Arc::new(Batch::new(events, 0));
+        for delivery in deliveries {
+            if let Delivery::Events { batch, .. } = delivery {
+                *batch = Arc::clone(&copy);
+            }
+        }
+        Some((copy, values))
+    };
+    let of_one_batch = deliveries.chunk_by_mut(|a, b| address(a) == address(b));
+    Detached(of_one_batch.filter_map(replace).collect())
 }
 
 /// Counts the memory of deliveries. A large batch counts once for all streams that send it.

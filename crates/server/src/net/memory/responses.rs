@@ -4,7 +4,7 @@
 //!
 //! - While less than half of the budget is used, no call waits.
 //! - Beyond that, pieces are small, and a call waits until its client has read the previous one. It never waits for another client.
-//! - What cannot be divided, such as a large revision, needs room. Slow clients get less of it than others, so some stays free.
+//! - What cannot be divided, such as a revision with many keys, needs room. Slow clients get less of it than others, so some stays free.
 
 use std::sync::atomic::Ordering;
 
@@ -22,6 +22,8 @@ const MODEST_DIVISOR: usize = 64;
 /// What a call needs room for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
+    /// Something that it can do without, such as a value that it can read again for each piece. No call waits for it.
+    Optional,
     /// Something that it reads from the store.
     Read,
     /// The same, of at most [`CallMemory::modest_bytes`]. It need not wait behind larger things.
@@ -31,10 +33,9 @@ pub enum Need {
 }
 
 impl ClientMemory {
-    /// The use of the budget up to which there is room: for slow and heavy connections, for reads, and for the rest.
-    fn ceilings(&self) -> [usize; 3] {
-        let max = self.responses_max;
-        [max / 2, max - max / 4, max]
+    /// The use of the budget up to which there is room: for slow and heavy connections, for what is optional, for reads, and for the rest.
+    fn ceilings(&self) -> [usize; 4] {
+        [8, 11, 14, 16].map(|sixteenths| self.responses_max / 16 * sixteenths)
     }
 
     pub(super) fn count_responses(&self, bytes: isize) {
@@ -61,11 +62,12 @@ impl CallMemory {
 
     /// The bytes that are free for something large.
     fn large_room(&self, need: Need) -> usize {
-        let [others, read, all] = self.connection.all.ceilings();
+        let [others, optional, read, all] = self.connection.all.ceilings();
         let ceiling = match need {
             // A live event is shared with other watchers, so that a slow one adds little.
             Need::Live if !self.is_heavy() => all,
             _ if !self.is_preferred() => others,
+            Need::Optional => optional,
             Need::Read => read,
             Need::Modest | Need::Live => all,
         };
@@ -96,8 +98,8 @@ impl CallMemory {
     }
 
     /// The bytes that the call should read ahead of its client: a part of what is free, so that the next calls find room too.
-    pub fn read_ahead_bytes(&self, need: Need) -> usize {
-        (self.large_room(need) / HEAVY_DIVISOR).max(SMALL_BYTES)
+    pub fn read_ahead_bytes(&self) -> usize {
+        (self.large_room(Need::Optional) / HEAVY_DIVISOR).max(SMALL_BYTES)
     }
 
     /// `is_drained` tells whether the connection holds next to nothing.

@@ -63,7 +63,10 @@ fn slow_clients_leave_room_for_reads_and_reads_for_live_events() {
     };
     let _half = call(&all).keep(SEND_BUDGET / 2);
     assert_eq!(room(), [false, true, true]);
+    assert!(fast.has_large_room(Need::Optional));
     let quarter = call(&all).keep(SEND_BUDGET / 4);
+    assert!(!fast.has_large_room(Need::Optional) && room() == [false, true, true]);
+    let _eighth = call(&all).keep(SEND_BUDGET / 8);
     assert_eq!(room(), [false, false, true]);
     let mut waits = pin!(fast.wait_for_large_room(Need::Read));
     assert!(waits.as_mut().now_or_never().is_none());

@@ -10,6 +10,7 @@ use crate::support::wire::{self, DATA, SETTINGS, WINDOW_UPDATE, Wire, call, fram
 use crate::{beside_others, http_get, put};
 
 pub const WATCH: &str = "/etcdserverpb.Watch/Watch";
+const RESPONSES: &str = "ferrite_memory_used_bytes{share=\"responses\"}";
 pub const TXN: &str = "/etcdserverpb.KV/Txn";
 
 /// A connection with one call, whose response arrives only as far as the test allows.
@@ -37,11 +38,13 @@ impl Reader {
     }
 
     /// Receives this many bytes of the response.
-    pub async fn read(&mut self, mut bytes: usize) {
+    pub async fn read(&mut self, bytes: usize) -> Vec<u8> {
         self.allow(bytes.try_into().expect("a window")).await;
-        while bytes > 0 {
-            bytes -= self.0.next_of(DATA).await.expect("more data").payload.len();
+        let mut received = Vec::new();
+        while received.len() < bytes {
+            received.extend(self.0.next_of(DATA).await.expect("more data").payload);
         }
+        received
     }
 }
 
@@ -107,7 +110,6 @@ pub async fn metric(member: &Member, sample: &str) -> f64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lists_transactions_and_live_events_pass_watchers_that_catch_up_slowly() {
-    const RESPONSES: &str = "ferrite_memory_used_bytes{share=\"responses\"}";
     let _turn = beside_others().await;
     for value_bytes in [5_000, 1_000_000] {
         let flags = ["--memory-limit-bytes=268435456"];
@@ -142,9 +144,35 @@ async fn lists_transactions_and_live_events_pass_watchers_that_catch_up_slowly()
         let mut live = Reader::open(member, WATCH, &[watch("live", "", 0, false)]).await;
         put(&client, "live", &"v".repeat(1_000_000)).await;
         live.read(1_000_000).await;
+        let mut history = Reader::open(member, WATCH, &[watch("k", "l", 1, false)]).await;
+        history.read(5_000_000).await;
         // At their rate the watchers need 100 s, so no call above has waited for their end.
         assert!(metric(member, "etcd_debugging_mvcc_slow_watcher_total").await >= 30.0);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watcher_without_room_gets_the_same_bytes_across_a_compaction() {
+    let _turn = beside_others().await;
+    let flags = ["--memory-limit-bytes=134217728"];
+    let cluster = Cluster::builder().extra_args(&flags).start().await;
+    let (member, client) = (cluster.member(0), cluster.client(0));
+    fill(&client, 3, 300_000).await;
+    let revision = fill(&client, 4, 250_000).await;
+    let mut readers = Vec::new();
+    // The first readers use up the room for values.
+    for _ in 0..24 {
+        let mut reader = Reader::open(member, WATCH, &[watch("k", "l", revision, true)]).await;
+        reader.read(1_000).await;
+        readers.push(reader);
+    }
+    assert!(metric(member, RESPONSES).await < 14e6);
+    let compaction = pb::CompactionRequest {
+        revision: fill(&client, 4, 1).await,
+        physical: true,
+    };
+    client.kv().compact(compaction).await.expect("a compaction");
+    assert!(readers[23].read(1_899_100).await == readers[0].read(1_899_100).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,74 @@
+//! The values of a watcher's events, which are read while the events are sent, so that a slow client does not keep them in memory.
+
+use bytes::Bytes;
+use ferrite_proto::mvccpb::KeyValue;
+
+use crate::error::Error;
+use crate::need::Need;
+use crate::pairs::{Entry, read_stored};
+use crate::pin::Pin;
+use crate::store::Store;
+use crate::write::{Event, EventKind};
+
+/// Looks up the pair that each event has written. A compaction does not change the results while this value exists.
+pub struct EventValues<'a> {
+    store: &'a Store,
+    pin: Pin,
+}
+
+impl Store {
+    /// Pins the values of these events, which are in the order of their revisions. Returns copies of the events without them.
+    ///
+    /// # Errors
+    /// [`Error::Compacted`].
+    pub fn detach_values(&self, events: &[Event]) -> Result<(Vec<Event>, EventValues<'_>), Error> {
+        let need = Need::written_by(events.iter());
+        let values = EventValues {
+            store: self,
+            pin: self.pins.pin(&self.state.read(), need)?,
+        };
+        let mut copies = Vec::with_capacity(events.len());
+        for Event { kind, kv } in events {
+            // A key may be a slice of its stored pair.
+            let (key, value) = (Bytes::copy_from_slice(&kv.key), Bytes::new());
+            let mut copy = Event {
+                kind: *kind,
+                kv: KeyValue { key, value, ..*kv },
+            };
+            if values.find(&copy)?.is_none() {
+                copy.kv.value = kv.value.clone();
+            }
+            copies.push(copy);
+        }
+        Ok((copies, values))
+    }
+}
+
+impl EventValues<'_> {
+    /// The length of what [`EventValues::read`] returns; `None` if the event is complete without it.
+    ///
+    /// # Errors
+    /// [`Error::Compacted`] if the member has ended this reader.
+    pub fn length(&self, event: &Event) -> Result<Option<usize>, Error> {
+        Ok(self.find(event)?.map(|(_, version)| version.stored_bytes()))
+    }
+
+    /// Reads the pair of an event, as an encoded `KeyValue`.
+    ///
+    /// # Errors
+    /// As for [`EventValues::length`], or the file is damaged.
+    pub fn read(&self, event: &Event) -> Result<Option<Bytes>, Error> {
+        Ok(read_stored(self.store, &self.pin, self.find(event)?.as_slice())?.pop())
+    }
+
+    /// A put that its own transaction has replaced is not found.
+    fn find(&self, event: &Event) -> Result<Option<Entry>, Error> {
+        let (kv, state) = (&event.kv, self.store.state.read());
+        self.pin.check(&state)?;
+        let version = state.index.version_at(&kv.key, kv.mod_revision);
+        let own = version.filter(|it| {
+            event.kind == EventKind::Put && (it.main, it.version) == (kv.mod_revision, kv.version)
+        });
+        Ok(own.map(|version| (kv.key[..].into(), *version)))
+    }
+}
