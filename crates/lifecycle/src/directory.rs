@@ -4,6 +4,7 @@ use ferrite_injected_bugs::injected_bug;
 use serde::{Deserialize, Serialize};
 
 use crate::history::History;
+use crate::wait::Wait;
 
 /// What a data directory records about its member. It stays readable when the log is not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -15,6 +16,23 @@ pub struct Identity {
     pub member_id: u64,
     /// Its history.
     pub history: History,
+}
+
+impl Identity {
+    /// Whether the two are proved to belong to different clusters or histories.
+    pub fn contradicts(self, other: Identity) -> bool {
+        self.cluster_id != other.cluster_id || self.history.contradicts(other.history)
+    }
+}
+
+/// Decides whether a member waits because its data directory and its `--wal-dir` do not belong together. Each is a volume of its own,
+/// which can be late. The log would be applied to the database of another history.
+pub fn wait_for_volumes(database: Option<Identity>, log: Identity) -> Option<Wait> {
+    database?.contradicts(log).then(|| Wait {
+        state: "start",
+        reason: "--data-dir and --wal-dir have different histories or cluster IDs".into(),
+        way_out: "Mount both volumes of this member. If one is lost, replace the member; see docs/disaster-recovery.md",
+    })
 }
 
 /// Why a data directory that has been in use cannot be recovered.

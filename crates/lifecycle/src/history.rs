@@ -62,6 +62,14 @@ pub fn origin_of(revision: i64, has_users_or_leases: bool) -> i64 {
     }
 }
 
+/// The origin of a restore whose first start has removed the other members by `--force-new-cluster`. Its log differs from theirs.
+pub fn forced_origin(origin: i64) -> i64 {
+    match origin {
+        EMPTY_REVISION => origin,
+        _ => -1 - origin,
+    }
+}
+
 /// Whether a member has published its client URLs, which it does before it serves a client.
 pub fn has_published(member: &Member) -> bool {
     !member.client_urls.is_empty()
@@ -106,7 +114,7 @@ pub enum Verdict {
     Refuse,
     /// Refuse it and stop: this member has bootstrapped under an ID that has been in use, so its log is lost.
     LogIsLost,
-    /// Refuse it and stop: this member has bootstrapped alone, beside the running cluster that it belongs to.
+    /// Refuse it and stop: this member has begun a history alone, beside the running cluster that it belongs to.
     SecondCluster,
 }
 
@@ -116,6 +124,12 @@ pub fn judge(own: Introduction, cluster: &Cluster, sender: u64, other: Introduct
     let is_newer = |one: Introduction, other: Introduction| {
         one.is_untouched && other.knows_receiver && !injected_bug!("new-log-is-admitted")
     };
+    // `--force-new-cluster` was left in the flags when several members were restored from one snapshot. Only one side may serve. As in
+    // etcd, the others are admitted and learn of their removal. If they have a leader already, this member is the one that came late.
+    let has_left_restore = (own.history.origin.zip(other.history.origin))
+        .is_some_and(|(own, other)| own < 0 && own == forced_origin(other))
+        && cluster.members.len() == 1
+        && cluster.is_removed(sender);
     // A restore with the old token also repeats IDs that this history has removed.
     let is_revived =
         other.is_untouched && other.history.is_restored() && cluster.is_removed(sender);
@@ -137,6 +151,8 @@ pub fn judge(own: Introduction, cluster: &Cluster, sender: u64, other: Introduct
         true if is_alone_by_bootstrap && other.leads && other.knows_receiver => {
             Verdict::SecondCluster
         }
+        true if has_left_restore && other.is_untouched && !other.leads => Verdict::Admit,
+        true if has_left_restore && other.leads => Verdict::SecondCluster,
         true => Verdict::Refuse,
     }
 }

@@ -331,8 +331,9 @@ impl FailedTransfers {
     }
 }
 
-/// Whether a healthy member removes a file that a repair or a rejoin has replaced: after a week, or if a defragmentation or a
-/// transfer would find no space for another database.
-pub fn removes_kept_file(age: Duration, available_bytes: u64, database_bytes: u64) -> bool {
-    age > Duration::from_secs(7 * 24 * 3600) || available_bytes < database_bytes
+/// Whether a healthy member removes a file that a repair or a rejoin has replaced: after a week, or if its own files may need the
+/// space. A defragmentation or a transfer needs another database, and the log fills one segment while it prepares the next. All sizes
+/// are in bytes.
+pub fn removes_kept_file(age: Duration, available: u64, database: u64, segment: u64) -> bool {
+    age > Duration::from_secs(7 * 24 * 3600) || available < database.saturating_add(2 * segment)
 }

@@ -112,7 +112,7 @@ impl Obstacle {
                 "Mount the volume of this member. If it is lost, cancel the downgrade, or replace this member with etcdctl member remove and etcdctl member add"
             }
             Obstacle::NoSpace(_) => {
-                "Free space on this disk, or enlarge it. If the other members are sound, you can instead stop this member, move its directory member/ and the contents of --wal-dir to another disk, and start it"
+                "Free space on the disks of --data-dir and --wal-dir, or enlarge them. If the other members are sound, you can instead stop this member, move its directory member/ and the contents of --wal-dir to another disk, and start it"
             }
             Obstacle::Refused(_) => {
                 "A leader with a healthy quorum of the others continues by itself. If the quorum is lost, see docs/disaster-recovery.md"
@@ -372,9 +372,9 @@ impl<'a> Survey<'a> {
 
 /// Decides whether a member that joins must wait for space. Its old files never give way: if the others' databases are damaged, these
 /// files have the last copy of a value. All sizes are in bytes.
-pub fn lack_of_space(available: u64, database: u64, segment: u64) -> Option<Obstacle> {
+pub fn lack_of_space(available: u64, needed: u64) -> Option<Obstacle> {
     // With less, the member could become a voter and then end on a full disk.
-    let lacking = database.saturating_add(segment).saturating_sub(available);
+    let lacking = needed.saturating_sub(available);
     (lacking > 0).then(|| Obstacle::NoSpace(lacking.div_ceil(1 << 20)))
 }
 

@@ -260,8 +260,14 @@ impl Disk {
         if self.real.is_none() {
             return self.fs.free_bytes();
         }
-        let disk = rustix::fs::statvfs(path).ok()?;
+        let disk = rustix::fs::statvfs(nearest_existing(path)).ok()?;
         Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
+    /// Whether files at these paths would be on one file system.
+    pub fn shares_space(&self, one: &Path, other: &Path) -> bool {
+        let device = |path| Some(rustix::fs::stat(nearest_existing(path)).ok()?.st_dev);
+        self.real.is_none() || device(one) == device(other)
     }
 
     /// The size of a segment of the log, in bytes.
@@ -289,13 +295,15 @@ impl Disk {
             cache_bytes: READ_ONLY_CACHE_BYTES,
             ..Options::default()
         };
-        if self.real.is_some() {
-            return Db::open(path, options);
-        }
-        let file = (self.fs.open(path, OpenMode::Read)).map_err(|error| BoltError::Io {
+        let failed = |error| BoltError::Io {
             action: format!("open {}", path.display()),
             source: Arc::new(error),
-        })?;
+        };
+        if self.real.is_some() {
+            self.check_directories().map_err(failed)?;
+            return Db::open(path, options);
+        }
+        let file = self.fs.open(path, OpenMode::Read).map_err(failed)?;
         Db::open_on(Arc::new(Pages(file)), options)
     }
 
@@ -339,6 +347,11 @@ impl Disk {
             opened => opened.map(Pages),
         }
     }
+}
+
+/// The path itself if it exists, or the directory in which it would be created.
+fn nearest_existing(path: &Path) -> &Path {
+    (path.ancestors().find(|it| it.exists())).unwrap_or(Path::new("."))
 }
 
 /// Stores a database's pages in a file of an [`Fs`].

@@ -6,7 +6,8 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ferrite_lifecycle::directory::Identity;
+use ferrite_lifecycle::Wait;
+use ferrite_lifecycle::directory::{self, Identity};
 use ferrite_lifecycle::history::{History, mark_of};
 use ferrite_membership::Cluster;
 use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
@@ -32,6 +33,11 @@ fn path(config: &Config) -> PathBuf {
     config.member_dir().join("history")
 }
 
+/// The path of the copy beside a log that has its own directory.
+fn copy_path(config: &Config) -> Option<PathBuf> {
+    Some(config.wal_dir.as_ref()?.join("history"))
+}
+
 fn checksum(json: &str) -> String {
     format!("{:08x}", crc32c::crc32c(json.as_bytes()))
 }
@@ -53,12 +59,36 @@ fn read_record(disk: &Disk, path: &Path) -> io::Result<Option<Record>> {
     Ok(record)
 }
 
-/// Returns what the data directory records about its member.
+fn read_copy(disk: &Disk, config: &Config) -> io::Result<Option<Identity>> {
+    let record = copy_path(config).map_or(Ok(None), |path| read_record(disk, &path))?;
+    Ok(record.map(|record| record.identity))
+}
+
+/// Returns the wait of a member whose log and database do not belong together.
+///
+/// # Errors
+/// The I/O error.
+pub fn wait_for_volumes(disk: &Disk, config: &Config) -> io::Result<Option<Wait>> {
+    let Some(log) = read_copy(disk, config)? else {
+        return Ok(None);
+    };
+    let database = read_record(disk, &path(config))?.map(|record| record.identity);
+    Ok(directory::wait_for_volumes(database, log))
+}
+
+/// Returns what the data directory and the directory of the log record about their member.
 ///
 /// # Errors
 /// The I/O error.
 pub fn read_identity(disk: &Disk, config: &Config) -> io::Result<Option<Identity>> {
-    Ok(read_record(disk, &path(config))?.map(|record| record.identity))
+    let own = read_record(disk, &path(config))?.map(|record| record.identity);
+    Ok(match (own, read_copy(disk, config)?) {
+        (Some(own), Some(copy)) if !own.contradicts(copy) => Some(Identity {
+            history: own.history.completed_by(copy.history),
+            ..own
+        }),
+        (own, copy) => own.or(copy),
+    })
 }
 
 /// What recovery has found in the log and the database.
@@ -80,6 +110,7 @@ pub struct Found {
 pub struct HistoryFile {
     disk: Disk,
     path: PathBuf,
+    copy_path: Option<PathBuf>,
     no_fsync: bool,
     presence: Arc<Presence>,
     record: Mutex<Record>,
@@ -105,12 +136,18 @@ impl HistoryFile {
         if let Some(earlier) = earlier.filter(|_| !is_untouched) {
             identity.history = earlier.identity.history;
         }
+        if let Some(copy) = read_copy(disk, config)?
+            && !(found.is_new || is_untouched || copy.contradicts(identity))
+        {
+            identity.history = identity.history.completed_by(copy.history);
+        }
         if sees_beginning && !has_joined {
             identity.history.origin = Some(found.origin);
         }
         let file = HistoryFile {
             disk: disk.clone(),
             path: path(config),
+            copy_path: copy_path(config),
             no_fsync: config.no_fsync,
             presence: Arc::clone(&config.presence),
             record: Mutex::new(Record {
@@ -169,13 +206,19 @@ impl HistoryFile {
         if *saved != Some(record) {
             match self
                 .check_in_place(*saved)
-                .and_then(|()| self.write(record))
+                .and_then(|()| self.write(&self.path, record))
             {
                 Ok(()) => *saved = Some(record),
                 Err(error) => {
                     tracing::warn!(path = %self.path.display(), %error, "cannot write the history file")
                 }
             }
+        }
+        if let Some(path) = &self.copy_path
+            && !read_record(&self.disk, path).is_ok_and(|copy| copy == Some(record))
+            && let Err(error) = self.write(path, record)
+        {
+            tracing::warn!(path = %path.display(), %error, "cannot write the history file");
         }
         *self.record.lock() = record;
         self.presence.set_history(record.identity.history);
@@ -208,17 +251,14 @@ impl HistoryFile {
         }
     }
 
-    fn write(&self, record: Record) -> io::Result<()> {
-        let (json, temporary) = (
-            serde_json::to_string(&record)?,
-            self.path.with_extension("tmp"),
-        );
+    fn write(&self, path: &Path, record: Record) -> io::Result<()> {
+        let (json, temporary) = (serde_json::to_string(&record)?, path.with_extension("tmp"));
         let file = self.disk.fs().open(&temporary, OpenMode::Create)?;
         file.write_at(0, format!("{} {json}\n", checksum(&json)).as_bytes())?;
         if self.no_fsync {
-            return self.disk.fs().rename(&temporary, &self.path);
+            return self.disk.fs().rename(&temporary, path);
         }
         file.sync()?;
-        self.disk.rename(&temporary, &self.path)
+        self.disk.rename(&temporary, path)
     }
 }

@@ -15,8 +15,9 @@ const SENDERS_MAX: usize = 128;
 /// Judges the requests of other members, and remembers the results.
 pub struct HistoryFilter {
     own: Arc<HistoryFile>,
-    /// The histories of the senders that were admitted before this member had its mark. Their streams may still be open.
-    admitted: Mutex<BTreeMap<u64, History>>,
+    /// The histories that senders have stated before this member had its mark, and whether it has refused them. Their streams may be
+    /// open in either case, because a member with a mark admits one without.
+    early: Mutex<BTreeMap<u64, (History, bool)>>,
     refused: Mutex<BTreeSet<u64>>,
 }
 
@@ -25,7 +26,7 @@ impl HistoryFilter {
     pub fn new(own: Arc<HistoryFile>) -> HistoryFilter {
         HistoryFilter {
             own,
-            admitted: Mutex::default(),
+            early: Mutex::default(),
             refused: Mutex::default(),
         }
     }
@@ -48,28 +49,32 @@ impl HistoryFilter {
     /// Judges a request of the member `from`.
     pub fn judge(&self, cluster: &Cluster, from: u64, other: Introduction) -> Verdict {
         let own = self.introduction(cluster, false, from);
-        let verdict = judge(own, cluster, from, other);
-        let mut admitted = self.admitted.lock();
-        match verdict {
-            Verdict::Admit
-                if own.history.mark.is_none()
-                    && other.history.mark.is_some()
-                    && admitted.len() < SENDERS_MAX =>
-            {
-                admitted.insert(from, other.history);
-            }
-            Verdict::Admit => {
-                admitted.remove(&from);
-            }
-            _ => self.note_refusal(from),
+        let mut early = self.early.lock();
+        let lacks_mark = own.history.mark.is_none() && other.history.mark.is_some();
+        // Between its first election and its mark, this member cannot tell again that such a history is an older one.
+        let was_refused =
+            || (early.values()).any(|(its, refused)| *refused && its.mark == other.history.mark);
+        let verdict = match judge(own, cluster, from, other) {
+            Verdict::Admit if lacks_mark && was_refused() => Verdict::Refuse,
+            verdict => verdict,
+        };
+        let is_refused = verdict != Verdict::Admit;
+        if lacks_mark && early.len() < SENDERS_MAX {
+            early.insert(from, (other.history, is_refused));
+        } else if !is_refused {
+            early.remove(&from);
+        }
+        if is_refused {
+            self.note_refusal(from);
         }
         verdict
     }
 
-    /// Whether an admitted member has turned out to have another history.
+    /// Whether a member whose streams may be open has another history.
     pub fn is_foreign(&self, id: u64) -> bool {
-        let history = self.admitted.lock().get(&id).copied();
-        let differs = history.is_some_and(|it| it.contradicts(self.own.identity().history));
+        let stated = self.early.lock().get(&id).copied();
+        let differs = stated
+            .is_some_and(|(its, refused)| refused || its.contradicts(self.own.identity().history));
         if differs {
             self.note_refusal(id);
         }

@@ -32,6 +32,8 @@ pub struct PeerHandler {
     pub member_id: u64,
     /// Its configuration.
     pub config: Config,
+    /// Its disk.
+    pub disk: Disk,
     /// Judges the histories of other members.
     pub history: Arc<HistoryFilter>,
     /// The queues and the shared state.
@@ -76,7 +78,7 @@ impl Handler for PeerHandler {
             Verdict::SecondCluster => log_fault::explain_second_cluster,
         };
         self.links.wal.push(LogInput::Fault {
-            marker: Marker::of_running(&Disk::real(), &self.config, self.history.own()),
+            marker: Marker::of_running(&self.disk, &self.config, self.history.own()),
             reason: explain(self.member_id, &self.config.data_dir),
         });
         false
@@ -127,12 +129,7 @@ impl Handler for PeerHandler {
     }
 
     fn check_snapshot(&self, msg: &Message) -> Box<dyn SnapshotCheck> {
-        Box::new(Incoming::new(
-            &Disk::real(),
-            &self.config,
-            self.member_id,
-            msg,
-        ))
+        Box::new(Incoming::new(&self.disk, &self.config, self.member_id, msg))
     }
 }
 

@@ -18,6 +18,7 @@ use super::{Inner, Node, Threads};
 use crate::channel::mailbox;
 use crate::channel::shared_stage::SharedStage;
 use crate::config::{self, Config};
+use crate::database::disk::Disk;
 use crate::database::fault_marker::Marker;
 use crate::error::Error;
 use crate::recovery::StartError;
@@ -68,7 +69,7 @@ impl Node {
         let (events, event_receiver) = mpsc::unbounded_channel();
         let links = Links::new(&config, &stages, events, now);
         let peers = peer_config(&config, &member_id, cluster_id);
-        let transport = connect(peers, &config, &links, &history, &remotes, runtimes);
+        let transport = connect(peers, &config, &disk, &links, &history, &remotes, runtimes);
         let raft = RaftThread::new(
             stages.raft,
             links.clone(),
@@ -174,6 +175,7 @@ impl Node {
 fn connect(
     peers: ferrite_peer::Config,
     config: &Config,
+    disk: &Disk,
     links: &Links,
     history: &Arc<HistoryFilter>,
     remotes: &[Member],
@@ -183,6 +185,7 @@ fn connect(
     let handler = Arc::new(PeerHandler {
         member_id,
         config: config.clone(),
+        disk: disk.clone(),
         history: Arc::clone(history),
         links: links.clone(),
     });

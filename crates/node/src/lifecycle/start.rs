@@ -14,7 +14,7 @@ use ferrite_wal::Wal;
 use super::repair::{self, AtStart, Donors};
 use crate::database::disk::Disk;
 use crate::database::fault_marker::Marker;
-use crate::database::history_file::{HistoryFile, read_identity};
+use crate::database::history_file::{HistoryFile, read_identity, wait_for_volumes};
 use crate::files::FORCED_FILE;
 use crate::lifecycle::scrub::set_to_now;
 use crate::presence::Topic;
@@ -131,6 +131,11 @@ impl Start<'_> {
         };
         // A volume may have been mounted since the last attempt.
         config.presence.withdraw_emptiness();
+        let wait = wait_for_volumes(self.disk, &config);
+        if let Some(wait) = wait.map_err(io("read the history file in", &config.wal_dir()))? {
+            config.presence.set_starting(Starting::default());
+            return Ok(Attempt::Waits(wait));
+        }
         directories::create(self.disk, &config)?;
         self.disk.pin_directories(&config);
         match recover::recover_on(self.disk, &config, None) {
@@ -222,7 +227,6 @@ impl Start<'_> {
         }
         let entered = entered_cluster(&step, &answers);
         if let Some(cluster) = entered
-            && directory != Directory::Empty
             && let Some(obstacle) = self.lack_of_space(cluster)
         {
             return Ok(Attempt::Waits(obstacle.wait()));
@@ -288,16 +292,22 @@ impl Start<'_> {
         }
     }
 
-    /// Tells whether the leader's database does not fit beside the old files. Only members of Ferrite state its size.
+    /// Tells whether the leader's database and a segment of the log do not fit beside the old files. Only members of Ferrite state the
+    /// size of their database.
     fn lack_of_space(&self, cluster: &Cluster) -> Option<Obstacle> {
-        let available = self.disk.available_bytes(&self.config.member_dir())?;
         let mut others: Vec<String> = cluster.voters().flat_map(real_urls).collect();
         others.retain(|url| !self.config.peer_urls.contains(url));
         let offers = self.donors.offers(&others).into_iter().flatten().flatten();
         let sizes = offers
             .filter(|it| it.cluster_id == cluster.id)
             .map(|it| it.bytes);
-        start::lack_of_space(available, sizes.max()?, self.disk.segment_bytes())
+        let (database, segment) = (sizes.max().unwrap_or(0), self.disk.segment_bytes());
+        let lack = |dir, needed| start::lack_of_space(self.disk.available_bytes(dir)?, needed);
+        let (snap_dir, wal_dir) = (self.config.snap_dir(), self.config.wal_dir());
+        match self.disk.shares_space(&snap_dir, &wal_dir) {
+            true => lack(&snap_dir, database.saturating_add(segment)),
+            false => lack(&snap_dir, database).or(lack(&wal_dir, segment)),
+        }
     }
 
     fn check_version(&self, cluster: &Cluster) -> Result<(), StartError> {

@@ -25,14 +25,16 @@ use std::sync::Arc;
 use ferrite_apply::{AppliedPosition, Applier, Lessor};
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::flags::{Taken, check_unused};
-use ferrite_lifecycle::history::{History, origin_of};
+use ferrite_lifecycle::history::{History, forced_origin, origin_of};
 use ferrite_membership::{
     Cluster, Member, conf_change_for_bootstrap, initial, parse_initial_cluster, v2store,
 };
 use ferrite_membership::{V2Request, decode_v2_request};
 use ferrite_mvcc::{Backend, ReadError, RestoreOptions, Store};
 use ferrite_proto::etcdserverpb::{InternalRaftRequest, Metadata};
-use ferrite_proto::raftpb::{ConfChange, Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
+use ferrite_proto::raftpb::{
+    ConfChange, ConfChangeType, Entry, EntryType, HardState, Snapshot, SnapshotMetadata,
+};
 use ferrite_proto::walpb;
 use ferrite_raft::MemStorage;
 use ferrite_wal::{Wal, snap};
@@ -295,6 +297,15 @@ fn identity(cluster_id: u64, member_id: u64) -> Identity {
 
 fn found(identity: Identity, storage: &MemStorage, applier: &Applier) -> Found {
     let applied_term = applier.progress().term;
+    let origin = origin_of(
+        applier.store().current_revision(),
+        applier.auth().view().state().revision() > 1 || !applier.lessor().ids().is_empty(),
+    );
+    // The first entry of a leader is a normal one.
+    let is_forced = (storage.log().iter())
+        .take_while(|entry| entry.entry_type == EntryType::EntryConfChange as i32)
+        .filter_map(|entry| ConfChange::decode(entry.data.clone()).ok())
+        .any(|change| change.change_type == ConfChangeType::ConfChangeRemoveNode as i32);
     Found {
         identity,
         is_new: false,
@@ -304,10 +315,11 @@ fn found(identity: Identity, storage: &MemStorage, applier: &Applier) -> Found {
             .last()
             .map_or(applied_term, |entry| entry.term),
         applied_term,
-        origin: origin_of(
-            applier.store().current_revision(),
-            applier.auth().view().state().revision() > 1 || !applier.lessor().ids().is_empty(),
-        ),
+        origin: if is_forced {
+            forced_origin(origin)
+        } else {
+            origin
+        },
     }
 }
 

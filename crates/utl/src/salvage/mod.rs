@@ -127,7 +127,8 @@ fn restore(
         1 => "it is another history, so the cluster has a new ID. Start the member with its usual flags".to_owned(),
         voters => format!(
             "it is another history, so the cluster has a new ID, and this member waits for a quorum of {voters} voters. If the \
-             others are lost, start it once with --force-new-cluster; see docs/disaster-recovery.md, \"The quorum is lost\""
+             others are lost, delete member/forced if it exists, and start it once with --force-new-cluster; \
+             see docs/disaster-recovery.md, \"The quorum is lost\""
         ),
     });
     let restore = Restore {

@@ -16,7 +16,7 @@ pub(super) fn remove_expired(disk: &Disk, config: &Config, database_bytes: u64) 
                 disk.age(&path).unwrap_or_default(),
                 disk.available_bytes(&dir).unwrap_or(u64::MAX),
             );
-            if removes_kept_file(age, available, database_bytes)
+            if removes_kept_file(age, available, database_bytes, disk.segment_bytes())
                 && disk.fs().remove_file(&path).is_ok()
             {
                 tracing::info!(path = %path.display(), "removed a damaged file that was kept");

@@ -14,10 +14,8 @@ use crate::stage::apply::Order;
 
 /// Interval between two checks for damage, and between two steps of a repair.
 const POLL: Duration = Duration::from_millis(100);
-/// Interval between two checks for a volume that was mounted over the data directory. Each file operation checks that too.
+/// Interval between two checks of the kept files, and for a volume that was mounted over the data directory.
 const DIRECTORIES_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between two checks of the kept files.
-const KEPT_FILES_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Running {
     /// The current state of a real member.
@@ -34,13 +32,21 @@ impl Running {
     }
 }
 
-/// Checks regularly that the paths of the member lead to its own directories. Ends with the runtime.
+/// Checks regularly that the paths of the member lead to its own directories, and removes the kept files that are due.
+/// Ends with the runtime.
 async fn watch_directories(node: Node) {
     loop {
         tokio::time::sleep(DIRECTORIES_INTERVAL).await;
         let node = node.clone();
         // A disk that hangs must not stop the runtime, which sends heartbeats.
-        let _stopping = tokio::task::spawn_blocking(move || node.check_directories()).await;
+        let _stopping = tokio::task::spawn_blocking(move || {
+            node.check_directories();
+            if is_healthy(&node) {
+                let database_bytes = node.store().backend().size();
+                kept_files::remove_expired(node.disk(), node.config(), database_bytes);
+            }
+        })
+        .await;
     }
 }
 
@@ -54,7 +60,7 @@ pub async fn run(node: Node) {
         .remove_file(&node.config().files().replacement_database());
     let (origin, mut handover) = (Instant::now(), Handover::default());
     let mut transfers = ferrite_lifecycle::repair::FailedTransfers::default();
-    let (mut thread, mut files_checked) = (None::<JoinHandle<()>>, origin);
+    let mut thread = None::<JoinHandle<()>>;
     loop {
         tokio::time::sleep(POLL).await;
         let is_stalled = node.repair_status().lock().stall().is_some();
@@ -84,26 +90,17 @@ pub async fn run(node: Node) {
             thread = started
                 .inspect_err(|error| tracing::warn!(%error, "cannot start the repair"))
                 .ok();
-        } else if files_checked.elapsed() >= KEPT_FILES_INTERVAL && is_healthy(&node) {
-            files_checked = Instant::now();
-            tokio::task::spawn_blocking(move || {
-                kept_files::remove_expired(
-                    node.disk(),
-                    node.config(),
-                    node.store().backend().size(),
-                )
-            });
         }
     }
 }
 
-/// Whether the member has caught up with a leader, so that its files have replaced the kept ones.
+/// Whether the member is sound and has caught up with a leader, so that its files have replaced the kept ones.
 fn is_healthy(node: &Node) -> bool {
     let cluster = node.published().cluster();
     let has_published = cluster
         .member(node.member_id())
         .is_some_and(|own| !own.client_urls.is_empty());
-    has_published && node.status().leader() != 0
+    has_published && node.status().leader() != 0 && !Running::of(node).is_damaged()
 }
 
 /// Returns when the database is sound.

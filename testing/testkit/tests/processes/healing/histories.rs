@@ -312,3 +312,65 @@ async fn a_restore_that_has_met_a_leader_of_an_older_program_stays_usable() {
         .for_each(|it| it.start_as(Ferrite));
     serves_all(&cluster, 2).await;
 }
+
+#[tokio::test]
+async fn a_restore_with_a_left_over_force_flag_leaves_one_cluster() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().members(3).start().await;
+    fill(&cluster.client(0)).await;
+    let snapshot = snapshot_of(&cluster).await;
+    let (forced, others) = (cluster.member(0), &cluster.members()[1..]);
+    let restore_all = || {
+        cluster.members().iter().for_each(wipe);
+        (cluster.members().iter()).for_each(|member| restore(member, &snapshot, &[]));
+    };
+    let flag = ["--force-new-cluster".to_owned()];
+
+    restore_all();
+    forced.start_once_with(&flag);
+    serves_all(&cluster, 0).await;
+    for member in others {
+        member.start();
+        member.exit(WAIT_TIMEOUT).await;
+        assert!(member.log_contains("permanently removed"));
+    }
+
+    restore_all();
+    others.iter().for_each(Member::start);
+    serves_all(&cluster, 1).await;
+    serves_all(&cluster, 2).await;
+    forced.start_once_with(&flag);
+    assert!(!forced.exit(WAIT_TIMEOUT).await.success());
+    assert!(forced.log_contains("still runs"));
+    put(&cluster.client(1), "later", "1").await;
+}
+
+#[tokio::test]
+async fn a_log_that_returns_without_its_database_waits_for_it() {
+    let _shared = beside_others().await;
+    let cluster = Cluster::builder().build();
+    let (member, log) = (cluster.member(0), cluster.scratch().join("log"));
+    let flag = [format!("--wal-dir={}", log.display())];
+    let rename = |dir: &Path, from: &str, to: &str| {
+        std::fs::rename(dir.with_extension(from), dir.with_extension(to)).expect("a directory");
+    };
+    for history in ["a", "b"] {
+        member.start_once_with(&flag);
+        member.ready(WAIT_TIMEOUT).await;
+        put(&cluster.client(0), "history", history).await;
+        member.terminate().await;
+        rename(&log, "", history);
+        rename(member.data_dir(), "", history);
+    }
+    rename(&log, "a", "");
+    rename(member.data_dir(), "b", "");
+    member.start_once_with(&flag);
+    waits_for(member, "--data-dir and --wal-dir have different histories").await;
+    member.kill9();
+    rename(member.data_dir(), "", "b");
+    rename(member.data_dir(), "a", "");
+    member.start_once_with(&flag);
+    member.ready(WAIT_TIMEOUT).await;
+    let value = get(&cluster.client(0), "history").await;
+    assert_eq!(value.as_deref(), Some("a"));
+}

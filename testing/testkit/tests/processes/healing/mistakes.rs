@@ -253,8 +253,9 @@ async fn a_member_without_space_beside_its_old_files_keeps_them_and_waits() {
     let (member, dir) = (cluster.member(2), cluster.member(2).data_dir());
     std::fs::create_dir_all(dir).expect("a data directory");
     let disk = SmallDisk(dir);
-    disk.mount("size=60m,mode=700");
+    disk.mount("size=100m,mode=700");
     cluster.start_all().await;
+    disk.mount("remount,size=60m");
     fill(&cluster.client(0)).await;
     cluster.wait_healthy().await;
     let lost = id_of(&cluster, 0, 2).await;
@@ -276,8 +277,28 @@ async fn a_member_without_space_beside_its_old_files_keeps_them_and_waits() {
         .wait_for_log("more for the leader's database", WAIT_TIMEOUT)
         .await;
     assert!(damaged.exists());
+    assert_eq!(id_of(&cluster, 0, 2).await, lost);
     disk.mount("remount,size=400m");
     votes_again(&cluster, 2, lost).await;
+
+    // The kept files give way before the log needs their space.
+    let kept = damaged.with_extension("wal.damaged");
+    assert!(kept.exists());
+    disk.mount("remount,size=150m");
+    eventually("the kept log is removed", WAIT_TIMEOUT, async || {
+        (!kept.exists()).then_some(())
+    })
+    .await;
+
+    let lost = id_of(&cluster, 0, 2).await;
+    member.kill9();
+    std::fs::remove_dir_all(dir.join("member")).expect("a directory");
+    disk.mount("remount,size=60m");
+    member.start();
+    member
+        .wait_for_log("more for the leader's database", WAIT_TIMEOUT)
+        .await;
+    assert_eq!(id_of(&cluster, 0, 2).await, lost);
 }
 
 #[tokio::test]
