@@ -22,7 +22,7 @@ impl Store {
     /// # Errors
     /// [`Error::Compacted`].
     pub fn detach_values(&self, events: &[Event]) -> Result<(Vec<Event>, EventValues<'_>), Error> {
-        let need = Need::written_by(events.iter());
+        let need = Need::of_pairs(events.iter().map(|event| &event.kv));
         let values = EventValues {
             store: self,
             pin: self.pins.pin(&self.state.read(), need)?,

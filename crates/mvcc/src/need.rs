@@ -1,9 +1,9 @@
 //! Which versions a long read needs, in a form that a compaction can compare with each version that it removes.
 
 use bytes::Bytes;
+use ferrite_proto::mvccpb::KeyValue;
 
 use crate::key_range::KeyRange;
-use crate::write::Event;
 
 /// The versions that one reader needs: those of a key range that were written and replaced within bounds.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,11 +32,11 @@ impl Need {
         }
     }
 
-    /// The pairs that these events have written. The events are in the order of their revisions.
-    pub(crate) fn written_by<'e>(events: impl Iterator<Item = &'e Event> + Clone) -> Self {
-        let keys = events.clone().map(|event| &event.kv.key[..]);
+    /// The stored versions of these pairs, which are in the order of their revisions.
+    pub(crate) fn of_pairs<'p>(pairs: impl Iterator<Item = &'p KeyValue> + Clone) -> Self {
+        let keys = pairs.clone().map(|pair| &pair.key[..]);
         let (first, last) = (keys.clone().min(), keys.max());
-        let mut revisions = events.map(|event| event.kv.mod_revision);
+        let mut revisions = pairs.map(|pair| pair.mod_revision);
         let from = revisions.next().unwrap_or_default();
         Need {
             replaced_after: from,

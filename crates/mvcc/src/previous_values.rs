@@ -26,7 +26,7 @@ impl Store {
         &self,
         events: impl Iterator<Item = &'e Event> + Clone,
     ) -> Result<PreviousValues<'_>, Error> {
-        let written = Need::written_by(events);
+        let written = Need::of_pairs(events.map(|event| &event.kv));
         let state = self.state.read();
         let oldest = (written.replaced_after - 1).max(state.compacted);
         let need = Need {
