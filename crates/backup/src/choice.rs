@@ -30,7 +30,10 @@ pub fn refuse_incomplete(history: &History, chosen: &Chosen) -> Result<(), Error
             })
         })
     });
-    let counts = |other: &&Series| other.name == series.name || history.catalog().state.is_none();
+    // A run that finds no state writes one without a series.
+    let lacks_state =
+        (history.catalog().state.as_ref()).is_none_or(|state| state.series.is_empty());
+    let counts = |other: &&Series| other.name == series.name || lacks_state;
     let named = (history.catalog().series.iter().filter(counts))
         .flat_map(|series| {
             series

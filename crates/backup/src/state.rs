@@ -38,7 +38,7 @@ pub struct State {
     pub series: String,
     /// The last saved revision.
     pub revision: i64,
-    /// Checksums of the changes of this revision, as the watch delivered them. `None` if the cluster had none of them.
+    /// Checksums of the changes of this revision, as the watch delivered them. `None` if they are unknown.
     pub revision_sums: Option<Sums>,
     /// The last known time at which this revision was the latest one, in milliseconds since 1970.
     pub time_ms: i64,

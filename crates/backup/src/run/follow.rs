@@ -163,7 +163,7 @@ async fn watch_from(
     Ok((requests, client.watch().watch(request).await?.into_inner()))
 }
 
-/// Reads the checksums of the changes of a revision that is not in the future; `None` if the cluster has none of them.
+/// Reads the checksums of the changes of a revision that is not in the future; `None` for the first revision, and before a compaction.
 pub async fn sums_of(client: &Client, wanted: i64) -> Result<Option<Sums>, Status> {
     if wanted <= 1 {
         return Ok(None);
@@ -175,10 +175,10 @@ pub async fn sums_of(client: &Client, wanted: i64) -> Result<Option<Sums>, Statu
     } else {
         SILENCE_MAX
     };
-    let ((_open, mut responses), mut sums) = (watch_from(client, wanted).await?, None::<Sums>);
+    let ((_open, mut responses), mut sums) = (watch_from(client, wanted).await?, Sums::default());
     loop {
         let response = match tokio::time::timeout(patience, responses.message()).await {
-            Err(_) if may_be_empty => return Ok(None),
+            Err(_) if may_be_empty => return Ok(Some(Sums::default())),
             Err(_) => None,
             Ok(response) => response?,
         };
@@ -194,10 +194,10 @@ pub async fn sums_of(client: &Client, wanted: i64) -> Result<Option<Sums>, Statu
             .iter()
             .filter(|event| revision(event) == wanted)
         {
-            sums.get_or_insert_default().add(event);
+            sums.add(event);
         }
         if !response.events.is_empty() && !response.fragment {
-            return Ok(sums);
+            return Ok(Some(sums));
         }
     }
 }
@@ -211,6 +211,19 @@ pub async fn are_same(
 ) -> Result<bool, Status> {
     Ok(found == expected
         || found.puts == expected.puts && is_compacted_at(client, revision).await?)
+}
+
+/// Whether the cluster is proved to be another one than that of a position.
+pub async fn is_another(client: &Client, at: Position) -> Result<bool, Status> {
+    let now = current(client).await?;
+    if now.cluster_id != at.cluster_id || now.revision < at.revision || now.raft_term < at.raft_term
+    {
+        return Ok(true);
+    }
+    match at.sums.zip(sums_of(client, at.revision).await?) {
+        Some((expected, found)) => Ok(!are_same(client, at.revision, found, expected).await?),
+        None => Ok(false),
+    }
 }
 
 /// Starts to receive the changes after a position. The task ends when the receiver is dropped.

@@ -12,6 +12,7 @@ use ferrite_mvcc::schema::Bucket;
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
+use super::follow::{self, Position};
 use super::{Context, hanging};
 use crate::database::{self, Auth};
 use crate::error::Error;
@@ -36,12 +37,24 @@ pub struct Prepared {
     sealed: Arc<File>,
 }
 
-/// Receives a snapshot, and compresses and encrypts it. Its revision must be at least `first`.
+/// Receives a snapshot, and compresses and encrypts it. Its revision must be at least `first`, and its cluster that of `last`.
 ///
 /// # Errors
 /// The snapshot is damaged or older than `first`, the cluster does not respond or refuses, or the disk is full.
-pub async fn prepare(context: Context, first: i64, now: Moment) -> Result<Prepared, Error> {
+pub async fn prepare(
+    context: Context,
+    first: i64,
+    last: Position,
+    now: Moment,
+) -> Result<Prepared, Error> {
     let mut snapshot = receive(&context).await?;
+    if follow::is_another(&context.client, last).await? {
+        return Err(Error::Snapshot("the cluster was replaced".to_owned()));
+    }
+    let (observer, bytes) = (
+        context.clone(),
+        snapshot.metadata().map_or(0, |it| it.len()),
+    );
     let prepared = tokio::task::spawn_blocking(move || {
         let (revision, auth) = inspect(&snapshot)?;
         if revision < first {
@@ -66,7 +79,8 @@ pub async fn prepare(context: Context, first: i64, now: Moment) -> Result<Prepar
             sealed: Arc::new(sealed),
         })
     });
-    let prepared = prepared.await;
+    let report = |text: &str| observer.status.full_failed(&text);
+    let prepared = hanging::watched(&observer, "a temporary file", bytes, prepared, report).await;
     prepared.map_err(|error| Error::Snapshot(error.to_string()))?
 }
 

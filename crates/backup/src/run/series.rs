@@ -107,6 +107,9 @@ async fn position_at(
         if !follow::are_same(client, state.revision, found, expected).await? {
             return Ok(None);
         }
+        sums = None;
+    }
+    if sums.is_none() && now.revision >= revision {
         sums = follow::sums_of(client, revision).await?;
     }
     Ok(Some(Position {

@@ -454,8 +454,16 @@ impl<'a> Session<'a> {
                 context.status.taking_full();
                 context.is_copying.store(true, Ordering::Relaxed);
                 let (first, now) = (self.start.at.revision, self.clock.now());
-                self.receiving = Task::spawn(full::prepare(context.clone(), first, now));
+                self.receiving = Task::spawn(full::prepare(
+                    context.clone(),
+                    first,
+                    self.recorder.last(),
+                    now,
+                ));
             }
+            // Only the watch shows that a later revision continues this series.
+            Some(Step::Store(prepared, _))
+                if prepared.name.revision > self.recorder.last().revision => {}
             Some(Step::Store(prepared, revises)) => {
                 let series = self.start.series.clone();
                 self.storing = Task::spawn(full::store(context.clone(), series, prepared, revises));
