@@ -152,7 +152,14 @@ impl Batch {
     /// The memory of a copy without the values, in bytes; `None` if such a copy would save little.
     pub fn detached_memory(&self) -> Option<usize> {
         let rest = size_of::<Batch>() + self.event_memory - self.value_bytes;
-        (self.memory() > INLINE_BYTES && rest < self.value_bytes).then_some(rest)
+        // The store does not find a put that its own transaction has replaced.
+        let mut seen = std::collections::BTreeSet::new();
+        let mut changes = self
+            .events
+            .iter()
+            .map(|it| (it.kv.mod_revision, &it.kv.key[..]));
+        let saves = self.memory() > INLINE_BYTES && rest < self.value_bytes;
+        (saves && changes.all(|change| seen.insert(change))).then_some(rest)
     }
 
     /// The events.

@@ -65,7 +65,7 @@ impl Allowance {
     fn memory_of(self, batch: &Batch) -> usize {
         let first = batch.events().first().map(|event| event.kv.mod_revision);
         let detaches = self.detaches_from.is_some() && self.detaches_from <= first;
-        (batch.detached_memory().filter(|_| detaches)).unwrap_or(batch.memory())
+        (detaches.then(|| batch.detached_memory()).flatten()).unwrap_or(batch.memory())
     }
 }
 

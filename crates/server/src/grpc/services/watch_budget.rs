@@ -88,7 +88,8 @@ impl Detached<'_> {
     }
 }
 
-/// Replaces each large batch by a copy without its values, if the stream has no room for them. One that is compacted stays as it is.
+/// Replaces each large batch by a copy without its values, if the stream has no room for them. One that is compacted, or that
+/// another stream keeps, stays as it is.
 pub fn detach<'a>(
     budget: &CallBudget,
     store: &'a Store,
@@ -101,6 +102,7 @@ pub fn detach<'a>(
     let replace = |deliveries: &mut [Delivery]| {
         let whole = deliveries.first()?.batch()?;
         whole.detached_memory()?;
+        budget.memory().filter(|memory| !memory.is_shared(whole))?;
         let (events, values) = store.detach_values(whole.events()).ok()?;
         let copy = Arc::new(Batch::new(events, 0));
         for delivery in deliveries {

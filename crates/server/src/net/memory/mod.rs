@@ -38,6 +38,8 @@ pub struct ClientMemory {
     usage: Arc<Usage>,
     /// Bytes of the large requests that arrive slowly.
     slow_requests: AtomicUsize,
+    /// The part of the responses that is in small pieces. Each connection may always have one.
+    pieces: AtomicUsize,
     /// Wakes the calls that wait for room for something large.
     large_room: Notify,
     /// Whether a client that reads quickly has waited for that room since the last check.
@@ -114,6 +116,7 @@ impl ClientMemory {
             requests_max: budget.bytes(Share::Requests),
             usage,
             slow_requests: AtomicUsize::new(0),
+            pieces: AtomicUsize::new(0),
             large_room: Notify::new(),
             is_wanted: AtomicBool::new(false),
             shared: Mutex::default(),

@@ -65,6 +65,9 @@ impl Reservation {
         let responses = match self.kind {
             Kind::Unsent => {
                 call.count(&call.unsent, bytes);
+                if (SMALL_BYTES..LARGE_BYTES).contains(&self.bytes) {
+                    change(&all.pieces, bytes);
+                }
                 change(&connection.unsent, bytes)
             }
             Kind::Kept => {
@@ -166,6 +169,11 @@ impl CallMemory {
     /// Like [`CallMemory::keep`], while the member computes the response. That time does not count against the client.
     pub fn keep_for_work(self: &Arc<Self>, bytes: usize) -> Reservation {
         Reservation::new(self, Kind::Working, bytes)
+    }
+
+    /// Whether a call keeps this value already, so that keeping it too takes no memory.
+    pub fn is_shared<T>(&self, value: &Arc<T>) -> bool {
+        (self.connection.all.shared.lock()).contains_key(&Arc::as_ptr(value).addr())
     }
 
     /// Like [`CallMemory::keep`], for a value that other calls may keep too. The caller must hold it for as long as the reservation,

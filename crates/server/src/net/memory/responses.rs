@@ -38,10 +38,16 @@ impl ClientMemory {
         [8, 11, 14, 16].map(|sixteenths| self.responses_max / 16 * sixteenths)
     }
 
+    /// The small pieces of many slow clients can fill the budget. They do not count against what a quick client would wait for.
+    fn pieces(&self) -> usize {
+        self.pieces.load(Ordering::Relaxed)
+    }
+
     pub(super) fn count_responses(&self, bytes: isize) {
         let before = self.usage.responses.add(bytes);
         let after = before.saturating_add_signed(bytes);
-        if (self.ceilings().iter()).any(|ceiling| after < *ceiling && *ceiling <= before) {
+        let is_passed = |ceiling: usize| after < ceiling && ceiling <= before;
+        if (self.ceilings().into_iter()).any(|it| is_passed(it) || is_passed(it + self.pieces())) {
             self.large_room.notify_waiters();
         }
     }
@@ -63,6 +69,10 @@ impl CallMemory {
     /// The bytes that are free for something large.
     fn large_room(&self, need: Need) -> usize {
         let [others, optional, read, all] = self.connection.all.ceilings();
+        let (read, all) = (
+            read + self.connection.all.pieces(),
+            all + self.connection.all.pieces(),
+        );
         let ceiling = match need {
             // A live event is shared with other watchers, so that a slow one adds little.
             Need::Live if !self.is_heavy() => all,

@@ -75,6 +75,13 @@ fn slow_clients_leave_room_for_reads_and_reads_for_live_events() {
 }
 
 #[test]
+fn the_pieces_of_many_slow_clients_leave_room_for_a_quick_one() {
+    let all = memory();
+    let _pieces = [(); 400].map(|()| call(&all).reserve_unsent(3 * SMALL_BYTES));
+    assert!(!call(&all).has_large_room(Need::Optional) && call(&all).has_large_room(Need::Read));
+}
+
+#[test]
 fn a_client_that_has_caught_up_is_not_slow() {
     let all = memory();
     let slow = call(&all);
