@@ -114,7 +114,7 @@ pub enum Verdict {
     Refuse,
     /// Refuse it and stop: this member has bootstrapped under an ID that has been in use, so its log is lost.
     LogIsLost,
-    /// Refuse it and stop: this member has begun a history alone, beside the running cluster that it belongs to.
+    /// Refuse it and stop: this member has bootstrapped alone, beside the running cluster that it belongs to.
     SecondCluster,
 }
 
@@ -125,10 +125,9 @@ pub fn judge(own: Introduction, cluster: &Cluster, sender: u64, other: Introduct
         one.is_untouched && other.knows_receiver && !injected_bug!("new-log-is-admitted")
     };
     // `--force-new-cluster` was left in the flags when several members were restored from one snapshot. Only one side may serve. As in
-    // etcd, the others are admitted and learn of their removal. If they have a leader already, this member is the one that came late.
+    // etcd, the others are admitted and learn of their removal. This side never yields, or both sides could end.
     let has_left_restore = (own.history.origin.zip(other.history.origin))
         .is_some_and(|(own, other)| own < 0 && own == forced_origin(other))
-        && cluster.members.len() == 1
         && cluster.is_removed(sender);
     // A restore with the old token also repeats IDs that this history has removed.
     let is_revived =
@@ -151,8 +150,7 @@ pub fn judge(own: Introduction, cluster: &Cluster, sender: u64, other: Introduct
         true if is_alone_by_bootstrap && other.leads && other.knows_receiver => {
             Verdict::SecondCluster
         }
-        true if has_left_restore && other.is_untouched && !other.leads => Verdict::Admit,
-        true if has_left_restore && other.leads => Verdict::SecondCluster,
+        true if has_left_restore => Verdict::Admit,
         true => Verdict::Refuse,
     }
 }

@@ -304,10 +304,8 @@ impl Start<'_> {
         let (database, segment) = (sizes.max().unwrap_or(0), self.disk.segment_bytes());
         let lack = |dir, needed| start::lack_of_space(self.disk.available_bytes(dir)?, needed);
         let (snap_dir, wal_dir) = (self.config.snap_dir(), self.config.wal_dir());
-        match self.disk.shares_space(&snap_dir, &wal_dir) {
-            true => lack(&snap_dir, database.saturating_add(segment)),
-            false => lack(&snap_dir, database).or(lack(&wal_dir, segment)),
-        }
+        // Without the log, the space of the segment is left for the database to grow.
+        lack(&snap_dir, database.saturating_add(segment)).or(lack(&wal_dir, segment))
     }
 
     fn check_version(&self, cluster: &Cluster) -> Result<(), StartError> {

@@ -44,7 +44,7 @@ pub fn explain_used_id(member_id: u64, data_dir: &Path) -> String {
 /// The same for a member that has bootstrapped alone, beside the cluster that it belongs to.
 pub fn explain_second_cluster(member_id: u64, data_dir: &Path) -> String {
     format!(
-        "this member has begun a cluster of its own in {}, by a bootstrap or by --force-new-cluster, and the cluster that it belongs to still runs. If it has served \
+        "this member has bootstrapped an empty store in {}, and the cluster that it belongs to still runs. If it has served \
          clients, the {ONLY_COPY}: keep a copy. Then put back the earlier data directory, or replace the member: \
          etcdctl member remove {member_id:x}, delete the data directory, etcdctl member add. To keep the new store instead, stop the \
          other members and start once with --force-new-cluster",

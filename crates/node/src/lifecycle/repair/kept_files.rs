@@ -16,6 +16,8 @@ pub(super) fn remove_expired(disk: &Disk, config: &Config, database_bytes: u64) 
                 disk.age(&path).unwrap_or_default(),
                 disk.available_bytes(&dir).unwrap_or(u64::MAX),
             );
+            let has_database = disk.shares_space(&dir, &config.snap_dir());
+            let database_bytes = if has_database { database_bytes } else { 0 };
             if removes_kept_file(age, available, database_bytes, disk.segment_bytes())
                 && disk.fs().remove_file(&path).is_ok()
             {

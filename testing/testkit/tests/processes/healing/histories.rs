@@ -320,29 +320,24 @@ async fn a_restore_with_a_left_over_force_flag_leaves_one_cluster() {
     fill(&cluster.client(0)).await;
     let snapshot = snapshot_of(&cluster).await;
     let (forced, others) = (cluster.member(0), &cluster.members()[1..]);
-    let restore_all = || {
+    for is_late in [false, true] {
         cluster.members().iter().for_each(wipe);
         (cluster.members().iter()).for_each(|member| restore(member, &snapshot, &[]));
-    };
-    let flag = ["--force-new-cluster".to_owned()];
-
-    restore_all();
-    forced.start_once_with(&flag);
-    serves_all(&cluster, 0).await;
-    for member in others {
-        member.start();
-        member.exit(WAIT_TIMEOUT).await;
-        assert!(member.log_contains("permanently removed"));
+        if is_late {
+            others.iter().for_each(Member::start);
+            serves_all(&cluster, 1).await;
+        }
+        forced.start_once_with(&["--force-new-cluster".to_owned()]);
+        serves_all(&cluster, 0).await;
+        if !is_late {
+            others.iter().for_each(Member::start);
+        }
+        for member in others {
+            member.exit(WAIT_TIMEOUT).await;
+            assert!(member.log_contains("permanently removed"));
+        }
+        put(&cluster.client(0), "later", "1").await;
     }
-
-    restore_all();
-    others.iter().for_each(Member::start);
-    serves_all(&cluster, 1).await;
-    serves_all(&cluster, 2).await;
-    forced.start_once_with(&flag);
-    assert!(!forced.exit(WAIT_TIMEOUT).await.success());
-    assert!(forced.log_contains("still runs"));
-    put(&cluster.client(1), "later", "1").await;
 }
 
 #[tokio::test]
