@@ -134,6 +134,26 @@ async fn is_compacted_at(client: &Client, revision: i64) -> Result<bool, Status>
     }
 }
 
+/// Whether a revision has put a key. The member walks all keys for this.
+async fn has_puts(client: &Client, revision: i64) -> Result<bool, Status> {
+    let request = pb::RangeRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        revision,
+        min_mod_revision: revision,
+        keys_only: true,
+        limit: 1,
+        ..Default::default()
+    };
+    Ok(!client
+        .kv()
+        .range(request)
+        .await?
+        .into_inner()
+        .kvs
+        .is_empty())
+}
+
 /// Watches all keys from a revision on.
 async fn watch_from(
     client: &Client,
@@ -169,16 +189,19 @@ pub async fn sums_of(client: &Client, wanted: i64) -> Result<Option<Sums>, Statu
         return Ok(None);
     }
     // A watch does not say that a compaction has left no change of a revision.
-    let may_be_empty = is_compacted_at(client, wanted).await?;
-    let patience = if may_be_empty {
-        PATIENCE_MIN
-    } else {
-        SILENCE_MAX
-    };
+    let mut may_be_empty = is_compacted_at(client, wanted).await?;
     let ((_open, mut responses), mut sums) = (watch_from(client, wanted).await?, Sums::default());
     loop {
+        let patience = if may_be_empty {
+            PATIENCE_MIN
+        } else {
+            SILENCE_MAX
+        };
         let response = match tokio::time::timeout(patience, responses.message()).await {
-            Err(_) if may_be_empty => return Ok(Some(Sums::default())),
+            Err(_) if std::mem::take(&mut may_be_empty) => match has_puts(client, wanted).await? {
+                true => continue,
+                false => return Ok(Some(Sums::default())),
+            },
             Err(_) => None,
             Ok(response) => response?,
         };
@@ -280,6 +303,14 @@ enum Ended {
     Broken(Option<Status>),
 }
 
+impl Ended {
+    fn other_changes(revision: i64) -> Self {
+        Self::Interrupted(format!(
+            "the cluster was restored: revision {revision} has other changes than before"
+        ))
+    }
+}
+
 struct Follower {
     /// The last complete revision.
     at: Position,
@@ -310,6 +341,14 @@ impl Follower {
             return Ended::Interrupted(reason);
         }
         self.at.raft_term = now.raft_term;
+        // An idle cluster that was restored to this revision delivers nothing to compare.
+        if now.revision == self.at.revision && self.at.sums.is_some_and(|sums| sums.puts != 0) {
+            match is_another(client, self.at).await {
+                Ok(false) => {}
+                Ok(true) => return Ended::other_changes(now.revision),
+                Err(status) => return Ended::Broken(Some(status)),
+            }
+        }
         // If the next revision was compacted, this start is refused. Its deletions may be gone.
         let (_open, mut responses) = match watch_from(client, self.at.revision).await {
             Ok(watch) => watch,
@@ -396,6 +435,11 @@ impl Follower {
     }
 
     async fn take(&mut self, context: &Context, response: pb::WatchResponse) -> Result<(), Ended> {
+        let cluster_id = response.header.map_or(0, |header| header.cluster_id);
+        if ![0, self.at.cluster_id].contains(&cluster_id) {
+            let reason = format!("an endpoint belongs to another cluster, {cluster_id:x}");
+            return Err(Ended::Interrupted(reason));
+        }
         let arrived = Instant::now();
         let has_events = !response.events.is_empty();
         for event in response.events {
@@ -455,9 +499,7 @@ impl Follower {
         let is_same = are_same(client, revision, self.repeated, expected).await;
         match is_same.map_err(|status| Ended::Broken(Some(status)))? {
             true => Ok(()),
-            false => Err(Ended::Interrupted(format!(
-                "the cluster was restored: revision {revision} has other changes than before"
-            ))),
+            false => Err(Ended::other_changes(revision)),
         }
     }
 }

@@ -80,7 +80,8 @@ pub async fn prepare(
         })
     });
     let report = |text: &str| observer.status.full_failed(&text);
-    let prepared = hanging::watched(&observer, "a temporary file", bytes, prepared, report).await;
+    let prepared =
+        hanging::watched_on_disk(&observer, "a temporary file", bytes, prepared, report).await;
     prepared.map_err(|error| Error::Snapshot(error.to_string()))?
 }
 

@@ -16,9 +16,20 @@ pub async fn watched<T>(
     call: impl Future<Output = T>,
     report: impl Fn(&str),
 ) -> T {
-    if context.storage.folder().is_none() {
-        return call.await;
+    match context.storage.folder() {
+        Some(_) => watched_on_disk(context, what, bytes, call, report).await,
+        None => call.await,
     }
+}
+
+/// Like [`watched`], for a call to a disk whatever the store is.
+pub async fn watched_on_disk<T>(
+    context: &Context,
+    what: &str,
+    bytes: u64,
+    call: impl Future<Output = T>,
+    report: impl Fn(&str),
+) -> T {
     let (mut call, every) = (std::pin::pin!(call), context.settings.every);
     let mut limit = age_max(every).saturating_add(Duration::from_secs(bytes / RATE_MIN));
     loop {
