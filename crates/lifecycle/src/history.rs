@@ -64,10 +64,7 @@ pub fn origin_of(revision: i64, has_users_or_leases: bool) -> i64 {
 
 /// The origin of a restore whose first start has removed the other members by `--force-new-cluster`. It begins another history.
 pub fn forced_origin(origin: i64) -> i64 {
-    match origin {
-        EMPTY_REVISION => origin,
-        _ => -1 - origin,
-    }
+    -1 - origin
 }
 
 /// Whether a member has published its client URLs, which it does before it serves a client.
