@@ -136,6 +136,11 @@ const SERVICES: &[(&str, bool, Methods)] = &[
         false,
         &[("Usage", Unary), ("Load", Unary)],
     ),
+    (
+        "ferritepb.Lifecycle",
+        false,
+        &[("Resize", Unary), ("Leave", Unary), ("Admit", Unary)],
+    ),
 ];
 
 /// Names of the gRPC status codes in Go, by number.

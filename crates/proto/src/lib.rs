@@ -24,7 +24,7 @@ pub mod etcdserverpb {
     include!("gen/etcdserverpb.grpc.rs");
 }
 
-/// Ferrite's own service: what fills the database, and who loads a member.
+/// Ferrite's own services: what fills the database, who loads a member, and the orders that change a cluster's size.
 pub mod ferritepb {
     include!("gen/ferritepb.rs");
     #[cfg(feature = "grpc")]

@@ -212,3 +212,35 @@ pub struct LoadResponse {
     #[prost(message, repeated, tag = "7")]
     pub slowest: ::prost::alloc::vec::Vec<SlowRequest>,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResizeRequest {
+    #[prost(uint32, tag = "1")]
+    pub voters: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaveRequest {
+    /// A name, or an ID in hexadecimal.
+    #[prost(string, tag = "1")]
+    pub member: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdmitRequest {
+    /// A name, or an ID in hexadecimal.
+    #[prost(string, tag = "1")]
+    pub member: ::prost::alloc::string::String,
+}
+/// The state after an order.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OrderResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    /// The member that the order concerns. 0 if there is none.
+    #[prost(uint64, tag = "2")]
+    pub member_id: u64,
+    /// Number of voters in the cluster.
+    #[prost(uint32, tag = "3")]
+    pub voters: u32,
+    /// Number of voters that are admitted. 0 if no size is set.
+    #[prost(uint32, tag = "4")]
+    pub size: u32,
+}
