@@ -22,9 +22,10 @@ use crate::presence::Presence;
 /// The content of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Record {
+pub struct Record {
+    /// The IDs and the history.
     #[serde(flatten)]
-    identity: Identity,
+    pub identity: Identity,
     /// The log began empty, and not with a bootstrap or a restore.
     has_joined: bool,
 }
@@ -42,7 +43,11 @@ fn checksum(json: &str) -> String {
     format!("{:08x}", crc32c::crc32c(json.as_bytes()))
 }
 
-fn read_record(disk: &Disk, path: &Path) -> io::Result<Option<Record>> {
+/// Reads the file at `path`. A missing or damaged file gives `None`.
+///
+/// # Errors
+/// The I/O error.
+pub fn read_record(disk: &Disk, path: &Path) -> io::Result<Option<Record>> {
     let read = || read_all(&**disk.fs(), path);
     let bytes = match read().or_else(|_| read()) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
