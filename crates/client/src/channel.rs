@@ -83,6 +83,8 @@ enum Attempt {
     Done(Response<Body>),
     /// A failure that allows another attempt.
     Retry(String),
+    /// This member does not have the method, but another one may.
+    Unimplemented(Status),
     /// The server rejected the token. A new one may be accepted.
     TokenRefused(Status),
     /// A failure that must not be retried.
@@ -377,6 +379,7 @@ impl Shared {
         let mut excluded = vec![false; slots.len()];
         let mut backoff = BACKOFF_MIN;
         let mut logins = 0;
+        let mut unimplemented = Vec::new();
         // A stream has no deadline, but there must be a time limit for opening it.
         let give_up = match (deadline, method.flow) {
             (None, Flow::ServerStream) => {
@@ -402,6 +405,13 @@ impl Shared {
                             // At the deadline the server ends the call as well. An earlier error explains more.
                             if last.is_none() || !is_due(deadline) {
                                 *last = Some(why);
+                            }
+                            excluded[index] = true;
+                        }
+                        Attempt::Unimplemented(status) => {
+                            unimplemented.push(index);
+                            if unimplemented.len() == slots.len() {
+                                return Err(status);
                             }
                             excluded[index] = true;
                         }
@@ -436,6 +446,9 @@ impl Shared {
                 tokio::time::sleep(backoff).await;
                 backoff = (backoff * 2).min(BACKOFF_MAX);
                 excluded.fill(false);
+                for &index in &unimplemented {
+                    excluded[index] = true;
+                }
             }
         }
     }
@@ -618,6 +631,9 @@ impl Shared {
         let status = Status::from_header_map(headers)?;
         if self.refuses_token(&status) {
             return Some(Attempt::TokenRefused(status));
+        }
+        if code == Code::Unimplemented && method.skips_unimplemented {
+            return Some(Attempt::Unimplemented(status));
         }
         let again = match code {
             // A member without a leader has not proposed the write.

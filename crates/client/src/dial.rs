@@ -177,7 +177,7 @@ fn tls_hint(endpoint: &Endpoint) -> String {
     }
 }
 
-fn innermost(error: &dyn std::error::Error) -> String {
+pub(crate) fn innermost(error: &dyn std::error::Error) -> String {
     let mut last = error;
     while let Some(source) = last.source() {
         last = source;

@@ -18,6 +18,7 @@ mod connect_error;
 mod dial;
 mod endpoint;
 mod error;
+pub mod http1;
 mod http_proxy;
 pub mod insight;
 mod method;
@@ -53,6 +54,7 @@ use ferrite_proto::etcdserverpb::{
     watch_client::WatchClient,
 };
 use ferrite_proto::ferritepb::insight_client::InsightClient;
+use ferrite_proto::ferritepb::lifecycle_client::LifecycleClient;
 use ferrite_proto::grpc_health_v1::health_client::HealthClient;
 use ferrite_proto::v3electionpb::election_client::ElectionClient;
 use ferrite_proto::v3lockpb::lock_client::LockClient;
@@ -169,6 +171,10 @@ impl Client {
     stub!(
         /// What fills the database, and who loads a member. Members of etcd answer with [`Code::Unimplemented`].
         insight, InsightClient
+    );
+    stub!(
+        /// Orders for a cluster with `--join`. A call fails with [`Code::Unimplemented`] if no endpoint has the service.
+        lifecycle, LifecycleClient
     );
     stub!(
         /// gRPC health checks.

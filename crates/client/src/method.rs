@@ -18,6 +18,8 @@ pub(crate) struct Method {
     pub flow: Flow,
     /// The effect of sending the call twice.
     pub repeat_effect: RepeatEffect,
+    /// Whether the call goes to the next endpoint if a member does not implement it.
+    pub skips_unimplemented: bool,
 }
 
 /// The effect of sending a call twice.
@@ -33,6 +35,7 @@ pub(crate) enum RepeatEffect {
 
 /// Finds a method by its path. An unknown method is treated as a unary write, which is never retried unsafely.
 pub(crate) fn lookup(path: &str) -> Method {
+    let is_order = path.starts_with("/ferritepb.Lifecycle/");
     let (flow, repeat_effect) = match path {
         "/etcdserverpb.Watch/Watch" | "/etcdserverpb.Lease/LeaseKeepAlive" => {
             (Flow::Bidi, RepeatEffect::Read)
@@ -62,10 +65,12 @@ pub(crate) fn lookup(path: &str) -> Method {
         | "/etcdserverpb.Lease/LeaseRevoke"
         | "/etcdserverpb.Maintenance/Alarm"
         | "/etcdserverpb.Maintenance/MoveLeader" => (Flow::Unary, RepeatEffect::Harmless),
+        _ if is_order => (Flow::Unary, RepeatEffect::Harmless),
         _ => (Flow::Unary, RepeatEffect::Write),
     };
     Method {
         flow,
         repeat_effect,
+        skips_unimplemented: is_order,
     }
 }
