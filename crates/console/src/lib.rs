@@ -15,12 +15,14 @@ mod members;
 mod page;
 mod service;
 mod usage;
+mod waits;
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ferrite_client::Client;
+use ferrite_client::tls::ClientTls;
 use ferrite_net::http1;
 use hyper::service::service_fn;
 use tokio::net::TcpListener;
@@ -41,6 +43,8 @@ pub struct Options {
     pub user: Option<String>,
     /// The endpoints that the user gave. They are used if the client URLs of a member do not respond.
     pub endpoints: Vec<String>,
+    /// The TLS configuration for HTTP/1, the only protocol of a member that waits.
+    pub http_tls: Option<Arc<ClientTls>>,
 }
 
 /// A page that is ready to be served.

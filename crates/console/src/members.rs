@@ -79,7 +79,11 @@ impl Members {
         Ok(join_all(members).await)
     }
 
-    async fn list(&self) -> Result<Vec<pb::Member>, Status> {
+    /// Returns the list of members.
+    ///
+    /// # Errors
+    /// No member responds with it.
+    pub async fn list(&self) -> Result<Vec<pb::Member>, Status> {
         let request = pb::MemberListRequest {
             linearizable: false,
         };

@@ -14,7 +14,7 @@ use crate::Options;
 use crate::access::{Access, Admission};
 use crate::api::{self, Response};
 use crate::members::{MEMBER_TIMEOUT, Members};
-use crate::{kubernetes, load, page, usage};
+use crate::{kubernetes, load, page, usage, waits};
 
 /// Maximum size of a request in bytes. It is large enough for etcd's largest request in base64.
 const REQUEST_BYTES_MAX: usize = 16 << 20;
@@ -107,6 +107,7 @@ impl Service {
             "kubernetes/titles" => kubernetes::titles(&request)?,
             "load" => load::answer(&self.members, &request).await?,
             "usage" => usage::answer(&self.client, &self.members, &request).await?,
+            "waits" => waits::answer(&self.members, &self.options, &request).await?,
             _ => return Err(Status::not_found("the console has no such method")),
         };
         Ok(api::json_body(response.to_string().into_bytes()))

@@ -60,6 +60,10 @@ pub enum Action {
     MemberUpdate,
     MemberList,
     MemberPromote,
+    MemberLeave,
+    MemberAdmit,
+    ClusterInit,
+    ClusterResize,
     EndpointHealth,
     EndpointStatus,
     EndpointHashKv,
@@ -365,7 +369,7 @@ static PERF: [Flag; 5] = {
 static DATASCALE: [Flag; 4] = load_flags("/etcdctl-check-datascale/");
 
 /// All commands.
-pub static COMMANDS: [Command; 31] = [
+pub static COMMANDS: [Command; 32] = [
     leaf(
         "get",
         KeyValue,
@@ -682,6 +686,57 @@ pub static COMMANDS: [Command; 31] = [
                 "Gives a learner a vote",
                 &[],
                 Action::MemberPromote,
+            ),
+            with_more(
+                leaf(
+                    "leave",
+                    Maintenance,
+                    "<memberName or ID>",
+                    "Takes a member out of a cluster with --join, if the others are a healthy quorum",
+                    &[],
+                    Action::MemberLeave,
+                ),
+                "A leader first hands over its leadership. The member keeps running, and stays outside until\n\"member admit\". The size stays, so a spare takes its place. The default time limit is 20s.",
+            ),
+            with_more(
+                leaf(
+                    "admit",
+                    Maintenance,
+                    "<memberName or ID>",
+                    "Lets a member that has left or was removed join again",
+                    &[],
+                    Action::MemberAdmit,
+                ),
+                "The member needs --join. If the cluster is full, it waits as a spare. The default time limit is 20s.",
+            ),
+        ],
+    ),
+    parent(
+        "cluster",
+        "Forms and resizes a cluster whose members have --join",
+        &[],
+        &[
+            with_more(
+                leaf(
+                    "init",
+                    Maintenance,
+                    "",
+                    "Forms a cluster of empty members that wait for it",
+                    &[],
+                    Action::ClusterInit,
+                ),
+                "The order goes to the first endpoint that answers. It is refused if a member in reach has data, and\nharmless when repeated. With --listen-client-http-urls, the endpoint must be that URL. The default\ntime limit is 30s.",
+            ),
+            with_more(
+                leaf(
+                    "resize",
+                    Maintenance,
+                    "<voters>",
+                    "Sets how many voters are admitted",
+                    &[],
+                    Action::ClusterResize,
+                ),
+                "The size is 1 to 9, and overrides --cluster-size. It removes no voter: \"member leave\" does. The\ndefault time limit is 20s.",
             ),
         ],
     ),
@@ -1093,7 +1148,7 @@ pub static COMMANDS: [Command; 31] = [
             ],
             Action::Playground,
         ),
-        "It shows how to use the cluster from another terminal. 1, 2 and 3 stop and start a member, k1, k2 and\nk3 kill it, l shows the log, and q ends all.",
+        "It shows how to use the cluster from another terminal. 1, 2 and 3 stop and start a member, k1, k2 and\nk3 kill it, + adds a member, - removes the last one with its data, l shows the log, and q ends all.",
     ),
     with_more(
         leaf(
@@ -1260,7 +1315,17 @@ pub static COMMANDS: [Command; 31] = [
 ];
 
 /// Top-level commands that etcd's etcdctl does not have.
-const NOT_IN_ETCD: [&str; 6] = ["console", "context", "drill", "du", "playground", "top"];
+const NOT_IN_ETCD: [&str; 9] = [
+    "admit",
+    "cluster",
+    "console",
+    "context",
+    "drill",
+    "du",
+    "leave",
+    "playground",
+    "top",
+];
 
 /// Finds a command by its name or by an unambiguous prefix of it. A prefix that is unambiguous among etcd's commands
 /// stands for etcd's command, because scripts use it.
@@ -1305,6 +1370,10 @@ mod tests {
         assert_eq!(name("t"), Some("txn"));
         assert_eq!(name("to"), Some("top"));
         assert_eq!(name("con"), None);
+        let member = find(&COMMANDS, "member").expect("a command").children;
+        for (typed, meant) in [("ad", "add"), ("l", "list"), ("le", "leave")] {
+            assert_eq!(find(member, typed).map(|c| c.name), Some(meant));
+        }
     }
 
     #[test]

@@ -101,6 +101,13 @@ fn leadership(answers: &[EndpointResponse<pb::StatusResponse>], found: &mut Vec<
     }
 }
 
+/// The sentence for a learner.
+pub fn learner(endpoint: &str) -> String {
+    format!(
+        "{endpoint} is a learner and has no vote: \"etcdctl member promote\" once it has caught up"
+    )
+}
+
 fn of_member(endpoint: &str, r: &pb::StatusResponse, newest: u64, found: &mut Vec<String>) {
     let way_out = |error: &str| {
         if error.contains("NOSPACE") {
@@ -121,9 +128,7 @@ fn of_member(endpoint: &str, r: &pb::StatusResponse, newest: u64, found: &mut Ve
         ));
     }
     if r.is_learner {
-        found.push(format!(
-            "{endpoint} is a learner and has no vote: \"etcdctl member promote\" once it has caught up"
-        ));
+        found.push(learner(endpoint));
     }
     let size = |bytes: i64| go_text::size(u64::try_from(bytes).unwrap_or(0));
     if r.db_size_quota > 0 && r.db_size >= r.db_size_quota / 100 * FULL_PERCENT {

@@ -164,6 +164,34 @@ pub static EXAMPLES: &Table = &[
         )],
     ),
     (
+        "member leave",
+        &[example(
+            "Before its machine is switched off",
+            "etcdctl member leave etcd-04",
+        )],
+    ),
+    (
+        "member admit",
+        &[example(
+            "A member that has left",
+            "etcdctl member admit etcd-04",
+        )],
+    ),
+    (
+        "cluster init",
+        &[example(
+            "Once, at any of the new members",
+            "etcdctl cluster init --endpoints=http://etcd-00:2379",
+        )],
+    ),
+    (
+        "cluster resize",
+        &[example(
+            "Admit members until five vote",
+            "etcdctl cluster resize 5",
+        )],
+    ),
+    (
         "endpoint health",
         &[
             example("Of every member", "etcdctl endpoint health --cluster"),

@@ -159,6 +159,7 @@ async fn dispatch(
     values: ParsedFlags,
     words: &cmd::Words,
 ) -> Result<(), Failure> {
+    use cmd::orders::{self, Order};
     use cmd::{
         auth, check, completion, context, downgrade, drill, elect, endpoint, kv, lease, lock,
         maintenance, member, mirror, role, snapshot, top, txn, user, watch,
@@ -230,6 +231,22 @@ async fn dispatch(
         Action::MemberPromote => {
             let request = member::promote_request(words)?;
             member::promote(&open(values)?, request).await
+        }
+        Action::MemberLeave => {
+            let order = Order::Leave(orders::member(words, "leave")?);
+            orders::run(&open(values)?, order).await
+        }
+        Action::MemberAdmit => {
+            let order = Order::Admit(orders::member(words, "admit")?);
+            orders::run(&open(values)?, order).await
+        }
+        Action::ClusterResize => {
+            let order = Order::Resize(orders::voters(words)?);
+            orders::run(&open(values)?, order).await
+        }
+        Action::ClusterInit => {
+            cmd::init::check(words)?;
+            cmd::init::run(&open(values)?).await
         }
         Action::EndpointHealth => endpoint::health(&open(values)?).await,
         Action::EndpointStatus => endpoint::status(&open(values)?).await,

@@ -89,6 +89,15 @@ impl Session {
         self.values.duration("command-timeout")
     }
 
+    /// Time limit for a command that has a default of its own.
+    pub fn command_timeout_or(&self, default: Duration) -> Duration {
+        if self.values.changed("command-timeout") {
+            self.command_timeout()
+        } else {
+            default
+        }
+    }
+
     /// Returns the endpoints found through `--discovery-srv`, or else those of `--endpoints`.
     pub async fn members(&self) -> Result<Vec<String>, Failure> {
         let found = self.discovered.get_or_try_init(|| discover(&self.values));
@@ -102,6 +111,15 @@ impl Session {
     /// Connects to all endpoints.
     pub async fn client(&self) -> Result<Client, Failure> {
         connect(self.base.clone(), self.members().await?, self.user()).await
+    }
+
+    /// Connects to all endpoints, for a command that has a default time limit of its own.
+    pub async fn client_with_timeout(&self, default: Duration) -> Result<Client, Failure> {
+        let config = Config {
+            call_timeout: Some(self.command_timeout_or(default)),
+            ..self.base.clone()
+        };
+        connect(config, self.members().await?, self.user()).await
     }
 
     /// Connects to one endpoint.

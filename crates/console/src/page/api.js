@@ -57,16 +57,23 @@ export const quorum = { lost: false };
 
 export const session = await send("session").then((response) => response.json());
 
-/** Returns metrics of a member: for each name, the sum of its samples. */
-export async function metrics(member, names) {
-  const page = await send(`members/${member}/metrics?names=${names.join(",")}`).then((response) => response.text());
-  /** @type {Record<string, number>} */
-  const sums = {};
-  for (const line of page.split("\n")) {
-    const name = /^[^{ ]+/.exec(line)?.[0];
-    if (name) sums[name] = (sums[name] ?? 0) + Number(line.slice(line.lastIndexOf(" ")));
-  }
-  return sums;
+/** Returns the lines of a member's metrics page with these names. */
+export const metrics = (member, names) => send(`members/${member}/metrics?names=${names.join(",")}`).then((response) => response.text());
+
+const linesOf = (page, name) => page.split("\n").filter((line) => /^[^{ ]+/.exec(line)?.[0] === name);
+
+/** Returns the sum of a metric's samples, if the page has any. */
+export function sumOf(page, name) {
+  const values = linesOf(page, name).map((line) => Number(line.slice(line.lastIndexOf(" "))));
+  return values.length > 0 ? values.reduce((sum, value) => sum + value) : undefined;
+}
+
+const unescaped = (value) => value.replaceAll(/\\(.)/g, (_, escaped) => (escaped === "n" ? " " : escaped));
+
+/** Returns an object with the labels for each sample of a metric. */
+export function labelsOf(page, name) {
+  return linesOf(page, name).map((line) => Object.fromEntries(
+    [...line.matchAll(/(\w+)="((?:[^"\\]|\\.)*)"/g)].map(([, label, value]) => [label, unescaped(value)])));
 }
 
 function readable(kv) {

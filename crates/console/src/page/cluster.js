@@ -1,7 +1,7 @@
 // The view of the cluster: problems, charts and members.
 
 import { h, hex, meter, note, number, short, size, svg, time, update } from "./dom.js";
-import { problems } from "./health.js";
+import { problems, waitsOf } from "./health.js";
 import { GAP, latest, onSample, samples } from "./sampler.js";
 
 /** Smaller differences between members are not shown: the members respond at slightly different times. */
@@ -43,14 +43,16 @@ function figure(title, unit, name, floor, help) {
     chart(values, floor));
 }
 
+const problem = ({ severity, text }) => h("p", { class: `problem ${severity}` }, text);
+
 function headline(sample) {
   if (sample.error && sample.members.every((member) => !member.status)) {
-    return [h("p", { class: "problem bad" }, `The cluster cannot be reached: ${sample.error.message}`)];
+    return [h("p", { class: "problem bad" }, `The cluster cannot be reached: ${sample.error.message}`), waitsOf(sample.endpoints).map(problem)];
   }
   const found = problems(sample);
-  if (found.length > 0) return found.map(({ severity, text }) => h("p", { class: `problem ${severity}` }, text));
+  if (found.length > 0) return found.map(problem);
   const count = sample.members.length;
-  return [h("p", { class: "problem good" }, count === 1 ? "The member answers. A single member has no spare: its loss stops the cluster." : `All ${count} members answer, and nothing is wrong.`)];
+  return [h("p", { class: "problem good" }, count === 1 ? "The member answers. It is the only one: its loss stops the cluster." : `All ${count} members answer, and nothing is wrong.`)];
 }
 
 function leaderLine({ leader, members }) {
@@ -63,20 +65,29 @@ function leaderLine({ leader, members }) {
 
 function role(member, leader) {
   if (!member.started) return ["not started", "warn"];
-  if (!member.status) return ["no answer", "bad"];
+  if (!member.status) return [member.waits.length > 0 ? "waits" : "no answer", "bad"];
   if (member.id === leader?.id) return ["leader", "lead"];
   return member.learner ? ["learner", "warn"] : ["follower", ""];
 }
 
+const cell = (label, ...content) => h("td", { "data-label": label }, content);
+const stateTag = ({ state }) => h("span", { class: state === "spare" ? "tag" : "tag warn" }, state);
+
+function outsideRow(process) {
+  return h("tr", { "data-outside": process.name },
+    h("th", { scope: "row" }, h("span", { class: "name" }, process.name), stateTag(process)),
+    cell("Address", h("code", {}, process.peer_urls), h("small", { class: "quiet" }, "outside the cluster")),
+    h("td", { colspan: 5, class: "reason quiet" }, process.reason));
+}
+
 function row(member, sample, newest) {
   const [text, kind] = role(member, sample.leader);
-  const cell = (label, ...content) => h("td", { "data-label": label }, content);
   const { status } = member;
-  const name = h("th", { scope: "row" }, h("span", { class: "name" }, member.name), h("span", { class: `tag ${kind}` }, text));
+  const name = h("th", { scope: "row" }, h("span", { class: "name" }, member.name), h("span", { class: `tag ${kind}` }, text), member.waits.map((wait) => [" ", stateTag(wait)]));
   const address = cell("Address", h("code", {}, member.address || member.peer), h("small", { class: "quiet mono" }, hex(member.id)));
   if (!status) {
     return h("tr", { class: "silent", "data-member": member.name }, name, address,
-      h("td", { colspan: 5, class: "reason" }, member.error ?? "It was added to the cluster, but has not started."));
+      h("td", { colspan: 5, class: "reason" }, member.waits[0]?.reason ?? member.error ?? "It was added to the cluster, but has not started."));
   }
   const behind = Math.max(0, newest - status.applied);
   const alarms = status.alarms.filter((alarm) => alarm.id === member.id).map((alarm) => alarm.alarm);
@@ -86,7 +97,7 @@ function row(member, sample, newest) {
       meter(status.quota > 0 ? status.size / status.quota : 0, 0.8)),
     cell("Raft index", h("span", { class: "number" }, number(status.applied)),
       h("small", { class: "quiet" }, behind > LAG_MIN ? `${number(behind)} behind` : "up to date")),
-    cell("Round trip", member.readError
+    cell("Round trip", member.readError && !member.learner
       ? h("span", { class: "bad" }, "reads fail")
       : h("span", { class: "number" }, member.latency === undefined ? "–" : `${member.latency.toFixed(1)} ms`)),
     cell("Alarms", alarms.length > 0 ? h("span", { class: "bad" }, alarms.join(", ")) : h("span", { class: "quiet" }, "none")));
@@ -114,12 +125,12 @@ export function show(main, _path, signal) {
     const newest = Math.max(0, ...answering.map((member) => member.status.applied));
     const revision = Math.max(0, ...answering.map((member) => member.status.revision));
     update(facts, leaderLine(sample), " ", h("span", { class: "quiet" }, `Revision ${number(revision)}`, sample.cluster ? ` · cluster ${hex(sample.cluster)}` : "",
-      ` · last looked at ${time(sample.at)}`));
+      sample.size ? ` · size ${sample.size}` : "", ` · last looked at ${time(sample.at)}`));
     charts.replaceChildren(
       figure("Writes", "/s", "writes", 5, "Transactions that changed keys, from the revisions of the store"),
       figure("Reads", "/s", "reads", 5, "Ranges read on all members, from their metrics"),
       figure("Latency", "ms", "latency", 2, "The slowest member's read through the quorum"));
-    update(members, sample.members.map((member) => row(member, sample, newest)));
+    update(members, sample.members.map((member) => row(member, sample, newest)), sample.outside.map(outsideRow));
   };
   onSample(draw, signal);
   draw();

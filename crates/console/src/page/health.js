@@ -9,15 +9,20 @@ const FULL = 0.8;
 
 const list = (members) => members.map((member) => member.name).join(", ");
 
+/** Describes what members or endpoints wait for, in the form of problems. The wait of a spare is none. */
+export const waitsOf = (processes) => processes.flatMap(({ name, waits }) => waits.map((wait) => ({
+  severity: wait.state === "spare" ? "good" : "warn",
+  text: `${name} waits (${wait.state}): ${wait.reason}; way out: ${wait.way_out}`,
+})));
+
 /** Returns the problems of a sample, the worst first: `{ severity: "bad" | "warn", text }`. */
 export function problems({ members }) {
-  const found = [];
+  const found = waitsOf(members).filter(({ severity }) => severity !== "good");
   const add = (severity, text) => found.push({ severity, text });
   const answering = members.filter((member) => member.status);
   const silent = members.filter((member) => !member.status && member.started);
   if (answering.length === 0) {
-    add("bad", "No member answers. Check that they run, and that this machine reaches their client URLs.");
-    return found;
+    return [{ severity: "bad", text: "No member answers. Check that they run, and that this machine reaches their client URLs." }, ...found];
   }
   const voters = members.filter((member) => !member.learner).length;
   const quorum = Math.floor(voters / 2) + 1;
@@ -33,7 +38,8 @@ export function problems({ members }) {
     add("bad", `${list(leaderless)} ${leaderless.length === 1 ? "knows" : "know"} no leader. An election is going on; if it lasts, check the network between the peer URLs.`);
   }
   for (const member of members.filter((one) => !one.started)) {
-    add("warn", `A member with the peer URL ${member.peer} was added and has not started. Start it with --initial-cluster-state=existing.`);
+    const help = member.learner && members.some((one) => one.clusterSize) ? "With --join it starts by itself." : "Start it with --initial-cluster-state=existing.";
+    add("warn", `A member with the peer URL ${member.peer} was added and has not started. ${help}`);
   }
   for (const [alarm, help] of [
     ["NOSPACE", "is out of space and refuses writes. Compact, defragment, then disarm the alarm: etcdctl compaction, etcdctl defrag, etcdctl alarm disarm."],
@@ -51,7 +57,8 @@ export function problems({ members }) {
     if (quota > 0 && bytes >= quota * FULL) {
       add("warn", `The database of ${member.name} has ${size(bytes)} of at most ${size(quota)}. Compact and defragment it, or raise --quota-backend-bytes.`);
     }
-    if (member.learner) {
+    // Only a member with --join reports the size, and the leader promotes such a learner.
+    if (member.learner && !member.clusterSize) {
       add("warn", `${member.name} is a learner and has no vote. Once it has caught up: etcdctl member promote ${hex(member.id)}.`);
     }
   }

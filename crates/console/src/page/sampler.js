@@ -1,6 +1,6 @@
 // Requests the status of all members at regular intervals, and keeps the latest samples.
 
-import { call, metrics, quorum } from "./api.js";
+import { call, compute, labelsOf, metrics, quorum, sumOf } from "./api.js";
 
 /** Time between two samples in milliseconds. */
 const INTERVAL = 2000;
@@ -8,7 +8,13 @@ const INTERVAL = 2000;
 const KEPT = 150;
 /** Time without samples after which the page must have been hidden, in milliseconds. */
 export const GAP = 10_000;
-const METRICS = ["etcd_mvcc_range_total", "etcd_server_quota_backend_bytes"];
+const READS = "etcd_mvcc_range_total";
+const QUOTA = "etcd_server_quota_backend_bytes";
+const WAITING = "ferrite_member_waiting";
+const SIZE = "ferrite_cluster_size";
+const OUTSIDE = "ferrite_outside_member";
+
+const byName = (a, b) => (a.name ?? "").localeCompare(b.name ?? "", "en", { numeric: true });
 
 /** All samples, the newest last. */
 export const samples = [];
@@ -48,6 +54,7 @@ function describe(listed) {
     peer: (listed.peerURLs ?? []).join(", "),
     learner: listed.isLearner === true,
     started: Boolean(listed.clientURLs?.length),
+    waits: [],
   };
 }
 
@@ -74,11 +81,32 @@ async function read(member) {
   }
 }
 
-async function count(member) {
-  const found = await metrics(member.id, METRICS).catch(() => /** @type {Record<string, number>} */ ({}));
-  member.reads = found.etcd_mvcc_range_total;
+async function readMetrics(member) {
+  const page = await metrics(member.id, [READS, QUOTA, WAITING, SIZE, OUTSIDE]).catch(() => "");
+  member.reads = sumOf(page, READS);
   // Members older than 3.6 do not report their quota in the status.
-  member.status.quota ||= found.etcd_server_quota_backend_bytes ?? 0;
+  member.status.quota ||= sumOf(page, QUOTA) ?? 0;
+  member.waits = labelsOf(page, WAITING);
+  member.clusterSize = sumOf(page, SIZE);
+  member.outside = labelsOf(page, OUTSIDE);
+}
+
+/** Finds the waits of the processes that serve no clients: the silent members, or the endpoints if no member serves. */
+async function askSilent(next) {
+  const silent = next.members.filter((member) => member.started && !member.status);
+  if (!next.error && silent.length === 0) return;
+  const pages = await compute("waits", next.error ? {} : { members: silent.map(({ id }) => id) }).catch(() => ({}));
+  if (next.error) next.endpoints = Object.entries(pages).map(([name, page]) => ({ name, waits: labelsOf(page, WAITING) }));
+  else for (const member of silent) member.waits = labelsOf(pages[member.id] ?? "", WAITING);
+}
+
+/** Adds the cluster's size and the processes outside it. The leader decides about both, so its report has precedence. */
+function mergeReports(next) {
+  const leads = (member) => Number(member.id === next.leader?.id);
+  const leaderLast = next.members.toSorted((a, b) => leads(a) - leads(b));
+  next.size = leaderLast.findLast((member) => member.clusterSize)?.clusterSize;
+  const reports = leaderLast.flatMap((member) => member.outside ?? []);
+  next.outside = [...new Map(reports.map((one) => [`${one.name}\n${one.peer_urls}`, one])).values()].sort(byName);
 }
 
 /** Queries all members in steps, so that other requests do not add to the measured latency. */
@@ -86,7 +114,7 @@ async function ask(members) {
   await Promise.all(members.filter((member) => member.started).map(askStatus));
   const answering = members.filter((member) => member.status);
   await Promise.all(answering.map(read));
-  await Promise.all(answering.map(count));
+  await Promise.all(answering.map(readMetrics));
   return members;
 }
 
@@ -121,7 +149,7 @@ function rates(sample, previous) {
 
 export async function sample() {
   const previous = latest();
-  const next = { at: Date.now(), members: [] };
+  const next = { at: Date.now(), members: [], endpoints: [] };
   try {
     const answer = await call("cluster/member/list");
     next.cluster = answer.header?.cluster_id;
@@ -130,9 +158,11 @@ export async function sample() {
     next.error = error;
     next.listed = previous?.listed ?? [];
   }
-  next.listed.sort((a, b) => (a.name ?? "").localeCompare(b.name ?? "", "en", { numeric: true }));
+  next.listed.sort(byName);
   next.members = await ask(next.listed.map(describe));
   next.leader = leadership(next.members, previous?.leader, next.at, next.at - previous?.at < GAP);
+  await askSilent(next);
+  mergeReports(next);
   const latencies = next.members.flatMap((member) => member.latency ?? []);
   if (latencies.length > 0) next.latency = Math.max(...latencies);
   quorum.lost = latencies.length === 0 && next.members.some((member) => member.readError);

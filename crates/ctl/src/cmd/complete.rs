@@ -109,6 +109,7 @@ fn arguments_of(
         (Action::Completion, []) => fixed(&["bash", "zsh", "fish", "powershell"], typed),
         (Action::ContextUse | Action::ContextShow | Action::ContextRemove, []) => contexts(typed),
         (Action::RoleGrantPermission, [_role]) => fixed(&["read", "write", "readwrite"], typed),
+        (Action::ClusterResize, []) => fixed(&["1", "3", "5", "7", "9"], typed),
         (Action::SnapshotSave, []) => (Vec::new(), Directive::Files),
         // A program and its arguments.
         (Action::Lock, [_, ..]) => (Vec::new(), Directive::Files),

@@ -45,6 +45,7 @@ pub async fn run(session: &Session, plan: Plan) -> Result<(), Failure> {
         write: plan.write,
         user: user_name(&session.values.text("user")),
         endpoints: session.members().await?,
+        http_tls: session.http_tls()?,
     };
     let client = session.client().await?;
     let mut signals = Signals::new()?;

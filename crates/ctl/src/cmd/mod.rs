@@ -12,12 +12,14 @@ pub mod drill;
 pub mod du;
 pub mod elect;
 pub mod endpoint;
+pub mod init;
 pub mod kv;
 pub mod lease;
 pub mod lock;
 pub mod maintenance;
 pub mod member;
 pub mod mirror;
+pub mod orders;
 pub mod playground;
 pub mod role;
 pub mod snapshot;
@@ -34,6 +36,11 @@ pub type Words = [Vec<u8>];
 /// Converts an argument to text, for numbers and for names that the API defines as strings.
 pub fn text(word: &[u8]) -> String {
     String::from_utf8_lossy(word).into_owned()
+}
+
+/// Replaces the control characters in the text of another process, which a terminal would execute.
+pub fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
 }
 
 /// Parses `--consistency`; returns `true` for serializable reads.

@@ -147,6 +147,15 @@ impl Printer {
         Ok(())
     }
 
+    /// Whether the format is JSON, for a command that prints only text or JSON.
+    pub fn wants_json(self) -> Result<bool, Failure> {
+        match self.form {
+            OutputFormat::Simple => Ok(false),
+            OutputFormat::Json => Ok(true),
+            _ => Err(self.unsupported()),
+        }
+    }
+
     /// Prints the response to `put`.
     pub fn put(self, r: &pb::PutResponse) -> Result<(), Failure> {
         self.emit(

@@ -7,6 +7,7 @@
 mod database;
 mod format;
 mod load;
+mod outside;
 mod sample;
 mod screen;
 mod view;
@@ -17,7 +18,6 @@ use std::time::Duration;
 
 use crate::console;
 use crate::exit::{self, Failure};
-use crate::output::OutputFormat;
 use crate::session::Session;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_client::ferritepb::LoadRequest;
@@ -80,11 +80,7 @@ pub fn plan(values: &ParsedFlags, words: &super::Words) -> Result<Plan, Failure>
 
 /// `top`.
 pub async fn run(session: &Session, plan: Plan) -> Result<(), Failure> {
-    let json = match session.printer.form {
-        OutputFormat::Simple => false,
-        OutputFormat::Json => true,
-        _ => return Err(session.printer.unsupported()),
-    };
+    let json = session.printer.wants_json()?;
     let mut looker = Sampler::new(session, plan.cluster)?;
     looker.load = plan.load_request();
     if plan.once || json || !std::io::stdout().is_terminal() {

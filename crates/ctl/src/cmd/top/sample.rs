@@ -12,8 +12,10 @@ use ferrite_client::{Client, Code, Status, describe, pb};
 use tokio::task::JoinSet;
 
 use super::database::Database;
+use super::outside::Outside;
 use super::waits::Wait;
 use crate::cmd::endpoint::is_denied;
+use crate::cmd::printable;
 use crate::connect_advice::explain;
 use crate::exit::Failure;
 use crate::metrics;
@@ -79,17 +81,20 @@ pub struct Metrics {
     pub database: Database,
     /// What the member waits for.
     pub waits: Vec<Wait>,
+    /// Number of voters that are admitted. Only a member with `--join` tells it.
+    pub size: Option<f64>,
+    /// The processes outside the membership that the member knows.
+    pub outside: Vec<Outside>,
 }
 
 impl Member {
     /// Its name, or else its endpoint.
     pub fn label(&self) -> String {
-        if self.name.is_empty() {
+        printable(if self.name.is_empty() {
             &self.endpoint
         } else {
             &self.name
-        }
-        .clone()
+        })
     }
 }
 
@@ -106,7 +111,42 @@ impl Sample {
 
     /// Whether a member has told that it waits.
     pub fn has_wait(&self, member: &Member) -> bool {
-        self.waits.iter().any(|(label, _)| *label == member.label())
+        self.waits_of(member).next().is_some()
+    }
+
+    /// What a member waits for.
+    pub fn waits_of(&self, member: &Member) -> impl Iterator<Item = &Wait> {
+        let wanted = member.label();
+        self.waits
+            .iter()
+            .filter(move |(label, _)| *label == wanted)
+            .map(|(_, wait)| wait)
+    }
+
+    /// Number of voters that are admitted, if a member tells it.
+    pub fn size(&self) -> Option<f64> {
+        self.metrics_leader_first().find_map(|metrics| metrics.size)
+    }
+
+    /// The processes outside the membership.
+    pub fn outside(&self) -> Vec<&Outside> {
+        Outside::distinct(
+            self.metrics_leader_first()
+                .flat_map(|metrics| &metrics.outside),
+        )
+    }
+
+    /// The leader decides who is admitted, so its report has precedence.
+    fn metrics_leader_first(&self) -> impl Iterator<Item = &Metrics> {
+        let mut answers: Vec<_> = self
+            .members
+            .iter()
+            .filter_map(|member| Some((member.id, member.answer.as_ref().ok()?)))
+            .collect();
+        answers.sort_by_key(|(id, answer)| answer.status.leader != *id);
+        answers
+            .into_iter()
+            .filter_map(|(_, answer)| answer.metrics.as_ref())
     }
 
     /// Number of members that responded.
@@ -358,6 +398,8 @@ async fn fetch_status(
         resident: metrics::sum(&page, "process_resident_memory_bytes"),
         database: Database::from_page(&page),
         waits: Wait::all_on(&page),
+        size: metrics::sum(&page, "ferrite_cluster_size").filter(|size| *size > 0.0),
+        outside: Outside::all_on(&page),
     });
     Ok(Answer {
         status,

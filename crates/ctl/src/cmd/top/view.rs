@@ -8,7 +8,9 @@ use ferrite_cli::table::column_groups;
 
 use super::format::short;
 use super::load;
+use super::outside::Outside;
 use super::sample::{Answer, Member, Metrics, Sample};
+use super::waits::Wait;
 use crate::diagnosis;
 use crate::go_text::{self, json_string};
 use crate::metrics;
@@ -132,6 +134,35 @@ fn role(summary: &ClusterSummary<'_>, answer: &Answer, member: &Member) -> &'sta
     }
 }
 
+/// Appends the states of the member's waits to its role.
+fn with_waits(role: &str, now: &Sample, member: &Member) -> String {
+    let states: Vec<_> = now.waits_of(member).map(|wait| &wait.state[..]).collect();
+    match states[..] {
+        [] => role.to_owned(),
+        _ => format!("{role} ({})", states.join(", ")),
+    }
+}
+
+/// Whether the member is a learner with `--join`, which needs no `member promote`.
+fn is_joining(answer: &Answer) -> bool {
+    answer.status.is_learner && answer.metrics.as_ref().is_some_and(|m| m.size.is_some())
+}
+
+/// Describes the waits of the spares, or else those of all other processes.
+fn wait_notes(now: &Sample, of_spares: bool) -> impl Iterator<Item = String> {
+    let waits = now
+        .waits
+        .iter()
+        .filter(move |(_, wait)| wait.is_spare() == of_spares);
+    let outside = now
+        .outside()
+        .into_iter()
+        .filter(move |process| process.is_spare() == of_spares);
+    waits
+        .map(|(member, wait)| wait.note(member))
+        .chain(outside.map(Outside::note))
+}
+
 fn size(bytes: i64) -> String {
     go_text::size(u64::try_from(bytes).unwrap_or(0))
 }
@@ -153,7 +184,9 @@ fn row(
     };
     let answer = match &member.answer {
         Ok(answer) => answer,
-        Err(_) if now.has_wait(member) => return vec![member.label(), id, "WAITS".to_owned()],
+        Err(_) if now.has_wait(member) => {
+            return vec![member.label(), id, with_waits("WAITS", now, member)];
+        }
         Err(_) => return vec![member.label(), id, "AWAY".to_owned()],
     };
     let status = &answer.status;
@@ -161,7 +194,7 @@ fn row(
     vec![
         member.label(),
         id,
-        role(summary, answer, member).to_owned(),
+        with_waits(role(summary, answer, member), now, member),
         answer
             .read
             .as_ref()
@@ -197,14 +230,19 @@ fn problems(now: &Sample) -> Vec<String> {
             })
         })
         .collect();
-    let mut notes = diagnosis::diagnose(now.members.len(), &responses);
+    // A spare is in the list, without an ID, if the user has named its endpoint.
+    let is_spare = |member| now.waits_of(member).any(Wait::is_spare);
+    let asked = now.members.iter().filter(|m| m.id != 0 || !is_spare(m));
+    let mut notes = diagnosis::diagnose(asked.count(), &responses);
     for member in &now.members {
         match &member.answer {
             Err(_) if now.has_wait(member) => {}
             Err(why) if member.name.is_empty() => notes.push(format!("{}: {why}", member.endpoint)),
             Err(why) => notes.push(format!("{} ({}): {why}", member.name, member.endpoint)),
             Ok(answer) => {
-                if let Err(why) = &answer.read {
+                if is_joining(answer) {
+                    notes.retain(|note| *note != diagnosis::learner(&member.label()));
+                } else if let Err(why) = &answer.read {
                     notes.push(format!("{} cannot be read from: {why}", member.label()));
                 }
                 if let Some(metrics) = &answer.metrics {
@@ -213,18 +251,24 @@ fn problems(now: &Sample) -> Vec<String> {
             }
         }
     }
-    notes.extend(now.waits.iter().map(|(member, wait)| wait.note(member)));
+    notes.extend(wait_notes(now, false));
     notes
 }
 
 /// Describes what goes on in the members, and what they do not tell.
 fn infos(now: &Sample) -> Vec<String> {
-    let mut infos = Vec::new();
+    let mut infos: Vec<_> = wait_notes(now, true).collect();
     let mut without_load = BTreeMap::<&str, Vec<String>>::new();
     for member in &now.members {
         let Ok(answer) = &member.answer else { continue };
         if let Some(metrics) = &answer.metrics {
             infos.extend(metrics.database.infos(&member.label(), now.unix_time));
+        }
+        if is_joining(answer) && !now.has_wait(member) {
+            infos.push(format!(
+                "{} is a learner with --join: the leader promotes it",
+                member.label()
+            ));
         }
         if let Some(Err(why)) = &answer.load {
             without_load.entry(why).or_default().push(member.label());
@@ -246,14 +290,16 @@ pub fn text(before: &Sample, now: &Sample, width: Option<usize>) -> String {
     let leader = summary
         .leader
         .map_or_else(|| "NONE".to_owned(), Member::label);
+    let size = now.size().map(|size| format!("   size {size}"));
     let mut out = format!(
-        "cluster {:x}   {} of {} members answer   leader {leader}   term {}   revision {}\n\
+        "cluster {:x}   {} of {} members answer   leader {leader}   term {}   revision {}{}\n\
          writes {:.1}/s   log entries {:.1}/s\n\n",
         summary.cluster,
         now.answering(),
         now.members.len(),
         summary.term,
         summary.revision,
+        size.unwrap_or_default(),
         summary.writes,
         summary.entries,
     );
@@ -263,6 +309,7 @@ pub fn text(before: &Sample, now: &Sample, width: Option<usize>) -> String {
             .iter()
             .map(|member| row(before, now, &summary, member)),
     );
+    rows.extend(now.outside().into_iter().map(Outside::row));
     let widest = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
         cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
@@ -325,10 +372,12 @@ pub fn json(before: &Sample, now: &Sample, rows: usize) -> String {
         .iter()
         .map(|(member, wait)| wait.json(member))
         .collect();
+    let outside: Vec<String> = now.outside().into_iter().map(Outside::json).collect();
     let infos: Vec<String> = infos(now).iter().map(|info| json_string(info)).collect();
     format!(
         "{{\"cluster\":\"{:x}\",\"leader\":{},\"term\":{},\"revision\":{},\"writesPerSecond\":{:.3},\
-         \"entriesPerSecond\":{:.3},\"members\":[{}],\"load\":{},\"waits\":[{}],\"infos\":[{}],\"notes\":[{}]}}\n",
+         \"entriesPerSecond\":{:.3},\"members\":[{}],\"load\":{},\"waits\":[{}],\
+         \"size\":{},\"outside\":[{}],\"infos\":[{}],\"notes\":[{}]}}\n",
         summary.cluster,
         summary
             .leader
@@ -341,6 +390,9 @@ pub fn json(before: &Sample, now: &Sample, rows: usize) -> String {
         now.load(rows)
             .map_or("null".to_owned(), |all| load::json(&all)),
         waits.join(","),
+        now.size()
+            .map_or("null".to_owned(), |size| size.to_string()),
+        outside.join(","),
         infos.join(","),
         notes.join(","),
     )
@@ -481,6 +533,22 @@ mod tests {
             text.contains("Note: a (http://a:2379): connection refused\n"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn a_process_outside_is_shown_as_the_leader_reports_it() {
+        let (before, mut now) = looks();
+        now.members.reverse();
+        for (member, state) in now.members.iter_mut().zip(["join", "spare"]) {
+            let page = format!(
+                "ferrite_outside_member{{name=\"c\x1b[J\",peer_urls=\"u\",reason=\"full\",state=\"{state}\"}} 1"
+            );
+            let answer = member.answer.as_mut().expect("an answer");
+            answer.metrics.get_or_insert_default().outside = Outside::all_on(&page);
+        }
+        let text = text(&before, &now, None);
+        let end = "\nc [J  -   outside (spare)\n\nInfo: c [J (u) waits outside the cluster (spare): full\n";
+        assert!(text.ends_with(end), "{text}");
     }
 
     #[test]

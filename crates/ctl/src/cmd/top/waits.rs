@@ -1,12 +1,17 @@
 //! What members wait for. A member tells that in its metrics, even while it serves no client.
 
+use crate::cmd::printable;
 use crate::go_text::json_string;
 use crate::metrics;
+
+/// The state of a process that waits beside a full cluster.
+pub const SPARE: &str = "spare";
 
 /// One thing that a member waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wait {
-    state: String,
+    /// The name of the state.
+    pub state: String,
     reason: String,
     way_out: String,
 }
@@ -15,8 +20,7 @@ impl Wait {
     /// Reads the waits on a page of metrics.
     pub fn all_on(page: &str) -> Vec<Wait> {
         let wait = |(labels, _)| {
-            // The texts go to a terminal.
-            let text = |name| Some(metrics::label(labels, name)?.replace(char::is_control, " "));
+            let text = |name| Some(printable(&metrics::label(labels, name)?));
             Some(Wait {
                 state: text("state")?,
                 reason: text("reason")?,
@@ -26,6 +30,11 @@ impl Wait {
         metrics::lines(page, "ferrite_member_waiting")
             .filter_map(wait)
             .collect()
+    }
+
+    /// Whether it is the wait of a spare, which needs no action.
+    pub fn is_spare(&self) -> bool {
+        self.state == SPARE
     }
 
     /// Describes the wait in one sentence.
