@@ -24,6 +24,8 @@ pub enum Action {
     HashKv,
     /// Changes the storage version.
     Migrate,
+    /// Makes a new cluster of a survivor.
+    Recover,
     /// Looks for damage.
     Verify,
     /// Creates a data directory from a snapshot.
@@ -126,6 +128,45 @@ static MIGRATE: [Flag; 3] = [
         Kind::Text,
         "",
         "required: the version of etcd to migrate to, as \"X.Y\", 3.5 at least",
+    ),
+];
+
+static RECOVER: [Flag; 6] = [
+    flag(
+        "bump-revision",
+        Kind::Uint,
+        "1000000000",
+        "number of revisions to skip and mark as compacted; more than the lost members can have written",
+    ),
+    flag(
+        "data-dir",
+        Kind::Repeated,
+        "",
+        "required: the data directory of a stopped member; repeat it with --dry-run to find the best one",
+    ),
+    flag(
+        "dry-run",
+        Kind::Bool,
+        "false",
+        "print what compares the survivors, and change nothing",
+    ),
+    flag(
+        "initial-advertise-peer-urls",
+        Kind::List,
+        "",
+        "peer URLs of the member; its old ones if not set",
+    ),
+    flag(
+        "name",
+        Kind::Text,
+        "",
+        "name of the member; its old one if not set",
+    ),
+    flag(
+        "wal-dir",
+        Kind::Repeated,
+        "",
+        "the directory of the log, if it is not in the data directory; one for each --data-dir",
     ),
 ];
 
@@ -582,7 +623,7 @@ static BACKUP: [Command; 7] = [
 ];
 
 /// The top-level commands.
-pub static COMMANDS: [Command; 12] = [
+pub static COMMANDS: [Command; 13] = [
     Command {
         children: &BACKUP,
         ..leaf(
@@ -649,6 +690,16 @@ pub static COMMANDS: [Command; 12] = [
             "Changes the storage version of a data directory",
             &MIGRATE,
             Action::Migrate,
+        )
+    },
+    Command {
+        required: &["data-dir"],
+        ..leaf(
+            "recover",
+            "--data-dir {dir} [--dry-run] [options]",
+            "Makes a new cluster of one stopped member, after the quorum is lost for good (only in Ferrite)",
+            &RECOVER,
+            Action::Recover,
         )
     },
     Command {

@@ -74,7 +74,9 @@ fn values(flag: Option<&'static Flag>, typed: &str) -> Answer {
         }
         Some(flag) if flag.kind == Kind::Bool => fixed(&["true", "false"], typed),
         // Most texts are files or directories.
-        Some(flag) if flag.kind == Kind::Text => (Vec::new(), Directive::Files),
+        Some(flag) if flag.kind == Kind::Text || flag.name.ends_with("-dir") => {
+            (Vec::new(), Directive::Files)
+        }
         _ => (Vec::new(), Directive::NoFiles),
     }
 }

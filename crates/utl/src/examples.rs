@@ -162,6 +162,23 @@ pub static EXAMPLES: &Table = &[
         )],
     ),
     (
+        "recover",
+        &[
+            example(
+                "On each survivor, to compare them",
+                "etcdutl recover --data-dir /var/lib/etcd --dry-run",
+            ),
+            example(
+                "Name the best of several disks",
+                "etcdutl recover --data-dir /mnt/m1 --data-dir /mnt/m2 --dry-run",
+            ),
+            example(
+                "On the best one only, while all members are stopped",
+                "etcdutl recover --data-dir /var/lib/etcd",
+            ),
+        ],
+    ),
+    (
         "snapshot restore",
         &[
             example(

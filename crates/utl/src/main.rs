@@ -18,6 +18,7 @@ mod help;
 mod log;
 mod migrate;
 mod printer;
+mod recover;
 mod restore;
 mod salvage;
 mod status;
@@ -212,15 +213,22 @@ fn dispatch(
         | Action::BboltGet
         | Action::BboltPage => bbolt_of(command.action, path, values, words),
         Action::Backup(what) => backup::run(what, values, &words),
-        Action::Takeover(what) => match words.first() {
-            Some(word) => Err(bad_flag(
-                path,
-                format!("unexpected argument {}", go_text::quote(word)),
-                None,
-            )),
-            None => takeover::run(what, values),
-        },
+        Action::Recover => {
+            no_arguments(path, &words)?;
+            recover::run(values, form()?)
+        }
+        Action::Takeover(what) => {
+            no_arguments(path, &words)?;
+            takeover::run(what, values)
+        }
     }
+}
+
+fn no_arguments(path: &[&'static Command], words: &[Vec<u8>]) -> Result<(), Failure> {
+    words.first().map_or(Ok(()), |word| {
+        let message = format!("unexpected argument {}", go_text::quote(word));
+        Err(bad_flag(path, message, None))
+    })
 }
 
 /// `bbolt …`: the first argument is the file, the others select what to print.

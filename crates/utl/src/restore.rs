@@ -5,6 +5,7 @@
 //! is no incomplete `member`. The snapshot file is only read.
 
 use std::fs::{DirBuilder, DirEntry, File, OpenOptions, Permissions};
+use std::hash::{BuildHasher, RandomState};
 use std::io::{ErrorKind, Read, Seek, Write};
 use std::ops::ControlFlow;
 use std::os::unix::fs::{DirBuilderExt, DirEntryExt, MetadataExt, OpenOptionsExt, PermissionsExt};
@@ -180,7 +181,7 @@ impl Restore {
     }
 
     /// Builds the cluster that the flags describe, which must include this member.
-    fn cluster(&self) -> Result<Cluster, Error> {
+    pub fn cluster(&self) -> Result<Cluster, Error> {
         let advertised = self
             .peer_urls
             .iter()
@@ -438,29 +439,14 @@ impl Restore {
         conf_state: &ConfState,
     ) -> Result<(), Error> {
         let latest = latest_revision(db, database)?;
-        let bumped = self.bumped(latest)?;
+        let bumped = (self.bump_revision > 0)
+            .then(|| raised(latest, self.bump_revision))
+            .transpose()?;
         let damage = Error::database(database);
         let mut tx = db.begin_write().map_err(&damage)?;
         self.change(&mut tx, cluster, hard_state, conf_state, latest, bumped)
             .map_err(&damage)?;
         tx.commit().map(drop).map_err(&damage)
-    }
-
-    /// Returns the latest revision after the skipped ones, or `None` if none are skipped.
-    fn bumped(&self, latest: i64) -> Result<Option<i64>, Error> {
-        if self.bump_revision == 0 {
-            return Ok(None);
-        }
-        i64::try_from(self.bump_revision)
-            .ok()
-            .and_then(|bump| latest.checked_add(bump))
-            .filter(|&bumped| bumped < REVISION_LIMIT)
-            .map(Some)
-            .ok_or(Error::BumpTooLarge {
-                bump: self.bump_revision,
-                latest,
-                limit: REVISION_LIMIT,
-            })
     }
 
     fn change(
@@ -533,6 +519,23 @@ impl Restore {
             conf_state_json(conf_state).as_bytes(),
         )
     }
+}
+
+/// Returns a token that gives a cluster and its members random IDs.
+pub fn random_token() -> String {
+    format!("random-{:016x}", RandomState::new().hash_one(()))
+}
+
+/// Returns the latest revision after `bump` skipped ones.
+pub fn raised(latest: i64, bump: u64) -> Result<i64, Error> {
+    latest
+        .checked_add_unsigned(bump)
+        .filter(|&raised| raised < REVISION_LIMIT)
+        .ok_or(Error::BumpTooLarge {
+            bump,
+            latest,
+            limit: REVISION_LIMIT,
+        })
 }
 
 /// Returns the latest revision in the file, or 0 if it is empty.

@@ -16,7 +16,8 @@ use ferrite_wal::fs::{OpenMode, RealFs};
 
 use crate::error::{ERROR, Error, Failure};
 use crate::file;
-use crate::salvage::{self, Target};
+use crate::salvage;
+use crate::salvage::swap::{Purpose, Target};
 
 /// Most damaged pages that are described. A destroyed file has millions.
 const PAGES_MAX: usize = 100;
@@ -38,22 +39,15 @@ impl Verification {
     /// There is damage, or a file is locked or unreadable.
     pub fn run(&self, timeout: Duration) -> Result<(), Failure> {
         file::must_exist(&self.path)?;
-        if self.target().is_ok_and(|target| target.is_interrupted()) {
-            return match self.accepts_damage {
-                true => self.salvage(timeout),
-                false => Err(Failure::new(
-                    ERROR,
-                    "a salvage was interrupted; run this command with --accept-damage to finish it",
-                )),
-            };
+        match self.target().ok().and_then(|target| target.interrupted()) {
+            Some(Purpose::Salvage) if self.accepts_damage => return self.salvage(timeout),
+            Some(purpose) => return Err(Failure::new(ERROR, purpose.interruption())),
+            None => {}
         }
         let files = self.path.is_dir().then(|| DatabaseFiles::of(&self.path));
         let database = files.as_ref().map_or(&self.path, |files| &files.database);
         file::must_exist(database)?;
-        let (mut damage, applied) = match verify_database(database, files.as_ref(), timeout) {
-            Err(error) if error.is_damage() => (vec![error.to_string()], 0),
-            verified => verified.map_err(Error::database(database))?,
-        };
+        let (mut damage, applied) = find_damage(database, files.as_ref(), timeout, say)?;
         report(database, &damage);
         if self.accepts_damage && !damage.is_empty() {
             return self.salvage(timeout);
@@ -85,7 +79,7 @@ impl Verification {
     }
 
     fn target(&self) -> Result<Target, Error> {
-        Target::of(&self.path, self.wal_dir.as_deref())
+        Target::of(&self.path, self.wal_dir.as_deref(), Purpose::Salvage)
     }
 
     fn salvage(&self, timeout: Duration) -> Result<(), Failure> {
@@ -107,11 +101,24 @@ fn report(path: &Path, damage: &[String]) {
     damage.iter().for_each(|finding| say(path, finding));
 }
 
-/// Returns the damage in a database, and its applied index if that is readable.
+/// Returns the damage in a database, and its applied index if that is readable. `note` gets the limits of the check.
+pub fn find_damage(
+    path: &Path,
+    files: Option<&DatabaseFiles>,
+    timeout: Duration,
+    note: fn(&Path, &str),
+) -> Result<(Vec<String>, u64), Error> {
+    match verify_database(path, files, timeout, note) {
+        Err(error) if error.is_damage() => Ok((vec![error.to_string()], 0)),
+        verified => verified.map_err(Error::database(path)),
+    }
+}
+
 fn verify_database(
     path: &Path,
     files: Option<&DatabaseFiles>,
     timeout: Duration,
+    note: fn(&Path, &str),
 ) -> Result<(Vec<String>, u64), BoltError> {
     let options = Options {
         read_only: true,
@@ -122,7 +129,7 @@ fn verify_database(
     })?;
     let has_checksums = opening.stamp().is_some();
     if !has_checksums {
-        say(
+        note(
             path,
             "the last commit has no checksums, as after a run of etcd, so only the structure is verified",
         );

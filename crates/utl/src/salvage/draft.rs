@@ -14,9 +14,8 @@ use ferrite_proto::mvccpb::KeyValue;
 use prost::Message;
 
 use super::error::SalvageError;
+use crate::restore::raised;
 
-/// The revision is raised by this much, as by `backup restore`: more than any hole has held.
-const REVISION_BUMP: i64 = 1_000_000_000;
 /// Changes are committed when they have this many bytes.
 const BATCH_BYTES: usize = 16 << 20;
 /// Revisions that one step of the compaction removes.
@@ -82,32 +81,57 @@ impl Draft {
         Ok(view)
     }
 
-    /// Removes the history and the alarms, raises the revision, and closes the file. Returns the new revision.
-    pub fn finish(self, applier: Applier) -> Result<i64, SalvageError> {
-        let store = applier.store();
-        if store.compact_revision() < store.current_revision() {
-            store.compact(store.current_revision())?;
-        }
-        while store.compaction_pending() {
-            store.compaction_step(COMPACTION_STEP);
-            self.commit_if_due()?;
-        }
-        // An alarm names a member of the old cluster.
-        self.backend
-            .view()
-            .scan(Bucket::Alarm, &[], None, &mut |key, _| {
-                self.backend.delete(Bucket::Alarm, key);
-                ControlFlow::Continue(())
+    /// Copies all records of another database, with its pending changes.
+    pub fn copy(&self, from: &Backend) -> Result<(), SalvageError> {
+        let view = from.view();
+        for bucket in Bucket::ALL {
+            let mut written = Ok(());
+            view.scan(bucket, &[], None, &mut |key, value| {
+                written = self.put(bucket, key, value);
+                match written {
+                    Ok(()) => ControlFlow::Continue(()),
+                    Err(_) => ControlFlow::Break(()),
+                }
             })?;
-        let revision = store.current_revision() + REVISION_BUMP;
-        let mark = Revision::new(revision, 0).encode();
-        // `snapshot restore` takes the last key for the revision of a file, and raises it by the same empty pair.
-        self.put(Bucket::Key, &mark, &[])?;
-        for name in [schema::SCHEDULED_COMPACT, schema::FINISHED_COMPACT] {
-            self.put(Bucket::Meta, name.as_bytes(), &mark)?;
+            written?;
         }
-        self.commit()?;
-        self.db.make_durable()?;
-        Ok(revision)
+        Ok(())
     }
+
+    /// Commits, syncs and closes the file.
+    pub fn close(self) -> Result<(), SalvageError> {
+        self.commit()?;
+        Ok(self.db.make_durable()?)
+    }
+}
+
+/// Removes the history and the alarms, and raises the revision by `bump`, which is not 0. Returns the new revision.
+/// The changes stay pending, unless `after_step` commits them.
+pub fn end_history(
+    applier: &Applier,
+    bump: u64,
+    after_step: impl Fn() -> Result<(), SalvageError>,
+) -> Result<i64, SalvageError> {
+    let (store, backend) = (applier.store(), applier.backend());
+    let revision = raised(store.current_revision(), bump)?;
+    if store.compact_revision() < store.current_revision() {
+        store.compact(store.current_revision())?;
+    }
+    while store.compaction_pending() {
+        store.compaction_step(COMPACTION_STEP);
+        after_step()?;
+    }
+    // An alarm names a member of the old cluster.
+    let alarms = backend.view_of(Bucket::Alarm, &[], None);
+    alarms.scan(Bucket::Alarm, &[], None, &mut |key, _| {
+        backend.delete(Bucket::Alarm, key);
+        ControlFlow::Continue(())
+    })?;
+    let mark = Revision::new(revision, 0).encode();
+    // `snapshot restore` takes the last key for the revision of a file, and raises it by the same empty pair.
+    backend.put(Bucket::Key, &mark, &[]);
+    for name in [schema::SCHEDULED_COMPACT, schema::FINISHED_COMPACT] {
+        backend.put(Bucket::Meta, name.as_bytes(), &mark);
+    }
+    Ok(revision)
 }

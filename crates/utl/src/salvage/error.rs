@@ -24,7 +24,7 @@ pub enum SalvageError {
     #[error("the list of members is damaged, or lacks this member. {AS_FILE}")]
     Membership,
     /// A second command works in the same directory.
-    #[error("another salvage runs in {}", .0.display())]
+    #[error("another salvage or recovery runs in {}", .0.display())]
     Busy(PathBuf),
     /// The revisions of the index file cannot be read or stored.
     #[error("cannot copy the revisions of the index file: {0}")]

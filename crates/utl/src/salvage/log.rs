@@ -1,4 +1,4 @@
-//! The member's log, as far as a salvage needs it, and the parts of its requests. The log is only read.
+//! The member's log, as far as a salvage or a recovery needs it, and the parts of its requests. The log is only read.
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -22,14 +22,30 @@ pub struct Log {
     dir: PathBuf,
     /// The ID of the member.
     pub member_id: u64,
-    /// The index before the first entry.
-    start: u64,
+    /// The ID of its cluster.
+    pub cluster_id: u64,
+    /// The saved commit index.
+    pub commit: u64,
+    /// The snapshot record before the first entry.
+    pub start: walpb::Snapshot,
     /// The entries. Those after the commit index count too: it is saved later than a write is acknowledged.
     pub entries: Vec<Entry>,
 }
 
 impl Log {
+    /// Reads enough entries to continue the previous commit of the database too.
     pub fn read(dir: &Path) -> Result<Self, SalvageError> {
+        // Damage before the newest record only shortens the result.
+        let mut records = Wal::valid_snapshots_on(&RealFs, dir).unwrap_or_default();
+        records.drain(..records.len().saturating_sub(SNAPSHOTS_MAX));
+        let longest = records
+            .into_iter()
+            .find_map(|record| Log::read_from(dir, Some(record)).ok());
+        longest.map_or_else(|| Log::read_from(dir, None), Ok)
+    }
+
+    /// Reads the entries after a snapshot record. `None` stands for the newest one, with which a member starts.
+    pub fn read_from(dir: &Path, record: Option<walpb::Snapshot>) -> Result<Self, SalvageError> {
         let refusal = |reason: String| SalvageError::Log {
             dir: dir.to_owned(),
             reason,
@@ -37,19 +53,19 @@ impl Log {
         if is_in_use(dir) {
             return Err(refusal("a running member uses it".to_owned()));
         }
-        let read = |from: walpb::Snapshot| Wal::read(dir, &from).map(|read| (from.index, read));
-        // Damage before the newest record only shortens the result.
-        let mut records = Wal::valid_snapshots_on(&RealFs, dir).unwrap_or_default();
-        records.drain(..records.len().saturating_sub(SNAPSHOTS_MAX));
-        let (start, read) = match records.into_iter().find_map(|record| read(record).ok()) {
-            Some(found) => found,
+        let unreadable = |error: ferrite_wal::Error| refusal(error.to_string());
+        let start = match record {
+            Some(record) => record,
             None => Wal::newest_valid_snapshot(dir)
-                .and_then(|record| read(record.unwrap_or_default()))
-                .map_err(|error| refusal(error.to_string()))?,
+                .map_err(unreadable)?
+                .unwrap_or_default(),
         };
+        let read = Wal::read(dir, &start).map_err(unreadable)?;
         let log = Log {
             dir: dir.to_owned(),
             member_id: read.metadata.node_id,
+            cluster_id: read.metadata.cluster_id,
+            commit: read.hard_state.commit,
             start,
             entries: read.entries,
         };
@@ -57,10 +73,18 @@ impl Log {
         Ok(log)
     }
 
+    /// The term and the index of the last entry.
+    pub fn end(&self) -> (u64, u64) {
+        let start = (self.start.term, self.start.index);
+        self.entries
+            .last()
+            .map_or(start, |last| (last.term, last.index))
+    }
+
     /// Returns the entries after an index, which the log must reach.
     pub fn after(&self, index: u64) -> Result<&[Entry], SalvageError> {
         let skipped = index
-            .checked_sub(self.start)
+            .checked_sub(self.start.index)
             .and_then(|count| usize::try_from(count).ok());
         skipped
             .and_then(|skipped| self.entries.get(skipped..))
@@ -69,7 +93,7 @@ impl Log {
                 reason: format!(
                     "it has {} entries after index {}, and must continue index {index}",
                     self.entries.len(),
-                    self.start
+                    self.start.index
                 ),
             })
     }

@@ -7,19 +7,18 @@
 //! 4. The draft is compacted at a raised revision, and restored like a snapshot.
 //! 5. [`swap`] keeps the old files and installs the new ones. Until then no old file is changed.
 
-mod draft;
-mod error;
+pub mod draft;
+pub mod error;
 mod indexed;
-mod log;
-mod replay;
+pub mod log;
+pub mod replay;
 mod report;
 mod source;
-mod swap;
+pub mod swap;
 mod unindexed;
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::hash::{BuildHasher, RandomState};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::time::Duration;
@@ -30,15 +29,16 @@ use ferrite_membership::Cluster;
 use sha2::{Digest, Sha256};
 
 use crate::error::{ERROR, Error, Failure};
-use crate::restore::{HASH_BYTES, Restore, SECTOR_BYTES};
-use draft::Draft;
+use crate::restore::{HASH_BYTES, SECTOR_BYTES, random_token};
+use draft::{Draft, end_history};
 use error::SalvageError;
 use log::Log;
 use report::Report;
 use source::Source;
-use swap::Staging;
+use swap::{Staging, Target};
 
-pub use swap::Target;
+/// The revision is raised by this much, as by `backup restore`: more than any hole has held.
+const REVISION_BUMP: u64 = 1_000_000_000;
 
 /// Replaces a damaged database by what can be saved of it, or finishes an interrupted replacement. Returns the lines to print.
 ///
@@ -46,7 +46,7 @@ pub use swap::Target;
 /// The salvage is refused, or a file operation failed. The hint says in which state the files are.
 pub fn run(target: &Target, timeout: Duration) -> Result<Vec<String>, Failure> {
     salvage(target, timeout).map_err(|error| Failure {
-        hint: Some(match target.is_interrupted() {
+        hint: Some(match target.interrupted().is_some() {
             true => {
                 "The member cannot start until this command has succeeded: run it again.".to_owned()
             }
@@ -71,12 +71,14 @@ fn salvage(target: &Target, timeout: Duration) -> Result<Vec<String>, SalvageErr
     let source = Source::choose(&file, &commits, &target.index, log.as_ref(), &mut report)?;
 
     let staging = Staging::create(target)?;
-    let token = format!("salvage-{:016x}", RandomState::new().hash_one(()));
+    let token = random_token();
     let draft = Draft::create(&staging.draft(), &token)?;
     let lease_holes = source.copy(&draft, log.as_ref(), &mut report)?;
     let applier = replay::run(&draft, log.as_ref(), &lease_holes, &mut report)?;
     let cluster = applier.cluster().clone();
-    let revision = draft.finish(applier)?;
+    let revision = end_history(&applier, REVISION_BUMP, || draft.commit_if_due())?;
+    drop(applier);
+    draft.close()?;
     report.note(format!("the new database begins at revision {revision}"));
     match &log {
         Some(log) => restore(&staging, cluster, log.member_id, token, &mut report)?,
@@ -127,22 +129,10 @@ fn restore(
         1 => "it is another history, so the cluster has a new ID. Start the member with its usual flags".to_owned(),
         voters => format!(
             "it is another history, so the cluster has a new ID, and this member waits for a quorum of {voters} voters. If the \
-             others are lost, delete member/forced if it exists, and start it once with --force-new-cluster; \
-             see docs/disaster-recovery.md, \"The quorum is lost\""
+             others are lost, run etcdutl recover; see docs/disaster-recovery.md, \"The quorum is lost\""
         ),
     });
-    let restore = Restore {
-        snapshot: staging.draft(),
-        name: own_name,
-        data_dir: staging.new_data_dir(),
-        wal_dir: staging.new_data_dir().join("member/wal"),
-        initial_cluster: urls.join(","),
-        token,
-        peer_urls,
-        skip_hash_check: true,
-        is_prepared: true,
-        bump_revision: 0,
-    };
+    let restore = staging.restore(own_name, peer_urls, urls.join(","), token);
     Ok(restore.run()?)
 }
 

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ferrite_apply::{Applier, Config, Lessor};
 use ferrite_bolt::salvage::Place;
-use ferrite_mvcc::{EventKind, LeaseAttachments, NoLeases, RangeOptions, RestoreOptions, Store};
+use ferrite_mvcc::{
+    Backend, EventKind, LeaseAttachments, NoLeases, RangeOptions, RestoreOptions, Store,
+};
 use ferrite_node::database::metadata::DatabaseMetadata;
 use ferrite_proto::etcdserverpb::compare::{CompareResult, CompareTarget};
 use ferrite_proto::mvccpb::KeyValue;
@@ -25,8 +27,42 @@ const LOST_LEASE_TTL_SECONDS: i64 = 86_400;
 /// Bytes of keys and values that are read at a time.
 const PAGE_BYTES: usize = 4 << 20;
 
+const STORE_OPTIONS: RestoreOptions = RestoreOptions {
+    resume_compaction: true,
+    compaction_hash: false,
+};
+
+/// Returns the state of a sound database, ready for the next entry.
+pub fn load(backend: Backend, metadata: DatabaseMetadata) -> Result<Applier, SalvageError> {
+    metadata.check_versions()?;
+    let mut lessor = Lessor::load(&backend, 0)?;
+    let store = Store::restore(backend.clone(), &mut lessor, STORE_OPTIONS)?;
+    applier(backend, store, lessor, metadata)
+}
+
+/// The flags of the member are unknown, so no limit applies.
+fn applier(
+    backend: Backend,
+    store: Store,
+    lessor: Lessor,
+    metadata: DatabaseMetadata,
+) -> Result<Applier, SalvageError> {
+    let config = Config {
+        member_id: 0,
+        quota_bytes: None,
+        lease_ttl_min_seconds: 0,
+        lease_checkpoint_persist: false,
+    };
+    let (progress, store) = (metadata.progress, Arc::new(store));
+    let mut cluster = metadata.cluster(0);
+    cluster.max_learners = usize::MAX;
+    Ok(Applier::new(
+        config, backend, store, cluster, lessor, progress,
+    )?)
+}
+
 /// Returns the state after the last entry.
-pub fn run(
+pub(super) fn run(
     draft: &Draft,
     log: Option<&Log>,
     lease_holes: &[Place],
@@ -45,29 +81,10 @@ pub fn run(
         draft,
         report,
     };
-    let options = RestoreOptions {
-        resume_compaction: true,
-        compaction_hash: false,
-    };
-    let store = Arc::new(Store::restore(draft.backend.clone(), &mut leases, options)?);
+    let store = Store::restore(draft.backend.clone(), &mut leases, STORE_OPTIONS)?;
     let assumed_leases = leases.assume_for(entries);
-    let config = Config {
-        member_id: 0,
-        quota_bytes: None,
-        lease_ttl_min_seconds: 0,
-        lease_checkpoint_persist: false,
-    };
-    let mut cluster = metadata.cluster(0);
-    cluster.max_learners = usize::MAX;
     let committed = store.current_revision();
-    let applier = Applier::new(
-        config,
-        draft.backend.clone(),
-        store,
-        cluster,
-        leases.lessor,
-        progress,
-    )?;
+    let applier = applier(draft.backend.clone(), store, leases.lessor, metadata)?;
     let mut replay = Replay {
         applier,
         draft,

@@ -6,6 +6,8 @@
 //! 2. The *guard*, a symbolic link to that directory, replaces the database. Neither etcd nor Ferrite can open it.
 //! 3. The new files replace the others. The next run repeats this step if it finds the guard.
 //! 4. The new database replaces the guard.
+//!
+//! A recovery has `recover` in place of `salvage` in the names of both directories.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, Metadata, TryLockError};
@@ -14,20 +16,56 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 use ferrite_node::files::{DatabaseFiles, FORCED_FILE};
+use ferrite_wal::names::wal_name;
 
 use super::error::SalvageError;
 use crate::error::Error;
-use crate::restore::{make_dir, sync_dir};
+use crate::restore::{Restore, make_dir, sync_dir};
 
-const KEPT: &str = "before-salvage-";
+/// The file with the IDs of a member. A log with its own directory has a copy beside it.
+pub const HISTORY_FILE: &str = "history";
 /// In the staging directory: the new data directory, and in that a link to the directory of the log.
 const NEW: &str = "new";
 const WAL_LINK: &str = "wal-dir";
 /// The name of a file before its rename.
 const TEMPORARY: &str = "db.tmp.salvage";
 
-/// The files that a salvage replaces.
+/// The command that replaces the files. Only that command finishes an interrupted replacement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    Salvage,
+    Recover,
+}
+
+impl Purpose {
+    fn name(self) -> &'static str {
+        match self {
+            Purpose::Salvage => "salvage",
+            Purpose::Recover => "recover",
+        }
+    }
+
+    /// What the names of the directories with old files begin with.
+    fn kept(self) -> String {
+        format!("before-{}-", self.name())
+    }
+
+    /// The message for a command that finds the guard and cannot continue.
+    pub fn interruption(self) -> &'static str {
+        match self {
+            Purpose::Salvage => {
+                "a salvage was interrupted; run etcdutl verify --accept-damage to finish it"
+            }
+            Purpose::Recover => {
+                "a recovery was interrupted; run etcdutl recover without --dry-run to finish it"
+            }
+        }
+    }
+}
+
+/// The files that a salvage or a recovery replaces.
 pub struct Target {
+    purpose: Purpose,
     /// The data directory, or the directory of a single file.
     dir: PathBuf,
     /// What the names of new directories in `dir` begin with.
@@ -44,7 +82,7 @@ impl Target {
     ///
     /// # Errors
     /// The directory does not exist.
-    pub fn of(path: &Path, wal_dir: Option<&Path>) -> Result<Self, Error> {
+    pub fn of(path: &Path, wal_dir: Option<&Path>, purpose: Purpose) -> Result<Self, Error> {
         let absolute = |path| std::path::absolute(path).map_err(Error::io("stat", path));
         let data_dir_of = |path: &Path| {
             path.ancestors()
@@ -58,6 +96,7 @@ impl Target {
             let mut prefix = real.file_name().unwrap_or_default().to_owned();
             prefix.push(".");
             return Ok(Target {
+                purpose,
                 dir: real.with_file_name(""),
                 prefix,
                 index: real.with_file_name("index"),
@@ -68,6 +107,7 @@ impl Target {
         let files = DatabaseFiles::of(&dir);
         let wal_dir = Some(wal_dir.map_or_else(|| Ok(dir.join("member/wal")), absolute)?);
         Ok(Target {
+            purpose,
             dir,
             prefix: OsString::new(),
             index: files.index(),
@@ -83,19 +123,29 @@ impl Target {
     }
 
     /// The directory to which the guard leads, if it is in place.
-    fn guarded(&self) -> Option<PathBuf> {
+    fn guarded(&self, purpose: Purpose) -> Option<PathBuf> {
         let link = self.database.read_link().ok()?;
         let name = link.file_name()?.to_str()?;
-        name.starts_with(KEPT).then(|| self.dir.join(name))
+        name.starts_with(&purpose.kept())
+            .then(|| self.dir.join(name))
     }
 
-    /// Whether a salvage has begun to replace the files, and has not finished.
-    pub fn is_interrupted(&self) -> bool {
-        self.guarded().is_some()
+    /// The command that has begun to replace the files, and has not finished.
+    pub fn interrupted(&self) -> Option<Purpose> {
+        [Purpose::Salvage, Purpose::Recover]
+            .into_iter()
+            .find(|purpose| self.guarded(*purpose).is_some())
     }
 
-    /// Excludes other salvages while the result is open.
-    pub(super) fn lock(&self) -> Result<File, SalvageError> {
+    /// The directories with the old files of earlier runs in a data directory.
+    pub fn kept_dirs(&self) -> Result<Vec<PathBuf>, Error> {
+        let (mut found, prefix) = (entries(&self.dir)?, self.purpose.kept());
+        found.retain(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
+        Ok(found.iter().map(fs::DirEntry::path).collect())
+    }
+
+    /// Excludes other salvages and recoveries while the result is open.
+    pub fn lock(&self) -> Result<File, SalvageError> {
         let dir = File::open(&self.dir).map_err(Error::io("open", &self.dir))?;
         match dir.try_lock() {
             Err(TryLockError::WouldBlock) => Err(SalvageError::Busy(self.dir.clone())),
@@ -105,8 +155,8 @@ impl Target {
     }
 
     /// Takes steps 3 and 4 if the guard is in place. Returns the directory of the old files.
-    pub(super) fn resume(&self) -> Result<Option<PathBuf>, Error> {
-        let Some(kept) = self.guarded() else {
+    pub fn resume(&self) -> Result<Option<PathBuf>, Error> {
+        let Some(kept) = self.guarded(self.purpose) else {
             return Ok(None);
         };
         let new = kept.join(NEW);
@@ -131,9 +181,14 @@ impl Target {
             sync_dir(&dir)?;
         }
         replace(&DatabaseFiles::of(&new).database, &self.database)?;
-        sync_dir(&self.database.with_file_name(""))?;
-        remove(&new)?;
+        self.conclude(&kept)?;
         Ok(Some(kept))
+    }
+
+    /// Makes step 4 durable, and removes the staged files.
+    pub fn conclude(&self, kept: &Path) -> Result<(), Error> {
+        sync_dir(&self.database.with_file_name(""))?;
+        remove(&kept.join(NEW))
     }
 
     /// The directories of a member: their usual paths in a data directory, and their actual ones.
@@ -148,14 +203,14 @@ impl Target {
 }
 
 /// The directory in which the result is built. It is deleted unless it is installed.
-pub(super) struct Staging<'a> {
+pub struct Staging<'a> {
     target: &'a Target,
     path: PathBuf,
 }
 
 impl<'a> Staging<'a> {
     pub fn create(target: &'a Target) -> Result<Self, Error> {
-        let path = target.sibling("salvage.tmp");
+        let path = target.sibling(&format!("{}.tmp", target.purpose.name()));
         remove(&path)?;
         DirBuilder::new()
             .mode(0o700)
@@ -176,6 +231,36 @@ impl<'a> Staging<'a> {
         self.path.join(NEW)
     }
 
+    /// Returns the restore that makes the new data directory of the draft.
+    pub fn restore(
+        &self,
+        name: String,
+        peer_urls: Vec<String>,
+        initial_cluster: String,
+        token: String,
+    ) -> Restore {
+        Restore {
+            snapshot: self.draft(),
+            name,
+            data_dir: self.new_data_dir(),
+            wal_dir: self.new_data_dir().join("member/wal"),
+            initial_cluster,
+            token,
+            peer_urls,
+            skip_hash_check: true,
+            is_prepared: true,
+            bump_revision: 0,
+        }
+    }
+
+    /// Checks by a trial that the directory of the log can take the new segment. It may be on another file system.
+    fn check_space(&self, wal_dir: &Path) -> Result<(), Error> {
+        let segment = self.new_data_dir().join("member/wal").join(wal_name(0, 0));
+        let trial = wal_dir.join(TEMPORARY);
+        remove(&trial)?;
+        link_or_copy(&segment, &trial).and(remove(&trial))
+    }
+
     /// Replaces the old files. Returns the directory that keeps them.
     pub fn install(self) -> Result<PathBuf, Error> {
         let Target {
@@ -188,6 +273,7 @@ impl<'a> Staging<'a> {
         let mut parts = Vec::new();
         if let Some(wal_dir) = wal_dir {
             remove(&self.draft())?;
+            self.check_space(wal_dir)?;
             let link = self.new_data_dir().join(WAL_LINK);
             symlink(wal_dir.strip_prefix(dir).unwrap_or(wal_dir), &link)
                 .map_err(Error::io("create", &link))?;
@@ -233,7 +319,9 @@ impl<'a> Staging<'a> {
     fn unused_name(&self) -> PathBuf {
         let mut number = 1;
         loop {
-            let path = self.target.sibling(&format!("{KEPT}{number}"));
+            let path = self
+                .target
+                .sibling(&format!("{}{number}", self.target.purpose.kept()));
             if path.symlink_metadata().is_err() {
                 return path;
             }
@@ -249,14 +337,18 @@ impl Drop for Staging<'_> {
     }
 }
 
+fn entries(dir: &Path) -> Result<Vec<fs::DirEntry>, Error> {
+    let entries = dir.read_dir().and_then(Iterator::collect);
+    entries.map_err(Error::io("read", dir))
+}
+
 /// The names of a member's files in one of its directories. That of the log may also hold files of others.
 fn files(dir: &Path, part: &str) -> Result<Vec<OsString>, Error> {
-    let entries = dir
-        .read_dir()
-        .and_then(Iterator::collect::<io::Result<Vec<_>>>);
-    let mut entries = entries.map_err(Error::io("read", dir))?;
+    let mut entries = entries(dir)?;
     let is_own = |path: &Path| {
-        part != "member/wal" || path.extension().is_some_and(|suffix| suffix == "wal")
+        part != "member/wal"
+            || path.ends_with(HISTORY_FILE)
+            || path.extension().is_some_and(|suffix| suffix == "wal")
     };
     entries.retain(|entry| is_own(&entry.path()) && !entry.path().is_dir());
     Ok(entries.iter().map(fs::DirEntry::file_name).collect())

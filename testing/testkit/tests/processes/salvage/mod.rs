@@ -3,6 +3,7 @@
 mod faults;
 mod members;
 mod model;
+mod recover;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
