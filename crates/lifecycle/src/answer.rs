@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use ferrite_membership::{Cluster, DowngradeInfo, Member, Version};
 use serde::{Deserialize, Serialize};
 
+use crate::directory::Identity;
 use crate::history::{History, has_begun};
+use crate::orders::Orders;
+use crate::succession::Entries;
 
 /// The answers of one round of questions, by peer URL.
 pub type Answers = BTreeMap<String, Answer>;
@@ -31,6 +34,76 @@ impl Answer {
             _ => None,
         }
     }
+
+    /// The statement of a member with `--join`.
+    pub fn joiner(&self) -> Option<&Joiner> {
+        match self {
+            Answer::Silent(_) => None,
+            Answer::Starting(it) => it.joiner.as_deref(),
+            Answer::Running(it) => it.joiner.as_deref(),
+        }
+    }
+
+    /// The request of a member without a log.
+    pub fn request(&self) -> Option<&Request> {
+        match self {
+            Answer::Starting(it) => it.request.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// The cluster of a member that states one.
+    pub fn cluster_id(&self) -> Option<u64> {
+        match self {
+            Answer::Running(it) => Some(it.cluster.id),
+            _ => Some(self.joiner()?.identity?.cluster_id),
+        }
+    }
+
+    /// Whether the member is proved to have another cluster or history than `own`.
+    pub fn contradicts(&self, own: Identity) -> bool {
+        match self {
+            Answer::Running(it) => {
+                it.cluster.id != own.cluster_id || it.history.contradicts(own.history)
+            }
+            _ => self
+                .joiner()
+                .and_then(|it| it.identity)
+                .is_some_and(|it| it.contradicts(own)),
+        }
+    }
+}
+
+/// What a member with `--join` adds to its statement.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Joiner {
+    /// Its name.
+    pub name: String,
+    /// The peer URLs that it advertises.
+    pub peer_urls: Vec<String>,
+    /// Its `--cluster-size`.
+    pub size: usize,
+    /// The URLs at which members with `--join` have answered it in its last round.
+    pub sees: Vec<String>,
+    /// Its IDs and its history, unless it has no usable log.
+    pub identity: Option<Identity>,
+    /// The new cluster that it proposes, or is promised to.
+    pub plan: Option<Plan>,
+    /// The orders that it knows.
+    pub orders: Orders,
+}
+
+/// A cluster that is to be bootstrapped.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Plan {
+    /// Its ID.
+    pub cluster_id: u64,
+    /// The name of the member that has had the order.
+    pub coordinator: String,
+    /// Its members, which have different names.
+    pub members: Vec<Member>,
 }
 
 /// The statement of a member that cannot run.
@@ -44,10 +117,13 @@ pub struct Starting {
     /// It has answered with status 503 and no statement, as Ferrite 0.2.0 does while it heals.
     #[serde(skip)]
     pub is_older: bool,
+    /// What it adds with `--join`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub joiner: Option<Box<Joiner>>,
 }
 
 /// What a member without its log asks of the leader.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
     /// The name of the member.
     pub name: String,
@@ -57,6 +133,12 @@ pub struct Request {
     /// The ID whose log is lost; 0 if no member has these URLs.
     #[serde(rename = "lostID")]
     pub lost_id: u64,
+    /// It has `--join`, and takes any place in the cluster.
+    #[serde(default)]
+    pub joins: bool,
+    /// With `--join`: the ID that its data directory records, or 0.
+    #[serde(default, rename = "formerID")]
+    pub former_id: u64,
 }
 
 /// The statement of a member that runs.
@@ -72,6 +154,9 @@ pub struct Running {
     pub is_untouched: bool,
     /// What runs there.
     pub program: Program,
+    /// What it adds with `--join`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub joiner: Option<Box<Joiner>>,
 }
 
 impl Running {
@@ -81,6 +166,16 @@ impl Running {
             Program::Ferrite(role) => Some(role),
             Program::OlderFerrite | Program::Etcd(_) => None,
         }
+    }
+
+    /// Whether it may be the member with these IDs.
+    pub(crate) fn is_member(&self, cluster_id: u64, id: u64) -> bool {
+        self.cluster.id == cluster_id && self.role().is_none_or(|role| role.id == id)
+    }
+
+    /// Whether its membership has an entry for these peer URLs.
+    pub(crate) fn knows(&self, urls: &[String]) -> bool {
+        Entries::at(&self.cluster, urls).iter().next().is_some()
     }
 
     /// Whether the two members may belong to one cluster with one history.

@@ -1,6 +1,6 @@
 //! What the flags of a member say about its cluster.
 
-use ferrite_membership::{Cluster, member_id};
+use ferrite_membership::{Cluster, Member, member_id};
 
 use crate::history::has_published;
 
@@ -23,6 +23,22 @@ pub struct Flags {
 }
 
 impl Flags {
+    /// The flags of a member with `--join`, which list no other member and name no token.
+    pub fn of_joiner(name: &str, peer_urls: &[String]) -> Flags {
+        let own = Member {
+            name: name.to_owned(),
+            peer_urls: peer_urls.to_vec(),
+            ..Member::default()
+        };
+        Flags {
+            name: name.to_owned(),
+            listed: Cluster::from_members(0, [own]),
+            token: DEFAULT_TOKEN.into(),
+            is_new: false,
+            auto_rejoin: true,
+        }
+    }
+
     /// The peer URLs of this member in `--initial-cluster`.
     pub fn own_urls(&self) -> &[String] {
         let own = self.listed.member_by_name(&self.name);

@@ -100,6 +100,8 @@ pub struct Introduction {
     pub knows_receiver: bool,
     /// The sender is a leader.
     pub leads: bool,
+    /// The sender has `--join`, so the peer URLs in its request are those at which it runs.
+    pub joins: bool,
 }
 
 /// What a member does with a request.

@@ -19,13 +19,17 @@
 //!    leader, which has every acknowledged write. Files of another history, and a new restore, are never set aside.
 //! 5. **An order is executed once** ([`directory::Force`]). So a restart is the same as a kill.
 //!
+//! [`join`] has the same argument for members that find, grow and move their cluster by themselves.
+//!
 //! Silence is no fact. Where an answer is missing, the step is a [`Wait`] that names the way out. `docs/rejoin.md` has the limits.
 
 pub mod answer;
 pub mod directory;
 pub mod flags;
 pub mod history;
+pub mod join;
 pub mod log_segments;
+pub mod orders;
 pub mod rejoin;
 pub mod repair;
 pub mod start;

@@ -19,11 +19,11 @@ use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, ConfChangeContext, Member};
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
 
-use crate::answer::{Answer, Answers, Request, running_at};
+use crate::answer::{Answer, Answers, Request, Running, running_at};
 use crate::history::has_published;
 use crate::succession::{
     Entries, are_related, awaits_removal, is_vacated, parked_learner, placeholder, real_urls,
-    returning_voter, unused_successor,
+    returning_voter, same_urls, unused_successor,
 };
 
 /// What a member knows about its connection to another one.
@@ -46,7 +46,7 @@ pub struct Facts<'a> {
     pub cluster: &'a Cluster,
     /// The members that are connected.
     pub links: &'a BTreeMap<u64, Link>,
-    /// For a leader: the members that lack entries which were committed before this round began.
+    /// The members that are known to lack entries which were committed before this round began.
     pub behind: &'a BTreeSet<u64>,
     /// The `CORRUPT` alarm is raised.
     pub is_corrupt: bool,
@@ -57,7 +57,7 @@ pub struct Facts<'a> {
 /// One change of the membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Give a voter these peer URLs.
+    /// Give a member these peer URLs.
     Move(u64, Vec<String>),
     /// Add this learner.
     Add(Member),
@@ -207,7 +207,7 @@ fn check_known(cluster: &Cluster, request: &Request) -> Result<(), Refusal> {
     }
     let known = entries()
         .next()
-        .or_else(|| parked_learner(cluster, request));
+        .or_else(|| parked_learner(cluster, &request.name, &request.peer_urls));
     known.map(drop).ok_or(Refusal::Unknown)
 }
 
@@ -221,6 +221,12 @@ fn change_for(facts: &Facts<'_>, request: &Request) -> Result<Option<Change>, Re
     if !urls.iter().any(confirms) && !injected_bug!("any-caller-rejoins") {
         return Err(Refusal::Unconfirmed);
     }
+    replace(facts, request)
+}
+
+/// The next change for a confirmed request whose URLs the membership records.
+pub(crate) fn replace(facts: &Facts<'_>, request: &Request) -> Result<Option<Change>, Refusal> {
+    let (cluster, urls) = (facts.cluster, &request.peer_urls);
     let entries = Entries::at(cluster, urls);
     if entries
         .holder
@@ -231,12 +237,12 @@ fn change_for(facts: &Facts<'_>, request: &Request) -> Result<Option<Change>, Re
     if let Some(used) = entries.iter().find(|m| facts.links.contains_key(&m.id)) {
         return Err(Refusal::Connected(used.id));
     }
-    if cluster.downgrade.as_ref().is_some_and(|it| it.enabled) {
-        return Err(Refusal::Downgrade);
-    }
+    check_downgrade(cluster)?;
     facts.check_quorum(|id| facts.links.get(&id) == Some(&Link::Stable))?;
     let lost_learner = entries.holder.filter(|holder| holder.is_learner);
-    if let Some(lost) = lost_learner.or_else(|| parked_learner(cluster, request)) {
+    if let Some(lost) =
+        lost_learner.or_else(|| parked_learner(cluster, &request.name, &request.peer_urls))
+    {
         return Ok(Some(remove_learner(cluster, lost, &request.name, urls)));
     }
     if let Some(other) = returning_voter(cluster) {
@@ -252,14 +258,8 @@ fn change_for(facts: &Facts<'_>, request: &Request) -> Result<Option<Change>, Re
             false => Err(Refusal::Busy(other.id)),
         };
     }
-    // etcd before 3.6 has no flag for the limit, and each member applies its own.
-    let has_flag =
-        (cluster.version).is_some_and(|version| (version.major, version.minor) >= (3, 6));
+    check_learner_limit(cluster)?;
     let may_move = (cluster.version).is_none_or(|version| (version.major, version.minor) >= (3, 7));
-    let learners = cluster.learners().count();
-    if learners >= cluster.max_learners || (learners > 0 && !has_flag) {
-        return Err(Refusal::TooManyLearners);
-    }
     Ok(Some(
         match (entries.holder, entries.vacated, entries.named) {
             // An operator has promoted the successor early, and both IDs are lost.
@@ -283,7 +283,22 @@ fn change_for(facts: &Facts<'_>, request: &Request) -> Result<Option<Change>, Re
     ))
 }
 
-fn learner(id: u64, urls: &[String]) -> Member {
+pub(crate) fn check_downgrade(cluster: &Cluster) -> Result<(), Refusal> {
+    let is_under_way = cluster.downgrade.as_ref().is_some_and(|it| it.enabled);
+    (!is_under_way).then_some(()).ok_or(Refusal::Downgrade)
+}
+
+pub(crate) fn check_learner_limit(cluster: &Cluster) -> Result<(), Refusal> {
+    // etcd before 3.6 has no flag for the limit, and each member applies its own.
+    let has_flag =
+        (cluster.version).is_some_and(|version| (version.major, version.minor) >= (3, 6));
+    let learners = cluster.learners().count();
+    (learners < cluster.max_learners && (learners == 0 || has_flag))
+        .then_some(())
+        .ok_or(Refusal::TooManyLearners)
+}
+
+pub(crate) fn learner(id: u64, urls: &[String]) -> Member {
     Member {
         id,
         peer_urls: urls.to_vec(),
@@ -293,7 +308,12 @@ fn learner(id: u64, urls: &[String]) -> Member {
 }
 
 /// Removes a learner so that the member at `urls` can ask for another ID.
-fn remove_learner(cluster: &Cluster, lost: &Member, name: &str, urls: &[String]) -> Change {
+pub(crate) fn remove_learner(
+    cluster: &Cluster,
+    lost: &Member,
+    name: &str,
+    urls: &[String],
+) -> Change {
     let votes = returning_voter(cluster) == Some(lost);
     let has_voter = Entries::at(cluster, urls).iter().any(|m| !m.is_learner);
     let named = (!has_voter).then(|| Member {
@@ -352,7 +372,7 @@ pub fn advance(facts: &Facts<'_>) -> Result<Step, Refusal> {
 }
 
 impl Facts<'_> {
-    fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.leader == Some(self.id)
     }
 
@@ -360,7 +380,24 @@ impl Facts<'_> {
         self.links.contains_key(&id) && !self.behind.contains(&id)
     }
 
-    fn check_quorum(&self, counts: impl Fn(u64) -> bool) -> Result<(), Refusal> {
+    /// The statement of another member, if it runs at the URLs that the membership lists.
+    pub fn statement_of(&self, id: u64) -> Option<&Running> {
+        let urls = real_urls(self.cluster.member(id)?);
+        let running =
+            running_at(self.answers, &urls).filter(|it| it.is_member(self.cluster.id, id));
+        running.filter(|it| {
+            it.joiner
+                .as_ref()
+                .is_none_or(|it| same_urls(&it.peer_urls, &urls))
+        })
+    }
+
+    /// Whether a member is current and has just answered. A stopped process stays connected for some seconds.
+    pub(crate) fn is_healthy(&self, id: u64) -> bool {
+        self.is_current(id) && (id == self.id || self.statement_of(id).is_some())
+    }
+
+    pub(crate) fn check_quorum(&self, counts: impl Fn(u64) -> bool) -> Result<(), Refusal> {
         let healthy = self.cluster.voters().filter(|m| counts(m.id)).count();
         let needed = self.cluster.voters().count() / 2 + 1;
         match healthy >= needed {
@@ -371,7 +408,7 @@ impl Facts<'_> {
     }
 
     /// Returns what this member can do for a change that is due.
-    fn step_for(&self, change: Change) -> Result<Step, Refusal> {
+    pub(crate) fn step_for(&self, change: Change) -> Result<Step, Refusal> {
         if self.leads() {
             return Ok(Step::Propose(change));
         }

@@ -81,6 +81,15 @@ pub enum Obstacle {
     /// The members have refused a request.
     #[error("the cluster has not given this member a new ID ({0})")]
     Refused(String),
+    /// The leader knows no such member, and admits no new one.
+    #[error("the leader runs without --join, and refuses this member ({0})")]
+    Closed(String),
+    /// The cluster is full.
+    #[error("{0}")]
+    Spare(String),
+    /// An operator has removed the member.
+    #[error("{0}")]
+    Left(String),
 }
 
 impl Obstacle {
@@ -114,18 +123,33 @@ impl Obstacle {
             Obstacle::NoSpace(_) => {
                 "Free space on the disks of --data-dir and --wal-dir, or enlarge them. If the other members are sound, you can instead stop this member, move its directory member/ and the contents of --wal-dir to another disk, and start it"
             }
+            Obstacle::Closed(_) => "Restart the members of the cluster with --join, one at a time",
+            Obstacle::Spare(_) => {
+                "Nothing is needed: a spare takes the place of a voter that is dead or has left. To let it vote beside them, run etcdctl cluster resize"
+            }
+            Obstacle::Left(_) => "Stop this member, or run that command at the cluster",
             Obstacle::Refused(_) => {
                 "A leader with a healthy quorum of the others continues by itself. If the quorum is lost, see docs/disaster-recovery.md"
             }
         }
     }
 
-    /// The wait that a member publishes.
-    pub fn wait(&self) -> Wait {
+    /// The wait that a member publishes. `joins` tells whether it has `--join`.
+    pub fn wait(&self, joins: bool) -> Wait {
+        let (state, reason) = match self {
+            _ if !joins => ("start", format!("--auto-rejoin waits: {self}")),
+            Obstacle::Spare(reason) => ("spare", reason.clone()),
+            Obstacle::Left(reason) => ("left", reason.clone()),
+            _ => ("join", self.to_string()),
+        };
+        let way_out = match self {
+            Obstacle::NoQuorum if joins => Obstacle::NoData.way_out(),
+            _ => self.way_out(),
+        };
         Wait {
-            state: "start",
-            reason: format!("--auto-rejoin waits: {self}"),
-            way_out: self.way_out(),
+            state,
+            reason,
+            way_out,
         }
     }
 }
@@ -195,7 +219,11 @@ fn doubt((url, answer): (&String, &Answer)) -> Option<String> {
 }
 
 /// Decides for a member whose cluster has had a leader.
-fn enter(flags: &Flags, directory: Directory, answers: &Answers) -> Result<Step, Obstacle> {
+pub(crate) fn enter(
+    flags: &Flags,
+    directory: Directory,
+    answers: &Answers,
+) -> Result<Step, Obstacle> {
     let own_urls = flags.own_urls();
     let survey = Survey::of(own_urls, answers)?;
     let (url, newest) = survey.newest;
@@ -240,6 +268,7 @@ fn enter(flags: &Flags, directory: Directory, answers: &Answers) -> Result<Step,
             name: flags.name.clone(),
             peer_urls: own_urls.to_vec(),
             lost_id: holder.map_or(0, |holder| holder.id),
+            ..Request::default()
         },
     })
 }
@@ -258,7 +287,7 @@ struct Survey<'a> {
 impl<'a> Survey<'a> {
     /// Selects the cluster that knows `own_urls`, or any cluster if none does.
     fn of(own_urls: &[String], answers: &'a Answers) -> Result<Survey<'a>, Obstacle> {
-        let knows = |it: &Running| Entries::at(&it.cluster, own_urls).iter().next().is_some();
+        let knows = |it: &Running| it.knows(own_urls);
         let (url, chosen) = sources(answers)
             .max_by_key(|(_, it)| (knows(it), it.history.mark.is_some(), !it.is_untouched))
             .ok_or(Obstacle::NoData)?;

@@ -7,8 +7,6 @@ use std::iter::successors;
 
 use ferrite_membership::{Cluster, Member, member_id};
 
-use crate::answer::Request;
-
 /// A placeholder is a URL at which no member listens. Connecting to it resolves no name and sends nothing.
 const PLACEHOLDER: (&str, &str) = ("unix://vacated-", ":0");
 /// A data directory finds its way back after at most this many rejoins in each role. The limit bounds the search.
@@ -48,6 +46,11 @@ pub fn real_urls(member: &Member) -> Vec<String> {
     member.peer_urls.iter().map(real).collect()
 }
 
+/// Whether two lists have the same URLs in any order.
+pub fn same_urls(one: &[String], other: &[String]) -> bool {
+    one.len() == other.len() && one.iter().all(|url| other.contains(url))
+}
+
 /// The ID that follows a lost one. It tells whether the member is to vote.
 fn successor(lost_id: u64, votes: bool) -> u64 {
     let role = match votes {
@@ -79,8 +82,13 @@ pub fn are_related(one: u64, other: u64) -> bool {
 
 /// Returns the learner that succeeds a voter, and is to be promoted.
 pub fn returning_voter(cluster: &Cluster) -> Option<&Member> {
-    let lost_ids = || cluster.removed.iter().chain(cluster.members.keys());
-    (cluster.learners()).find(|learner| lost_ids().any(|id| successor(*id, true) == learner.id))
+    cluster.learners().find(|it| succeeds_voter(cluster, it.id))
+}
+
+/// Whether a rejoin has derived this ID for a member that is to vote.
+pub(crate) fn succeeds_voter(cluster: &Cluster, id: u64) -> bool {
+    let mut lost_ids = cluster.removed.iter().chain(cluster.members.keys());
+    lost_ids.any(|lost| successor(*lost, true) == id)
 }
 
 /// Whether a learner must not be promoted, because its predecessor still counts as a voter.
@@ -89,8 +97,12 @@ pub fn awaits_removal(cluster: &Cluster, id: u64) -> bool {
 }
 
 /// Returns the learner that a leader of Ferrite 0.2.0 has added for a request, and has not given its real URLs.
-pub(crate) fn parked_learner<'a>(cluster: &'a Cluster, request: &Request) -> Option<&'a Member> {
-    let digest = member_id(&request.peer_urls, &request.name, None);
+pub(crate) fn parked_learner<'a>(
+    cluster: &'a Cluster,
+    name: &str,
+    urls: &[String],
+) -> Option<&'a Member> {
+    let digest = member_id(urls, name, None);
     let urls = [format!("unix://rejoin-{digest:x}:0")];
     cluster.learners().find(|learner| learner.peer_urls == urls)
 }
@@ -108,7 +120,7 @@ pub(crate) struct Entries<'a> {
 
 impl<'a> Entries<'a> {
     pub(crate) fn at(cluster: &'a Cluster, urls: &[String]) -> Entries<'a> {
-        let same = |its: &[String]| its.len() == urls.len() && its.iter().all(|u| urls.contains(u));
+        let same = |its: &[String]| same_urls(its, urls);
         Entries {
             holder: (cluster.members.values()).find(|m| !is_vacated(m) && same(&m.peer_urls)),
             vacated: (cluster.voters()).find(|m| is_vacated(m) && same(&real_urls(m))),

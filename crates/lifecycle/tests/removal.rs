@@ -15,6 +15,7 @@ fn the_answer_of_etcd_is_final_only_if_no_other_voter_could_know_a_successor() {
         ..Member::default()
     };
     let etcd = Answer::Running(Box::new(Running {
+        joiner: None,
         cluster: Cluster {
             id: 7,
             members: [1, 2].map(|id| (id, voter(id))).into(),

@@ -303,6 +303,10 @@ pub mod on_scrape {
             "How long a stage has been working on its current batch. 0 if it is idle.";
         WAITING, Gauge, "ferrite_member_waiting",
             "1 for each thing that the member waits for. The labels are its state, the reason and the way out.";
+        CLUSTER_SIZE, Gauge, "ferrite_cluster_size",
+            "With --join: the number of voters that the cluster admits.";
+        OUTSIDE_MEMBER, Gauge, "ferrite_outside_member",
+            "With --join: 1 for each process outside the membership that asks this member for a place.";
         PACING_IN_RAFT, Gauge, "ferrite_pacing_in_raft_bytes",
             "Cost of the proposals of this member's clients that are on their way through raft.";
         PACING_LOAD, Gauge, "ferrite_pacing_load",

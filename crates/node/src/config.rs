@@ -4,6 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ferrite_lifecycle::answer::Joiner;
+use ferrite_lifecycle::directory::Identity;
+use ferrite_lifecycle::join::search::Search;
 use ferrite_membership::Version;
 use ferrite_metrics::Metrics;
 use ferrite_peer::Dialer;
@@ -31,6 +34,8 @@ pub struct Config {
     pub initial_cluster_token: String,
     /// Whether to bootstrap a new cluster (`new`) or to join an existing one (`existing`).
     pub new_cluster: bool,
+    /// `--join`. It replaces the three settings above, and requires [`MaintenanceConfig::auto_rejoin`].
+    pub join: Option<JoinConfig>,
     /// Length of a tick, which is the heartbeat interval.
     pub tick: Duration,
     /// Election timeout in ticks.
@@ -85,6 +90,26 @@ pub struct Config {
     pub maintenance: MaintenanceConfig,
     /// The metrics of this process.
     pub metrics: Arc<Metrics>,
+}
+
+/// How a member finds its cluster.
+#[derive(Debug, Clone)]
+pub struct JoinConfig {
+    /// Where it asks first.
+    pub seeds: Vec<Seed>,
+    /// `--cluster-size`.
+    pub size: usize,
+    /// Bootstrap without an order.
+    pub auto_init: bool,
+}
+
+/// One item of `--join`.
+#[derive(Debug, Clone)]
+pub struct Seed {
+    /// A peer URL, whose host may have several addresses.
+    pub url: String,
+    /// The item has named no port, so SRV records of the host come first.
+    pub may_have_srv: bool,
 }
 
 /// Settings of a member's background tasks. The default is etcd's.
@@ -217,6 +242,47 @@ impl Config {
         DatabaseFiles::of(&self.data_dir)
     }
 
+    /// What a member with `--join` adds to its statement.
+    pub fn joiner(&self, identity: Option<Identity>) -> Option<Box<Joiner>> {
+        let (size, state) = (self.join.as_ref()?.size, self.presence.join.lock());
+        Some(Box::new(Joiner {
+            name: self.name.clone(),
+            peer_urls: self.peer_urls.clone(),
+            size,
+            sees: state.sees.clone(),
+            identity,
+            plan: state.plan.clone(),
+            orders: state.record.orders.clone(),
+        }))
+    }
+
+    /// Begins a round of questions for `--join`.
+    pub(crate) fn search(&self, identity: Option<Identity>) -> Search {
+        Search::new(
+            &self.joiner(identity).unwrap_or_default(),
+            self.presence.take_callers(),
+        )
+    }
+
+    /// With `--join`: the number of voters that are admitted, as far as this member knows.
+    pub fn cluster_size(&self) -> Option<usize> {
+        let (flag, state) = (self.join.as_ref()?.size, self.presence.join.lock());
+        Some(
+            state
+                .record
+                .orders
+                .size
+                .map(|it| it.voters)
+                .or(state.size)
+                .unwrap_or(flag),
+        )
+    }
+
+    /// Longest pause between two rounds of questions for `--join`.
+    pub(crate) fn join_pause_max(&self) -> Duration {
+        self.election_timeout().min(Duration::from_secs(1))
+    }
+
     /// The election timeout.
     pub fn election_timeout(&self) -> Duration {
         self.tick * u32::try_from(self.election_ticks).unwrap_or(u32::MAX)
@@ -248,6 +314,7 @@ pub(crate) mod tests {
             initial_cluster: "a=http://127.0.0.1:2".into(),
             initial_cluster_token: "token".into(),
             new_cluster: true,
+            join: None,
             tick: Duration::from_millis(100),
             election_ticks: 10,
             advance_election_at_start: true,

@@ -6,6 +6,10 @@ use std::path::{Path, PathBuf};
 pub const DAMAGED_SUFFIX: &str = ".damaged";
 /// The file in the member's directory which records that `--force-new-cluster` was executed.
 pub const FORCED_FILE: &str = "forced";
+/// The file in the member's directory with the orders of operators for a cluster with `--join`.
+pub const ORDERS_FILE: &str = "orders";
+/// The file in the member's directory which names the new cluster that an empty member is promised to.
+pub const PROMISE_FILE: &str = "promise";
 
 /// The files of one data directory.
 #[derive(Debug, Clone)]

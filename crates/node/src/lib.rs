@@ -22,6 +22,7 @@ pub mod database;
 mod error;
 pub mod files;
 pub mod handle;
+pub mod join_state;
 pub mod lifecycle;
 pub mod memory;
 pub mod pacing;

@@ -5,17 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ferrite_lifecycle::Wait;
-use ferrite_lifecycle::answer::Starting;
+use ferrite_lifecycle::answer::{Answers, Request, Starting};
 use ferrite_lifecycle::history::History;
+use ferrite_lifecycle::join::search::joiners;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+
+use crate::join_state::JoinState;
 
 /// The header with the secret of one request. The receiver asks for it again at the sender's peer URL.
 pub const SECRET_HEADER: &str = "x-ferrite-secret";
 /// The header with the history of the sender, as JSON.
 pub const HISTORY_HEADER: &str = "x-ferrite-history";
-/// Most URLs of callers that a start remembers. A request can name any URL.
-const CALLERS_MAX: usize = 16;
+/// Most URLs of callers that are remembered. A request can name any URL.
+const CALLERS_MAX: usize = 32;
 
 /// The part of a member that waits. Each has at most one wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,11 +33,17 @@ pub enum Topic {
     Rejoin,
     /// A member with another history.
     History,
+    /// A member that joins or moves.
+    Join,
 }
 
 /// The state that all parts of one process share.
 #[derive(Debug, Default)]
 pub struct Presence {
+    /// What it remembers for `--join`.
+    pub join: Mutex<JoinState>,
+    /// Held while the orders file is written.
+    pub(crate) orders_file: Mutex<()>,
     waits: Mutex<BTreeMap<Topic, Wait>>,
     secrets: Mutex<BTreeSet<String>>,
     history: Mutex<History>,
@@ -48,6 +57,13 @@ impl Presence {
     pub fn set_starting(&self, statement: Starting) {
         *self.starting.lock() = Some(statement);
         self.has_statement.notify_one();
+    }
+
+    /// Sets the request in the statement.
+    pub(crate) fn set_request(&self, request: Option<Request>) {
+        if let Some(statement) = &mut *self.starting.lock() {
+            statement.request = request;
+        }
     }
 
     /// Withdraws the emptiness and the request from the statement, if there is one.
@@ -67,12 +83,29 @@ impl Presence {
         self.has_statement.notified().await;
     }
 
-    /// Notes the peer URL of a running member that has called during the start.
-    pub fn note_caller(&self, url: &str) {
+    /// Notes the comma-separated peer URLs of a member that has called.
+    pub fn note_caller(&self, urls: &str) {
         let mut callers = self.callers.lock();
-        if callers.len() < CALLERS_MAX {
-            callers.insert(url.to_owned());
+        for url in urls.split(',').take(CALLERS_MAX) {
+            if callers.len() < CALLERS_MAX {
+                callers.insert(url.to_owned());
+            }
         }
+    }
+
+    /// Returns the URLs that were noted, and forgets them.
+    pub(crate) fn take_callers(&self) -> Vec<String> {
+        std::mem::take(&mut *self.callers.lock())
+            .into_iter()
+            .collect()
+    }
+
+    /// Remembers where members with `--join` have answered: those of this cluster, or without one all.
+    pub(crate) fn note_answers(&self, answers: &Answers, cluster_id: Option<u64>) {
+        let found = joiners(answers).filter(|(_, it)| {
+            cluster_id.is_none() || it.identity.map(|it| it.cluster_id) == cluster_id
+        });
+        self.join.lock().sees = found.map(|(url, _)| url.clone()).collect();
     }
 
     /// The URLs that were noted.

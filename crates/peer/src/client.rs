@@ -179,6 +179,7 @@ pub struct HttpClient {
     connector: Arc<dyn Connector>,
     timeout: Duration,
     body_limit: usize,
+    address: Option<std::net::SocketAddr>,
 }
 
 impl HttpClient {
@@ -189,6 +190,16 @@ impl HttpClient {
             connector: Arc::clone(&dialer.0),
             timeout,
             body_limit,
+            address: None,
+        }
+    }
+
+    /// The same client for one address of a host that has several.
+    #[must_use]
+    pub fn at(self, address: std::net::SocketAddr) -> HttpClient {
+        HttpClient {
+            address: Some(address),
+            ..self
         }
     }
 
@@ -204,7 +215,8 @@ impl HttpClient {
         headers: &[(&str, &str)],
         body: Bytes,
     ) -> Result<HttpReply, FetchError> {
-        let url = PeerUrl::parse(base_url).map_err(FetchError::Url)?;
+        let mut url = PeerUrl::parse(base_url).map_err(FetchError::Url)?;
+        url.address = self.address;
         let mut builder = Request::builder()
             .method(method)
             .uri(path)

@@ -78,11 +78,15 @@ pub trait Handler: Send + Sync + 'static {
     fn admits(&self, _from: u64, _introduction: &str) -> bool {
         true
     }
+    /// Whether a request is served whose sender names these comma-separated peer URLs.
+    fn admits_address(&self, _from: u64, _introduction: &str, _urls: &str) -> bool {
+        true
+    }
     /// Whether no message may pass to or from a member whose streams were admitted earlier.
     fn is_foreign(&self, _id: u64) -> bool {
         false
     }
-    /// Whether the ID is that of a predecessor or a successor at this member's URLs. Requests for it are expected.
+    /// Whether a member with this ID may have had this member's URLs, or may get them. Requests for it are expected.
     fn shares_urls_with(&self, _id: u64) -> bool {
         false
     }

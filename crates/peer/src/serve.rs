@@ -355,12 +355,19 @@ impl Server {
         headers::check(&core.config, headers)
             .map_err(|e| refusal(StatusCode::PRECONDITION_FAILED, &e.to_string()))?;
         let from = parse_hex(headers::text(headers, SERVER_FROM)).unwrap_or_default();
+        let introduction = headers::text(headers, headers::INTRODUCTION);
+        if !core.handler.admits(from, introduction) {
+            return Err(refusal(StatusCode::PRECONDITION_FAILED, "history mismatch"));
+        }
         match core
             .handler
-            .admits(from, headers::text(headers, headers::INTRODUCTION))
+            .admits_address(from, introduction, headers::text(headers, PEER_URLS))
         {
             true => Ok(()),
-            false => Err(refusal(StatusCode::PRECONDITION_FAILED, "history mismatch")),
+            false => Err(refusal(
+                StatusCode::PRECONDITION_FAILED,
+                "peer URL mismatch",
+            )),
         }
     }
 

@@ -35,7 +35,21 @@ const MAX_COUNTERS: usize = 4096;
 struct Members {
     peers: BTreeMap<u64, Arc<Peer>>,
     remotes: BTreeMap<u64, Arc<Peer>>,
+    /// The URLs of the peers in the membership.
+    listed: BTreeMap<u64, Vec<String>>,
+    /// The URLs that are used instead.
+    routes: BTreeMap<u64, Vec<String>>,
     stopped: bool,
+}
+
+impl Members {
+    fn urls_of(&self, id: u64) -> Option<&Vec<String>> {
+        self.routes.get(&id).or(self.listed.get(&id))
+    }
+
+    fn parsed_urls_of(&self, id: u64) -> Vec<Arc<PeerUrl>> {
+        url::parse_all(self.urls_of(id).map_or(&[], Vec::as_slice))
+    }
 }
 
 pub(crate) struct Shared {
@@ -207,7 +221,8 @@ impl Transport {
         if members.stopped || id == core.config.member_id || members.peers.contains_key(&id) {
             return;
         }
-        let parsed = url::parse_all(urls);
+        members.listed.insert(id, urls.to_vec());
+        let parsed = members.parsed_urls_of(id);
         let peer = start_peer(core.clone(), id, parsed, counters, false);
         members.peers.insert(id, peer);
         if let Some(remote) = members.remotes.remove(&id) {
@@ -235,8 +250,19 @@ impl Transport {
                 || id == 0
                 || id == core.config.member_id
                 || members.peers.contains_key(&id)
-                || members.remotes.contains_key(&id)
             {
+                return;
+            }
+            if let Some(remote) = members.remotes.get(&id) {
+                // The sender may have moved.
+                if remote.status.last_error().is_some()
+                    && remote
+                        .picker
+                        .pick()
+                        .is_some_and(|url| !urls.contains(&url.to_string()))
+                {
+                    remote.picker.update(url::parse_all(urls));
+                }
                 return;
             }
         }
@@ -267,6 +293,7 @@ impl Transport {
     pub fn remove_peer(&self, id: u64) {
         let (peer, remote) = {
             let mut members = self.shared.members.write();
+            members.listed.remove(&id);
             (members.peers.remove(&id), members.remotes.remove(&id))
         };
         if let Some(remote) = remote {
@@ -293,7 +320,11 @@ impl Transport {
     /// Replaces the URLs of a known member.
     pub fn update_peer(&self, id: u64, urls: &[String]) {
         let Some(peer) = self.peer(id) else { return };
-        peer.picker.update(url::parse_all(urls));
+        {
+            let mut members = self.shared.members.write();
+            members.listed.insert(id, urls.to_vec());
+            peer.picker.update(members.parsed_urls_of(id));
+        }
         peer.status.poke();
         tracing::info!(
             "local-member-id" = hex(self.shared.core.config.member_id),
@@ -301,6 +332,33 @@ impl Transport {
             "updated-remote-peer-urls" = ?urls,
             "updated remote peer"
         );
+    }
+
+    /// Sets the URLs that are used instead of those in the membership. The streams of a member whose URLs change end, because they
+    /// may lead to another process with its ID.
+    pub fn set_routes(&self, routes: BTreeMap<u64, Vec<String>>) {
+        let mut members = self.shared.members.write();
+        let has_changed = |id| routes.get(&id).or(members.listed.get(&id)) != members.urls_of(id);
+        let changed: Vec<Arc<Peer>> = members
+            .peers
+            .values()
+            .filter(|it| has_changed(it.id))
+            .cloned()
+            .collect();
+        members.routes = routes;
+        for old in &changed {
+            tracing::info!("remote-peer-id" = hex(old.id), "remote-peer-urls" = ?members.urls_of(old.id).cloned().unwrap_or_default(), "connecting to a member at other URLs");
+            let new = start_peer(
+                old.core.clone(),
+                old.id,
+                members.parsed_urls_of(old.id),
+                old.counters.clone(),
+                false,
+            );
+            members.peers.insert(old.id, new);
+        }
+        drop(members);
+        changed.iter().for_each(|old| old.stop());
     }
 
     /// IDs of the known members, in ascending order.

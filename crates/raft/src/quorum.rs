@@ -80,6 +80,51 @@ impl fmt::Display for MajorityConfig {
     }
 }
 
+/// Members that may have forgotten votes and entries. They count in no majority.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Unconfirmed {
+    /// Their IDs.
+    pub ids: BTreeSet<u64>,
+    /// All voters together are a quorum nevertheless.
+    pub do_all_suffice: bool,
+}
+
+impl Unconfirmed {
+    /// Like [`JointConfig::committed_index`].
+    pub fn committed_index(&self, voters: &JointConfig, acked: impl Fn(u64) -> Option<u64>) -> u64 {
+        if self.ids.is_empty() {
+            return voters.committed_index(acked);
+        }
+        let by_all = voters
+            .ids()
+            .into_iter()
+            .map(|id| acked(id).unwrap_or(0))
+            .min();
+        let by_majority =
+            voters.committed_index(|id| acked(id).filter(|_| !self.ids.contains(&id)));
+        by_majority.max(by_all.filter(|_| self.do_all_suffice).unwrap_or(0))
+    }
+
+    /// Like [`JointConfig::vote_result`].
+    #[must_use]
+    pub fn vote_result(&self, voters: &JointConfig, votes: &BTreeMap<u64, bool>) -> VoteResult {
+        let wins = |missing: bool| {
+            self.committed_index(voters, |id| {
+                Some(u64::from(*votes.get(&id).unwrap_or(&missing)))
+            }) > 0
+        };
+        if self.ids.is_empty() {
+            voters.vote_result(votes)
+        } else if wins(false) {
+            VoteResult::Won
+        } else if wins(true) {
+            VoteResult::Pending
+        } else {
+            VoteResult::Lost
+        }
+    }
+}
+
 /// The voters: one majority or, during a joint change, the incoming and the outgoing one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JointConfig {

@@ -267,6 +267,16 @@ impl<S: Storage> RawNode<S> {
             .step(new_message(MessageType::MsgForgetLeader, NONE));
     }
 
+    /// Sets the members that count in no majority.
+    pub fn set_unconfirmed(&mut self, unconfirmed: crate::quorum::Unconfirmed) {
+        self.raft.set_unconfirmed(unconfirmed);
+    }
+
+    /// Forgets the vote and the acknowledgements of another member, because a different process has taken its ID.
+    pub fn forget_member(&mut self, id: u64) {
+        self.raft.forget_member(id);
+    }
+
     /// Allows or forbids this member to campaign and lead. Forbidding it takes effect at once: a candidate gives up
     /// and a leader steps down (transfer leadership first, if there is time). The member still responds to votes and
     /// appends.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use ferrite_proto::raftpb::Message;
 
 use crate::config::ReadOnlyOption;
-use crate::quorum::JointConfig;
+use crate::quorum::{JointConfig, Unconfirmed};
 
 /// A read request, with the commit index at its arrival.
 #[derive(Debug)]
@@ -65,12 +65,20 @@ impl ReadOnly {
         }
     }
 
+    pub(crate) fn forget_ack(&mut self, from: u64) {
+        self.acks.remove(&from);
+    }
+
     /// Removes and returns the reads that are confirmed.
-    pub(crate) fn take_confirmed(&mut self, voters: &JointConfig) -> Vec<WaitingRead> {
+    pub(crate) fn take_confirmed(
+        &mut self,
+        voters: &JointConfig,
+        unconfirmed: &Unconfirmed,
+    ) -> Vec<WaitingRead> {
         if self.waiting.is_empty() {
             return Vec::new();
         }
-        let position = voters.committed_index(|id| self.acks.get(&id).copied());
+        let position = unconfirmed.committed_index(voters, |id| self.acks.get(&id).copied());
         let n = position.min(self.end()).saturating_sub(self.confirmed);
         self.confirmed += n;
         self.waiting.drain(..n as usize).collect()
@@ -107,12 +115,22 @@ mod tests {
         reads.add(9, Message::default());
         let second = reads.heartbeat_context();
         reads.receive_ack(1, &second);
-        assert!(reads.take_confirmed(&three()).is_empty());
+        assert!(
+            reads
+                .take_confirmed(&three(), &Unconfirmed::default())
+                .is_empty()
+        );
         reads.receive_ack(2, &first);
         let index = |reads: Vec<WaitingRead>| reads.iter().map(|r| r.index).collect::<Vec<_>>();
-        assert_eq!(index(reads.take_confirmed(&three())), [7]);
+        assert_eq!(
+            index(reads.take_confirmed(&three(), &Unconfirmed::default())),
+            [7]
+        );
         reads.receive_ack(3, &second);
-        assert_eq!(index(reads.take_confirmed(&three())), [8, 9]);
+        assert_eq!(
+            index(reads.take_confirmed(&three(), &Unconfirmed::default())),
+            [8, 9]
+        );
         assert!(reads.heartbeat_context().is_empty());
     }
 
@@ -123,9 +141,16 @@ mod tests {
         reads.receive_ack(1, &[1, 0, 0]);
         reads.receive_ack(2, &u64::MAX.to_le_bytes());
         reads.receive_ack(3, b"anything at all");
-        assert!(reads.take_confirmed(&three()).is_empty());
         assert!(
-            reads.take_confirmed(&JointConfig::default()).len() == 1,
+            reads
+                .take_confirmed(&three(), &Unconfirmed::default())
+                .is_empty()
+        );
+        assert!(
+            reads
+                .take_confirmed(&JointConfig::default(), &Unconfirmed::default())
+                .len()
+                == 1,
             "nobody to ask"
         );
     }

@@ -56,6 +56,7 @@ pub fn config() -> Config {
         initial_cluster: "m=http://10.0.0.1:2380".into(),
         initial_cluster_token: "alone".into(),
         new_cluster: true,
+        join: None,
         tick: TICK,
         election_ticks: ELECTION_TICKS,
         advance_election_at_start: true,

@@ -53,7 +53,9 @@ const EXECUTOR_BUGS: [InjectedBug; 11] = [
 ];
 
 /// The bugs inside the production crates, by the name in `injected_bug!`.
-const PRODUCTION_BUGS: [&str; 66] = [
+const PRODUCTION_BUGS: [&str; 68] = [
+    "mover-counts-at-once",
+    "leaver-returns",
     "histories-are-mixed",
     "restored-is-empty",
     "silent-is-empty",

@@ -44,6 +44,11 @@ pub use plan::Stats;
 /// The multiples of this number are the seeds of `mistakes`.
 const MISTAKES_EVERY: u64 = 5;
 
+/// Whether the members of this seed have `--join`.
+pub fn runs_joins(seed: u64) -> bool {
+    seed % 10 == 9
+}
+
 /// The result of a simulation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
@@ -78,8 +83,8 @@ pub fn run(seed: u64, injected_bug: Option<InjectedBug>) -> Report {
         _ => None,
     };
     ferrite_injected_bugs::enable(inside);
-    let run = || match seed.is_multiple_of(MISTAKES_EVERY) {
-        true => mistakes::run(seed),
+    let run = || match seed.is_multiple_of(MISTAKES_EVERY) || runs_joins(seed) {
+        true => mistakes::run(seed, runs_joins(seed)),
         false => world::World::new(seed, injected_bug).run(),
     };
     let report = std::panic::catch_unwind(run).unwrap_or_else(|panic| {

@@ -337,7 +337,10 @@ impl Member {
 
     /// Begins an attempt to start.
     pub(crate) fn begin_start(&mut self) {
-        (self.is_starting, self.config.presence) = (true, Arc::default());
+        // With `--join`, a process remembers its plan and its request between attempts.
+        if !std::mem::replace(&mut self.is_starting, true) || self.config.join.is_none() {
+            self.config.presence = Arc::default();
+        }
     }
 
     /// Runs a recovered member.
@@ -493,6 +496,7 @@ pub fn config(member_index: usize, initial_cluster: String, plan: &Plan) -> Conf
         initial_cluster,
         initial_cluster_token: "simulated".into(),
         new_cluster: true,
+        join: None,
         tick: Duration::from_micros(TICK_US),
         election_ticks: ELECTION_TICKS,
         advance_election_at_start: true,

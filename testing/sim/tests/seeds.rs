@@ -8,7 +8,15 @@ mod common;
 use ferrite_sim::{Stats, replay, run};
 
 /// Events that must occur in a run of many seeds. Without them, the run would test too little.
-const MUST_HAPPEN: [&str; 85] = [
+const MUST_HAPPEN: [&str; 93] = [
+    "addresses changed",
+    "addresses swapped",
+    "clusters recovered",
+    "clusters resized",
+    "disks copied to another address",
+    "machines that were dead",
+    "members that left",
+    "orders to bootstrap",
     "clusters forced",
     "clusters that ended whole by themselves",
     "clusters that needed an operator",
@@ -136,7 +144,7 @@ fn no_checker_finds_a_violation_under_random_faults() {
 
 #[test]
 fn a_seed_replays_step_by_step() {
-    for seed in [3, 17] {
+    for seed in [3, 9, 17] {
         assert_eq!(run(seed, None), run(seed, None), "seed {seed}");
     }
     assert_ne!(run(3, None).trace, run(4, None).trace);

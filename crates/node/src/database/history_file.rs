@@ -11,11 +11,11 @@ use ferrite_lifecycle::directory::{self, Identity};
 use ferrite_lifecycle::history::{History, mark_of};
 use ferrite_membership::Cluster;
 use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
-use ferrite_wal::fs::{OpenMode, read_all};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::disk::Disk;
+use super::record_file;
 use crate::config::Config;
 use crate::presence::Presence;
 
@@ -39,29 +39,18 @@ fn copy_path(config: &Config) -> Option<PathBuf> {
     Some(config.wal_dir.as_ref()?.join("history"))
 }
 
-fn checksum(json: &str) -> String {
-    format!("{:08x}", crc32c::crc32c(json.as_bytes()))
-}
-
 /// Reads the file at `path`. A missing or damaged file gives `None`.
 ///
 /// # Errors
 /// The I/O error.
 pub fn read_record(disk: &Disk, path: &Path) -> io::Result<Option<Record>> {
-    let read = || read_all(&**disk.fs(), path);
-    let bytes = match read().or_else(|_| read()) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) if error.raw_os_error() == Some(libc::EIO) => Vec::new(),
-        bytes => bytes?,
-    };
-    let text = String::from_utf8_lossy(&bytes);
-    let record = (text.trim_end().split_once(' '))
-        .filter(|(sum, json)| *sum == checksum(json))
-        .and_then(|(_, json)| serde_json::from_str(json).ok());
-    if record.is_none() {
-        tracing::warn!(path = %path.display(), "the history file is damaged; the member takes its history from the others");
+    match record_file::read(disk, path) {
+        Err(error) if error.kind() == ErrorKind::InvalidData => {
+            tracing::warn!(path = %path.display(), "the history file is damaged; the member takes its history from the others");
+            Ok(None)
+        }
+        record => record,
     }
-    Ok(record)
 }
 
 fn read_copy(disk: &Disk, config: &Config) -> io::Result<Option<Identity>> {
@@ -257,13 +246,6 @@ impl HistoryFile {
     }
 
     fn write(&self, path: &Path, record: Record) -> io::Result<()> {
-        let (json, temporary) = (serde_json::to_string(&record)?, path.with_extension("tmp"));
-        let file = self.disk.fs().open(&temporary, OpenMode::Create)?;
-        file.write_at(0, format!("{} {json}\n", checksum(&json)).as_bytes())?;
-        if self.no_fsync {
-            return self.disk.fs().rename(&temporary, path);
-        }
-        file.sync()?;
-        self.disk.rename(&temporary, path)
+        record_file::write(&self.disk, path, &record, self.no_fsync)
     }
 }

@@ -15,7 +15,7 @@ use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
 use super::Node;
 use crate::error::Error;
 use crate::stage::raft::Input;
-use crate::state::{ProposalResult, ReadWaiter};
+use crate::state::{Event, ProposalResult, ReadWaiter};
 
 /// A member counts as healthy once it has been connected this long.
 pub(crate) const HEALTHY_AFTER: Duration = Duration::from_secs(5);
@@ -84,6 +84,19 @@ impl Node {
         id: u64,
         peer_urls: Vec<String>,
     ) -> Result<Vec<pb::Member>, Error> {
+        // With `--join`, a voter counts in no majority from the moment at which its move is in the log.
+        let cluster = self.published().cluster();
+        let is_connected = |it: &&Member| {
+            it.id == self.member_id() || self.transport().active_since(it.id).is_some()
+        };
+        let connected = || cluster.voters().filter(is_connected);
+        let (voters, others) = (
+            cluster.voters().count(),
+            connected().filter(|it| it.id != id).count(),
+        );
+        if self.config().join.is_some() && connected().count() < voters && others < quorum(voters) {
+            return Err(Error::Unhealthy);
+        }
         let member = Member {
             id,
             peer_urls,
@@ -131,6 +144,11 @@ impl Node {
         let context = ConfChangeContext::for_promotion(id);
         self.configure(ConfChangeType::ConfChangeAddNode, id, context)
             .await
+    }
+
+    /// Ends this member as removed, because another one has stated that.
+    pub(crate) fn report_removal(&self) {
+        let _stopping = self.0.links.events.send(Event::RemovedSelf);
     }
 
     /// Submits the change that `input` builds for a request ID, and waits until it is applied.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_lifecycle::history::{Introduction, Verdict};
-use ferrite_lifecycle::succession::are_related;
+use ferrite_lifecycle::succession::{are_related, real_urls, same_urls};
 use ferrite_membership::id::parse_id;
 use ferrite_membership::v2store;
 use ferrite_peer::{Handler, ReceiveError, SnapshotCheck, SnapshotSource, ask_snapshot_offer};
@@ -40,6 +40,29 @@ pub struct PeerHandler {
     pub links: Links,
 }
 
+impl PeerHandler {
+    /// The URLs at which this member reaches another one.
+    fn urls_of(&self, id: u64) -> Option<Vec<String>> {
+        let listed = real_urls(self.links.published.cluster().member(id)?);
+        Some(
+            self.config
+                .presence
+                .join
+                .lock()
+                .routes
+                .get(&id)
+                .cloned()
+                .unwrap_or(listed),
+        )
+    }
+}
+
+/// Returns the ID that a request is meant for, and what its sender says.
+fn parse_introduction(text: &str) -> (Option<u64>, Introduction) {
+    let (to, json) = text.split_once(' ').unwrap_or_default();
+    (parse_id(to), serde_json::from_str(json).unwrap_or_default())
+}
+
 impl Handler for PeerHandler {
     fn receive(&self, msg: Message) -> Result<(), ReceiveError> {
         // IDs and messages of raft's local threads are valid only within one member.
@@ -59,15 +82,17 @@ impl Handler for PeerHandler {
             self.links.published.cluster(),
             self.links.status.is_leader(),
         );
-        let json = serde_json::to_string(&self.history.introduction(&cluster, leads, to));
+        let json = serde_json::to_string(&Introduction {
+            joins: self.config.join.is_some(),
+            ..self.history.introduction(&cluster, leads, to)
+        });
         Some(format!("{to:x} {}", json.ok()?))
     }
 
     fn admits(&self, from: u64, introduction: &str) -> bool {
-        let (to, json) = introduction.split_once(' ').unwrap_or_default();
-        let mut other: Introduction = serde_json::from_str(json).unwrap_or_default();
+        let (to, mut other) = parse_introduction(introduction);
         // An outdated address can lead a request for another member here.
-        other.knows_receiver &= parse_id(to).is_some_and(|to| self.shares_urls_with(to));
+        other.knows_receiver &= to.is_some_and(|to| are_related(self.member_id, to));
         let explain = match self
             .history
             .judge(&self.links.published.cluster(), from, other)
@@ -84,12 +109,27 @@ impl Handler for PeerHandler {
         false
     }
 
+    /// A copy of a disk would take the streams away from its original. It is served once a round has chosen it.
+    fn admits_address(&self, from: u64, introduction: &str, urls: &str) -> bool {
+        if self.config.join.is_none() || !parse_introduction(introduction).1.joins {
+            return true;
+        }
+        let stated: Vec<String> = urls.split(',').map(str::to_owned).collect();
+        let is_routed = self
+            .urls_of(from)
+            .is_none_or(|route| same_urls(&route, &stated));
+        if !is_routed {
+            self.config.presence.note_caller(urls);
+        }
+        is_routed
+    }
+
     fn is_foreign(&self, id: u64) -> bool {
         self.history.is_foreign(id)
     }
 
     fn shares_urls_with(&self, id: u64) -> bool {
-        are_related(self.member_id, id)
+        self.config.join.is_some() || are_related(self.member_id, id)
     }
 
     fn report_unreachable(&self, id: u64) {
@@ -113,10 +153,7 @@ impl Handler for PeerHandler {
     }
 
     fn open_snapshot(&self, msg: &Message) -> Result<SnapshotSource, String> {
-        let cluster = self.links.published.cluster();
-        let urls = cluster
-            .member(msg.to)
-            .map_or(&[][..], |member| &member.peer_urls);
+        let urls = &self.urls_of(msg.to).unwrap_or_default();
         // A member that offers its own database also takes an index file.
         let offer = tokio::runtime::Handle::current()
             .block_on(ask_snapshot_offer(&self.config.dialer, urls));

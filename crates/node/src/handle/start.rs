@@ -190,7 +190,11 @@ fn connect(
         links: links.clone(),
     });
     let transport = Transport::start(peers, handler, runtimes, &config.dialer);
-    let cluster = links.published.cluster();
+    let (cluster, routes) = (
+        links.published.cluster(),
+        config.presence.join.lock().routes.clone(),
+    );
+    transport.set_routes(routes);
     for member in cluster
         .members
         .values()

@@ -2,8 +2,10 @@
 
 pub mod callers;
 pub mod history;
+pub mod join;
 pub mod log_scrub;
 pub mod observation;
+pub mod orders;
 pub mod questions;
 pub mod rejoin;
 pub mod repair;

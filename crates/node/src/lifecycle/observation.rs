@@ -60,7 +60,8 @@ impl Observation {
         }
     }
 
-    fn id(&self) -> u64 {
+    /// The ID of the member.
+    pub fn id(&self) -> u64 {
         self.own.identity().member_id
     }
 
@@ -76,6 +77,7 @@ impl Observation {
             cluster: Cluster::clone(&self.cluster),
             history: self.own.identity().history,
             is_untouched: self.own.is_untouched() && self.last_index <= self.applied.index,
+            joiner: config.joiner(Some(self.own.identity())),
             program: Program::Ferrite(Role {
                 id: self.id(),
                 term: self.term,
@@ -107,6 +109,18 @@ impl Observation {
         request: Option<&Request>,
         goal: u64,
     ) -> Result<Step, Refusal> {
+        self.with_facts(answers, goal, |facts| match request {
+            None => rejoin::advance(facts),
+            Some(request) => rejoin::answer_request(facts, request),
+        })
+    }
+
+    pub(super) fn with_facts<T>(
+        &self,
+        answers: &Answers,
+        goal: u64,
+        decide: impl FnOnce(&Facts<'_>) -> T,
+    ) -> T {
         let is_behind = |id: &u64| {
             self.leader == self.id()
                 && self
@@ -114,7 +128,7 @@ impl Observation {
                     .get(id)
                     .is_none_or(|matched| *matched < goal.max(1))
         };
-        let facts = Facts {
+        decide(&Facts {
             id: self.id(),
             leader: self.settled_leader(),
             cluster: &self.cluster,
@@ -122,11 +136,7 @@ impl Observation {
             behind: &self.links.keys().copied().filter(is_behind).collect(),
             is_corrupt: self.is_corrupt,
             answers,
-        };
-        request.map_or_else(
-            || rejoin::advance(&facts),
-            |request| rejoin::answer_request(&facts, request),
-        )
+        })
     }
 
     /// The input that proposes a change with this request ID, unless this observation is outdated by then.

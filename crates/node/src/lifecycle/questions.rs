@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ferrite_lifecycle::answer::{Answer, Answers, Program, Request, Running, Starting};
 use ferrite_lifecycle::history::{History, has_begun};
+use ferrite_lifecycle::join::admission::Refusal;
 use ferrite_membership::id::parse_id;
 use ferrite_membership::{Cluster, Member};
 use ferrite_peer::{FETCH_PATH, HttpClient, HttpReply};
@@ -14,21 +15,64 @@ use futures_util::stream::FuturesUnordered;
 use http::{Method, StatusCode};
 use serde_json::Value;
 
-use super::start::Denial;
 use crate::background::corruption::HASH_PATH;
 use crate::background::versions::MEMBER_REQUEST_TIMEOUT;
 use crate::{Config, hex};
 
 /// A member states its [`Answer`] at this path.
 pub const STATEMENT_PATH: &str = "/ferrite/member";
-/// A member takes a [`Request`] at this path, and responds as at `/members`. Status 403 is a final refusal.
+/// A member takes a [`Request`] at this path, and responds as at `/members`. A refusal is a [`Denial`].
 pub const REJOIN_PATH: &str = "/ferrite/rejoin";
 /// A member that is starting without any data responds with this header. Ferrite 0.2.0 relies on it.
 pub const EMPTY_HEADER: &str = "x-ferrite-empty";
 /// The header with the ID of the cluster.
 pub const CLUSTER_HEADER: &str = "x-etcd-cluster-id";
+/// The header with the peer URLs of a member whose `--join` leads to the receiver.
+pub const JOINER_HEADER: &str = "x-ferrite-joiner";
 /// Largest response, in bytes.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+/// Why a member has not given out an ID.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Denial {
+    /// Its words.
+    pub reason: String,
+    /// The status of its response. After any but those below, a later request may succeed.
+    pub status: StatusCode,
+}
+
+impl Denial {
+    /// Asking again is of no use.
+    pub const FINAL: StatusCode = StatusCode::FORBIDDEN;
+    /// The cluster is full.
+    pub const SPARE: StatusCode = StatusCode::CONFLICT;
+    /// An operator has removed the member.
+    pub const LEFT: StatusCode = StatusCode::GONE;
+
+    /// A denial after which a later request may succeed.
+    pub fn temporary(reason: impl ToString) -> Denial {
+        Denial {
+            reason: reason.to_string(),
+            status: StatusCode::SERVICE_UNAVAILABLE,
+        }
+    }
+}
+
+impl<R: Into<Refusal>> From<R> for Denial {
+    fn from(refusal: R) -> Denial {
+        let refusal = refusal.into();
+        let status = match &refusal {
+            Refusal::Rejoin(it) if it.is_final() => Denial::FINAL,
+            Refusal::Full(_) => Denial::SPARE,
+            Refusal::Left(_) => Denial::LEFT,
+            _ => return Denial::temporary(refusal),
+        };
+        Denial {
+            reason: refusal.to_string(),
+            status,
+        }
+    }
+}
 
 pub(super) fn client(config: &Config, timeout: Duration) -> HttpClient {
     HttpClient::new(&config.dialer, timeout, RESPONSE_BYTES_MAX)
@@ -48,7 +92,7 @@ pub(super) async fn ask_until(
     let client = &client(config, MEMBER_REQUEST_TIMEOUT);
     let mut asked = FuturesUnordered::new();
     for url in urls.iter().collect::<BTreeSet<_>>() {
-        asked.push(async move { (url, ask_one(client, url).await) });
+        asked.push(async move { (url, ask_one(client, url, None).await) });
     }
     let mut answers = Answers::new();
     while let Some((url, answer)) = asked.next().await {
@@ -82,13 +126,26 @@ fn json<T: serde::de::DeserializeOwned>(reply: &HttpReply) -> Result<T, String> 
     }
 }
 
-async fn ask_one(client: &HttpClient, url: &str) -> Result<Answer, String> {
-    let reply = get(client, url, STATEMENT_PATH).await?;
+/// Asks one member. With `own_urls`, that member can ask back.
+pub(super) async fn ask_one(
+    client: &HttpClient,
+    url: &str,
+    own_urls: Option<&str>,
+) -> Result<Answer, String> {
+    let header = own_urls.map(|urls| (JOINER_HEADER, urls));
+    let reply = client.request(
+        url,
+        Method::GET,
+        STATEMENT_PATH,
+        header.as_slice(),
+        Bytes::new(),
+    );
+    let reply = reply.await.map_err(|error| error.to_string())?;
     if is_from_older_start(&reply) {
         return Ok(Answer::Starting(Starting {
             is_empty: reply.headers.contains_key(EMPTY_HEADER),
-            request: None,
             is_older: true,
+            ..Starting::default()
         }));
     }
     if reply.status != StatusCode::NOT_FOUND {
@@ -120,6 +177,7 @@ async fn ask_one(client: &HttpClient, url: &str) -> Result<Answer, String> {
         history: History { origin, mark: None },
         is_untouched: origin.is_some(),
         program,
+        joiner: None,
     })))
 }
 
@@ -179,11 +237,8 @@ async fn post(
         Ok(reply) if reply.status == StatusCode::OK => Ok(()),
         Ok(reply) => Err(Denial {
             reason: String::from_utf8_lossy(&reply.body).trim_end().to_owned(),
-            is_final: reply.status == StatusCode::FORBIDDEN,
+            status: reply.status,
         }),
-        Err(error) => Err(Denial {
-            reason: error.to_string(),
-            is_final: false,
-        }),
+        Err(error) => Err(Denial::temporary(error)),
     }
 }

@@ -82,10 +82,27 @@ pub async fn run(node: Node) {
 async fn step(node: &Node, request: Option<&Request>, goal: u64) -> Result<bool, RejoinError> {
     let answers = questions::ask(node.config(), &Observation::of(node).urls_to_ask(request)).await;
     let seen = Observation::of(node);
-    match seen.decide(&answers, request, goal)? {
+    let step = seen.decide(&answers, request, goal)?;
+    execute(
+        node,
+        &seen,
+        step,
+        "replacing a member that has lost its log",
+    )
+    .await
+}
+
+/// Executes a step that was decided for `seen`. Returns whether this member has changed the membership.
+pub(super) async fn execute(
+    node: &Node,
+    seen: &Observation,
+    step: Step,
+    purpose: &str,
+) -> Result<bool, RejoinError> {
+    match step {
         Step::Done => Ok(false),
         Step::Propose(change) => {
-            tracing::info!(?change, "replacing a member that has lost its log");
+            tracing::info!(?change, "{purpose}");
             node.change_membership(|id| seen.proposal(id, &change))
                 .await?;
             Ok(true)

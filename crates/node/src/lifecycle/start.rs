@@ -1,16 +1,22 @@
 //! The start of a member: attempts, each of which reads the data directory anew, until one gives a member that can run.
 
+mod joiner;
+
 use std::sync::Arc;
 
 use ferrite_lifecycle::Wait;
 use ferrite_lifecycle::answer::{Answers, Request, Starting};
 use ferrite_lifecycle::directory::{Force, Remedy, remedy};
 use ferrite_lifecycle::flags::Flags;
+use ferrite_lifecycle::join::newcomer;
+use ferrite_lifecycle::join::search::Search;
 use ferrite_lifecycle::start::{self, Directory, Obstacle, Removal, Step};
 use ferrite_lifecycle::succession::{real_urls, returning_voter};
 use ferrite_membership::Cluster;
 use ferrite_wal::Wal;
 
+use super::join::promise;
+use super::questions::Denial;
 use super::repair::{self, AtStart, Donors};
 use crate::database::disk::Disk;
 use crate::database::fault_marker::Marker;
@@ -23,21 +29,16 @@ use crate::recovery::recover::{self, Recovered};
 use crate::recovery::{directories, lost_log};
 use crate::{Config, RemoteCluster, StartError, hex};
 
-/// Why a member has not given out an ID.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Denial {
-    /// Its words.
-    pub reason: String,
-    /// Whether asking again is of no use.
-    pub is_final: bool,
-}
-
 /// The other members, as a starting member reaches them. Each call blocks.
 pub trait Members {
     /// Returns an answer for each URL.
     fn ask(&self, urls: &[String]) -> Answers;
     /// The same, but it may return once one running member has answered.
     fn ask_any(&self, urls: &[String]) -> Answers;
+    /// Runs a search that begins at the addresses of `--join`.
+    fn search(&self, search: Search) -> Answers;
+    /// Returns a random number while an order to bootstrap stands.
+    fn order_to_bootstrap(&self) -> Option<u64>;
     /// Listens until every running member that knows this one's URLs has called, and returns their URLs.
     fn callers(&self) -> Vec<String>;
     /// Asks a member for a new ID.
@@ -55,6 +56,8 @@ pub enum Attempt {
     Started(Box<Recovered>),
     /// A step has succeeded, and the next attempt continues.
     Advanced,
+    /// The same for a step of `--join`, which heals nothing.
+    Negotiated,
     /// The member waits.
     Waits(Wait),
 }
@@ -102,10 +105,17 @@ impl Start<'_> {
         let attempt = if self.has_log()? {
             self.with_log(force)
         } else if config.maintenance.auto_rejoin && lost_log::has_remains(disk, config)? {
-            self.heal(StartError::NoLog, force)
+            self.heal(
+                StartError::NoLog,
+                force,
+                config.presence.starting().is_none(),
+            )
         } else {
             self.without_log(Directory::Empty, None)
         };
+        if let (Some(_), Ok(Attempt::Started(recovered))) = (&config.join, &attempt) {
+            self.prepare_rounds(recovered)?;
+        }
         match (force, &attempt) {
             (Force::Ordered, Ok(Attempt::Started(_))) => {
                 let written = marker.write("--force-new-cluster was executed");
@@ -129,22 +139,35 @@ impl Start<'_> {
             force_new_cluster: force == Force::Ordered,
             ..self.config.clone()
         };
+        let is_first = config.presence.starting().is_none();
         // A volume may have been mounted since the last attempt.
-        config.presence.withdraw_emptiness();
+        match config.join {
+            None => config.presence.withdraw_emptiness(),
+            Some(_) if self.is_asking_for_id() => {}
+            Some(_) => self.state_log(read_identity(self.disk, &config).ok().flatten()),
+        }
         let wait = wait_for_volumes(self.disk, &config);
         if let Some(wait) = wait.map_err(io("read the history file in", &config.wal_dir()))? {
-            config.presence.set_starting(Starting::default());
+            self.state_log(None);
             return Ok(Attempt::Waits(wait));
         }
         directories::create(self.disk, &config)?;
         self.disk.pin_directories(&config);
         match recover::recover_on(self.disk, &config, None) {
             Ok(recovered) => Ok(Attempt::Started(Box::new(recovered))),
-            Err(error) => self.heal(error, force),
+            Err(error) => self.heal(error, force, is_first),
         }
     }
 
-    fn heal(&self, error: StartError, force: Force) -> Result<Attempt, StartError> {
+    /// Whether the last attempt has found a lost log. Until the next one decides, that statement holds.
+    fn is_asking_for_id(&self) -> bool {
+        self.config
+            .presence
+            .starting()
+            .is_some_and(|it| !it.is_empty && it.request.is_some())
+    }
+
+    fn heal(&self, error: StartError, force: Force, is_first: bool) -> Result<Attempt, StartError> {
         let (disk, config) = (self.disk, self.config);
         let identity = read_identity(disk, config)
             .map_err(io("read the history file in", &config.member_dir()))?;
@@ -154,14 +177,23 @@ impl Start<'_> {
             config.maintenance.auto_rejoin,
             force,
         );
-        if remedy != Remedy::End && config.presence.starting().is_none() {
+        if remedy != Remedy::End
+            && is_first
+            && !matches!(&error, StartError::LogFault(reason) if reason == lost_log::REMOVED)
+        {
             tracing::error!(%error, "the data directory is damaged; asking the other members");
         }
         match remedy {
             Remedy::End => Err(error),
             Remedy::Rejoin => self.without_log(Directory::Used(identity), Some(error)),
             Remedy::Repair => {
-                config.presence.set_starting(Starting::default());
+                if let Some(own) = identity.filter(|_| config.join.is_some()) {
+                    let answers = self.search(identity);
+                    if start::after_removal(own, &config.peer_urls, &answers).is_some() {
+                        return self.without_log(Directory::Used(identity), Some(error));
+                    }
+                }
+                self.state_log(identity);
                 config
                     .presence
                     .set_history(identity.map(|it| it.history).unwrap_or_default());
@@ -173,7 +205,7 @@ impl Start<'_> {
                         config.presence.set_wait(Topic::Start, Some(wait));
                         Err(error)
                     }
-                    Err(error) if error.is_lost_log() => self.heal(error, force),
+                    Err(error) if error.is_lost_log() => self.heal(error, force, false),
                     Err(error) => Err(error),
                 }
             }
@@ -191,19 +223,56 @@ impl Start<'_> {
             Ok(flags) => flags,
             Err(error) => return Err(cause.unwrap_or(error)),
         };
-        let stated = Starting {
-            is_empty: directory == Directory::Empty,
-            ..Starting::default()
-        };
-        config.presence.set_starting(stated.clone());
+        let (is_empty, joins) = (directory == Directory::Empty, config.join.is_some());
+        if is_empty && joins {
+            promise::load(disk, config)?;
+        }
+        // The leader counts on a spare whose request stands.
+        let request = config
+            .presence
+            .starting()
+            .and_then(|it| it.request)
+            .filter(|_| joins);
+        config.presence.set_starting(Starting {
+            is_empty,
+            request,
+            joiner: config.joiner(None),
+            is_older: false,
+        });
         let answers = match flags.other_urls() {
+            _ if joins => self.search(None),
             listed if !flags.auto_rejoin => self.members.ask_any(&listed),
             listed if listed.is_empty() => {
                 survey(self.members, flags.own_urls(), &self.members.callers())
             }
             listed => survey(self.members, flags.own_urls(), &listed),
         };
-        let step = start::decide(&flags, directory, &answers);
+        let step = match joins {
+            true => newcomer::decide(&flags, directory, &answers),
+            false => start::decide(&flags, directory, &answers),
+        };
+        if !matches!(step, Step::Rejoin { .. }) {
+            config.presence.set_request(None);
+        }
+        if is_empty && let Some(attempt) = self.bootstrap(&answers)? {
+            return Ok(attempt);
+        }
+        self.execute(step, &flags, &answers, cause)
+    }
+
+    fn waits(&self, obstacle: &Obstacle) -> Attempt {
+        Attempt::Waits(obstacle.wait(self.config.join.is_some()))
+    }
+
+    /// Makes the checks that a step needs, and then takes it. A directory without a `cause` was empty.
+    fn execute(
+        &self,
+        step: Step,
+        flags: &Flags,
+        answers: &Answers,
+        cause: Option<StartError>,
+    ) -> Result<Attempt, StartError> {
+        let (disk, config) = (self.disk, self.config);
         if let Step::FollowFlags(running) = &step {
             // As in etcd, a wrong list of members is reported before an incompatible version.
             recover::check_first_start(disk, config, running.as_ref())?;
@@ -213,11 +282,12 @@ impl Start<'_> {
             // A new cluster has no version at first, and etcd does not check that of a late bootstrap member either.
             Step::Join(_, own) if flags.is_new && flags.listed.member(own.member_id).is_some() => {}
             Step::Join(cluster, own)
-                if returning_voter(cluster).is_some_and(|it| it.id == own.member_id) =>
+                if config.join.is_some()
+                    || returning_voter(cluster).is_some_and(|it| it.id == own.member_id) =>
             {
                 let is_compatible = self.members.is_compatible(cluster);
                 if !is_compatible {
-                    return Ok(Attempt::Waits(Obstacle::Incompatible.wait()));
+                    return Ok(self.waits(&Obstacle::Incompatible));
                 }
             }
             Step::FollowFlags(Some(cluster)) | Step::Join(cluster, _) => {
@@ -225,22 +295,22 @@ impl Start<'_> {
             }
             _ => {}
         }
-        let entered = entered_cluster(&step, &answers);
+        let entered = entered_cluster(&step, answers);
         if let Some(cluster) = entered
             && let Some(obstacle) = self.lack_of_space(cluster)
         {
-            return Ok(Attempt::Waits(obstacle.wait()));
+            return Ok(self.waits(&obstacle));
         }
         if matches!(step, Step::FollowFlags(_) | Step::Join(..)) {
             self.create_directories()?;
         }
         let recovered = match step {
             // The volume was mounted during the questions.
-            _ if stated.is_empty && self.has_log()? => return Ok(Attempt::Advanced),
-            Step::Wait(obstacle) => return Ok(Attempt::Waits(obstacle.wait())),
+            _ if cause.is_none() && self.has_log()? => return Ok(Attempt::Advanced),
+            Step::Wait(obstacle) => return Ok(self.waits(&obstacle)),
             // The voter must keep its place if this program could not take it.
             Step::Rejoin { .. } if entered.is_some_and(|it| !self.members.is_compatible(it)) => {
-                return Ok(Attempt::Waits(Obstacle::Incompatible.wait()));
+                return Ok(self.waits(&Obstacle::Incompatible));
             }
             Step::End(obstacle) => {
                 return Err(cause.unwrap_or_else(|| {
@@ -253,10 +323,7 @@ impl Start<'_> {
                 request,
             } => {
                 directories::check_writable(disk, config)?;
-                config.presence.set_starting(Starting {
-                    request: Some(request.clone()),
-                    ..stated
-                });
+                config.presence.set_request(Some(request.clone()));
                 return self.request_id(&urls, cluster_id, &request);
             }
             Step::FollowFlags(running) => {
@@ -323,6 +390,7 @@ impl Start<'_> {
         let mut reasons = Vec::new();
         for url in urls {
             match self.members.request_id(url, cluster_id, request) {
+                Ok(()) if request.joins && request.lost_id == 0 => return Ok(Attempt::Negotiated),
                 Ok(()) => {
                     set_to_now(&self.config.metrics.repaired_at);
                     tracing::warn!(
@@ -331,14 +399,16 @@ impl Start<'_> {
                     );
                     return Ok(Attempt::Advanced);
                 }
-                Err(Denial {
-                    reason,
-                    is_final: true,
-                }) => return Err(StartError::NotAMember(reason)),
-                Err(Denial { reason, .. }) => reasons.push(format!("{url}: {reason}")),
+                Err(Denial { reason, status }) => match status {
+                    Denial::FINAL if !request.joins => return Err(StartError::NotAMember(reason)),
+                    Denial::FINAL => return Ok(self.waits(&Obstacle::Closed(reason))),
+                    Denial::SPARE => return Ok(self.waits(&Obstacle::Spare(reason))),
+                    Denial::LEFT => return Ok(self.waits(&Obstacle::Left(reason))),
+                    _ => reasons.push(format!("{url}: {reason}")),
+                },
             }
         }
-        Ok(Attempt::Waits(Obstacle::Refused(reasons.join("; ")).wait()))
+        Ok(self.waits(&Obstacle::Refused(reasons.join("; "))))
     }
 }
 
@@ -375,6 +445,9 @@ fn force_of(disk: &Disk, config: &Config) -> Result<(Marker, Force), StartError>
 /// # Errors
 /// `--initial-cluster` is invalid.
 pub(super) fn flags_of(config: &Config) -> Result<Flags, StartError> {
+    if config.join.is_some() {
+        return Ok(Flags::of_joiner(&config.name, &config.peer_urls));
+    }
     Ok(Flags {
         name: config.name.clone(),
         listed: recover::listed_cluster(config)?,
@@ -403,7 +476,7 @@ pub fn would_rejoin(disk: &Disk, config: &Config) -> bool {
 }
 
 /// Finds out why the ID in `own` was removed, and marks the log as lost if a rejoin has replaced it. `urls` are those of the
-/// members that it knows. Returns `None` while none of them can tell.
+/// members that it knows. Returns `None` while none of them can tell. With `--join`, the next start asks instead.
 ///
 /// # Errors
 /// The marker cannot be written.
@@ -414,6 +487,13 @@ pub fn after_removal(
     own: &Arc<HistoryFile>,
     urls: &[String],
 ) -> Result<Option<Removal>, StartError> {
+    if config.join.is_some() {
+        let marker = Marker::of_running(disk, config, own);
+        marker
+            .write(lost_log::REMOVED)
+            .map_err(io("write", marker.path()))?;
+        return Ok(Some(Removal::Replaced));
+    }
     let Some(flags) = config
         .maintenance
         .auto_rejoin

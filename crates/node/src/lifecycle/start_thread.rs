@@ -1,17 +1,19 @@
 //! Runs the attempts of a start on the real disk and network. These calls block, so they run outside the runtime.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ferrite_lifecycle::answer::{Answer, Answers, Request};
+use ferrite_lifecycle::join::search::Search;
 use ferrite_lifecycle::start::Removal;
 use ferrite_lifecycle::succession::real_urls;
 use ferrite_lifecycle::{Backoff, Wait, repair};
 use ferrite_membership::Cluster;
 use tokio::runtime::Handle;
 
-use super::questions;
+use super::join::search;
+use super::questions::{self, Denial};
 use super::repair::PeerDonors;
-use super::start::{self, Attempt, Denial, Members, Start};
+use super::start::{self, Attempt, Members, Start};
 use crate::background::versions;
 use crate::database::disk::Disk;
 use crate::presence::Topic;
@@ -36,10 +38,23 @@ pub fn start(config: &Config, runtime: Handle) -> Result<Recovered, StartError> 
         donors: &PeerDonors::new(config, runtime.clone()),
         members: &PeerPorts { config, runtime },
     };
-    let mut backoff = Backoff::up_to(PAUSE_MAX);
+    let mut backoff = Backoff::up_to(
+        config
+            .join
+            .as_ref()
+            .map_or(PAUSE_MAX, |_| config.join_pause_max()),
+    );
     let (mut has_advanced, mut repeats) = (false, Backoff::up_to(repair::PAUSE_MAX));
     loop {
-        let (attempt, pause) = (start.attempt()?, backoff.pause());
+        let attempt = start.attempt()?;
+        let pause = match &attempt {
+            // These waits can last for ever, and each attempt opens a dozen connections.
+            Attempt::Waits(Wait {
+                state: "spare" | "left",
+                ..
+            }) => backoff.pause() * 2,
+            _ => backoff.pause(),
+        };
         match attempt {
             Attempt::Started(recovered) => {
                 config.presence.set_wait(Topic::Start, None);
@@ -47,6 +62,11 @@ pub fn start(config: &Config, runtime: Handle) -> Result<Recovered, StartError> 
             }
             Attempt::Advanced if !std::mem::replace(&mut has_advanced, true) => {
                 backoff.reset();
+                continue;
+            }
+            Attempt::Negotiated => {
+                backoff.reset();
+                std::thread::sleep(Backoff::FIRST);
                 continue;
             }
             // Members that start together miss each other at first.
@@ -140,6 +160,24 @@ impl Members for PeerPorts<'_> {
             );
         }
         answers
+    }
+
+    fn search(&self, questions: Search) -> Answers {
+        let config = self.config.clone();
+        self.wait_for(async move { search::run(&config, questions).await })
+    }
+
+    fn order_to_bootstrap(&self) -> Option<u64> {
+        let is_ordered = self
+            .config
+            .presence
+            .join
+            .lock()
+            .ordered_until
+            .is_some_and(|end| Instant::now() < end);
+        (is_ordered || self.config.join.as_ref()?.auto_init)
+            .then(getrandom::u64)?
+            .ok()
     }
 
     fn callers(&self) -> Vec<String> {

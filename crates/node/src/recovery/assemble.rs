@@ -69,7 +69,7 @@ pub fn assemble<R>(
     )?;
     let tick_ms = config.tick.as_millis().max(1);
     let ticks = |ms: u128| usize::try_from(ms / tick_ms).unwrap_or(usize::MAX);
-    let raft = RaftStage::new(
+    let mut raft = RaftStage::new(
         core,
         recovered.hard_state,
         Params {
@@ -87,6 +87,9 @@ pub fn assemble<R>(
             first_read_context,
         },
     );
+    if config.join.is_some() {
+        raft.check_addresses(&config.peer_urls, recovered.applier.cluster());
+    }
     let log = LogStage::new(
         recovered.wal,
         snaps.clone(),

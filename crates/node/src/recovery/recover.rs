@@ -23,6 +23,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ferrite_apply::{AppliedPosition, Applier, Lessor};
+use ferrite_lifecycle::answer::Plan;
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::flags::{Taken, check_unused};
 use ferrite_lifecycle::history::{History, forced_origin, origin_of};
@@ -358,6 +359,31 @@ pub fn join(
         open_engine(disk, &config)?,
         cluster,
         identity,
+    )
+}
+
+/// Bootstraps the cluster that empty members have agreed on, whatever the flags say about its members.
+pub(crate) fn bootstrap(
+    disk: &Disk,
+    config: &Config,
+    plan: &Plan,
+) -> Result<Recovered, StartError> {
+    let cluster = Cluster::from_members(plan.cluster_id, plan.members.clone());
+    let own = cluster.member_by_name(&config.name).ok_or_else(|| {
+        StartError::Config(
+            "the file member/promise in the data directory was written under another --name".into(),
+        )
+    })?;
+    let config = Config {
+        new_cluster: true,
+        ..config.clone()
+    };
+    create(
+        disk,
+        &config,
+        open_engine(disk, &config)?,
+        &cluster,
+        identity(cluster.id, own.id),
     )
 }
 

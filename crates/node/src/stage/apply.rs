@@ -436,6 +436,12 @@ impl ApplyStage {
                 (self.history).note_change(&self.cluster, self.applier.cluster(), &entry.data);
             }
             self.outcome(applied, now, answered_here, effects)?;
+            if entry.entry_type != NORMAL_ENTRY {
+                effects.raft.push(RaftInput::Membership(
+                    entry.index,
+                    Arc::clone(&self.cluster),
+                ));
+            }
             self.note_due_snapshot();
             self.freeze_if_full(now, effects);
             self.retain(entry);
@@ -726,6 +732,10 @@ impl ApplyStage {
         effects.alarms = Some(self.applier.alarms().clone());
         self.history.note_applied(progress.term);
         effects.progress = Some(progress);
+        effects.raft.push(RaftInput::Membership(
+            progress.index,
+            Arc::clone(&self.cluster),
+        ));
         effects.replace_peers = true;
         effects.watch.push(WatchChange::SnapshotInstalled(
             self.applier.store().current_revision(),

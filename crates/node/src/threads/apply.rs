@@ -285,6 +285,7 @@ impl ApplyThread {
         }
         for member in cluster.members.values() {
             if member.id != self.member_id {
+                self.transport.update_peer(member.id, &real_urls(member));
                 self.transport.add_peer(member.id, &real_urls(member));
             }
         }

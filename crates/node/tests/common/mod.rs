@@ -16,6 +16,7 @@ pub fn config(data_dir: &Path) -> Config {
         initial_cluster: "a=http://127.0.0.1:2".into(),
         initial_cluster_token: "checkpoints".into(),
         new_cluster: true,
+        join: None,
         tick: Duration::from_millis(20),
         election_ticks: 10,
         advance_election_at_start: true,

@@ -7,6 +7,7 @@ use crate::confchange::Changer;
 use crate::confchange::codec::{self, Plan};
 use crate::error::Error;
 use crate::message::NONE;
+use crate::quorum::Unconfirmed;
 use crate::ready::StateRole;
 use crate::storage::Storage;
 use crate::tracker::{Config, ProgressMap};
@@ -30,6 +31,22 @@ impl<S: Storage> Raft<S> {
         };
         self.switch_to_config(config, progress);
         Ok(self.trk.conf_state())
+    }
+
+    pub(crate) fn set_unconfirmed(&mut self, unconfirmed: Unconfirmed) {
+        self.trk.unconfirmed = unconfirmed;
+        if self.state == StateRole::Leader && self.maybe_commit() {
+            self.release_pending_reads();
+            self.bcast_append();
+        }
+    }
+
+    pub(crate) fn forget_member(&mut self, id: u64) {
+        self.trk.votes.remove(&id);
+        self.read_only.forget_ack(id);
+        if let Some(pr) = self.trk.progress.get_mut(&id) {
+            pr.restart(0, self.log.last_index() + 1);
+        }
     }
 
     pub(super) fn switch_to_config(&mut self, config: Config, progress: ProgressMap) {

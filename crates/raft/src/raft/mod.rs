@@ -329,14 +329,7 @@ impl<S: Storage> Raft<S> {
         self.trk.reset_votes();
         let last = self.log.last_index();
         for (&id, pr) in &mut self.trk.progress {
-            pr.matched = if id == self.id { last } else { 0 };
-            pr.next = last + 1;
-            pr.sent_commit = 0;
-            pr.state = Default::default();
-            pr.pending_snapshot = 0;
-            pr.recent_active = false;
-            pr.append_paused = false;
-            pr.inflights.reset();
+            pr.restart(if id == self.id { last } else { 0 }, last + 1);
         }
         self.pending_conf_index = 0;
         self.uncommitted_size = 0;

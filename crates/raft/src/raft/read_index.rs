@@ -31,8 +31,7 @@ impl<S: Storage> Raft<S> {
         let alone = self.trk.is_singleton() && self.trk.config.voters.contains(self.id);
         let is_pair = |id| (id == self.id || id == m.from).then_some(1);
         let is_confirmed = self.cfg.requester_confirms_reads
-            && (self.trk.config.voters.committed_index(is_pair) > 0
-                || injected_bug!("any-requester-confirms"));
+            && (self.trk.reached_by_quorum(is_pair) > 0 || injected_bug!("any-requester-confirms"));
         if alone || is_confirmed || self.read_only.option == ReadOnlyOption::LeaseBased {
             self.answer_read(m, committed);
             return;
@@ -62,7 +61,9 @@ impl<S: Storage> Raft<S> {
     }
 
     pub(super) fn answer_confirmed_reads(&mut self) {
-        let confirmed = self.read_only.take_confirmed(&self.trk.config.voters);
+        let confirmed = self
+            .read_only
+            .take_confirmed(&self.trk.config.voters, &self.trk.unconfirmed);
         for read in confirmed {
             self.answer_read(read.request, read.index);
         }

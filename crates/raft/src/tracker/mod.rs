@@ -9,7 +9,7 @@ use std::ops::Bound;
 
 use ferrite_proto::raftpb::ConfState;
 
-use crate::quorum::VoteResult;
+use crate::quorum::{Unconfirmed, VoteResult};
 
 pub use config::Config;
 pub use inflights::Inflights;
@@ -24,6 +24,7 @@ pub(crate) struct ProgressTracker {
     pub(crate) config: Config,
     pub(crate) progress: ProgressMap,
     pub(crate) votes: BTreeMap<u64, bool>,
+    pub(crate) unconfirmed: Unconfirmed,
     pub(crate) max_inflight: usize,
     pub(crate) max_inflight_bytes: u64,
 }
@@ -34,6 +35,7 @@ impl ProgressTracker {
             config: Config::default(),
             progress: ProgressMap::new(),
             votes: BTreeMap::new(),
+            unconfirmed: Unconfirmed::default(),
             max_inflight,
             max_inflight_bytes,
         }
@@ -51,8 +53,13 @@ impl ProgressTracker {
 
     /// The highest index that a quorum has acknowledged.
     pub(crate) fn committed(&self) -> u64 {
-        let matched = |id| self.progress.get(&id).map(|pr| pr.matched);
-        self.config.voters.committed_index(matched)
+        self.reached_by_quorum(|id| self.progress.get(&id).map(|pr| pr.matched))
+    }
+
+    /// The highest position that a quorum has reached.
+    pub(crate) fn reached_by_quorum(&self, position: impl Fn(u64) -> Option<u64>) -> u64 {
+        self.unconfirmed
+            .committed_index(&self.config.voters, position)
     }
 
     /// The member with the next higher ID. Used to iterate over the members while modifying them.
@@ -65,7 +72,7 @@ impl ProgressTracker {
     pub(crate) fn quorum_active(&self) -> bool {
         let voters = self.progress.iter().filter(|(_, pr)| !pr.is_learner);
         let active = voters.map(|(&id, pr)| (id, pr.recent_active)).collect();
-        self.config.voters.vote_result(&active) == VoteResult::Won
+        self.unconfirmed.vote_result(&self.config.voters, &active) == VoteResult::Won
     }
 
     pub(crate) fn reset_votes(&mut self) {
@@ -79,6 +86,7 @@ impl ProgressTracker {
 
     /// The state of the election.
     pub(crate) fn vote_result(&self) -> VoteResult {
-        self.config.voters.vote_result(&self.votes)
+        self.unconfirmed
+            .vote_result(&self.config.voters, &self.votes)
     }
 }

@@ -50,6 +50,17 @@ pub struct Progress {
 }
 
 impl Progress {
+    /// Forgets all that is known about the member's log.
+    pub(crate) fn restart(&mut self, matched: u64, next: u64) {
+        (self.matched, self.next) = (matched, next);
+        self.sent_commit = 0;
+        self.state = ProgressState::default();
+        self.pending_snapshot = 0;
+        self.recent_active = false;
+        self.append_paused = false;
+        self.inflights.reset();
+    }
+
     pub(crate) fn new(next: u64, inflights: Inflights, is_learner: bool) -> Self {
         Self {
             matched: 0,

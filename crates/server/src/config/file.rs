@@ -441,7 +441,9 @@ fn settings(tree: &Yaml) -> Result<Vec<(&'static str, String)>, Mistake> {
                 embedded(flag.name),
                 flag.name
             );
-            let form = ValueType::of(flag, LISTS.contains(&flag.name));
+            let is_list = LISTS.contains(&flag.name)
+                || (flag.name == "join" && matches!(value, Yaml::List(_)));
+            let form = ValueType::of(flag, is_list);
             set_flag(&mut set, flag, &form, value, &target)?;
         } else if NESTED
             .iter()

@@ -82,7 +82,7 @@ pub const FLAGS: &[Flag] = &[
         Kind::Text,
         "default",
         MEMBER,
-        "Human-readable name of this member.",
+        "Human-readable name of this member. With --join, the default is the host name.",
     ),
     flag(
         "data-dir",
@@ -412,6 +412,27 @@ pub const FLAGS: &[Flag] = &[
         "",
         CLUSTERING,
         "Only in Ferrite: maximum cluster version, such as 3.5, so that members can return to an older program.",
+    ),
+    flag(
+        "join",
+        Kind::Text,
+        "",
+        CLUSTERING,
+        "Only in Ferrite: peer URLs of members, or a name with their addresses or SRV records. The member then joins, replaces a dead voter and moves by itself. A new cluster waits for etcdctl cluster init. Replaces --initial-cluster.",
+    ),
+    flag(
+        "cluster-size",
+        Kind::Unsigned,
+        "3",
+        CLUSTERING,
+        "Only in Ferrite: number of voters that --join admits, until etcdctl cluster resize sets another.",
+    ),
+    flag(
+        "auto-init",
+        Kind::Bool,
+        "false",
+        CLUSTERING,
+        "Only in Ferrite, for test clusters: with --join, form a cluster without etcdctl cluster init. Members whose volumes are late, or which are cut off, then form a second, empty cluster and accept writes.",
     ),
     flag(
         "auto-rejoin",

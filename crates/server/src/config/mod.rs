@@ -10,6 +10,7 @@ pub mod file;
 pub mod flag_docs;
 pub mod flags;
 pub mod http;
+mod join;
 pub mod limits_file;
 pub mod listeners;
 pub mod log;
@@ -172,6 +173,7 @@ pub fn read(
             (&mut urls.peer, &urls.listen_peer),
             (&mut urls.client, &urls.listen_client),
         ],
+        join::is_on(values),
         default_host,
     );
     match advertised {
@@ -203,7 +205,8 @@ pub fn read(
         token: token.to_owned(),
         max_learners,
     };
-    let node = node_config(values, &urls, cluster, &features, memory_limit)?;
+    let mut node = node_config(values, &urls, cluster, &features, memory_limit)?;
+    node.join = join::read(values, &urls.peer, &tls.peer, &mut warnings)?;
     Ok(Config {
         node,
         listen_peer: urls.listen_peer,
@@ -265,10 +268,19 @@ impl Addresses {
         {
             client_urls = Vec::new();
         }
+        let mut peer_urls = values.urls("initial-advertise-peer-urls");
+        // With `--join`, all machines have the same flags. So a member advertises where it listens.
+        for (flag, advertised, listened) in [
+            ("advertise-client-urls", &mut client_urls, &listen_client),
+            ("initial-advertise-peer-urls", &mut peer_urls, &listen_peer),
+        ] {
+            if join::is_on(values) && !values.is_set(flag) {
+                *advertised = listened.first().into_iter().cloned().collect();
+            }
+        }
         if client_urls.is_empty() && !listen_client.is_empty() {
             return Err(UNSET_ADVERTISE_CLIENT_URLS.into());
         }
-        let peer_urls = values.urls("initial-advertise-peer-urls");
         check_advertised(&peer_urls).map_err(|why| {
             format!(
                 "--initial-advertise-peer-urls {:?} must be \"host:port\" ({why})",
@@ -429,7 +441,7 @@ fn node_config(
     features: &Features,
     memory_limit: Option<u64>,
 ) -> Result<NodeConfig, ConfigError> {
-    let name = values.text("name").to_owned();
+    let name = values.text("name");
     let data_dir = match values.text("data-dir") {
         "" => format!("{name}.etcd"),
         dir => dir.to_owned(),
@@ -454,7 +466,7 @@ fn node_config(
         peer_urls: urls.peer.iter().map(Url::to_string).collect(),
         initial_cluster: cluster.members,
         initial_cluster_token: cluster.token,
-        new_cluster: values.text("initial-cluster-state") != "existing",
+        new_cluster: values.text("initial-cluster-state") != "existing" && !join::is_on(values),
         tick: Duration::from_millis(tick_ms),
         election_ticks: usize::try_from(election_ms / tick_ms).unwrap_or(usize::MAX),
         advance_election_at_start: values.bool("initial-election-tick-advance"),
@@ -487,7 +499,8 @@ fn node_config(
         presence: Default::default(),
         maintenance: maintenance_config(values, features)?,
         metrics: Default::default(),
-        name,
+        name: join::name(values),
+        join: None,
     })
 }
 
@@ -515,9 +528,11 @@ fn local_address(peer_urls: &[Url]) -> Option<IpAddr> {
 }
 
 /// If a listener binds 0.0.0.0 but only the localhost default is advertised, advertises this machine's default-route
-/// address and the listener's port instead. Returns that address if it was used.
+/// address and the listener's port instead. With `--join`, it also replaces an advertised 0.0.0.0. Returns that address
+/// if it was used.
 fn advertise_default_host(
     sides: [(&mut Vec<Url>, &[Url]); 2],
+    joins: bool,
     default_host: impl Fn() -> std::io::Result<IpAddr>,
 ) -> std::io::Result<Option<IpAddr>> {
     let mut used = None;
@@ -526,7 +541,7 @@ fn advertise_default_host(
         let (Some(("0.0.0.0", port)), [url]) = (everywhere, &mut advertised[..]) else {
             continue;
         };
-        if url.to_string() != default {
+        if url.to_string() != default && !(joins && url.host() == Some("0.0.0.0")) {
             continue;
         }
         let host = match used {
@@ -663,7 +678,7 @@ fn maintenance_config(
             .saturating_mul(1 << 20),
         auto_defrag: values.bool("auto-defrag"),
         auto_disarm: values.bool("auto-disarm"),
-        auto_rejoin: values.bool("auto-rejoin"),
+        auto_rejoin: values.bool("auto-rejoin") || join::is_on(values),
         auto_repair: values.bool("auto-repair"),
         scrub_interval: values.duration("scrub-interval"),
         lease_checkpoint_interval: features
@@ -784,6 +799,7 @@ mod tests {
                 given.map(|urls| crate::config::urls::parse_urls(urls).expect("URLs"));
             let found = advertise_default_host(
                 [(&mut peer, &listen[0]), (&mut client, &listen[1])],
+                false,
                 || match host {
                     Some(host) => Ok(host.parse().expect("an address")),
                     None => Err(std::io::Error::other("no route")),

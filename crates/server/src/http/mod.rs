@@ -15,6 +15,7 @@ pub mod endpoints;
 pub mod gateway;
 pub mod handler;
 mod held_up;
+pub mod init;
 pub mod rejoin;
 pub mod repair;
 pub mod router;

@@ -1,14 +1,18 @@
-//! The peer routes by which members learn about each other, and by which one without its log gets a new ID.
+//! The peer routes by which members learn about each other, pass orders on, and give an ID to one without a log.
 
-use ferrite_lifecycle::answer::Answer;
+use ferrite_lifecycle::answer::{self, Answer};
 use ferrite_membership::members_json;
-use ferrite_node::lifecycle::callers::{CONFIRM_PATH, confirmation};
+use ferrite_node::lifecycle::callers::{CONFIRM_PATH, confirm, confirmation};
+use ferrite_node::lifecycle::join;
 use ferrite_node::lifecycle::observation::Observation;
-use ferrite_node::lifecycle::questions::{CLUSTER_HEADER, REJOIN_PATH, STATEMENT_PATH};
+use ferrite_node::lifecycle::orders::{self, ORDER_PATH, OrderError, Relayed};
+use ferrite_node::lifecycle::questions::{
+    CLUSTER_HEADER, Denial, JOINER_HEADER, REJOIN_PATH, STATEMENT_PATH,
+};
 use ferrite_node::lifecycle::rejoin::{self, RejoinError};
 use ferrite_node::{Node, hex};
 use ferrite_peer::{Body, full_body};
-use http::{Method, Request, Response, StatusCode};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use serde::de::DeserializeOwned;
@@ -20,7 +24,7 @@ pub(super) type Refusal = (StatusCode, String);
 
 /// Whether [`serve`] handles this path.
 pub fn serves(path: &str) -> bool {
-    [STATEMENT_PATH, CONFIRM_PATH, REJOIN_PATH].contains(&path)
+    [STATEMENT_PATH, CONFIRM_PATH, REJOIN_PATH, ORDER_PATH].contains(&path)
 }
 
 /// Answers one request.
@@ -30,6 +34,13 @@ pub async fn serve(node: &Node, request: Request<Incoming>) -> Response<Body> {
         (parts.headers.get(CLUSTER_HEADER)).is_some_and(|id| *id == hex(node.cluster_id()));
     let served = match (parts.method, parts.uri.path()) {
         (Method::GET, STATEMENT_PATH) => {
+            if let Some(urls) = parts
+                .headers
+                .get(JOINER_HEADER)
+                .and_then(|urls| urls.to_str().ok())
+            {
+                node.config().presence.note_caller(urls);
+            }
             let statement = Observation::of(node).statement(node.config());
             (serde_json::to_vec(&Answer::Running(Box::new(statement))).map(full_body))
                 .map_err(unavailable)
@@ -38,6 +49,7 @@ pub async fn serve(node: &Node, request: Request<Incoming>) -> Response<Body> {
             confirmation(&node.config().presence, &parts.headers),
             String::new(),
         )),
+        (Method::POST, ORDER_PATH) => take_order(node, &parts.headers, body).await,
         (Method::POST, REJOIN_PATH) if is_own_cluster => replace_member(node, body).await,
         (Method::POST, REJOIN_PATH) => Err((
             StatusCode::PRECONDITION_FAILED,
@@ -82,13 +94,30 @@ pub(super) async fn read_json<T: DeserializeOwned>(body: Incoming) -> Result<T, 
 }
 
 async fn replace_member(node: &Node, body: Incoming) -> Result<Body, Refusal> {
-    match rejoin::serve(node, &read_json(body).await?).await {
-        Ok(()) => Ok(full_body(members_json(
-            node.published().cluster().members.values(),
-        ))),
-        Err(RejoinError::Refused(refusal)) if refusal.is_final() => {
-            Err((StatusCode::FORBIDDEN, refusal.to_string()))
-        }
+    let request: answer::Request = read_json(body).await?;
+    let served = match request.joins && node.config().join.is_some() {
+        true => join::task::serve(node, &request).await,
+        false => rejoin::serve(node, &request)
+            .await
+            .map_err(|error| match error {
+                RejoinError::Refused(refusal) => refusal.into(),
+                error => Denial::temporary(error),
+            }),
+    };
+    served.map_err(|denial| (denial.status, denial.reason))?;
+    Ok(full_body(members_json(
+        node.published().cluster().members.values(),
+    )))
+}
+
+async fn take_order(node: &Node, headers: &HeaderMap, body: Incoming) -> Result<Body, Refusal> {
+    let relayed: Relayed = read_json(body).await?;
+    confirm(node, headers, relayed.from)
+        .await
+        .map_err(|error| (StatusCode::FORBIDDEN, error.to_string()))?;
+    match orders::serve(node, relayed).await {
+        Ok(()) => Ok(full_body("")),
+        Err(OrderError::Refused(reason)) => Err((StatusCode::CONFLICT, reason)),
         Err(error) => Err(unavailable(error)),
     }
 }

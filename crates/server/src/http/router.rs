@@ -119,6 +119,8 @@ pub async fn route<B>(context: &HttpContext, request: &Request<B>, traffic: Traf
         return Routed::Gateway(inner.to_owned(), sharing);
     } else if path == metrics::PATH {
         metrics::respond(&context.node, request.headers())
+    } else if super::init::is_order(request) {
+        super::init::when_serving(&context.node)
     } else if let Some(answered) = debug::serve(context, method, path) {
         answered
     } else {

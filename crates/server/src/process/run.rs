@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ferrite_node::background::{compactor, corruption, leases, space, tasks, versions};
 use ferrite_node::config::ETCD_VERSION;
-use ferrite_node::lifecycle::{history, rejoin};
+use ferrite_node::lifecycle::{history, join, rejoin};
 use ferrite_node::recovery::recover;
 use ferrite_node::{Node, StartError, hex};
 use ferrite_tls::{CertUsage, TlsInfo};
@@ -167,13 +167,22 @@ async fn end_after_removal(program: &restart::Program, node: &Node, clients: Opt
             "the member has been permanently removed from the cluster; where `etcdctl member list` shows that it is, its data folder must be removed"
         );
     };
+    let joins = node.config().join.is_some();
     let stop_clients = async {
-        // The client that has removed this member gets its response first.
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        // The client that has removed this member gets its response first. With `--join`, only a leader waits, until the others know of it.
+        if !joins || node.status().is_leader() {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
         node.watch_hub().close();
         let _panicked = tokio::task::spawn_blocking(|| clients.map(ClientServer::stop)).await;
     };
-    tokio::join!(cause, stop_clients);
+    if joins {
+        // The program starts again at once, and would cut off the open calls.
+        stop_clients.await;
+        cause.await;
+    } else {
+        tokio::join!(cause, stop_clients);
+    }
 }
 
 /// The bound sockets of a member.
@@ -266,6 +275,9 @@ fn spawn_background_tasks(config: &Config, node: &Node) {
     let has_static_flags = config.discovery.is_none() && config.srv.is_none();
     tokio::spawn(history::report(node.clone(), has_static_flags));
     tokio::spawn(rejoin::run(node.clone()));
+    if config.node.join.is_some() {
+        tokio::spawn(join::task::run(node.clone()));
+    }
     tokio::spawn(tasks::log_missing_leader(node.clone()));
     tokio::spawn(versions::monitor_downgrade(node.clone()));
     tokio::spawn(corruption::run_periodic_check(node.clone()));

@@ -9,18 +9,20 @@ mod error;
 mod outcome;
 mod survivor;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ferrite_cli::console;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
 use ferrite_mvcc::schema::Bucket;
+use ferrite_node::database::disk::Disk;
+use ferrite_node::database::orders_file::write_recovered;
 use ferrite_proto::etcdserverpb::{AlarmMember, AlarmType};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{BAD_ARGS, BAD_FEATURE, ERROR, Failure};
+use crate::error::{BAD_ARGS, BAD_FEATURE, ERROR, Error, Failure};
 use crate::printer::OutputFormat;
 use crate::restore::random_token;
 use crate::salvage::draft::{Draft, end_history};
@@ -173,6 +175,18 @@ fn build(
     }
     draft.close()?;
     restore.run()?;
+    let (old_dir, new_dir) = (
+        Path::new(&survivor.facts.data_dir).join("member"),
+        staging.new_data_dir().join("member"),
+    );
+    write_recovered(
+        &Disk::real(),
+        &old_dir,
+        &new_dir,
+        survivor.cluster_id,
+        cluster.id,
+    )
+    .map_err(Error::io("write in", &new_dir))?;
     Ok(Outcome {
         cluster_id: format!("{:x}", cluster.id),
         member: member.into(),

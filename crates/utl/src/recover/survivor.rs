@@ -130,6 +130,7 @@ impl Directories {
 /// A stopped member with sound files.
 pub struct Survivor {
     pub facts: Facts,
+    pub cluster_id: u64,
     /// The state after the last entry. Its changes are never committed to the old database.
     pub state: Applier,
     /// Whether the alarm CORRUPT names this member, or the whole cluster.
@@ -176,6 +177,7 @@ impl Survivor {
             warnings: warnings.into_iter().flatten().map(str::to_owned).collect(),
         };
         Ok(Survivor {
+            cluster_id: log.cluster_id,
             facts,
             state,
             has_corrupt_alarm,

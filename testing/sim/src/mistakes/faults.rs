@@ -59,13 +59,13 @@ impl Site {
         Ok(())
     }
 
-    fn swap_volume(&mut self, at: usize) {
+    pub(super) fn swap_volume(&mut self, at: usize) {
         self.note(at, "volumes mounted or unmounted");
         let hidden = self.machines[at].hidden.take();
         self.machines[at].hidden = Some(self.mount(at, hidden)).filter(|(_, it)| !it.is_copy);
     }
 
-    fn fail_disk(&mut self, at: usize, ticks: u64) {
+    pub(super) fn fail_disk(&mut self, at: usize, ticks: u64) {
         self.note(at, "disks that were full or failed");
         self.machines[at].disk_fails_until = self.tick + ticks;
         match self.rng.per_mille(500) {
@@ -114,6 +114,7 @@ impl Site {
             token,
             revision.cast_signed(),
         )
+        .map(drop)
         .map_err(|error| format!("restore: {error}"))
     }
 

@@ -8,6 +8,7 @@
 //! - With a sound quorum the cluster ends whole by itself. Without one, restoring the members one by one makes it whole.
 
 mod faults;
+mod joins;
 mod process;
 mod restore;
 mod starts;
@@ -88,13 +89,15 @@ pub(crate) struct Site {
     to_add: BTreeSet<usize>,
     /// The machine whose `--force-new-cluster` is an order.
     forced: Option<usize>,
+    /// The orders for members with `--join`.
+    ordered: joins::Ordered,
     /// What has happened, for the report of a violation.
     events: Vec<String>,
     stats: Stats,
 }
 
-/// Runs one seed.
-pub(crate) fn run(seed: u64) -> Report {
+/// Runs one seed, with `--join` or with static flags.
+pub(crate) fn run(seed: u64, joins: bool) -> Report {
     let mut rng = Prng::new(seed);
     let plan = Plan {
         quota_bytes: None,
@@ -113,10 +116,12 @@ pub(crate) fn run(seed: u64) -> Report {
         acknowledged: Vec::new(),
         to_add: BTreeSet::new(),
         forced: None,
+        ordered: joins::Ordered::default(),
         events: Vec::new(),
         stats: Stats::default(),
     };
-    let violation = site.run().err().map(|why| {
+    let outcome = if joins { site.run_joins() } else { site.run() };
+    let violation = outcome.err().map(|why| {
         format!(
             "{why}; after {}; {}",
             site.events.join(", "),
@@ -134,13 +139,7 @@ pub(crate) fn run(seed: u64) -> Report {
 impl Site {
     fn run(&mut self) -> Outcome {
         for at in 0..self.founders + usize::from(self.rng.per_mille(250)) {
-            let mut member = Member::new(at, self.founders, 0, &self.plan, 0, None)?;
-            // A directory can move to another machine.
-            member.config.data_dir = "/data".into();
-            member.config.max_learners = 2;
-            self.members.push(member);
-            self.machines.push(Machine::default());
-            self.mount(at, None);
+            self.add_machine()?;
             self.to_add.extend((at >= self.founders).then_some(at));
         }
         self.become_whole("the first start")?;
@@ -160,6 +159,22 @@ impl Site {
         }
         self.stats.count("clusters that needed an operator");
         self.restore_one_by_one()
+    }
+
+    fn add_machine(&mut self) -> Outcome {
+        let at = self.members.len();
+        let mut member = Member::new(at, self.founders, 0, &self.plan, 0, None)?;
+        // A directory can move to another machine.
+        member.config.data_dir = "/data".into();
+        member.config.max_learners = 2;
+        self.members.push(member);
+        self.machines.push(Machine::default());
+        self.mount(at, None);
+        Ok(())
+    }
+
+    fn joins(&self) -> bool {
+        self.members[0].config.join.is_some()
     }
 
     fn step(&mut self) -> Outcome {
@@ -188,7 +203,10 @@ impl Site {
         for _ in 0..CALM_TICKS {
             if self.is_whole() {
                 // Each member makes durable what it knows of the others.
-                return (0..10).try_for_each(|_| self.step());
+                (0..10).try_for_each(|_| self.step())?;
+                if !self.joins() || self.is_whole() {
+                    return Ok(());
+                }
             }
             self.step()?;
         }
@@ -197,6 +215,9 @@ impl Site {
 
     /// Whether all members serve, and agree on who votes.
     fn is_whole(&self) -> bool {
+        if self.joins() {
+            return self.has_all_voters();
+        }
         let Some(cluster) = self.running(0).map(Running::cluster) else {
             return false;
         };

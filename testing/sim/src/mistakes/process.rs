@@ -18,7 +18,7 @@ use ferrite_proto::raftpb::{Message, MessageType};
 use prost::Message as _;
 
 use super::{Outcome, Site, has_key};
-use crate::member::{Member, Running, name, peer_url, publication};
+use crate::member::{Member, Running, name, publication};
 
 /// What the stages of a member have produced.
 #[derive(Default)]
@@ -103,6 +103,9 @@ impl Site {
             );
             self.machines[at].requests.insert(id, Some(key));
         }
+        if self.joins() {
+            self.machines[at].is_removed |= self.with_ports(at, |_, ports| ports.run_round());
+        }
         self.with_ports(at, |site, ports| {
             ports.advance();
             let lacks_mark = site.machines[at].serves && own.identity().history.mark.is_none();
@@ -111,8 +114,10 @@ impl Site {
                 .statement(&site.members[at].config);
             adopted_history(&statement, &ports.ask(&urls)).map(|history| own.complete(history))
         });
-        for to in (0..self.members.len()).filter(|to| *to != at && urls.contains(&peer_url(*to))) {
-            self.connect(at, to);
+        for to in (0..self.members.len()).filter(|to| *to != at) {
+            if urls.contains(&self.members[to].config.peer_urls[0]) {
+                self.connect(at, to);
+            }
         }
         if self.machines[at].is_removed {
             self.end_removed(at);
@@ -194,11 +199,14 @@ impl Site {
                 continue;
             }
             let id = message.to;
-            let to = self
-                .members
-                .iter()
-                .position(|it| it.id == id)
-                .filter(|to| self.connect(from, *to));
+            let (sender, ignores_routes) = (&self.members[from], self.ordered.ignores_routes);
+            let receives =
+                |it: &Member| it.id == id && (ignores_routes || sender.is_routed_with(it));
+            let to = match ignores_routes && self.rng.per_mille(500) {
+                true => self.members.iter().rposition(receives),
+                false => self.members.iter().position(receives),
+            };
+            let to = to.filter(|to| self.connect(from, *to));
             if message.msg_type() == MessageType::MsgSnap {
                 let ok = to
                     .and_then(|to| self.transfer(from, to, &message))

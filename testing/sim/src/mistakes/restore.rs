@@ -16,13 +16,13 @@ use ferrite_proto::walpb;
 use ferrite_wal::Wal;
 use prost::Message as _;
 
-/// Restores a snapshot whose only key is the number of its revision.
+/// Restores a snapshot whose only key is the number of its revision. Returns the ID of the cluster.
 pub(super) fn restore(
     disk: &Disk,
     config: &Config,
     token: &str,
     revision: i64,
-) -> Result<(), BoxError> {
+) -> Result<u64, BoxError> {
     let cluster =
         Cluster::from_initial_cluster(token, &parse_initial_cluster(&config.initial_cluster)?)?;
     let entries = conf_change_for_bootstrap(cluster.members.values());
@@ -84,5 +84,6 @@ pub(super) fn restore(
         term,
         conf_state: Some(cluster.conf_state()),
     })?;
-    Ok(wal.close()?)
+    wal.close()?;
+    Ok(cluster.id)
 }

@@ -42,7 +42,8 @@ impl Site {
         ask: impl FnOnce(&Site, &PeerPorts<'_>) -> T,
     ) -> T {
         let reaches = |from, to| self.reaches(from, to);
-        let ports = PeerPorts::new(&self.members, at, &reaches);
+        let mut ports = PeerPorts::new(&self.members, at, &reaches);
+        ports.tick = self.tick;
         let result = ask(self, &ports);
         for (leader, proposal) in ports.into_proposals() {
             self.push(leader, proposal);
@@ -73,7 +74,7 @@ impl Site {
                     .run(*recovered, seed, &self.plan, now)
                     .map_err(|error| error.to_string())?;
             }
-            Ok(Attempt::Advanced) => {}
+            Ok(Attempt::Advanced | Attempt::Negotiated) => {}
             Ok(Attempt::Waits(wait)) => self.machines[at].obstacle = wait.reason,
             Err(error) => {
                 self.machines[at].obstacle = error.to_string();
@@ -107,6 +108,7 @@ impl Site {
             return Ok(());
         }
         if last.is_some()
+            && !self.joins()
             && self.machines[..self.founders]
                 .iter()
                 .any(|it| it.contents.has_data)

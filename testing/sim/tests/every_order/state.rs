@@ -140,6 +140,7 @@ impl Model {
             name: self.flags[at].name.clone(),
             peer_urls: self.flags[at].own_urls().to_vec(),
             lost_id,
+            ..Request::default()
         }
     }
 
@@ -170,6 +171,7 @@ impl Model {
                 };
                 let (cluster, is_untouched) = (log.cluster.clone(), is_untouched(disk));
                 Answer::Running(Box::new(Running {
+                    joiner: None,
                     cluster,
                     history,
                     is_untouched,
@@ -190,7 +192,7 @@ impl Model {
             is_untouched: is_untouched(own),
             knows_receiver: (self.logs[own.log].cluster.member(other.identity.member_id))
                 .is_some_and(has_published),
-            leads: false,
+            ..Introduction::default()
         };
         match from.identity.cluster_id == to.identity.cluster_id {
             true => judge(

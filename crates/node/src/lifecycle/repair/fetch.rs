@@ -27,13 +27,14 @@ const CHUNK_BYTES: usize = 256 << 10;
 const SYNC_BYTES: u64 = 16 << 20;
 
 /// Returns the peer URLs of the other members, with their IDs. If `cluster` lacks this member, as the log of a new one does, those
-/// of `--initial-cluster` are added with ID 0.
+/// of `--initial-cluster` are added with ID 0. So are the members that `--join` has found.
 pub(super) fn other_members(
     config: &Config,
     cluster: &Cluster,
     own_id: u64,
 ) -> BTreeMap<String, u64> {
-    let mut others = BTreeMap::new();
+    let found = config.presence.join.lock().sees.clone();
+    let mut others: BTreeMap<String, u64> = found.into_iter().map(|url| (url, 0)).collect();
     if cluster.member(own_id).is_none() {
         let listed = parse_initial_cluster(&config.initial_cluster).unwrap_or_default();
         others.extend(listed.into_iter().map(|(_, url)| (url, 0)));

@@ -296,5 +296,9 @@ fn change_membership<R>(entry: &Entry, cluster: &mut Cluster, effects: &mut Effe
             Err(_) => change.node_id = 0,
         }
         effects.raft.push(RaftInput::ConfChange(change));
+        effects.raft.push(RaftInput::Membership(
+            entry.index,
+            Arc::new(cluster.clone()),
+        ));
     }
 }

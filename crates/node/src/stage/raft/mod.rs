@@ -4,6 +4,7 @@
 //! Proposals and messages arrive as inputs. [`Effects::persist`] goes to the log stage and [`Effects::apply`] to the
 //! apply stage. Both report completion as inputs.
 
+mod addresses;
 mod catch_up;
 mod early_votes;
 mod leadership;
@@ -14,9 +15,12 @@ mod unconfirmed;
 mod unsent;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ferrite_injected_bugs::injected_bug;
+use ferrite_lifecycle::join::addresses::Addresses;
+use ferrite_membership::Cluster;
 use ferrite_proto::raftpb::{
     ConfChange, ConfState, Entry, HardState, Message, MessageType, Snapshot,
 };
@@ -115,6 +119,8 @@ pub enum Input<R> {
     AppliedUnanswered(u64),
     /// A committed membership change was applied. If it was refused, its node ID is 0.
     ConfChange(ConfChange),
+    /// The membership after the change or the database with this index.
+    Membership(u64, Arc<Cluster>),
     /// The database file is durable up to this index. The log before it may be released, and a raft snapshot may use
     /// it.
     DatabaseDurable {
@@ -270,6 +276,7 @@ pub struct RaftStage<R> {
     unsent: Unsent,
     succession: Option<Succession>,
     early_votes: EarlyVotes,
+    addresses: Option<Addresses>,
     catch_up: CatchUp,
     unsent_reads: Vec<R>,
     rounds: VecDeque<ReadRound<R>>,
@@ -287,6 +294,7 @@ impl<R> RaftStage<R> {
             early_votes: EarlyVotes::new(params.election_ticks),
             params,
             last_hard_state: hard_state,
+            addresses: None,
             deferred: None,
             leadership: Leadership::default(),
             last_leader: 0,
@@ -357,7 +365,7 @@ impl<R> RaftStage<R> {
             }
             Input::Peer(message) => {
                 if self.early_votes.admits(&message) {
-                    self.step_message(message, effects);
+                    self.receive(message, effects);
                 }
             }
             Input::Propose(proposal) => self.proposals.push(proposal),
@@ -405,6 +413,7 @@ impl<R> RaftStage<R> {
                         .push(format!("a committed membership change: {error}"));
                 }
             }
+            Input::Membership(index, cluster) => self.note_membership(index, &cluster),
             Input::DatabaseDurable { index, conf_state } => self.durable(index, conf_state),
             Input::TransferLeader(to) => self.raw.transfer_leader(to),
             Input::HandOver => self.hand_over(),
@@ -527,6 +536,7 @@ impl<R> RaftStage<R> {
         }
         for mut message in ready.messages {
             self.early_votes.mark(&mut message);
+            self.note_output(&mut message);
             if message.msg_type() == MessageType::MsgSnap
                 && let Some(metadata) = message
                     .snapshot

@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::config::http::HttpSettings;
-use crate::http::{endpoints, router};
+use crate::http::{endpoints, init, router};
 use crate::net::connection::{Protocol, establish};
 use crate::net::listeners::{BoundListener, Traffic, TransportSecurity};
 use crate::telemetry::metrics;
@@ -88,7 +88,7 @@ impl Probes {
         !self.config.presence.waits().is_empty()
     }
 
-    fn respond(&self, request: &Request<Incoming>) -> Response<Bytes> {
+    fn respond(&self, request: &Request<Incoming>, traffic: Traffic) -> Response<Bytes> {
         let starting =
             endpoints::plain_text(StatusCode::SERVICE_UNAVAILABLE, "the member is starting\n");
         match request.uri().path() {
@@ -101,6 +101,9 @@ impl Probes {
                         None => metrics::gather_before_start(&self.config),
                     }
                 })
+            }
+            _ if traffic != Traffic::Metrics && init::is_order(request) => {
+                init::when_starting(&self.config, self.node.as_ref())
             }
             _ => starting,
         }
@@ -165,7 +168,7 @@ impl Address {
                 checks_host.then(|| router::refused_host(&self.probes.settings, &request));
             let mut response = refused
                 .flatten()
-                .unwrap_or_else(|| self.probes.respond(&request));
+                .unwrap_or_else(|| self.probes.respond(&request, self.traffic));
             let close = HeaderValue::from_static("close");
             response.headers_mut().insert(header::CONNECTION, close);
             std::future::ready(Ok::<_, Infallible>(response.map(Full::new)))

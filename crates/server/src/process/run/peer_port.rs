@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ferrite_lifecycle::answer::Answer;
 use ferrite_net::http1::Server;
 use ferrite_node::lifecycle::callers::{CONFIRM_PATH, confirmation};
-use ferrite_node::lifecycle::questions::{EMPTY_HEADER, STATEMENT_PATH};
+use ferrite_node::lifecycle::questions::{EMPTY_HEADER, JOINER_HEADER, STATEMENT_PATH};
 use ferrite_node::presence::Presence;
 use ferrite_peer::Acceptor;
 use ferrite_tls::TlsInfo;
@@ -85,13 +85,20 @@ pub async fn answer_while_starting(ports: &[PeerEndpoint], presence: &Arc<Presen
 }
 
 fn respond(presence: &Presence, request: &Request<Incoming>) -> Response<Full<Bytes>> {
-    let callers = request
-        .headers()
-        .get("x-peerurls")
-        .and_then(|urls| urls.to_str().ok());
-    (callers.into_iter().flat_map(|urls| urls.split(',')))
-        .for_each(|url| presence.note_caller(url));
     let (statement, mut response) = (presence.starting().unwrap_or_default(), Response::default());
+    // Another cluster calls too, if one of its members has had this address. With `--join`, that must not lead into it.
+    let header = if statement.joiner.is_some() {
+        JOINER_HEADER
+    } else {
+        "x-peerurls"
+    };
+    if let Some(urls) = request
+        .headers()
+        .get(header)
+        .and_then(|urls| urls.to_str().ok())
+    {
+        presence.note_caller(urls);
+    }
     let headers = response.headers_mut();
     headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     if statement.is_empty {

@@ -37,12 +37,16 @@ impl Program {
 
     /// Returns if the removal of this member is final.
     pub(super) async fn restart_if_replaced(&self, node: Node) {
+        let cause = match node.config().join {
+            Some(_) => "this member was removed, and asks the cluster whether it may return",
+            None => "a rejoin has replaced the ID of this data directory",
+        };
         match on_recovery_thread(move |runtime| start_thread::cause_of_removal(&node, runtime))
             .await
         {
             Ok(Removal::Final) => {}
             Ok(Removal::Replaced) => {
-                tracing::warn!("a rejoin has replaced the ID of this data directory");
+                tracing::warn!("{cause}");
                 self.restart()
             }
             Err(error) => give_up(&error.to_string()),

@@ -21,6 +21,7 @@ pub fn gather(node: &Node) -> MetricFamilies {
     node.metrics().gather(&mut page);
     member(node, &mut page);
     waits(node.config(), &mut page);
+    admission(node, &mut page);
     store(node, &mut page);
     memory(node, &mut page);
     peers(node, &mut page);
@@ -46,6 +47,22 @@ fn waits(config: &Config, page: &mut MetricFamilies) {
             ("way_out", wait.way_out.into()),
         ];
         page.number(&on_scrape::WAITING, &labels, 1.0);
+    }
+}
+
+fn admission(node: &Node, page: &mut MetricFamilies) {
+    if let Some(size) = node.config().cluster_size() {
+        plain(page, &on_scrape::CLUSTER_SIZE, size as f64);
+    }
+    let outsiders = node.config().presence.join.lock().outsiders.clone();
+    for (name, it) in outsiders {
+        let labels = [
+            ("name", name.into()),
+            ("peer_urls", it.peer_urls.join(",").into()),
+            ("state", it.state.into()),
+            ("reason", it.reason.into()),
+        ];
+        page.number(&on_scrape::OUTSIDE_MEMBER, &labels, 1.0);
     }
 }
 

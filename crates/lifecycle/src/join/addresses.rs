@@ -1,0 +1,275 @@
+//! Tells raft which members it may count, so that a copy of a disk at a new URL costs no write.
+//!
+//! A copy lacks the votes and the entries that its original has given since. So a process counts in a majority only if its address is
+//! the one in the applied membership, and the log holds no move of its ID. A move is thus committed without the original and the
+//! copy, by members which have all that the original has acknowledged, and which count it no more. All voters together are a
+//! quorum too, because they share two members with any majority.
+//!
+//! The address travels in two fields of a raft message that etcd does not read. `docs/formats/join.md` lists them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ferrite_injected_bugs::injected_bug;
+use ferrite_membership::{Cluster, Member, member_id};
+use ferrite_proto::raftpb::{ConfChange, ConfChangeType, HardState, Message, MessageType};
+
+use crate::succession::real_urls;
+
+/// The address of a member without `--join`. It always counts.
+const UNSTATED: u64 = 0;
+/// An address that no process has.
+const NOBODY: u64 = 2;
+
+/// The digest of peer URLs in any order.
+pub fn address_of(urls: &[String]) -> u64 {
+    let mut urls = urls.to_vec();
+    urls.sort_unstable();
+    member_id(&urls, "address", None) | 1
+}
+
+/// An entry of the log that is not applied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Pending {
+    Move {
+        id: u64,
+        address: u64,
+    },
+    NewVoter,
+    /// A snapshot, which may hold any move.
+    Snapshot,
+}
+
+/// What raft does with a received message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Receipt {
+    /// Handle it.
+    Handle,
+    /// Read [`Addresses::unconfirmed`] again, and then handle it.
+    FirstOfSender,
+    /// The same, but first forget all votes and acknowledgements under the sender's ID, because another process gave them.
+    OtherProcess,
+    /// Drop it.
+    Drop,
+}
+
+/// What one member knows about the processes behind the IDs.
+#[derive(Debug, Clone)]
+pub struct Addresses {
+    id: u64,
+    own: u64,
+    /// The addresses in the applied membership.
+    listed: BTreeMap<u64, u64>,
+    /// By index.
+    pending: BTreeMap<u64, Pending>,
+    /// The address from which each ID has last responded.
+    heard: BTreeMap<u64, u64>,
+    /// The term of the last vote, and the address of the candidate that has got it.
+    vote: (u64, u64),
+}
+
+/// Whether the receiver counts this message for a quorum.
+fn is_counted(kind: MessageType) -> bool {
+    use MessageType::*;
+    matches!(
+        kind,
+        MsgAppResp | MsgHeartbeatResp | MsgVoteResp | MsgPreVoteResp | MsgReadIndex
+    )
+}
+
+impl Addresses {
+    /// Begins for a member with these peer URLs and this applied membership.
+    pub fn new(id: u64, own_urls: &[String], cluster: &Cluster) -> Addresses {
+        let own = address_of(own_urls);
+        let mut addresses = Addresses {
+            id,
+            own,
+            listed: BTreeMap::new(),
+            pending: BTreeMap::new(),
+            heard: [(id, own)].into(),
+            vote: (0, NOBODY),
+        };
+        addresses.note_applied(0, cluster);
+        addresses
+    }
+
+    /// Notes the membership after the entry at `index`.
+    pub fn note_applied(&mut self, index: u64, cluster: &Cluster) {
+        self.listed = cluster
+            .members
+            .values()
+            .map(|it| (it.id, address_of(&real_urls(it))))
+            .collect();
+        self.pending.retain(|at, _| *at > index);
+        self.heard.retain(|id, _| !cluster.is_removed(*id));
+    }
+
+    /// Notes that the log is written from the index `first` on, with these changes. Returns whether that matters.
+    pub fn note_append(
+        &mut self,
+        first: u64,
+        changes: impl IntoIterator<Item = (u64, ConfChange)>,
+    ) -> bool {
+        let had_any = !self.pending.is_empty();
+        self.pending.retain(|at, _| *at < first);
+        for (index, change) in changes {
+            if change.change_type == ConfChangeType::ConfChangeAddNode as i32 {
+                self.pending.insert(index, Pending::NewVoter);
+            } else if change.change_type == ConfChangeType::ConfChangeUpdateNode as i32
+                && let Ok(member) = Member::from_json(&change.context)
+                && !injected_bug!("old-address-counts")
+            {
+                self.pending.insert(
+                    index,
+                    Pending::Move {
+                        id: change.node_id,
+                        address: address_of(&real_urls(&member)),
+                    },
+                );
+            }
+        }
+        had_any || !self.pending.is_empty()
+    }
+
+    /// Notes that a snapshot replaces the log.
+    pub fn note_snapshot(&mut self, index: u64) {
+        self.pending = [(index, Pending::Snapshot)].into();
+    }
+
+    /// The IDs that count in no majority.
+    pub fn unconfirmed(&self) -> BTreeSet<u64> {
+        let counts = |id: u64, heard: u64| {
+            let keeps = |pending: &Pending| match *pending {
+                Pending::Move { id: moved, address } => moved != id || address == heard,
+                Pending::NewVoter => true,
+                Pending::Snapshot => false,
+            };
+            heard == UNSTATED
+                || (self.listed.get(&id) == Some(&heard) && self.pending.values().all(keeps))
+                || injected_bug!("mover-counts-at-once")
+        };
+        self.heard
+            .iter()
+            .filter(|(id, heard)| !counts(**id, **heard))
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    /// Whether all of this many voters are a quorum although some are unconfirmed. Two are not while a third may have been added:
+    /// the original of one may have committed entries with that third alone.
+    pub fn do_all_suffice(&self, voters: usize) -> bool {
+        voters != 2
+            || !self.pending.values().any(|it| *it == Pending::NewVoter)
+            || injected_bug!("two-movers-ignore-third")
+    }
+
+    /// Notes that this member has voted in `term` for the candidate whose request had this address.
+    pub fn note_vote(&mut self, term: u64, address: u64) {
+        self.vote = (term, address);
+    }
+
+    /// Adds the addresses to a message for another member.
+    pub fn stamp(&self, message: &mut Message) {
+        let kind = message.msg_type();
+        if message.from == self.id && (is_counted(kind) || kind == MessageType::MsgVote) {
+            message.vote = self.own;
+        }
+        message.reject_hint = match kind {
+            MessageType::MsgHeartbeat => {
+                let heard = self.heard.get(&message.to).filter(|it| **it != UNSTATED);
+                heard
+                    .or(self.listed.get(&message.to))
+                    .copied()
+                    .unwrap_or(NOBODY)
+            }
+            MessageType::MsgVoteResp if message.term == self.vote.0 => self.vote.1,
+            MessageType::MsgVoteResp => NOBODY,
+            _ => message.reject_hint,
+        };
+    }
+
+    /// Judges a message of another member. `state` is that of raft, and `is_tracked` tells whether raft knows the sender.
+    pub fn receive(
+        &mut self,
+        message: &mut Message,
+        state: HardState,
+        is_tracked: bool,
+    ) -> Receipt {
+        let is_for_other = ![UNSTATED, self.own].contains(&message.reject_hint);
+        match message.msg_type() {
+            // The index is safe only for the log that the leader has compared with its own.
+            MessageType::MsgHeartbeat if is_for_other => message.commit = 0,
+            MessageType::MsgVoteResp if is_for_other && !message.reject => return Receipt::Drop,
+            // Raft repeats a vote for the same ID. A candidate asks once, so the second request may be that of a copy.
+            MessageType::MsgVote if (message.term, message.from) == (state.term, state.vote) => {
+                return Receipt::Drop;
+            }
+            kind if is_counted(kind) && is_tracked && message.from != self.id => {
+                match self.heard.insert(message.from, message.vote) {
+                    None => return Receipt::FirstOfSender,
+                    Some(earlier) if earlier != message.vote => return Receipt::OtherProcess,
+                    Some(_) => {}
+                }
+            }
+            _ => {}
+        }
+        Receipt::Handle
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn process(id: u64, url: &str) -> Addresses {
+        let member = |(id, url): (u64, &str)| Member {
+            id,
+            peer_urls: vec![url.into()],
+            ..Member::default()
+        };
+        Addresses::new(
+            id,
+            &[url.into()],
+            &Cluster::from_members(9, [(1, "a"), (2, "b")].map(member)),
+        )
+    }
+
+    fn sent(by: &Addresses, kind: MessageType) -> Message {
+        let mut message = Message {
+            msg_type: kind as i32,
+            from: by.id,
+            to: 3 - by.id,
+            term: 5,
+            commit: 7,
+            ..Message::default()
+        };
+        by.stamp(&mut message);
+        message
+    }
+
+    #[test]
+    fn a_copy_takes_neither_the_vote_nor_the_commit_index_of_its_original() {
+        let (original, copy, mut other) = (process(1, "a"), process(1, "copy"), process(2, "b"));
+        let voted = HardState {
+            term: 5,
+            vote: 1,
+            commit: 0,
+        };
+        other.note_vote(5, sent(&original, MessageType::MsgVote).vote);
+        assert_eq!(
+            other.receive(&mut sent(&copy, MessageType::MsgVote), voted, true),
+            Receipt::Drop
+        );
+        for (mut receiver, receipt, commit) in [
+            (original, Receipt::FirstOfSender, 7),
+            (copy, Receipt::Drop, 0),
+        ] {
+            assert_eq!(
+                receiver.receive(&mut sent(&other, MessageType::MsgVoteResp), voted, true),
+                receipt
+            );
+            let mut heartbeat = sent(&other, MessageType::MsgHeartbeat);
+            receiver.receive(&mut heartbeat, voted, true);
+            assert_eq!(heartbeat.commit, commit);
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! What a member with `--join` and without a usable log decides when it cannot bootstrap.
+
+use crate::answer::{Answer, Answers};
+use crate::flags::Flags;
+use crate::start::{self, Directory, Obstacle, Step};
+
+/// Returns the URL of a member whose cluster was recovered from the one with this ID.
+pub fn recovered_at(cluster_id: u64, answers: &Answers) -> Option<&String> {
+    let replaces = |it: &Answer| {
+        it.joiner()
+            .is_some_and(|it| it.orders.recovered_from.contains(&cluster_id))
+    };
+    answers
+        .iter()
+        .find(|(_, it)| replaces(it))
+        .map(|(url, _)| url)
+}
+
+/// Decides the next step, which is to join, to ask for an ID, or to wait.
+pub fn decide(flags: &Flags, directory: Directory, all: &Answers) -> Step {
+    let mut answers = all.clone();
+    answers.retain(|_, it| {
+        it.cluster_id()
+            .is_none_or(|id| recovered_at(id, all).is_none())
+    });
+    let running = || {
+        answers
+            .iter()
+            .filter_map(|(url, it)| Some((url, it.running()?)))
+    };
+    for (url, one) in running() {
+        if let Some((other, _)) = running().find(|(_, it)| !it.agrees_with(one)) {
+            return Step::Wait(Obstacle::TwoHistories(url.clone(), other.clone()));
+        }
+    }
+    let is_open = running().any(|(_, it)| it.joiner.is_some());
+    match start::enter(flags, directory, &answers) {
+        Ok(Step::Rejoin {
+            cluster_id,
+            mut urls,
+            mut request,
+        }) => {
+            // A leader of Ferrite decides alone. Beside another leader, any voter may take the leadership.
+            let roles = running()
+                .filter(|(url, _)| urls.contains(url))
+                .filter_map(|(url, it)| Some((url, it.role()?)));
+            let newest = roles.max_by_key(|(_, it)| (it.term, it.leader == Some(it.id)));
+            if let Some((url, _)) = newest.filter(|(_, it)| it.leader == Some(it.id)) {
+                urls = vec![url.clone()];
+            }
+            request.joins = true;
+            match directory {
+                Directory::Used(Some(own)) => request.former_id = own.member_id,
+                // Nothing shows that these files belong to the cluster.
+                Directory::Used(None) if !running().any(|(_, it)| it.knows(flags.own_urls())) => {
+                    return Step::Wait(Obstacle::OtherDirectory(urls.join(",")));
+                }
+                _ => {}
+            }
+            Step::Rejoin {
+                cluster_id,
+                urls,
+                request,
+            }
+        }
+        Err(Obstacle::NoProgram) if is_open => Step::Wait(Obstacle::NoQuorum),
+        other => other.unwrap_or_else(Step::Wait),
+    }
+}

@@ -1,0 +1,82 @@
+//! The orders of an operator for a running cluster, and the record of those that its log cannot hold.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
+/// The sizes of a cluster. More voters only make each write slower.
+pub const SIZES: RangeInclusive<usize> = 1..=9;
+
+/// What an operator asks. A member is given by its name or its ID.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Order {
+    /// Admit this many voters.
+    Resize(usize),
+    /// Remove this member if the cluster can do without it.
+    Leave(String),
+    /// Let this former member return.
+    Admit(String),
+}
+
+/// The state after an order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Done {
+    /// The ID that the order has named, or 0.
+    pub member_id: u64,
+    /// The number of voters.
+    pub voters: usize,
+    /// The number of voters that are admitted, if the member has `--join`.
+    pub size: Option<usize>,
+}
+
+/// One order to resize. A later one is greater.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Size {
+    /// An index that was committed when the order was given.
+    pub index: u64,
+    /// Orders it among those with the same index.
+    pub sequence: u64,
+    /// The number of voters that are admitted.
+    pub voters: usize,
+}
+
+/// The orders that members exchange. Merging them in any sequence gives the same result.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Orders {
+    /// The newest size.
+    pub size: Option<Size>,
+    /// The removed IDs whose members may return.
+    pub admitted: BTreeSet<u64>,
+    /// The IDs of the clusters that `etcdutl recover` has replaced by this one.
+    pub recovered_from: BTreeSet<u64>,
+}
+
+impl Orders {
+    /// Takes what another member of the cluster knows.
+    pub fn merge(&mut self, other: &Orders) {
+        self.size = self.size.max(other.size);
+        self.admitted.extend(&other.admitted);
+        self.recovered_from.extend(&other.recovered_from);
+    }
+
+    /// Sets a size that outranks the known one. `index` is committed.
+    pub fn resize(&mut self, voters: usize, index: u64) {
+        let last = self.size.unwrap_or_default();
+        self.size = Some(Size {
+            index: index.max(last.index),
+            sequence: last.sequence.saturating_add(1),
+            voters,
+        });
+    }
+
+    /// The orders of the cluster that replaces the one with this ID. Its log begins again.
+    #[must_use]
+    pub fn after_recovery(mut self, cluster_id: u64) -> Orders {
+        self.size = self.size.map(|size| Size { index: 0, ..size });
+        self.admitted.clear();
+        self.recovered_from.insert(cluster_id);
+        self
+    }
+}

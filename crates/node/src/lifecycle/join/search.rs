@@ -1,0 +1,142 @@
+//! Runs a [`Search`] on the network. Each question is sent as soon as its URL is known, so that silent addresses cost one timeout.
+
+use std::net::{IpAddr, SocketAddr};
+
+use ferrite_lifecycle::answer::{Answer, Answers};
+use ferrite_lifecycle::join::search::{Scope, Search};
+use ferrite_net::{join_host_port, srv};
+use ferrite_peer::PeerUrl;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+
+use crate::Config;
+use crate::background::versions::MEMBER_REQUEST_TIMEOUT;
+use crate::config::Seed;
+use crate::lifecycle::questions::{ask_one, client};
+
+/// Most addresses of one name that are asked.
+const ADDRESSES_MAX: usize = 64;
+
+enum Event {
+    /// A seed stands for these URLs.
+    Urls(Vec<String>),
+    /// The host of this URL has these addresses.
+    Addresses(PeerUrl, Vec<SocketAddr>),
+    SeedAnswer(String, Answer),
+    Answer(String, Answer),
+}
+
+/// Asks at the addresses of `--join` and at the URLs of `search`, and then at those that the answers name.
+pub(crate) async fn run(config: &Config, mut search: Search) -> Answers {
+    let mut running = FuturesUnordered::new();
+    for seed in config.join.iter().flat_map(|join| &join.seeds) {
+        match PeerUrl::parse(&seed.url) {
+            Ok(url) if url.socket_path().is_none() && !is_address(&url) => {
+                running.push(look_up(seed, url).boxed())
+            }
+            _ => search.add([seed.url.clone()], Scope::Any),
+        }
+    }
+    loop {
+        while let Some((url, scope)) = search.next_question() {
+            running.push(
+                async move {
+                    let answer = ask(config, &url, scope, None).await;
+                    Event::Answer(url, answer)
+                }
+                .boxed(),
+            );
+        }
+        match running.next().await {
+            None => return search.finish(),
+            Some(Event::Urls(urls)) => search.add(urls, Scope::Any),
+            Some(Event::Addresses(url, addresses)) => {
+                running.extend(
+                    addresses
+                        .into_iter()
+                        .take(ADDRESSES_MAX)
+                        .map(|address| ask_at(config, url.clone(), address).boxed()),
+                );
+            }
+            Some(Event::SeedAnswer(url, answer)) => search.record_seed(url, answer),
+            Some(Event::Answer(url, answer)) => search.record(url, answer),
+        }
+    }
+}
+
+fn is_address(url: &PeerUrl) -> bool {
+    url.host().parse::<IpAddr>().is_ok()
+}
+
+fn with_host(url: &PeerUrl, host_port: impl std::fmt::Display) -> String {
+    format!(
+        "{}://{host_port}",
+        if url.is_tls() { "https" } else { "http" }
+    )
+}
+
+async fn look_up(seed: &Seed, url: PeerUrl) -> Event {
+    let lookup = async {
+        if seed.may_have_srv
+            && let Ok(records) = srv::lookup(
+                &srv::service_name("etcd-server", "", url.is_tls()),
+                url.host(),
+            )
+            .await
+            && !records.is_empty()
+        {
+            let urls = records.iter().map(|it| {
+                with_host(
+                    &url,
+                    join_host_port(it.target.trim_end_matches('.'), it.port),
+                )
+            });
+            return Ok(Event::Urls(urls.collect()));
+        }
+        let addresses = ferrite_net::resolve(&join_host_port(url.host(), url.port())).await?;
+        Ok(Event::Addresses(url, addresses))
+    };
+    let found: std::io::Result<Event> = tokio::time::timeout(MEMBER_REQUEST_TIMEOUT, lookup)
+        .await
+        .unwrap_or_else(|late| Err(late.into()));
+    found.unwrap_or_else(|error| {
+        Event::SeedAnswer(
+            format!("--join={}", seed.url),
+            Answer::Silent(error.to_string()),
+        )
+    })
+}
+
+/// Asks at one address of a name. The certificate there may be valid for the name or for the address.
+async fn ask_at(config: &Config, url: PeerUrl, address: SocketAddr) -> Event {
+    let mut urls = [url.to_string(), with_host(&url, address)];
+    // Each failed handshake is a warning in the other member's log, so begin with what the own certificate must have.
+    if config
+        .peer_urls
+        .iter()
+        .any(|own| PeerUrl::parse(own).is_ok_and(|own| is_address(&own)))
+    {
+        urls.reverse();
+    }
+    let began = tokio::time::Instant::now();
+    let mut answer = ask(config, &urls[0], Scope::Any, Some(address)).await;
+    if url.is_tls()
+        && matches!(answer, Answer::Silent(_))
+        && began.elapsed() < MEMBER_REQUEST_TIMEOUT
+    {
+        answer = ask(config, &urls[1], Scope::Any, Some(address)).await;
+    }
+    Event::SeedAnswer(with_host(&url, address), answer)
+}
+
+async fn ask(config: &Config, url: &str, scope: Scope, address: Option<SocketAddr>) -> Answer {
+    let client = address
+        .into_iter()
+        .fold(client(config, MEMBER_REQUEST_TIMEOUT), |client, address| {
+            client.at(address)
+        });
+    let own_urls = (scope == Scope::Any).then(|| config.peer_urls.join(","));
+    ask_one(&client, url, own_urls.as_deref())
+        .await
+        .unwrap_or_else(Answer::Silent)
+}

@@ -1,0 +1,263 @@
+//! Executes the orders of an operator at any running member.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use ferrite_lifecycle::join::departure::{self, Refusal};
+use ferrite_lifecycle::orders::{Done, Order, Orders, SIZES};
+use ferrite_lifecycle::rejoin::Step;
+use ferrite_lifecycle::succession::real_urls;
+use futures_util::future::join_all;
+use http::{Method, StatusCode};
+use serde::{Deserialize, Serialize};
+
+use super::join::task::{ask_connected, store, write_orders};
+use super::questions::client;
+use super::rejoin::execute;
+use crate::Node;
+use crate::database::orders_file;
+
+/// A member takes a [`Relayed`] order at this path. Status 409 is a refusal.
+pub const ORDER_PATH: &str = "/ferrite/order";
+
+/// Why an order was not executed.
+#[derive(Debug, thiserror::Error)]
+pub enum OrderError {
+    /// The rules do not allow it, and nothing has changed.
+    #[error("{0}")]
+    Refused(String),
+    /// It may have taken effect, and can be repeated.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+fn refused(error: impl ToString) -> OrderError {
+    OrderError::Refused(error.to_string())
+}
+
+fn unavailable(error: impl ToString) -> OrderError {
+    OrderError::Unavailable(error.to_string())
+}
+
+/// An order that one member passes on to another.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Relayed {
+    /// The ID of the sender, which must confirm the request.
+    pub from: u64,
+    task: Task,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Task {
+    /// For a member with `--join`: store these orders.
+    Store(Orders),
+    /// For the leader: let this member leave.
+    Leave(u64),
+}
+
+/// Executes an order.
+///
+/// # Errors
+/// [`OrderError`].
+pub async fn give(node: &Node, order: Order) -> Result<Done, OrderError> {
+    if !matches!(order, Order::Leave(_)) {
+        check_flag(node)?;
+    }
+    if matches!(order, Order::Resize(voters) if !SIZES.contains(&voters)) {
+        return Err(refused(format!(
+            "a cluster has {} to {} voters",
+            SIZES.start(),
+            SIZES.end()
+        )));
+    }
+    node.linearizable().await.map_err(unavailable)?;
+    let (cluster, index) = (node.published().cluster(), node.applied_index());
+    let mut ids = match &order {
+        Order::Resize(_) => Vec::new(),
+        Order::Leave(member) | Order::Admit(member) => {
+            departure::find(&cluster, member).map_err(refused)?
+        }
+    };
+    let (member_id, mut gone) = (ids.first().copied().unwrap_or(0), 0);
+    match order {
+        Order::Resize(voters) => spread(node, move |orders| orders.resize(voters, index)).await?,
+        Order::Admit(_) => {
+            ids.retain(|id| cluster.is_removed(*id));
+            spread(node, |orders| orders.admitted.extend(ids)).await?;
+        }
+        Order::Leave(_) => {
+            leave(node, member_id).await?;
+            gone = member_id;
+        }
+    }
+    Ok(Done {
+        member_id,
+        voters: cluster.voters().filter(|it| it.id != gone).count(),
+        size: node.config().cluster_size(),
+    })
+}
+
+/// Executes an order whose sender has confirmed it.
+///
+/// # Errors
+/// [`OrderError`].
+pub async fn serve(node: &Node, relayed: Relayed) -> Result<(), OrderError> {
+    match relayed.task {
+        Task::Store(other) => change_orders(node, move |orders| orders.merge(&other)).await,
+        Task::Leave(id) => leave_as_leader(node, id).await,
+    }
+}
+
+fn check_flag(node: &Node) -> Result<(), OrderError> {
+    node.config()
+        .join
+        .as_ref()
+        .map(drop)
+        .ok_or_else(|| refused("this member runs without --join"))
+}
+
+async fn change_orders(
+    node: &Node,
+    change: impl FnOnce(&mut Orders) + Send + 'static,
+) -> Result<(), OrderError> {
+    check_flag(node)?;
+    let node = node.clone();
+    let write = move || {
+        orders_file::update(node.disk(), node.config(), |record| {
+            change(&mut record.orders)
+        })
+    };
+    write_orders(write).await.map_err(unavailable)
+}
+
+/// Changes the newest orders, and stores them on a majority of the voters with `--join`. A leader asks its quorum before each step.
+async fn spread(
+    node: &Node,
+    change: impl FnOnce(&mut Orders) + Send + 'static,
+) -> Result<(), OrderError> {
+    let round = Arc::new(ask_connected(node, None, 0).await);
+    store(node, &round).await.map_err(unavailable)?;
+    change_orders(node, change).await?;
+    let (record, seen) = (
+        &node.config().presence.join.lock().record.clone(),
+        &round.seen,
+    );
+    let members = seen
+        .cluster
+        .members
+        .values()
+        .filter(|it| it.id == seen.id() || record.joiners.contains(&it.id));
+    let stored = join_all(members.map(|it| async move {
+        let has_them = it.id == seen.id()
+            || (seen.links.contains_key(&it.id)
+                && relay(node, it.id, Task::Store(record.orders.clone()))
+                    .await
+                    .is_ok());
+        (!it.is_learner).then_some(has_them)
+    }));
+    let votes: Vec<bool> = stored.await.into_iter().flatten().collect();
+    match votes.iter().filter(|has_them| **has_them).count() {
+        count if count > votes.len() / 2 => Ok(()),
+        count => Err(unavailable(format!(
+            "only {count} of the {} voters with --join have stored the order; repeat it",
+            votes.len()
+        ))),
+    }
+}
+
+async fn leave(node: &Node, id: u64) -> Result<(), OrderError> {
+    let deadline = Instant::now() + node.config().request_timeout();
+    loop {
+        let outcome = match node.status().leader() {
+            _ if node.published().cluster().is_removed(id) => Ok(()),
+            leader if leader == node.member_id() => leave_as_leader(node, id).await,
+            leader => relay(node, leader, Task::Leave(id)).await,
+        };
+        match outcome {
+            Err(OrderError::Unavailable(_)) if Instant::now() < deadline => {
+                tokio::time::sleep(node.config().tick).await
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+async fn leave_as_leader(node: &Node, id: u64) -> Result<(), OrderError> {
+    node.linearizable().await.map_err(unavailable)?;
+    // A healthy member applies a committed entry within an election timeout.
+    let (goal, deadline) = (
+        node.status().committed(),
+        Instant::now() + node.config().election_timeout(),
+    );
+    while node.status().is_leader() {
+        let round = ask_connected(node, None, goal).await;
+        match round.leave(id) {
+            Ok(departure::Step::Done) => return Ok(()),
+            Ok(departure::Step::Propose(change)) => {
+                return execute(node, &round.seen, Step::Propose(change), "a member leaves")
+                    .await
+                    .map(drop)
+                    .map_err(unavailable);
+            }
+            Ok(departure::Step::HandOver(to)) => {
+                let deadline = Instant::now() + node.config().election_timeout();
+                node.move_leader(to, Some(deadline))
+                    .await
+                    .map_err(unavailable)?;
+            }
+            Err(Refusal::NoQuorum(..)) if Instant::now() < deadline => {
+                tokio::time::sleep(node.config().tick).await
+            }
+            Err(refusal) => return Err(refused(refusal)),
+        }
+    }
+    Err(unavailable("the leader has changed"))
+}
+
+async fn relay(node: &Node, to: u64, task: Task) -> Result<(), OrderError> {
+    let (config, is_for_leader) = (node.config(), matches!(task, Task::Leave(_)));
+    let (client, credentials) = (
+        client(config, config.request_timeout()),
+        config.presence.credentials(),
+    );
+    let body = serde_json::to_vec(&Relayed {
+        from: node.member_id(),
+        task,
+    })
+    .map_err(unavailable)?;
+    let mut error = unavailable("the cluster has no leader");
+    for url in node
+        .published()
+        .cluster()
+        .member(to)
+        .map(real_urls)
+        .unwrap_or_default()
+    {
+        let reply = client
+            .request(
+                &url,
+                Method::POST,
+                ORDER_PATH,
+                &credentials.headers(),
+                body.clone().into(),
+            )
+            .await;
+        error = match reply.map(|it| {
+            (
+                it.status,
+                String::from_utf8_lossy(&it.body).trim_end().to_owned(),
+            )
+        }) {
+            Ok((StatusCode::OK, _)) => return Ok(()),
+            Ok((StatusCode::CONFLICT, text)) => return Err(refused(text)),
+            Ok((StatusCode::NOT_FOUND, _)) if is_for_leader => {
+                node.ask_for_leadership();
+                unavailable("the program of the leader does not know this order")
+            }
+            Ok((_, text)) => unavailable(text),
+            Err(error) => unavailable(error),
+        };
+    }
+    Err(error)
+}

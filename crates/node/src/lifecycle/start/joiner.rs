@@ -1,0 +1,92 @@
+//! The parts of an attempt that only a member with `--join` has.
+
+use ferrite_lifecycle::answer::{Answers, Plan, Starting};
+use ferrite_lifecycle::directory::Identity;
+use ferrite_lifecycle::join::bootstrap::{self, Step};
+use ferrite_lifecycle::join::moves::first_routes;
+
+use super::{Attempt, Start};
+use crate::database::orders_file;
+use crate::lifecycle::join::promise;
+use crate::recovery::directories;
+use crate::recovery::error::io;
+use crate::recovery::recover::{self, Recovered};
+use crate::{StartError, hex};
+
+impl Start<'_> {
+    /// States that the data directory has a log, with this identity if that is known.
+    pub(super) fn state_log(&self, identity: Option<Identity>) {
+        self.config.presence.set_starting(Starting {
+            joiner: self.config.joiner(identity),
+            ..Starting::default()
+        });
+    }
+
+    /// Asks all members in reach.
+    pub(super) fn search(&self, identity: Option<Identity>) -> Answers {
+        let answers = self.members.search(self.config.search(identity));
+        self.config
+            .presence
+            .note_answers(&answers, identity.map(|it| it.cluster_id));
+        answers
+    }
+
+    /// Takes the step of an empty member towards a new cluster. Returns `None` if it must enter one that exists.
+    pub(super) fn bootstrap(&self, answers: &Answers) -> Result<Option<Attempt>, StartError> {
+        let (disk, config) = (self.disk, self.config);
+        let Some(own) = config.joiner(None) else {
+            return Ok(None);
+        };
+        let step = bootstrap::decide(&own, self.members.order_to_bootstrap(), answers);
+        config.presence.join.lock().data_at = match &step {
+            Step::Enter(url) if own.plan.is_none() => Some(url.clone()),
+            _ => None,
+        };
+        match step {
+            Step::Enter(_) => return Ok(None),
+            // The volume was mounted during the questions.
+            _ if self.has_log()? => {}
+            Step::Wait(wait) => return Ok(Some(Attempt::Waits(wait))),
+            Step::Propose(plan) => {
+                directories::check_writable(disk, config)?;
+                config.presence.join.lock().plan = Some(plan);
+            }
+            Step::Promise(plan) => promise::give(disk, config, &plan)?,
+            Step::Release => promise::release(disk, config)?,
+            Step::Bootstrap(plan) => return self.follow_plan(&plan).map(Some),
+        }
+        Ok(Some(Attempt::Negotiated))
+    }
+
+    fn follow_plan(&self, plan: &Plan) -> Result<Attempt, StartError> {
+        let members: Vec<&str> = plan.members.iter().map(|it| it.name.as_str()).collect();
+        tracing::info!(
+            "cluster-id" = hex(plan.cluster_id),
+            ?members,
+            "bootstrapping a new cluster"
+        );
+        self.create_directories()?;
+        self.record_force()?;
+        Ok(Attempt::Started(Box::new(recover::bootstrap(
+            self.disk,
+            self.config,
+            plan,
+        )?)))
+    }
+
+    /// Prepares the state of a member that is about to run.
+    pub(super) fn prepare_rounds(&self, recovered: &Recovered) -> Result<(), StartError> {
+        let (disk, config, directory) = (self.disk, self.config, self.config.member_dir());
+        promise::release(disk, config)?;
+        let record = orders_file::read(disk, &directory, recovered.cluster_id)
+            .map_err(io("read the orders file in", &directory))?;
+        let mut state = config.presence.join.lock();
+        state.record = record;
+        state.routes = first_routes(
+            recovered.applier.cluster(),
+            recovered.member_id,
+            &config.peer_urls,
+        );
+        Ok(())
+    }
+}

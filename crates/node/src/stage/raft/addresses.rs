@@ -1,0 +1,98 @@
+//! Connects the core to [`Addresses`], which decides for a member with `--join` whose messages count.
+
+use ferrite_lifecycle::join::addresses::{Addresses, Receipt};
+use ferrite_membership::Cluster;
+use ferrite_proto::raftpb::{ConfChange, Entry, EntryType, Message, MessageType};
+use ferrite_raft::quorum::Unconfirmed;
+use ferrite_raft::{LOCAL_APPEND_THREAD, is_local_target};
+use prost::Message as _;
+
+use super::{Effects, RaftStage};
+
+fn changes(entries: &[Entry]) -> impl Iterator<Item = (u64, ConfChange)> {
+    let changes = entries
+        .iter()
+        .filter(|entry| entry.entry_type == EntryType::EntryConfChange as i32);
+    changes.filter_map(|entry| Some((entry.index, ConfChange::decode(entry.data.clone()).ok()?)))
+}
+
+impl<R> RaftStage<R> {
+    /// Counts members by their addresses. Call it before the first step, with the applied membership.
+    pub fn check_addresses(&mut self, own_urls: &[String], cluster: &Cluster) {
+        let mut addresses = Addresses::new(self.params.id, own_urls, cluster);
+        addresses.note_append(0, changes(self.raw.storage().log()));
+        self.addresses = Some(addresses);
+        self.note_membership(self.raw.basic_status().applied, cluster);
+    }
+
+    pub(super) fn note_membership(&mut self, index: u64, cluster: &Cluster) {
+        if let Some(addresses) = &mut self.addresses {
+            addresses.note_applied(index, cluster);
+            self.recount();
+        }
+    }
+
+    fn recount(&mut self) {
+        if let Some(addresses) = &self.addresses {
+            let do_all_suffice = addresses.do_all_suffice(self.raw.config().voters.ids().len());
+            self.raw.set_unconfirmed(Unconfirmed {
+                ids: addresses.unconfirmed(),
+                do_all_suffice,
+            });
+        }
+    }
+
+    /// Handles a message of another member.
+    pub(super) fn receive(&mut self, mut message: Message, effects: &mut Effects<R>) {
+        let Some(addresses) = &mut self.addresses else {
+            return self.step_message(message, effects);
+        };
+        let (from, term, address) = (message.from, message.term, message.vote);
+        let is_tracked = self.raw.progress().any(|(id, _)| id == from);
+        match addresses.receive(&mut message, self.raw.basic_status().hard_state, is_tracked) {
+            Receipt::Handle => {}
+            Receipt::FirstOfSender => self.recount(),
+            Receipt::OtherProcess => {
+                self.raw.forget_member(from);
+                self.recount();
+            }
+            Receipt::Drop => return,
+        }
+        let asks_for_vote = message.msg_type() == MessageType::MsgVote;
+        self.step_message(message, effects);
+        if let Some(addresses) = self.addresses.as_mut().filter(|_| asks_for_vote) {
+            let state = self.raw.basic_status().hard_state;
+            if (state.term, state.vote) == (term, from) {
+                addresses.note_vote(term, address);
+            }
+        }
+    }
+
+    /// Sees each message that the core emits. So a move is noted before any member can acknowledge it.
+    pub(super) fn note_output(&mut self, message: &mut Message) {
+        let Some(addresses) = &mut self.addresses else {
+            return;
+        };
+        if !is_local_target(message.to) {
+            addresses.stamp(message);
+        } else if message.to == LOCAL_APPEND_THREAD {
+            let responses = message
+                .responses
+                .iter_mut()
+                .filter(|it| it.to != self.params.id);
+            responses.for_each(|response| addresses.stamp(response));
+            let snapshot = message
+                .snapshot
+                .as_ref()
+                .and_then(|it| it.metadata.as_ref());
+            snapshot.inspect(|it| addresses.note_snapshot(it.index));
+            let first = message
+                .entries
+                .first()
+                .map_or(u64::MAX, |entry| entry.index);
+            if addresses.note_append(first, changes(&message.entries)) {
+                self.recount();
+            }
+        }
+    }
+}

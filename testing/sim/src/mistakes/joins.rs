@@ -1,0 +1,371 @@
+//! Runs members with `--join` through a series of operations. During each one, members are killed, also at each change of the
+//! membership, cut off, or have a failing disk. The checkers of [`super`] apply, and these:
+//!
+//! - Orders to bootstrap give one cluster, and late volumes give none.
+//! - No member that has left returns without an order, and no voter is admitted beyond the size.
+//! - After each operation the cluster ends whole by itself.
+
+use std::collections::BTreeSet;
+
+use ferrite_lifecycle::join::departure;
+use ferrite_lifecycle::orders::Orders;
+use ferrite_membership::Cluster;
+use ferrite_node::config::JoinConfig;
+use ferrite_node::database::orders_file;
+use ferrite_wal::memfs::MemFs;
+
+use super::restore::restore;
+use super::{Contents, Outcome, Site};
+use crate::member::{name, peer_url};
+
+const MACHINES: usize = 5;
+const OPERATIONS: usize = 4;
+/// The pause of a machine that stays off.
+const FOR_EVER: u64 = u64::MAX / 2;
+
+/// What the operator has ordered.
+#[derive(Default)]
+pub(super) struct Ordered {
+    size: usize,
+    /// The machine that has left.
+    left: Option<usize>,
+    /// The number of addresses that were given out.
+    addresses: usize,
+    /// Messages reach any process with their ID, whatever the route is.
+    pub(super) ignores_routes: bool,
+}
+
+impl Site {
+    pub(super) fn run_joins(&mut self) -> Outcome {
+        (self.ordered.size, self.ordered.addresses) = (self.founders, MACHINES);
+        for at in 0..MACHINES {
+            self.add_machine()?;
+            let config = &mut self.members[at].config;
+            (config.new_cluster, config.max_learners) = (false, 1);
+            config.join = Some(JoinConfig {
+                seeds: Vec::new(),
+                size: self.founders,
+                auto_init: false,
+            });
+        }
+        self.init()?;
+        for _ in 0..OPERATIONS {
+            let (at, before) = (self.rng.below(MACHINES), self.voters());
+            match self.rng.below(12) {
+                0 | 1 => self.resize()?,
+                2 | 3 if before > 1 => self.leave(at)?,
+                4 | 5 if before > 2 => self.lose(at)?,
+                6..9 if before > 1 => self.copy(at)?,
+                9 => self.hide_all_volumes()?,
+                10 => self.recover()?,
+                _ => self.move_machines(at),
+            }
+            self.disturb()?;
+            self.become_whole("an operation")?;
+            if self.voters() > before.max(self.ordered.size) {
+                return Err("a voter was admitted beyond the size".into());
+            }
+        }
+        Ok(())
+    }
+
+    /// The leader with the highest term, and its membership.
+    fn leader(&self) -> Option<(usize, &Cluster)> {
+        let running = (0..MACHINES).filter_map(|at| Some((at, self.running(at)?)));
+        let leaders = running.filter(|(_, it)| it.stages.raft.leadership().is_leader);
+        leaders
+            .max_by_key(|(_, it)| it.stages.raft.leadership().term)
+            .map(|(at, it)| (at, it.cluster()))
+    }
+
+    fn voters(&self) -> usize {
+        self.leader().map_or(0, |(_, it)| it.voters().count())
+    }
+
+    fn is_on(&self, at: usize) -> bool {
+        self.machines[at].down_until < FOR_EVER
+    }
+
+    fn is_listed(&self, at: usize) -> bool {
+        let member = &self.members[at];
+        self.leader()
+            .and_then(|(_, it)| it.member(member.id))
+            .is_some_and(|it| it.peer_urls == member.config.peer_urls)
+    }
+
+    /// Whether as many voters as possible serve at their URLs, and no other process runs but a copy.
+    pub(super) fn has_all_voters(&self) -> bool {
+        let Some((_, cluster)) = self.leader() else {
+            return false;
+        };
+        let running = || (0..MACHINES).filter_map(|at| Some((at, self.running(at)?)));
+        let serving = running().filter(|(at, it)| {
+            self.machines[*at].serves
+                && self.is_listed(*at)
+                && it.cluster().members == cluster.members
+        });
+        let available =
+            (0..MACHINES).filter(|at| self.is_on(*at) && self.ordered.left != Some(*at));
+        let is_calm = self
+            .machines
+            .iter()
+            .all(|it| it.cut_until.max(it.disk_fails_until) < self.tick);
+        let is_applied = |it: &crate::member::Running| {
+            it.stages.apply.applier().progress().index == it.stages.raft.leadership().last_index
+        };
+        is_calm
+            && serving.count() == cluster.members.len()
+            && cluster.learners().count() == 0
+            && cluster.members.len() >= available.count().min(self.ordered.size)
+            && running().all(|(at, it)| {
+                cluster.member(self.members[at].id).is_some()
+                    && (is_applied(it) || !self.is_listed(at))
+            })
+    }
+
+    /// Runs for a while with faults that lose no disk.
+    fn disturb(&mut self) -> Outcome {
+        let (chance, mut known) = ([0, 30, 80][self.rng.below(3)], None);
+        for _ in 0..self.rng.range(30, 150) {
+            let members = self.leader().map(|(_, it)| it.members.clone());
+            let has_changed = members.is_some() && std::mem::replace(&mut known, members) != known;
+            let (at, ticks) = (self.rng.below(MACHINES), self.rng.range(1, 50));
+            if self.is_on(at) && self.rng.per_mille(if has_changed { 500 } else { chance }) {
+                match self.rng.below(7) {
+                    0..3 => {
+                        self.note(at, "kills");
+                        self.stop(at, ticks);
+                    }
+                    3..6 => {
+                        self.note(at, "partitions");
+                        self.machines[at].cut_until = self.tick + ticks;
+                    }
+                    _ => self.fail_disk(at, ticks),
+                }
+            }
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    fn clusters(&self) -> BTreeSet<u64> {
+        (0..MACHINES)
+            .filter_map(|at| Some(self.running(at)?.cluster().id))
+            .collect()
+    }
+
+    fn init(&mut self) -> Outcome {
+        // Two orders on both sides of a partition give two clusters if there are machines for both.
+        for _ in 0..if self.founders * 2 > MACHINES { 3 } else { 1 } {
+            let at = self.rng.below(MACHINES);
+            self.note(at, "orders to bootstrap");
+            self.members[at]
+                .config
+                .join
+                .iter_mut()
+                .for_each(|it| it.auto_init = true);
+        }
+        self.disturb()?;
+        self.become_whole("the order to bootstrap")?;
+        let flags = self
+            .members
+            .iter_mut()
+            .filter_map(|it| it.config.join.as_mut());
+        flags.for_each(|it| it.auto_init = false);
+        Ok(())
+    }
+
+    /// Stores an order on a bare majority.
+    fn give(&mut self, change: impl FnOnce(&mut Orders)) -> Outcome {
+        let mut voters: Vec<_> = self
+            .members
+            .iter()
+            .filter(|it| it.running.is_some())
+            .collect();
+        let mut orders = Orders::default();
+        voters
+            .iter()
+            .for_each(|it| orders.merge(&it.config.presence.join.lock().record.orders));
+        change(&mut orders);
+        voters.truncate(voters.len() / 2 + 1);
+        let stored = voters.iter().try_for_each(|it| {
+            orders_file::update(&it.faulty_disk, &it.config, |record| {
+                record.orders.merge(&orders)
+            })
+        });
+        stored.map_err(|error| error.to_string())
+    }
+
+    fn resize(&mut self) -> Outcome {
+        let size = 1 + self.rng.below(MACHINES);
+        self.note(size, "clusters resized");
+        self.ordered.size = size;
+        self.give(|orders| orders.resize(size, 0))
+    }
+
+    fn leave(&mut self, at: usize) -> Outcome {
+        let id = self.members[at].id;
+        if self.running(at).is_none() {
+            return Ok(());
+        }
+        self.note(at, "members that left");
+        self.ordered.left = Some(at);
+        while !self.leader().is_some_and(|(_, it)| it.is_removed(id)) {
+            let leader = self
+                .leader()
+                .ok_or("the leader of a whole cluster has gone")?
+                .0;
+            self.with_ports(leader, |_, ports| ports.leave(id));
+            self.disturb()?;
+            self.become_whole("an order to leave")?;
+        }
+        if self.rng.per_mille(500) {
+            self.mount(at, None);
+        }
+        self.disturb()?;
+        self.become_whole("a member has left")?;
+        let ids = self
+            .leader()
+            .and_then(|(_, it)| departure::find(it, &name(at)).ok())
+            .unwrap_or_default();
+        if !ids.contains(&id) {
+            // The member was replaced as dead before it could leave.
+            let has_left = self
+                .leader()
+                .is_some_and(|(_, it)| it.successors.get(&id).is_some_and(|it| it.is_started()));
+            if has_left {
+                return Err(format!("{} returns without an order", name(at)));
+            }
+        }
+        self.ordered.left = None;
+        self.give(|orders| orders.admitted.extend(ids))
+    }
+
+    /// A machine loses its disk, or is dead until a spare has its place.
+    fn lose(&mut self, at: usize) -> Outcome {
+        if self.voters() != self.ordered.size
+            || self.voters() == MACHINES
+            || self.rng.per_mille(300)
+        {
+            self.note(at, "disks wiped");
+            self.mount(at, None);
+            return Ok(());
+        }
+        self.note(at, "machines that were dead");
+        self.stop(at, FOR_EVER);
+        self.disturb()?;
+        if self.rng.per_mille(700) {
+            self.become_whole("the death of a machine")?;
+        }
+        self.stop(at, 0);
+        Ok(())
+    }
+
+    /// Some machines get new addresses, or each that of the next one.
+    fn move_machines(&mut self, first: usize) {
+        let moved: Vec<usize> = (0..[1, 2, MACHINES][self.rng.below(3)])
+            .map(|n| (first + n) % MACHINES)
+            .collect();
+        let mut urls: Vec<Vec<String>> = moved
+            .iter()
+            .map(|at| self.members[*at].config.peer_urls.clone())
+            .collect();
+        urls.rotate_left(1);
+        let swaps = moved.len() > 1 && self.rng.per_mille(500);
+        for (at, urls) in moved.into_iter().zip(urls) {
+            self.note(
+                at,
+                if swaps {
+                    "addresses swapped"
+                } else {
+                    "addresses changed"
+                },
+            );
+            let ticks = self.rng.range(0, 20);
+            self.stop(at, ticks);
+            self.ordered.addresses += 1;
+            self.members[at].config.peer_urls = if swaps {
+                urls
+            } else {
+                vec![peer_url(self.ordered.addresses)]
+            };
+        }
+    }
+
+    /// An older copy of a voter's disk starts on a spare, while one side of the cluster or the other is cut off.
+    fn copy(&mut self, first: usize) -> Outcome {
+        let (voters, spares): (Vec<usize>, Vec<usize>) = (first..first + MACHINES)
+            .map(|at| at % MACHINES)
+            .partition(|at| self.running(*at).is_some());
+        let ([original, behind, ahead @ ..], Some(&spare)) = (&voters[..], spares.first()) else {
+            return Ok(());
+        };
+        self.note(*original, "disks copied to another address");
+        let copy = MemFs::new(self.rng.draw());
+        copy.restore(&self.members[*original].disk.volume_copy());
+        self.machines[*behind].cut_until = self.tick + 40;
+        (0..40).try_for_each(|_| self.step())?;
+        self.mount(spare, Some((copy, Contents::default())));
+        for at in ahead.iter().chain([original]) {
+            self.machines[*at].cut_until = self.tick + self.rng.range(0, 3) * 30;
+        }
+        self.ordered.ignores_routes = self.rng.per_mille(500);
+        self.disturb()?;
+        self.ordered.ignores_routes = false;
+        (0..60).try_for_each(|_| self.step())?;
+        self.become_whole("a copy")?;
+        for at in [*original, spare] {
+            if !self.is_listed(at) {
+                self.mount(at, None);
+            }
+        }
+        Ok(())
+    }
+
+    fn hide_all_volumes(&mut self) -> Outcome {
+        (0..MACHINES).for_each(|at| self.swap_volume(at));
+        (0..30).try_for_each(|_| self.step())?;
+        if !self.clusters().is_empty() {
+            return Err("empty members bootstrap without an order".into());
+        }
+        (0..MACHINES).for_each(|at| self.swap_volume(at));
+        Ok(())
+    }
+
+    /// Writes what `etcdutl recover` leaves on the leader. The others run on with their old data, and are emptied one by one.
+    fn recover(&mut self) -> Outcome {
+        let Some((at, old_id)) = self.leader().map(|(at, it)| (at, it.id)) else {
+            return Ok(());
+        };
+        self.note(at, "clusters recovered");
+        let others = || (0..MACHINES).filter(|other| *other != at);
+        let with_data: Vec<usize> = others().filter(|at| self.running(*at).is_some()).collect();
+        self.mount(at, None);
+        let (member, token) = (&mut self.members[at], self.tick.to_string());
+        member.config.initial_cluster = format!("{}={}", name(at), member.config.peer_urls[0]);
+        let (disk, directory) = (&member.faulty_disk, member.config.member_dir());
+        let new_id = restore(disk, &member.config, &token, self.tick.cast_signed())
+            .map_err(|error| error.to_string())?;
+        orders_file::write_recovered(disk, &directory, &directory, old_id, new_id)
+            .map_err(|error| error.to_string())?;
+        self.ordered.size = self.founders;
+        self.disturb()?;
+        if with_data.iter().any(|at| {
+            self.running(*at)
+                .is_some_and(|it| it.cluster().id == new_id)
+        }) {
+            return Err("a member has given its old data up for a recovered cluster".into());
+        }
+        for other in others() {
+            let member = &self.members[other];
+            let identity = ferrite_node::database::history_file::read_identity(
+                &member.faulty_disk,
+                &member.config,
+            );
+            if identity.is_ok_and(|it| it.is_some_and(|it| it.cluster_id != new_id)) {
+                self.mount(other, None);
+            }
+        }
+        Ok(())
+    }
+}
