@@ -1,13 +1,14 @@
 //! `etcdctl playground`: keys stop and start members, and no member runs on after the program has ended, whatever ended
 //! it.
 //!
-//! A shell script that logs one line and waits replaces the server, whose behaviour other tests check.
+//! Except where members are added, a shell script that logs one line and waits replaces the server.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::PathBuf;
 use std::process::{Child, ChildStdin, Command, Stdio};
+use std::rc::Rc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
@@ -17,6 +18,7 @@ use crate::common::{Terminal, eventually, ferrite_etcdctl, run};
 
 const LIMIT: Duration = Duration::from_secs(20);
 const SERVER: &str = r#"#!/bin/sh
+[ "$1" = --help ] && exit
 echo '{"level":"info","ts":"2026-01-02T03:04:05.678Z","caller":"a.rs:1","msg":"standing in"}'
 trap 'exit 0' TERM
 while :; do sleep 0.1; done
@@ -26,7 +28,7 @@ struct Playground {
     child: Child,
     keys: Option<ChildStdin>,
     lines: Receiver<String>,
-    dir: tempfile::TempDir,
+    dir: Rc<tempfile::TempDir>,
     _ports: Ports,
 }
 
@@ -51,7 +53,11 @@ impl Playground {
     fn start() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let mut ports = Ports::default();
-        let mut child = playground(dir.path(), &mut ports)
+        Self::run(&mut playground(dir.path(), &mut ports), Rc::new(dir), ports)
+    }
+
+    fn run(command: &mut Command, dir: Rc<tempfile::TempDir>, ports: Ports) -> Self {
+        let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -143,6 +149,8 @@ fn keys_stop_start_and_kill_members_and_show_their_log() {
         std::fs::read_to_string(playground.data_dir("etcd-00.log"))
             .is_ok_and(|log| log.contains("standing in"))
     });
+    playground.press("4+");
+    playground.await_line("need a server with the flag --join");
     playground.press("l");
     playground.await_line("etcd-00 03:04:05.678 INFO  standing in");
     playground.press("1");
@@ -170,6 +178,49 @@ fn keys_stop_start_and_kill_members_and_show_their_log() {
     playground.press("q");
     playground.await_line("all members have ended");
     assert!(playground.await_end().success());
+}
+
+#[test]
+fn plus_and_minus_change_the_members_of_a_kept_cluster() {
+    let dir = Rc::new(tempfile::tempdir().expect("a directory"));
+    let mut ports = Ports::default();
+    let mut command = playground(dir.path(), &mut ports);
+    command
+        .arg("--program")
+        .arg(ferrite_testkit::ferrite_program("etcd"));
+    let mut first = Playground::run(&mut command, Rc::clone(&dir), ports);
+    let export = first.await_line("ETCDCTL_ENDPOINTS=");
+    let (_, endpoints) = export.split_once('=').expect("endpoints");
+    let await_voters = |count| {
+        eventually(&format!("{count} voters"), || {
+            let list = run(
+                &ferrite_etcdctl(),
+                &[],
+                &["--endpoints", endpoints, "member", "list"],
+                b"",
+            );
+            list.stdout.matches(", false\n").count() == count
+        });
+    };
+    first.press("+");
+    first.await_start("etcd-03");
+    await_voters(4);
+    first.press("q");
+    assert!(first.await_end().success());
+
+    let mut second = Playground::run(&mut command, dir, Ports::default());
+    second.await_line("four members on this machine");
+    let added = second.await_start("etcd-03");
+    await_voters(4);
+    second.press("-");
+    second.await_line("etcd-03 has left");
+    assert!(!lives(added) && !second.data_dir("etcd-03").exists());
+    await_voters(3);
+    // The name has left, so it comes back only by an order.
+    second.press("+");
+    await_voters(4);
+    second.press("qq");
+    second.await_end();
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::io::{BufRead as _, BufReader, Seek as _, SeekFrom};
 use serde_json::{Map, Value};
 
 use super::members::Members;
-use super::names::MEMBERS;
+use super::names::NAMES;
 use crate::console;
 
 /// Number of lines per member that are shown when the log is opened.
@@ -17,13 +17,12 @@ const TAIL_BYTES: u64 = 64 << 10;
 /// Maximum length of the fields in a shortened line, in characters.
 const FIELDS_MAX: usize = 160;
 /// The colours of the members' names: cyan, magenta and green.
-const COLOURS: [&str; MEMBERS] = ["\x1b[36m", "\x1b[35m", "\x1b[32m"];
+const COLOURS: [&str; 3] = ["\x1b[36m", "\x1b[35m", "\x1b[32m"];
 const RESET: &str = "\x1b[0m";
 
 /// The open log files.
 pub struct LogView {
-    logs: [Option<BufReader<File>>; MEMBERS],
-    names: [&'static str; MEMBERS],
+    logs: Vec<Option<BufReader<File>>>,
     colours: bool,
     raw: bool,
 }
@@ -35,10 +34,20 @@ impl LogView {
         Self {
             logs: members
                 .logs()
-                .map(|path| File::open(path).ok().map(BufReader::new)),
-            names: std::array::from_fn(|index| members.name(index)),
+                .iter()
+                .map(|path| File::open(path).ok().map(BufReader::new))
+                .collect(),
             colours: terminal && !no_colour,
             raw,
+        }
+    }
+
+    /// Opens the file of a member that was added, at its end.
+    pub fn follow_added(&mut self, members: &Members) {
+        for path in members.logs().iter().skip(self.logs.len()) {
+            let file =
+                File::open(path).and_then(|mut file| file.seek(SeekFrom::End(0)).map(|_| file));
+            self.logs.push(file.ok().map(BufReader::new));
         }
     }
 
@@ -50,7 +59,7 @@ impl LogView {
     /// Prints the last lines of each member, in the order of their times.
     pub fn print_last(&mut self) {
         let mut lines = Vec::new();
-        for index in 0..MEMBERS {
+        for index in 0..self.logs.len() {
             let Some(log) = &mut self.logs[index] else {
                 continue;
             };
@@ -76,7 +85,7 @@ impl LogView {
 
     /// Prints the lines that were written since the last call.
     pub fn print_new(&mut self) {
-        for index in 0..MEMBERS {
+        for index in 0..self.logs.len() {
             while let Some(line) = self.logs[index].as_mut().and_then(next_line) {
                 self.print(index, &line);
             }
@@ -84,11 +93,11 @@ impl LogView {
     }
 
     fn print(&self, index: usize, line: &str) {
-        let name = self.names[index];
+        let name = NAMES[index];
         let short = if self.raw { None } else { brief(line) };
         let text = short.unwrap_or_else(|| line.to_owned());
         console::line(&match self.colours {
-            true => format!("{}{name}{RESET} {text}", COLOURS[index]),
+            true => format!("{}{name}{RESET} {text}", COLOURS[index % COLOURS.len()]),
             false => format!("{name} {text}"),
         });
     }

@@ -1,4 +1,4 @@
-//! The processes of the three members: starts, stops and finds them.
+//! The processes of the members: starts, stops and finds them.
 //!
 //! A member may also be run by another program: `etcdctl drill --local` restarts the members that it stops. Such a
 //! process is found by its data directory. The members write their logs to files, so that no process holds a pipe to
@@ -13,28 +13,34 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::names::{MEMBERS, NAMES};
+use super::names::NAMES;
 use super::ports::{self, Ports};
+use super::program::Program;
 
 /// Interval between searches for members that another program has started. A search reads the command line of every
 /// process.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
-/// Token of the cluster. The members' IDs depend on it.
+/// Token of the cluster, for a server without `--join`. The members' IDs depend on it.
 const TOKEN: &str = "etcd-cluster-1";
 
 /// Deletes the members' data and the file with their ports, and nothing else in the directory.
 pub fn delete_data(dir: &Path) -> io::Result<()> {
-    for name in NAMES {
-        match std::fs::remove_dir_all(dir.join(name)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-    }
+    NAMES
+        .iter()
+        .try_for_each(|name| delete_dir(&dir.join(name)))?;
     ports::forget(dir)
+}
+
+fn delete_dir(dir: &Path) -> io::Result<()> {
+    match std::fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
 }
 
 struct Member {
     data_dir: PathBuf,
+    ports: (u16, u16),
     client_url: String,
     peer_url: String,
     child: Option<Child>,
@@ -44,35 +50,123 @@ struct Member {
     searched: Instant,
 }
 
-/// The three members.
+impl Member {
+    fn new(data_dir: PathBuf, ports: (u16, u16)) -> Self {
+        Member {
+            data_dir,
+            ports,
+            client_url: format!("http://127.0.0.1:{}", ports.0),
+            peer_url: format!("http://127.0.0.1:{}", ports.1),
+            child: None,
+            foreign: None,
+            searched: Instant::now(),
+        }
+    }
+}
+
+/// The members. They are added and removed at the end, so that each keeps its number.
 pub struct Members {
-    program: PathBuf,
-    members: [Member; MEMBERS],
+    /// The server that they run.
+    pub program: Program,
+    dir: PathBuf,
+    first_ports: Ports,
+    members: Vec<Member>,
     watchdog: Watchdog,
 }
 
 impl Members {
-    /// Describes the members, without starting them.
+    /// Describes a member for each pair in `ports`, without starting them.
     ///
     /// # Errors
     /// The watchdog cannot be started.
-    pub fn new(program: PathBuf, dir: &Path, ports: &Ports) -> io::Result<Self> {
-        let members = std::array::from_fn(|index| {
-            let (client, peer) = ports[index];
-            Member {
-                data_dir: dir.join(NAMES[index]),
-                client_url: format!("http://127.0.0.1:{client}"),
-                peer_url: format!("http://127.0.0.1:{peer}"),
-                child: None,
-                foreign: None,
-                searched: Instant::now(),
-            }
-        });
+    pub fn new(
+        program: Program,
+        dir: &Path,
+        first_ports: Ports,
+        ports: &[(u16, u16)],
+    ) -> io::Result<Self> {
+        let members = NAMES
+            .iter()
+            .zip(ports)
+            .map(|(name, ports)| Member::new(dir.join(name), *ports));
         Ok(Self {
             program,
-            members,
+            dir: dir.to_owned(),
+            first_ports,
+            members: members.collect(),
             watchdog: Watchdog::start()?,
         })
+    }
+
+    /// Number of members, running or not.
+    pub fn count(&self) -> usize {
+        self.members.len()
+    }
+
+    /// Describes one more member, without starting it.
+    ///
+    /// # Errors
+    /// There are no free ports, or they cannot be stored.
+    pub fn add(&mut self) -> io::Result<()> {
+        let mut all = self.ports();
+        let next = ports::next(&self.first_ports, &all).ok_or(io::ErrorKind::AddrInUse)?;
+        all.push(next);
+        ports::store_members(&all, &self.dir)?;
+        let data_dir = self.dir.join(NAMES[self.count()]);
+        self.members.push(Member::new(data_dir, next));
+        Ok(())
+    }
+
+    /// Kills the last member and deletes its data. It must have left the cluster.
+    ///
+    /// # Errors
+    /// The data directory cannot be changed.
+    pub fn remove_last(&mut self) -> io::Result<()> {
+        let index = self.count() - 1;
+        self.stop(index, true);
+        let member = self.members.remove(index);
+        if let Some(mut child) = member.child {
+            child.wait()?;
+        }
+        self.update_watchdog();
+        ports::store_members(&self.ports(), &self.dir)?;
+        delete_dir(&member.data_dir)
+    }
+
+    fn ports(&self) -> Vec<(u16, u16)> {
+        self.members.iter().map(|member| member.ports).collect()
+    }
+
+    /// The flags by which a member finds the others.
+    fn cluster_flags(&self) -> Vec<String> {
+        let urls: Vec<_> = self.members.iter().map(|m| &m.peer_url[..]).collect();
+        if self.program.has_join {
+            let mut flags = vec![
+                format!("--join={}", urls.join(",")),
+                format!("--cluster-size={}", self.count()),
+            ];
+            // All data directories are on this machine, so it is known whether a cluster exists.
+            let has_log = |member: &Member| member.data_dir.join("member/wal").exists();
+            if !self.members.iter().any(has_log) {
+                flags.push("--auto-init".to_owned());
+            }
+            return flags;
+        }
+        let all: Vec<_> = NAMES
+            .iter()
+            .zip(urls)
+            .map(|(name, url)| format!("{name}={url}"))
+            .collect();
+        vec![
+            format!("--initial-cluster={}", all.join(",")),
+            format!("--initial-cluster-token={TOKEN}"),
+            "--initial-cluster-state=new".to_owned(),
+        ]
+    }
+
+    /// The peer URL of a member.
+    pub fn peer_url(&self, index: usize) -> &str {
+        &self.members[index].peer_url
     }
 
     /// The name of a member.
@@ -81,13 +175,16 @@ impl Members {
     }
 
     /// The client URLs, in order.
-    pub fn endpoints(&self) -> [String; MEMBERS] {
-        std::array::from_fn(|index| self.members[index].client_url.clone())
+    pub fn endpoints(&self) -> Vec<String> {
+        self.members.iter().map(|m| m.client_url.clone()).collect()
     }
 
     /// The log files, in order.
-    pub fn logs(&self) -> [PathBuf; MEMBERS] {
-        std::array::from_fn(|index| self.members[index].data_dir.with_extension("log"))
+    pub fn logs(&self) -> Vec<PathBuf> {
+        self.members
+            .iter()
+            .map(|m| m.data_dir.with_extension("log"))
+            .collect()
     }
 
     /// Whether a process runs this member.
@@ -98,7 +195,7 @@ impl Members {
 
     /// Whether any member is running.
     pub fn any_running(&self) -> bool {
-        (0..MEMBERS).any(|index| self.is_running(index))
+        (0..self.count()).any(|index| self.is_running(index))
     }
 
     /// Starts a member and returns its process ID.
@@ -106,24 +203,15 @@ impl Members {
     /// # Errors
     /// The program or the log file cannot be opened.
     pub fn start(&mut self, index: usize) -> io::Result<u32> {
-        let all: Vec<String> = self
-            .members
-            .iter()
-            .zip(NAMES)
-            .map(|(member, name)| format!("{name}={}", member.peer_url))
-            .collect();
+        let cluster_flags = self.cluster_flags();
         let log = File::options()
             .append(true)
             .create(true)
             .open(&self.logs()[index])?;
         let member = &mut self.members[index];
-        let mut command = Command::new(&self.program);
-        for (name, _) in std::env::vars_os() {
-            if name.as_encoded_bytes().starts_with(b"ETCD_") {
-                command.env_remove(name);
-            }
-        }
-        let child = command
+        let child = self
+            .program
+            .command()
             .args([
                 format!("--name={}", NAMES[index]),
                 data_dir_flag(&member.data_dir),
@@ -131,15 +219,10 @@ impl Members {
                 format!("--initial-advertise-peer-urls={}", member.peer_url),
                 format!("--listen-client-urls={}", member.client_url),
                 format!("--advertise-client-urls={}", member.client_url),
-                format!("--initial-cluster={}", all.join(",")),
-                format!("--initial-cluster-token={TOKEN}"),
-                "--initial-cluster-state=new".to_owned(),
             ])
-            .stdin(Stdio::null())
+            .args(cluster_flags)
             .stdout(log.try_clone()?)
             .stderr(log)
-            // A process group of its own, so that Ctrl-C reaches only this program, which then stops the members.
-            .process_group(0)
             .spawn()?;
         let id = child.id();
         member.child = Some(child);
@@ -160,12 +243,12 @@ impl Members {
 
     /// Stops all members with SIGTERM.
     pub fn stop_all(&self) {
-        (0..MEMBERS).for_each(|index| self.stop(index, false));
+        (0..self.count()).for_each(|index| self.stop(index, false));
     }
 
     /// Kills all members that still run, and waits for them.
     pub fn kill_all(&mut self) {
-        (0..MEMBERS).for_each(|index| self.stop(index, true));
+        (0..self.count()).for_each(|index| self.stop(index, true));
         for member in &mut self.members {
             member.foreign = None;
             if let Some(mut child) = member.child.take() {

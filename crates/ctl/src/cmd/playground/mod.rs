@@ -2,11 +2,14 @@
 //!
 //! One loop owns the members ([`members`]) and acts on keys, signals and the members' answers ([`status`]). On a
 //! terminal it keeps a short status up to date ([`view`], [`terminal`]); elsewhere it prints a line for each event.
+//! [`resize`] gives the cluster its orders when the user adds or removes a member.
 
 mod log_view;
 mod members;
 mod names;
 mod ports;
+mod program;
+mod resize;
 mod status;
 mod terminal;
 mod view;
@@ -16,14 +19,17 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use ferrite_cli::flags::ParsedFlags;
+use ferrite_client::{Status, last_failure};
+use tokio::task::JoinSet;
 
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::key_input::CTRL_C;
 use log_view::LogView;
 use members::Members;
-use names::MEMBERS;
-use status::MemberStatus;
+use names::NAMES;
+use program::Program;
+use resize::Change;
 use terminal::{Event, Terminal};
 use view::View;
 
@@ -152,9 +158,12 @@ pub async fn run(plan: Plan) -> Result<(), Failure> {
     if plan.fresh {
         members::delete_data(&data.path).map_err(|error| failed("delete the old data", error))?;
     }
-    let ports = ports::choose(plan.base_port, &data.path)
+    let first = ports::choose(plan.base_port, &data.path)
         .map_err(|message| Failure::new(exit::ERROR, message))?;
-    let mut members = Members::new(plan.program, &data.path, &ports)
+    let ports = ports::of_members(&first, &data.path)
+        .map_err(|message| Failure::new(exit::ERROR, message))?;
+    let program = Program::inspect(plan.program).await;
+    let mut members = Members::new(program, &data.path, first, &ports)
         .map_err(|error| failed("start the members", error))?;
     let mut terminal = Terminal::open().map_err(|error| failed("use the terminal", error))?;
     let mut playground = Playground {
@@ -165,14 +174,17 @@ pub async fn run(plan: Plan) -> Result<(), Failure> {
         log: None,
         note: String::new(),
         kill: false,
+        wanted: members.count(),
+        change: JoinSet::new(),
     };
     playground.greet();
-    for index in 0..MEMBERS {
+    for index in 0..members.count() {
         playground.start(&mut members, index);
     }
     let mut answers = status::poll(members.endpoints());
     let mut tick = tokio::time::interval(TICK);
     loop {
+        playground.begin_change(&members);
         playground.draw(&members, &mut terminal);
         tokio::select! {
             event = terminal.next() => match event {
@@ -181,6 +193,11 @@ pub async fn run(plan: Plan) -> Result<(), Failure> {
                 Event::Key(_) | Event::Redraw => {}
             },
             Some(status) = answers.recv() => playground.status = status,
+            Some(Ok(change)) = playground.change.join_next() => {
+                playground.finish_change(&mut members, change);
+                playground.view = View::new(&members, &data.path, data.temporary);
+                answers = status::poll(members.endpoints());
+            }
             _ = tick.tick() => playground.notice_ended(&mut members),
         }
     }
@@ -192,7 +209,7 @@ pub async fn run(plan: Plan) -> Result<(), Failure> {
 /// The state of the user interface.
 struct Playground {
     view: View,
-    status: [Option<MemberStatus>; MEMBERS],
+    status: status::Answers,
     /// Whether standard output is a terminal, on which the status is kept up to date.
     screen: bool,
     /// Whether log lines are shown as the members wrote them.
@@ -203,6 +220,10 @@ struct Playground {
     note: String,
     /// Whether `k` was pressed last, so that a digit kills a member.
     kill: bool,
+    /// The number of members that the user has asked for.
+    wanted: usize,
+    /// The step towards that number that the cluster works on, if any.
+    change: JoinSet<Result<Change, Status>>,
 }
 
 impl Playground {
@@ -233,7 +254,15 @@ impl Playground {
     fn press(&mut self, members: &mut Members, terminal: &mut Terminal, key: u8) -> bool {
         let kill = std::mem::take(&mut self.kill);
         match key {
-            b'1'..=b'3' => self.toggle(members, usize::from(key - b'1'), kill),
+            b'1'..=b'9' if usize::from(key - b'1') < members.count() => {
+                self.toggle(members, usize::from(key - b'1'), kill)
+            }
+            b'+' | b'-' if !members.program.has_join => {
+                self.say("+ and - need a server with the flag --join".to_owned())
+            }
+            b'+' if self.wanted < NAMES.len() => self.wanted += 1,
+            b'-' if self.wanted > 1 => self.wanted -= 1,
+            b'+' | b'-' => self.say(format!("a cluster has 1 to {} members", NAMES.len())),
             b'k' | b'K' => {
                 self.kill = true;
                 self.note = "k: press the number of the member to kill".to_owned();
@@ -253,6 +282,49 @@ impl Playground {
             _ => {}
         }
         true
+    }
+
+    fn begin_change(&mut self, members: &Members) {
+        let count = members.count();
+        if !self.change.is_empty() || self.wanted == count {
+            return;
+        }
+        if self.wanted > count {
+            self.say(format!("adding {}", members.name(count)));
+            self.change.spawn(resize::grow(members));
+        } else {
+            self.say(format!("removing {}", members.name(count - 1)));
+            self.change.spawn(resize::shrink(members));
+        }
+    }
+
+    fn finish_change(&mut self, members: &mut Members, change: Result<Change, Status>) {
+        let count = members.count();
+        let done = match change {
+            Ok(Change::Admitted) => members
+                .add()
+                .map(|()| self.start(members, count))
+                .map_err(|error| error.to_string()),
+            Ok(Change::Left) => {
+                let removed = members.remove_last();
+                self.say(format!("{} has left", members.name(count - 1)));
+                removed.map_err(|error| error.to_string())
+            }
+            Err(status) => {
+                Err(last_failure(&status).unwrap_or_else(|| status.message().to_owned()))
+            }
+        };
+        if let Err(why) = done {
+            self.wanted = members.count();
+            self.say(format!(
+                "cannot change the members: {}",
+                super::printable(&why)
+            ));
+        }
+        self.status.truncate(members.count());
+        if let Some(log) = &mut self.log {
+            log.follow_added(members);
+        }
     }
 
     fn close_log(&mut self, terminal: &mut Terminal) {
@@ -288,7 +360,9 @@ impl Playground {
     fn notice_ended(&mut self, members: &mut Members) {
         for (index, how) in members.reap() {
             let name = members.name(index);
-            self.status[index] = None;
+            if let Some(status) = self.status.get_mut(index) {
+                *status = None;
+            }
             self.say(format!(
                 "{name} has ended ({how}); key {} starts it",
                 index + 1

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::names::{MEMBERS, NAMES};
 
-/// Client and peer port of each member.
+/// Client and peer port of each of the first three members.
 pub type Ports = [(u16, u16); MEMBERS];
 
 /// The default ports, which are those of etcd's example cluster with three members.
@@ -14,6 +14,8 @@ const USUAL: Ports = [(2379, 2380), (22379, 22380), (32379, 32380)];
 pub const BASE_MAX: u16 = 65_530;
 /// The file in the data directory that stores the ports.
 const FILE: &str = "ports";
+/// The file that stores the ports of all members after one was added or removed.
+const RESIZED_FILE: &str = "members";
 
 /// Chooses the members' ports and stores them in the data directory. Ports that are already stored there are used
 /// again. Otherwise the ports start at `base`. Without `base` they are the default ports or, if one of these is in use,
@@ -40,30 +42,68 @@ pub fn choose(base: Option<u16>, data_dir: &Path) -> Result<Ports, String> {
         (None, None) if has_data(data_dir) || all(&USUAL).all(is_free) => USUAL,
         (None, None) => free().ok_or("there are no free ports on 127.0.0.1")?,
     };
-    if let Some(port) = all(&ports).find(|port| !is_free(*port)) {
-        return Err(format!(
-            "port {port} on 127.0.0.1 is in use: end the program that listens there, or choose other ports with --base-port and another --data-dir"
-        ));
-    }
-    let text: Vec<String> = all(&ports).map(|port| port.to_string()).collect();
-    std::fs::write(&file, text.join(" ") + "\n")
+    check_free(&ports)?;
+    std::fs::write(&file, to_text(&ports))
         .map_err(|error| format!("{}: {error}", file.display()))?;
     Ok(ports)
 }
 
 /// Deletes the stored ports of a data directory.
 pub fn forget(data_dir: &Path) -> std::io::Result<()> {
-    match std::fs::remove_file(data_dir.join(FILE)) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
+    [FILE, RESIZED_FILE].into_iter().try_for_each(|file| {
+        match std::fs::remove_file(data_dir.join(file)) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    })
+}
+
+/// Returns the ports of the members that a data directory has: `first`, unless members were added or removed.
+///
+/// # Errors
+/// Returns a message for the user if a port is in use.
+pub fn of_members(first: &Ports, data_dir: &Path) -> Result<Vec<(u16, u16)>, String> {
+    let text = std::fs::read_to_string(data_dir.join(RESIZED_FILE)).unwrap_or_default();
+    let kept = parse_pairs(&text).filter(|ports| (1..=NAMES.len()).contains(&ports.len()));
+    let ports = kept.unwrap_or_else(|| first.to_vec());
+    check_free(&ports)?;
+    Ok(ports)
+}
+
+/// Stores the ports for [`of_members`].
+pub fn store_members(ports: &[(u16, u16)], data_dir: &Path) -> std::io::Result<()> {
+    std::fs::write(data_dir.join(RESIZED_FILE), to_text(ports))
+}
+
+/// Chooses the ports of the member after those in `used`. The ports of a stopped member are free, but not available.
+pub fn next(first: &Ports, used: &[(u16, u16)]) -> Option<(u16, u16)> {
+    let is_unused =
+        |(client, peer): &(u16, u16)| all(used).all(|port| port != *client && port != *peer);
+    first
+        .get(used.len())
+        .copied()
+        .or_else(|| free()?.into_iter().find(is_unused))
+}
+
+fn check_free(ports: &[(u16, u16)]) -> Result<(), String> {
+    match all(ports).find(|port| !is_free(*port)) {
+        Some(port) => Err(format!(
+            "port {port} on 127.0.0.1 is in use: end the program that listens there, or choose other ports with --base-port and another --data-dir"
+        )),
+        None => Ok(()),
     }
+}
+
+fn to_text(ports: &[(u16, u16)]) -> String {
+    let words: Vec<String> = all(ports).map(|port| port.to_string()).collect();
+    words.join(" ") + "\n"
 }
 
 fn has_data(data_dir: &Path) -> bool {
     NAMES.iter().any(|name| data_dir.join(name).exists())
 }
 
-fn all(ports: &Ports) -> impl Iterator<Item = u16> {
+fn all(ports: &[(u16, u16)]) -> impl Iterator<Item = u16> {
     ports.iter().flat_map(|(client, peer)| [*client, *peer])
 }
 
@@ -73,12 +113,16 @@ fn from_base(base: u16) -> Ports {
 }
 
 fn parse(text: &str) -> Option<Ports> {
+    parse_pairs(text)?.try_into().ok()
+}
+
+fn parse_pairs(text: &str) -> Option<Vec<(u16, u16)>> {
     let ports: Vec<u16> = text
         .split_whitespace()
         .map(|word| word.parse().ok())
         .collect::<Option<_>>()?;
-    match ports[..] {
-        [a, b, c, d, e, f] => Some([(a, b), (c, d), (e, f)]),
+    match ports.as_chunks() {
+        (pairs, []) => Some(pairs.iter().map(|&[client, peer]| (client, peer)).collect()),
         _ => None,
     }
 }

@@ -5,8 +5,6 @@ use std::time::Duration;
 use ferrite_client::{Client, Config, pb};
 use tokio::sync::mpsc;
 
-use super::names::MEMBERS;
-
 /// Time between two polls.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Time limit for a member's answer.
@@ -17,6 +15,8 @@ const LIMIT: Duration = Duration::from_secs(1);
 pub struct MemberStatus {
     /// Whether the member is the leader.
     pub leads: bool,
+    /// Whether the member has no vote.
+    pub is_learner: bool,
     /// Whether the member knows a leader.
     pub has_leader: bool,
     /// The current revision of its store.
@@ -26,24 +26,30 @@ pub struct MemberStatus {
 }
 
 /// The status of each member; `None` for a member that does not answer.
-pub type Answers = [Option<MemberStatus>; MEMBERS];
+pub type Answers = Vec<Option<MemberStatus>>;
 
-/// Starts to poll the members. The receiver gets the result of each poll.
-pub fn poll(endpoints: [String; MEMBERS]) -> mpsc::Receiver<Answers> {
+/// Starts to poll the members. The receiver gets the result of each poll, and dropping it ends the polls.
+pub fn poll(endpoints: Vec<String>) -> mpsc::Receiver<Answers> {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
-        let [a, b, c] = endpoints.map(|endpoint| {
-            let mut config = Config::new([endpoint]);
-            config.call_timeout = Some(LIMIT);
-            Client::new(config).ok()
-        });
+        let clients: Vec<_> = endpoints
+            .into_iter()
+            .map(|endpoint| {
+                let mut config = Config::new([endpoint]);
+                config.call_timeout = Some(LIMIT);
+                Client::new(config).ok()
+            })
+            .collect();
         loop {
-            let (a, b, c) = tokio::join!(
-                fetch_status(a.as_ref()),
-                fetch_status(b.as_ref()),
-                fetch_status(c.as_ref())
-            );
-            if sender.send([a, b, c]).await.is_err() {
+            let calls: Vec<_> = clients
+                .iter()
+                .map(|client| tokio::spawn(fetch_status(client.clone())))
+                .collect();
+            let mut answers = Vec::new();
+            for call in calls {
+                answers.push(call.await.ok().flatten());
+            }
+            if sender.send(answers).await.is_err() {
                 return;
             }
             tokio::time::sleep(INTERVAL).await;
@@ -52,7 +58,7 @@ pub fn poll(endpoints: [String; MEMBERS]) -> mpsc::Receiver<Answers> {
     receiver
 }
 
-async fn fetch_status(client: Option<&Client>) -> Option<MemberStatus> {
+async fn fetch_status(client: Option<Client>) -> Option<MemberStatus> {
     let mut maintenance = client?.maintenance();
     let asked = maintenance.status(pb::StatusRequest {});
     // Limits the whole call, including the response body.
@@ -61,6 +67,7 @@ async fn fetch_status(client: Option<&Client>) -> Option<MemberStatus> {
     let header = status.header.unwrap_or_default();
     Some(MemberStatus {
         leads: status.leader != 0 && status.leader == header.member_id,
+        is_learner: status.is_learner,
         has_leader: status.leader != 0,
         revision: header.revision,
         size: u64::try_from(status.db_size).unwrap_or_default(),

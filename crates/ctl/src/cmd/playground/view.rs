@@ -3,17 +3,22 @@
 use std::path::Path;
 
 use super::members::Members;
-use super::names::MEMBERS;
+use super::names::NAMES;
 use super::status::MemberStatus;
 use crate::go_text;
 
 const KEYS: &str = "keys: 1 2 3 stop or start a member · k1 k2 k3 kill it · l log · q ends all";
+const RESIZE_KEYS: &str = "      + adds a member · - removes the last one";
+const COUNTS: [&str; NAMES.len()] = [
+    "one", "two", "three", "four", "five", "six", "seven", "eight", "nine",
+];
 
-/// The parts of the text that do not change.
+/// The parts of the text that change only with the number of members.
 #[derive(Debug)]
 pub struct View {
     place: String,
     usage: String,
+    keys: String,
 }
 
 impl View {
@@ -30,8 +35,14 @@ impl View {
             ""
         };
         Self {
+            keys: match members.program.has_join {
+                true => format!("{KEYS}\n{RESIZE_KEYS}"),
+                false => KEYS.to_owned(),
+            },
             place: format!(
-                "three members on this machine; data in {}{end}",
+                "{} member{} on this machine; data in {}{end}",
+                COUNTS[members.count() - 1],
+                if members.count() == 1 { "" } else { "s" },
                 data_dir.display()
             ),
             usage: format!(
@@ -44,28 +55,26 @@ impl View {
 
     /// The text that is printed once if standard output is not a terminal.
     pub fn greeting(&self) -> String {
-        format!("{}\n{}\n{KEYS}", self.place, self.usage)
+        format!("{}\n{}\n{}", self.place, self.usage, self.keys)
     }
 
     /// The whole text, with the current state.
-    pub fn text(
-        &self,
-        members: &Members,
-        status: &[Option<MemberStatus>; MEMBERS],
-        note: &str,
-    ) -> String {
+    pub fn text(&self, members: &Members, status: &[Option<MemberStatus>], note: &str) -> String {
         let mut lines = vec![self.place.clone(), String::new()];
-        for (index, (url, status)) in members.endpoints().iter().zip(status).enumerate() {
+        for (index, url) in members.endpoints().iter().enumerate() {
             lines.push(format!(
                 "  {}  {}  {url:<24}  {}",
                 index + 1,
                 members.name(index),
-                state(members.is_running(index), *status)
+                state(
+                    members.is_running(index),
+                    status.get(index).copied().flatten()
+                )
             ));
         }
         lines.push(String::new());
         lines.extend(self.usage.lines().map(str::to_owned));
-        lines.extend([String::new(), KEYS.to_owned(), note.to_owned()]);
+        lines.extend([String::new(), self.keys.clone(), note.to_owned()]);
         lines.join("\n")
     }
 }
@@ -77,6 +86,9 @@ fn state(running: bool, status: Option<MemberStatus>) -> String {
         (true, Some(status)) => {
             let role = match status {
                 MemberStatus { leads: true, .. } => "leader",
+                MemberStatus {
+                    is_learner: true, ..
+                } => "learner",
                 MemberStatus {
                     has_leader: true, ..
                 } => "follower",
@@ -115,6 +127,7 @@ mod tests {
     fn member_state_combines_process_state_and_status() {
         let status = MemberStatus {
             leads: false,
+            is_learner: false,
             has_leader: true,
             revision: 7,
             size: 20_480,
