@@ -2,6 +2,7 @@
 
 mod chromium;
 mod insight;
+mod joining;
 mod objects;
 mod support;
 

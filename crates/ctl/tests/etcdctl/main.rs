@@ -9,6 +9,7 @@ mod discovery;
 mod drill;
 mod endpoint;
 mod kubernetes;
+mod lifecycle;
 mod lock;
 mod maintenance;
 mod mirror;

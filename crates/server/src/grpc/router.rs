@@ -19,6 +19,7 @@ use ferrite_proto::etcdserverpb::lease_server::LeaseServer;
 use ferrite_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use ferrite_proto::etcdserverpb::watch_server::WatchServer;
 use ferrite_proto::ferritepb::insight_server::InsightServer;
+use ferrite_proto::ferritepb::lifecycle_server::LifecycleServer;
 use ferrite_proto::grpc_health_v1::health_server::HealthServer;
 use ferrite_proto::v3electionpb::election_server::ElectionServer;
 use ferrite_proto::v3lockpb::lock_server::LockServer;
@@ -40,6 +41,7 @@ use crate::grpc::services::insight::{Activity, InsightService};
 use crate::grpc::services::kv::KvService;
 use crate::grpc::services::leader::LeaderLost;
 use crate::grpc::services::lease::LeaseService;
+use crate::grpc::services::lifecycle::LifecycleService;
 use crate::grpc::services::lock::LockService;
 use crate::grpc::services::maintenance::MaintenanceService;
 use crate::grpc::services::traced::Traced;
@@ -84,6 +86,7 @@ const SERVICES: &[&str] = &[
     "v3lockpb.Lock",
     "v3electionpb.Election",
     "ferritepb.Insight",
+    "ferritepb.Lifecycle",
 ];
 
 /// The services that create a span for each call.
@@ -133,6 +136,7 @@ pub struct Services {
     lock: LockServer<LockService>,
     election: ElectionServer<ElectionService>,
     insight: InsightServer<InsightService>,
+    lifecycle: LifecycleServer<LifecycleService>,
     /// For traced requests; `None` if tracing is disabled.
     traced: Option<TracedServices>,
     receive_max: usize,
@@ -206,6 +210,7 @@ impl Services {
             lock: server!(LockServer, lock, max),
             election: server!(ElectionServer, election, max),
             insight: server!(InsightServer, insight, max),
+            lifecycle: server!(LifecycleServer, LifecycleService { member: member() }, max),
             load: parts.activity.load.add_thread(),
             traced: parts.tracer.as_ref().map(|_| {
                 (
@@ -325,6 +330,7 @@ impl Services {
             ("v3lockpb.Lock", _) => self.lock.clone().call(request),
             ("v3electionpb.Election", _) => self.election.clone().call(request),
             ("ferritepb.Insight", _) => self.insight.clone().call(request),
+            ("ferritepb.Lifecycle", _) => self.lifecycle.clone().call(request),
             _ => return None,
         })
     }

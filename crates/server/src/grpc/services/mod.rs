@@ -13,6 +13,7 @@ pub mod kv;
 mod large_events;
 pub mod leader;
 pub mod lease;
+pub mod lifecycle;
 pub mod lock;
 pub mod lock_queue;
 mod long_reads;
