@@ -10,6 +10,7 @@ mod memory_limit;
 mod package;
 mod page_sizes;
 mod previous_version;
+mod scale;
 
 use std::path::PathBuf;
 
