@@ -15,7 +15,7 @@ use ferrite_membership::{Cluster, Member};
 use crate::answer::Request;
 use crate::orders::Orders;
 use crate::rejoin::{Change, Facts};
-use crate::succession::are_related;
+use crate::succession::{are_related, awaits_removal, is_vacated};
 
 /// The removal of a member that may return by itself.
 pub(super) fn displace(id: u64) -> Change {
@@ -67,6 +67,11 @@ pub enum Refusal {
     /// The cluster cannot do without the member.
     #[error("the other voters would be no healthy quorum: {0} of {1} are healthy")]
     NoQuorum(usize, usize),
+    /// Its other entry would bring it back.
+    #[error(
+        "the member is rejoining, and has two entries; wait, or stop it and remove both with etcdctl member remove"
+    )]
+    Rejoining,
     /// The member has the only vote.
     #[error("the last voter cannot leave")]
     LastVoter,
@@ -128,6 +133,12 @@ pub fn leave(facts: &Facts<'_>, id: u64) -> Result<Step, Refusal> {
         .collect();
     let healthy = || rest.iter().copied().filter(|id| facts.is_healthy(*id));
     match rest.len() {
+        _ if awaits_removal(facts.cluster, id)
+            || (is_vacated(member)
+                && facts.cluster.learners().any(|it| are_related(it.id, id))) =>
+        {
+            return Err(Refusal::Rejoining);
+        }
         _ if member.is_learner => {}
         0 => return Err(Refusal::LastVoter),
         _ if facts.is_corrupt => return Err(Refusal::Corrupt),

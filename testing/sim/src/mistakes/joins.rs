@@ -314,9 +314,11 @@ impl Site {
         self.ordered.ignores_routes = false;
         (0..60).try_for_each(|_| self.step())?;
         self.become_whole("a copy")?;
-        for at in [*original, spare] {
-            if !self.is_listed(at) {
-                self.mount(at, None);
+        for (at, is_listed) in [*original, spare].map(|at| (at, self.is_listed(at))) {
+            match is_listed {
+                // Both have published their names under this ID.
+                true => self.stop(at, 0),
+                false => drop(self.mount(at, None)),
             }
         }
         Ok(())

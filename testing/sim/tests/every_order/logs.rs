@@ -127,3 +127,13 @@ impl Logs {
         log == prefix
     }
 }
+
+/// What a leader does by this change.
+pub fn name_of(change: &Change) -> &'static str {
+    match change {
+        Change::Move(..) => "moves a voter",
+        Change::Add(_) => "adds a learner",
+        Change::Remove(..) => "removes a member",
+        Change::Promote(_) => "promotes a learner",
+    }
+}

@@ -3,15 +3,22 @@
 //! The decisions are those of `ferrite-lifecycle`. Raft is abstract: any member whose log is not shorter than those of a quorum can
 //! commit an entry on that quorum, and takes any log of the same cluster ID for a copy of its own. Each step may reach any subset
 //! of the members, which stands for kills and partitions. `FERRITE_MODEL_FAULTS` sets the number of faults.
+//! [`bootstrap`], [`admission`] and [`copies`] are the models of members with `--join`.
 #![allow(clippy::print_stdout)] // the number of states shows what a run has covered
 
+mod admission;
+mod bootstrap;
+mod copies;
 mod logs;
 mod search;
 mod state;
 mod steps;
 
-use search::check;
-use state::Scenario;
+use admission::Admissions;
+use bootstrap::Bootstrap;
+use copies::{Beginning, Copies};
+use search::{System, check};
+use state::{Model, Scenario};
 
 const THREE: Scenario = Scenario {
     members: 3,
@@ -32,13 +39,72 @@ const MANUAL: Scenario = Scenario {
     ..THREE
 };
 
-fn holds(scenario: Scenario) {
-    let faults =
-        std::env::var("FERRITE_MODEL_FAULTS").map_or(1, |text| text.parse().expect("a number"));
-    match check(scenario, faults) {
-        Ok(states) => println!("{scenario:?}, {faults} faults: {states} states"),
-        Err(trace) => panic!("{scenario:?}: {trace}"),
+fn faults() -> usize {
+    std::env::var("FERRITE_MODEL_FAULTS").map_or(1, |text| text.parse().expect("a number"))
+}
+
+fn holds_for(name: &str, model: impl System, faults: usize) {
+    match check(model, faults) {
+        Ok(states) => println!("{name}, {faults} faults: {states} states"),
+        Err(trace) => panic!("{name}: {trace}"),
     }
+}
+
+fn holds(scenario: Scenario) {
+    holds_for(&format!("{scenario:?}"), Model::new(scenario), faults());
+}
+
+fn empty_members(size: usize) -> Bootstrap {
+    Bootstrap {
+        machines: size + 1,
+        size,
+        plans: Vec::new(),
+    }
+}
+
+#[test]
+fn orders_to_bootstrap_give_one_cluster() {
+    (2..=3).for_each(|size| {
+        holds_for(
+            &format!("init of {size}"),
+            empty_members(size),
+            faults() + 1,
+        )
+    });
+}
+
+#[test]
+fn members_join_leave_and_replace_others_without_harm() {
+    // Each fault multiplies the states by about fifty, and a growing cluster begins with many.
+    for (voters, fewer) in [(1, 2), (3, 1)] {
+        holds_for(
+            &format!("joins of {voters}"),
+            Admissions::new(voters),
+            faults().saturating_sub(fewer).max(1),
+        );
+    }
+}
+
+#[test]
+fn a_copy_of_a_disk_at_another_address_costs_no_write() {
+    for beginning in [
+        Beginning::ThreeVoters,
+        Beginning::AllHaveMoved,
+        Beginning::TwoVotersAndALearner,
+    ] {
+        holds_for(
+            &format!("{beginning:?}"),
+            Copies::new(beginning),
+            (faults() + 1).min(4),
+        );
+    }
+}
+
+#[cfg(feature = "mutations")]
+fn finds<S: System>(bug: &'static str, model: impl Fn() -> S) {
+    ferrite_injected_bugs::enable(Some(bug));
+    let trace = (1..=4).find_map(|faults| check(model(), faults).err());
+    println!("{bug}: {}", trace.expect(bug));
 }
 
 #[test]
@@ -75,8 +141,19 @@ fn the_checker_finds_each_injected_bug() {
         ("replacement-is-final", THREE),
         ("force-is-repeated", THREE),
     ] {
-        ferrite_injected_bugs::enable(Some(bug));
-        let trace = (1..=3).find_map(|faults| check(scenario, faults).err());
-        println!("{bug}: {}", trace.expect(bug));
+        finds(bug, || Model::new(scenario));
     }
+    finds("bootstrap-without-promises", || empty_members(2));
+    finds("silence-ends-promise", || empty_members(2));
+    finds("replace-before-catch-up", || Admissions::new(3));
+    finds("leave-without-quorum", || Admissions::new(3));
+    finds("leaver-returns", || Admissions::new(3));
+    finds("grow-to-two", || Admissions::new(1));
+    finds("mover-counts-at-once", || {
+        Copies::new(Beginning::ThreeVoters)
+    });
+    finds("old-address-counts", || Copies::new(Beginning::ThreeVoters));
+    finds("two-movers-ignore-third", || {
+        Copies::new(Beginning::TwoVotersAndALearner)
+    });
 }

@@ -1,14 +1,55 @@
 //! Visits every state, those with fewer faults first.
 
 use std::collections::HashMap;
+use std::hash::Hash;
 use std::rc::Rc;
 
-use crate::state::{Model, Scenario, State};
-use crate::steps::Action;
+/// A step: the machine that takes it, and what it does.
+pub type Action = (usize, &'static str);
+
+/// The states that follow one.
+pub struct Successors<State> {
+    pub automatic: Vec<(Action, State)>,
+    pub faults: Vec<(Action, State)>,
+}
+
+impl<State> Default for Successors<State> {
+    fn default() -> Self {
+        Successors {
+            automatic: Vec::new(),
+            faults: Vec::new(),
+        }
+    }
+}
+
+/// A model whose states are searched.
+pub trait System {
+    type State: Eq + Hash;
+
+    fn first_state(&mut self) -> Self::State;
+    /// Returns the next states, or the harm that a step does.
+    fn successors(&mut self, state: &Self::State) -> Result<Successors<Self::State>, String>;
+    fn is_whole(&self, state: &Self::State) -> bool;
+    /// Whether automatic steps must lead from here to a whole state.
+    fn must_heal(&self, state: &Self::State) -> bool;
+}
+
+pub fn require(holds: bool, at: usize, harm: &str) -> Result<(), String> {
+    holds.then_some(()).ok_or_else(|| format!("m{at} {harm}"))
+}
+
+/// The subsets of `count` machines that contain the machine `at`.
+pub fn subsets(count: usize, at: usize) -> impl Iterator<Item = Vec<usize>> {
+    let sets = (0..1 << count).filter(move |set: &u8| set & 1 << at != 0);
+    sets.map(move |set| (0..count).filter(|it| set & 1 << it != 0).collect())
+}
 
 /// Returns the number of states, or the steps that lead to harm or to a cluster that should heal and cannot.
-pub fn check(scenario: Scenario, faults: usize) -> Result<usize, String> {
-    let (mut model, mut graph) = (Model::new(scenario), Graph::default());
+pub fn check(mut model: impl System, faults: usize) -> Result<usize, String> {
+    let mut graph = Graph {
+        nodes: Vec::new(),
+        numbers: HashMap::new(),
+    };
     graph.insert(model.first_state(), None);
     let mut next = 0;
     for faults_left in (0..=faults).rev() {
@@ -44,7 +85,7 @@ pub fn check(scenario: Scenario, faults: usize) -> Result<usize, String> {
     }
 }
 
-struct Node {
+struct Node<State> {
     state: Rc<State>,
     /// The state and the step by which it was first reached.
     cause: Option<(usize, Action)>,
@@ -52,13 +93,12 @@ struct Node {
     predecessors: Vec<usize>,
 }
 
-#[derive(Default)]
-struct Graph {
-    nodes: Vec<Node>,
+struct Graph<State> {
+    nodes: Vec<Node<State>>,
     numbers: HashMap<Rc<State>, usize>,
 }
 
-impl Graph {
+impl<State: Eq + Hash> Graph<State> {
     fn insert(&mut self, state: State, cause: Option<(usize, Action)>) -> usize {
         *self
             .numbers

@@ -84,7 +84,7 @@ impl Model {
     }
 
     /// A cluster in which every member has published itself.
-    pub fn first_state(&mut self) -> State {
+    pub fn published_cluster(&mut self) -> State {
         let members = self.flags[0]
             .listed
             .members
@@ -206,7 +206,7 @@ impl Model {
     }
 
     /// Whether every machine runs a voter with the same log.
-    pub fn is_whole(&self, state: &State) -> bool {
+    pub fn do_all_vote(&self, state: &State) -> bool {
         state.committed.iter().any(|log| {
             let cluster = &self.logs[*log].cluster;
             let votes = |disk: Disk| {
@@ -221,7 +221,7 @@ impl Model {
     }
 
     /// Whether the cluster must become whole without an operator: all are restored, or a sound quorum has the only history in sight.
-    pub fn must_heal(&self, state: &State) -> bool {
+    pub fn needs_no_operator(&self, state: &State) -> bool {
         let running = || state.machines.iter().filter_map(Machine::running);
         let has_quorum = |log: &LogId| {
             let cluster = &self.logs[*log].cluster;

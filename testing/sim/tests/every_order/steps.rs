@@ -8,24 +8,12 @@ use ferrite_lifecycle::rejoin::{self, Change, Facts, Link};
 use ferrite_lifecycle::start::{self, Directory, Removal, Step};
 use ferrite_lifecycle::succession::real_urls;
 
-use crate::logs::{BOOTSTRAPPED, Entry, FOREIGN, JOINED, LogId, RESTORED};
+use crate::logs::{BOOTSTRAPPED, Entry, FOREIGN, JOINED, LogId, RESTORED, name_of};
+use crate::search::{self, System, require};
 use crate::state::{Disk, Machine, Model, State};
 
-/// A step: the machine that takes it, and what it does.
-pub type Action = (usize, &'static str);
-
-/// The states that follow one.
-#[derive(Default)]
-pub struct Successors {
-    pub automatic: Vec<(Action, State)>,
-    pub faults: Vec<(Action, State)>,
-}
-
+type Successors = search::Successors<State>;
 type Outcome = Result<(), String>;
-
-fn require(holds: bool, at: usize, harm: &str) -> Outcome {
-    holds.then_some(()).ok_or_else(|| format!("m{at} {harm}"))
-}
 
 fn with(state: &State, at: usize, change: impl FnOnce(&mut Machine)) -> State {
     let mut next = state.clone();
@@ -39,8 +27,22 @@ fn with_disk(state: &State, at: usize, disk: Disk) -> State {
     })
 }
 
-impl Model {
-    pub fn successors(&mut self, state: &State) -> Result<Successors, String> {
+impl System for Model {
+    type State = State;
+
+    fn first_state(&mut self) -> State {
+        self.published_cluster()
+    }
+
+    fn is_whole(&self, state: &State) -> bool {
+        self.do_all_vote(state)
+    }
+
+    fn must_heal(&self, state: &State) -> bool {
+        self.needs_no_operator(state)
+    }
+
+    fn successors(&mut self, state: &State) -> Result<Successors, String> {
         let (mut out, members) = (Successors::default(), self.scenario.members);
         for at in 0..members {
             self.faults(state, at, &mut out);
@@ -65,7 +67,9 @@ impl Model {
         }
         Ok(out)
     }
+}
 
+impl Model {
     fn faults(&self, state: &State, at: usize, out: &mut Successors) {
         let Machine { disk, hidden, .. } = state.machines[at];
         let lost = |disk| Disk {
@@ -279,12 +283,7 @@ impl Model {
             return Ok(());
         }
         for change in self.changes(state, (at, own), &group)? {
-            let name = match &change {
-                Change::Move(..) => "moves a voter",
-                Change::Add(_) => "adds a learner",
-                Change::Remove(..) => "removes a member",
-                Change::Promote(_) => "promotes a learner",
-            };
+            let name = name_of(&change);
             out.automatic.push((
                 (at, name),
                 self.commit(state, (at, own), &group, &Entry::Change(change))?

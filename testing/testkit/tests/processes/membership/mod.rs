@@ -1,5 +1,6 @@
 //! Bootstrap and membership changes.
 
+mod by_join;
 mod discovery_service;
 mod dns_bootstrap;
 mod joining;

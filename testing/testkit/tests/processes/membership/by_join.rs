@@ -1,0 +1,433 @@
+//! Members with `--join` form, grow, shrink and move their cluster.
+
+use std::collections::BTreeSet;
+
+use ferrite_testkit::ServerKind::{self, Etcd, Etcd36, Ferrite};
+use ferrite_testkit::{
+    Builder, CertParams, Cluster, NameServer, Outcome, Pki, Ports, WAIT_TIMEOUT, Workload,
+    eventually, ferrite_program, pb, put_until_accepted, run,
+};
+
+use crate::beside_others;
+use crate::support::wire;
+
+/// Machines on which a learner votes after 0.6 seconds, and a voter counts as dead after 6.
+fn machines(count: usize) -> Builder {
+    Cluster::builder()
+        .members(count)
+        .heartbeat_ms(20)
+        .election_ms(200)
+}
+
+/// Starts machines whose `--join` lists all peer URLs. The static flags of the test kit stay in place.
+fn start(cluster: &Cluster, indexes: &[usize], more: &[&str]) {
+    let urls: Vec<&str> = cluster.members().iter().map(|it| it.peer_url()).collect();
+    for index in indexes {
+        cluster
+            .member(*index)
+            .start_as_with(Ferrite, &[&["--join", &urls.join(",")], more].concat());
+    }
+}
+
+/// Starts a machine at another peer URL.
+fn start_at(cluster: &Cluster, index: usize, url: &str, more: &[&str]) {
+    start(
+        cluster,
+        &[index],
+        &[
+            &[
+                "--listen-peer-urls",
+                url,
+                "--initial-advertise-peer-urls",
+                url,
+            ],
+            more,
+        ]
+        .concat(),
+    );
+}
+
+fn new_url() -> String {
+    format!("http://127.0.0.1:{}", Ports::take_until_exit())
+}
+
+async fn etcdctl(cluster: &Cluster, at: usize, command: &str) -> Outcome {
+    let line = format!("--endpoints={} {command}", cluster.member(at).endpoint());
+    let outcome = tokio::task::spawn_blocking(move || {
+        run(
+            &ferrite_program("etcdctl"),
+            &line.split(' ').collect::<Vec<_>>(),
+            WAIT_TIMEOUT,
+        )
+    });
+    outcome.await.expect("etcdctl runs")
+}
+
+/// Gives an order, again if an election or a slow member is in its way.
+async fn order(cluster: &Cluster, at: usize, command: &str) {
+    eventually(command, WAIT_TIMEOUT, async || {
+        (etcdctl(cluster, at, command).await.code() == Some(0)).then_some(())
+    })
+    .await;
+}
+
+async fn is_refused(cluster: &Cluster, at: usize, command: &str, reason: &str) {
+    eventually(reason, WAIT_TIMEOUT, async || {
+        let outcome = etcdctl(cluster, at, command).await;
+        assert_ne!(outcome.code(), Some(0), "{command}");
+        outcome.stderr.contains(reason).then_some(())
+    })
+    .await;
+}
+
+async fn says(cluster: &Cluster, at: usize, text: &str) {
+    cluster.member(at).wait_for_log(text, WAIT_TIMEOUT).await;
+}
+
+async fn members_until(
+    cluster: &Cluster,
+    at: usize,
+    holds: impl Fn(&[pb::Member]) -> bool,
+) -> Vec<pb::Member> {
+    eventually("the members are as expected", WAIT_TIMEOUT, async || {
+        let list = cluster
+            .client(at)
+            .cluster()
+            .member_list(pb::MemberListRequest { linearizable: true })
+            .await;
+        Some(list.ok()?.into_inner().members).filter(|it| holds(it))
+    })
+    .await
+}
+
+/// Waits until these machines are the voters, and there is no learner. Returns their IDs.
+async fn vote(cluster: &Cluster, indexes: &[usize]) -> BTreeSet<u64> {
+    let votes = |it: &pb::Member| {
+        !it.is_learner
+            && indexes
+                .iter()
+                .any(|index| cluster.member(*index).name() == it.name)
+    };
+    let members = members_until(cluster, indexes[0], |all| {
+        all.len() == indexes.len() && all.iter().all(votes)
+    });
+    members.await.iter().map(|it| it.id).collect()
+}
+
+async fn three_voters(builder: Builder) -> Cluster {
+    let cluster = builder.build();
+    start(&cluster, &[0, 1, 2], &["--auto-init"]);
+    vote(&cluster, &[0, 1, 2]).await;
+    cluster
+}
+
+async fn leave(cluster: &Cluster, index: usize) {
+    let other = cluster
+        .members()
+        .iter()
+        .position(|it| it.index() != index && it.serving())
+        .expect("another member");
+    order(
+        cluster,
+        other,
+        &format!("member leave {}", cluster.member(index).name()),
+    )
+    .await;
+    says(cluster, index, "etcdctl member admit").await;
+}
+
+fn wipe(cluster: &Cluster, index: usize) {
+    cluster.member(index).kill9();
+    std::fs::remove_dir_all(cluster.member(index).data_dir()).expect("a data directory");
+}
+
+#[tokio::test]
+async fn empty_members_form_a_cluster_only_on_an_order() {
+    let _shared = beside_others().await;
+    let cluster = machines(4).build();
+    // One address in an SRV record is enough.
+    let port = cluster
+        .member(0)
+        .peer_url()
+        .rsplit(':')
+        .next()
+        .and_then(|it| it.parse().ok())
+        .expect("a port");
+    let dns = NameServer::start(
+        &[("_etcd-server._tcp.example.test.", &[("localhost.", port)])],
+        false,
+    );
+    let start_by_name = |index: usize| {
+        cluster.member(index).start_once_in(
+            &[("FERRITE_DNS", dns.address())],
+            &["--join=example.test".into()],
+        )
+    };
+    let mut ids = Vec::new();
+    for _ in 0..2 {
+        (0..3).for_each(start_by_name);
+        for text in [
+            "3 of 3 empty members",
+            "etcdctl cluster init",
+            "without peer certificates",
+        ] {
+            says(&cluster, 2, text).await;
+        }
+        tokio::join!(
+            order(&cluster, 1, "cluster init"),
+            order(&cluster, 2, "cluster init")
+        );
+        order(&cluster, 2, "cluster init").await;
+        ids.push(vote(&cluster, &[0, 1, 2]).await);
+        if ids.len() == 1 {
+            (0..3).for_each(|index| wipe(&cluster, index));
+        }
+    }
+    assert!(ids[0].is_disjoint(&ids[1]));
+    wipe(&cluster, 1);
+    wipe(&cluster, 2);
+    (1..4).for_each(start_by_name);
+    is_refused(&cluster, 3, "cluster init", "has data").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_grows_shrinks_and_replaces_all_machines_under_writes() {
+    let _shared = beside_others().await;
+    let directory = tempfile::tempdir().expect("a directory");
+    let pki = Pki::new(directory.path(), "ca");
+    let files = pki.issue("peer", &CertParams::hosts(&["127.0.0.1"]));
+    let tls = [
+        "--peer-cert-file",
+        &files.cert,
+        "--peer-key-file",
+        &files.key,
+        "--peer-trusted-ca-file",
+        &pki.ca(),
+        "--cluster-size=1",
+    ];
+    let cluster = machines(8)
+        .encrypted_peers()
+        .extra_args(&tls)
+        .sync_time(std::time::Duration::from_millis(5))
+        .build();
+    start(&cluster, &[0], &["--auto-init"]);
+    order(&cluster, 0, "cluster resize 3").await;
+    let load = Workload::new().writers(2).start(&cluster);
+    start(&cluster, &[1], &[]);
+    says(&cluster, 0, "needs a third machine").await;
+    start(&cluster, &[2], &[]);
+    vote(&cluster, &[0, 1, 2]).await;
+    start(&cluster, &[3, 4], &[]);
+    says(&cluster, 4, "admits 3 voters").await;
+    order(&cluster, 2, "cluster resize 5").await;
+    vote(&cluster, &[0, 1, 2, 3, 4]).await;
+    order(&cluster, 4, "cluster resize 3").await;
+    for (old, voters) in [
+        (3, &[0, 1, 2, 4][..]),
+        (4, &[0, 1, 2]),
+        (0, &[1, 2, 5]),
+        (1, &[2, 5, 6]),
+        (2, &[5, 6, 7]),
+    ] {
+        assert!(!cluster.member(old).log_contains("starting again"));
+        if old < 3 {
+            start(&cluster, &[old + 5], &[]);
+        }
+        leave(&cluster, old).await;
+        cluster.member(old).kill9();
+        vote(&cluster, voters).await;
+        load.wait_for(10).await;
+    }
+    assert!(!cluster.member(7).log_contains("without peer certificates"));
+    load.stop().await.check(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_spare_replaces_a_dead_voter_and_a_leaver_needs_an_order() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(4)).await;
+    start(&cluster, &[3], &[]);
+    says(&cluster, 3, "admits 3 voters").await;
+    cluster.member(2).kill9();
+    let name = cluster.member(1).name();
+    is_refused(
+        &cluster,
+        0,
+        &format!("member leave {name}"),
+        "no healthy quorum",
+    )
+    .await;
+    vote(&cluster, &[0, 1, 3]).await;
+    cluster.member(2).start();
+    says(&cluster, 2, "admits 3 voters").await;
+    leave(&cluster, 1).await;
+    vote(&cluster, &[0, 2, 3]).await;
+    order(&cluster, 0, "cluster resize 4").await;
+    wipe(&cluster, 1);
+    cluster.members().iter().for_each(|it| it.kill9());
+    start(&cluster, &[0, 1, 2, 3], &[]);
+    says(&cluster, 1, "etcdctl member admit").await;
+    order(&cluster, 0, &format!("member admit {name}")).await;
+    vote(&cluster, &[0, 1, 2, 3]).await;
+    assert!(
+        wire::get(cluster.member(1).endpoint(), "/metrics")
+            .await
+            .body
+            .contains("ferrite_cluster_size 4")
+    );
+}
+
+#[tokio::test]
+async fn all_members_move_and_swap_their_addresses() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(3)).await;
+    let ids = vote(&cluster, &[0, 1, 2]).await;
+    let mut urls = [new_url(), new_url(), new_url()];
+    for _ in 0..2 {
+        let revision = put_until_accepted(&cluster.client_all(), "key").await;
+        cluster.members().iter().for_each(|it| it.kill9());
+        (0..2).for_each(|index| start_at(&cluster, index, &urls[index], &["--join", &urls[0]]));
+        says(&cluster, 1, "and is listed at").await;
+        start_at(&cluster, 2, &urls[2], &["--join", &urls[0]]);
+        let has_moved = |it: &pb::Member| {
+            (0..3).any(|index| {
+                it.name == cluster.member(index).name() && it.peer_urls == urls[index..=index]
+            })
+        };
+        members_until(&cluster, 0, |all| all.iter().all(has_moved)).await;
+        assert_eq!(vote(&cluster, &[0, 1, 2]).await, ids);
+        assert!(cluster.wait_healthy().await >= revision);
+        urls.rotate_left(1);
+    }
+}
+
+#[tokio::test]
+async fn an_older_copy_of_a_disk_at_another_url_costs_no_write() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(4)).await;
+    let [original, ahead, behind, copy] = [0, 1, 2, 3].map(|index| cluster.member(index));
+    original.terminate().await;
+    let copied = run(
+        "cp".as_ref(),
+        &["-aT".as_ref(), original.data_dir(), copy.data_dir()],
+        WAIT_TIMEOUT,
+    );
+    assert_eq!(copied.code(), Some(0));
+    behind.kill9();
+    start(&cluster, &[0, 3], &[]);
+    says(&cluster, 3, "another process runs there").await;
+    let revision = put_until_accepted(&cluster.client(1), "key").await;
+    original.kill9();
+    ahead.kill9();
+    behind.start();
+    says(&cluster, 2, "connecting to a member at other URLs").await;
+    says(&cluster, 2, "no leader for").await;
+    assert!(!behind.log_contains("elected leader"));
+    ahead.start();
+    members_until(&cluster, 1, |all| {
+        all.iter().any(|it| it.peer_urls == [copy.peer_url()])
+    })
+    .await;
+    assert!(cluster.wait_healthy().await >= revision);
+    cluster.hash_kv_all(revision).await;
+    original.start();
+    says(&cluster, 0, "another process runs there").await;
+}
+
+#[tokio::test]
+async fn only_empty_members_join_a_recovered_cluster() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(3)).await;
+    order(&cluster, 0, "cluster resize 2").await;
+    put_until_accepted(&cluster.client(0), "key").await;
+    cluster.members().iter().for_each(|it| it.kill9());
+    let arguments = [
+        "recover".as_ref(),
+        "--data-dir".as_ref(),
+        cluster.member(0).data_dir(),
+    ];
+    assert_eq!(
+        run(&ferrite_program("etcdutl"), &arguments, WAIT_TIMEOUT).code(),
+        Some(0)
+    );
+    wipe(&cluster, 1);
+    start(&cluster, &[0, 1, 2], &[]);
+    says(&cluster, 2, "etcdutl recover has replaced").await;
+    vote(&cluster, &[0, 1]).await;
+    assert!(
+        etcdctl(&cluster, 1, "get key --consistency=s")
+            .await
+            .stdout
+            .starts_with("key\n")
+    );
+}
+
+async fn takes_the_flag_beside(etcd: ServerKind) {
+    let _shared = beside_others().await;
+    let cluster = machines(4)
+        .kinds(&[Ferrite, Ferrite, etcd, Ferrite])
+        .build();
+    let listed: Vec<String> = cluster.members()[..3]
+        .iter()
+        .map(|it| format!("{}={}", it.name(), it.peer_url()))
+        .collect();
+    for member in &cluster.members()[..3] {
+        member.start_as_with(member.kind(), &["--initial-cluster", &listed.join(",")]);
+    }
+    let revision = put_until_accepted(&cluster.client(0), "key").await;
+    cluster.wait_healthy().await;
+    let hash = cluster.hash_kv_all(revision).await;
+    cluster.move_leader(0).await;
+    start(&cluster, &[3], &[]);
+    says(&cluster, 3, "runs without --join").await;
+    cluster.member(3).kill9();
+    for index in [0, 1] {
+        cluster.member(index).terminate().await;
+        start(&cluster, &[index], &[]);
+        cluster.wait_healthy().await;
+    }
+    cluster.move_leader(2).await;
+    leave(&cluster, 1).await;
+    cluster.member(1).kill9();
+    cluster.move_leader(2).await;
+    cluster.member(3).start();
+    vote(&cluster, &[2, 0, 3]).await;
+
+    cluster.member(3).terminate().await;
+    let url = new_url();
+    start_at(&cluster, 3, &url, &[]);
+    says(&cluster, 3, "etcdctl member update").await;
+    let members = members_until(&cluster, 0, |_| true).await;
+    let mover = members
+        .iter()
+        .find(|it| it.peer_urls == [cluster.member(3).peer_url()])
+        .expect("the old URL");
+    order(
+        &cluster,
+        2,
+        &format!("member update {:x} --peer-urls={url}", mover.id),
+    )
+    .await;
+    // etcd replays the changes of the membership at a start.
+    cluster.member(2).terminate().await;
+    cluster.member(2).start();
+    assert_eq!(
+        (
+            cluster.wait_healthy().await,
+            cluster.hash_kv_all(revision).await
+        ),
+        (revision, hash)
+    );
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_static_cluster_takes_the_flag_beside_etcd_3_7() {
+    takes_the_flag_beside(Etcd).await;
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_36_DIR"]
+async fn a_static_cluster_takes_the_flag_beside_etcd_3_6() {
+    takes_the_flag_beside(Etcd36).await;
+}
