@@ -133,7 +133,7 @@ impl Init<'_> {
                             self.errors.insert(endpoint.to_owned(), why);
                             return Ok(None);
                         }
-                        409 => return Err(failed(said)),
+                        409 => return Err(failed(format!("{endpoint} refuses: {said}"))),
                         503 => self.wait = Some(said),
                         _ => return Err(failed(format!("{endpoint} answers {status}: {said}"))),
                     }

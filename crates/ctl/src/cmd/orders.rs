@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use ferrite_client::ferritepb::{AdmitRequest, LeaveRequest, OrderResponse, ResizeRequest};
-use ferrite_client::{Client, Code, Status, connect_errors, is_local_deadline, last_failure};
+use ferrite_client::{
+    Client, Code, ConnectCause, Status, connect_errors, is_local_deadline, last_failure,
+};
 use serde_json::json;
 
 use super::{Words, printable, text};
@@ -129,6 +131,16 @@ fn failure(status: Status) -> Failure {
                 ),
                 ..status.into()
             }
+        }
+        _ if connect_errors(&status)
+            .iter()
+            .any(|error| error.cause == ConnectCause::Other) =>
+        {
+            let mut failure = Failure::from(status);
+            let hint =
+                "\nA process that waits takes no order: name a member that serves in --endpoints.";
+            failure.cause.get_or_insert_default().push_str(hint);
+            failure
         }
         _ => status.into(),
     }

@@ -85,6 +85,10 @@ fn a_cluster_is_formed_and_changed_with_client_certificates() {
         "\"size\":1,\"voters\":1}",
     );
     eventually("it has left", || top().contains("outside (left)"));
+    fails(
+        etcdctl(&env, second.endpoint(), "cluster init"),
+        " refuses: ",
+    );
     prints(
         ctl(&format!("member admit {}", second.name())),
         "waits as a spare",

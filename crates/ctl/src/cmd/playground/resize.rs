@@ -1,9 +1,16 @@
 //! The orders behind the keys `+` and `-`. They run in the background, one change at a time.
 
+use std::time::{Duration, Instant};
+
 use ferrite_client::{Client, Code, Config, RetryPolicy, Status, pb};
 
 use super::members::Members;
 use crate::cmd::orders::{self, Order};
+
+/// Time that a new member has to join, also behind another newcomer.
+const JOIN_LIMIT: Duration = Duration::from_secs(10);
+/// Time between two checks whether it has joined.
+const JOIN_POLL: Duration = Duration::from_millis(200);
 
 /// A change that the cluster has accepted.
 pub enum Change {
@@ -36,24 +43,30 @@ pub fn shrink(members: &Members) -> impl Future<Output = Result<Change, Status>>
     let (is_running, url) = (members.is_running(last), members.peer_url(last).to_owned());
     async move {
         let client = connect(&endpoints[..last])?;
-        if let Err(status) = Order::Leave(name.to_owned()).send(&client).await {
-            // A member that was stopped before it joined has no cluster to leave.
-            if is_running
-                || status.code() != Code::FailedPrecondition
-                || is_member(&client, &url).await?
-            {
-                return Err(status);
-            }
+        // The cluster learns the name of a member that was just added only when that serves.
+        let deadline = Instant::now() + JOIN_LIMIT;
+        while is_running
+            && Instant::now() < deadline
+            && !has_member(&client, |m| m.name == name).await?
+        {
+            tokio::time::sleep(JOIN_POLL).await;
+        }
+        // A member that was stopped before it joined has no cluster to leave.
+        if is_running || has_member(&client, |m| m.peer_urls.contains(&url)).await? {
+            Order::Leave(name.to_owned()).send(&client).await?;
         }
         Order::Resize(last as u32).send(&client).await?;
         Ok(Change::Left)
     }
 }
 
-async fn is_member(client: &Client, peer_url: &str) -> Result<bool, Status> {
+async fn has_member(
+    client: &Client,
+    is_wanted: impl Fn(&pb::Member) -> bool,
+) -> Result<bool, Status> {
     let request = pb::MemberListRequest { linearizable: true };
     let list = client.cluster().member_list(request).await?.into_inner();
-    Ok(list.members.iter().any(|m| m.peer_urls == [peer_url]))
+    Ok(list.members.iter().any(is_wanted))
 }
 
 fn connect(endpoints: &[String]) -> Result<Client, Status> {

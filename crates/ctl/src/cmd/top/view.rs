@@ -195,10 +195,11 @@ fn row(
         member.label(),
         id,
         with_waits(role(summary, answer, member), now, member),
-        answer
-            .read
-            .as_ref()
-            .map_or("FAILS".to_owned(), |d| short(*d)),
+        match &answer.read {
+            Ok(took) => short(*took),
+            Err(_) if is_joining(answer) => known(None),
+            Err(_) => "FAILS".to_owned(),
+        },
         known(requests(before, now, member).map(|r| format!("{r:.0}"))),
         known(sync(before, member).map(|s| short(Duration::from_secs_f64(s)))),
         status.raft_applied_index.to_string(),
