@@ -55,7 +55,7 @@ groups:
           description: "The job had members during the last day. Look for pods that are pending."
       # The state and the reason may change while the member waits, so they are not labels of the alert.
       - alert: EtcdMemberWaiting
-        expr: max without (state, reason, way_out) (ferrite_member_waiting{job=~".*etcd.*"}) == 1
+        expr: max without (state, reason, way_out) (ferrite_member_waiting{job=~".*etcd.*", state!="spare"}) == 1
         for: 5m
         labels:
           severity: warning

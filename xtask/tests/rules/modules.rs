@@ -30,6 +30,7 @@ const NODE: &[&str] = &[
     "channel",
     "config",
     "memory",
+    "join_state",
     "presence",
     "error",
     "files",

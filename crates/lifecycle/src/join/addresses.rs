@@ -1,8 +1,8 @@
 //! Tells raft which members it may count, so that a copy of a disk at a new URL costs no write.
 //!
 //! A copy lacks the votes and the entries that its original has given since. So a process counts in a majority only if its address is
-//! the one in the applied membership, and the log holds no move of its ID. A move is thus committed without the original and the
-//! copy, by members which have all that the original has acknowledged, and which count it no more. All voters together are a
+//! the one in the applied membership, and the log holds no move of its ID. A move is thus committed without either
+//! process, by members which have all that the old one has acknowledged, and which count it no more. All voters together are a
 //! quorum too, because they share two members with any majority.
 //!
 //! The address travels in two fields of a raft message that etcd does not read. `docs/formats/join.md` lists them.
@@ -155,7 +155,7 @@ impl Addresses {
     }
 
     /// Whether all of this many voters are a quorum although some are unconfirmed. Two are not while a third may have been added:
-    /// the original of one may have committed entries with that third alone.
+    /// a process with the ID of one may have committed entries with that third alone.
     pub fn do_all_suffice(&self, voters: usize) -> bool {
         voters != 2
             || !self.pending.values().any(|it| *it == Pending::NewVoter)

@@ -1,4 +1,4 @@
-//! Three members with `--join`, and a copy of the first one's disk at another address. Messages reach the original or the copy at will.
+//! Three members with `--join`, and a copy of the first one's disk at another address. Messages reach either process at will.
 //!
 //! This raft has terms, entries that are not committed, and members that do not know of a commit. Quorums are those of the production
 //! code. Elections and new entries count as faults, so that the logs stay finite.

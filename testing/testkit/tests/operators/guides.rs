@@ -462,10 +462,23 @@ fn the_commands_of_the_operations_guide_work() {
 }
 
 #[test]
+#[ignore = "needs openssl, curl"]
+fn the_commands_for_static_flags_work() {
+    require_tools();
+    let mut desk = Desk::new();
+    let before = guide("operations.md")
+        .into_iter()
+        .take_while(|block| !block.section.starts_with("4."));
+    before
+        .chain(guide("static-flags.md"))
+        .for_each(|block| desk.follow(&block));
+}
+
+#[test]
 fn no_section_of_these_guides_has_commands_that_are_not_run() {
     let bad = "```sh\n    run\n```\n\n    indented\n\n```bash\nother\n```\n";
     assert_eq!(untyped(bad), ["    indented", "```bash", "```"]);
-    for name in ["operations.md", "disaster-recovery.md"] {
+    for name in ["operations.md", "static-flags.md", "disaster-recovery.md"] {
         let text = std::fs::read_to_string(xtask::root().join("docs").join(name)).expect("a guide");
         assert_eq!(
             untyped(&text),
@@ -509,7 +522,13 @@ fn the_commands_of_the_upgrade_guide_work() {
     });
     for block in rest
         .iter()
-        .take_while(|block| !block.section.starts_with("5."))
+        .take_while(|block| !block.section.starts_with("4."))
+    {
+        desk.follow(block);
+    }
+    for block in guide("static-flags.md")
+        .iter()
+        .take_while(|block| block.section == "First start")
     {
         desk.follow(block);
     }

@@ -79,7 +79,10 @@ async fn finish(node: &Node, round: Round, goal: u64) -> bool {
     // Only the leader knows why, and only the learner is concerned.
     let own = newcomer(&round.seen.cluster).filter(|it| it.id == node.member_id());
     let reason = match own {
-        Some(_) => Some("this member is a learner until the leader promotes it".to_owned()),
+        Some(_) => Some(
+            "this member is a learner, and the leader names what its promotion waits for"
+                .to_owned(),
+        ),
         None => refusal
             .filter(|_| node.status().is_leader())
             .map(|it| it.to_string()),
@@ -87,7 +90,7 @@ async fn finish(node: &Node, round: Round, goal: u64) -> bool {
     let joining = reason.map(|reason| Wait {
         state: "join",
         reason,
-        way_out: "The leader names what the join waits for, and continues by itself. To give the learner up, stop it",
+        way_out: "The join continues by itself when that is so. To give the learner up, stop it",
     });
     presence.set_wait(Topic::Join, wait.or(joining));
     is_complete

@@ -32,8 +32,15 @@ pub fn gather(node: &Node) -> MetricFamilies {
 /// Gathers the metrics of a member whose node does not run.
 pub fn gather_before_start(config: &Config) -> MetricFamilies {
     let mut page = MetricFamilies::new();
-    // A scrape that succeeds must not look like a healthy member to the alert rules of etcd.
-    plain(&mut page, &on_scrape::HAS_LEADER, 0.0);
+    // A scrape that succeeds must not look like a healthy member to the alert rules of etcd. A spare is no member.
+    if config
+        .presence
+        .waits()
+        .iter()
+        .all(|wait| wait.state != "spare")
+    {
+        plain(&mut page, &on_scrape::HAS_LEADER, 0.0);
+    }
     waits(config, &mut page);
     process::gather(&mut page);
     page

@@ -104,6 +104,7 @@ async fn members_until(
 async fn vote(cluster: &Cluster, indexes: &[usize]) -> BTreeSet<u64> {
     let votes = |it: &pb::Member| {
         !it.is_learner
+            && !it.client_urls.is_empty()
             && indexes
                 .iter()
                 .any(|index| cluster.member(*index).name() == it.name)
@@ -154,7 +155,7 @@ async fn empty_members_form_a_cluster_only_on_an_order() {
         .and_then(|it| it.parse().ok())
         .expect("a port");
     let dns = NameServer::start(
-        &[("_etcd-server._tcp.example.test.", &[("localhost.", port)])],
+        &[("_etcd-server._tcp.example.test.", &[("localhost", port)])],
         false,
     );
     let start_by_name = |index: usize| {
