@@ -30,8 +30,8 @@ const NODE: &[&str] = &[
     "channel",
     "config",
     "memory",
-    "join_state",
     "presence",
+    "join_state",
     "error",
     "files",
 ];
