@@ -84,6 +84,8 @@ pub struct Joiner {
     pub peer_urls: Vec<String>,
     /// Its `--cluster-size`.
     pub size: usize,
+    /// It runs as a witness.
+    pub is_witness: bool,
     /// The URLs at which members with `--join` have answered it in its last round.
     pub sees: Vec<String>,
     /// Its IDs and its history, unless it has no usable log.
@@ -139,6 +141,9 @@ pub struct Request {
     /// With `--join`: the ID that its data directory records, or 0.
     #[serde(default, rename = "formerID")]
     pub former_id: u64,
+    /// It runs as a witness.
+    #[serde(default, rename = "isWitness")]
+    pub is_witness: bool,
 }
 
 /// The statement of a member that runs.

@@ -20,6 +20,8 @@ pub struct Flags {
     pub is_new: bool,
     /// `--auto-rejoin`.
     pub auto_rejoin: bool,
+    /// The member runs as a witness.
+    pub is_witness: bool,
 }
 
 impl Flags {
@@ -36,6 +38,7 @@ impl Flags {
             token: DEFAULT_TOKEN.into(),
             is_new: false,
             auto_rejoin: true,
+            is_witness: false,
         }
     }
 
@@ -47,7 +50,11 @@ impl Flags {
 
     /// The peer URLs of the other members in `--initial-cluster`.
     pub fn other_urls(&self) -> Vec<String> {
-        let others = self.listed.members.values().filter(|m| m.name != self.name);
+        let others = self
+            .listed
+            .members
+            .values()
+            .filter(|m| m.plain_name() != self.name);
         others.flat_map(|other| other.peer_urls.clone()).collect()
     }
 

@@ -67,14 +67,17 @@ pub fn forced_origin(origin: i64) -> i64 {
     -1 - origin
 }
 
-/// Whether a member has published its client URLs, which it does before it serves a client.
+/// Whether a member has published its client URLs, which it does before it serves a client, or that it is a witness.
 pub fn has_published(member: &Member) -> bool {
-    !member.client_urls.is_empty()
+    !member.client_urls.is_empty() || member.is_witness()
 }
 
 /// Whether any member has published itself. Before that, the cluster has acknowledged no write.
 pub fn has_begun(cluster: &Cluster) -> bool {
-    cluster.members.values().any(has_published)
+    cluster
+        .members
+        .values()
+        .any(|it| !it.client_urls.is_empty())
 }
 
 /// Returns the mark if the entry with `data`, which has changed the membership from `before` to `after`, defines it.

@@ -135,6 +135,9 @@ pub enum Refusal {
     /// The successor would exceed the limit.
     #[error("the cluster has as many learners as it allows")]
     TooManyLearners,
+    /// The successor would be another witness.
+    #[error("a cluster has at most one witness, and {0} is one")]
+    SecondWitness(String),
     /// The old ID is still in use.
     #[error("member {0:x} is still connected to the leader")]
     Connected(u64),
@@ -202,7 +205,7 @@ pub fn answer_request(facts: &Facts<'_>, request: &Request) -> Result<Step, Refu
 
 fn check_known(cluster: &Cluster, request: &Request) -> Result<(), Refusal> {
     let entries = || Entries::at(cluster, &request.peer_urls).iter();
-    if let Some(other) = entries().find(|m| m.is_started() && m.name != request.name) {
+    if let Some(other) = entries().find(|m| m.is_started() && m.plain_name() != request.name) {
         return Err(Refusal::OtherName(other.name.clone()));
     }
     let known = entries()
@@ -239,6 +242,13 @@ pub(crate) fn replace(facts: &Facts<'_>, request: &Request) -> Result<Option<Cha
     }
     check_downgrade(cluster)?;
     facts.check_quorum(|id| facts.links.get(&id) == Some(&Link::Stable))?;
+    if request.is_witness
+        && let Some(other) = cluster
+            .witnesses()
+            .find(|it| entries.iter().all(|own| own.id != it.id))
+    {
+        return Err(Refusal::SecondWitness(other.plain_name().to_owned()));
+    }
     let lost_learner = entries.holder.filter(|holder| holder.is_learner);
     if let Some(lost) =
         lost_learner.or_else(|| parked_learner(cluster, &request.name, &request.peer_urls))
@@ -252,7 +262,7 @@ pub(crate) fn replace(facts: &Facts<'_>, request: &Request) -> Result<Option<Cha
             true => Ok(Some(remove_learner(
                 cluster,
                 other,
-                &other.name,
+                other.plain_name(),
                 &other.peer_urls,
             ))),
             false => Err(Refusal::Busy(other.id)),

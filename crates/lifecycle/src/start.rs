@@ -7,7 +7,7 @@ use crate::answer::{Answer, Answers, Program, Request, Running, running_at};
 use crate::directory::Identity;
 use crate::flags::{Flags, token_digest};
 use crate::history::{EMPTY_REVISION, History, has_published};
-use crate::succession::{Entries, are_related, real_urls, returning_voter};
+use crate::succession::{Entries, are_related, real_urls, returning_voter, same_urls};
 use crate::wait::Wait;
 
 /// A data directory without a usable log.
@@ -84,6 +84,9 @@ pub enum Obstacle {
     /// The leader knows no such member, and admits no new one.
     #[error("the leader runs without --join, and refuses this member ({0})")]
     Closed(String),
+    /// The cluster has a witness.
+    #[error("a cluster has at most one witness, and {0} is one")]
+    SecondWitness(String),
     /// The cluster is full.
     #[error("{0}")]
     Spare(String),
@@ -122,6 +125,9 @@ impl Obstacle {
             }
             Obstacle::NoSpace(_) => {
                 "Free space on the disks of --data-dir and --wal-dir, or enlarge them. If the other members are sound, you can instead stop this member, move its directory member/ and the contents of --wal-dir to another disk, and start it"
+            }
+            Obstacle::SecondWitness(_) => {
+                "Remove that witness first, or start this member without the word witness"
             }
             Obstacle::Closed(_) => "Restart the members of the cluster with --join, one at a time",
             Obstacle::Spare(_) => {
@@ -177,6 +183,12 @@ pub fn decide(flags: &Flags, directory: Directory, answers: &Answers) -> Step {
     let restored = sources(answers)
         .find(|(_, it)| it.history.is_restored() && it.cluster.id == flags.listed.id)
         .map(|(url, _)| Obstacle::Restored(url.clone()));
+    let mut witnesses = sources(answers).flat_map(|(_, it)| it.cluster.witnesses());
+    if let Some(other) =
+        witnesses.find(|it| flags.is_witness && !same_urls(&real_urls(it), flags.own_urls()))
+    {
+        return Step::End(Obstacle::SecondWitness(other.plain_name().to_owned()));
+    }
     if !flags.auto_rejoin {
         let has_run = |it: &Running| {
             Entries::at(&it.cluster, flags.own_urls())
@@ -268,6 +280,7 @@ pub(crate) fn enter(
             name: flags.name.clone(),
             peer_urls: own_urls.to_vec(),
             lost_id: holder.map_or(0, |holder| holder.id),
+            is_witness: flags.is_witness,
             ..Request::default()
         },
     })
@@ -374,7 +387,9 @@ impl<'a> Survey<'a> {
     fn able_voters(&self, own_urls: &[String]) -> Result<Vec<String>, Obstacle> {
         let cluster = &self.newest.1.cluster;
         let urls_of = |is_able: fn(&Program) -> bool| -> Vec<String> {
-            let able = |m: &&Member| self.statement_of(m).is_some_and(|it| is_able(&it.program));
+            let able = |m: &&Member| {
+                !m.is_witness() && self.statement_of(m).is_some_and(|it| is_able(&it.program))
+            };
             cluster.voters().filter(able).flat_map(real_urls).collect()
         };
         let current = urls_of(|program| matches!(program, Program::Ferrite(_)));

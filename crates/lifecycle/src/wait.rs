@@ -13,6 +13,19 @@ pub struct Wait {
     pub way_out: &'static str,
 }
 
+impl Wait {
+    /// The wait of a cluster whose witness refuses its vote to this member.
+    pub fn behind_witness(member: &str) -> Wait {
+        Wait {
+            state: "quorum",
+            reason: format!(
+                "{member} cannot be elected, because it lacks entries that the witness has acknowledged: it was behind, or it runs etcd and has lost power while it led alone"
+            ),
+            way_out: "Start the other member with data. If that is lost for good, etcdutl recover gives those entries up; see docs/two-sites.md",
+        }
+    }
+}
+
 /// Growing pauses between attempts.
 #[derive(Debug, Clone)]
 pub struct Backoff {

@@ -162,7 +162,9 @@ impl Cluster {
 
     /// Returns the member with this name. Names may repeat; then the member with the lowest ID is returned.
     pub fn member_by_name(&self, name: &str) -> Option<&Member> {
-        self.members.values().find(|member| member.name == name)
+        self.members
+            .values()
+            .find(|member| member.plain_name() == name)
     }
 
     /// All member IDs in ascending order.
@@ -178,6 +180,11 @@ impl Cluster {
     /// The learners, sorted by ID.
     pub fn learners(&self) -> impl Iterator<Item = &Member> {
         self.members.values().filter(|member| member.is_learner)
+    }
+
+    /// The members that have published that they are witnesses.
+    pub fn witnesses(&self) -> impl Iterator<Item = &Member> {
+        self.members.values().filter(|member| member.is_witness())
     }
 
     /// Whether a member with this ID was removed.

@@ -8,6 +8,7 @@
 //! The crate does no I/O, reads no clock and resolves no names. It does not know whether an entry is committed; the
 //! apply stage calls it for committed entries.
 
+pub mod attributes;
 pub mod bootstrap;
 pub mod bucket;
 pub mod cluster;
@@ -26,6 +27,6 @@ pub use cluster::{Change, Cluster};
 pub use error::Error;
 pub use id::{cluster_id, member_id};
 pub use initial::parse_initial_cluster;
-pub use member::{ConfChangeContext, Member, members_json};
+pub use member::{ConfChangeContext, Member, members_json, witness_name};
 pub use v2request::{V2Request, decode_v2_request};
 pub use version::{DowngradeInfo, Version};

@@ -1,5 +1,6 @@
 //! A member, and its JSON form in buckets, log entries and `/members`.
 
+use ferrite_proto::{WITNESS_SUFFIX, is_witness};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::gojson;
@@ -58,6 +59,24 @@ impl Member {
     pub fn is_started(&self) -> bool {
         !self.name.is_empty()
     }
+
+    /// Whether the member has published that it is a witness.
+    pub fn is_witness(&self) -> bool {
+        is_witness(&self.name, &self.client_urls)
+    }
+
+    /// Its `--name`.
+    pub fn plain_name(&self) -> &str {
+        self.name
+            .strip_suffix(WITNESS_SUFFIX)
+            .filter(|_| self.is_witness())
+            .unwrap_or(&self.name)
+    }
+}
+
+/// The name that a witness publishes.
+pub fn witness_name(name: &str) -> String {
+    [name, WITNESS_SUFFIX].concat()
 }
 
 /// The JSON array of a `/members` response, without the final newline.

@@ -303,6 +303,10 @@ pub mod on_scrape {
             "How long a stage has been working on its current batch. 0 if it is idle.";
         WAITING, Gauge, "ferrite_member_waiting",
             "1 for each thing that the member waits for. The labels are its state, the reason and the way out.";
+        IS_WITNESS, Gauge, "ferrite_is_witness",
+            "1 on a witness.";
+        ONE_COPY, Gauge, "ferrite_writes_have_one_copy",
+            "On a witness and on a leader beside one: 1 while the other member with data lacks writes that the witness has acknowledged.";
         CLUSTER_SIZE, Gauge, "ferrite_cluster_size",
             "With --join: the number of voters that the cluster admits.";
         OUTSIDE_MEMBER, Gauge, "ferrite_outside_member",

@@ -36,6 +36,10 @@ pub struct Config {
     pub new_cluster: bool,
     /// `--join`. It replaces the three settings above, and requires [`MaintenanceConfig::auto_rejoin`].
     pub join: Option<JoinConfig>,
+    /// The member runs as a witness.
+    pub is_witness: bool,
+    /// `--leader-priority`.
+    pub leader_priority: u64,
     /// Length of a tick, which is the heartbeat interval.
     pub tick: Duration,
     /// Election timeout in ticks.
@@ -249,6 +253,7 @@ impl Config {
             name: self.name.clone(),
             peer_urls: self.peer_urls.clone(),
             size,
+            is_witness: self.is_witness,
             sees: state.sees.clone(),
             identity,
             plan: state.plan.clone(),
@@ -294,6 +299,8 @@ impl Config {
     }
 }
 
+/// The default of `--leader-priority`, and the priority of etcd.
+pub const LEADER_PRIORITY_DEFAULT: u64 = 1;
 /// The etcd version that this server reports and implements.
 pub const ETCD_VERSION: &str = "3.7.5";
 /// The oldest cluster version that this server is compatible with.
@@ -315,6 +322,8 @@ pub(crate) mod tests {
             initial_cluster_token: "token".into(),
             new_cluster: true,
             join: None,
+            is_witness: false,
+            leader_priority: 1,
             tick: Duration::from_millis(100),
             election_ticks: 10,
             advance_election_at_start: true,

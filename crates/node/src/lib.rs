@@ -31,6 +31,7 @@ pub mod recovery;
 pub mod stage;
 pub mod state;
 pub mod threads;
+pub mod witness;
 
 pub use channel::failpoint::failpoint_in_call;
 pub use config::{Config, MaintenanceConfig};

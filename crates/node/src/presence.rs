@@ -35,6 +35,8 @@ pub enum Topic {
     History,
     /// A member that joins or moves.
     Join,
+    /// An election that cannot succeed.
+    Quorum,
 }
 
 /// The state that all parts of one process share.

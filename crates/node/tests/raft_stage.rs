@@ -30,6 +30,7 @@ fn stage(voters: Vec<u64>) -> Stage {
         catchup_entries: 100,
         log_bytes_max: 1 << 20,
         pre_vote: true,
+        priority: 1,
         first_read_context: 1,
         catch_up: ferrite_node::stage::raft::CatchUpLimits {
             bytes: u64::MAX,

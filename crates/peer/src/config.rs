@@ -103,6 +103,10 @@ pub trait Handler: Send + Sync + 'static {
     fn removed_by_cluster(&self);
     /// Reports how long saving a received database took, and how much of that the sync took.
     fn saved_database(&self, _took: Duration, _synced: Duration) {}
+    /// Whether a received database is saved. Otherwise only its message is passed on.
+    fn keeps_databases(&self) -> bool {
+        true
+    }
     /// Opens the database for a `MsgSnap`. Called on a thread that may block.
     ///
     /// # Errors

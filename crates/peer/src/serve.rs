@@ -606,8 +606,17 @@ impl Server {
         limit: Duration,
     ) -> Result<u64, String> {
         let core = &self.transport.shared.core;
+        if !core.handler.keeps_databases() {
+            let mut bytes = first.len() as u64;
+            while let Some(chunk) = next_chunk(body, limit)
+                .await
+                .map_err(|error| error.to_string())?
+            {
+                bytes += chunk.len() as u64;
+            }
+            return Ok(bytes);
+        }
         let dir = core.config.snap_dir.clone();
-
         let mut saver = Saver::start(dir, index, core.handler.check_snapshot(msg));
         let mut chunk = first;
         loop {

@@ -216,9 +216,12 @@ impl Transport {
     /// Starts communicating with a member. Does nothing if the member is known or after [`Transport::stop`].
     pub fn add_peer(&self, id: u64, urls: &[String]) {
         let core = &self.shared.core;
+        if id == core.config.member_id {
+            return;
+        }
         let counters = self.counters(id);
         let mut members = self.shared.members.write();
-        if members.stopped || id == core.config.member_id || members.peers.contains_key(&id) {
+        if members.stopped || members.peers.contains_key(&id) {
             return;
         }
         members.listed.insert(id, urls.to_vec());
@@ -322,7 +325,13 @@ impl Transport {
         let Some(peer) = self.peer(id) else { return };
         {
             let mut members = self.shared.members.write();
-            members.listed.insert(id, urls.to_vec());
+            if members
+                .listed
+                .insert(id, urls.to_vec())
+                .is_some_and(|old| old == urls)
+            {
+                return;
+            }
             peer.picker.update(members.parsed_urls_of(id));
         }
         peer.status.poke();

@@ -11,6 +11,9 @@ mod entry;
 mod load;
 pub mod loggable;
 pub mod usage;
+mod witness;
+
+pub use witness::{WITNESS_SUFFIX, is_witness};
 
 /// Users, roles and permissions.
 pub mod authpb {

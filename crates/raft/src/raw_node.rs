@@ -267,6 +267,16 @@ impl<S: Storage> RawNode<S> {
             .step(new_message(MessageType::MsgForgetLeader, NONE));
     }
 
+    /// Sends these members no entry after `index`, as a slow network would. A new term begins with the index 0.
+    pub fn limit_appends(&mut self, ids: &std::collections::BTreeSet<u64>, index: u64) {
+        self.raft.limit_appends(ids, index);
+    }
+
+    /// The highest position that a quorum has reached, if each member has this one.
+    pub fn reached_by_quorum(&self, position: impl Fn(u64) -> Option<u64>) -> u64 {
+        self.raft.trk.reached_by_quorum(position)
+    }
+
     /// Sets the members that count in no majority.
     pub fn set_unconfirmed(&mut self, unconfirmed: crate::quorum::Unconfirmed) {
         self.raft.set_unconfirmed(unconfirmed);

@@ -29,6 +29,9 @@ const _: () = assert!(
     "a release build with the feature of deliberate mistakes"
 );
 
+/// The memory that a witness stays below.
+const WITNESS_MEMORY_BYTES: u64 = 20 << 20;
+
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -65,7 +68,12 @@ fn arguments() -> Result<Vec<String>, FlagError> {
 
 /// Reads the settings. Variables that set nothing may hold any bytes.
 fn settings(arguments: &[String]) -> Result<Values, FlagError> {
-    let values = Values::parse(arguments, environment::variables())?;
+    let is_witness = arguments.first().is_some_and(|word| word == "witness");
+    let mut values = Values::parse(
+        &arguments[usize::from(is_witness)..],
+        environment::variables(),
+    )?;
+    values.is_witness = is_witness;
     for notice in &values.notices {
         if let FlagNotice::Recognized(name, _) | FlagNotice::Removed { name, .. } = notice
             && std::env::var_os(name).is_some_and(|value| value.to_str().is_none())
@@ -108,7 +116,12 @@ fn main() -> ExitCode {
         log::flush();
         return ExitCode::FAILURE;
     }
-    let memory_limit = memory::usable(config::memory_limit(&values).or_else(memory::cgroup_limit));
+    // With a small limit, the allocator returns freed memory at once.
+    let limit = values
+        .is_witness
+        .then_some(WITNESS_MEMORY_BYTES)
+        .or(config::memory_limit(&values));
+    let memory_limit = memory::usable(limit.or_else(memory::cgroup_limit));
     // SAFETY: the process has one thread until its log is opened below.
     unsafe { allocator::set_purge_delay(memory_limit) };
     let opened = config::log::read_log_config(&values)

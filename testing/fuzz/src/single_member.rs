@@ -57,6 +57,8 @@ pub fn config() -> Config {
         initial_cluster_token: "alone".into(),
         new_cluster: true,
         join: None,
+        is_witness: false,
+        leader_priority: 1,
         tick: TICK,
         election_ticks: ELECTION_TICKS,
         advance_election_at_start: true,

@@ -497,6 +497,8 @@ pub fn config(member_index: usize, initial_cluster: String, plan: &Plan) -> Conf
         initial_cluster_token: "simulated".into(),
         new_cluster: true,
         join: None,
+        is_witness: false,
+        leader_priority: 1,
         tick: Duration::from_micros(TICK_US),
         election_ticks: ELECTION_TICKS,
         advance_election_at_start: true,

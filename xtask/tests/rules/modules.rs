@@ -16,8 +16,9 @@ const SERVER: &[&str] = &[
     "config",
 ];
 
-/// The same for `crates/node/src`, in which the last five are files.
+/// The same for `crates/node/src`, in which the last six are files.
 const NODE: &[&str] = &[
+    "witness",
     "lifecycle",
     "background",
     "handle",

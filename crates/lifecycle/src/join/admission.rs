@@ -130,21 +130,29 @@ impl Admission<'_> {
 
     fn check_name(&self, name: &str) -> Result<(), Refusal> {
         let mut members = self.facts.cluster.members.values();
-        let namesake = members.find(|it| it.name == name && !self.is_dead(it.id));
+        let namesake = members.find(|it| it.plain_name() == name && !self.is_dead(it.id));
         namesake.map_or(Ok(()), |it| {
             Err(Refusal::NameInUse(real_urls(it).join(",")))
         })
     }
 
-    /// Returns the dead voter whose place a newcomer with this name takes, or none if it gets a free place.
-    fn place_for(&self, name: &str) -> Result<Option<u64>, Refusal> {
+    /// Returns the dead voter whose place a newcomer with this name takes, or none if it gets a free place. Only a witness
+    /// replaces a witness, and nothing else: the two kinds of machines are at different sites.
+    fn place_for(&self, name: &str, is_witness: bool) -> Result<Option<u64>, Refusal> {
         let (cluster, size) = (self.facts.cluster, self.size());
         let dead = cluster
             .voters()
-            .filter(|it| self.is_dead(it.id))
-            .max_by_key(|it| it.name == name);
+            .filter(|it| self.is_dead(it.id) && it.is_witness() == is_witness)
+            .max_by_key(|it| it.plain_name() == name);
+        let other = cluster.witnesses().find(|it| is_witness && !it.is_learner);
         match cluster.voters().count() {
-            voters if voters < size => Ok(dead.filter(|it| it.name == name).map(|it| it.id)),
+            voters if other.is_some() => dead
+                .filter(|_| voters <= size)
+                .map(|it| Some(it.id))
+                .ok_or(Refusal::Full(size)),
+            voters if voters < size => {
+                Ok(dead.filter(|it| it.plain_name() == name).map(|it| it.id))
+            }
             voters if voters == size && dead.is_some() => Ok(dead.map(|it| it.id)),
             _ => Err(Refusal::Full(size)),
         }
@@ -186,7 +194,7 @@ impl Admission<'_> {
         });
         if let Some(other) = entries
             .iter()
-            .find(|it| it.is_started() && it.name != request.name)
+            .find(|it| it.is_started() && it.plain_name() != request.name)
         {
             if cluster.member(other.id).is_some() && !self.is_dead(other.id) {
                 return Err(Refusal::UrlInUse(other.name.clone()));
@@ -205,7 +213,7 @@ impl Admission<'_> {
             return Err(Refusal::UrlInUse(other.name.clone()));
         }
         self.check_name(&request.name)?;
-        self.place_for(&request.name)?;
+        self.place_for(&request.name, request.is_witness)?;
         self.check_open()?;
         if let Some(other) = newcomer(cluster).or(returning_voter(cluster)) {
             return Err(Refusal::Busy(other.peer_urls.join(",")));
@@ -227,7 +235,7 @@ impl Admission<'_> {
         let cluster = self.facts.cluster;
         let change = match (returning_voter(cluster), newcomer(cluster)) {
             (Some(it), _) if self.is_dead(it.id) => {
-                remove_learner(cluster, it, &it.name, &it.peer_urls)
+                remove_learner(cluster, it, it.plain_name(), &it.peer_urls)
             }
             (_, None) => return Ok(Step::Done),
             (_, Some(new)) if self.is_dead(new.id) => displace(new.id),
@@ -244,7 +252,9 @@ impl Admission<'_> {
     fn change_for_learner(&self, new: &Member) -> Result<Change, Refusal> {
         let (facts, voters) = (self.facts, self.facts.cluster.voters().count());
         self.check_open()?;
-        let dead = match self.place_for(&new.name) {
+        let dead = match self.place_for(new.plain_name(), new.is_witness()) {
+            // Its kind is unknown.
+            Err(_) if !has_published(new) => None,
             // A new leader may not have seen an absent voter for long enough, so the learner stays beside one.
             Err(_)
                 if voters > self.size()

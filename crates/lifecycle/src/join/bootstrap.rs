@@ -96,6 +96,14 @@ fn propose(own: &Joiner, order: Option<u64>, answers: &Answers) -> Step {
             return wait_for_coordinator(url, plan);
         }
     }
+    // A cluster has at most one witness, which is the first choice from a size of three.
+    let witness = [own]
+        .into_iter()
+        .chain(others.values().copied())
+        .find(|it| it.is_witness && own.size > 1);
+    others.retain(|_, it| !it.is_witness || Some(*it) == witness);
+    let mut chosen: Vec<&Joiner> = others.values().copied().collect();
+    chosen.sort_by_key(|it| it.is_witness != (own.size > 2));
     let Some(random) = order.filter(|_| others.len() + 1 >= own.size) else {
         return wait_for_order(own, &others, answers);
     };
@@ -110,7 +118,7 @@ fn propose(own: &Joiner, order: Option<u64>, answers: &Answers) -> Step {
         coordinator: own.name.clone(),
         members: [own]
             .into_iter()
-            .chain(others.into_values())
+            .chain(chosen)
             .take(own.size)
             .map(member)
             .collect(),

@@ -72,8 +72,8 @@ pub enum Refusal {
         "the member is rejoining, and has two entries; wait, or stop it and remove both with etcdctl member remove"
     )]
     Rejoining,
-    /// The member has the only vote.
-    #[error("the last voter cannot leave")]
+    /// The member has the only copy.
+    #[error("the last voter with data cannot leave")]
     LastVoter,
     /// The member may have the only sound data.
     #[error("the CORRUPT alarm is raised; to remove the damaged member, use etcdctl member remove")]
@@ -91,7 +91,7 @@ pub fn find(cluster: &Cluster, text: &str) -> Result<Vec<u64>, Refusal> {
     let named = cluster
         .members
         .values()
-        .filter(|it| it.is_started() && it.name == text);
+        .filter(|it| it.is_started() && [&*it.name, it.plain_name()].contains(&text));
     let mut ids: Vec<u64> = named.map(|it| it.id).collect();
     match ids.len() {
         0 => ids.extend(left_as(cluster, text)),
@@ -132,6 +132,7 @@ pub fn leave(facts: &Facts<'_>, id: u64) -> Result<Step, Refusal> {
         .filter(|it| *it != id)
         .collect();
     let healthy = || rest.iter().copied().filter(|id| facts.is_healthy(*id));
+    let has_data = |id: &u64| facts.cluster.member(*id).is_some_and(|it| !it.is_witness());
     match rest.len() {
         _ if awaits_removal(facts.cluster, id)
             || (is_vacated(member)
@@ -140,7 +141,7 @@ pub fn leave(facts: &Facts<'_>, id: u64) -> Result<Step, Refusal> {
             return Err(Refusal::Rejoining);
         }
         _ if member.is_learner => {}
-        0 => return Err(Refusal::LastVoter),
+        _ if !rest.iter().any(has_data) => return Err(Refusal::LastVoter),
         _ if facts.is_corrupt => return Err(Refusal::Corrupt),
         voters if healthy().count() <= voters / 2 && !injected_bug!("leave-without-quorum") => {
             return Err(Refusal::NoQuorum(healthy().count(), voters));
@@ -149,6 +150,7 @@ pub fn leave(facts: &Facts<'_>, id: u64) -> Result<Step, Refusal> {
     }
     if id == facts.id {
         let able = healthy()
+            .filter(has_data)
             .filter_map(|id| Some((id, facts.statement_of(id).filter(|it| it.role().is_some())?)));
         let next = able.max_by_key(|(_, it)| it.joiner.is_some());
         return next
@@ -156,7 +158,7 @@ pub fn leave(facts: &Facts<'_>, id: u64) -> Result<Step, Refusal> {
             .ok_or(Refusal::NoProgram);
     }
     let record = Member {
-        name: member.name.clone(),
+        name: member.plain_name().to_owned(),
         ..Member::default()
     };
     Ok(Step::Propose(Change::Remove(

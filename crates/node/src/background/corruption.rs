@@ -63,7 +63,7 @@ impl PeerHashClient<'_> {
     async fn hashes_at(&self, revision: i64) -> Vec<PeerHash> {
         let mut requests = Vec::new();
         for member in self.cluster.members.values() {
-            if member.id != self.member_id && !member.peer_urls.is_empty() {
+            if member.id != self.member_id && !member.is_witness() && !member.peer_urls.is_empty() {
                 requests.push(self.hash_of(member, revision));
             }
         }

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use ferrite_failpoints::failpoint;
+use ferrite_lifecycle::Wait;
 use ferrite_peer::go_duration;
 use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 
 use super::versions;
+use crate::presence::Topic;
 use crate::{Error, Event, Node, hex};
 
 /// Interval between two checks whether there is a leader.
@@ -117,6 +119,16 @@ pub async fn log_missing_leader(node: Node) {
     loop {
         tokio::time::sleep(LEADERLESS_POLL).await;
         let now = tokio::time::Instant::now();
+        let wait = match node.status().leader() {
+            0 if node.status().core().leadership.is_behind_witness => {
+                Some(Wait::behind_witness("this member"))
+            }
+            0 if node.config().join.is_some() && now >= since + first => {
+                VoterReachability::of(&node).wait()
+            }
+            _ => None,
+        };
+        node.config().presence.set_wait(Topic::Quorum, wait);
         if node.status().leader() != 0 {
             since = now;
             next = now + first;
@@ -159,6 +171,14 @@ impl VoterReachability {
             ));
         }
         found
+    }
+
+    fn wait(&self) -> Option<Wait> {
+        (self.voters > 0 && self.reached <= self.voters / 2).then(|| Wait {
+            state: "quorum",
+            reason: format!("this member reaches {} of {} voters, which are no quorum", self.reached, self.voters),
+            way_out: "Start the other members with their data. If that is lost for good, use etcdutl recover; see docs/disaster-recovery.md",
+        })
     }
 
     fn log(&self, waited: Duration) {

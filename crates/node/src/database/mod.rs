@@ -17,3 +17,4 @@ pub(crate) mod record_file;
 pub mod replay;
 pub mod snapshot;
 mod spill_files;
+pub mod witness_file;

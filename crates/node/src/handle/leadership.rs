@@ -32,7 +32,10 @@ impl Node {
             return Err(Error::NotLeader);
         }
         let cluster = self.0.links.published.cluster();
-        if cluster.member(to).is_none_or(|member| member.is_learner) {
+        if cluster
+            .member(to)
+            .is_none_or(|member| member.is_learner || member.is_witness())
+        {
             return Err(Error::BadTransferee);
         }
         failpoint_in_call("afterIsMemberExist").await;
@@ -64,7 +67,7 @@ impl Node {
         Ok(())
     }
 
-    /// Transfers leadership to the voter that has been connected longest. Used before a shutdown.
+    /// Transfers leadership to the current voter with the highest priority, and then the oldest connection. Used before a shutdown.
     pub async fn transfer_leadership_on_shutdown(&self) {
         let member = hex(self.0.member_id);
         if !self.0.links.status.is_leader() {
@@ -76,11 +79,12 @@ impl Node {
             tracing::info!("local-member-id" = %member, "skipped leadership transfer for single voting member cluster");
             return;
         }
+        let priorities = self.status().core().successors;
         let longest = cluster
             .voters()
-            .filter(|voter| voter.id != self.0.member_id)
+            .filter(|voter| voter.id != self.0.member_id && !voter.is_witness())
             .filter_map(|voter| Some((self.0.transport.active_since(voter.id)?, voter.id)))
-            .min();
+            .min_by_key(|(since, id)| (std::cmp::Reverse(priorities.get(id)), *since));
         let outcome = match longest {
             None => Err("no other voter is connected".to_owned()),
             Some((_, to)) => self

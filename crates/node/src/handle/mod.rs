@@ -19,7 +19,8 @@ mod renewal_batches;
 pub mod renewals;
 mod repair;
 mod scrub;
-mod start;
+pub(crate) mod sender_check;
+pub(crate) mod start;
 
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;

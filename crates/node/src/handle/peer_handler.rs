@@ -3,22 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ferrite_lifecycle::history::{Introduction, Verdict};
-use ferrite_lifecycle::succession::{are_related, real_urls, same_urls};
-use ferrite_membership::id::parse_id;
 use ferrite_membership::v2store;
 use ferrite_peer::{Handler, ReceiveError, SnapshotCheck, SnapshotSource, ask_snapshot_offer};
 use ferrite_proto::raftpb::Message;
 use ferrite_raft::{is_local_msg, is_local_target};
+use ferrite_witness::wire::WITHOUT_DATABASE;
 
 use super::history_filter::HistoryFilter;
+use super::sender_check::SenderCheck;
 use crate::channel::mailbox;
 use crate::config::Config;
 use crate::database::disk::Disk;
 use crate::database::fault_marker::Marker;
 use crate::database::incoming::Incoming;
 use crate::database::snapshot::{prepare, source};
-use crate::recovery::log_fault;
 use crate::stage::log::Input as LogInput;
 use crate::stage::raft::Input;
 use crate::state::Event;
@@ -41,26 +39,13 @@ pub struct PeerHandler {
 }
 
 impl PeerHandler {
-    /// The URLs at which this member reaches another one.
-    fn urls_of(&self, id: u64) -> Option<Vec<String>> {
-        let listed = real_urls(self.links.published.cluster().member(id)?);
-        Some(
-            self.config
-                .presence
-                .join
-                .lock()
-                .routes
-                .get(&id)
-                .cloned()
-                .unwrap_or(listed),
-        )
+    fn check(&self) -> SenderCheck<'_> {
+        SenderCheck {
+            config: &self.config,
+            history: &self.history,
+            cluster: self.links.published.cluster(),
+        }
     }
-}
-
-/// Returns the ID that a request is meant for, and what its sender says.
-fn parse_introduction(text: &str) -> (Option<u64>, Introduction) {
-    let (to, json) = text.split_once(' ').unwrap_or_default();
-    (parse_id(to), serde_json::from_str(json).unwrap_or_default())
 }
 
 impl Handler for PeerHandler {
@@ -78,50 +63,18 @@ impl Handler for PeerHandler {
     }
 
     fn introduction(&self, to: u64) -> Option<String> {
-        let (cluster, leads) = (
-            self.links.published.cluster(),
-            self.links.status.is_leader(),
-        );
-        let json = serde_json::to_string(&Introduction {
-            joins: self.config.join.is_some(),
-            ..self.history.introduction(&cluster, leads, to)
-        });
-        Some(format!("{to:x} {}", json.ok()?))
+        self.check().introduction(self.links.status.is_leader(), to)
     }
 
     fn admits(&self, from: u64, introduction: &str) -> bool {
-        let (to, mut other) = parse_introduction(introduction);
-        // An outdated address can lead a request for another member here.
-        other.knows_receiver &= to.is_some_and(|to| are_related(self.member_id, to));
-        let explain = match self
-            .history
-            .judge(&self.links.published.cluster(), from, other)
-        {
-            Verdict::Admit => return true,
-            Verdict::Refuse => return false,
-            Verdict::LogIsLost => log_fault::explain_used_id,
-            Verdict::SecondCluster => log_fault::explain_second_cluster,
-        };
-        self.links.wal.push(LogInput::Fault {
-            marker: Marker::of_running(&self.disk, &self.config, self.history.own()),
-            reason: explain(self.member_id, &self.config.data_dir),
-        });
-        false
+        self.check().admits(from, introduction, |reason| {
+            let marker = Marker::of_running(&self.disk, &self.config, self.history.own());
+            self.links.wal.push(LogInput::Fault { marker, reason });
+        })
     }
 
-    /// A copy of a disk would take the streams away from its original. It is served once a round has chosen it.
     fn admits_address(&self, from: u64, introduction: &str, urls: &str) -> bool {
-        if self.config.join.is_none() || !parse_introduction(introduction).1.joins {
-            return true;
-        }
-        let stated: Vec<String> = urls.split(',').map(str::to_owned).collect();
-        let is_routed = self
-            .urls_of(from)
-            .is_none_or(|route| same_urls(&route, &stated));
-        if !is_routed {
-            self.config.presence.note_caller(urls);
-        }
-        is_routed
+        self.check().admits_address(from, introduction, urls)
     }
 
     fn is_foreign(&self, id: u64) -> bool {
@@ -129,7 +82,7 @@ impl Handler for PeerHandler {
     }
 
     fn shares_urls_with(&self, id: u64) -> bool {
-        self.config.join.is_some() || are_related(self.member_id, id)
+        self.check().shares_urls_with(id)
     }
 
     fn report_unreachable(&self, id: u64) {
@@ -153,7 +106,16 @@ impl Handler for PeerHandler {
     }
 
     fn open_snapshot(&self, msg: &Message) -> Result<SnapshotSource, String> {
-        let urls = &self.urls_of(msg.to).unwrap_or_default();
+        if msg.context == WITHOUT_DATABASE {
+            let engine = self.links.engine.lock().clone();
+            let (message, _) = prepare(&engine, self.links.published.cluster().id, msg)?;
+            return Ok(SnapshotSource {
+                message,
+                size: 0,
+                read: Box::new(std::io::empty()),
+            });
+        }
+        let urls = &self.check().urls_of(msg.to).unwrap_or_default();
         // A member that offers its own database also takes an index file.
         let offer = tokio::runtime::Handle::current()
             .block_on(ask_snapshot_offer(&self.config.dialer, urls));

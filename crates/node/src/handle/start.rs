@@ -5,8 +5,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ferrite_lifecycle::succession::real_urls;
-use ferrite_membership::Member;
-use ferrite_peer::Transport;
+use ferrite_membership::{Cluster, Member};
+use ferrite_peer::{Handler, Transport};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -18,7 +18,6 @@ use super::{Inner, Node, Threads};
 use crate::channel::mailbox;
 use crate::channel::shared_stage::SharedStage;
 use crate::config::{self, Config};
-use crate::database::disk::Disk;
 use crate::database::fault_marker::Marker;
 use crate::error::Error;
 use crate::recovery::StartError;
@@ -68,8 +67,21 @@ impl Node {
         threads::apply::set_alarm_metrics(&config.metrics, applier.alarms());
         let (events, event_receiver) = mpsc::unbounded_channel();
         let links = Links::new(&config, &stages, events, now);
-        let peers = peer_config(&config, &member_id, cluster_id);
-        let transport = connect(peers, &config, &disk, &links, &history, &remotes, runtimes);
+        let handler = PeerHandler {
+            member_id,
+            config: config.clone(),
+            disk: disk.clone(),
+            history: Arc::clone(&history),
+            links: links.clone(),
+        };
+        let transport = start_transport(
+            &config,
+            member_id,
+            &links.published.cluster(),
+            Arc::new(handler),
+            &remotes,
+            runtimes,
+        );
         let raft = RaftThread::new(
             stages.raft,
             links.clone(),
@@ -172,36 +184,23 @@ impl Node {
 }
 
 /// Starts the transport, and connects to the known members.
-fn connect(
-    peers: ferrite_peer::Config,
+pub(crate) fn start_transport(
     config: &Config,
-    disk: &Disk,
-    links: &Links,
-    history: &Arc<HistoryFilter>,
+    member_id: u64,
+    cluster: &Cluster,
+    handler: Arc<dyn Handler>,
     remotes: &[Member],
     runtimes: &[Handle],
 ) -> Transport {
-    let member_id = peers.member_id;
-    let handler = Arc::new(PeerHandler {
-        member_id,
-        config: config.clone(),
-        disk: disk.clone(),
-        history: Arc::clone(history),
-        links: links.clone(),
-    });
-    let transport = Transport::start(peers, handler, runtimes, &config.dialer);
-    let (cluster, routes) = (
-        links.published.cluster(),
-        config.presence.join.lock().routes.clone(),
+    let transport = Transport::start(
+        peer_config(config, &member_id, cluster.id),
+        handler,
+        runtimes,
+        &config.dialer,
     );
+    let routes = config.presence.join.lock().routes.clone();
     transport.set_routes(routes);
-    for member in cluster
-        .members
-        .values()
-        .filter(|member| member.id != member_id)
-    {
-        transport.add_peer(member.id, &real_urls(member));
-    }
+    threads::apply::replace_peers(&transport, cluster);
     for member in remotes {
         transport.add_remote(member.id, &real_urls(member));
     }

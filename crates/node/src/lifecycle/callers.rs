@@ -5,8 +5,9 @@ use ferrite_lifecycle::history::History;
 use ferrite_lifecycle::succession::real_urls;
 use http::{HeaderMap, Method, StatusCode};
 
+use super::observation::Observation;
 use super::questions::{EMPTY_HEADER, client, is_from_older_start};
-use crate::Node;
+use crate::Config;
 use crate::background::versions::MEMBER_REQUEST_TIMEOUT;
 use crate::presence::{HISTORY_HEADER, Presence, SECRET_HEADER};
 
@@ -43,13 +44,18 @@ pub fn confirmation(presence: &Presence, headers: &HeaderMap) -> StatusCode {
 ///
 /// # Errors
 /// [`Unconfirmed`].
-pub async fn confirm(node: &Node, headers: &HeaderMap, member_id: u64) -> Result<(), Unconfirmed> {
-    let urls = node.published().cluster().member(member_id).map(real_urls);
+pub async fn confirm(
+    config: &Config,
+    seen: &Observation,
+    headers: &HeaderMap,
+    member_id: u64,
+) -> Result<(), Unconfirmed> {
+    let urls = seen.cluster.member(member_id).map(real_urls);
     let history: History = serde_json::from_str(text(headers, HISTORY_HEADER)).unwrap_or_default();
-    if history.contradicts(node.history().own().identity().history) {
+    if history.contradicts(seen.own.identity().history) {
         return Err(Unconfirmed::OtherHistory(member_id));
     }
-    let client = client(node.config(), MEMBER_REQUEST_TIMEOUT);
+    let client = client(config, MEMBER_REQUEST_TIMEOUT);
     let secret = [(SECRET_HEADER, text(headers, SECRET_HEADER))];
     for url in urls.ok_or(Unconfirmed::Unknown(member_id))? {
         let Ok(reply) = client

@@ -10,8 +10,9 @@ use ferrite_lifecycle::{Backoff, Wait};
 use super::observation::Observation;
 use super::questions;
 use super::start::flags_of;
+use crate::handle::history_filter::HistoryFilter;
 use crate::presence::Topic;
-use crate::{Node, hex};
+use crate::{Config, Node, hex};
 
 /// Interval between two reports. A refused member calls several times in it.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -19,18 +20,18 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// Takes the history from the other members if this one has not seen its beginning. Call it when the member has published itself.
-pub async fn adopt(node: Node) {
+pub async fn adopt(config: Config, observe: impl Fn() -> Observation) {
     let mut backoff = Backoff::up_to(PAUSE_MAX);
-    while node.history().own().identity().history.mark.is_none() {
-        let seen = Observation::of(&node);
+    while observe().own.identity().history.mark.is_none() {
+        let seen = observe();
         let others = seen
             .cluster
             .members
             .values()
-            .filter(|it| it.id != node.member_id());
+            .filter(|it| it.id != seen.id());
         let urls: Vec<String> = others.flat_map(real_urls).collect();
-        let answers = questions::ask(node.config(), &urls).await;
-        if let Some(history) = adopted_history(&seen.statement(node.config()), &answers) {
+        let answers = questions::ask(&config, &urls).await;
+        if let Some(history) = adopted_history(&seen.statement(&config), &answers) {
             let own = Arc::clone(&seen.own);
             let _stopping = tokio::task::spawn_blocking(move || own.complete(history)).await;
         }
@@ -53,15 +54,7 @@ pub async fn report(node: Node, has_static_flags: bool) {
                 "--initial-cluster lists only this member. If its data directory is lost while the other members are away, it starts an empty cluster and accepts writes. Set --initial-cluster-state=existing, and list the other members"
             );
         }
-        let refused: Vec<String> = node.history().take_refused().into_iter().map(hex).collect();
-        let wait = (!refused.is_empty()).then(|| Wait {
-            state: "history",
-            reason: format!(
-                "these members have the same cluster ID and another history, because one side was restored or bootstrapped again: {}",
-                refused.join(", ")
-            ),
-            way_out: "During a restore, restore the remaining members. Otherwise choose the data to keep, and replace the other members; see docs/disaster-recovery.md",
-        });
+        let wait = refusals(node.history());
         let is_new_restore = node.history().own().identity().history.is_new_restore();
         let lacks_quorum = (is_new_restore
             && node.status().leader() == 0
@@ -76,4 +69,17 @@ pub async fn report(node: Node, has_static_flags: bool) {
             .presence
             .set_wait(Topic::History, wait.or(lacks_quorum));
     }
+}
+
+/// The wait of a member that has refused others since the last call.
+pub(crate) fn refusals(filter: &HistoryFilter) -> Option<Wait> {
+    let refused: Vec<String> = filter.take_refused().into_iter().map(hex).collect();
+    (!refused.is_empty()).then(|| Wait {
+            state: "history",
+            reason: format!(
+                "these members have the same cluster ID and another history, because one side was restored or bootstrapped again: {}",
+                refused.join(", ")
+            ),
+            way_out: "During a restore, restore the remaining members. Otherwise choose the data to keep, and replace the other members; see docs/disaster-recovery.md",
+        })
 }

@@ -14,8 +14,9 @@ use serde::{Deserialize, Serialize};
 use super::join::task::{ask_connected, store, write_orders};
 use super::questions::client;
 use super::rejoin::execute;
-use crate::Node;
+use crate::database::disk::Disk;
 use crate::database::orders_file;
+use crate::{Config, Node};
 
 /// A member takes a [`Relayed`] order at this path. Status 409 is a refusal.
 pub const ORDER_PATH: &str = "/ferrite/order";
@@ -62,7 +63,7 @@ enum Task {
 /// [`OrderError`].
 pub async fn give(node: &Node, order: Order) -> Result<Done, OrderError> {
     if !matches!(order, Order::Leave(_)) {
-        check_flag(node)?;
+        check_flag(node.config())?;
     }
     if matches!(order, Order::Resize(voters) if !SIZES.contains(&voters)) {
         return Err(refused(format!(
@@ -104,13 +105,28 @@ pub async fn give(node: &Node, order: Order) -> Result<Done, OrderError> {
 /// [`OrderError`].
 pub async fn serve(node: &Node, relayed: Relayed) -> Result<(), OrderError> {
     match relayed.task {
-        Task::Store(other) => change_orders(node, move |orders| orders.merge(&other)).await,
+        Task::Store(_) => store_relayed(node.config(), node.disk(), relayed).await,
         Task::Leave(id) => leave_as_leader(node, id).await,
     }
 }
 
-fn check_flag(node: &Node) -> Result<(), OrderError> {
-    node.config()
+/// The same for a member that does not lead.
+///
+/// # Errors
+/// [`OrderError`].
+pub async fn store_relayed(
+    config: &Config,
+    disk: &Disk,
+    relayed: Relayed,
+) -> Result<(), OrderError> {
+    match relayed.task {
+        Task::Store(other) => change_orders(config, disk, move |orders| orders.merge(&other)).await,
+        Task::Leave(_) => Err(unavailable("this member does not lead")),
+    }
+}
+
+fn check_flag(config: &Config) -> Result<(), OrderError> {
+    config
         .join
         .as_ref()
         .map(drop)
@@ -118,16 +134,13 @@ fn check_flag(node: &Node) -> Result<(), OrderError> {
 }
 
 async fn change_orders(
-    node: &Node,
+    config: &Config,
+    disk: &Disk,
     change: impl FnOnce(&mut Orders) + Send + 'static,
 ) -> Result<(), OrderError> {
-    check_flag(node)?;
-    let node = node.clone();
-    let write = move || {
-        orders_file::update(node.disk(), node.config(), |record| {
-            change(&mut record.orders)
-        })
-    };
+    check_flag(config)?;
+    let (config, disk) = (config.clone(), disk.clone());
+    let write = move || orders_file::update(&disk, &config, |record| change(&mut record.orders));
     write_orders(write).await.map_err(unavailable)
 }
 
@@ -137,8 +150,8 @@ async fn spread(
     change: impl FnOnce(&mut Orders) + Send + 'static,
 ) -> Result<(), OrderError> {
     let round = Arc::new(ask_connected(node, None, 0).await);
-    store(node, &round).await.map_err(unavailable)?;
-    change_orders(node, change).await?;
+    store(node.disk(), &round).await.map_err(unavailable)?;
+    change_orders(node.config(), node.disk(), change).await?;
     let (record, seen) = (
         &node.config().presence.join.lock().record.clone(),
         &round.seen,

@@ -6,14 +6,13 @@ use std::sync::Arc;
 
 use ferrite_lifecycle::Wait;
 use ferrite_lifecycle::answer::{Answers, Request, Starting};
-use ferrite_lifecycle::directory::{Force, Remedy, remedy};
+use ferrite_lifecycle::directory::{Force, Identity, Remedy, remedy};
 use ferrite_lifecycle::flags::Flags;
 use ferrite_lifecycle::join::newcomer;
 use ferrite_lifecycle::join::search::Search;
 use ferrite_lifecycle::start::{self, Directory, Obstacle, Removal, Step};
 use ferrite_lifecycle::succession::{real_urls, returning_voter};
 use ferrite_membership::Cluster;
-use ferrite_wal::Wal;
 
 use super::join::promise;
 use super::questions::Denial;
@@ -26,6 +25,7 @@ use crate::lifecycle::scrub::set_to_now;
 use crate::presence::Topic;
 use crate::recovery::error::io;
 use crate::recovery::recover::{self, Recovered};
+use crate::recovery::witness::{self, RecoveredWitness};
 use crate::recovery::{directories, lost_log};
 use crate::{Config, RemoteCluster, StartError, hex};
 
@@ -54,6 +54,8 @@ pub trait Members {
 pub enum Attempt {
     /// The member can run.
     Started(Box<Recovered>),
+    /// The witness can run.
+    Witness(Box<RecoveredWitness>),
     /// A step has succeeded, and the next attempt continues.
     Advanced,
     /// The same for a step of `--join`, which heals nothing.
@@ -90,7 +92,7 @@ impl Start<'_> {
             // An empty directory would be in the way of a restore.
             let _not_empty = std::fs::remove_dir(config.wal_dir());
         }
-        if is_replaced || !matches!(attempt, Ok(Attempt::Started(_))) {
+        if is_replaced || !matches!(attempt, Ok(Attempt::Started(_) | Attempt::Witness(_))) {
             disk.unpin_directories();
         }
         match is_replaced {
@@ -104,7 +106,10 @@ impl Start<'_> {
         let (marker, force) = force_of(disk, config)?;
         let attempt = if self.has_log()? {
             self.with_log(force)
-        } else if config.maintenance.auto_rejoin && lost_log::has_remains(disk, config)? {
+        } else if config.maintenance.auto_rejoin
+            && !config.is_witness
+            && lost_log::has_remains(disk, config)?
+        {
             self.heal(
                 StartError::NoLog,
                 force,
@@ -113,8 +118,12 @@ impl Start<'_> {
         } else {
             self.without_log(Directory::Empty, None)
         };
-        if let (Some(_), Ok(Attempt::Started(recovered))) = (&config.join, &attempt) {
-            self.prepare_rounds(recovered)?;
+        match attempt.as_ref().ok().filter(|_| config.join.is_some()) {
+            Some(Attempt::Started(it)) => {
+                self.prepare_rounds(it.member_id, it.applier.cluster())?
+            }
+            Some(Attempt::Witness(it)) => self.prepare_rounds(it.record.id, &it.record.cluster)?,
+            _ => {}
         }
         match (force, &attempt) {
             (Force::Ordered, Ok(Attempt::Started(_))) => {
@@ -131,7 +140,7 @@ impl Start<'_> {
     }
 
     fn has_log(&self) -> Result<bool, StartError> {
-        Ok(Wal::exists_on(&**self.disk.fs(), &self.config.wal_dir())?)
+        witness::has_log(self.disk, self.config)
     }
 
     fn with_log(&self, force: Force) -> Result<Attempt, StartError> {
@@ -153,10 +162,12 @@ impl Start<'_> {
         }
         directories::create(self.disk, &config)?;
         self.disk.pin_directories(&config);
-        match recover::recover_on(self.disk, &config, None) {
-            Ok(recovered) => Ok(Attempt::Started(Box::new(recovered))),
-            Err(error) => self.heal(error, force, is_first),
-        }
+        let attempt = match config.is_witness {
+            true => witness::restart(self.disk, &config).map(|it| Attempt::Witness(Box::new(it))),
+            false => recover::recover_on(self.disk, &config, None)
+                .map(|it| Attempt::Started(Box::new(it))),
+        };
+        attempt.or_else(|error| self.heal(error, force, is_first))
     }
 
     /// Whether the last attempt has found a lost log. Until the next one decides, that statement holds.
@@ -296,7 +307,7 @@ impl Start<'_> {
             _ => {}
         }
         let entered = entered_cluster(&step, answers);
-        if let Some(cluster) = entered
+        if let Some(cluster) = entered.filter(|_| !config.is_witness)
             && let Some(obstacle) = self.lack_of_space(cluster)
         {
             return Ok(self.waits(&obstacle));
@@ -326,6 +337,14 @@ impl Start<'_> {
                 config.presence.set_request(Some(request.clone()));
                 return self.request_id(&urls, cluster_id, &request);
             }
+            Step::FollowFlags(running) if config.is_witness => {
+                let (cluster, id) = recover::described(config, running.as_ref())?;
+                return self.enter(
+                    &cluster,
+                    recover::identity(cluster.id, id),
+                    config.new_cluster,
+                );
+            }
             Step::FollowFlags(running) => {
                 self.record_force()?;
                 recover::recover_on(
@@ -334,13 +353,31 @@ impl Start<'_> {
                     running.map(|cluster| RemoteCluster { cluster }),
                 )?
             }
-            Step::Join(cluster, identity) => {
-                self.record_force()?;
-                lost_log::set_aside(disk, config)?;
-                recover::join(disk, config, &cluster, identity)?
-            }
+            Step::Join(cluster, identity) => return self.enter(&cluster, identity, false),
         };
         Ok(Attempt::Started(Box::new(recovered)))
+    }
+
+    /// Creates the log of a member that bootstraps `cluster`, or joins it.
+    fn enter(
+        &self,
+        cluster: &Cluster,
+        own: Identity,
+        bootstraps: bool,
+    ) -> Result<Attempt, StartError> {
+        let (disk, config) = (self.disk, self.config);
+        if config.is_witness {
+            return Ok(Attempt::Witness(Box::new(witness::create(
+                disk, config, cluster, own, bootstraps,
+            )?)));
+        }
+        self.record_force()?;
+        if !bootstraps {
+            lost_log::set_aside(disk, config)?;
+        }
+        Ok(Attempt::Started(Box::new(recover::enter(
+            disk, config, cluster, own, bootstraps,
+        )?)))
     }
 
     fn create_directories(&self) -> Result<(), StartError> {
@@ -446,12 +483,16 @@ fn force_of(disk: &Disk, config: &Config) -> Result<(Marker, Force), StartError>
 /// `--initial-cluster` is invalid.
 pub(super) fn flags_of(config: &Config) -> Result<Flags, StartError> {
     if config.join.is_some() {
-        return Ok(Flags::of_joiner(&config.name, &config.peer_urls));
+        return Ok(Flags {
+            is_witness: config.is_witness,
+            ..Flags::of_joiner(&config.name, &config.peer_urls)
+        });
     }
     Ok(Flags {
         name: config.name.clone(),
         listed: recover::listed_cluster(config)?,
         token: config.initial_cluster_token.clone(),
+        is_witness: config.is_witness,
         is_new: config.new_cluster,
         auto_rejoin: config.maintenance.auto_rejoin,
     })

@@ -11,6 +11,7 @@ use ferrite_membership::Cluster;
 use tokio::runtime::Handle;
 
 use super::join::search;
+use super::observation::Observation;
 use super::questions::{self, Denial};
 use super::repair::PeerDonors;
 use super::start::{self, Attempt, Members, Start};
@@ -19,18 +20,27 @@ use crate::database::disk::Disk;
 use crate::presence::Topic;
 use crate::recovery::directories;
 use crate::recovery::recover::Recovered;
-use crate::{Config, Node, StartError};
+use crate::recovery::witness::RecoveredWitness;
+use crate::{Config, StartError};
 
 /// Longest pause between two attempts. It delays a start whose last obstacle has gone.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A running member connects to an absent one at least twice in this time.
 const LISTEN_TIME: Duration = Duration::from_secs(1);
 
+/// A member that can run.
+pub enum Started {
+    /// It has data.
+    Member(Box<Recovered>),
+    /// It is a witness.
+    Witness(Box<RecoveredWitness>),
+}
+
 /// Repeats attempts until the member can run.
 ///
 /// # Errors
 /// Why the member ends.
-pub fn start(config: &Config, runtime: Handle) -> Result<Recovered, StartError> {
+pub fn start(config: &Config, runtime: Handle) -> Result<Started, StartError> {
     directories::warn_of_permissions(config);
     let start = Start {
         disk: &Disk::real(),
@@ -45,7 +55,7 @@ pub fn start(config: &Config, runtime: Handle) -> Result<Recovered, StartError> 
             .map_or(PAUSE_MAX, |_| config.join_pause_max()),
     );
     let (mut has_advanced, mut repeats) = (false, Backoff::up_to(repair::PAUSE_MAX));
-    loop {
+    let started = loop {
         let attempt = start.attempt()?;
         let pause = match &attempt {
             // These waits can last for ever, and each attempt opens a dozen connections.
@@ -56,10 +66,8 @@ pub fn start(config: &Config, runtime: Handle) -> Result<Recovered, StartError> 
             _ => backoff.pause(),
         };
         match attempt {
-            Attempt::Started(recovered) => {
-                config.presence.set_wait(Topic::Start, None);
-                return Ok(*recovered);
-            }
+            Attempt::Started(recovered) => break Started::Member(recovered),
+            Attempt::Witness(recovered) => break Started::Witness(recovered),
             Attempt::Advanced if !std::mem::replace(&mut has_advanced, true) => {
                 backoff.reset();
                 continue;
@@ -85,25 +93,25 @@ pub fn start(config: &Config, runtime: Handle) -> Result<Recovered, StartError> 
             }
         }
         std::thread::sleep(pause);
-    }
+    };
+    config.presence.set_wait(Topic::Start, None);
+    Ok(started)
 }
 
 /// Waits until the other members tell why this one was removed.
 ///
 /// # Errors
 /// The log cannot be marked as lost.
-pub fn cause_of_removal(node: &Node, runtime: Handle) -> Result<Removal, StartError> {
-    let (config, own) = (node.config(), node.history().own());
-    let urls: Vec<String> = node
-        .published()
-        .cluster()
-        .members
-        .values()
-        .flat_map(real_urls)
-        .collect();
+pub fn cause_of_removal(
+    config: &Config,
+    disk: &Disk,
+    seen: &Observation,
+    runtime: Handle,
+) -> Result<Removal, StartError> {
+    let urls: Vec<String> = seen.cluster.members.values().flat_map(real_urls).collect();
     let (members, mut backoff) = (PeerPorts { config, runtime }, Backoff::up_to(PAUSE_MAX));
     loop {
-        if let Some(removal) = start::after_removal(node.disk(), config, &members, own, &urls)? {
+        if let Some(removal) = start::after_removal(disk, config, &members, &seen.own, &urls)? {
             return Ok(removal);
         }
         let wait = Wait {

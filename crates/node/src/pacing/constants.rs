@@ -41,3 +41,10 @@ pub const BACKGROUND_PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Pause after each 256 KiB of zeros ahead of the log. The zeros halve the time of a small sync. Above 25 MB/s they
 /// would only double the writes, and the log overtakes them.
 pub const ZEROING_PAUSE: Duration = Duration::from_millis(10);
+
+/// Election timeouts for which a member must have kept up before its priority moves the leadership. It leads within five.
+pub const TRANSFER_AFTER_TIMEOUTS: usize = 3;
+/// Transfers to one member that need no interval. Maintenance restarts a member a few times.
+pub const TRANSFER_BURST: usize = 3;
+/// Election timeouts between further transfers to one member, so that a crash loop costs one election a minute.
+pub const TRANSFER_INTERVAL_TIMEOUTS: usize = 60;

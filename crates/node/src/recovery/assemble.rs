@@ -84,12 +84,14 @@ pub fn assemble<R>(
                 idle_ticks: ticks(CATCH_UP_IDLE_MS),
             },
             pre_vote: config.pre_vote,
+            priority: config.leader_priority,
             first_read_context,
         },
     );
-    if config.join.is_some() {
-        raft.check_addresses(&config.peer_urls, recovered.applier.cluster());
-    }
+    raft.begin(
+        recovered.applier.cluster(),
+        config.join.as_ref().map(|_| &*config.peer_urls),
+    );
     let log = LogStage::new(
         recovered.wal,
         snaps.clone(),

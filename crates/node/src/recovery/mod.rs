@@ -11,5 +11,6 @@ pub mod log_fault;
 pub mod lost_log;
 pub mod recover;
 mod resolve;
+pub mod witness;
 
 pub use error::StartError;

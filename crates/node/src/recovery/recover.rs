@@ -23,16 +23,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ferrite_apply::{AppliedPosition, Applier, Lessor};
-use ferrite_lifecycle::answer::Plan;
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::flags::{Taken, check_unused};
 use ferrite_lifecycle::history::{History, forced_origin, origin_of};
 use ferrite_membership::{
     Cluster, Member, conf_change_for_bootstrap, initial, parse_initial_cluster, v2store,
 };
-use ferrite_membership::{V2Request, decode_v2_request};
 use ferrite_mvcc::{Backend, ReadError, RestoreOptions, Store};
-use ferrite_proto::etcdserverpb::{InternalRaftRequest, Metadata};
+use ferrite_proto::etcdserverpb::Metadata;
 use ferrite_proto::raftpb::{
     ConfChange, ConfChangeType, Entry, EntryType, HardState, Snapshot, SnapshotMetadata,
 };
@@ -102,7 +100,7 @@ impl Recovered {
 /// # Errors
 /// The log directory cannot be read.
 pub fn is_initialized(config: &Config) -> Result<bool, StartError> {
-    Ok(Wal::exists(&config.wal_dir())?)
+    Ok(Wal::exists(&config.wal_dir())? || crate::database::witness_file::path(config).exists())
 }
 
 /// Checks whether a member without a data directory may bootstrap or join as its flags say. Runs before anything is written.
@@ -246,7 +244,10 @@ fn verified_initial_cluster(config: &Config) -> Result<Vec<(String, String)>, St
 }
 
 /// The cluster that the flags describe, with the IDs from the running cluster, and this member's ID.
-fn described(config: &Config, remote: Option<&Cluster>) -> Result<(Cluster, u64), StartError> {
+pub(crate) fn described(
+    config: &Config,
+    remote: Option<&Cluster>,
+) -> Result<(Cluster, u64), StartError> {
     let pairs = verified_initial_cluster(config)?;
     let mut cluster = Cluster::from_initial_cluster(&config.initial_cluster_token, &pairs)?;
     cluster.max_learners = config.max_learners;
@@ -288,7 +289,7 @@ fn described(config: &Config, remote: Option<&Cluster>) -> Result<(Cluster, u64)
     Ok((cluster, own))
 }
 
-fn identity(cluster_id: u64, member_id: u64) -> Identity {
+pub(crate) fn identity(cluster_id: u64, member_id: u64) -> Identity {
     Identity {
         cluster_id,
         member_id,
@@ -330,7 +331,7 @@ fn knows_history(disk: &Disk, config: &Config) -> Result<bool, StartError> {
     Ok(identity.is_some_and(|it| it.history != History::default()))
 }
 
-fn open_history(
+pub(super) fn open_history(
     disk: &Disk,
     config: &Config,
     found: Found,
@@ -339,18 +340,16 @@ fn open_history(
         .map_err(io("read the history file in", &config.member_dir()))
 }
 
-/// Joins `cluster` with an empty data directory, whatever the flags say about its members.
-///
-/// # Errors
-/// A file cannot be written.
-pub fn join(
+/// Joins or bootstraps `cluster` with an empty data directory, whatever the flags say about its members.
+pub(crate) fn enter(
     disk: &Disk,
     config: &Config,
     cluster: &Cluster,
     identity: Identity,
+    bootstraps: bool,
 ) -> Result<Recovered, StartError> {
     let config = Config {
-        new_cluster: false,
+        new_cluster: bootstraps,
         ..config.clone()
     };
     create(
@@ -359,31 +358,6 @@ pub fn join(
         open_engine(disk, &config)?,
         cluster,
         identity,
-    )
-}
-
-/// Bootstraps the cluster that empty members have agreed on, whatever the flags say about its members.
-pub(crate) fn bootstrap(
-    disk: &Disk,
-    config: &Config,
-    plan: &Plan,
-) -> Result<Recovered, StartError> {
-    let cluster = Cluster::from_members(plan.cluster_id, plan.members.clone());
-    let own = cluster.member_by_name(&config.name).ok_or_else(|| {
-        StartError::Config(
-            "the file member/promise in the data directory was written under another --name".into(),
-        )
-    })?;
-    let config = Config {
-        new_cluster: true,
-        ..config.clone()
-    };
-    create(
-        disk,
-        &config,
-        open_engine(disk, &config)?,
-        &cluster,
-        identity(cluster.id, own.id),
     )
 }
 
@@ -798,35 +772,13 @@ pub(crate) fn membership_from_log(
                 // A change that was refused when it was applied is refused again.
                 let _refused = cluster.apply_conf_change(&change);
             }
-            Ok(EntryType::EntryNormal) => apply_attributes(&mut cluster, entry),
+            Ok(EntryType::EntryNormal) => {
+                ferrite_membership::attributes::apply(&mut cluster, &entry.data)
+            }
             _ => {}
         }
     }
     Ok(cluster)
-}
-
-fn apply_attributes(cluster: &mut Cluster, entry: &Entry) {
-    if let Ok(InternalRaftRequest {
-        cluster_member_attr_set: Some(set),
-        ..
-    }) = InternalRaftRequest::decode(entry.data.clone())
-    {
-        let attributes = set.member_attributes.unwrap_or_default();
-        let _unknown =
-            cluster.set_attributes(set.member_id, attributes.name, attributes.client_urls);
-        return;
-    }
-    match decode_v2_request(&entry.data) {
-        Some(V2Request::SetAttributes {
-            id,
-            name,
-            client_urls,
-        }) => {
-            let _unknown = cluster.set_attributes(id, name, client_urls);
-        }
-        Some(V2Request::SetVersion(version)) => cluster.set_version(version),
-        _ => {}
-    }
 }
 
 /// The membership after all changes that the log holds beyond the applied index.

@@ -432,11 +432,12 @@ impl ApplyStage {
                 super::slow_requests::warn_of_entry(entry, &applied, took, self.params.warn_apply);
             }
             seen(applied.operation, succeeded(&applied), took);
-            if applied.effects.contains(&Effect::ClusterAttributes) {
+            let has_attributes = applied.effects.contains(&Effect::ClusterAttributes);
+            if has_attributes {
                 (self.history).note_change(&self.cluster, self.applier.cluster(), &entry.data);
             }
             self.outcome(applied, now, answered_here, effects)?;
-            if entry.entry_type != NORMAL_ENTRY {
+            if has_attributes || entry.entry_type != NORMAL_ENTRY {
                 effects.raft.push(RaftInput::Membership(
                     entry.index,
                     Arc::clone(&self.cluster),

@@ -24,6 +24,10 @@ pub struct Leadership {
     pub local_reads_safe: bool,
     /// Whether an election began before the election timeout, so that a former leader may renew leases for longer.
     pub is_early: bool,
+    /// Whether this member leads, and has committed entries with the help of a witness that other members lack.
+    pub has_one_copy: bool,
+    /// Whether a witness refuses its vote for the log of this member.
+    pub is_behind_witness: bool,
     /// Last index of the log in memory.
     pub last_index: u64,
     /// Commit index.
@@ -43,6 +47,10 @@ pub struct RaftStatus {
     pub transferee: u64,
     /// Matched index, next index and state of each member. Empty unless this member leads.
     pub progress: BTreeMap<u64, (u64, u64, String)>,
+    /// For a leader: the priority of each voter with data that answers and keeps up.
+    pub successors: BTreeMap<u64, u64>,
+    /// The state at the last tick.
+    pub leadership: Leadership,
 }
 
 /// The leader, the term and the log indexes, as last published by the raft thread.

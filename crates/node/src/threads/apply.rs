@@ -184,7 +184,7 @@ impl ApplyThread {
             self.follow_membership(change);
         }
         if let (true, Some(cluster)) = (effects.replace_peers, &cluster) {
-            self.replace_peers(cluster);
+            replace_peers(&self.transport, cluster);
         }
         if let Some(progress) = effects.progress {
             self.links.published.set_position(progress);
@@ -276,18 +276,17 @@ impl ApplyThread {
             }
         }
     }
+}
 
-    fn replace_peers(&self, cluster: &Cluster) {
-        for id in self.transport.peer_ids() {
-            if !cluster.members.contains_key(&id) {
-                self.transport.remove_peer(id);
-            }
+/// Connects to exactly the other members of `cluster`.
+pub(crate) fn replace_peers(transport: &Transport, cluster: &Cluster) {
+    for id in transport.peer_ids() {
+        if !cluster.members.contains_key(&id) {
+            transport.remove_peer(id);
         }
-        for member in cluster.members.values() {
-            if member.id != self.member_id {
-                self.transport.update_peer(member.id, &real_urls(member));
-                self.transport.add_peer(member.id, &real_urls(member));
-            }
-        }
+    }
+    for member in cluster.members.values() {
+        transport.update_peer(member.id, &real_urls(member));
+        transport.add_peer(member.id, &real_urls(member));
     }
 }

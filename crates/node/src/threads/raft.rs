@@ -100,6 +100,19 @@ impl Worker for RaftThread {
     }
 }
 
+/// Logs when writes begin or cease to have one copy.
+pub(crate) fn log_copies(had_one_copy: bool, has_one_copy: bool) {
+    match (had_one_copy, has_one_copy) {
+        (false, true) => tracing::warn!(
+            "writes have one copy: the witness acknowledges them until the other member has caught up"
+        ),
+        (true, false) => {
+            tracing::info!("the other member has caught up, and has a copy of each write")
+        }
+        _ => {}
+    }
+}
+
 impl RaftThread {
     /// Prepares the thread. Its first tick is one interval from now.
     pub fn new(
@@ -217,6 +230,12 @@ impl RaftThread {
         let status = core.basic_status();
         let leads = self.stage.leadership().is_leader;
         RaftStatus {
+            successors: self
+                .stage
+                .successors()
+                .map(|(priority, id)| (id, priority))
+                .collect(),
+            leadership: self.stage.leadership(),
             vote: status.hard_state.vote,
             role: status.soft_state.state.to_string(),
             applied: status.applied,
@@ -245,6 +264,9 @@ impl RaftThread {
                     tracing::info!(target: "raft", "raft.node: {id:x} changed leader from {old:x} to {new:x} at term {}", seen.term);
                 }
             }
+        }
+        if seen.is_leader {
+            log_copies(before.has_one_copy, seen.has_one_copy);
         }
         if seen.is_leader && !before.is_leader {
             tracing::info!(target: "raft", "{id:x} became leader at term {}", seen.term);

@@ -17,6 +17,8 @@ pub fn config(data_dir: &Path) -> Config {
         initial_cluster_token: "checkpoints".into(),
         new_cluster: true,
         join: None,
+        is_witness: false,
+        leader_priority: 1,
         tick: Duration::from_millis(20),
         election_ticks: 10,
         advance_election_at_start: true,

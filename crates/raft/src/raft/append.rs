@@ -1,18 +1,36 @@
 //! Replication on the leader: sends appends and handles the responses.
 
+use std::collections::BTreeSet;
+
 use ferrite_proto::raftpb::{Message, MessageType};
 
 use super::Raft;
 use crate::error::Error;
 use crate::log::EntryId;
 use crate::message::{self, NONE, new_message};
+use crate::ready::StateRole;
 use crate::sizes;
 use crate::storage::Storage;
 use crate::tracker::ProgressState;
 
 impl<S: Storage> Raft<S> {
     pub(super) fn bcast_append(&mut self) {
-        self.for_each_peer(|raft, id| raft.send_append(id));
+        self.for_each_peer(|raft, id| {
+            raft.maybe_send_append(id, !raft.limited.contains(&id));
+        });
+    }
+
+    pub(crate) fn limit_appends(&mut self, ids: &BTreeSet<u64>, index: u64) {
+        if self.limited != *ids {
+            self.limited.clone_from(ids);
+        }
+        if std::mem::replace(&mut self.append_limit, index) < index
+            && self.state == StateRole::Leader
+        {
+            for id in ids {
+                while self.maybe_send_append(*id, false) {}
+            }
+        }
     }
 
     /// Calls `f` for every other member, sorted by ID.
@@ -45,7 +63,12 @@ impl<S: Storage> Raft<S> {
             return self.maybe_send_snapshot(to);
         };
         let may_send_entries = pr.state != ProgressState::Replicate || !pr.inflights.is_full();
-        let entries = if may_send_entries {
+        let limit = if self.limited.contains(&to) {
+            self.append_limit
+        } else {
+            u64::MAX
+        };
+        let entries = if may_send_entries && pr.next <= limit {
             self.log.entries(pr.next, self.cfg.max_size_per_msg)
         } else {
             Ok(Vec::new())
@@ -53,9 +76,10 @@ impl<S: Storage> Raft<S> {
         if !send_if_empty && entries.as_ref().map_or(true, Vec::is_empty) {
             return false;
         }
-        let Ok(entries) = entries else {
+        let Ok(mut entries) = entries else {
             return self.maybe_send_snapshot(to);
         };
+        entries.truncate(entries.partition_point(|entry| entry.index <= limit));
         let commit = self.log.committed;
         pr.sent_entries(entries.len(), sizes::payload_size(&entries));
         pr.sent_commit(commit);

@@ -56,6 +56,9 @@ pub(crate) struct Raft<S> {
     /// Chosen at each change of role from `[election_tick, 2 * election_tick)`.
     randomized_election_timeout: usize,
     campaign_allowed: bool,
+    /// Members that get no entry after `append_limit`.
+    limited: std::collections::BTreeSet<u64>,
+    append_limit: u64,
     /// The highest index that this follower has acknowledged since the last heartbeat.
     acknowledged: u64,
     /// Proof that this log contradicts the cluster's. Once it is set, this member sends no more messages.
@@ -110,6 +113,8 @@ impl<S: Storage> Raft<S> {
             heartbeat_elapsed: 0,
             randomized_election_timeout: 0,
             campaign_allowed: true,
+            limited: Default::default(),
+            append_limit: 0,
             acknowledged: 0,
             log_fault: None,
             rng: Prng::new(cfg.seed, cfg.id),
@@ -321,6 +326,7 @@ impl<S: Storage> Raft<S> {
         }
         self.lead = NONE;
         self.acknowledged = 0;
+        self.append_limit = 0;
         self.election_elapsed = 0;
         self.heartbeat_elapsed = 0;
         let spread = self.rng.below(self.cfg.election_tick);

@@ -9,6 +9,9 @@ pub const USAGE: &str = "Usage:
   etcd [flags]
     Start a member.
 
+  etcd witness [flags]
+    Start a voter without data, for two machines or two sites. It takes the flags of a member.
+
   etcd --version
     Show the version.
 

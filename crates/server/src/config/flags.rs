@@ -435,6 +435,13 @@ pub const FLAGS: &[Flag] = &[
         "Only in Ferrite, for test clusters: with --join, form a cluster without etcdctl cluster init. Members whose volumes are late, or which are cut off, then form a second, empty cluster and accept writes.",
     ),
     flag(
+        "leader-priority",
+        Kind::Uint32,
+        "1",
+        CLUSTERING,
+        "Only in Ferrite: of the members that keep up, one with the highest number leads. etcd counts as 1. With 0, the member leads only if no other can.",
+    ),
+    flag(
         "auto-rejoin",
         Kind::Bool,
         "false",

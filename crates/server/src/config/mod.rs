@@ -245,7 +245,9 @@ struct Addresses {
 impl Addresses {
     fn read(values: &Values, warnings: &mut Vec<String>) -> Result<Self, String> {
         let listen_peer = values.urls("listen-peer-urls");
-        let listen_client = values.urls("listen-client-urls");
+        let mut listen_client = values.urls("listen-client-urls");
+        // A witness has only probes and metrics there.
+        listen_client.retain(|_| !values.is_witness || values.is_set("listen-client-urls"));
         let listen = listeners::read(values);
         for url in listen_peer
             .iter()
@@ -255,7 +257,7 @@ impl Addresses {
         {
             check_listen(url)?;
         }
-        if listen.http.is_empty() {
+        if listen.http.is_empty() && !values.is_witness {
             warnings.push(
                 "Running http and grpc server on single port. This is not recommended for production.".into(),
             );
@@ -278,7 +280,7 @@ impl Addresses {
                 *advertised = listened.first().into_iter().cloned().collect();
             }
         }
-        if client_urls.is_empty() && !listen_client.is_empty() {
+        if client_urls.is_empty() && !listen_client.is_empty() && !values.is_witness {
             return Err(UNSET_ADVERTISE_CLIENT_URLS.into());
         }
         check_advertised(&peer_urls).map_err(|why| {
@@ -308,6 +310,16 @@ fn check_cluster_state(values: &Values) -> Result<(), ConfigError> {
     let state = values.text("initial-cluster-state");
     if !matches!(state, "new" | "existing" | "") {
         return Err(format!("unexpected clusterState {state:?}").into());
+    }
+    if values.is_witness && values.bool("force-new-cluster") {
+        return Err("a witness has no data for --force-new-cluster".into());
+    }
+    if values.is_witness && values.text("name").ends_with(ferrite_proto::WITNESS_SUFFIX) {
+        return Err(format!(
+            "leave {} out of --name; the witness adds it",
+            ferrite_proto::WITNESS_SUFFIX
+        )
+        .into());
     }
     if values.text("discovery-fallback") == "proxy" {
         return Err(
@@ -501,6 +513,8 @@ fn node_config(
         metrics: Default::default(),
         name: join::name(values),
         join: None,
+        is_witness: values.is_witness,
+        leader_priority: values.unsigned("leader-priority"),
     })
 }
 

@@ -123,6 +123,8 @@ pub struct Values {
     /// Things that should be logged, such as unknown variables.
     pub notices: Vec<FlagNotice>,
     file: Option<String>,
+    /// The command line begins with `witness`.
+    pub is_witness: bool,
 }
 
 /// Returns the variable that was probably meant by `NAME=value`.
@@ -294,6 +296,7 @@ impl Values {
             given: contents.settings.into_iter().collect(),
             notices,
             file: Some(path.to_owned()),
+            is_witness: false,
         })
     }
 

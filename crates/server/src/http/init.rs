@@ -21,11 +21,10 @@ pub fn is_order<B>(request: &Request<B>) -> bool {
 }
 
 /// The response of a member that serves clients. With authentication, only users may list the members.
-pub fn when_serving(node: &Node) -> Response<Bytes> {
-    let cluster = node.published().cluster();
+pub fn when_serving(cluster: &ferrite_membership::Cluster, lists_names: bool) -> Response<Bytes> {
     let mut names: Vec<&str> = cluster
         .voters()
-        .filter(|_| !node.auth().enabled())
+        .filter(|_| lists_names)
         .map(|it| it.name.as_str())
         .collect();
     names.sort_unstable();

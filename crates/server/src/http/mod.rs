@@ -19,6 +19,7 @@ pub mod init;
 pub mod rejoin;
 pub mod repair;
 pub mod router;
+pub mod witness;
 
 /// State that the HTTP endpoints share.
 #[derive(Clone)]

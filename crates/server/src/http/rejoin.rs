@@ -10,7 +10,7 @@ use ferrite_node::lifecycle::questions::{
     CLUSTER_HEADER, Denial, JOINER_HEADER, REJOIN_PATH, STATEMENT_PATH,
 };
 use ferrite_node::lifecycle::rejoin::{self, RejoinError};
-use ferrite_node::{Node, hex};
+use ferrite_node::{Config, Node, hex};
 use ferrite_peer::{Body, full_body};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
@@ -34,16 +34,7 @@ pub async fn serve(node: &Node, request: Request<Incoming>) -> Response<Body> {
         (parts.headers.get(CLUSTER_HEADER)).is_some_and(|id| *id == hex(node.cluster_id()));
     let served = match (parts.method, parts.uri.path()) {
         (Method::GET, STATEMENT_PATH) => {
-            if let Some(urls) = parts
-                .headers
-                .get(JOINER_HEADER)
-                .and_then(|urls| urls.to_str().ok())
-            {
-                node.config().presence.note_caller(urls);
-            }
-            let statement = Observation::of(node).statement(node.config());
-            (serde_json::to_vec(&Answer::Running(Box::new(statement))).map(full_body))
-                .map_err(unavailable)
+            statement(node.config(), &Observation::of(node), &parts.headers).map(full_body)
         }
         (Method::GET, CONFIRM_PATH) => Err((
             confirmation(&node.config().presence, &parts.headers),
@@ -110,11 +101,37 @@ async fn replace_member(node: &Node, body: Incoming) -> Result<Body, Refusal> {
     )))
 }
 
-async fn take_order(node: &Node, headers: &HeaderMap, body: Incoming) -> Result<Body, Refusal> {
+/// The statement of a running member, for a request with these headers.
+pub(super) fn statement(
+    config: &Config,
+    seen: &Observation,
+    headers: &HeaderMap,
+) -> Result<String, Refusal> {
+    if let Some(urls) = headers
+        .get(JOINER_HEADER)
+        .and_then(|urls| urls.to_str().ok())
+    {
+        config.presence.note_caller(urls);
+    }
+    serde_json::to_string(&Answer::Running(Box::new(seen.statement(config)))).map_err(unavailable)
+}
+
+/// Reads an order, and has its sender confirm it.
+pub(super) async fn read_order(
+    config: &Config,
+    seen: &Observation,
+    headers: &HeaderMap,
+    body: Incoming,
+) -> Result<Relayed, Refusal> {
     let relayed: Relayed = read_json(body).await?;
-    confirm(node, headers, relayed.from)
-        .await
-        .map_err(|error| (StatusCode::FORBIDDEN, error.to_string()))?;
+    let confirmed = confirm(config, seen, headers, relayed.from).await;
+    confirmed
+        .map(|()| relayed)
+        .map_err(|error| (StatusCode::FORBIDDEN, error.to_string()))
+}
+
+async fn take_order(node: &Node, headers: &HeaderMap, body: Incoming) -> Result<Body, Refusal> {
+    let relayed = read_order(node.config(), &Observation::of(node), headers, body).await?;
     match orders::serve(node, relayed).await {
         Ok(()) => Ok(full_body("")),
         Err(OrderError::Refused(reason)) => Err((StatusCode::CONFLICT, reason)),

@@ -2,6 +2,7 @@
 
 use ferrite_node::Node;
 use ferrite_node::lifecycle::callers;
+use ferrite_node::lifecycle::observation::Observation;
 use ferrite_node::lifecycle::repair::{self, Running};
 use ferrite_peer::{
     Body, FETCH_PATH, REVISIONS_PATH, RevisionsRequest, SnapshotRequest, encode_revisions,
@@ -52,7 +53,8 @@ async fn answer(node: Node, request: Request<Incoming>) -> Result<Body, Refusal>
 }
 
 async fn confirm(node: &Node, headers: &HeaderMap, member_id: u64) -> Result<(), Refusal> {
-    let confirmed = callers::confirm(node, headers, member_id).await;
+    let confirmed =
+        callers::confirm(node.config(), &Observation::of(node), headers, member_id).await;
     confirmed.map_err(|error| (StatusCode::FORBIDDEN, error.to_string()))
 }
 

@@ -120,7 +120,10 @@ pub async fn route<B>(context: &HttpContext, request: &Request<B>, traffic: Traf
     } else if path == metrics::PATH {
         metrics::respond(&context.node, request.headers())
     } else if super::init::is_order(request) {
-        super::init::when_serving(&context.node)
+        super::init::when_serving(
+            &context.node.published().cluster(),
+            !context.node.auth().enabled(),
+        )
     } else if let Some(answered) = debug::serve(context, method, path) {
         answered
     } else {

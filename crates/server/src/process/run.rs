@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use ferrite_node::background::{compactor, corruption, leases, space, tasks, versions};
 use ferrite_node::config::ETCD_VERSION;
+use ferrite_node::lifecycle::observation::Observation;
+use ferrite_node::lifecycle::start_thread::Started;
 use ferrite_node::lifecycle::{history, join, rejoin};
 use ferrite_node::recovery::recover;
 use ferrite_node::{Node, StartError, hex};
@@ -45,6 +47,7 @@ mod error;
 mod peer_port;
 mod peer_threads;
 mod restart;
+mod witness;
 
 use early_probes::Probes;
 pub use error::RunError;
@@ -76,7 +79,9 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
     let mut signals = Signals::new().map_err(RunError::Runtime)?;
     let subjects = SignalTargets::of(config.values.config_file());
     signals::spawn_handler(subjects.clone()).map_err(RunError::Runtime)?;
-    tokio::spawn(memory::manage_huge_pages());
+    if !config.node.is_witness {
+        tokio::spawn(memory::manage_huge_pages());
+    }
     tokio::spawn(allocator::purge_regularly());
     // Bind addresses first: if one is in use, nothing on disk has changed.
     let ports = bind_ports(config, &subjects)?;
@@ -110,6 +115,13 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
         never = probes.answer(ports.metrics.iter().chain(&ports.client)) => match never {},
         number = signals.recv() => return Ok(Outcome::Signal(number)),
     };
+    let recovered = match recovered {
+        Started::Member(recovered) => *recovered,
+        Started::Witness(recovered) => tokio::select! {
+            outcome = witness::run(&program, node_config, &config.http_settings, *recovered, ports) => return outcome,
+            number = signals.recv() => return Ok(Outcome::Signal(number)),
+        },
+    };
     let on_fatal = program.clone().on_fatal(node_config.clone());
     let runtimes = peer_threads::start().map_err(RunError::Runtime)?;
     let (node, events) = Node::start(node_config, recovered, &runtimes, on_fatal)?;
@@ -119,7 +131,7 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
     for runtime in runtimes {
         runtime.spawn(node.clone().serve_mailbox());
     }
-    let peers = serve_peers(&node, ports.peer)?;
+    let peers = serve_peers(node.transport(), &peer_routes(&node), ports.peer)?;
     log_serving(config, &node);
     let frontend = Frontend::new(config, &node, &subjects, connection_limit, tracer.clone());
     // Serve metrics now, so that monitoring also sees a member that cannot reach the other members yet.
@@ -160,13 +172,11 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
 
 /// Returns if the removal is final. Finding that out can take long, so the clients are sent to other members meanwhile.
 async fn end_after_removal(program: &restart::Program, node: &Node, clients: Option<ClientServer>) {
-    let cause = async {
-        program.restart_if_replaced(node.clone()).await;
-        tracing::warn!(
-            "local-member-id" = %hex(node.member_id()),
-            "the member has been permanently removed from the cluster; where `etcdctl member list` shows that it is, its data folder must be removed"
-        );
-    };
+    let cause = program.restart_if_replaced(
+        node.config().clone(),
+        node.disk().clone(),
+        Observation::of(node),
+    );
     let joins = node.config().join.is_some();
     let stop_clients = async {
         // The client that has removed this member gets its response first. With `--join`, only a leader waits, until the others know of it.
@@ -352,8 +362,11 @@ async fn resolve_srv(
 /// members.
 async fn check_initial_corruption(
     config: &ferrite_node::Config,
-    recovered: &recover::Recovered,
+    started: &Started,
 ) -> Result<(), RunError> {
+    let Started::Member(recovered) = started else {
+        return Ok(());
+    };
     if !recovered.restarted || !config.maintenance.initial_corrupt_check {
         return Ok(());
     }
@@ -486,7 +499,10 @@ async fn publish_and_serve(
         // The member is stopping; the caller's other branch returns the reason.
         std::future::pending::<()>().await;
     }
-    tokio::spawn(history::adopt(frontend.http.node.clone()));
+    let node = frontend.http.node.clone();
+    tokio::spawn(history::adopt(node.config().clone(), move || {
+        Observation::of(&node)
+    }));
     let served: Vec<_> = ports
         .iter()
         .map(|port| {
@@ -519,27 +535,35 @@ struct PeerServers {
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }
 
-fn serve_peers(node: &Node, ports: Vec<PeerEndpoint>) -> Result<PeerServers, RunError> {
+/// The routes of the peer port beside those of raft.
+fn peer_routes(node: &Node) -> ferrite_peer::Fallback {
+    let answering = node.clone();
+    Arc::new(move |request| {
+        let node = answering.clone();
+        Box::pin(async move {
+            if crate::http::repair::serves(request.uri().path()) {
+                return crate::http::repair::serve(&node, request).await;
+            }
+            match crate::http::rejoin::serves(request.uri().path()) {
+                true => crate::http::rejoin::serve(&node, request).await,
+                false => endpoints::serve_peer(&node, request).await.map(peer_body),
+            }
+        })
+    })
+}
+
+fn serve_peers(
+    transport: &ferrite_peer::Transport,
+    fallback: &ferrite_peer::Fallback,
+    ports: Vec<PeerEndpoint>,
+) -> Result<PeerServers, RunError> {
     let stop = Arc::new(Notify::new());
     let mut tasks = Vec::new();
     for port in ports {
         let address = port.address;
         let (listener, file) = port.listener.for_runtime().map_err(RunError::Runtime)?;
         tracing::info!(address, "serving peer traffic");
-        let answering = node.clone();
-        let fallback: ferrite_peer::Fallback = Arc::new(move |request| {
-            let node = answering.clone();
-            Box::pin(async move {
-                if crate::http::repair::serves(request.uri().path()) {
-                    return crate::http::repair::serve(&node, request).await;
-                }
-                match crate::http::rejoin::serves(request.uri().path()) {
-                    true => crate::http::rejoin::serve(&node, request).await,
-                    false => endpoints::serve_peer(&node, request).await.map(peer_body),
-                }
-            })
-        });
-        let transport = node.transport().clone();
+        let (transport, fallback) = (transport.clone(), Arc::clone(fallback));
         let stop = Arc::clone(&stop);
         let acceptor = port.acceptor;
         tasks.push(tokio::spawn(async move {

@@ -74,6 +74,7 @@ impl Model {
             listed: cluster("own"),
             token: "own".into(),
             is_new: true,
+            is_witness: false,
             auto_rejoin: scenario.auto_rejoin,
         });
         Model {

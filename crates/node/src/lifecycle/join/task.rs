@@ -8,14 +8,16 @@ use ferrite_lifecycle::answer::Request;
 use ferrite_lifecycle::join::admission::{Refusal, newcomer};
 use ferrite_lifecycle::rejoin::{self, Step};
 use ferrite_lifecycle::{Backoff, Wait};
+use ferrite_peer::Transport;
 
 use super::round::{self, Round};
 use super::search;
-use crate::Node;
+use crate::database::disk::Disk;
 use crate::lifecycle::observation::Observation;
 use crate::lifecycle::questions::{self, Denial};
 use crate::lifecycle::rejoin::execute;
 use crate::presence::Topic;
+use crate::{Config, Node};
 
 const PURPOSE: &str = "changing the membership for --join";
 
@@ -52,18 +54,10 @@ pub async fn run(node: Node) {
 /// Acts on the answers of a round. Returns whether nothing is left to learn.
 async fn finish(node: &Node, round: Round, goal: u64) -> bool {
     let (presence, mut round) = (&node.config().presence, Arc::new(round));
-    round.remember();
-    let routes = presence.join.lock().routes.clone();
-    node.transport().set_routes(routes);
-    let unstored = store(node, &round).await.err().map(|reason| Wait {
-        state: "join",
-        reason,
-        way_out: "Check the disk of this member",
-    });
+    let wait = remember(node.config(), node.disk(), node.transport(), &round).await;
     if round.is_removed() {
         node.report_removal();
     }
-    let wait = round.wait().or(unstored);
     let is_complete = wait.is_none() && round.is_complete();
     let refusal = loop {
         match round.advance() {
@@ -96,9 +90,27 @@ async fn finish(node: &Node, round: Round, goal: u64) -> bool {
     is_complete
 }
 
+/// Keeps what a round has found out, and uses its routes. Returns what keeps the member from its cluster.
+pub(crate) async fn remember(
+    config: &Config,
+    disk: &Disk,
+    transport: &Transport,
+    round: &Arc<Round>,
+) -> Option<Wait> {
+    round.remember();
+    let routes = config.presence.join.lock().routes.clone();
+    transport.set_routes(routes);
+    let unstored = store(disk, round).await.err().map(|reason| Wait {
+        state: "join",
+        reason,
+        way_out: "Check the disk of this member",
+    });
+    round.wait().or(unstored)
+}
+
 /// Stores what a round has learned.
-pub(crate) async fn store(node: &Node, round: &Arc<Round>) -> Result<(), String> {
-    let (disk, round) = (node.disk().clone(), Arc::clone(round));
+pub(crate) async fn store(disk: &Disk, round: &Arc<Round>) -> Result<(), String> {
+    let (disk, round) = (disk.clone(), Arc::clone(round));
     write_orders(move || round.store(&disk)).await
 }
 

@@ -42,7 +42,7 @@ pub(super) fn other_members(
     for member in cluster
         .members
         .values()
-        .filter(|member| member.id != own_id)
+        .filter(|member| member.id != own_id && !member.is_witness())
     {
         others.extend(real_urls(member).iter().map(|url| (url.clone(), member.id)));
     }

@@ -4,13 +4,14 @@ use ferrite_lifecycle::answer::{Answers, Plan, Starting};
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::join::bootstrap::{self, Step};
 use ferrite_lifecycle::join::moves::first_routes;
+use ferrite_membership::Cluster;
 
 use super::{Attempt, Start};
 use crate::database::orders_file;
 use crate::lifecycle::join::promise;
 use crate::recovery::directories;
 use crate::recovery::error::io;
-use crate::recovery::recover::{self, Recovered};
+use crate::recovery::recover;
 use crate::{StartError, hex};
 
 impl Start<'_> {
@@ -66,27 +67,25 @@ impl Start<'_> {
             "bootstrapping a new cluster"
         );
         self.create_directories()?;
-        self.record_force()?;
-        Ok(Attempt::Started(Box::new(recover::bootstrap(
-            self.disk,
-            self.config,
-            plan,
-        )?)))
+        let cluster = Cluster::from_members(plan.cluster_id, plan.members.clone());
+        let own = cluster.member_by_name(&self.config.name).ok_or_else(|| {
+            StartError::Config(
+                "the file member/promise in the data directory was written under another --name"
+                    .into(),
+            )
+        })?;
+        self.enter(&cluster, recover::identity(cluster.id, own.id), true)
     }
 
     /// Prepares the state of a member that is about to run.
-    pub(super) fn prepare_rounds(&self, recovered: &Recovered) -> Result<(), StartError> {
+    pub(super) fn prepare_rounds(&self, id: u64, cluster: &Cluster) -> Result<(), StartError> {
         let (disk, config, directory) = (self.disk, self.config, self.config.member_dir());
         promise::release(disk, config)?;
-        let record = orders_file::read(disk, &directory, recovered.cluster_id)
+        let record = orders_file::read(disk, &directory, cluster.id)
             .map_err(io("read the orders file in", &directory))?;
         let mut state = config.presence.join.lock();
         state.record = record;
-        state.routes = first_routes(
-            recovered.applier.cluster(),
-            recovered.member_id,
-            &config.peer_urls,
-        );
+        state.routes = first_routes(cluster, id, &config.peer_urls);
         Ok(())
     }
 }

@@ -17,15 +17,20 @@ fn changes(entries: &[Entry]) -> impl Iterator<Item = (u64, ConfChange)> {
 }
 
 impl<R> RaftStage<R> {
-    /// Counts members by their addresses. Call it before the first step, with the applied membership.
-    pub fn check_addresses(&mut self, own_urls: &[String], cluster: &Cluster) {
-        let mut addresses = Addresses::new(self.params.id, own_urls, cluster);
-        addresses.note_append(0, changes(self.raw.storage().log()));
-        self.addresses = Some(addresses);
+    /// Reads the applied membership and the log, before the first step. With `own_urls`, members count by their addresses.
+    pub fn begin(&mut self, cluster: &Cluster, own_urls: Option<&[String]>) {
+        let log = self.raw.storage().log();
+        self.witnesses.note_entries(log, self.params.id);
+        if let Some(urls) = own_urls {
+            self.addresses
+                .insert(Addresses::new(self.params.id, urls, cluster))
+                .note_append(0, changes(log));
+        }
         self.note_membership(self.raw.basic_status().applied, cluster);
     }
 
     pub(super) fn note_membership(&mut self, index: u64, cluster: &Cluster) {
+        self.witnesses.note_membership(cluster);
         if let Some(addresses) = &mut self.addresses {
             addresses.note_applied(index, cluster);
             self.recount();

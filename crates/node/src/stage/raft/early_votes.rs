@@ -9,9 +9,7 @@
 
 use bytes::Bytes;
 use ferrite_proto::raftpb::{Message, MessageType};
-
-/// The context of a vote request in an early election. etcd ignores it.
-const MARK: &[u8] = b"CampaignEarly";
+use ferrite_witness::wire::EARLY_CAMPAIGN as MARK;
 
 /// The period in which a former leader may still run although this member takes part in elections.
 #[derive(Debug)]

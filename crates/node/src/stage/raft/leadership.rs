@@ -21,12 +21,13 @@ impl<R> RaftStage<R> {
     /// Elects a new leader at once if the stopped member was the leader. If the leader runs and only this member
     /// lost its connection, the pre-vote fails, because the others hear from the leader, and the next heartbeat restores it.
     pub(super) fn member_stopped(&mut self, id: u64) {
+        self.witnesses.stopped.insert(id);
         if id != self.raw.leader() || self.raw.is_leader() || !self.params.pre_vote {
             return;
         }
         self.raw.forget_leader();
         self.early_votes.begin();
-        let voters = self.raw.config().voters.ids();
+        let voters = &self.raw.config().voters.ids() - &self.witnesses.ids;
         self.succession = Succession::new(self.params.id, id, voters);
         self.campaign_in_turn();
     }
@@ -34,10 +35,15 @@ impl<R> RaftStage<R> {
     pub(super) fn campaign_in_turn(&mut self) {
         let state = self.raw.basic_status().soft_state.state;
         let asks_already = state == StateRole::Candidate;
+        let delay = if self.campaigns_late() {
+            ferrite_witness::stall_ticks(self.params.election_ticks)
+        } else {
+            0
+        };
         if !asks_already
             && self
                 .succession
-                .is_some_and(|succession| succession.is_turn())
+                .is_some_and(|succession| succession.is_turn() && succession.ticks() >= delay)
         {
             self.raw.campaign();
         }
@@ -74,24 +80,42 @@ impl<R> RaftStage<R> {
         let _no_vote = self.raw.step(refusal);
     }
 
-    /// The voter with the longest log, excluding this member.
+    /// Transfers the leadership to another member, or asks the leader for it.
+    pub(super) fn transfer_to(&mut self, id: u64) {
+        self.yield_leadership();
+        if !self.witnesses.ids.contains(&id) {
+            self.raw.transfer_leader(id);
+        }
+    }
+
+    /// Of the other voters with data, the current one with the highest priority, and then the longest log.
     pub(super) fn best_follower(&self) -> Option<u64> {
         let status = self.raw.status();
         status
             .progress
             .iter()
-            .filter(|(id, progress)| **id != self.params.id && !progress.is_learner)
-            .max_by_key(|(id, progress)| (progress.matched, std::cmp::Reverse(**id)))
+            .filter(|(id, progress)| {
+                **id != self.params.id && !progress.is_learner && !self.witnesses.ids.contains(id)
+            })
+            .max_by_key(|(id, progress)| {
+                (
+                    self.successors().find(|it| it.1 == **id).map(|it| it.0),
+                    progress.matched,
+                    std::cmp::Reverse(**id),
+                )
+            })
             .map(|(id, _)| *id)
     }
 
     /// Transfers the leadership to the next voter by ID that follows the log, so that damaged members do not pass it back and forth.
     /// Without one, this member leads on: it may be the only one whose log can win an election.
     pub(super) fn hand_over(&mut self) {
+        self.yield_leadership();
         let (own, committed) = (self.params.id, self.raw.basic_status().hard_state.commit);
         let followers = self.raw.progress().filter(|(id, progress)| {
             *id != own
                 && !progress.is_learner
+                && !self.witnesses.ids.contains(id)
                 && progress.recent_active
                 && progress.matched >= committed
         });
@@ -125,6 +149,8 @@ impl<R> RaftStage<R> {
             is_leader: status.soft_state.state == StateRole::Leader,
             local_reads_safe: self.is_sole_voter_leader(status.hard_state.commit),
             is_early: was_elected_early || self.early_votes.is_active(),
+            has_one_copy: self.witnesses.has_one_copy,
+            is_behind_witness: self.witnesses.is_ahead,
             last_index: status.last_index,
             committed: status.hard_state.commit,
         };
@@ -132,6 +158,7 @@ impl<R> RaftStage<R> {
 
     pub(super) fn tick_leadership(&mut self, disk_stalled: bool) {
         self.stalled_ticks = if disk_stalled {
+            self.yield_leadership();
             self.stalled_ticks + 1
         } else {
             0

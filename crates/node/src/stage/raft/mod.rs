@@ -8,11 +8,13 @@ mod addresses;
 mod catch_up;
 mod early_votes;
 mod leadership;
+mod priority;
 mod proposals;
 mod reads;
 mod succession;
 mod unconfirmed;
 mod unsent;
+mod witness;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,11 +34,13 @@ use ferrite_raft::{
 use crate::state::status::Leadership;
 use catch_up::CatchUp;
 use early_votes::EarlyVotes;
+use priority::Priorities;
 use proposals::Held;
 use reads::ReadRound;
 use succession::Succession;
 use unconfirmed::Unconfirmed;
 use unsent::Unsent;
+use witness::Witnesses;
 
 pub use catch_up::CatchUpLimits;
 pub use unconfirmed::Proposal;
@@ -254,6 +258,8 @@ pub struct Params {
     pub catch_up: CatchUpLimits,
     /// Whether members ask for a pre-vote before an election.
     pub pre_vote: bool,
+    /// `--leader-priority`.
+    pub priority: u64,
     /// The first read-index context. It must be far from those of earlier runs, which the clock alone does not
     /// ensure: a late response to an earlier run could otherwise confirm a read of this run.
     pub first_read_context: u64,
@@ -277,6 +283,8 @@ pub struct RaftStage<R> {
     succession: Option<Succession>,
     early_votes: EarlyVotes,
     addresses: Option<Addresses>,
+    priorities: Priorities,
+    witnesses: Witnesses,
     catch_up: CatchUp,
     unsent_reads: Vec<R>,
     rounds: VecDeque<ReadRound<R>>,
@@ -295,6 +303,8 @@ impl<R> RaftStage<R> {
             params,
             last_hard_state: hard_state,
             addresses: None,
+            priorities: Priorities::default(),
+            witnesses: Witnesses::default(),
             deferred: None,
             leadership: Leadership::default(),
             last_leader: 0,
@@ -340,6 +350,7 @@ impl<R> RaftStage<R> {
         }
         self.flush_proposals(&mut effects);
         self.flush_reads();
+        self.feed_witness();
         while self.raw.has_ready() {
             self.drain_ready(&mut effects);
             self.flush_reads();
@@ -364,7 +375,8 @@ impl<R> RaftStage<R> {
                 }
             }
             Input::Peer(message) => {
-                if self.early_votes.admits(&message) {
+                self.note_witness(&message);
+                if self.note_priority(&message) && self.early_votes.admits(&message) {
                     self.receive(message, effects);
                 }
             }
@@ -415,7 +427,7 @@ impl<R> RaftStage<R> {
             }
             Input::Membership(index, cluster) => self.note_membership(index, &cluster),
             Input::DatabaseDurable { index, conf_state } => self.durable(index, conf_state),
-            Input::TransferLeader(to) => self.raw.transfer_leader(to),
+            Input::TransferLeader(to) => self.transfer_to(to),
             Input::HandOver => self.hand_over(),
             Input::Skipped => self.unconfirmed.clear(),
             Input::Unreachable(id) => self.raw.report_unreachable(id),
@@ -508,6 +520,8 @@ impl<R> RaftStage<R> {
     }
 
     fn tick(&mut self, disk_stalled: bool, effects: &mut Effects<R>) {
+        self.tick_priority();
+        self.tick_witness();
         self.tick_leadership(disk_stalled);
         self.tick_proposals(effects);
         self.tick_reads(effects);
@@ -536,6 +550,8 @@ impl<R> RaftStage<R> {
         }
         for mut message in ready.messages {
             self.early_votes.mark(&mut message);
+            self.state_priority(&mut message);
+            self.address_witness(&mut message);
             self.note_output(&mut message);
             if message.msg_type() == MessageType::MsgSnap
                 && let Some(metadata) = message
@@ -636,6 +652,7 @@ mod tests {
             catchup_entries: 1,
             log_bytes_max: 1,
             pre_vote: true,
+            priority: 1,
             first_read_context: 1,
             catch_up: CatchUpLimits {
                 bytes: u64::MAX,

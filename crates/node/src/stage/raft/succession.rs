@@ -37,6 +37,11 @@ impl Succession {
         })
     }
 
+    /// The ticks since the leader has ended.
+    pub fn ticks(&self) -> usize {
+        self.ticks
+    }
+
     /// The leader that has ended.
     pub fn leader(&self) -> u64 {
         self.leader

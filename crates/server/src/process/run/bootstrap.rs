@@ -1,8 +1,8 @@
 //! Runs the start of a member on a thread, and answers on its peer ports meanwhile.
 
 use ferrite_node::StartError;
-use ferrite_node::lifecycle::start_thread;
-use ferrite_node::recovery::recover::{self, Recovered};
+use ferrite_node::lifecycle::start_thread::{self, Started};
+use ferrite_node::recovery::recover;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -17,7 +17,7 @@ pub(super) async fn start(
     config: &Config,
     node_config: &ferrite_node::Config,
     ports: &[PeerEndpoint],
-) -> Result<Recovered, RunError> {
+) -> Result<Started, RunError> {
     let mut discovered = node_config.clone();
     match &config.discovery {
         Some(meeting) if recover::is_initialized(node_config)? => tracing::warn!(

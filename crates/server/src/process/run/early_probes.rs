@@ -13,6 +13,7 @@ use bytes::Bytes;
 use ferrite_net::http1::Server;
 use ferrite_net::{Listener, Socket};
 use ferrite_node::Node;
+use ferrite_node::witness::WitnessNode;
 use ferrite_tls::ServerTls;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
@@ -42,6 +43,7 @@ pub(super) struct Probes {
     settings: Arc<HttpSettings>,
     /// The node, if it runs and has not published itself.
     node: Option<Node>,
+    witness: Option<WitnessNode>,
 }
 
 impl Probes {
@@ -53,6 +55,7 @@ impl Probes {
             config: config.clone(),
             settings: Arc::clone(settings),
             node: None,
+            witness: None,
         }
     }
 
@@ -63,10 +66,19 @@ impl Probes {
         }
     }
 
+    pub(super) fn of_witness(witness: &WitnessNode, settings: &Arc<HttpSettings>) -> Self {
+        Probes {
+            witness: Some(witness.clone()),
+            ..Probes::before_start(witness.config(), settings)
+        }
+    }
+
     /// Answers until the future is dropped: always on metrics addresses without TLS, and on the others while the member has a
     /// wait.
     pub(super) async fn answer(self, ports: impl Iterator<Item = &BoundListener>) -> Infallible {
-        sleep(QUIET_TIME).await;
+        if self.witness.is_none() {
+            sleep(QUIET_TIME).await;
+        }
         let (probes, mut listening) = (Arc::new(self), JoinSet::new());
         for port in ports.filter(|port| port.traffic != Traffic::Grpc) {
             // If either fails, the requests to this address wait for the end of the start.
@@ -89,6 +101,9 @@ impl Probes {
     }
 
     fn respond(&self, request: &Request<Incoming>, traffic: Traffic) -> Response<Bytes> {
+        if let Some(witness) = &self.witness {
+            return crate::http::witness::serve_probe(witness, request);
+        }
         let starting =
             endpoints::plain_text(StatusCode::SERVICE_UNAVAILABLE, "the member is starting\n");
         match request.uri().path() {
@@ -133,7 +148,8 @@ struct Address {
 
 impl Address {
     async fn listen(self: Arc<Self>, listener: Listener) {
-        let answers_always = self.traffic == Traffic::Metrics && self.security.tls.is_none();
+        let answers_always = self.probes.witness.is_some()
+            || self.traffic == Traffic::Metrics && self.security.tls.is_none();
         let mut answering = JoinSet::new();
         loop {
             let accepts = answers_always || self.probes.has_wait();

@@ -6,8 +6,9 @@ use std::process::Command;
 
 use ferrite_lifecycle::start::Removal;
 use ferrite_node::database::disk::Disk;
+use ferrite_node::lifecycle::observation::Observation;
 use ferrite_node::lifecycle::{start, start_thread};
-use ferrite_node::{Config, Node, OnFatal};
+use ferrite_node::{Config, OnFatal, hex};
 
 use super::bootstrap::on_recovery_thread;
 use crate::telemetry::log;
@@ -27,24 +28,35 @@ impl Program {
     /// Returns the hook for a thread that cannot continue.
     pub(super) fn on_fatal(self, config: Config) -> OnFatal {
         OnFatal::new(move |reason| {
-            if start::would_rejoin(&Disk::real(), &config) {
-                tracing::error!(error = reason, "the log of this member is lost");
-                self.restart();
-            }
+            self.restart_if_lost(&config, &reason);
             give_up(&reason)
         })
     }
 
+    /// Returns unless the log is marked as lost, and a start would ask for a new ID.
+    pub(super) fn restart_if_lost(&self, config: &Config, reason: &str) {
+        if start::would_rejoin(&Disk::real(), config) {
+            tracing::error!(error = reason, "the log of this member is lost");
+            self.restart();
+        }
+    }
+
     /// Returns if the removal of this member is final.
-    pub(super) async fn restart_if_replaced(&self, node: Node) {
-        let cause = match node.config().join {
+    pub(super) async fn restart_if_replaced(&self, config: Config, disk: Disk, seen: Observation) {
+        let id = hex(seen.id());
+        let cause = match config.join {
             Some(_) => "this member was removed, and asks the cluster whether it may return",
             None => "a rejoin has replaced the ID of this data directory",
         };
-        match on_recovery_thread(move |runtime| start_thread::cause_of_removal(&node, runtime))
-            .await
+        match on_recovery_thread(move |runtime| {
+            start_thread::cause_of_removal(&config, &disk, &seen, runtime)
+        })
+        .await
         {
-            Ok(Removal::Final) => {}
+            Ok(Removal::Final) => tracing::warn!(
+                "local-member-id" = id,
+                "the member has been permanently removed from the cluster; where `etcdctl member list` shows that it is, its data folder must be removed"
+            ),
             Ok(Removal::Replaced) => {
                 tracing::warn!("{cause}");
                 self.restart()

@@ -46,6 +46,25 @@ pub fn gather_before_start(config: &Config) -> MetricFamilies {
     page
 }
 
+/// Gathers the metrics of a witness.
+pub fn gather_witness(witness: &ferrite_node::witness::WitnessNode) -> MetricFamilies {
+    let mut page = MetricFamilies::new();
+    plain(&mut page, &on_scrape::IS_WITNESS, 1.0);
+    plain(
+        &mut page,
+        &on_scrape::HAS_LEADER,
+        (witness.observe().leader != 0).into(),
+    );
+    plain(
+        &mut page,
+        &on_scrape::ONE_COPY,
+        witness.has_one_copy().into(),
+    );
+    waits(witness.config(), &mut page);
+    process::gather(&mut page);
+    page
+}
+
 fn waits(config: &Config, page: &mut MetricFamilies) {
     for wait in config.presence.waits() {
         let labels = [
@@ -85,6 +104,13 @@ fn member(node: &Node, page: &mut MetricFamilies) {
         .is_some_and(|member| member.is_learner);
     let flag = |on: bool| f64::from(u8::from(on));
     plain(page, &on_scrape::HAS_LEADER, flag(status.leader() != 0));
+    if status.is_leader() && cluster.witnesses().next().is_some() {
+        plain(
+            page,
+            &on_scrape::ONE_COPY,
+            flag(status.core().leadership.has_one_copy),
+        );
+    }
     plain(page, &on_scrape::IS_LEADER, flag(status.is_leader()));
     plain(page, &on_scrape::IS_LEARNER, flag(learner));
     plain(page, &on_scrape::COMMITTED, status.committed() as f64);

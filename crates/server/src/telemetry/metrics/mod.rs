@@ -16,7 +16,7 @@ use ferrite_node::Node;
 
 use crate::config::feature_gates::{Features, GATES};
 
-pub use gather::{gather, gather_before_start};
+pub use gather::{gather, gather_before_start, gather_witness};
 pub use process::gather as process;
 pub use respond::{respond, respond_with};
 

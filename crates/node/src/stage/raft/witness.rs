@@ -1,0 +1,144 @@
+//! What a member with data does for the witness of its cluster. [`Gate`] decides which entries it gets.
+
+use std::collections::BTreeSet;
+
+use ferrite_membership::Cluster;
+use ferrite_proto::raftpb::{Entry, Message, MessageType};
+use ferrite_raft::LOCAL_APPEND_THREAD;
+use ferrite_witness::{Gate, Indexes, wire};
+
+use super::RaftStage;
+
+/// What the stage knows about witnesses. There are two only while one replaces the other.
+#[derive(Debug, Default)]
+pub(super) struct Witnesses {
+    pub(super) ids: BTreeSet<u64>,
+    /// The gate, and its term.
+    gate: (Gate, u64),
+    /// The members whose processes seem to have ended.
+    pub(super) stopped: BTreeSet<u64>,
+    /// The index of the last entry that removes this member.
+    own_removal: Option<u64>,
+    pub(super) has_one_copy: bool,
+    /// A witness has refused this member for its log, and there has been no leader since.
+    pub(super) is_ahead: bool,
+    /// The simulator imitates etcd.
+    is_ignored: bool,
+}
+
+impl Witnesses {
+    pub(super) fn note_membership(&mut self, cluster: &Cluster) {
+        self.ids.retain(|id| !cluster.is_removed(*id));
+        self.ids.extend(
+            cluster
+                .witnesses()
+                .filter(|_| !self.is_ignored)
+                .map(|it| it.id),
+        );
+    }
+
+    /// Notes entries that the log gets. They replace those from their first index on.
+    pub(super) fn note_entries(&mut self, entries: &[Entry], own_id: u64) {
+        let kept = self
+            .own_removal
+            .filter(|index| entries.first().is_none_or(|first| *index < first.index));
+        self.own_removal = entries
+            .iter()
+            .rfind(|entry| wire::removes(entry, own_id))
+            .map(|entry| entry.index)
+            .or(kept);
+    }
+}
+
+impl<R> RaftStage<R> {
+    /// Takes a witness for an ordinary follower, as etcd does.
+    #[cfg(feature = "simulated-disk")]
+    pub fn ignore_witnesses(&mut self) {
+        self.witnesses = Witnesses {
+            is_ignored: true,
+            ..Witnesses::default()
+        };
+        self.raw.limit_appends(&self.witnesses.ids, 0);
+    }
+
+    /// Sees each message of another member. A witness responds before it has published its role.
+    pub(super) fn note_witness(&mut self, message: &Message) {
+        self.witnesses.stopped.remove(&message.from);
+        if !wire::is_from_witness(message) || self.witnesses.is_ignored {
+            return;
+        }
+        if self.raw.progress().any(|(id, _)| id == message.from)
+            && self.witnesses.ids.insert(message.from)
+        {
+            self.feed_witness();
+        }
+        if matches!(
+            message.msg_type(),
+            MessageType::MsgPreVoteResp | MessageType::MsgVoteResp
+        ) {
+            let last = self.raw.last_index();
+            self.witnesses.is_ahead =
+                (message.log_term, message.index) > (self.raw.entry_term(last).unwrap_or(0), last);
+        }
+    }
+
+    /// Sees each message that the core emits.
+    pub(super) fn address_witness(&mut self, message: &mut Message) {
+        if message.to == LOCAL_APPEND_THREAD {
+            self.witnesses
+                .note_entries(&message.entries, self.params.id);
+        } else if self.witnesses.ids.contains(&message.to) {
+            wire::address_to_witness(message, self.witnesses.has_one_copy);
+        }
+    }
+
+    /// The indexes of a leader whose cluster has a witness.
+    fn indexes(&mut self) -> Option<Indexes> {
+        let (raw, witnesses) = (&self.raw, &mut self.witnesses);
+        if witnesses.ids.is_empty() || !raw.is_leader() {
+            return None;
+        }
+        if witnesses.gate.1 != raw.term() {
+            witnesses.gate = (Gate::default(), raw.term());
+        }
+        let matched = |id| {
+            raw.progress()
+                .find(|(of, _)| *of == id)
+                .map(|(_, it)| it.matched)
+        };
+        let committed = raw.basic_status().hard_state.commit;
+        Some(Indexes {
+            last: raw.last_index(),
+            synced: matched(self.params.id).unwrap_or(committed),
+            committed,
+            copied: raw
+                .reached_by_quorum(|id| matched(id).filter(|_| !witnesses.ids.contains(&id))),
+            own_removal: witnesses.own_removal.filter(|index| *index > committed),
+        })
+    }
+
+    pub(super) fn tick_witness(&mut self) {
+        self.witnesses.is_ahead &= !self.knows_leader();
+        if let Some(log) = self.indexes() {
+            self.witnesses.gate.0.tick(log, self.params.election_ticks);
+        }
+    }
+
+    /// Sends the witness what it may have.
+    pub(super) fn feed_witness(&mut self) {
+        let log = self.indexes();
+        let Witnesses {
+            ids,
+            gate: (gate, _),
+            stopped,
+            has_one_copy,
+            ..
+        } = &mut self.witnesses;
+        let runs = |id| (!ids.contains(&id) && !stopped.contains(&id)).then_some(1);
+        let limit = log.map_or(0, |log| {
+            gate.limit(log, self.raw.reached_by_quorum(runs) == 0)
+        });
+        *has_one_copy = log.is_some_and(|log| gate.has_one_copy(log));
+        self.raw.limit_appends(ids, limit);
+    }
+}

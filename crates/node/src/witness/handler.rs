@@ -1,0 +1,96 @@
+//! Takes what the transport receives for a witness. Values and databases end here.
+
+use std::sync::Arc;
+
+use ferrite_membership::Cluster;
+use ferrite_peer::{Handler, ReceiveError, SnapshotSource};
+use ferrite_proto::raftpb::Message;
+use ferrite_witness::wire::drop_values;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+
+use crate::config::Config;
+use crate::handle::history_filter::HistoryFilter;
+use crate::handle::sender_check::SenderCheck;
+
+/// What the loop of a witness gets. The transport repeats each event, so a full queue may drop any.
+pub(super) enum Input {
+    Message(Box<Message>),
+    Stopped(u64),
+    Removed,
+    LogIsLost(String),
+}
+
+/// What the transport and the loop share.
+pub(super) struct Shared {
+    pub(super) config: Config,
+    pub(super) history: HistoryFilter,
+    pub(super) cluster: Mutex<Arc<Cluster>>,
+    pub(super) inputs: mpsc::Sender<Input>,
+}
+
+impl Shared {
+    fn check(&self) -> SenderCheck<'_> {
+        SenderCheck {
+            config: &self.config,
+            history: &self.history,
+            cluster: self.cluster.lock().clone(),
+        }
+    }
+}
+
+impl Handler for Shared {
+    fn receive(&self, mut message: Message) -> Result<(), ReceiveError> {
+        drop_values(&mut message);
+        self.inputs
+            .try_send(Input::Message(Box::new(message)))
+            .map_err(|_| ReceiveError::Full)
+    }
+
+    fn is_removed(&self, id: u64) -> bool {
+        self.cluster.lock().is_removed(id)
+    }
+
+    fn introduction(&self, to: u64) -> Option<String> {
+        self.check().introduction(false, to)
+    }
+
+    fn admits(&self, from: u64, introduction: &str) -> bool {
+        self.check().admits(from, introduction, |reason| {
+            drop(self.inputs.try_send(Input::LogIsLost(reason)))
+        })
+    }
+
+    fn admits_address(&self, from: u64, introduction: &str, urls: &str) -> bool {
+        self.check().admits_address(from, introduction, urls)
+    }
+
+    fn is_foreign(&self, id: u64) -> bool {
+        self.history.is_foreign(id)
+    }
+
+    /// A witness often takes the URLs of a removed member, and etcd would take the usual refusal for its own removal.
+    fn shares_urls_with(&self, _id: u64) -> bool {
+        true
+    }
+
+    fn report_unreachable(&self, _id: u64) {}
+
+    fn report_stopped(&self, id: u64) {
+        let _full = self.inputs.try_send(Input::Stopped(id));
+    }
+
+    fn report_snapshot(&self, _id: u64, _ok: bool) {}
+
+    fn removed_by_cluster(&self) {
+        let _full = self.inputs.try_send(Input::Removed);
+    }
+
+    fn keeps_databases(&self) -> bool {
+        false
+    }
+
+    fn open_snapshot(&self, _message: &Message) -> Result<SnapshotSource, String> {
+        Err("a witness has no database".into())
+    }
+}

@@ -1,0 +1,272 @@
+//! The loop of a witness. One write of its file runs at a time, outside the runtime, so that a slow disk delays no heartbeat.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use ferrite_apply::AppliedPosition;
+use ferrite_lifecycle::rejoin::Link;
+use ferrite_membership::{Version, version_policy};
+use ferrite_peer::{Handler as _, Transport};
+use ferrite_proto::raftpb::Message;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::handler::{Input, Shared};
+use super::stage::WitnessStage;
+use crate::database::disk::Disk;
+use crate::database::fault_marker::Marker;
+use crate::database::witness_file;
+use crate::handle::history_filter::HistoryFilter;
+use crate::handle::start::start_transport;
+use crate::lifecycle::history;
+use crate::lifecycle::join::round::{self, Round};
+use crate::lifecycle::join::{search, task};
+use crate::lifecycle::observation::Observation;
+use crate::presence::Topic;
+use crate::recovery::error::io;
+use crate::recovery::witness::RecoveredWitness;
+use crate::state::version::SERVER_VERSION;
+use crate::threads::apply::replace_peers;
+use crate::{Config, StartError, hex};
+
+/// Most inputs that wait. It covers the window of a leader.
+const INPUTS_MAX: usize = 1024;
+
+/// Why a witness has ended.
+#[derive(Debug)]
+pub enum End {
+    /// Its ID was removed.
+    Removed,
+    /// It cannot go on.
+    Failed(StartError),
+}
+
+/// A running witness. Cheap to clone.
+#[derive(Clone)]
+pub struct WitnessNode {
+    shared: Arc<Shared>,
+    stage: Arc<Mutex<WitnessStage>>,
+    /// Its disk.
+    pub disk: Disk,
+    /// The connections to the other members.
+    pub transport: Transport,
+}
+
+impl WitnessNode {
+    /// Connects to the other members. The witness runs while the returned future is polled.
+    pub fn start(
+        config: Config,
+        recovered: RecoveredWitness,
+    ) -> (WitnessNode, impl Future<Output = End>) {
+        let RecoveredWitness {
+            disk,
+            record,
+            history,
+            remotes,
+            lock,
+        } = recovered;
+        let ((inputs, receiver), id, cluster) = (
+            mpsc::channel(INPUTS_MAX),
+            record.id,
+            Arc::new(record.cluster.clone()),
+        );
+        let stage = Arc::new(Mutex::new(WitnessStage::new(
+            &config,
+            record,
+            Arc::clone(&history),
+        )));
+        let shared = Arc::new(Shared {
+            config,
+            history: HistoryFilter::new(history),
+            cluster: Mutex::new(Arc::clone(&cluster)),
+            inputs,
+        });
+        let transport = start_transport(
+            &shared.config,
+            id,
+            &cluster,
+            shared.clone(),
+            &remotes,
+            &[tokio::runtime::Handle::current()],
+        );
+        let node = WitnessNode {
+            shared,
+            stage,
+            disk,
+            transport,
+        };
+        (node.clone(), async move {
+            let (_lock, mut tasks, observed) = (lock, JoinSet::new(), node.clone());
+            tasks.spawn(history::adopt(node.config().clone(), move || {
+                observed.observe()
+            }));
+            tasks.spawn(node.clone().run_rounds());
+            let end = node.run(receiver).await;
+            node.transport.stop();
+            end.map_or_else(End::Failed, |()| End::Removed)
+        })
+    }
+
+    /// The configuration from the start.
+    pub fn config(&self) -> &Config {
+        &self.shared.config
+    }
+
+    /// Whether it has acknowledged entries that only the leader is known to have.
+    pub fn has_one_copy(&self) -> bool {
+        self.stage.lock().core.record().has_one_copy
+    }
+
+    /// The version that it reports. It has no data to convert, so it holds up no downgrade.
+    pub fn advertised_version(&self) -> Version {
+        let cluster = self.shared.cluster.lock();
+        let target = version_policy::active_downgrade(&cluster)
+            .and_then(|it| it.target_version.parse().ok());
+        target.unwrap_or_else(|| {
+            version_policy::advertised_version(
+                SERVER_VERSION,
+                self.config().maintenance.hold_cluster_version,
+                cluster.version,
+            )
+        })
+    }
+
+    fn connected(&self) -> impl Iterator<Item = u64> {
+        self.transport
+            .peer_ids()
+            .into_iter()
+            .filter(|id| self.transport.active_since(*id).is_some())
+    }
+
+    /// What it knows at this moment.
+    pub fn observe(&self) -> Observation {
+        let stage = self.stage.lock();
+        let record = stage.core.record();
+        let ((term, index), cluster) = (record.committed(), self.shared.cluster.lock().clone());
+        Observation {
+            own: Arc::clone(self.shared.history.own()),
+            applied: AppliedPosition { term, index },
+            cluster,
+            leader: stage.core.leader(),
+            term: record.term,
+            last_index: record.last().1,
+            matched: BTreeMap::new(),
+            links: self
+                .connected()
+                .chain([record.id])
+                .map(|id| (id, Link::Recent))
+                .collect(),
+            is_corrupt: false,
+        }
+    }
+
+    /// Returns when the witness is removed.
+    async fn run(&self, mut inputs: mpsc::Receiver<Input>) -> Result<(), StartError> {
+        let (mut ticks, mut write, mut reported) =
+            (interval(self.config().tick), JoinSet::new(), (0, false));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                input = inputs.recv() => match input {
+                    Some(Input::Message(message)) => self.receive(*message)?,
+                    Some(Input::Stopped(id)) => self.stage.lock().core.note_stopped(id),
+                    Some(Input::LogIsLost(reason)) => return Err(self.mark_lost(reason)),
+                    Some(Input::Removed) | None => return Ok(()),
+                },
+                _ = ticks.tick() => self.tick(&mut reported),
+                Some(written) = write.join_next() => {
+                    let written: std::io::Result<Vec<Message>> = written.unwrap_or_else(|stopping| Err(stopping.into()));
+                    self.transport.send(written.map_err(io("write", &witness_file::path(self.config())))?);
+                }
+            }
+            let stage = &mut *self.stage.lock();
+            let mut messages = stage.core.take_messages();
+            if write.is_empty() && inputs.is_empty() {
+                match stage.core.take_write() {
+                    (None, responses) => messages.extend(responses),
+                    (Some(record), responses) => {
+                        let (node, responses) = (self.clone(), stage.stamp(responses));
+                        write.spawn_blocking(move || {
+                            witness_file::write(&node.disk, node.config(), &record)
+                                .map(|()| responses)
+                        });
+                    }
+                }
+            }
+            self.transport.send(stage.stamp(messages));
+        }
+    }
+
+    fn receive(&self, message: Message) -> Result<(), StartError> {
+        let mut stage = self.stage.lock();
+        if !stage.receive(message).map_err(|fault| {
+            self.mark_lost(format!(
+                "{fault}. It needs an empty directory and a new ID; see docs/two-sites.md"
+            ))
+        })? {
+            return Ok(());
+        }
+        let record = stage.core.record();
+        *self.shared.cluster.lock() = Arc::new(record.cluster.clone());
+        replace_peers(&self.transport, &record.cluster);
+        if record.cluster.is_removed(record.id) {
+            self.shared.removed_by_cluster();
+        }
+        stage.rival().map_or(Ok(()), |other| Err(StartError::Config(format!("a cluster has at most one witness, and {} is one. Remove one of them with etcdctl member remove", other.plain_name()))))
+    }
+
+    fn mark_lost(&self, reason: String) -> StartError {
+        let marker = Marker::of_running(&self.disk, self.config(), self.shared.history.own());
+        marker
+            .write(&reason)
+            .map_or_else(io("write", marker.path()), |()| {
+                StartError::LogFault(reason)
+            })
+    }
+
+    /// `reported` holds the leader and the number of copies as they were last logged.
+    fn tick(&self, reported: &mut (u64, bool)) {
+        let mut stage = self.stage.lock();
+        stage.core.tick(self.connected().collect());
+        self.config().presence.set_wait(Topic::Quorum, stage.wait());
+        let (leader, has_one_copy) = (stage.core.leader(), stage.core.record().has_one_copy);
+        let before = std::mem::replace(reported, (leader, has_one_copy));
+        match leader {
+            _ if leader == before.0 => {}
+            0 => tracing::warn!("the witness hears no leader"),
+            _ => tracing::info!(
+                "leader-member-id" = hex(leader),
+                term = stage.core.record().term,
+                "the witness follows a leader"
+            ),
+        }
+        crate::threads::raft::log_copies(before.1, has_one_copy);
+    }
+
+    /// Reports other histories and, with `--join`, follows members that move.
+    async fn run_rounds(self) {
+        let (config, began, mut is_complete) = (self.config(), Instant::now(), false);
+        loop {
+            let seen = self.observe();
+            config
+                .presence
+                .set_wait(Topic::History, history::refusals(&self.shared.history));
+            if config.join.is_some()
+                && (round::begin(config, &seen, began.elapsed()) || !is_complete)
+            {
+                let answers = search::run(config, round::search(config, &seen)).await;
+                let round = Arc::new(Round::new(config, self.observe(), answers, 0));
+                let wait = task::remember(config, &self.disk, &self.transport, &round).await;
+                if round.is_removed() {
+                    self.shared.removed_by_cluster();
+                }
+                is_complete = wait.is_none() && round.is_complete();
+                config.presence.set_wait(Topic::Join, wait);
+            }
+            tokio::time::sleep(config.join_pause_max()).await;
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The routes of a witness: those on the peer port that other members expect, and its probes.
+
+use bytes::Bytes;
+use ferrite_membership::members_json;
+use ferrite_node::background::corruption::HASH_PATH;
+use ferrite_node::hex;
+use ferrite_node::lifecycle::orders::{self, ORDER_PATH};
+use ferrite_node::lifecycle::questions::{CLUSTER_HEADER, REJOIN_PATH, STATEMENT_PATH};
+use ferrite_node::witness::WitnessNode;
+use http::{Request, Response, StatusCode};
+use hyper::body::Incoming;
+
+use super::endpoints::{health_page, json, not_found, plain_text, with_waits};
+use super::rejoin::{read_order, statement, unavailable};
+use crate::telemetry::metrics;
+
+fn version(witness: &WitnessNode) -> Response<Bytes> {
+    let cluster = witness
+        .observe()
+        .cluster
+        .version
+        .map_or_else(|| "not_decided".to_owned(), |it| it.to_string());
+    json(serde_json::json!({"etcdserver": witness.advertised_version().to_string(), "etcdcluster": cluster}).to_string())
+}
+
+/// Answers another member. The paths for databases, leases and downgrades do not exist, so that members ask elsewhere.
+pub async fn serve_peer(witness: &WitnessNode, request: Request<Incoming>) -> Response<Bytes> {
+    let ((parts, body), config, seen) = (request.into_parts(), witness.config(), witness.observe());
+    let served = match parts.uri.path() {
+        "/version" => Ok(version(witness)),
+        "/members" if seen.cluster.members.is_empty() => {
+            Err(unavailable("the witness knows no members"))
+        }
+        "/members" => Ok(json(members_json(seen.cluster.members.values()) + "\n")),
+        STATEMENT_PATH => statement(config, &seen, &parts.headers).map(json),
+        // etcd leaves a member with this answer out of its comparison.
+        HASH_PATH => Err((
+            StatusCode::BAD_REQUEST,
+            "mvcc: required revision has been compacted".into(),
+        )),
+        REJOIN_PATH => Err(unavailable("a witness gives out no ID")),
+        ORDER_PATH => match read_order(config, &seen, &parts.headers, body).await {
+            Ok(relayed) => orders::store_relayed(config, &witness.disk, relayed)
+                .await
+                .map(|()| Response::default())
+                .map_err(unavailable),
+            Err(refusal) => Err(refusal),
+        },
+        _ => Ok(not_found()),
+    };
+    let mut response = served.unwrap_or_else(|(status, text)| plain_text(status, text + "\n"));
+    if let Ok(id) = hex(seen.cluster.id).parse() {
+        response.headers_mut().insert(CLUSTER_HEADER, id);
+    }
+    response
+}
+
+/// Answers on a client or metrics address. A witness is ready while it hears a leader.
+pub fn serve_probe<B>(witness: &WitnessNode, request: &Request<B>) -> Response<Bytes> {
+    let (config, seen) = (witness.config(), witness.observe());
+    match request.uri().path() {
+        "/livez" => plain_text(StatusCode::OK, "ok\n"),
+        "/readyz" if seen.leader == 0 => with_waits(
+            config,
+            plain_text(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "the witness hears no leader\n",
+            ),
+        ),
+        "/readyz" => with_waits(config, plain_text(StatusCode::OK, "ok\n")),
+        "/health" => health_page((seen.leader == 0).then(|| "RAFT NO LEADER".into())),
+        "/version" => version(witness),
+        metrics::PATH => metrics::respond_with(&config.metrics, request.headers(), || {
+            metrics::gather_witness(witness)
+        }),
+        _ if super::init::is_order(request) => super::init::when_serving(&seen.cluster, false),
+        _ => plain_text(StatusCode::NOT_FOUND, "a witness serves no clients\n"),
+    }
+}

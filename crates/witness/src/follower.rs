@@ -1,0 +1,493 @@
+//! The witness as a member of raft. Messages and ticks go in. Messages come out, some only after the record is on disk.
+
+use std::collections::BTreeSet;
+
+use ferrite_injected_bugs::injected_bug;
+use ferrite_membership::{Cluster, attributes, v2store, witness_name};
+use ferrite_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
+use ferrite_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
+use ferrite_proto::raftpb::{ConfChange, Entry, EntryType, HardState, Message, MessageType};
+use prost::Message as _;
+
+use crate::log::{Log, Position};
+use crate::record::Record;
+use crate::timing::Timing;
+use crate::wire::{self, EARLY_CAMPAIGN, FROM_WITNESS};
+
+/// The context of a vote request that the leader has ordered.
+const TRANSFER_CAMPAIGN: &[u8] = b"CampaignTransfer";
+
+/// Why a witness must not go on under its ID.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "this witness has acknowledged entries up to {acknowledged}, but its file ends at {last}: it is an older copy, or was lost"
+)]
+pub struct Fault {
+    acknowledged: u64,
+    last: u64,
+}
+
+/// A change of the membership.
+#[derive(Debug, Clone)]
+pub struct Applied {
+    /// The membership before it.
+    pub before: Cluster,
+    /// The membership after it.
+    pub after: Cluster,
+    /// Its entry; none for a snapshot.
+    pub entry: Option<Entry>,
+}
+
+/// What the witness knows in one term. None of it is on disk, and none decides a vote.
+#[derive(Debug, Clone)]
+struct Term {
+    leader: u64,
+    /// The stored log, with the appends that are held back.
+    held: Log,
+    /// Up to this index, `held` equals the leader's log.
+    matched: u64,
+    acknowledged: u64,
+    /// The leader's commit index.
+    committed: u64,
+    /// The leader sends only what may be acknowledged.
+    leader_decides: bool,
+    timing: Timing,
+}
+
+impl Term {
+    fn begin(log: &Log, timing: Timing) -> Term {
+        let index = log.committed.index;
+        Term {
+            leader: 0,
+            held: log.clone(),
+            matched: index,
+            acknowledged: index,
+            committed: index,
+            leader_decides: false,
+            timing,
+        }
+    }
+}
+
+/// A running witness.
+#[derive(Debug, Clone)]
+pub struct Witness {
+    name: String,
+    election_ticks: usize,
+    record: Record,
+    is_dirty: bool,
+    term: Term,
+    /// The ticks for which the last leader may rely on no other being elected.
+    lease_ticks: usize,
+    /// The process of that leader seems to have ended.
+    has_leader_stopped: bool,
+    /// The ticks until it may publish itself again.
+    publish_ticks: usize,
+    connected: BTreeSet<u64>,
+    stale_candidate: Option<u64>,
+    at_once: Vec<Message>,
+    after_sync: Vec<Message>,
+    applied: Vec<Applied>,
+}
+
+impl Witness {
+    /// Starts from a record that is on disk.
+    pub fn new(record: Record, name: &str, election_ticks: usize) -> Witness {
+        Witness {
+            name: witness_name(name),
+            election_ticks,
+            term: Term::begin(
+                &record.log,
+                Timing::new(election_ticks, record.has_one_copy),
+            ),
+            record,
+            is_dirty: false,
+            lease_ticks: 0,
+            has_leader_stopped: false,
+            publish_ticks: 0,
+            connected: BTreeSet::new(),
+            stale_candidate: None,
+            at_once: Vec::new(),
+            after_sync: Vec::new(),
+            applied: Vec::new(),
+        }
+    }
+
+    /// The state that is on disk after the next write.
+    pub fn record(&self) -> &Record {
+        &self.record
+    }
+
+    /// Its term, its vote and its commit index.
+    pub fn hard_state(&self) -> HardState {
+        HardState {
+            term: self.record.term,
+            vote: self.record.vote,
+            commit: self.record.log.committed.index,
+        }
+    }
+
+    /// The leader that it hears, or 0.
+    pub fn leader(&self) -> u64 {
+        if self.lease_ticks > 0 {
+            self.term.leader
+        } else {
+            0
+        }
+    }
+
+    /// A candidate that it has refused for its log since it last heard a leader.
+    pub fn stale_candidate(&self) -> Option<u64> {
+        self.stale_candidate
+    }
+
+    /// Returns the messages that may be sent at once.
+    pub fn take_messages(&mut self) -> Vec<Message> {
+        std::mem::take(&mut self.at_once)
+    }
+
+    /// Returns the record if it must be written, and the messages to send when it and all earlier ones are on disk.
+    pub fn take_write(&mut self) -> (Option<Record>, Vec<Message>) {
+        (
+            std::mem::take(&mut self.is_dirty).then(|| self.record.clone()),
+            std::mem::take(&mut self.after_sync),
+        )
+    }
+
+    /// Returns the changes of the membership since the last call.
+    pub fn take_applied(&mut self) -> Vec<Applied> {
+        std::mem::take(&mut self.applied)
+    }
+
+    /// Notes that the process of a member seems to have ended.
+    pub fn note_stopped(&mut self, id: u64) {
+        self.has_leader_stopped |= id == self.term.leader;
+    }
+
+    /// Counts a tick, in which these other members are connected.
+    pub fn tick(&mut self, connected: BTreeSet<u64>) {
+        let (term, cluster) = (&mut self.term, &self.record.cluster);
+        let present = cluster
+            .voters()
+            .filter(|it| connected.contains(&it.id))
+            .count();
+        let tries = term.timing.tick(
+            term.matched > term.acknowledged,
+            present > cluster.voters().count() / 2,
+        ) && !term.leader_decides;
+        // The first publication of a cluster defines its history, and must be that of a member with data.
+        let is_unpublished = cluster
+            .member(self.record.id)
+            .is_some_and(|it| it.name != self.name)
+            && cluster
+                .members
+                .values()
+                .any(|it| !it.client_urls.is_empty());
+        self.connected = connected;
+        self.lease_ticks = self.lease_ticks.saturating_sub(1);
+        self.publish_ticks = self.publish_ticks.saturating_sub(1);
+        // A trial needs an entry, also in an idle cluster.
+        if self.leader() != 0 && (tries || (is_unpublished && self.publish_ticks == 0)) {
+            self.publish();
+        }
+    }
+
+    fn publish(&mut self) {
+        let id = self.record.id;
+        let request = InternalRaftRequest {
+            // The first 16 bits keep the request IDs of members apart.
+            header: Some(RequestHeader {
+                id: id << 48 | 1,
+                ..RequestHeader::default()
+            }),
+            cluster_member_attr_set: Some(ClusterMemberAttrSetRequest {
+                member_id: id,
+                member_attributes: Some(Attributes {
+                    name: self.name.clone(),
+                    client_urls: Vec::new(),
+                }),
+            }),
+            ..InternalRaftRequest::default()
+        };
+        let entries = vec![Entry {
+            data: request.encode_to_vec().into(),
+            ..Entry::default()
+        }];
+        self.at_once.push(Message {
+            term: 0,
+            entries,
+            ..self.message(MessageType::MsgProp, self.term.leader)
+        });
+        self.publish_ticks = self.election_ticks;
+    }
+
+    fn message(&self, kind: MessageType, to: u64) -> Message {
+        Message {
+            msg_type: kind as i32,
+            from: self.record.id,
+            to,
+            term: self.record.term,
+            commit: FROM_WITNESS,
+            ..Message::default()
+        }
+    }
+
+    /// Queues a response. It replaces an earlier one of its kind, so that a stalled disk fills no memory.
+    fn respond(&mut self, response: Message) {
+        self.after_sync
+            .retain(|it| (it.msg_type, it.to) != (response.msg_type, response.to));
+        self.after_sync.push(response);
+    }
+
+    fn enter_term(&mut self, term: u64) {
+        if term > self.record.term {
+            (self.record.term, self.record.vote, self.is_dirty) = (term, 0, true);
+            self.term = Term::begin(&self.record.log, Timing::new(self.election_ticks, false));
+        }
+    }
+
+    fn set_one_copy(&mut self, has_one_copy: bool) {
+        self.is_dirty |=
+            std::mem::replace(&mut self.record.has_one_copy, has_one_copy) != has_one_copy;
+    }
+
+    /// Handles a message of another member.
+    ///
+    /// # Errors
+    /// [`Fault`]. No further message may be sent.
+    pub fn step(&mut self, mut message: Message) -> Result<(), Fault> {
+        use MessageType::*;
+        match message.msg_type() {
+            MsgVote | MsgPreVote => self.vote(&message),
+            // The sender learns the newer term.
+            MsgApp | MsgHeartbeat | MsgSnap if message.term < self.record.term => {
+                self.respond(self.message(MsgAppResp, message.from))
+            }
+            kind @ (MsgApp | MsgHeartbeat | MsgSnap) => {
+                self.enter_term(message.term);
+                (self.term.leader, self.lease_ticks) = (message.from, self.election_ticks);
+                (self.has_leader_stopped, self.stale_candidate) = (false, None);
+                wire::drop_values(&mut message);
+                match kind {
+                    MsgApp => self.append(message),
+                    MsgSnap => self.restore(message),
+                    _ => self.heartbeat(message)?,
+                }
+            }
+            MsgTimeoutNow if message.term == self.record.term => {
+                self.pass_transfer_on(message.from)
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// A leader of etcd has chosen the witness as its successor, and takes no write until that ends. Naming itself ends it too.
+    fn pass_transfer_on(&mut self, leader: u64) {
+        let mut others = self
+            .record
+            .cluster
+            .voters()
+            .map(|it| it.id)
+            .filter(|id| *id != leader && !self.record.has_one_copy);
+        let from = others
+            .find(|id| self.connected.contains(id))
+            .unwrap_or(leader);
+        self.at_once.push(Message {
+            from,
+            commit: 0,
+            ..self.message(MessageType::MsgTransferLeader, leader)
+        });
+    }
+
+    fn vote(&mut self, request: &Message) {
+        let is_real = request.msg_type() == MessageType::MsgVote;
+        let ends_lease = request.context == TRANSFER_CAMPAIGN
+            || (self.has_leader_stopped && request.context == EARLY_CAMPAIGN);
+        if request.term > self.record.term && self.lease_ticks > 0 && !ends_lease {
+            return;
+        }
+        if is_real {
+            self.enter_term(request.term);
+        }
+        let (record, last) = (&self.record, self.record.log.last());
+        let is_free = request.term > record.term
+            || (request.term == record.term
+                && (record.vote == request.from || (record.vote, self.term.leader) == (0, 0)));
+        let is_current = Position {
+            term: request.log_term,
+            index: request.index,
+        } >= last;
+        let mut response = self.message(
+            if is_real {
+                MessageType::MsgVoteResp
+            } else {
+                MessageType::MsgPreVoteResp
+            },
+            request.from,
+        );
+        (response.log_term, response.index, response.reject) =
+            (last.term, last.index, !(is_free && is_current));
+        if !is_current {
+            self.stale_candidate = Some(request.from);
+        } else if is_free {
+            response.term = request.term;
+            if is_real {
+                (self.record.vote, self.is_dirty) = (request.from, true);
+            }
+        }
+        self.respond(response);
+    }
+
+    fn heartbeat(&mut self, heartbeat: Message) -> Result<(), Fault> {
+        // The leader caps this index at what the witness has acknowledged.
+        let (acknowledged, last) = (heartbeat.commit, self.record.log.last().index);
+        if acknowledged > last {
+            return Err(Fault { acknowledged, last });
+        }
+        self.term.matched = self.term.matched.max(acknowledged);
+        if let Some(has_one_copy) = wire::decision_in(&heartbeat) {
+            self.term.leader_decides = true;
+            self.set_one_copy(has_one_copy);
+        }
+        self.at_once.push(Message {
+            context: heartbeat.context,
+            ..self.message(MessageType::MsgHeartbeatResp, heartbeat.from)
+        });
+        self.release(acknowledged, false);
+        Ok(())
+    }
+
+    fn append(&mut self, append: Message) {
+        let term = &mut self.term;
+        let is_sequence = append
+            .entries
+            .iter()
+            .zip(1..)
+            .all(|(entry, n)| append.index.checked_add(n) == Some(entry.index));
+        if !is_sequence {
+            return;
+        }
+        if append.index >= term.held.committed.index
+            && term.held.term(append.index) != Some(append.log_term)
+        {
+            let (reject_hint, log_term) = (term.matched, term.held.term(term.matched).unwrap_or(0));
+            let response = self.message(MessageType::MsgAppResp, append.from);
+            return self.respond(Message {
+                reject: true,
+                index: append.index,
+                reject_hint,
+                log_term,
+                ..response
+            });
+        }
+        term.matched = term.matched.max(append.index + append.entries.len() as u64);
+        append
+            .entries
+            .into_iter()
+            .for_each(|entry| term.held.put(entry));
+        self.release(append.commit, true);
+    }
+
+    fn restore(&mut self, message: Message) {
+        let snapshot = message.snapshot.unwrap_or_default();
+        let (Some(metadata), Ok(cluster)) = (snapshot.metadata, v2store::decode(&snapshot.data))
+        else {
+            return;
+        };
+        let (term, index) = (metadata.term, metadata.index);
+        if index > self.record.log.committed.index && self.term.held.term(index) != Some(term) {
+            let before = self.record.cluster.clone();
+            self.record.cluster = Cluster {
+                id: before.id,
+                max_learners: before.max_learners,
+                ..cluster
+            };
+            self.record.log = Log::after(Position { term, index });
+            (self.term.held, self.is_dirty) = (self.record.log.clone(), true);
+            self.applied.push(Applied {
+                before,
+                after: self.record.cluster.clone(),
+                entry: None,
+            });
+        }
+        self.term.matched = self.term.matched.max(index);
+        self.release(index, true);
+    }
+
+    /// Returns the index up to which the held entries are stored, after a message of the leader with this commit index.
+    fn limit(&mut self, committed: u64) -> u64 {
+        let is_news = committed > self.term.committed.max(self.term.acknowledged);
+        // The witness cannot have acknowledged an entry that it has not stored, in any run.
+        let is_unstored = self.record.log.term(committed).is_none_or(|term| {
+            self.term
+                .held
+                .term(committed)
+                .is_some_and(|held| held != term)
+        });
+        if is_news && is_unstored && !self.term.leader_decides {
+            self.term.timing.note_commit();
+            self.set_one_copy(false);
+        }
+        let term = &mut self.term;
+        term.committed = term.committed.max(committed);
+        let helps = !term.leader_decides && term.timing.acknowledges();
+        let mut removals = term.held.changes.iter().filter(|it| {
+            wire::removes(it, term.leader) && !injected_bug!("witness-removes-leader")
+        });
+        let end =
+            match helps || term.leader_decides || injected_bug!("witness-acknowledges-at-once") {
+                true => removals.next().map_or(u64::MAX, |entry| entry.index - 1),
+                false => 0,
+            };
+        let limit = end
+            .max(term.committed)
+            .min(term.matched)
+            .max(term.acknowledged);
+        if helps {
+            self.set_one_copy(true);
+        }
+        limit
+    }
+
+    /// Stores and acknowledges what may be. An append is always answered, because an earlier response may be lost.
+    fn release(&mut self, committed: u64, must_answer: bool) {
+        let index = self.limit(committed);
+        let stored = if injected_bug!("witness-stores-held") {
+            self.term.matched
+        } else {
+            index
+        };
+        if self.record.log.term(stored) != self.term.held.term(stored) {
+            (self.record.log, self.is_dirty) = (self.term.held.clone(), true);
+            self.record.log.truncate(stored);
+        }
+        if std::mem::replace(&mut self.term.acknowledged, index) < index || must_answer {
+            self.respond(Message {
+                index,
+                ..self.message(MessageType::MsgAppResp, self.term.leader)
+            });
+        }
+        let committed = self.term.committed.min(index);
+        self.term.held.commit(committed);
+        for entry in self.record.log.commit(committed) {
+            self.apply(entry);
+        }
+    }
+
+    fn apply(&mut self, entry: Entry) {
+        let (before, cluster) = (self.record.cluster.clone(), &mut self.record.cluster);
+        if entry.entry_type == EntryType::EntryNormal as i32 {
+            attributes::apply(cluster, &entry.data);
+        } else if let Ok(change) = ConfChange::decode(entry.data.clone()) {
+            // All members refuse the same changes.
+            let _refused = cluster.apply_conf_change(&change);
+        }
+        self.is_dirty = true;
+        self.applied.push(Applied {
+            before,
+            after: cluster.clone(),
+            entry: Some(entry),
+        });
+    }
+}

@@ -1,0 +1,26 @@
+//! A voter without data, and what a leader of Ferrite does for it. `docs/two-sites.md` describes both for operators.
+//!
+//! # Why this is safe
+//!
+//! To raft, the [`Witness`] is a follower behind a slow network. It acknowledges only what it has synced, it votes by the log that it
+//! has synced, and an append that it holds back has not arrived. It never campaigns, so no entry is ever read from it.
+//!
+//! The timing decides only how many copies a write has, and which member can be elected:
+//!
+//! 1. **While the members with data keep up, the witness stores only what they have committed.** So it refuses neither its vote.
+//! 2. **If their commits stall while the leader lives, it stores more.** Writes then have one copy, until the other has caught up.
+//!    A leader of Ferrite decides both ([`Gate`]). Beside etcd, the witness does (`timing`).
+//! 3. **A leader of Ferrite sends it only synced entries.** So the witness is not ahead of that leader after a power failure.
+//! 4. **It never helps to commit the removal of the leader**, which may have the only copy.
+
+mod follower;
+mod gate;
+mod log;
+mod record;
+mod timing;
+pub mod wire;
+
+pub use follower::{Applied, Fault, Witness};
+pub use gate::{Gate, Indexes};
+pub use record::Record;
+pub use timing::stall_ticks;

@@ -1,0 +1,85 @@
+//! All that a witness keeps on disk.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
+use ferrite_membership::{Cluster, DowngradeInfo, Member, Version};
+use prost::Message as _;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::log::{Log, Position};
+
+/// The durable state.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Record {
+    /// The ID of the witness.
+    pub id: u64,
+    /// Its term.
+    pub term: u64,
+    pub(crate) vote: u64,
+    /// It has acknowledged entries that only the leader is known to have.
+    pub has_one_copy: bool,
+    /// The membership after the committed entry.
+    #[serde(with = "Membership")]
+    pub cluster: Cluster,
+    #[serde(serialize_with = "encode_log", deserialize_with = "decode_log")]
+    pub(crate) log: Log,
+}
+
+impl Record {
+    /// The state of a witness that bootstraps `cluster`, or that joins it if it has no members.
+    pub fn new(id: u64, cluster: Cluster) -> Record {
+        let index = cluster.members.len() as u64;
+        let term = if index == 0 { 0 } else { BOOTSTRAP_TERM };
+        Record {
+            id,
+            term,
+            vote: 0,
+            has_one_copy: false,
+            cluster,
+            log: Log::after(Position { term, index }),
+        }
+    }
+
+    /// The term and the index of the last committed entry.
+    pub fn committed(&self) -> (u64, u64) {
+        (self.log.committed.term, self.log.committed.index)
+    }
+
+    /// The term and the index of the last entry.
+    pub fn last(&self) -> (u64, u64) {
+        (self.log.last().term, self.log.last().index)
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Cluster")]
+struct Membership {
+    id: u64,
+    members: BTreeMap<u64, Member>,
+    removed: BTreeSet<u64>,
+    successors: BTreeMap<u64, Member>,
+    #[serde(serialize_with = "encode_version", deserialize_with = "decode_version")]
+    version: Option<Version>,
+    downgrade: Option<DowngradeInfo>,
+    #[serde(skip)]
+    max_learners: usize,
+}
+
+fn encode_version<S: Serializer>(version: &Option<Version>, to: S) -> Result<S::Ok, S::Error> {
+    version.map(|it| it.to_string()).serialize(to)
+}
+
+fn decode_version<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Version>, D::Error> {
+    Ok(Option::<String>::deserialize(from)?.and_then(|text| text.parse().ok()))
+}
+
+fn encode_log<S: Serializer>(log: &Log, to: S) -> Result<S::Ok, S::Error> {
+    log.encode_to_vec().serialize(to)
+}
+
+fn decode_log<'de, D: Deserializer<'de>>(from: D) -> Result<Log, D::Error> {
+    Log::decode(&*Vec::<u8>::deserialize(from)?).map_err(D::Error::custom)
+}
