@@ -170,7 +170,9 @@ async fn handshake(endpoint: &Endpoint, config: &Config) -> Result<SendRequest<B
 /// A hint for users who wrote `http` instead of `https`.
 fn tls_hint(endpoint: &Endpoint) -> String {
     match &endpoint.address {
-        Address::Tcp(authority) => format!("; perhaps it speaks TLS: https://{authority}?"),
+        Address::Tcp(authority) => format!(
+            "; perhaps it speaks TLS: https://{authority}? Or it is a witness or a member that waits: see etcdctl top"
+        ),
         Address::Unix(_) => "; perhaps it speaks TLS: unixs://?".to_owned(),
         // There was no connection, so there is nothing to suggest.
         Address::Unusable { .. } => String::new(),

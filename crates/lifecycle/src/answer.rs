@@ -84,6 +84,8 @@ pub struct Joiner {
     pub peer_urls: Vec<String>,
     /// Its `--cluster-size`.
     pub size: usize,
+    /// Its `--max-learners`.
+    pub max_learners: usize,
     /// It runs as a witness.
     pub is_witness: bool,
     /// The URLs at which members with `--join` have answered it in its last round.

@@ -107,6 +107,17 @@ pub struct JoinConfig {
     pub auto_init: bool,
 }
 
+impl JoinConfig {
+    /// A digest of `--join`. An empty member asks back only callers with the same one, because addresses are reused.
+    pub fn digest(&self) -> String {
+        let urls: Vec<String> = self.seeds.iter().map(|it| it.url.clone()).collect();
+        format!(
+            "{:x}",
+            ferrite_lifecycle::join::addresses::address_of(&urls)
+        )
+    }
+}
+
 /// One item of `--join`.
 #[derive(Debug, Clone)]
 pub struct Seed {
@@ -253,6 +264,7 @@ impl Config {
             name: self.name.clone(),
             peer_urls: self.peer_urls.clone(),
             size,
+            max_learners: self.max_learners,
             is_witness: self.is_witness,
             sees: state.sees.clone(),
             identity,

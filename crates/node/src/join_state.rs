@@ -20,6 +20,8 @@ pub struct JoinState {
     pub ordered_until: Option<Instant>,
     /// The URL of a member with data, because of which that order is refused.
     pub data_at: Option<String>,
+    /// This process has seen a cluster run, so it takes no such order.
+    pub has_seen_cluster: bool,
     /// The content of the file `orders`.
     pub record: Record,
     /// The routes to members.

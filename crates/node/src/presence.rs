@@ -44,6 +44,8 @@ pub enum Topic {
 pub struct Presence {
     /// What it remembers for `--join`.
     pub join: Mutex<JoinState>,
+    /// Notified when the member is about to leave.
+    pub drain: Notify,
     /// Held while the orders file is written.
     pub(crate) orders_file: Mutex<()>,
     waits: Mutex<BTreeMap<Topic, Wait>>,

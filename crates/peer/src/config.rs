@@ -82,6 +82,14 @@ pub trait Handler: Send + Sync + 'static {
     fn admits_address(&self, _from: u64, _introduction: &str, _urls: &str) -> bool {
         true
     }
+    /// Whether requests to this member must be refused unless it knows the rules for members at a new URL.
+    fn has_moved_for(&self, _to: u64) -> bool {
+        false
+    }
+    /// Whether this member knows those rules.
+    fn admits_movers(&self) -> bool {
+        false
+    }
     /// Whether no message may pass to or from a member whose streams were admitted earlier.
     fn is_foreign(&self, _id: u64) -> bool {
         false

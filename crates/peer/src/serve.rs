@@ -352,7 +352,7 @@ impl Server {
 
     fn check(&self, headers: &HeaderMap) -> Result<(), Refusal> {
         let core = &self.transport.shared.core;
-        headers::check(&core.config, headers)
+        headers::check(&core.config, headers, core.handler.admits_movers())
             .map_err(|e| refusal(StatusCode::PRECONDITION_FAILED, &e.to_string()))?;
         let from = parse_hex(headers::text(headers, SERVER_FROM)).unwrap_or_default();
         let introduction = headers::text(headers, headers::INTRODUCTION);

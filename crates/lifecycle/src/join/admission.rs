@@ -38,11 +38,24 @@ pub enum Refusal {
     #[error("a peer URL is that of the member {0:?}, which is not dead")]
     UrlInUse(String),
     /// Only one member joins at a time.
-    #[error("the member at {0} is joining, and must be a voter first")]
+    #[error("the member at {0} is joining, and must be a voter first; if it is stuck, stop it")]
     Busy(String),
     /// The learner is absent or behind, or has just caught up.
     #[error("the learner at {0} votes when it has caught up and stayed so for some seconds")]
     Unsteady(String),
+    /// With that flag, the newcomer would lower the size, or apply the log differently.
+    #[error("this member needs {0}={1}, as the cluster has it")]
+    Flag(&'static str, usize),
+    /// The learner has applied the log differently.
+    #[error(
+        "the learner at {0} lists other members than the leader; start it empty, with the highest --max-learners that the cluster has had"
+    )]
+    Differs(String),
+    /// The size admits no successor.
+    #[error(
+        "the voter {0} is dead, but the cluster has more voters than the {1} that it admits; run etcdctl member leave or etcdctl cluster resize"
+    )]
+    Oversize(String, usize),
     /// With two voters, the loss of either is fatal.
     #[error("a second voter needs a third machine to be present, or a size of 2")]
     NoThird,
@@ -150,11 +163,13 @@ impl Admission<'_> {
                 .filter(|_| voters <= size)
                 .map(|it| Some(it.id))
                 .ok_or(Refusal::Full(size)),
-            voters if voters < size => {
-                Ok(dead.filter(|it| it.plain_name() == name).map(|it| it.id))
+            // A dead voter goes first, because the failure of a newcomer beside it could be fatal.
+            voters if voters < size || (voters == size && dead.is_some()) => {
+                Ok(dead.map(|it| it.id))
             }
-            voters if voters == size && dead.is_some() => Ok(dead.map(|it| it.id)),
-            _ => Err(Refusal::Full(size)),
+            _ => Err(dead.map_or(Refusal::Full(size), |it| {
+                Refusal::Oversize(it.name.clone(), size)
+            })),
         }
     }
 
@@ -180,6 +195,17 @@ impl Admission<'_> {
         }
         if let Some(member) = needed_admission(cluster, &self.orders(), request) {
             return Err(Refusal::Left(member));
+        }
+        for stated in urls
+            .iter()
+            .filter_map(|url| facts.answers.get(url)?.joiner())
+        {
+            if stated.max_learners < self.own.max_learners {
+                return Err(Refusal::Flag("--max-learners", self.own.max_learners));
+            }
+            if stated.size < self.size() && self.orders().size.is_none() {
+                return Err(Refusal::Flag("--cluster-size", self.size()));
+            }
         }
         let mut entries = Entries::at(cluster, urls);
         if let Some(holder) = entries.holder.filter(|it| newcomer(cluster) == Some(it)) {
@@ -271,6 +297,20 @@ impl Admission<'_> {
             return Err(Refusal::Unsteady(new.peer_urls.join(",")));
         }
         facts.check_quorum(|id| facts.is_healthy(id))?;
+        // The learner may not have applied the last removal.
+        let lacks = |its: &Cluster| {
+            facts
+                .cluster
+                .members
+                .keys()
+                .any(|id| its.member(*id).is_none())
+        };
+        if facts
+            .statement_of(new.id)
+            .is_some_and(|it| lacks(&it.cluster))
+        {
+            return Err(Refusal::Differs(new.peer_urls.join(",")));
+        }
         if voters == 1 && self.size() > 2 && !self.has_third() && !injected_bug!("grow-to-two") {
             return Err(Refusal::NoThird);
         }

@@ -59,7 +59,9 @@ pub(super) fn needed_admission(
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The operator has mistyped.
-    #[error("the cluster knows no member with the name or the ID {0:?}")]
+    #[error(
+        "the cluster knows no member with the name or the ID {0:?}. A spare is no member; to retire it, stop it"
+    )]
     Unknown(String),
     /// The name does not tell the members apart.
     #[error("several members have the name {0:?}; give an ID from etcdctl member list")]
@@ -67,6 +69,9 @@ pub enum Refusal {
     /// The cluster cannot do without the member.
     #[error("the other voters would be no healthy quorum: {0} of {1} are healthy")]
     NoQuorum(usize, usize),
+    /// The order would bar nothing.
+    #[error("{0} is no member, and may return as a spare; to retire it, stop it")]
+    MayReturn(String),
     /// Its other entry would bring it back.
     #[error(
         "the member is rejoining, and has two entries; wait, or stop it and remove both with etcdctl member remove"
@@ -104,6 +109,34 @@ pub fn find(cluster: &Cluster, text: &str) -> Result<Vec<u64>, Refusal> {
         ids.push(id.ok_or_else(|| Refusal::Unknown(text.to_owned()))?);
     }
     Ok(ids)
+}
+
+/// Checks that an order to leave is not for a removed ID whose member may return.
+///
+/// # Errors
+/// [`Refusal::MayReturn`].
+pub fn check_barred(
+    cluster: &Cluster,
+    orders: &Orders,
+    text: &str,
+    ids: &[u64],
+) -> Result<(), Refusal> {
+    let is_barred = |id: &u64| {
+        !cluster.is_removed(*id)
+            || needed_admission(
+                cluster,
+                orders,
+                &Request {
+                    former_id: *id,
+                    ..Request::default()
+                },
+            )
+            .is_some()
+    };
+    ids.iter()
+        .any(is_barred)
+        .then_some(())
+        .ok_or_else(|| Refusal::MayReturn(text.to_owned()))
 }
 
 /// What a leader does for a member that leaves.

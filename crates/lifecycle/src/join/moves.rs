@@ -108,13 +108,11 @@ impl Moves<'_> {
                 .unwrap_or(&listed)
                 .iter()
                 .any(|url| matches!(facts.answers.get(url), Some(Answer::Silent(_))));
-        let view = without_flag.map_or(facts.cluster, |it| &it.cluster);
+        let view = without_flag.map_or(self.newest(), |it| &it.cluster);
         match place {
             Some(urls) if same_urls(urls, &listed) || !is_slow => Some(urls.clone()),
             _ if is_slow => current.cloned(),
-            _ => current
-                .filter(|urls| urls.is_empty() && is_misplaced(view, facts.id, self.own_urls))
-                .cloned(),
+            _ => is_misplaced(view, facts.id, self.own_urls).then(Vec::new),
         }
     }
 
@@ -144,6 +142,18 @@ impl Moves<'_> {
                 .find(|urls| self.routes.get(&id) == Some(urls))
                 .map(Vec::as_slice),
         };
+        // A move in the log keeps the old address from counting, so it must be able to commit.
+        let stays = |id| place(id).is_some_and(|urls| !is_misplaced(cluster, id, urls));
+        let present = || {
+            cluster
+                .voters()
+                .map(|it| it.id)
+                .filter(|id| place(*id).is_some() && facts.links.contains_key(id))
+        };
+        let voters = cluster.voters().count();
+        if present().count() < voters && present().filter(|id| stays(*id)).count() <= voters / 2 {
+            return None;
+        }
         // A rejoin is undone first.
         let mut members = cluster
             .members
@@ -192,7 +202,7 @@ impl Moves<'_> {
         } else {
             (
                 "a move needs a quorum of the voters that have not moved, or all voters".into(),
-                "Start the other members, and check that they reach the new URLs. If a voter is lost for good, see docs/disaster-recovery.md",
+                "Start the other members, and check that they reach the new URLs. If a voter is lost for good, start this member at its old URLs until that voter is replaced, or see docs/disaster-recovery.md",
             )
         };
         let reason = format!(

@@ -1,7 +1,7 @@
 //! Which URLs a member asks in one round, and which answers count.
 //!
 //! Addresses are reused, so the URL of a dead member may lead to another cluster. An answer counts without a condition only if
-//! `--join` leads to it: the flag of this member, that of a caller, or that of a starting member which was found so.
+//! `--join` leads to it: the flag of this member, the same flag of a caller, or that of a starting member which was found so.
 
 use std::collections::BTreeMap;
 

@@ -174,9 +174,9 @@ impl VoterReachability {
     }
 
     fn wait(&self) -> Option<Wait> {
-        (self.voters > 0 && self.reached <= self.voters / 2).then(|| Wait {
+        (self.voters > 0 && self.reached < self.voters).then(|| Wait {
             state: "quorum",
-            reason: format!("this member reaches {} of {} voters, which are no quorum", self.reached, self.voters),
+            reason: format!("this member reaches {} of {} voters, and has no leader. A voter whose move is not committed counts only together with all", self.reached, self.voters),
             way_out: "Start the other members with their data. If that is lost for good, use etcdutl recover; see docs/disaster-recovery.md",
         })
     }

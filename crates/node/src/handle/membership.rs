@@ -168,14 +168,18 @@ impl Node {
         let _stopping = self.0.links.events.send(Event::RemovedSelf);
     }
 
-    /// Submits the change that `input` builds for a request ID, and waits until it is applied.
+    /// Submits the change that `input` builds for a request ID, and waits until it is applied or this member does not lead.
     pub(crate) async fn change_membership(
         &self,
         input: impl FnOnce(u64) -> Input<ReadWaiter>,
     ) -> ProposalResult {
         let id = self.next_id();
-        self.wait_for(id, input(id), Some(self.config().request_timeout()))
-            .await
+        let mut leader = self.status().watch_leader();
+        tokio::select! {
+            biased;
+            applied = self.wait_for(id, input(id), Some(self.config().request_timeout())) => applied,
+            () = async { drop(leader.wait_for(|id| *id != self.member_id()).await) } => Err(Error::NotLeader),
+        }
     }
 
     async fn configure(

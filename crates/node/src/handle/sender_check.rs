@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ferrite_lifecycle::history::{Introduction, Verdict};
+use ferrite_lifecycle::join::moves::is_misplaced;
 use ferrite_lifecycle::succession::{are_related, real_urls, same_urls};
 use ferrite_membership::Cluster;
 use ferrite_membership::id::parse_id;
@@ -54,17 +55,36 @@ impl SenderCheck<'_> {
 
     /// A copy of a disk would take the streams away from its original. It is served once a round has chosen it.
     pub(crate) fn admits_address(&self, from: u64, introduction: &str, urls: &str) -> bool {
-        if self.config.join.is_none() || !parse_introduction(introduction).1.joins {
+        let had_flag = self
+            .config
+            .presence
+            .join
+            .lock()
+            .record
+            .joiners
+            .contains(&from);
+        let has_flag = self.config.join.is_some() && parse_introduction(introduction).1.joins;
+        if !has_flag && !had_flag {
             return true;
         }
         let stated: Vec<String> = urls.split(',').map(str::to_owned).collect();
         let is_routed = self
             .urls_of(from)
             .is_none_or(|route| same_urls(&route, &stated));
+        let is_routed = is_routed && (has_flag || !is_misplaced(&self.cluster, from, &stated));
         if !is_routed {
             self.config.presence.note_caller(urls);
         }
         is_routed
+    }
+
+    /// Whether this member or the other one runs at a URL that is not listed. One without `--join` has no route.
+    pub(crate) fn has_moved_for(&self, to: u64) -> bool {
+        let route = self.config.presence.join.lock().routes.get(&to).cloned();
+        route.is_some_and(|urls| {
+            is_misplaced(&self.cluster, to, &urls)
+                || is_misplaced(&self.cluster, self.id(), &self.config.peer_urls)
+        })
     }
 
     pub(crate) fn shares_urls_with(&self, id: u64) -> bool {

@@ -20,6 +20,8 @@ use crate::{Config, Node};
 
 /// A member takes a [`Relayed`] order at this path. Status 409 is a refusal.
 pub const ORDER_PATH: &str = "/ferrite/order";
+/// Most ticks for which a member that leaves finishes its writes. The order itself may be one of its calls, which end after five.
+const DRAIN_TICKS_MAX: usize = 3;
 
 /// Why an order was not executed.
 #[derive(Debug, thiserror::Error)]
@@ -55,6 +57,8 @@ enum Task {
     Store(Orders),
     /// For the leader: let this member leave.
     Leave(u64),
+    /// For a member that is about to leave: send the clients to other members.
+    Drain,
 }
 
 /// Executes an order.
@@ -87,7 +91,9 @@ pub async fn give(node: &Node, order: Order) -> Result<Done, OrderError> {
             ids.retain(|id| cluster.is_removed(*id));
             spread(node, |orders| orders.admitted.extend(ids)).await?;
         }
-        Order::Leave(_) => {
+        Order::Leave(member) => {
+            let orders = node.config().presence.join.lock().record.orders.clone();
+            departure::check_barred(&cluster, &orders, &member, &ids).map_err(refused)?;
             leave(node, member_id).await?;
             gone = member_id;
         }
@@ -107,6 +113,18 @@ pub async fn serve(node: &Node, relayed: Relayed) -> Result<(), OrderError> {
     match relayed.task {
         Task::Store(_) => store_relayed(node.config(), node.disk(), relayed).await,
         Task::Leave(id) => leave_as_leader(node, id).await,
+        Task::Drain => {
+            check_flag(node.config())?;
+            node.config().presence.drain.notify_one();
+            // Requests that are on their way arrive within a tick.
+            for _ in 0..DRAIN_TICKS_MAX {
+                tokio::time::sleep(node.config().tick).await;
+                if node.pending_proposals() == 0 {
+                    break;
+                }
+            }
+            Ok(())
+        }
     }
 }
 
@@ -121,6 +139,7 @@ pub async fn store_relayed(
 ) -> Result<(), OrderError> {
     match relayed.task {
         Task::Store(other) => change_orders(config, disk, move |orders| orders.merge(&other)).await,
+        Task::Drain => Ok(()),
         Task::Leave(_) => Err(unavailable("this member does not lead")),
     }
 }
@@ -204,10 +223,15 @@ async fn leave_as_leader(node: &Node, id: u64) -> Result<(), OrderError> {
         Instant::now() + node.config().election_timeout(),
     );
     while node.status().is_leader() {
+        let is_last = Instant::now() >= deadline;
         let round = ask_connected(node, None, goal).await;
         match round.leave(id) {
             Ok(departure::Step::Done) => return Ok(()),
             Ok(departure::Step::Propose(change)) => {
+                // A write that the member takes after this has no answer.
+                if round.has_answered(id) {
+                    let _leaves_anyway = relay(node, id, Task::Drain).await;
+                }
                 return execute(node, &round.seen, Step::Propose(change), "a member leaves")
                     .await
                     .map(drop)
@@ -219,9 +243,7 @@ async fn leave_as_leader(node: &Node, id: u64) -> Result<(), OrderError> {
                     .await
                     .map_err(unavailable)?;
             }
-            Err(Refusal::NoQuorum(..)) if Instant::now() < deadline => {
-                tokio::time::sleep(node.config().tick).await
-            }
+            Err(Refusal::NoQuorum(..)) if !is_last => tokio::time::sleep(node.config().tick).await,
             Err(refusal) => return Err(refused(refusal)),
         }
     }

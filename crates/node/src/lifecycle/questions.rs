@@ -27,7 +27,7 @@ pub const REJOIN_PATH: &str = "/ferrite/rejoin";
 pub const EMPTY_HEADER: &str = "x-ferrite-empty";
 /// The header with the ID of the cluster.
 pub const CLUSTER_HEADER: &str = "x-etcd-cluster-id";
-/// The header with the peer URLs of a member whose `--join` leads to the receiver.
+/// The header of a member whose `--join` leads to the receiver: the digest of that flag, a space, and its peer URLs.
 pub const JOINER_HEADER: &str = "x-ferrite-joiner";
 /// Largest response, in bytes.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;

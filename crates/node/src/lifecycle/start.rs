@@ -292,6 +292,11 @@ impl Start<'_> {
             Step::FollowFlags(Some(_)) if flags.is_new => {}
             // A new cluster has no version at first, and etcd does not check that of a late bootstrap member either.
             Step::Join(_, own) if flags.is_new && flags.listed.member(own.member_id).is_some() => {}
+            Step::Join(cluster, _)
+                if config
+                    .joiner(None)
+                    .and_then(|it| it.plan)
+                    .is_some_and(|it| it.cluster_id == cluster.id) => {}
             Step::Join(cluster, own)
                 if config.join.is_some()
                     || returning_voter(cluster).is_some_and(|it| it.id == own.member_id) =>

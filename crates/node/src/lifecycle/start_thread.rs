@@ -1,5 +1,6 @@
 //! Runs the attempts of a start on the real disk and network. These calls block, so they run outside the runtime.
 
+use std::fs::File;
 use std::time::{Duration, Instant};
 
 use ferrite_lifecycle::answer::{Answer, Answers, Request};
@@ -55,7 +56,15 @@ pub fn start(config: &Config, runtime: Handle) -> Result<Started, StartError> {
             .map_or(PAUSE_MAX, |_| config.join_pause_max()),
     );
     let (mut has_advanced, mut repeats) = (false, Backoff::up_to(repair::PAUSE_MAX));
+    let mut lock = None;
     let started = loop {
+        // `etcdutl recover` must see a member that waits. A volume may be mounted meanwhile, so the directory is opened again.
+        drop(std::mem::replace(
+            &mut lock,
+            File::open(config.member_dir())
+                .ok()
+                .filter(|it| it.try_lock_shared().is_ok()),
+        ));
         let attempt = start.attempt()?;
         let pause = match &attempt {
             // These waits can last for ever, and each attempt opens a dozen connections.

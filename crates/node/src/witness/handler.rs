@@ -65,6 +65,14 @@ impl Handler for Shared {
         self.check().admits_address(from, introduction, urls)
     }
 
+    fn has_moved_for(&self, to: u64) -> bool {
+        self.check().has_moved_for(to)
+    }
+
+    fn admits_movers(&self) -> bool {
+        self.config.join.is_some()
+    }
+
     fn is_foreign(&self, id: u64) -> bool {
         self.history.is_foreign(id)
     }

@@ -441,6 +441,10 @@ fn settings(tree: &Yaml) -> Result<Vec<(&'static str, String)>, Mistake> {
                 embedded(flag.name),
                 flag.name
             );
+            if flag.name == "join" {
+                // The key without a value is a mistake, which must not bootstrap a cluster of one.
+                set.push((flag.name, String::new()));
+            }
             let is_list = LISTS.contains(&flag.name)
                 || (flag.name == "join" && matches!(value, Yaml::List(_)));
             let form = ValueType::of(flag, is_list);

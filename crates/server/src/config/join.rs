@@ -9,7 +9,7 @@ use super::values::Values;
 
 /// The port of a name without one, if this member advertises none.
 const PEER_PORT: u16 = 2380;
-const NO_ADDRESS: &str = "--join names no address";
+const NO_ADDRESS: &str = "--join names no address. With --config-file, it must be in that file";
 
 /// Whether the member has `--join`.
 pub(super) fn is_on(values: &Values) -> bool {
@@ -40,7 +40,16 @@ pub(super) fn read(
             warnings.push("--cluster-size and --auto-init have no effect without --join".into());
         }
         // An empty variable in a script must not make each machine bootstrap alone.
-        return match values.is_set("join") {
+        let is_meant = ferrite_cli::environment::variables()
+            .into_iter()
+            .any(|(name, _)| name == "ETCD_JOIN")
+            || std::env::args_os().any(|it| {
+                it.to_string_lossy()
+                    .split('=')
+                    .next()
+                    .is_some_and(|it| ["-join", "--join"].contains(&it))
+            });
+        return match values.is_set("join") || (is_meant && !values.is_set("initial-cluster")) {
             true => Err(NO_ADDRESS.into()),
             false => Ok(None),
         };

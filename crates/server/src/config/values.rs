@@ -238,8 +238,8 @@ impl Values {
                 })
             })?;
             let value = match flag.kind {
-                // A repeated flag adds to the gates before it.
-                Kind::Gates => {
+                // A repeated flag adds to the gates or addresses before it.
+                _ if flag.kind == Kind::Gates || flag.name == "join" => {
                     joined(&[self.given.get(flag.name).map_or("", String::as_str), &value])
                 }
                 // An empty value keeps the previous URLs but marks the flag as set.

@@ -47,7 +47,9 @@ pub fn when_starting(config: &Config, node: Option<&Node>) -> Response<Bytes> {
     let refusal = match &state.data_at {
         _ if config.join.is_none() => "this member runs without --join".to_owned(),
         _ if has_data => "this member has data".to_owned(),
-        Some(url) => format!("the member at {url} has data"),
+        Some(url) => {
+            format!("the member at {url} has data, or had it since this member was started")
+        }
         None => {
             state.ordered_until = Some(Instant::now() + ORDER_LIFETIME);
             return plain_text(StatusCode::ACCEPTED, reasons.join("; ") + "\n");

@@ -111,7 +111,9 @@ pub(super) fn statement(
         .get(JOINER_HEADER)
         .and_then(|urls| urls.to_str().ok())
     {
-        config.presence.note_caller(urls);
+        config
+            .presence
+            .note_caller(urls.rsplit(' ').next().unwrap_or(urls));
     }
     serde_json::to_string(&Answer::Running(Box::new(seen.statement(config)))).map_err(unavailable)
 }

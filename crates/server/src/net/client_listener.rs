@@ -202,6 +202,11 @@ impl ClientServer {
             let _panicked = thread.join();
         }
     }
+
+    /// Takes no further connections and calls, and lets the open calls end.
+    pub fn begin_stop(&self) {
+        self.stop.send_replace(true);
+    }
 }
 
 /// An accepted connection, on its way to the thread that serves it.

@@ -153,6 +153,7 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
         served = publish_and_serve(ports.client, &frontend) => {
             clients = Some(served?);
             tokio::select! {
+                never = drain(&program, &node, clients.as_ref()) => match never {},
                 number = signals.recv() => Outcome::Signal(number),
                 () = &mut removed => Outcome::Removed,
             }
@@ -168,6 +169,21 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
     }
     stop_member(config, &node, [clients, watched], tracer, peers).await;
     Ok(outcome)
+}
+
+/// Sends the clients away when the member is about to leave. If it stays after all, a restart opens its ports again.
+async fn drain(
+    program: &restart::Program,
+    node: &Node,
+    clients: Option<&ClientServer>,
+) -> std::convert::Infallible {
+    node.config().presence.drain.notified().await;
+    tracing::info!("this member is about to leave, and sends its clients to the others");
+    node.watch_hub().close();
+    clients.inspect(|it| it.begin_stop());
+    tokio::time::sleep(node.config().request_timeout()).await;
+    node.transfer_leadership_on_shutdown().await;
+    program.restart()
 }
 
 /// Returns if the removal is final. Finding that out can take long, so the clients are sent to other members meanwhile.

@@ -68,6 +68,12 @@ impl Directories {
         if let Some(purpose) = self.target()?.interrupted() {
             return Err(RecoverError::Interrupted(self.data.clone(), purpose));
         }
+        // A member that waits during its start has locked only its directory.
+        if std::fs::File::open(self.member_dir())
+            .is_ok_and(|it| matches!(it.try_lock(), Err(std::fs::TryLockError::WouldBlock)))
+        {
+            return Err(RecoverError::Running(self.data.clone()));
+        }
         let path = DatabaseFiles::of(&self.data).database;
         match DiskFile::open(&path, true, |waited| timeout.is_zero() || waited < timeout) {
             Err(ferrite_bolt::Error::Locked { .. }) => {

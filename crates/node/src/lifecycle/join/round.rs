@@ -92,12 +92,32 @@ pub struct Round {
     answers: Answers,
     goal: u64,
     recovered_at: Option<String>,
+    /// A URL at which `--join` leads to another cluster.
+    stranger_at: Option<String>,
 }
 
 impl Round {
     /// A member is current if it has applied the log up to `goal`.
     pub fn new(config: &Config, seen: Observation, mut answers: Answers, goal: u64) -> Round {
         let recovered_at = recovered_at(seen.cluster.id, &answers).cloned();
+        let replaced = config
+            .presence
+            .join
+            .lock()
+            .record
+            .orders
+            .recovered_from
+            .clone();
+        let is_stranger = |it: &Answer| {
+            it.contradicts(seen.own.identity())
+                && it
+                    .running()
+                    .is_some_and(|it| !replaced.contains(&it.cluster.id))
+        };
+        let stranger_at = answers
+            .iter()
+            .find(|(_, it)| is_stranger(it))
+            .map(|(url, _)| url.clone());
         for answer in answers
             .values_mut()
             .filter(|it| it.contradicts(seen.own.identity()))
@@ -110,6 +130,7 @@ impl Round {
             answers,
             goal,
             recovered_at,
+            stranger_at,
         }
     }
 
@@ -158,7 +179,17 @@ impl Round {
 
     /// Remembers the routes and the health. The answers must be those of a [`search`].
     pub fn remember(&self) {
-        let routes = self.with_moves(|it| it.next_routes());
+        let routes = match self.recovered_at {
+            // Writes to a cluster that was replaced would be lost. One that has a leader may have been copied for a rehearsal.
+            Some(_) if self.seen.leader == 0 => self
+                .seen
+                .cluster
+                .members
+                .keys()
+                .map(|id| (*id, Vec::new()))
+                .collect(),
+            _ => self.with_moves(|it| it.next_routes()),
+        };
         self.config
             .presence
             .note_answers(&self.answers, Some(self.seen.cluster.id));
@@ -185,6 +216,11 @@ impl Round {
         })
     }
 
+    /// Whether a member has answered.
+    pub fn has_answered(&self, id: u64) -> bool {
+        self.with_facts(|facts| facts.statement_of(id).is_some())
+    }
+
     /// Whether every other member has answered.
     pub fn is_complete(&self) -> bool {
         self.with_facts(|facts| {
@@ -208,7 +244,14 @@ impl Round {
             reason: format!("etcdutl recover has replaced the cluster of this data directory by that of the member at {url}"),
             way_out: "Stop this member, move its data directory away, and start it again",
         });
-        replaced.or_else(|| self.with_moves(|it| it.wait()))
+        let stranger = self.stranger_at.as_ref().map(|url| Wait {
+            state: "history",
+            reason: format!("--join leads to another cluster or history at {url}, so clients may see different data and newcomers wait"),
+            way_out: "If the address is outdated, take it out of --join. Otherwise stop the members whose data is to be given up, and start them empty",
+        });
+        replaced
+            .or_else(|| self.with_moves(|it| it.wait()))
+            .or(stranger)
     }
 
     /// Decides the next step that needs no request.

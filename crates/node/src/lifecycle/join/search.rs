@@ -135,7 +135,11 @@ async fn ask(config: &Config, url: &str, scope: Scope, address: Option<SocketAdd
         .fold(client(config, MEMBER_REQUEST_TIMEOUT), |client, address| {
             client.at(address)
         });
-    let own_urls = (scope == Scope::Any).then(|| config.peer_urls.join(","));
+    let own_urls = config
+        .join
+        .as_ref()
+        .filter(|_| scope == Scope::Any)
+        .map(|it| format!("{} {}", it.digest(), config.peer_urls.join(",")));
     ask_one(&client, url, own_urls.as_deref())
         .await
         .unwrap_or_else(Answer::Silent)

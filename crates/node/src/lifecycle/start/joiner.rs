@@ -38,11 +38,19 @@ impl Start<'_> {
         let Some(own) = config.joiner(None) else {
             return Ok(None);
         };
-        let step = bootstrap::decide(&own, self.members.order_to_bootstrap(), answers);
-        config.presence.join.lock().data_at = match &step {
+        let order = self.members.order_to_bootstrap();
+        let mut state = config.presence.join.lock();
+        state.has_seen_cluster |= answers.values().any(|it| it.running().is_some());
+        let step = match bootstrap::decide(&own, order.filter(|_| !state.has_seen_cluster), answers)
+        {
+            Step::Wait(_) if state.has_seen_cluster && own.plan.is_none() => return Ok(None),
+            step => step,
+        };
+        state.data_at = match &step {
             Step::Enter(url) if own.plan.is_none() => Some(url.clone()),
             _ => None,
         };
+        drop(state);
         match step {
             Step::Enter(_) => return Ok(None),
             // The volume was mounted during the questions.

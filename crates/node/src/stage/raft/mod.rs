@@ -419,6 +419,15 @@ impl<R> RaftStage<R> {
             }
             Input::AppliedUnanswered(id) => self.unconfirmed.retain(|other| other != id),
             Input::ConfChange(change) => {
+                // Members that have all moved need every voter that they know after their restart.
+                if self.addresses.is_some() {
+                    self.deferred = None;
+                    effects.persist.push(PersistJob {
+                        hard_state: Some(self.last_hard_state),
+                        must_sync: true,
+                        ..PersistJob::default()
+                    });
+                }
                 if let Err(error) = self.raw.apply_conf_change(&change) {
                     effects
                         .rejected_messages

@@ -34,7 +34,7 @@ pub(super) async fn start(
     }
     tokio::select! {
         started = on_recovery_thread(move |runtime| start_thread::start(&discovered, runtime)) => started,
-        never = peer_port::answer_while_starting(ports, &node_config.presence) => match never {},
+        never = peer_port::answer_while_starting(ports, node_config) => match never {},
     }
 }
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use ferrite_lifecycle::answer::Answer;
 use ferrite_net::http1::Server;
+use ferrite_node::Config;
 use ferrite_node::lifecycle::callers::{CONFIRM_PATH, confirmation};
 use ferrite_node::lifecycle::questions::{EMPTY_HEADER, JOINER_HEADER, STATEMENT_PATH};
-use ferrite_node::presence::Presence;
 use ferrite_peer::Acceptor;
 use ferrite_tls::TlsInfo;
 use http::{HeaderValue, Request, Response, StatusCode, header};
@@ -56,21 +56,22 @@ pub fn bind_all(
 
 /// Answers other members once the start needs them: members that start together would otherwise all wait for a response. During an
 /// ordinary restart, requests wait in the accept queue.
-pub async fn answer_while_starting(ports: &[PeerEndpoint], presence: &Arc<Presence>) -> Infallible {
-    presence.stated().await;
+pub async fn answer_while_starting(ports: &[PeerEndpoint], config: &Config) -> Infallible {
+    config.presence.stated().await;
+    let config = Arc::new(config.clone());
     let mut listening = JoinSet::new();
     for port in ports {
         // If a listener cannot be cloned, the other members wait until their timeout.
         let Ok(listener) = port.listener.clone_for_runtime() else {
             continue;
         };
-        let (acceptor, presence) = (Arc::clone(&port.acceptor), Arc::clone(presence));
+        let (acceptor, config) = (Arc::clone(&port.acceptor), Arc::clone(&config));
         listening.spawn(async move {
             let mut answering = JoinSet::new();
             while let Ok((socket, remote)) = listener.accept().await {
-                let (acceptor, presence) = (Arc::clone(&acceptor), Arc::clone(&presence));
+                let (acceptor, config) = (Arc::clone(&acceptor), Arc::clone(&config));
                 let service = service_fn(move |request| {
-                    std::future::ready(Ok::<_, Infallible>(respond(&presence, &request)))
+                    std::future::ready(Ok::<_, Infallible>(respond(&config, &request)))
                 });
                 // The other member notices an error itself.
                 answering.spawn(tokio::time::timeout(CONNECTION_TIMEOUT, async move {
@@ -84,21 +85,18 @@ pub async fn answer_while_starting(ports: &[PeerEndpoint], presence: &Arc<Presen
     std::future::pending().await
 }
 
-fn respond(presence: &Presence, request: &Request<Incoming>) -> Response<Full<Bytes>> {
+fn respond(config: &Config, request: &Request<Incoming>) -> Response<Full<Bytes>> {
+    let presence = &config.presence;
     let (statement, mut response) = (presence.starting().unwrap_or_default(), Response::default());
     // Another cluster calls too, if one of its members has had this address. With `--join`, that must not lead into it.
-    let header = if statement.joiner.is_some() {
-        JOINER_HEADER
-    } else {
-        "x-peerurls"
+    let text = |name| request.headers().get(name)?.to_str().ok();
+    let callers = match &config.join {
+        Some(join) => text(JOINER_HEADER).and_then(|it| it.strip_prefix(&(join.digest() + " "))),
+        None => text("x-peerurls"),
     };
-    if let Some(urls) = request
-        .headers()
-        .get(header)
-        .and_then(|urls| urls.to_str().ok())
-    {
-        presence.note_caller(urls);
-    }
+    callers
+        .into_iter()
+        .for_each(|urls| presence.note_caller(urls));
     let headers = response.headers_mut();
     headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     if statement.is_empty {

@@ -65,7 +65,7 @@ impl Program {
         }
     }
 
-    fn restart(&self) -> ! {
+    pub(super) fn restart(&self) -> ! {
         tracing::warn!("starting again to heal this member");
         log::flush();
         let run = |path: PathBuf| {

@@ -263,6 +263,16 @@ async fn a_spare_replaces_a_dead_voter_and_a_leaver_needs_an_order() {
     says(&cluster, 2, "admits 3 voters").await;
     leave(&cluster, 1).await;
     vote(&cluster, &[0, 2, 3]).await;
+    let arguments = [
+        "recover".as_ref(),
+        "--data-dir".as_ref(),
+        cluster.member(1).data_dir(),
+    ];
+    assert!(
+        run(&ferrite_program("etcdutl"), &arguments, WAIT_TIMEOUT)
+            .stderr
+            .contains("a running member")
+    );
     order(&cluster, 0, "cluster resize 4").await;
     wipe(&cluster, 1);
     cluster.members().iter().for_each(|it| it.kill9());
@@ -283,6 +293,7 @@ async fn all_members_move_and_swap_their_addresses() {
     let _shared = beside_others().await;
     let cluster = three_voters(machines(3)).await;
     let ids = vote(&cluster, &[0, 1, 2]).await;
+    // `--join` names one new address, beside the old ones.
     let mut urls = [new_url(), new_url(), new_url()];
     for _ in 0..2 {
         let revision = put_until_accepted(&cluster.client_all(), "key").await;
@@ -324,6 +335,15 @@ async fn an_older_copy_of_a_disk_at_another_url_costs_no_write() {
     says(&cluster, 2, "connecting to a member at other URLs").await;
     says(&cluster, 2, "no leader for").await;
     assert!(!behind.log_contains("elected leader"));
+    // Nor may the two elect a leader if either loses its flag.
+    for (index, member) in [(2, behind), (3, copy)] {
+        member.kill9();
+        member.start_as_with(Ferrite, &[]);
+        says(&cluster, index, "no leader for").await;
+        assert!(!member.log_contains("elected leader"));
+        member.kill9();
+        start(&cluster, &[index], &[]);
+    }
     ahead.start();
     members_until(&cluster, 1, |all| {
         all.iter().any(|it| it.peer_urls == [copy.peer_url()])
@@ -333,6 +353,38 @@ async fn an_older_copy_of_a_disk_at_another_url_costs_no_write() {
     cluster.hash_kv_all(revision).await;
     original.start();
     says(&cluster, 0, "another process runs there").await;
+}
+
+#[tokio::test]
+async fn a_mistyped_url_beside_a_lost_voter_can_be_corrected() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(Cluster::builder().members(3)).await;
+    cluster.move_leader(0).await;
+    (1..3).for_each(|index| cluster.member(index).kill9());
+    start_at(&cluster, 1, &new_url(), &[]);
+    says(&cluster, 0, "connecting to a member at other URLs").await;
+    says(&cluster, 1, "and is listed at").await;
+    cluster.member(1).kill9();
+    start(&cluster, &[1], &[]);
+    put_until_accepted(&cluster.client(0), "key").await;
+}
+
+#[tokio::test]
+async fn a_member_at_a_reused_address_stays_out_of_the_cluster_that_calls_it() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(4)).await;
+    wipe(&cluster, 2);
+    let own = [
+        "--join",
+        cluster.member(2).peer_url(),
+        "--cluster-size=1",
+        "--name=other",
+    ];
+    cluster.member(2).start_as_with(Ferrite, &own);
+    start(&cluster, &[3], &["--cluster-size=1"]);
+    says(&cluster, 3, "needs --cluster-size=3").await;
+    order(&cluster, 2, "cluster init").await;
+    says(&cluster, 0, "leads to another cluster").await;
 }
 
 #[tokio::test]
