@@ -53,7 +53,12 @@ const EXECUTOR_BUGS: [InjectedBug; 11] = [
 ];
 
 /// The bugs inside the production crates, by the name in `injected_bug!`.
-const PRODUCTION_BUGS: [&str; 68] = [
+const PRODUCTION_BUGS: [&str; 73] = [
+    "witness-acknowledges-at-once",
+    "witness-stores-held",
+    "witness-gets-unsynced",
+    "one-copy-never-ends",
+    "witness-removes-leader",
     "mover-counts-at-once",
     "leaver-returns",
     "histories-are-mixed",

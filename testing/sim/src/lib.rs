@@ -4,7 +4,7 @@
 //! A run depends only on its seed. Call [`run`] to start one. `scheduler` decides what happens next in the
 //! [`world`], [`member`] contains a member and its disk, and [`plan`] selects the faults. [`model`] and [`safety`]
 //! check every step, and `history` checks what clients have seen. [`injected_bug`] contains bugs that these
-//! checkers must find. Some seeds run `mistakes` instead, in which disks are lost and operators err.
+//! checkers must find. Some seeds run `mistakes` instead, in which disks are lost and operators err, and some `two_sites`.
 
 mod clients;
 mod clock;
@@ -34,20 +34,13 @@ mod scheduler;
 mod starts;
 mod tokens;
 mod turns;
+mod two_sites;
 mod versions;
 mod watchers;
 pub mod world;
 
 pub use injected_bug::InjectedBug;
 pub use plan::Stats;
-
-/// The multiples of this number are the seeds of `mistakes`.
-const MISTAKES_EVERY: u64 = 5;
-
-/// Whether the members of this seed have `--join`.
-pub fn runs_joins(seed: u64) -> bool {
-    seed % 10 == 9
-}
 
 /// The result of a simulation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,9 +76,11 @@ pub fn run(seed: u64, injected_bug: Option<InjectedBug>) -> Report {
         _ => None,
     };
     ferrite_injected_bugs::enable(inside);
-    let run = || match seed.is_multiple_of(MISTAKES_EVERY) || runs_joins(seed) {
-        true => mistakes::run(seed, runs_joins(seed)),
-        false => world::World::new(seed, injected_bug).run(),
+    let run = || match seed % 20 {
+        0 | 5 | 10 | 15 => mistakes::run(seed, false),
+        9 | 19 => mistakes::run(seed, true),
+        4 => two_sites::run(seed),
+        _ => world::World::new(seed, injected_bug).run(),
     };
     let report = std::panic::catch_unwind(run).unwrap_or_else(|panic| {
         let text = panic

@@ -8,7 +8,12 @@ mod common;
 use ferrite_sim::{Stats, replay, run};
 
 /// Events that must occur in a run of many seeds. Without them, the run would test too little.
-const MUST_HAPPEN: [&str; 93] = [
+const MUST_HAPPEN: [&str; 98] = [
+    "leaders lost with their last entries",
+    "leaders removed beside a witness",
+    "machines lost beside a witness",
+    "power failures of the only copy",
+    "witnesses that ended in a write",
     "addresses changed",
     "addresses swapped",
     "clusters recovered",
@@ -144,7 +149,7 @@ fn no_checker_finds_a_violation_under_random_faults() {
 
 #[test]
 fn a_seed_replays_step_by_step() {
-    for seed in [3, 9, 17] {
+    for seed in [3, 4, 9, 17] {
         assert_eq!(run(seed, None), run(seed, None), "seed {seed}");
     }
     assert_ne!(run(3, None).trace, run(4, None).trace);

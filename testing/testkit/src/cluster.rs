@@ -392,10 +392,14 @@ impl Cluster {
         self.dir.path()
     }
 
-    /// The client endpoints of all members.
+    /// The client endpoints of all members with data.
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
-        self.members.iter().map(|m| m.client_url.clone()).collect()
+        self.members
+            .iter()
+            .filter(|member| member.kind() != ServerKind::Witness)
+            .map(|m| m.client_url.clone())
+            .collect()
     }
 
     /// Starts every member that is down and waits until all serve clients.

@@ -157,11 +157,11 @@ impl Member {
             .expect("built with `sync_time` or `faulty_reads`")
     }
 
-    /// Whether a process is running and not paused.
+    /// Whether a process is running, not paused and no witness.
     #[must_use]
     pub fn serving(&self) -> bool {
         let state = self.state();
-        state.child.is_some() && !state.paused
+        state.child.is_some() && !state.paused && state.kind != ServerKind::Witness
     }
 
     /// Starts the process without waiting; [`Member::ready`] waits.
@@ -208,6 +208,7 @@ impl Member {
         command.envs(self.variables.iter().map(|(name, value)| (name, value)));
         command.envs(variables.iter().copied());
         let kind = state.kind;
+        command.args((kind == ServerKind::Witness).then_some("witness"));
         command
             .args(
                 self.arguments
@@ -279,7 +280,12 @@ impl Member {
                 self.index
             );
         }
-        self.log_contains(READY).then_some(())
+        self.log_contains(if self.kind() == ServerKind::Witness {
+            "the witness follows a leader"
+        } else {
+            READY
+        })
+        .then_some(())
     }
 
     /// The exit status, if the process has ended by itself.

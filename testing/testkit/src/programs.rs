@@ -7,6 +7,8 @@ use std::path::PathBuf;
 pub enum ServerKind {
     /// Ferrite.
     Ferrite,
+    /// `etcd witness` of Ferrite.
+    Witness,
     /// etcd 3.7.5, the reference for Ferrite's behaviour, from the directory in `ETCD_ORACLE_DIR`.
     Etcd,
     /// etcd 3.6.8, for mixed clusters, from the directory in `ETCD_36_DIR`.
@@ -29,7 +31,7 @@ impl ServerKind {
     #[must_use]
     pub fn server(self) -> PathBuf {
         match self {
-            Self::Ferrite => ferrite_program("etcd"),
+            Self::Ferrite | Self::Witness => ferrite_program("etcd"),
             Self::PreviousFerrite => {
                 required("FERRITE_PREVIOUS", "the program of the previous Ferrite")
             }

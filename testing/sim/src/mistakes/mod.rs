@@ -28,6 +28,8 @@ use crate::Report;
 use crate::member::{Member, Running, TICK_US, name};
 use crate::plan::{Plan, Stats};
 use crate::prng::Prng;
+pub(crate) use process::{Output, put, run_until_idle};
+pub(crate) use starts::NoDonors;
 
 /// Ticks in which faults happen.
 const FAULT_TICKS: u64 = 400;
@@ -323,7 +325,7 @@ impl Site {
     }
 }
 
-fn has_key(running: &Running, key: &str) -> bool {
+pub(crate) fn has_key(running: &Running, key: &str) -> bool {
     let store = running.stages.apply.applier().store();
     matches!(
         store.get(key.as_bytes(), store.current_revision()),

@@ -22,11 +22,52 @@ use crate::member::{Member, Running, name, publication};
 
 /// What the stages of a member have produced.
 #[derive(Default)]
-struct Output {
-    messages: Vec<Message>,
-    succeeded: Vec<u64>,
+pub(crate) struct Output {
+    pub(crate) messages: Vec<Message>,
+    pub(crate) succeeded: Vec<u64>,
     is_removed: bool,
-    has_ended: bool,
+    pub(crate) has_ended: bool,
+}
+
+/// The request that writes a key.
+pub(crate) fn put(key: &str) -> InternalRaftRequest {
+    let put = Some(PutRequest {
+        key: key.to_owned().into(),
+        ..PutRequest::default()
+    });
+    InternalRaftRequest {
+        put,
+        ..Default::default()
+    }
+}
+
+impl Running {
+    /// Returns the ID of the request.
+    pub(crate) fn propose(&mut self, request: InternalRaftRequest) -> u64 {
+        let id = self.ids.next();
+        let header = Some(RequestHeader {
+            id,
+            ..RequestHeader::default()
+        });
+        let data = InternalRaftRequest { header, ..request }
+            .encode_to_vec()
+            .into();
+        self.raft_in.push(Input::Propose(Proposal { id, data }));
+        id
+    }
+
+    /// The message and the bytes that the transport sends for a `MsgSnap`.
+    pub(crate) fn snapshot(&self, message: &Message) -> Option<(Message, Vec<u8>)> {
+        let (message, view) = prepare(
+            &self.stages.commit.engine.lock(),
+            self.cluster().id,
+            message,
+        )
+        .ok()?;
+        let (mut source, mut bytes) = (source(message, &view, true), Vec::new());
+        source.read.read_to_end(&mut bytes).ok()?;
+        Some((source.message, bytes))
+    }
 }
 
 impl Site {
@@ -37,16 +78,10 @@ impl Site {
     }
 
     fn propose(&mut self, at: usize, request: InternalRaftRequest) -> u64 {
-        let id = self.running(at).map_or(0, |it| it.ids.next());
-        let header = Some(RequestHeader {
-            id,
-            ..RequestHeader::default()
-        });
-        let data = InternalRaftRequest { header, ..request }
-            .encode_to_vec()
-            .into();
-        self.push(at, Input::Propose(Proposal { id, data }));
-        id
+        self.members[at]
+            .running
+            .as_mut()
+            .map_or(0, |it| it.propose(request))
     }
 
     /// What a running member does in one tick.
@@ -90,17 +125,7 @@ impl Site {
             );
         } else if self.machines[at].serves && self.rng.per_mille(200) {
             let key = format!("{}-{at}", self.tick);
-            let put = Some(PutRequest {
-                key: key.clone().into(),
-                ..PutRequest::default()
-            });
-            let id = self.propose(
-                at,
-                InternalRaftRequest {
-                    put,
-                    ..Default::default()
-                },
-            );
+            let id = self.propose(at, put(&key));
             self.machines[at].requests.insert(id, Some(key));
         }
         if self.joins() {
@@ -223,17 +248,9 @@ impl Site {
     }
 
     fn transfer(&mut self, from: usize, to: usize, message: &Message) -> Option<()> {
-        let sender = self.running(from)?;
-        let (message, view) = prepare(
-            &sender.stages.commit.engine.lock(),
-            sender.cluster().id,
-            message,
-        )
-        .ok()?;
-        let (mut source, mut bytes) = (source(message, &view, true), Vec::new());
-        source.read.read_to_end(&mut bytes).ok()?;
-        self.members[to].receive(&source.message, &bytes).ok()?;
-        self.push(to, Input::Peer(source.message));
+        let (message, bytes) = self.running(from)?.snapshot(message)?;
+        self.members[to].receive(&message, &bytes).ok()?;
+        self.push(to, Input::Peer(message));
         Some(())
     }
 
@@ -264,7 +281,7 @@ impl Site {
 
     pub(super) fn run_stages(&mut self, at: usize) -> Outcome {
         let (now, mut output) = (self.now(), Output::default());
-        let result = run_until_idle(&mut self.members[at], now, &mut output);
+        let result = run_until_idle(&mut self.members[at], now, false, &mut output);
         let (Some(running), machine) = (&self.members[at].running, &mut self.machines[at]) else {
             return Ok(());
         };
@@ -301,7 +318,13 @@ impl Site {
     }
 }
 
-fn run_until_idle(member: &mut Member, now: std::time::Instant, output: &mut Output) -> Outcome {
+/// Runs the stages. With a stalled disk, only raft takes a step.
+pub(crate) fn run_until_idle(
+    member: &mut Member,
+    now: std::time::Instant,
+    is_disk_stalled: bool,
+    output: &mut Output,
+) -> Outcome {
     let Member {
         id,
         config,
@@ -331,6 +354,9 @@ fn run_until_idle(member: &mut Member, now: std::time::Instant, output: &mut Out
         running
             .apply_in
             .extend(effects.apply.into_iter().map(apply::Input::Apply));
+        if is_disk_stalled {
+            break;
+        }
         let written = running
             .stages
             .log

@@ -18,7 +18,7 @@ use crate::member::name;
 use crate::peer_ports::PeerPorts;
 
 /// This simulation damages no database, so a member that asks for one waits for ever, and fails the run.
-struct NoDonors;
+pub(crate) struct NoDonors;
 
 impl Donors for NoDonors {
     fn offers(&self, urls: &[String]) -> Vec<Result<Option<SnapshotOffer>, BoxError>> {

@@ -3,7 +3,7 @@
 //! The decisions are those of `ferrite-lifecycle`. Raft is abstract: any member whose log is not shorter than those of a quorum can
 //! commit an entry on that quorum, and takes any log of the same cluster ID for a copy of its own. Each step may reach any subset
 //! of the members, which stands for kills and partitions. `FERRITE_MODEL_FAULTS` sets the number of faults.
-//! [`bootstrap`], [`admission`] and [`copies`] are the models of members with `--join`.
+//! [`bootstrap`], [`admission`] and [`copies`] are the models of members with `--join`, and [`witness`] is that of two machines.
 #![allow(clippy::print_stdout)] // the number of states shows what a run has covered
 
 mod admission;
@@ -13,12 +13,14 @@ mod logs;
 mod search;
 mod state;
 mod steps;
+mod witness;
 
 use admission::Admissions;
 use bootstrap::Bootstrap;
 use copies::{Beginning, Copies};
 use search::{System, check};
 use state::{Model, Scenario};
+use witness::TwoMachines;
 
 const THREE: Scenario = Scenario {
     members: 3,
@@ -100,6 +102,17 @@ fn a_copy_of_a_disk_at_another_address_costs_no_write() {
     }
 }
 
+#[test]
+fn a_witness_costs_no_write_and_no_election() {
+    for has_gate in [false, true] {
+        holds_for(
+            &format!("witness, leaders of Ferrite: {has_gate}"),
+            TwoMachines { has_gate },
+            faults(),
+        );
+    }
+}
+
 #[cfg(feature = "mutations")]
 fn finds<S: System>(bug: &'static str, model: impl Fn() -> S) {
     ferrite_injected_bugs::enable(Some(bug));
@@ -148,6 +161,13 @@ fn the_checker_finds_each_injected_bug() {
     finds("replace-before-catch-up", || Admissions::new(3));
     finds("leave-without-quorum", || Admissions::new(3));
     finds("leaver-returns", || Admissions::new(3));
+    finds("witness-acknowledges-at-once", || TwoMachines {
+        has_gate: false,
+    });
+    finds("witness-stores-held", || TwoMachines { has_gate: false });
+    finds("witness-gets-unsynced", || TwoMachines { has_gate: true });
+    finds("one-copy-never-ends", || TwoMachines { has_gate: false });
+    finds("witness-removes-leader", || TwoMachines { has_gate: false });
     finds("grow-to-two", || Admissions::new(1));
     finds("mover-counts-at-once", || {
         Copies::new(Beginning::ThreeVoters)

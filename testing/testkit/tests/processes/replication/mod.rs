@@ -5,3 +5,4 @@ mod forwarding;
 mod no_leader;
 mod snapshot_transfer;
 mod suspended_members;
+mod two_sites;

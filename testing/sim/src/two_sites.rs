@@ -1,0 +1,507 @@
+//! Two members and a witness, with the production code for their starts, stages and files. Each member is one of Ferrite, with any
+//! priority, or takes the witness for an ordinary follower, as etcd does.
+//!
+//! A run is a series of episodes. Each ends with a cluster that must take writes within a bound, and has lost none. Between them, writes
+//! must come to have two copies, and the member with the higher priority must come to lead.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use ferrite_lifecycle::rejoin::Change;
+use ferrite_node::database::witness_file;
+use ferrite_node::lifecycle::start::{Attempt, Start};
+use ferrite_node::stage::raft::Input;
+use ferrite_node::witness::WitnessStage;
+use ferrite_proto::raftpb::{Message, MessageType};
+
+use crate::Report;
+use crate::member::{Member, TICK_US, name, publication};
+use crate::mistakes::{NoDonors, Output, has_key, put, run_until_idle};
+use crate::peer_ports::PeerPorts;
+use crate::plan::{Plan, Stats};
+use crate::prng::Prng;
+
+const WITNESS: usize = 2;
+const EPISODES: usize = 5;
+/// Rounds of messages in one tick.
+const ROUNDS: u64 = 4;
+/// Ticks in which writes go on after the loss of a machine: a late campaign, a stall, and the round trips to a distant witness.
+const FAILOVER_TICKS: u64 = 40;
+/// Ticks in which a calm cluster is as it should be. The rate of transfers can take a minute.
+const CALM_TICKS: u64 = 1_300;
+
+type Outcome = Result<(), String>;
+
+#[derive(Default)]
+struct Machine {
+    imitates_etcd: bool,
+    is_disk_stalled: bool,
+    /// The open requests: a key for a put, and none for the publication.
+    requests: BTreeMap<u64, Option<String>>,
+    serves: bool,
+}
+
+struct Sites {
+    rng: Prng,
+    plan: Plan,
+    base: Instant,
+    round: u64,
+    members: Vec<Member>,
+    machines: [Machine; 3],
+    witness: Option<WitnessStage>,
+    /// The rounds that a message to or from the witness takes.
+    distance: u64,
+    /// The link that is cut, named by the machine which it does not touch.
+    cut: Option<usize>,
+    /// Each message with the round of its arrival and its sender.
+    messages: Vec<(u64, usize, Message)>,
+    acknowledged: Vec<String>,
+    stats: Stats,
+}
+
+/// Runs one seed.
+pub(crate) fn run(seed: u64) -> Report {
+    let mut rng = Prng::new(seed);
+    let mut sites = Sites {
+        plan: Plan {
+            quota_bytes: None,
+            pre_vote: true,
+            ..Plan::draw(&mut rng)
+        },
+        distance: rng.range(1, 4),
+        rng,
+        base: Instant::now(),
+        round: 0,
+        members: Vec::new(),
+        machines: Default::default(),
+        witness: None,
+        cut: None,
+        messages: Vec::new(),
+        acknowledged: Vec::new(),
+        stats: Stats::default(),
+    };
+    let violation = sites.run().err().map(|why| {
+        let member = |at: usize| {
+            (
+                sites.machines[at].imitates_etcd,
+                sites.members[at].config.leader_priority,
+                sites.members[at]
+                    .running
+                    .as_ref()
+                    .map(|it| it.stages.raft.leadership()),
+            )
+        };
+        let witness = sites
+            .witness
+            .as_ref()
+            .map(|it| it.core.record())
+            .map(|it| (it.term, it.last(), it.has_one_copy));
+        format!(
+            "{why} in round {}; members {:?}; witness {witness:?}",
+            sites.round,
+            [0, 1].map(member)
+        )
+    });
+    Report {
+        simulated_us: sites.round * TICK_US / ROUNDS,
+        trace: sites.rng.draw(),
+        stats: sites.stats,
+        violation,
+    }
+}
+
+impl Sites {
+    fn run(&mut self) -> Outcome {
+        for at in 0..=WITNESS {
+            let mut member = Member::new(at, 3, 0, &self.plan, self.rng.draw(), None)?;
+            (
+                member.config.is_witness,
+                member.config.maintenance.auto_rejoin,
+            ) = (at == WITNESS, false);
+            self.machines[at].imitates_etcd = self.rng.per_mille(400);
+            member.config.leader_priority = if self.machines[at].imitates_etcd {
+                1
+            } else {
+                self.rng.below(3) as u64
+            };
+            self.members.push(member);
+        }
+        for _ in 0..EPISODES {
+            let leader = self.calm_down()?;
+            match self.rng.below(5) {
+                0 => self.lose_leader(leader)?,
+                1 => self.lose_power_alone(leader)?,
+                2 => {
+                    let at = self.rng.below(3);
+                    self.stop(at);
+                    self.writes_go_on("machines lost beside a witness")?;
+                }
+                _ => self.disturb()?,
+            }
+        }
+        let leader = self.calm_down()?;
+        self.remove_leader(leader)
+    }
+
+    /// The last entries of the leader miss the other member, and then the leader is lost.
+    fn lose_leader(&mut self, leader: usize) -> Outcome {
+        self.cut = Some(WITNESS);
+        self.ticks(2)?;
+        self.stop(leader);
+        self.writes_go_on("leaders lost with their last entries")
+    }
+
+    /// The leader goes on alone, and loses entries that it has not synced. Beside etcd that needs the other member.
+    fn lose_power_alone(&mut self, leader: usize) -> Outcome {
+        self.stop(1 - leader);
+        self.writes_go_on("machines lost beside a witness")?;
+        if !self.machines[leader].imitates_etcd {
+            self.machines[leader].is_disk_stalled = true;
+            self.ticks(3)?;
+            self.stop(leader);
+            self.start(leader)?;
+            self.writes_go_on("power failures of the only copy")?;
+        }
+        Ok(())
+    }
+
+    /// An operator removes the leader while the other member is behind.
+    fn remove_leader(&mut self, leader: usize) -> Outcome {
+        self.stop(1 - leader);
+        self.writes_go_on("machines lost beside a witness")?;
+        let id = self.members[leader].id;
+        self.push(
+            leader,
+            Input::ProposeConfChange(Change::Remove(id, None).encode()),
+        );
+        self.ticks(20)?;
+        self.start(1 - leader)?;
+        let is_removed = |it: &Sites, at: usize| {
+            it.members[at]
+                .running
+                .as_ref()
+                .is_some_and(|it| it.cluster().is_removed(id))
+        };
+        self.until(CALM_TICKS, "the leader is not removed", |it| {
+            is_removed(it, leader)
+        })?;
+        self.stop(leader);
+        self.writes_go_on("leaders removed beside a witness")
+    }
+
+    fn disturb(&mut self) -> Outcome {
+        for _ in 0..self.rng.range(3, 12) {
+            let at = self.rng.below(3);
+            match self.rng.below(6) {
+                0 => self.stop(at),
+                1 | 2 => self.start(at)?,
+                3 => self.cut = self.rng.per_mille(700).then_some(at),
+                4 => self.machines[at].is_disk_stalled ^= true,
+                _ => self.members[WITNESS]
+                    .disk
+                    .fail_after(self.witness.as_ref().map(|_| self.rng.range(0, 12))),
+            }
+            let ticks = self.rng.range(1, 25);
+            self.ticks(ticks)?;
+        }
+        self.members[WITNESS].disarm();
+        Ok(())
+    }
+
+    fn leader(&self) -> Option<usize> {
+        let id = self.witness.as_ref()?.core.leader();
+        (0..WITNESS).find(|at| {
+            self.members[*at].id == id
+                && self.members[*at]
+                    .running
+                    .as_ref()
+                    .is_some_and(|it| it.stages.raft.leadership().is_leader)
+        })
+    }
+
+    /// Ends all faults, and returns the leader.
+    fn calm_down(&mut self) -> Result<usize, String> {
+        self.cut = None;
+        for at in 0..=WITNESS {
+            self.machines[at].is_disk_stalled = false;
+            self.start(at)?;
+        }
+        let calm_ticks = std::cell::Cell::new(0);
+        self.until(
+            CALM_TICKS,
+            "writes keep one copy, or the wrong member leads",
+            |it| {
+                let priority = |at: usize| it.members[at].config.leader_priority;
+                let has_two_copies = it
+                    .witness
+                    .as_ref()
+                    .map(|it| it.core.record())
+                    .is_some_and(|it| !it.has_one_copy && it.cluster.witnesses().count() == 1);
+                let is_calm = has_two_copies
+                    && it
+                        .leader()
+                        .is_some_and(|at| priority(at) >= priority(1 - at))
+                    && it.machines[..WITNESS].iter().all(|it| it.serves);
+                calm_ticks.replace(if is_calm { calm_ticks.get() + 1 } else { 0 }) > 10 && is_calm
+            },
+        )?;
+        self.check_writes()?;
+        self.leader().ok_or_else(|| "no leader".into())
+    }
+
+    fn writes_go_on(&mut self, after: &'static str) -> Outcome {
+        self.stats.count(after);
+        self.machines.iter_mut().for_each(|it| it.requests.clear());
+        let before = self.acknowledged.len();
+        self.until(
+            FAILOVER_TICKS,
+            &format!("writes do not go on after {after}"),
+            |it| it.acknowledged.len() > before,
+        )?;
+        self.check_writes()
+    }
+
+    fn check_writes(&self) -> Outcome {
+        let leaders = self
+            .members
+            .iter()
+            .filter_map(|it| it.running.as_ref())
+            .filter(|it| it.stages.raft.leadership().is_leader);
+        let mut lost =
+            leaders.filter_map(|it| self.acknowledged.iter().find(|key| !has_key(it, key)));
+        lost.next().map_or(Ok(()), |key| {
+            Err(format!("the leader lacks the acknowledged key {key}"))
+        })
+    }
+
+    fn until(&mut self, ticks: u64, otherwise: &str, holds: impl Fn(&Sites) -> bool) -> Outcome {
+        for _ in 0..ticks {
+            if holds(self) {
+                return Ok(());
+            }
+            self.ticks(1)?;
+        }
+        Err(otherwise.into())
+    }
+
+    fn runs(&self, at: usize) -> bool {
+        self.members[at].running.is_some() || (at == WITNESS && self.witness.is_some())
+    }
+
+    fn now(&self) -> Instant {
+        self.base + Duration::from_micros(self.round * TICK_US / ROUNDS)
+    }
+
+    fn start(&mut self, at: usize) -> Outcome {
+        if self.runs(at) {
+            return Ok(());
+        }
+        let (member, members) = (
+            &self.members[at],
+            &PeerPorts::new(&self.members, at, &|_, _| false),
+        );
+        let attempt = Start {
+            disk: &member.faulty_disk,
+            config: &member.config,
+            members,
+            donors: &NoDonors,
+        }
+        .attempt();
+        let (now, member) = (self.now(), &mut self.members[at]);
+        match attempt.map_err(|error| error.to_string())? {
+            Attempt::Witness(it) => {
+                (member.id, self.witness) = (
+                    it.record.id,
+                    Some(WitnessStage::new(&member.config, it.record, it.history)),
+                )
+            }
+            Attempt::Started(it) => {
+                member.wall_ms += self.round;
+                member
+                    .run(*it, self.rng.draw(), &self.plan, now)
+                    .map_err(|error| error.to_string())?;
+                member
+                    .running
+                    .iter_mut()
+                    .filter(|_| self.machines[at].imitates_etcd)
+                    .for_each(|it| it.stages.raft.ignore_witnesses());
+            }
+            _ => return Err(format!("{} does not start", name(at))),
+        }
+        Ok(())
+    }
+
+    /// Ends a process. The others notice a kill, and no power failure.
+    fn stop(&mut self, at: usize) {
+        let (id, is_killed) = (self.members[at].id, self.rng.per_mille(400));
+        self.members[at].crash(!is_killed);
+        self.witness.take_if(|_| at == WITNESS);
+        self.machines[at] = Machine {
+            imitates_etcd: self.machines[at].imitates_etcd,
+            ..Machine::default()
+        };
+        if is_killed {
+            self.witness
+                .iter_mut()
+                .for_each(|it| it.core.note_stopped(id));
+            for other in 0..WITNESS {
+                if !self.machines[other].imitates_etcd {
+                    self.push(other, Input::Stopped(id));
+                }
+            }
+        }
+    }
+
+    fn push(&mut self, at: usize, input: Input<u64>) {
+        self.members[at]
+            .running
+            .iter_mut()
+            .zip([input])
+            .for_each(|(running, input)| running.raft_in.push(input));
+    }
+
+    fn ticks(&mut self, count: u64) -> Outcome {
+        for _ in 0..count {
+            for at in 0..WITNESS {
+                self.push(
+                    at,
+                    Input::Tick {
+                        disk_stalled: false,
+                    },
+                );
+                let key = self.machines[at]
+                    .serves
+                    .then(|| format!("{}-{at}", self.round));
+                let request = key
+                    .as_deref()
+                    .map_or_else(|| publication(at, self.members[at].id), put);
+                let id = self.members[at]
+                    .running
+                    .as_mut()
+                    .map(|it| it.propose(request));
+                self.machines[at].requests.extend(id.map(|id| (id, key)));
+            }
+            let connected = (0..WITNESS)
+                .filter(|at| self.runs(*at) && self.cut != Some(1 - at))
+                .map(|at| self.members[at].id)
+                .collect();
+            self.witness
+                .iter_mut()
+                .zip([connected])
+                .for_each(|(it, connected)| it.core.tick(connected));
+            for _ in 0..ROUNDS {
+                self.round += 1;
+                self.deliver()?;
+                (0..WITNESS).try_for_each(|at| self.run_member(at))?;
+                self.run_witness();
+            }
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, from: usize, messages: Vec<Message>) {
+        let is_far = |message: &Message| from == WITNESS || message.to == self.members[WITNESS].id;
+        let timed = messages.into_iter().map(|it| {
+            (
+                self.round + if is_far(&it) { self.distance } else { 1 },
+                from,
+                it,
+            )
+        });
+        self.messages.extend(timed.collect::<Vec<_>>());
+    }
+
+    fn run_member(&mut self, at: usize) -> Outcome {
+        let (now, mut output) = (self.now(), Output::default());
+        let machine = &mut self.machines[at];
+        run_until_idle(
+            &mut self.members[at],
+            now,
+            machine.is_disk_stalled,
+            &mut output,
+        )?;
+        for key in output
+            .succeeded
+            .iter()
+            .filter_map(|id| machine.requests.remove(id))
+        {
+            machine.serves = true;
+            self.acknowledged.extend(key);
+        }
+        self.send(at, output.messages);
+        (!output.has_ended)
+            .then_some(())
+            .ok_or_else(|| format!("{} finds that entries were lost", name(at)))
+    }
+
+    fn run_witness(&mut self) {
+        let (Some(witness), member) = (&mut self.witness, &self.members[WITNESS]) else {
+            return;
+        };
+        let mut messages = witness.core.take_messages();
+        if !self.machines[WITNESS].is_disk_stalled {
+            let (record, responses) = witness.core.take_write();
+            if record.is_some_and(|it| {
+                witness_file::write(&member.faulty_disk, &member.config, &it).is_err()
+            }) {
+                self.stats.count("witnesses that ended in a write");
+                return self.stop(WITNESS);
+            }
+            messages.extend(responses);
+        }
+        self.send(WITNESS, messages);
+    }
+
+    fn deliver(&mut self) -> Outcome {
+        let round = self.round;
+        for (_, from, mut message) in self
+            .messages
+            .extract_if(.., |it| it.0 <= round)
+            .collect::<Vec<_>>()
+        {
+            let id = message.to;
+            let mut to = self
+                .members
+                .iter()
+                .position(|it| it.id == id)
+                .filter(|to| self.runs(*to) && self.cut != Some(3 - from - to));
+            if message.msg_type() == MessageType::MsgSnap {
+                let sent = self.members[from]
+                    .running
+                    .as_ref()
+                    .and_then(|it| it.snapshot(&message));
+                to = to.filter(|to| {
+                    sent.as_ref().is_some_and(|(message, bytes)| {
+                        *to == WITNESS || self.members[*to].receive(message, bytes).is_ok()
+                    })
+                });
+                message = sent.map_or(message, |it| it.0);
+                self.push(
+                    from,
+                    Input::SnapshotSent {
+                        id,
+                        ok: to.is_some(),
+                    },
+                );
+            }
+            match (to, &mut self.witness) {
+                (Some(WITNESS), Some(witness)) => {
+                    let has_value = message.entries.iter().any(|it| {
+                        it.entry_type == 0
+                            && !it.data.is_empty()
+                            && !ferrite_membership::attributes::are_set_by(&it.data)
+                    });
+                    if has_value && !self.machines[from].imitates_etcd {
+                        return Err("a leader of Ferrite sends a value to the witness".into());
+                    }
+                    witness
+                        .receive(message)
+                        .map_err(|fault| fault.to_string())?;
+                }
+                (Some(to), _) => self.push(to, Input::Peer(message)),
+                (None, _) => self.push(from, Input::Unreachable(id)),
+            }
+        }
+        Ok(())
+    }
+}

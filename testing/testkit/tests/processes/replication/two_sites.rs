@@ -1,0 +1,260 @@
+//! A witness beside two members, and `--leader-priority`.
+
+use std::time::{Duration, Instant};
+
+use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite, Witness};
+use ferrite_testkit::{
+    Builder, Cluster, Random, WAIT_TIMEOUT, Workload, eventually, pb, put_until_accepted, soak,
+};
+
+use crate::beside_others;
+use crate::support::wire;
+
+const WITNESS: usize = 2;
+
+fn two_sites(a: ServerKind, b: ServerKind) -> Builder {
+    Cluster::builder()
+        .kinds(&[a, b, Witness])
+        .heartbeat_ms(50)
+        .election_ms(500)
+}
+
+async fn has_copies(cluster: &Cluster, copies: usize) {
+    let lines = [
+        format!("ferrite_writes_have_one_copy {}", 2 - copies),
+        "etcd_server_has_leader 1".into(),
+    ];
+    eventually(&lines[0], WAIT_TIMEOUT, async || {
+        let page = wire::get(cluster.member(WITNESS).endpoint(), "/metrics")
+            .await
+            .body;
+        lines
+            .iter()
+            .all(|line| page.lines().any(|it| it == line))
+            .then_some(())
+    })
+    .await;
+}
+
+/// Waits until the third of three voters has this name, and returns it.
+async fn third_voter(cluster: &Cluster, name: &str) -> pb::Member {
+    eventually(name, WAIT_TIMEOUT, async || {
+        let list = cluster
+            .client(0)
+            .cluster()
+            .member_list(pb::MemberListRequest { linearizable: true })
+            .await;
+        let members = Some(list.ok()?.into_inner().members)
+            .filter(|all| all.len() == 3 && all.iter().all(|it| !it.is_learner))?;
+        members.into_iter().find(|it| it.name == name)
+    })
+    .await
+}
+
+/// `FERRITE_SOAK_SECONDS` adds random faults.
+async fn writes_survive_the_loss_of_any_machine(a: ServerKind, b: ServerKind) {
+    let _shared = beside_others().await;
+    let catch_up = ["--snapshot-catchup-entries=10", "--corrupt-check-time=1s"];
+    let builder = two_sites(a, b)
+        .partitionable()
+        .snapshot_count(20)
+        .extra_args_of(Ferrite, &catch_up)
+        .extra_args_of(Etcd, &catch_up);
+    let cluster = builder.start().await;
+    assert_eq!(
+        third_voter(&cluster, "m2+witness").await.client_urls,
+        [""; 0]
+    );
+    let load = Workload::new()
+        .writers(2)
+        .pause(Duration::from_millis(5))
+        .start(&cluster);
+    let (mut random, end, mut faults) =
+        (Random::announced("two sites"), Instant::now() + soak(0), 0);
+    while faults < 4 || Instant::now() < end {
+        cluster.wait_healthy().await;
+        has_copies(&cluster, 2).await;
+        let leader = cluster.leader().await;
+        match if faults < 4 { faults } else { random.below(4) } {
+            0 => cluster.member(leader).kill9(),
+            1 => cluster.member(1 - leader).kill9(),
+            2 => cluster.cut_links(&[0], &[1]).await,
+            _ => cluster.member(WITNESS).kill9(),
+        }
+        faults += 1;
+        // On a busy machine, a stall may have left the only copy on the killed member.
+        let before = load.acknowledged();
+        let is_behind = async || {
+            cluster.member(WITNESS).pid().is_some()
+                && wire::get(cluster.member(WITNESS).endpoint(), "/readyz")
+                    .await
+                    .body
+                    .contains("cannot be elected")
+        };
+        eventually("writes go on", WAIT_TIMEOUT, async || {
+            (load.acknowledged() > before + 40 || is_behind().await).then_some(())
+        })
+        .await;
+        cluster.heal();
+        cluster.start_all().await;
+    }
+    println!("{faults} faults");
+    has_copies(&cluster, 2).await;
+    load.stop().await.check(&cluster).await;
+    let file = std::fs::metadata(cluster.member(WITNESS).data_dir().join("member/witness"));
+    assert!(file.expect("the file of the witness").len() < 4096);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_witness_serves_two_members_of_ferrite() {
+    writes_survive_the_loss_of_any_machine(Ferrite, Ferrite).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_witness_serves_two_members_of_etcd() {
+    writes_survive_the_loss_of_any_machine(Etcd, Etcd).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_witness_serves_one_member_of_each() {
+    writes_survive_the_loss_of_any_machine(Ferrite, Etcd).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR, ETCD_36_DIR"]
+async fn a_witness_serves_older_members() {
+    let _shared = beside_others().await;
+    let cluster = two_sites(Etcd35, Etcd36).start().await;
+    third_voter(&cluster, "m2+witness").await;
+    for leader in [0, 1] {
+        cluster.move_leader(leader).await;
+        cluster.member(1 - leader).terminate().await;
+        put_until_accepted(&cluster.client(leader), "key").await;
+        has_copies(&cluster, 1).await;
+        cluster.start_all().await;
+        has_copies(&cluster, 2).await;
+    }
+}
+
+#[tokio::test]
+async fn the_only_copy_is_neither_removed_nor_passed_over() {
+    let _shared = beside_others().await;
+    let cluster = two_sites(Ferrite, Ferrite)
+        .extra_args(&["--strict-reconfig-check=false"])
+        .start()
+        .await;
+    let target_id = third_voter(&cluster, "m2+witness").await.id;
+    cluster.move_leader(0).await;
+    let moved = cluster
+        .client(0)
+        .maintenance()
+        .move_leader(pb::MoveLeaderRequest { target_id })
+        .await;
+    assert!(moved.is_err());
+    cluster.member(1).kill9();
+    let revision = put_until_accepted(&cluster.client(0), "key").await;
+    has_copies(&cluster, 1).await;
+    let id = third_voter(&cluster, "m0").await.id;
+    let removed = cluster
+        .client(0)
+        .cluster()
+        .member_remove(pb::MemberRemoveRequest { id })
+        .await;
+    assert!(removed.is_err_and(|status| status.message().contains("unhealthy")));
+    cluster.members().iter().for_each(|it| it.kill9());
+    cluster.members()[1..].iter().for_each(|it| it.start());
+    for member in &cluster.members()[1..] {
+        member.wait_for_log("etcdutl recover", WAIT_TIMEOUT).await;
+    }
+    cluster.start_all().await;
+    assert!(cluster.wait_healthy().await >= revision);
+    has_copies(&cluster, 2).await;
+
+    // Without its disk, the witness has forgotten its votes.
+    let witness = cluster.member(WITNESS);
+    witness.kill9();
+    std::fs::remove_dir_all(witness.data_dir()).expect("a data directory");
+    witness.start();
+    assert!(
+        !witness.exit(WAIT_TIMEOUT).await.success()
+            && witness.log_contains("already been bootstrapped")
+    );
+}
+
+#[tokio::test]
+async fn a_witness_joins_and_turns_into_a_member_and_back() {
+    let _shared = beside_others().await;
+    let cluster = two_sites(Ferrite, Ferrite).build();
+    for member in cluster.members() {
+        member.start_as_with(
+            member.kind(),
+            &["--join", cluster.member(0).peer_url(), "--auto-init"],
+        );
+    }
+    let (third, mut id) = (
+        cluster.member(WITNESS),
+        third_voter(&cluster, "m2+witness").await.id,
+    );
+    for (kind, name, refusal) in [
+        (Ferrite, "m2", "directory of a witness"),
+        (Witness, "m2+witness", "directory of a member with data"),
+    ] {
+        third.kill9();
+        third.start_as(kind);
+        assert!(!third.exit(WAIT_TIMEOUT).await.success() && third.log_contains(refusal));
+        std::fs::remove_dir_all(third.data_dir()).expect("a data directory");
+        third.start();
+        assert_ne!(
+            std::mem::replace(&mut id, third_voter(&cluster, name).await.id),
+            id
+        );
+    }
+    cluster.member(1).terminate().await;
+    put_until_accepted(&cluster.client(0), "key").await;
+}
+
+async fn comes_to_lead(cluster: &Cluster, index: usize) {
+    eventually("the preferred member leads", WAIT_TIMEOUT, async || {
+        (cluster.leader().await == index).then_some(())
+    })
+    .await;
+}
+
+async fn the_leadership_follows_the_priorities(second: ServerKind) {
+    let _shared = beside_others().await;
+    let builder = Cluster::builder()
+        .kinds(&[Ferrite, second, Ferrite])
+        .heartbeat_ms(50)
+        .election_ms(500);
+    let cluster = builder
+        .extra_args_at(0, &["--leader-priority=5"])
+        .extra_args_at(2, &["--leader-priority=0"])
+        .start()
+        .await;
+    comes_to_lead(&cluster, 0).await;
+    cluster.member(0).terminate().await;
+    comes_to_lead(&cluster, 1).await;
+    cluster.start_all().await;
+    comes_to_lead(&cluster, 0).await;
+
+    // Only the member with the priority 0 has the whole log.
+    cluster.member(1).kill9();
+    let revision = put_until_accepted(&cluster.client(2), "key").await;
+    cluster.member(0).kill9();
+    cluster.member(1).start();
+    comes_to_lead(&cluster, 1).await;
+    assert!(cluster.wait_healthy().await >= revision);
+}
+
+#[tokio::test]
+async fn the_member_with_the_highest_priority_leads() {
+    the_leadership_follows_the_priorities(Ferrite).await;
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn etcd_gives_and_takes_the_leadership_by_priority() {
+    the_leadership_follows_the_priorities(Etcd).await;
+}
