@@ -110,7 +110,16 @@ pub struct JoinConfig {
 impl JoinConfig {
     /// A digest of `--join`. An empty member asks back only callers with the same one, because addresses are reused.
     pub fn digest(&self) -> String {
-        let urls: Vec<String> = self.seeds.iter().map(|it| it.url.clone()).collect();
+        // A port that the item has not named is the member's own.
+        let urls: Vec<String> = self
+            .seeds
+            .iter()
+            .map(|it| {
+                it.url
+                    .trim_end_matches(|c: char| it.may_have_srv && c.is_ascii_digit())
+                    .to_owned()
+            })
+            .collect();
         format!(
             "{:x}",
             ferrite_lifecycle::join::addresses::address_of(&urls)

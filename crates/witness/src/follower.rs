@@ -174,7 +174,8 @@ impl Witness {
         let tries = term.timing.tick(
             term.matched > term.acknowledged,
             present > cluster.voters().count() / 2,
-        ) && !term.leader_decides;
+        ) && !term.leader_decides
+            && self.record.has_one_copy;
         // The first publication of a cluster defines its history, and must be that of a member with data.
         let is_unpublished = cluster
             .member(self.record.id)
@@ -187,7 +188,7 @@ impl Witness {
         self.lease_ticks = self.lease_ticks.saturating_sub(1);
         self.publish_ticks = self.publish_ticks.saturating_sub(1);
         // A trial needs an entry, also in an idle cluster.
-        if self.leader() != 0 && (tries || (is_unpublished && self.publish_ticks == 0)) {
+        if self.leader() != 0 && (tries || is_unpublished) && self.publish_ticks == 0 {
             self.publish();
         }
     }

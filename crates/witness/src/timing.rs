@@ -34,7 +34,7 @@ impl Timing {
         }
     }
 
-    /// Counts a tick. Returns whether a trial begins.
+    /// Counts a tick. Returns whether the witness holds back, and has nothing to hold.
     pub(crate) fn tick(&mut self, holds_entries: bool, are_others_connected: bool) -> bool {
         self.stalled = if holds_entries {
             (self.stalled + 1).min(self.election_ticks + 1)
@@ -42,13 +42,13 @@ impl Timing {
             0
         };
         match &mut self.acknowledges_for {
-            None => return false,
+            None => {}
             Some(_) if !are_others_connected => *self = Timing::new(self.election_ticks, true),
             Some(ticks) => *ticks = ticks.saturating_sub(1),
         }
         self.acknowledges_for
-            .take_if(|ticks| *ticks == 0 && !injected_bug!("one-copy-never-ends"))
-            .is_some()
+            .take_if(|ticks| *ticks == 0 && !injected_bug!("one-copy-never-ends"));
+        self.acknowledges_for.is_none() && !holds_entries
     }
 
     /// Notes that the others have committed an entry without the witness.

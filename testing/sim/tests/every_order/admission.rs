@@ -455,6 +455,13 @@ impl System for Admissions {
     }
 
     fn must_heal(&self, state: &State) -> bool {
-        self.has_quorum(state)
+        let running = || {
+            (0..MACHINES)
+                .filter_map(|at| Some((at, self.member(state, at).filter(|it| !it.is_learner)?)))
+        };
+        let unmoved =
+            running().filter(|(at, it)| it.peer_urls == urls(state.machines[*at].address));
+        let voters = self.logs[state.log].cluster.voters().count();
+        running().count() == voters || unmoved.count() > voters / 2
     }
 }

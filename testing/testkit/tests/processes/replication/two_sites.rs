@@ -52,6 +52,7 @@ async fn third_voter(cluster: &Cluster, name: &str) -> pb::Member {
 }
 
 /// `FERRITE_SOAK_SECONDS` adds random faults.
+#[allow(clippy::print_stdout)] // a long run reports how many faults it has covered
 async fn writes_survive_the_loss_of_any_machine(a: ServerKind, b: ServerKind) {
     let _shared = beside_others().await;
     let catch_up = ["--snapshot-catchup-entries=10", "--corrupt-check-time=1s"];
@@ -65,10 +66,15 @@ async fn writes_survive_the_loss_of_any_machine(a: ServerKind, b: ServerKind) {
         third_voter(&cluster, "m2+witness").await.client_urls,
         [""; 0]
     );
-    let load = Workload::new()
-        .writers(2)
-        .pause(Duration::from_millis(5))
-        .start(&cluster);
+    let loads = [0, 1].map(|at| {
+        Workload::new()
+            .writers(1)
+            .pause(Duration::from_millis(5))
+            .through(at)
+            .prefix(&format!("m{at}"))
+            .start(&cluster)
+    });
+    let acknowledged = || loads[0].acknowledged() + loads[1].acknowledged();
     let (mut random, end, mut faults) =
         (Random::announced("two sites"), Instant::now() + soak(0), 0);
     while faults < 4 || Instant::now() < end {
@@ -83,7 +89,7 @@ async fn writes_survive_the_loss_of_any_machine(a: ServerKind, b: ServerKind) {
         }
         faults += 1;
         // On a busy machine, a stall may have left the only copy on the killed member.
-        let before = load.acknowledged();
+        let before = acknowledged();
         let is_behind = async || {
             cluster.member(WITNESS).pid().is_some()
                 && wire::get(cluster.member(WITNESS).endpoint(), "/readyz")
@@ -92,7 +98,7 @@ async fn writes_survive_the_loss_of_any_machine(a: ServerKind, b: ServerKind) {
                     .contains("cannot be elected")
         };
         eventually("writes go on", WAIT_TIMEOUT, async || {
-            (load.acknowledged() > before + 40 || is_behind().await).then_some(())
+            (acknowledged() > before + 40 || is_behind().await).then_some(())
         })
         .await;
         cluster.heal();
@@ -100,7 +106,10 @@ async fn writes_survive_the_loss_of_any_machine(a: ServerKind, b: ServerKind) {
     }
     println!("{faults} faults");
     has_copies(&cluster, 2).await;
-    load.stop().await.check(&cluster).await;
+    let [first, second] = loads;
+    let mut history = first.stop().await;
+    history.merge(second.stop().await);
+    history.check(&cluster).await;
     let file = std::fs::metadata(cluster.member(WITNESS).data_dir().join("member/witness"));
     assert!(file.expect("the file of the witness").len() < 4096);
 }
