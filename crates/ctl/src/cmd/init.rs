@@ -67,16 +67,18 @@ pub async fn run(session: &Session) -> Result<(), Failure> {
             None => "no member answered in time; with --listen-client-http-urls, the endpoint must be that URL",
         })
     })??;
-    let (id, members) = (
-        printable(&cluster.id),
-        printable(&cluster.members.join(", ")),
-    );
+    let id = printable(&cluster.id);
+    // With authentication, a member tells no names.
+    let members = match &cluster.members[..] {
+        [] => String::new(),
+        names => format!(" with {}", printable(&names.join(", "))),
+    };
     console::line(&if is_json {
         serde_json::json!(cluster).to_string()
     } else if cluster.formed {
-        format!("Cluster {id} formed with {members}")
+        format!("Cluster {id} formed{members}")
     } else {
-        format!("Cluster {id} exists already with {members}; nothing was changed")
+        format!("Cluster {id} exists already{members}; nothing was changed")
     });
     Ok(())
 }

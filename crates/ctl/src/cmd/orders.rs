@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ferrite_client::ferritepb::{AdmitRequest, LeaveRequest, OrderResponse, ResizeRequest};
 use ferrite_client::{
-    Client, Code, ConnectCause, Status, connect_errors, is_local_deadline, last_failure,
+    Client, Code, ConnectCause, Status, connect_errors, is_local_deadline, last_failure, pb,
 };
 use serde_json::json;
 
@@ -81,6 +81,12 @@ pub async fn run(session: &Session, order: Order) -> Result<(), Failure> {
         console::line(&object.to_string());
         return Ok(());
     }
+    if let Order::Admit(member) = &order
+        && is_member(&client, done.member_id).await
+    {
+        console::line(&format!("Member {member} is in cluster {cluster} already"));
+        return Ok(());
+    }
     console::line(&match &order {
         Order::Resize(size) => format!("Cluster {cluster} resized to {size}"),
         Order::Leave(member) => format!("Member {member} has left cluster {cluster}"),
@@ -90,6 +96,13 @@ pub async fn run(session: &Session, order: Order) -> Result<(), Failure> {
         console::line(&remark);
     }
     Ok(())
+}
+
+/// A member that comes back gets a new ID, so a listed ID has never left.
+async fn is_member(client: &Client, id: u64) -> bool {
+    let request = pb::MemberListRequest { linearizable: true };
+    let list = client.cluster().member_list(request).await;
+    list.is_ok_and(|list| list.get_ref().members.iter().any(|m| m.id == id))
 }
 
 /// Says what follows from the number of voters and the size. A size of 0 is none.
