@@ -7,6 +7,22 @@ use ferrite_bolt::{Db, Options};
 
 use crate::error::Error;
 
+/// Fails if the path is the data directory of a witness, or the place of the database in it.
+///
+/// # Errors
+/// [`Error::Witness`].
+pub fn refuse_witness(path: &Path) -> Result<(), Error> {
+    let above = path
+        .ancestors()
+        .nth(3)
+        .filter(|_| path.ends_with("member/snap/db"));
+    let data_dir = above.unwrap_or(path);
+    match data_dir.join("member/witness").is_file() {
+        true => Err(Error::Witness(data_dir.to_owned())),
+        false => Ok(()),
+    }
+}
+
 /// Fails if the file does not exist.
 ///
 /// # Errors

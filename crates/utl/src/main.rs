@@ -31,7 +31,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use commands::{Action, COMMANDS, Command, GLOBAL};
-use error::{BAD_ARGS, ERROR, Failure};
+use error::{BAD_ARGS, ERROR, Error, Failure};
 use ferrite_cli::flags::{ParseError, ParsedFlags};
 use ferrite_cli::{console, go_text, similar};
 use printer::OutputFormat;
@@ -123,7 +123,22 @@ fn run(mut arguments: Vec<Vec<u8>>) -> Result<(), Failure> {
         let message = format!("required flag(s) {} not set", missing.join(", "));
         return Err(bad_flag(&path, message, None));
     }
+    refuse_witness(command.action, &values, &words)?;
     dispatch(command, &path, &values, words)
+}
+
+/// Fails if the command would read the data of a witness.
+fn refuse_witness(action: Action, values: &ParsedFlags, words: &[Vec<u8>]) -> Result<(), Error> {
+    let paths = match action {
+        Action::Group | Action::Help | Action::Version | Action::Completion | Action::Backup(_) => {
+            Vec::new()
+        }
+        Action::Recover => values.list("data-dir"),
+        Action::Defrag | Action::Migrate | Action::Takeover(_) => vec![values.text("data-dir")],
+        _ => Vec::from_iter(words.first().map(|word| text(word))),
+    };
+    let mut given = paths.iter().filter(|path| !path.is_empty());
+    given.try_for_each(|path| file::refuse_witness(path.as_ref()))
 }
 
 fn dispatch(

@@ -112,7 +112,7 @@ fn restore(
     for member in cluster
         .members
         .values()
-        .filter(|member| member.id == own || !member.is_learner)
+        .filter(|member| member.id == own || !(member.is_learner || member.is_witness()))
     {
         // A member publishes its name at each start, so its ID can stand for a missing or repeated one.
         let name = match member.name.is_empty() || names.contains(&member.name) {

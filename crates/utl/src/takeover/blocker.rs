@@ -25,6 +25,8 @@ pub enum Blocker {
     Alarm(String),
     /// No member has this name or ID.
     NoSuchMember(String),
+    /// The member to replace is a witness.
+    Witness(String),
     /// Without the member, the remaining voters have no quorum.
     Quorum { voters: usize },
     /// A member runs a version that is too old.
@@ -64,6 +66,7 @@ impl Blocker {
                     ..
                 }
                 | Self::NoSuchMember(_)
+                | Self::Witness(_)
                 | Self::Quorum { .. }
                 | Self::TooOld { .. }
                 | Self::AlreadyReplaced { .. }
@@ -104,6 +107,10 @@ impl fmt::Display for Blocker {
                     "no member has the name or ID {name:?}: see etcdctl member list"
                 )
             }
+            Self::Witness(who) => write!(
+                f,
+                "member {who} is a witness, which has no data and always runs Ferrite: see docs/two-sites.md"
+            ),
             Self::Quorum { voters } => write!(
                 f,
                 "without this member {} of {voters} voters are left, which is no quorum: the cluster would accept no writes. Add members first, or accept that with --allow-downtime",

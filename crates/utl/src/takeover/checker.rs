@@ -88,17 +88,30 @@ pub fn health(observed: &ClusterStatus) -> Vec<Blocker> {
 
 /// Checks whether the cluster keeps its quorum while this member is down.
 pub fn check_quorum_without(observed: &ClusterStatus, id: u64) -> Vec<Blocker> {
+    let witnesses = || observed.witnesses.iter().filter(|it| !it.listed.is_learner);
     let voters = observed
         .members
         .iter()
         .filter(|member| !member.learner)
-        .count();
+        .count()
+        + witnesses().count();
+    let silent: Vec<Blocker> = witnesses()
+        .filter_map(|witness| {
+            Some(Blocker::PeerPort {
+                what: "whether the witness keeps the quorum",
+                who: witness.title(),
+                why: witness.error.clone()?,
+            })
+        })
+        .collect();
     let voter = observed
         .members
         .iter()
         .any(|member| member.id == id && !member.learner);
     if voter && voters - 1 < voters / 2 + 1 {
         vec![Blocker::Quorum { voters }]
+    } else if voter && voters - 1 - silent.len() < voters / 2 + 1 {
+        silent
     } else {
         Vec::new()
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_client::{Client, Config, describe, pb};
 use ferrite_membership::Version;
+use ferrite_proto::{WITNESS_SUFFIX, is_witness};
 
 use super::blocker::Blocker;
 use super::peers::{AdvertisedVersions, PeerClient, PeerPortError, client_tls};
@@ -38,6 +39,27 @@ pub struct MemberStatus {
     pub endpoint: String,
     /// The member's response, or why there is none.
     pub answer: Result<Answer, String>,
+}
+
+/// A witness. It has no data to compare, and counts only for the quorum.
+#[derive(Clone, Debug)]
+pub struct WitnessStatus {
+    /// Its entry in the member list.
+    pub listed: pb::Member,
+    /// Why its peer port does not respond.
+    pub error: Option<PeerPortError>,
+}
+
+impl WitnessStatus {
+    /// Returns the name for messages.
+    pub fn title(&self) -> String {
+        format!("{} ({:x})", self.listed.name, self.listed.id)
+    }
+
+    fn is_called(&self, text: &str) -> bool {
+        let pb::Member { name, id, .. } = &self.listed;
+        name == text || name.strip_suffix(WITNESS_SUFFIX) == Some(text) || format!("{id:x}") == text
+    }
 }
 
 /// The status that a member reports.
@@ -74,8 +96,10 @@ impl Answer {
 /// The state of all members at about the same time.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterStatus {
-    /// Every member in the cluster's list.
+    /// Every member with data in the cluster's list.
     pub members: Vec<MemberStatus>,
+    /// The witnesses in that list.
+    pub witnesses: Vec<WitnessStatus>,
     /// Active alarms.
     pub alarms: Vec<String>,
     /// Why the member list is unavailable.
@@ -202,6 +226,14 @@ impl Cluster {
             }
         }
         for member in list {
+            if is_witness(&member.name, &member.client_urls) {
+                let error = self.peers.versions(&member.peer_urls, ANSWER).await.err();
+                observed.witnesses.push(WitnessStatus {
+                    listed: member,
+                    error,
+                });
+                continue;
+            }
             let (endpoint, answer) = match answers.remove(&member.id) {
                 Some((endpoint, status)) => {
                     let versions = self.peers.versions(&member.peer_urls, ANSWER).await;
@@ -404,7 +436,12 @@ impl ClusterStatus {
         self.members
             .iter()
             .find(|member| member.name == name || format!("{:x}", member.id) == name)
-            .ok_or_else(|| Blocker::NoSuchMember(name.to_owned()))
+            .ok_or_else(
+                || match self.witnesses.iter().find(|it| it.is_called(name)) {
+                    Some(witness) => Blocker::Witness(witness.title()),
+                    None => Blocker::NoSuchMember(name.to_owned()),
+                },
+            )
     }
 
     /// The cluster version: the highest that a member reports.
@@ -455,6 +492,13 @@ impl ClusterStatus {
                 ));
             }
         }
+        lines.extend(self.witnesses.iter().map(|witness| match &witness.error {
+            None => format!(
+                "{}: witness; writes have one copy during a step",
+                witness.title()
+            ),
+            Some(why) => format!("{}: witness, does not answer: {why}", witness.title()),
+        }));
         if let Some(version) = self.cluster_version() {
             lines.push(format!("the cluster's version is {version}"));
         }

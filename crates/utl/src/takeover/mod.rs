@@ -182,12 +182,9 @@ async fn step(
         let mut reasons = checker::health(observed);
         match observed.find(&name) {
             Ok(member) => {
-                let without = checker::check_quorum_without(observed, member.id);
-                reasons.extend(
-                    without
-                        .into_iter()
-                        .filter(|reason| !(downtime && matches!(reason, Blocker::Quorum { .. }))),
-                );
+                if !downtime {
+                    reasons.extend(checker::check_quorum_without(observed, member.id));
+                }
                 match to {
                     None => reasons.extend(checker::check_takeover(
                         observed,
