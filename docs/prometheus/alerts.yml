@@ -62,6 +62,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has waited for 5 minutes"
           description: "`etcdctl top` and its `/readyz` name the reason and the way out. See metrics.md, \"Waits\"."
+      # The witness and a leader of Ferrite both report it. The restart of a member takes less than the 5 minutes.
+      - alert: EtcdWritesHaveOneCopy
+        expr: max by (job) (ferrite_writes_have_one_copy{job=~".*etcd.*"}) == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }}: only the leader has the new writes"
+          description: "The witness stands in for a member that is away or behind. Bring that member back. See two-sites.md, \"The witness\"."
       - alert: EtcdDatabaseDamaged
         expr: ferrite_database_damaged{job=~".*etcd.*"} == 1
         for: 2m
@@ -175,10 +184,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a commit of the database takes {{ $value }} s (99th percentile)"
           description: "The disk is too slow, or something else uses it. In etcd writes wait for this; in Ferrite they wait for the log, which is on that disk, too, if it has none of its own."
+      # A witness may be far away. In a cluster that has one, only round trips to members with data count.
       - alert: EtcdSlowMembers
         expr: |
           histogram_quantile(0.99, sum by (job, instance, To, le)
             (rate(etcd_network_peer_round_trip_time_seconds_bucket{job=~".*etcd.*"}[5m]))) > 0.15
+          unless on (job, To) (
+            etcd_network_peer_round_trip_time_seconds_bucket{job=~".*etcd.*", le="+Inf"}
+              and on (job) ferrite_writes_have_one_copy
+              unless on (job, To) label_replace(
+                etcd_server_id unless on (job, instance) ferrite_is_witness, "To", "$1", "server_id", "(.*)"))
         for: 10m
         labels:
           severity: warning

@@ -169,3 +169,39 @@ tests:
         eval_time: 75m
         exp_samples:
           - { labels: '{alertname="EtcdDatabaseWillFillUp", instance="a"}', value: 1 }
+  - name: a distant witness raises no alert until writes have one copy
+    interval: 1m
+    input_series:
+      - series: up{job="etcd", instance="a"}
+        values: 1x40
+      - series: up{job="etcd", instance="b"}
+        values: 1x40
+      - series: up{job="etcd", instance="w"}
+        values: 1x40
+      - series: etcd_server_id{job="etcd", instance="b", server_id="b"}
+        values: 1x40
+      - series: ferrite_is_witness{job="etcd", instance="w"}
+        values: 1x40
+      - series: etcd_server_has_leader{job="etcd", instance="w"}
+        values: 1x40
+      - series: ferrite_writes_have_one_copy{job="etcd", instance="a"}
+        values: 0x20 1x20
+      - series: ferrite_writes_have_one_copy{job="etcd", instance="w"}
+        values: 0x20 1x20
+      - series: etcd_network_peer_round_trip_time_seconds_bucket{job="etcd", instance="a", To="f", le="0.2048"}
+        values: 0+2x40
+      - series: etcd_network_peer_round_trip_time_seconds_bucket{job="etcd", instance="a", To="f", le="+Inf"}
+        values: 0+2x40
+      - series: etcd_network_peer_round_trip_time_seconds_bucket{job="etcd", instance="a", To="b", le="0.2048"}
+        values: 0x20 0+2x20
+      - series: etcd_network_peer_round_trip_time_seconds_bucket{job="etcd", instance="a", To="b", le="+Inf"}
+        values: 0x20 0+2x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 24m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 40m
+        exp_samples:
+          - { labels: '{alertname="EtcdWritesHaveOneCopy"}', value: 1 }
+          - { labels: '{alertname="EtcdSlowMembers", instance="a"}', value: 1 }
