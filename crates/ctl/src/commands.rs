@@ -1144,6 +1144,10 @@ pub static COMMANDS: [Command; 32] = [
                     "",
                     "the server to run; without it the program etcd beside etcdctl, or in $PATH",
                 ),
+                switch(
+                    "witness",
+                    "run the third member as a witness, which votes and has no data",
+                ),
                 switch("raw", "show log lines as the members write them"),
             ],
             Action::Playground,

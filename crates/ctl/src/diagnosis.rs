@@ -6,18 +6,33 @@ use ferrite_client::pb;
 
 use crate::go_text;
 use crate::output::EndpointResponse;
+use crate::witness::Witness;
 
 /// A member lags if it is more than this number of entries behind. Smaller differences are normal, because the
 /// members are not queried at the same instant.
 const LAG_MAX: u64 = 5000;
 /// Database size, in percent of the quota, from which a warning is given.
 const FULL_PERCENT: i64 = 80;
+/// The sentence for writes that only one member has.
+pub const ONE_COPY: &str = "writes have ONE COPY: the witness stands in for a member with data that is away or behind; bring that member back";
+/// The sentence for endpoints with different cluster IDs.
+pub const SEVERAL_CLUSTERS: &str = "the endpoints belong to different clusters";
 
 /// Returns one sentence for each problem. `asked` is the number of members that were queried, `answers` the responses
-/// that arrived.
-pub fn diagnose(asked: usize, answers: &[EndpointResponse<pb::StatusResponse>]) -> Vec<String> {
+/// that arrived. Witnesses are not queried.
+pub fn diagnose(
+    asked: usize,
+    answers: &[EndpointResponse<pb::StatusResponse>],
+    witnesses: &[Witness],
+) -> Vec<String> {
     let mut found = Vec::new();
-    quorum(asked, answers, &mut found);
+    if has_one_copy(asked, answers, witnesses) {
+        found.push(ONE_COPY.to_owned());
+    }
+    quorum(asked, answers, witnesses, &mut found);
+    for witness in witnesses {
+        of_witness(witness, &mut found);
+    }
     leadership(answers, &mut found);
     let newest = answers.iter().map(|a| a.response.raft_index).max();
     for EndpointResponse { endpoint, response } in answers {
@@ -34,9 +49,49 @@ pub fn diagnose(asked: usize, answers: &[EndpointResponse<pb::StatusResponse>]) 
     found
 }
 
-fn quorum(asked: usize, answers: &[EndpointResponse<pb::StatusResponse>], found: &mut Vec<String>) {
-    let silent = asked.saturating_sub(answers.len());
-    if silent == 0 {
+/// A leader of etcd has no metric for this state, so it also follows from a leader that answers alone.
+fn has_one_copy(
+    asked: usize,
+    answers: &[EndpointResponse<pb::StatusResponse>],
+    witnesses: &[Witness],
+) -> bool {
+    let mut voters = answers
+        .iter()
+        .map(|a| &a.response)
+        .filter(|r| !r.is_learner)
+        .peekable();
+    let leads_alone = asked > answers.len()
+        && voters.peek().is_some()
+        && voters.all(|r| r.header.is_some_and(|h| h.member_id == r.leader));
+    let mut voting = witnesses.iter().filter(|w| !w.is_learner);
+    voting.any(|w| w.has_one_copy || (leads_alone && !w.is_away()))
+}
+
+fn of_witness(witness: &Witness, found: &mut Vec<String>) {
+    let name = &witness.name;
+    if witness.is_away() {
+        found.push(format!("the witness {name} is not connected: check that it runs, and the network between the peer URLs"));
+    } else if !witness.cut_off_from.is_empty() {
+        found.push(format!(
+            "the witness {name} is not connected to {}: check the network between the peer URLs",
+            witness.cut_off_from.join(", ")
+        ));
+    }
+    if witness.is_learner {
+        found.push(learner(name));
+    }
+}
+
+fn quorum(
+    asked: usize,
+    answers: &[EndpointResponse<pb::StatusResponse>],
+    witnesses: &[Witness],
+    found: &mut Vec<String>,
+) {
+    let voting = || witnesses.iter().filter(|w| !w.is_learner);
+    let away = voting().filter(|w| w.is_away()).count();
+    let silent = asked.saturating_sub(answers.len()) + away;
+    if silent == 0 || asked == 0 {
         return;
     }
     if answers.is_empty() {
@@ -46,8 +101,10 @@ fn quorum(asked: usize, answers: &[EndpointResponse<pb::StatusResponse>], found:
         ));
         return;
     }
+    let asked = asked + voting().count();
     let voters = asked - answers.iter().filter(|a| a.response.is_learner).count();
-    let standing = answers.iter().filter(|a| !a.response.is_learner).count();
+    let standing =
+        answers.iter().filter(|a| !a.response.is_learner).count() + voting().count() - away;
     let quorum = voters / 2 + 1;
     // A leader without a quorum steps down within an election timeout, so a known leader means that a quorum is
     // running.
@@ -60,6 +117,7 @@ fn quorum(asked: usize, answers: &[EndpointResponse<pb::StatusResponse>], found:
         None => format!(
             "no quorum: {quorum} of {voters} are needed, nothing can be written; start the missing members"
         ),
+        Some(_) if !led && !witnesses.is_empty() => "without a leader nothing can be written, and the witness elects no member that lacks writes; start the missing members".to_owned(),
         Some(0) => "the next loss stops all writes".to_owned(),
         Some(spare) => format!("{spare} more may be lost before writes stop"),
     };
@@ -97,7 +155,7 @@ fn leadership(answers: &[EndpointResponse<pb::StatusResponse>], found: &mut Vec<
         .filter_map(|a| Some(a.response.header.as_ref()?.cluster_id))
         .collect();
     if clusters.len() > 1 {
-        found.push("the endpoints belong to different clusters".to_owned());
+        found.push(SEVERAL_CLUSTERS.to_owned());
     }
 }
 
@@ -160,14 +218,29 @@ mod tests {
     }
 
     #[test]
+    fn a_leader_alone_beside_a_witness_has_one_copy_without_the_metric() {
+        let mut leader = member("a");
+        leader.response.header.get_or_insert_default().member_id = 1;
+        let (answers, witness) = ([leader, member("b")], [Witness::default()]);
+        assert!(diagnose(2, &answers, &witness).is_empty());
+        assert_eq!(
+            diagnose(2, &answers[..1], &witness),
+            [
+                ONE_COPY,
+                "1 of 3 members did not answer: the next loss stops all writes"
+            ]
+        );
+    }
+
+    #[test]
     fn a_healthy_cluster_gets_no_diagnosis() {
-        assert!(diagnose(3, &[member("a"), member("b"), member("c")]).is_empty());
+        assert!(diagnose(3, &[member("a"), member("b"), member("c")], &[]).is_empty());
     }
 
     #[test]
     fn each_cluster_problem_gets_a_diagnosis() {
         let says = |asked, answers: &[EndpointResponse<pb::StatusResponse>], words: &str| {
-            let found = diagnose(asked, answers);
+            let found = diagnose(asked, answers, &[]);
             assert!(found.len() == 1 && found[0].contains(words), "{found:?}");
         };
         says(
@@ -178,7 +251,7 @@ mod tests {
         let mut alone = member("a");
         says(3, &[member("a")], "the cluster has a leader");
         alone.response.leader = 0;
-        let found = diagnose(3, &[alone]);
+        let found = diagnose(3, &[alone], &[]);
         assert!(
             found[0].contains("no quorum: 2 of 3 are needed"),
             "{found:?}"

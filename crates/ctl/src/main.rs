@@ -25,6 +25,7 @@ mod output;
 mod prompt;
 mod session;
 mod v2;
+mod witness;
 
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;

@@ -17,6 +17,7 @@ use crate::cmd::{self, endpoint::is_denied};
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::go_text::parse_duration;
+use crate::witness::{self, Witness};
 use grammar::CommandLine;
 pub use grammar::accepts;
 
@@ -70,6 +71,8 @@ struct Options {
     total_timeout: Duration,
     username: Option<String>,
     tls: Option<Arc<ClientTls>>,
+    /// The same for metrics, which are fetched over HTTP/1.
+    http_tls: Option<Arc<ClientTls>>,
 }
 
 enum Start {
@@ -194,13 +197,19 @@ fn parse(arguments: &[String]) -> Result<Start, Failure> {
         timeout: limit("timeout", Duration::from_secs(2))?,
         total_timeout: limit("total-timeout", Duration::from_secs(5))?,
         username: value("username"),
-        tls: tls(&file("cert"), &file("key"), &file("ca"))?,
+        tls: tls(&file("cert"), &file("key"), &file("ca"), "h2")?,
+        http_tls: tls(&file("cert"), &file("key"), &file("ca"), "http/1.1")?,
     };
     Ok(Start::Command(options, words))
 }
 
 /// Builds the TLS configuration for `https://` endpoints from the flags.
-fn tls(cert: &str, key: &str, authorities: &str) -> Result<Option<Arc<ClientTls>>, Failure> {
+fn tls(
+    cert: &str,
+    key: &str,
+    authorities: &str,
+    protocol: &str,
+) -> Result<Option<Arc<ClientTls>>, Failure> {
     let info = TlsInfo {
         cert_file: cert.to_owned(),
         key_file: key.to_owned(),
@@ -210,7 +219,7 @@ fn tls(cert: &str, key: &str, authorities: &str) -> Result<Option<Arc<ClientTls>
     if info == TlsInfo::default() {
         return Ok(None);
     }
-    match ClientTls::new(&info, &["h2"]) {
+    match ClientTls::new(&info, &[protocol]) {
         Ok(tls) => Ok(Some(Arc::new(tls))),
         Err(error) => Err(Failure::new(exit::ERROR, error.to_string())),
     }
@@ -397,9 +406,32 @@ async fn check_all(options: &Options, list: &[pb::Member]) -> usize {
     }
     let mut verdicts = checks.join_all().await;
     verdicts.sort_by_key(|(index, _)| *index);
+    let serving: Vec<String> = verdicts
+        .iter()
+        .filter_map(|(_, verdict)| match verdict {
+            Verdict::Healthy(url) => Some(url.clone()),
+            _ => None,
+        })
+        .collect();
+    let witnesses = witness::observe(
+        Witness::all_in(list),
+        serving.iter(),
+        options.http_tls.clone(),
+    )
+    .await;
     let mut healthy = 0;
     for (member, (_, verdict)) in list.iter().zip(verdicts) {
         let id = member.id;
+        if let Some(witness) = witnesses.iter().find(|witness| witness.id == id) {
+            healthy += usize::from(!serving.is_empty() && !witness.is_away());
+            let state = match witness.is_connected {
+                Some(true) => "healthy: it is a witness, and connected",
+                Some(false) => "unreachable: it is a witness, and not connected",
+                None => "a witness: no healthy member tells whether it is connected",
+            };
+            console::line(&format!("member {id:x} is {state}"));
+            continue;
+        }
         match verdict {
             Verdict::Healthy(url) => {
                 healthy += 1;

@@ -12,13 +12,20 @@ use crate::exit::{self, Failure};
 use crate::go_text;
 use crate::output::{EndpointResponse, Health};
 use crate::session::Session;
+use crate::witness::{self, Witness};
 
 /// Returns the given endpoints or, with `--cluster`, those of all members.
 pub async fn endpoints(session: &Session) -> Result<Vec<String>, Failure> {
+    Ok(endpoints_and_witnesses(session).await?.0)
+}
+
+async fn endpoints_and_witnesses(
+    session: &Session,
+) -> Result<(Vec<String>, Vec<Witness>), Failure> {
     // As in etcd, a failed discovery is an error even if its result is not used.
     session.members().await?;
     if !session.values.bool("cluster") {
-        return Ok(session.endpoints.clone());
+        return Ok((session.endpoints.clone(), Vec::new()));
     }
     let client = session.client().await?;
     let request = pb::MemberListRequest { linearizable: true };
@@ -34,7 +41,11 @@ pub async fn endpoints(session: &Session) -> Result<Vec<String>, Failure> {
             Failure::of_call(exit::ERROR, text, &status)
         })?;
     let members = response.into_inner().members;
-    Ok(members.into_iter().flat_map(|m| m.client_urls).collect())
+    let witnesses = Witness::all_in(&members);
+    Ok((
+        members.into_iter().flat_map(|m| m.client_urls).collect(),
+        witnesses,
+    ))
 }
 
 /// `endpoint health`.
@@ -141,9 +152,9 @@ pub fn is_denied(status: &Status) -> bool {
 pub async fn status(session: &Session) -> Result<(), Failure> {
     let mut list = Vec::new();
     let mut failed = false;
-    let mut asked = 0;
-    for endpoint in endpoints(session).await? {
-        asked += 1;
+    let (endpoints, witnesses) = endpoints_and_witnesses(session).await?;
+    let asked = endpoints.len();
+    for endpoint in endpoints {
         let client = session.client_at(&endpoint).await?;
         match client.maintenance().status(pb::StatusRequest {}).await {
             Ok(response) => list.push(EndpointResponse {
@@ -162,7 +173,16 @@ pub async fn status(session: &Session) -> Result<(), Failure> {
     }
     session.printer.status(&list)?;
     if session.values.bool("cluster") {
-        for sentence in diagnosis::diagnose(asked, &list) {
+        let answering = list.iter().map(|answer| &answer.endpoint);
+        let witnesses = witness::observe(witnesses, answering, session.http_tls()?).await;
+        for witness in witnesses.iter().filter(|w| !w.is_away()) {
+            console::err(&format!(
+                "Info: the witness {} is {}",
+                witness.name,
+                witness.state()
+            ));
+        }
+        for sentence in diagnosis::diagnose(asked, &list, &witnesses) {
             console::err(&format!("Note: {sentence}"));
         }
     }

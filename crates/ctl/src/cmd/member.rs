@@ -8,6 +8,7 @@ use crate::exit::{self, Failure};
 use crate::go_text::{parse_uint, quote};
 use crate::output::OutputFormat;
 use crate::session::Session;
+use crate::witness::plain_name;
 use ferrite_cli::flags::ParsedFlags;
 
 fn id(words: &Words) -> Result<u64, Failure> {
@@ -74,9 +75,9 @@ pub async fn add(
         .iter()
         .flat_map(|member| {
             let name = if member.id == new {
-                &name
+                &name[..]
             } else {
-                &member.name
+                plain_name(member)
             };
             member
                 .peer_urls

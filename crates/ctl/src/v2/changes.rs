@@ -47,7 +47,7 @@ pub async fn add(options: &Options, arguments: &[&str]) -> Result<(), Failure> {
             let name = if member.id == id {
                 name
             } else {
-                &member.name[..]
+                crate::witness::plain_name(member)
             };
             let urls = member.peer_urls.iter();
             urls.map(move |url| format!("{name}={url}"))

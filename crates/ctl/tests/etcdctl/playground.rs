@@ -223,6 +223,67 @@ fn plus_and_minus_change_the_members_of_a_kept_cluster() {
     second.await_end();
 }
 
+/// Repeats a command until its output contains `part`, and returns that output.
+fn await_output(program: &str, words: &str, part: &str) -> String {
+    let (program, begun) = (ferrite_testkit::ferrite_program(program), Instant::now());
+    loop {
+        let outcome = run(&program, &[], &Vec::from_iter(words.split(' ')), b"");
+        let text = outcome.stdout + &outcome.stderr;
+        if text.contains(part) {
+            return text;
+        }
+        assert!(begun.elapsed() < LIMIT, "{words}: no {part:?} in {text}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+#[test]
+fn the_tools_know_the_witness_of_a_playground() {
+    const TOP: &str = "top --once --interval=100ms --rows=0";
+
+    let dir = Rc::new(tempfile::tempdir().expect("a directory"));
+    let mut ports = Ports::default();
+    let mut command = playground(dir.path(), &mut ports);
+    command
+        .args(["--witness", "--program"])
+        .arg(ferrite_testkit::ferrite_program("etcd"));
+    let mut playground = Playground::run(&mut command, dir, ports);
+    let export = playground.await_line("ETCDCTL_ENDPOINTS=");
+    let (_, endpoints) = export.split_once('=').expect("endpoints");
+    let at = |words: &str| format!("{words} --endpoints={endpoints}");
+    let ctl = |words, part| await_output("etcdctl", &at(words), part);
+    let utl = |words: &str, part| await_output("etcdutl", words, part);
+    let ports = std::fs::read_to_string(playground.data_dir("ports")).expect("the ports");
+    let own = format!("127.0.0.1:{}", ports.split(' ').nth(4).expect("a port"));
+
+    ctl("endpoint status --cluster", "etcd-02+witness is connected");
+    let top = await_output("etcdctl", &format!("{},{own}", at(TOP)), "3 of 3 members");
+    assert!(
+        top.contains("  witness\n") && !top.contains("AWAY"),
+        "{top}"
+    );
+    ctl("member admit etcd-01", " already");
+    let check = at("takeover check --member=etcd-02");
+    utl(&check, "is a witness");
+    utl(&at("takeover check"), "the same on all 2 members");
+    let data_dir = playground.data_dir("etcd-02");
+    for command in ["verify", "defrag --data-dir", "recover --data-dir"] {
+        utl(&format!("{command} {}", data_dir.display()), "of a witness");
+    }
+
+    playground.press("k3");
+    playground.await_line("etcd-02 has ended");
+    ctl(TOP, "witness (AWAY)");
+    playground.press("3");
+    ctl(TOP, "3 of 3 members");
+    playground.press("2");
+    playground.await_line("etcd-01 has ended");
+    ctl("put a b", "OK");
+    await_output("etcdctl", &format!("{TOP} --endpoints={own}"), "ONE COPY");
+    playground.press("qq");
+    playground.await_end();
+}
+
 #[test]
 fn no_member_outlives_the_playground() {
     for (signal, orderly) in [("TERM", true), ("INT", true), ("KILL", false)] {

@@ -24,6 +24,7 @@ use crate::go_text::parse_uint;
 use crate::output::OutputFormat;
 use crate::prompt;
 use crate::session::Session;
+use crate::witness::{self, Witness, is_witness};
 use ferrite_cli::flags::ParsedFlags;
 use load::Load;
 use outcome::{Outcome, StepOutcome};
@@ -33,6 +34,8 @@ use runtime::MemberRuntime;
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(2);
 /// Time limit for writes and reads to recover after a member has stopped, and for a started member to respond.
 const RETURN_LIMIT: Duration = Duration::from_secs(60);
+/// Time limit for a witness to be connected and for writes to have two copies, before a step.
+const WITNESS_LIMIT: Duration = Duration::from_secs(10);
 /// Interval at which the members' status is polled for the leader.
 const WATCH_EVERY: Duration = Duration::from_millis(50);
 /// Interval at which [`until`] checks its condition.
@@ -202,6 +205,8 @@ struct Drill<'a> {
     session: &'a Session,
     plan: Plan,
     members: Vec<Member>,
+    /// Witnesses count for the quorum, and are never stopped.
+    witnesses: Vec<Witness>,
     /// Index of the member that is stopped now.
     stopped: Option<usize>,
     /// Prefix of all keys of this run.
@@ -250,7 +255,9 @@ impl<'a> Drill<'a> {
         }
         let mut homes = homes;
         let mut members = Vec::new();
-        for member in list.members.into_iter().filter(|m| !m.is_learner) {
+        let witnesses = Witness::all_in(&list.members);
+        let has_part = |m: &pb::Member| !m.is_learner && !is_witness(m);
+        for member in list.members.into_iter().filter(has_part) {
             let Some((endpoint, client)) = found.remove(&member.id) else {
                 return Err(failed(format!(
                     "member {} ({:x}) does not answer at {}: a drill begins with a whole cluster; if it has other addresses from here, give --endpoints",
@@ -280,6 +287,7 @@ impl<'a> Drill<'a> {
             prefix: format!("{}{run}/", plan.prefix),
             plan,
             members,
+            witnesses,
             stopped: None,
             begun: Instant::now(),
             written: BTreeMap::new(),
@@ -316,6 +324,7 @@ impl<'a> Drill<'a> {
     async fn all(&mut self) -> Result<Outcome, Failure> {
         let mut steps = Vec::new();
         for step in self.plan.steps.clone() {
+            self.await_witness().await?;
             steps.push(self.step(step).await?);
         }
         console::err("looking for every write that was acknowledged");
@@ -336,6 +345,26 @@ impl<'a> Drill<'a> {
                 .map(|(at, id, term)| (*at, self.name_of(*id), *term))
                 .collect(),
         })
+    }
+
+    /// Waits until either member could go on with the witness.
+    async fn await_witness(&self) -> Result<(), Failure> {
+        let (begun, tls) = (Instant::now(), self.session.http_tls()?);
+        loop {
+            let endpoints = self.members.iter().map(|m| &m.endpoint);
+            let seen = witness::observe(self.witnesses.clone(), endpoints, tls.clone()).await;
+            let why = match seen.iter().find(|w| !w.is_learner) {
+                Some(w) if !w.cut_off_from.is_empty() => "the witness is not connected",
+                Some(w) if w.has_one_copy => "writes have one copy",
+                _ => return Ok(()),
+            };
+            if begun.elapsed() > WITNESS_LIMIT {
+                return Err(failed(format!(
+                    "{why}: each step begins with a whole cluster"
+                )));
+            }
+            tokio::time::sleep(WATCH_EVERY).await;
+        }
     }
 
     fn name_of(&self, id: u64) -> String {

@@ -22,6 +22,10 @@ use super::program::Program;
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Token of the cluster, for a server without `--join`. The members' IDs depend on it.
 const TOKEN: &str = "etcd-cluster-1";
+/// The log in the data directory of a member with data.
+pub const WAL_DIR: &str = "member/wal";
+/// The log in the data directory of a witness.
+pub const WITNESS_FILE: &str = "member/witness";
 
 /// Deletes the members' data and the file with their ports, and nothing else in the directory.
 pub fn delete_data(dir: &Path) -> io::Result<()> {
@@ -68,6 +72,8 @@ impl Member {
 pub struct Members {
     /// The server that they run.
     pub program: Program,
+    /// Index of the member that runs as a witness, also after it was removed and added.
+    pub witness: Option<usize>,
     dir: PathBuf,
     first_ports: Ports,
     members: Vec<Member>,
@@ -84,6 +90,7 @@ impl Members {
         dir: &Path,
         first_ports: Ports,
         ports: &[(u16, u16)],
+        witness: Option<usize>,
     ) -> io::Result<Self> {
         let members = NAMES
             .iter()
@@ -91,6 +98,7 @@ impl Members {
             .map(|(name, ports)| Member::new(dir.join(name), *ports));
         Ok(Self {
             program,
+            witness,
             dir: dir.to_owned(),
             first_ports,
             members: members.collect(),
@@ -146,7 +154,11 @@ impl Members {
                 format!("--cluster-size={}", self.count()),
             ];
             // All data directories are on this machine, so it is known whether a cluster exists.
-            let has_log = |member: &Member| member.data_dir.join("member/wal").exists();
+            let has_log = |member: &Member| {
+                [WAL_DIR, WITNESS_FILE]
+                    .iter()
+                    .any(|log| member.data_dir.join(log).exists())
+            };
             if !self.members.iter().any(has_log) {
                 flags.push("--auto-init".to_owned());
             }
@@ -179,6 +191,14 @@ impl Members {
         self.members.iter().map(|m| m.client_url.clone()).collect()
     }
 
+    /// The client URLs of the members with data among the first `count`.
+    pub fn serving_endpoints(&self, count: usize) -> Vec<String> {
+        let with_data = (0..count).filter(|index| self.witness != Some(*index));
+        with_data
+            .map(|index| self.members[index].client_url.clone())
+            .collect()
+    }
+
     /// The log files, in order.
     pub fn logs(&self) -> Vec<PathBuf> {
         self.members
@@ -209,17 +229,20 @@ impl Members {
             .create(true)
             .open(&self.logs()[index])?;
         let member = &mut self.members[index];
+        let is_witness = self.witness == Some(index);
+        let advertised = format!("--advertise-client-urls={}", member.client_url);
         let child = self
             .program
             .command()
+            .args(is_witness.then_some("witness"))
             .args([
                 format!("--name={}", NAMES[index]),
                 data_dir_flag(&member.data_dir),
                 format!("--listen-peer-urls={}", member.peer_url),
                 format!("--initial-advertise-peer-urls={}", member.peer_url),
                 format!("--listen-client-urls={}", member.client_url),
-                format!("--advertise-client-urls={}", member.client_url),
             ])
+            .args((!is_witness).then_some(advertised))
             .args(cluster_flags)
             .stdout(log.try_clone()?)
             .stderr(log)

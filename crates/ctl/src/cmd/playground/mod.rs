@@ -27,7 +27,7 @@ use crate::exit::{self, Failure};
 use crate::key_input::CTRL_C;
 use log_view::LogView;
 use members::Members;
-use names::NAMES;
+use names::{NAMES, WITNESS};
 use program::Program;
 use resize::Change;
 use terminal::{Event, Terminal};
@@ -46,6 +46,7 @@ pub struct Plan {
     base_port: Option<u16>,
     fresh: bool,
     raw: bool,
+    witness: bool,
 }
 
 /// Parses the flags.
@@ -94,6 +95,7 @@ pub fn plan(values: &ParsedFlags, words: &super::Words) -> Result<Plan, Failure>
         base_port,
         fresh: values.bool("fresh"),
         raw: values.bool("raw"),
+        witness: values.bool("witness"),
     })
 }
 
@@ -148,6 +150,32 @@ impl Drop for DataDir {
     }
 }
 
+/// Returns the index of the witness, if there is one. A member with a kept data directory keeps its role.
+fn choose_witness(
+    is_wanted: bool,
+    program: &Program,
+    dir: &Path,
+) -> Result<Option<usize>, Failure> {
+    let name = NAMES[WITNESS];
+    let has = |file| dir.join(name).join(file).exists();
+    let is_kept = has(members::WITNESS_FILE);
+    if !is_wanted && !is_kept {
+        return Ok(None);
+    }
+    if !program.has_witness {
+        return Err(Failure::args(
+            "a witness needs a server with the command \"etcd witness\"",
+        ));
+    }
+    if !is_kept && has(members::WAL_DIR) {
+        return Err(Failure::args(format!(
+            "{name} in {} has data: leave out --witness, or add --fresh",
+            dir.display()
+        )));
+    }
+    Ok(Some(WITNESS))
+}
+
 /// `playground`.
 pub async fn run(plan: Plan) -> Result<(), Failure> {
     let failed = |what: &str, error: std::io::Error| {
@@ -163,7 +191,8 @@ pub async fn run(plan: Plan) -> Result<(), Failure> {
     let ports = ports::of_members(&first, &data.path)
         .map_err(|message| Failure::new(exit::ERROR, message))?;
     let program = Program::inspect(plan.program).await;
-    let mut members = Members::new(program, &data.path, first, &ports)
+    let witness = choose_witness(plan.witness, &program, &data.path)?;
+    let mut members = Members::new(program, &data.path, first, &ports, witness)
         .map_err(|error| failed("start the members", error))?;
     let mut terminal = Terminal::open().map_err(|error| failed("use the terminal", error))?;
     let mut playground = Playground {
@@ -181,7 +210,7 @@ pub async fn run(plan: Plan) -> Result<(), Failure> {
     for index in 0..members.count() {
         playground.start(&mut members, index);
     }
-    let mut answers = status::poll(members.endpoints());
+    let mut answers = status::poll(members.endpoints(), members.witness);
     let mut tick = tokio::time::interval(TICK);
     loop {
         playground.begin_change(&members);
@@ -196,7 +225,7 @@ pub async fn run(plan: Plan) -> Result<(), Failure> {
             Some(Ok(change)) = playground.change.join_next() => {
                 playground.finish_change(&mut members, change);
                 playground.view = View::new(&members, &data.path, data.temporary);
-                answers = status::poll(members.endpoints());
+                answers = status::poll(members.endpoints(), members.witness);
             }
             _ = tick.tick() => playground.notice_ended(&mut members),
         }

@@ -18,6 +18,8 @@ pub struct Program {
     path: PathBuf,
     /// Whether it has the flag `--join`.
     pub has_join: bool,
+    /// Whether it has the command `witness`.
+    pub has_witness: bool,
 }
 
 impl Program {
@@ -26,9 +28,11 @@ impl Program {
         let mut program = Self {
             path,
             has_join: false,
+            has_witness: false,
         };
         let help = program.help().await.unwrap_or_default();
         program.has_join = help.split_whitespace().any(|word| word == "--join");
+        program.has_witness = help.contains("etcd witness");
         program
     }
 
@@ -50,8 +54,8 @@ impl Program {
         let mut child = self
             .command()
             .arg("--help")
-            .stdout(input)
-            .stderr(Stdio::null())
+            .stdout(input.try_clone().ok()?)
+            .stderr(input)
             .spawn()
             .ok()?;
         let read =

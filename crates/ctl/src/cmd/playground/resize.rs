@@ -6,6 +6,7 @@ use ferrite_client::{Client, Code, Config, RetryPolicy, Status, pb};
 
 use super::members::Members;
 use crate::cmd::orders::{self, Order};
+use crate::witness::plain_name;
 
 /// Time that a new member has to join, also behind another newcomer.
 const JOIN_LIMIT: Duration = Duration::from_secs(10);
@@ -22,12 +23,11 @@ pub enum Change {
 
 /// Makes the cluster admit the next member.
 pub fn grow(members: &Members) -> impl Future<Output = Result<Change, Status>> + use<> {
-    let (endpoints, name) = (members.endpoints(), members.name(members.count()));
+    let count = members.count();
+    let (endpoints, name) = (members.serving_endpoints(count), members.name(count));
     async move {
         let client = connect(&endpoints)?;
-        Order::Resize(endpoints.len() as u32 + 1)
-            .send(&client)
-            .await?;
+        Order::Resize(count as u32 + 1).send(&client).await?;
         match Order::Admit(name.to_owned()).send(&client).await {
             // The order is refused for a name that has never left, which does not need it.
             Err(status) if status.code() != Code::FailedPrecondition => Err(status),
@@ -39,15 +39,15 @@ pub fn grow(members: &Members) -> impl Future<Output = Result<Change, Status>> +
 /// Makes the last member leave.
 pub fn shrink(members: &Members) -> impl Future<Output = Result<Change, Status>> + use<> {
     let last = members.count() - 1;
-    let (endpoints, name) = (members.endpoints(), members.name(last));
+    let (endpoints, name) = (members.serving_endpoints(last), members.name(last));
     let (is_running, url) = (members.is_running(last), members.peer_url(last).to_owned());
     async move {
-        let client = connect(&endpoints[..last])?;
+        let client = connect(&endpoints)?;
         // The cluster learns the name of a member that was just added only when that serves.
         let deadline = Instant::now() + JOIN_LIMIT;
         while is_running
             && Instant::now() < deadline
-            && !has_member(&client, |m| m.name == name).await?
+            && !has_member(&client, |m| plain_name(m) == name).await?
         {
             tokio::time::sleep(JOIN_POLL).await;
         }

@@ -5,13 +5,15 @@ use std::time::Duration;
 use ferrite_client::{Client, Config, pb};
 use tokio::sync::mpsc;
 
+use crate::witness::Report;
+
 /// Time between two polls.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Time limit for a member's answer.
 const LIMIT: Duration = Duration::from_secs(1);
 
 /// The status that a member reports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MemberStatus {
     /// Whether the member is the leader.
     pub leads: bool,
@@ -23,19 +25,23 @@ pub struct MemberStatus {
     pub revision: i64,
     /// Size of its database in bytes.
     pub size: u64,
+    /// Whether the member is a witness.
+    pub is_witness: bool,
+    /// Whether the witness stands in for a member.
+    pub has_one_copy: bool,
 }
 
 /// The status of each member; `None` for a member that does not answer.
 pub type Answers = Vec<Option<MemberStatus>>;
 
 /// Starts to poll the members. The receiver gets the result of each poll, and dropping it ends the polls.
-pub fn poll(endpoints: Vec<String>) -> mpsc::Receiver<Answers> {
+pub fn poll(endpoints: Vec<String>, witness: Option<usize>) -> mpsc::Receiver<Answers> {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
         let clients: Vec<_> = endpoints
-            .into_iter()
+            .iter()
             .map(|endpoint| {
-                let mut config = Config::new([endpoint]);
+                let mut config = Config::new([endpoint.clone()]);
                 config.call_timeout = Some(LIMIT);
                 Client::new(config).ok()
             })
@@ -43,7 +49,11 @@ pub fn poll(endpoints: Vec<String>) -> mpsc::Receiver<Answers> {
         loop {
             let calls: Vec<_> = clients
                 .iter()
-                .map(|client| tokio::spawn(fetch_status(client.clone())))
+                .enumerate()
+                .map(|(index, client)| match witness == Some(index) {
+                    true => tokio::spawn(fetch_witness(endpoints[index].clone())),
+                    false => tokio::spawn(fetch_status(client.clone())),
+                })
                 .collect();
             let mut answers = Vec::new();
             for call in calls {
@@ -56,6 +66,16 @@ pub fn poll(endpoints: Vec<String>) -> mpsc::Receiver<Answers> {
         }
     });
     receiver
+}
+
+async fn fetch_witness(endpoint: String) -> Option<MemberStatus> {
+    let report = Report::fetch(&endpoint, None).await?;
+    Some(MemberStatus {
+        is_witness: true,
+        has_leader: report.has_leader,
+        has_one_copy: report.has_one_copy,
+        ..MemberStatus::default()
+    })
 }
 
 async fn fetch_status(client: Option<Client>) -> Option<MemberStatus> {
@@ -71,5 +91,6 @@ async fn fetch_status(client: Option<Client>) -> Option<MemberStatus> {
         has_leader: status.leader != 0,
         revision: header.revision,
         size: u64::try_from(status.db_size).unwrap_or_default(),
+        ..MemberStatus::default()
     })
 }

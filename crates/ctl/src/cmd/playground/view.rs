@@ -25,7 +25,7 @@ impl View {
     /// Describes the cluster.
     pub fn new(members: &Members, data_dir: &Path, temporary: bool) -> Self {
         let endpoints: Vec<String> = members
-            .endpoints()
+            .serving_endpoints(members.count())
             .iter()
             .map(|url| url.trim_start_matches("http://").to_owned())
             .collect();
@@ -34,13 +34,17 @@ impl View {
         } else {
             ""
         };
+        let witness = match members.witness.filter(|index| *index < members.count()) {
+            Some(index) => format!(", {} as a witness", members.name(index)),
+            None => String::new(),
+        };
         Self {
             keys: match members.program.has_join {
                 true => format!("{KEYS}\n{RESIZE_KEYS}"),
                 false => KEYS.to_owned(),
             },
             place: format!(
-                "{} member{} on this machine; data in {}{end}",
+                "{} member{} on this machine{witness}; data in {}{end}",
                 COUNTS[members.count() - 1],
                 if members.count() == 1 { "" } else { "s" },
                 data_dir.display()
@@ -83,6 +87,14 @@ fn state(running: bool, status: Option<MemberStatus>) -> String {
     match (running, status) {
         (false, _) => "stopped".to_owned(),
         (true, None) => "starting".to_owned(),
+        (true, Some(status)) if status.is_witness => {
+            let detail = match (status.has_leader, status.has_one_copy) {
+                (false, _) => "no leader",
+                (true, true) => "writes have ONE COPY",
+                (true, false) => "no data",
+            };
+            format!("witness    {detail}")
+        }
         (true, Some(status)) => {
             let role = match status {
                 MemberStatus { leads: true, .. } => "leader",
@@ -131,6 +143,7 @@ mod tests {
             has_leader: true,
             revision: 7,
             size: 20_480,
+            ..MemberStatus::default()
         };
         assert_eq!(state(true, Some(status)), "follower   revision 7, 20 kB");
         assert_eq!(state(false, Some(status)), "stopped");

@@ -12,6 +12,7 @@ mod sample;
 mod screen;
 mod view;
 mod waits;
+mod witnesses;
 
 use std::io::IsTerminal;
 use std::time::Duration;

@@ -14,12 +14,14 @@ use tokio::task::JoinSet;
 use super::database::Database;
 use super::outside::Outside;
 use super::waits::Wait;
+use super::witnesses::Witnesses;
 use crate::cmd::endpoint::is_denied;
 use crate::cmd::printable;
 use crate::connect_advice::explain;
 use crate::exit::Failure;
 use crate::metrics;
 use crate::session::Session;
+use crate::witness::{Report, Witness, is_witness};
 
 /// Time limit for a sample.
 const LIMIT: Duration = Duration::from_secs(2);
@@ -34,10 +36,14 @@ pub struct Sample {
     pub at: Instant,
     /// The same as a Unix time, in seconds.
     pub unix_time: u64,
-    /// Members sorted by name.
+    /// Members with data, sorted by name.
     pub members: Vec<Member>,
     /// What members wait for, by [`Member::label`].
     pub waits: Vec<(String, Wait)>,
+    /// Members without data.
+    pub witnesses: Vec<Witness>,
+    /// Given endpoints of other clusters than that of the members, with their cluster IDs.
+    pub foreign: Vec<(String, u64)>,
 }
 
 /// One member.
@@ -85,9 +91,20 @@ pub struct Metrics {
     pub size: Option<f64>,
     /// The processes outside the membership that the member knows.
     pub outside: Vec<Outside>,
+    /// What the member knows about a witness.
+    pub report: Option<Report>,
 }
 
 impl Member {
+    /// What it knows about a witness.
+    pub fn report(&self) -> Option<&Report> {
+        self.answer.as_ref().ok()?.metrics.as_ref()?.report.as_ref()
+    }
+
+    fn cluster_id(&self) -> Option<u64> {
+        Some(self.answer.as_ref().ok()?.status.header?.cluster_id)
+    }
+
     /// Its name, or else its endpoint.
     pub fn label(&self) -> String {
         printable(if self.name.is_empty() {
@@ -149,9 +166,13 @@ impl Sample {
             .filter_map(|(_, answer)| answer.metrics.as_ref())
     }
 
-    /// Number of members that responded.
+    /// Number of members that responded, and of connected witnesses.
     pub fn answering(&self) -> usize {
-        self.members.iter().filter(|m| m.answer.is_ok()).count()
+        let connected = self
+            .witnesses
+            .iter()
+            .filter(|w| w.is_connected == Some(true));
+        self.members.iter().filter(|m| m.answer.is_ok()).count() + connected.count()
     }
 }
 
@@ -162,6 +183,9 @@ pub struct Sampler<'a> {
     tls: Option<Arc<ClientTls>>,
     clients: BTreeMap<String, Client>,
     known: Vec<(String, u64, String)>,
+    witnesses: Witnesses,
+    /// The cluster ID of each given endpoint that has answered as a member with data.
+    cluster_ids: BTreeMap<String, u64>,
     /// What each member is asked about its load, if anything.
     pub load: Option<LoadRequest>,
 }
@@ -175,25 +199,74 @@ impl<'a> Sampler<'a> {
             tls: session.http_tls()?,
             clients: BTreeMap::new(),
             known: Vec::new(),
+            witnesses: Witnesses::default(),
+            cluster_ids: BTreeMap::new(),
             load: None,
         })
     }
 
+    /// Returns the given endpoints without those of witnesses, whose metrics it records.
+    async fn given_with_data(&mut self) -> Result<Vec<String>, Failure> {
+        let mut given = self.session.members().await?;
+        let mut asking = JoinSet::new();
+        for endpoint in given.iter().filter(|e| !self.cluster_ids.contains_key(*e)) {
+            let (endpoint, tls) = (endpoint.clone(), self.tls.clone());
+            asking.spawn(async move { (fetch_page(&endpoint, tls.as_deref()).await, endpoint) });
+        }
+        for (page, endpoint) in asking.join_all().await {
+            self.witnesses.record(endpoint, page);
+        }
+        given.retain(|endpoint| !self.witnesses.has(endpoint));
+        Ok(given)
+    }
+
+    /// Finds the given endpoints of other clusters. Another address of the same cluster is asked only once.
+    async fn foreign(&mut self, given: Vec<String>, members: &[Member]) -> Vec<(String, u64)> {
+        let mut foreign = Vec::new();
+        let Some(own) = members.iter().find_map(Member::cluster_id) else {
+            return foreign;
+        };
+        let is_single = given.len() == 1;
+        for endpoint in given {
+            let id = match members.iter().find(|m| m.endpoint.ends_with(&endpoint)) {
+                Some(member) => member.cluster_id(),
+                None if is_single || self.cluster_ids.get(&endpoint) == Some(&own) => Some(own),
+                None => {
+                    let id = tokio::time::timeout(LIMIT / 4, self.cluster_id_at(&endpoint)).await;
+                    let id = id.ok().flatten();
+                    foreign.extend(id.filter(|id| *id != own).map(|id| (endpoint.clone(), id)));
+                    id
+                }
+            };
+            self.cluster_ids.extend(id.map(|id| (endpoint, id)));
+        }
+        foreign
+    }
+
+    async fn cluster_id_at(&self, endpoint: &str) -> Option<u64> {
+        let only = vec![endpoint.to_owned()];
+        let client = self.session.client_for(only, CALL_LIMIT).await.ok()?;
+        let status = client.maintenance().status(pb::StatusRequest {}).await;
+        Some(status.ok()?.into_inner().header?.cluster_id)
+    }
+
     /// Returns name, ID and endpoint of the members to query. If the member list is unavailable, returns the last
     /// known one.
-    async fn members(&mut self) -> Result<Vec<(String, u64, String)>, Failure> {
-        let given = self.session.members().await?;
+    async fn members(&mut self, given: Vec<String>) -> Result<Vec<(String, u64, String)>, Failure> {
+        let has_only_witnesses = given.is_empty() && self.witnesses.has_endpoints();
         if self.cluster
+            && !has_only_witnesses
             && let Some(client) = self.connect(given.clone()).await?
         {
             let request = pb::MemberListRequest {
                 linearizable: false,
             };
             if let Ok(list) = client.cluster().member_list(request).await {
+                let list = list.into_inner().members;
+                self.witnesses.listed = Witness::all_in(&list);
                 self.known = list
-                    .into_inner()
-                    .members
                     .into_iter()
+                    .filter(|m| !is_witness(m))
                     .map(|m| {
                         let endpoint = m.client_urls.into_iter().next().unwrap_or_default();
                         (m.name, m.id, endpoint)
@@ -202,7 +275,7 @@ impl<'a> Sampler<'a> {
                 self.known.sort();
             }
         }
-        if self.known.is_empty() {
+        if self.known.iter().all(|(_, id, _)| *id == 0) {
             self.known = given
                 .into_iter()
                 .map(|endpoint| (String::new(), 0, endpoint))
@@ -247,9 +320,10 @@ impl<'a> Sampler<'a> {
         if silent.remove("").is_some() {
             let mut given = self.session.members().await?;
             given.retain(|given| {
-                members
-                    .iter()
-                    .all(|member| !member.endpoint.ends_with(given))
+                !self.witnesses.has(given)
+                    && members
+                        .iter()
+                        .all(|member| !member.endpoint.ends_with(given))
             });
             silent.extend(given.into_iter().map(|given| (given.clone(), given)));
         }
@@ -272,7 +346,8 @@ impl<'a> Sampler<'a> {
 
     /// Takes one sample.
     pub async fn sample(&mut self) -> Result<Sample, Failure> {
-        let members = self.members().await?;
+        let given = self.given_with_data().await?;
+        let members = self.members(given.clone()).await?;
         let at = Instant::now();
         let mut asking = JoinSet::new();
         let mut seen = Vec::new();
@@ -324,10 +399,17 @@ impl<'a> Sampler<'a> {
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default()
             .as_secs();
+        let mut waits = self.waits(&seen).await?;
+        let reports: Vec<_> = seen
+            .iter()
+            .filter_map(|m| Some((m.label(), m.report()?)))
+            .collect();
         Ok(Sample {
             at,
             unix_time,
-            waits: self.waits(&seen).await?,
+            witnesses: self.witnesses.observe(&reports, &mut waits),
+            foreign: self.foreign(given, &seen).await,
+            waits,
             members: seen,
         })
     }
@@ -400,6 +482,7 @@ async fn fetch_status(
         waits: Wait::all_on(&page),
         size: metrics::sum(&page, "ferrite_cluster_size").filter(|size| *size > 0.0),
         outside: Outside::all_on(&page),
+        report: Report::on(&page),
     });
     Ok(Answer {
         status,

@@ -11,6 +11,7 @@ use super::load;
 use super::outside::Outside;
 use super::sample::{Answer, Member, Metrics, Sample};
 use super::waits::Wait;
+use super::witnesses;
 use crate::diagnosis;
 use crate::go_text::{self, json_string};
 use crate::metrics;
@@ -234,7 +235,18 @@ fn problems(now: &Sample) -> Vec<String> {
     // A spare is in the list, without an ID, if the user has named its endpoint.
     let is_spare = |member| now.waits_of(member).any(Wait::is_spare);
     let asked = now.members.iter().filter(|m| m.id != 0 || !is_spare(m));
-    let mut notes = diagnosis::diagnose(asked.count(), &responses);
+    let mut notes = diagnosis::diagnose(asked.count(), &responses, &now.witnesses);
+    // Without the member list, only the leader's metric shows that there is a witness.
+    let mut reports = now.members.iter().filter_map(Member::report);
+    if reports.any(|report| report.has_one_copy) && !has_one_copy(&notes) {
+        notes.insert(0, diagnosis::ONE_COPY.to_owned());
+    }
+    for (endpoint, id) in &now.foreign {
+        notes.push(format!(
+            "{}: {endpoint} has the cluster ID {id:x}, and is not shown",
+            diagnosis::SEVERAL_CLUSTERS
+        ));
+    }
     for member in &now.members {
         match &member.answer {
             Err(_) if now.has_wait(member) => {}
@@ -256,9 +268,23 @@ fn problems(now: &Sample) -> Vec<String> {
     notes
 }
 
+fn has_one_copy(problems: &[String]) -> bool {
+    problems.iter().any(|note| note == diagnosis::ONE_COPY)
+}
+
 /// Describes what goes on in the members, and what they do not tell.
 fn infos(now: &Sample) -> Vec<String> {
     let mut infos: Vec<_> = wait_notes(now, true).collect();
+    for witness in now.witnesses.iter().filter(|w| w.is_connected.is_none()) {
+        infos.push(format!(
+            "the witness {} is {}",
+            witness.name,
+            witness.state()
+        ));
+    }
+    if now.members.is_empty() && !now.witnesses.is_empty() {
+        infos.push("a witness tells only its own state: add a member to --endpoints".to_owned());
+    }
     let mut without_load = BTreeMap::<&str, Vec<String>>::new();
     for member in &now.members {
         let Ok(answer) = &member.answer else { continue };
@@ -288,16 +314,24 @@ fn infos(now: &Sample) -> Vec<String> {
 /// parts if it does not fit, and long notes are broken.
 pub fn text(before: &Sample, now: &Sample, width: Option<usize>) -> String {
     let summary = summary(before, now);
-    let leader = summary
-        .leader
-        .map_or_else(|| "NONE".to_owned(), Member::label);
+    let leader = match summary.leader {
+        Some(leader) => leader.label(),
+        None if now.members.is_empty() && !now.witnesses.is_empty() => "unknown".to_owned(),
+        None => "NONE".to_owned(),
+    };
+    let problems = problems(now);
+    let copies = if has_one_copy(&problems) {
+        "   ONE COPY"
+    } else {
+        ""
+    };
     let size = now.size().map(|size| format!("   size {size}"));
     let mut out = format!(
         "cluster {:x}   {} of {} members answer   leader {leader}   term {}   revision {}{}\n\
-         writes {:.1}/s   log entries {:.1}/s\n\n",
+         writes {:.1}/s   log entries {:.1}/s{copies}\n\n",
         summary.cluster,
         now.answering(),
-        now.members.len(),
+        now.members.len() + now.witnesses.len(),
         summary.term,
         summary.revision,
         size.unwrap_or_default(),
@@ -310,6 +344,7 @@ pub fn text(before: &Sample, now: &Sample, width: Option<usize>) -> String {
             .iter()
             .map(|member| row(before, now, &summary, member)),
     );
+    rows.extend(now.witnesses.iter().map(witnesses::row));
     rows.extend(now.outside().into_iter().map(Outside::row));
     let widest = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
@@ -333,9 +368,7 @@ pub fn text(before: &Sample, now: &Sample, width: Option<usize>) -> String {
             out.push('\n');
         }
     }
-    let notes = problems(now)
-        .into_iter()
-        .map(|note| format!("{NOTE}{note}"));
+    let notes = problems.into_iter().map(|note| format!("{NOTE}{note}"));
     let notes: Vec<_> = notes
         .chain(infos(now).iter().map(|info| format!("{INFO}{info}")))
         .collect();
@@ -366,6 +399,7 @@ pub fn json(before: &Sample, now: &Sample, rows: usize) -> String {
         .members
         .iter()
         .map(|member| member_json(before, now, &summary, member))
+        .chain(now.witnesses.iter().map(witnesses::json))
         .collect();
     let notes: Vec<String> = problems(now).iter().map(|note| json_string(note)).collect();
     let waits: Vec<String> = now
@@ -486,12 +520,16 @@ mod tests {
             at,
             unix_time: 0,
             waits: Vec::new(),
+            witnesses: Vec::new(),
+            foreign: Vec::new(),
             members: vec![member("a", 1, 100, 10, 50.0), member("b", 2, 100, 10, 0.0)],
         };
         let now = Sample {
             at: at + Duration::from_secs(2),
             unix_time: 2,
             waits: Vec::new(),
+            witnesses: Vec::new(),
+            foreign: Vec::new(),
             members: vec![
                 member("a", 1, 300, 110, 150.0),
                 member("b", 2, 290, 110, 0.0),

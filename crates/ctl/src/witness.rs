@@ -1,0 +1,138 @@
+//! The state of a witness. It serves no gRPC and publishes no client URL, so the members' metrics tell its state.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ferrite_client::pb;
+use ferrite_client::tls::ClientTls;
+use ferrite_proto::WITNESS_SUFFIX;
+use tokio::task::JoinSet;
+
+use crate::metrics;
+
+/// Time limit for a member's metrics.
+const PAGE_LIMIT: Duration = Duration::from_secs(1);
+
+/// Whether this entry of the member list is a witness.
+pub fn is_witness(member: &pb::Member) -> bool {
+    ferrite_proto::is_witness(&member.name, &member.client_urls)
+}
+
+/// The member's `--name`.
+pub fn plain_name(member: &pb::Member) -> &str {
+    let plain = member.name.strip_suffix(WITNESS_SUFFIX);
+    plain.filter(|_| is_witness(member)).unwrap_or(&member.name)
+}
+
+/// What the metrics of a member or of a witness tell about witnesses.
+#[derive(Clone, Debug)]
+pub struct Report {
+    /// Whether they are those of a witness.
+    pub is_witness: bool,
+    /// Whether the process knows a leader.
+    pub has_leader: bool,
+    /// Whether writes have one copy. Only a witness and a leader of Ferrite know.
+    pub has_one_copy: bool,
+    active_peers: Vec<u64>,
+}
+
+impl Report {
+    /// Reads a page of metrics. Returns `None` for another page, such as a refusal.
+    pub fn on(page: &str) -> Option<Self> {
+        let flag = |name| metrics::sum(page, name).map(|value| value > 0.0);
+        Some(Self {
+            has_leader: flag("etcd_server_has_leader")?,
+            is_witness: flag("ferrite_is_witness") == Some(true),
+            has_one_copy: flag("ferrite_writes_have_one_copy") == Some(true),
+            active_peers: metrics::lines(page, "etcd_network_active_peers")
+                .filter(|(_, value)| *value > 0.0)
+                .filter_map(|(labels, _)| metrics::label(labels, "Remote"))
+                .filter_map(|id| u64::from_str_radix(&id, 16).ok())
+                .collect(),
+        })
+    }
+
+    /// Fetches the report of an endpoint.
+    pub async fn fetch(endpoint: &str, tls: Option<&ClientTls>) -> Option<Self> {
+        let page = tokio::time::timeout(PAGE_LIMIT, metrics::page(endpoint, tls)).await;
+        Self::on(&page.ok()?.ok()?)
+    }
+}
+
+/// A witness.
+#[derive(Clone, Debug, Default)]
+pub struct Witness {
+    /// Its name in the member list, or else its endpoint.
+    pub name: String,
+    /// Its ID; 0 if only its endpoint is known.
+    pub id: u64,
+    /// Whether it has no vote.
+    pub is_learner: bool,
+    /// Whether any member reaches it; `None` without metrics.
+    pub is_connected: Option<bool>,
+    /// The members that do not reach it.
+    pub cut_off_from: Vec<String>,
+    /// Whether a metric says that writes have one copy.
+    pub has_one_copy: bool,
+}
+
+impl Witness {
+    /// The witnesses in a member list, in an unknown state. There are two while one replaces the other.
+    pub fn all_in(list: &[pb::Member]) -> Vec<Self> {
+        let witness = |member: &pb::Member| Self {
+            name: member.name.replace(char::is_control, " "),
+            id: member.id,
+            is_learner: member.is_learner,
+            ..Self::default()
+        };
+        list.iter().filter(|m| is_witness(m)).map(witness).collect()
+    }
+
+    /// Adds the report of a member with data.
+    pub fn add_report(&mut self, member: &str, report: &Report) {
+        let reaches = report.active_peers.contains(&self.id);
+        self.is_connected = self.is_connected.max(Some(reaches));
+        self.has_one_copy |= report.has_one_copy;
+        if !reaches {
+            self.cut_off_from.push(member.to_owned());
+        }
+    }
+
+    /// Whether it is known that no member reaches it.
+    pub fn is_away(&self) -> bool {
+        self.is_connected == Some(false)
+    }
+
+    /// Its state, to follow "is".
+    pub fn state(&self) -> &'static str {
+        match self.is_connected {
+            Some(true) => "connected",
+            Some(false) => "not connected",
+            None => "in an unknown state, because no member shows its metrics",
+        }
+    }
+}
+
+/// Asks the members at these endpoints about the witnesses. Without a witness, it sends no request.
+pub async fn observe(
+    mut witnesses: Vec<Witness>,
+    endpoints: impl Iterator<Item = &String>,
+    tls: Option<Arc<ClientTls>>,
+) -> Vec<Witness> {
+    if witnesses.is_empty() {
+        return witnesses;
+    }
+    let mut asking = JoinSet::new();
+    for endpoint in endpoints.cloned() {
+        let tls = tls.clone();
+        asking.spawn(
+            async move { Some((Report::fetch(&endpoint, tls.as_deref()).await?, endpoint)) },
+        );
+    }
+    for (report, endpoint) in asking.join_all().await.into_iter().flatten() {
+        for witness in &mut witnesses {
+            witness.add_report(&endpoint, &report);
+        }
+    }
+    witnesses
+}
