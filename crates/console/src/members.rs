@@ -62,12 +62,13 @@ impl Members {
         self.connect(member).await
     }
 
-    /// Returns each member with its name, or why it cannot be reached.
+    /// Returns each member that has data with its name, or why it cannot be reached.
     ///
     /// # Errors
     /// No member responds with the list of members.
     pub async fn all(&self) -> Result<Vec<(String, Result<Member, Status>)>, Status> {
         let mut list = self.list().await?;
+        list.retain(|member| !ferrite_proto::is_witness(&member.name, &member.client_urls));
         list.sort_by(|a, b| a.name.cmp(&b.name));
         let members = list.into_iter().map(async |member| {
             let name = match member.name.as_str() {

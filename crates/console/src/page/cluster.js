@@ -51,7 +51,7 @@ function headline(sample) {
   }
   const found = problems(sample);
   if (found.length > 0) return found.map(problem);
-  const count = sample.members.length;
+  const count = sample.members.length + sample.witnesses.filter((witness) => witness.connected).length;
   return [h("p", { class: "problem good" }, count === 1 ? "The member answers. It is the only one: its loss stops the cluster." : `All ${count} members answer, and nothing is wrong.`)];
 }
 
@@ -78,6 +78,14 @@ function outsideRow(process) {
     h("th", { scope: "row" }, h("span", { class: "name" }, process.name), stateTag(process)),
     cell("Address", h("code", {}, process.peer_urls), h("small", { class: "quiet" }, "outside the cluster")),
     h("td", { colspan: 5, class: "reason quiet" }, process.reason));
+}
+
+function witnessRow({ name, id, peer, connected }) {
+  const state = connected === undefined ? "No member tells whether it is connected." : `It is ${connected ? "" : "not "}connected.`;
+  return h("tr", { "data-witness": name },
+    h("th", { scope: "row" }, h("span", { class: "name" }, name), h("span", { class: connected === false ? "tag bad" : "tag" }, "witness")),
+    cell("Address", h("code", {}, peer), h("small", { class: "quiet mono" }, hex(id))),
+    h("td", { colspan: 5, class: "reason quiet" }, `${state} A witness stores no data.`));
 }
 
 function row(member, sample, newest) {
@@ -130,7 +138,7 @@ export function show(main, _path, signal) {
       figure("Writes", "/s", "writes", 5, "Transactions that changed keys, from the revisions of the store"),
       figure("Reads", "/s", "reads", 5, "Ranges read on all members, from their metrics"),
       figure("Latency", "ms", "latency", 2, "The slowest member's read through the quorum"));
-    update(members, sample.members.map((member) => row(member, sample, newest)), sample.outside.map(outsideRow));
+    update(members, sample.members.map((member) => row(member, sample, newest)), sample.witnesses.map(witnessRow), sample.outside.map(outsideRow));
   };
   onSample(draw, signal);
   draw();

@@ -15,8 +15,15 @@ export const waitsOf = (processes) => processes.flatMap(({ name, waits }) => wai
   text: `${name} waits (${wait.state}): ${wait.reason}; way out: ${wait.way_out}`,
 })));
 
+/** A leader of etcd has no metric for this state, so it also follows from a leader that answers alone. */
+function hasOneCopy(answering, helpers) {
+  const [first, ...others] = answering.filter((member) => !member.learner);
+  const leadsAlone = first && first.status.leader === first.id && others.length === 0;
+  return answering.some((member) => member.oneCopy) || (leadsAlone && helpers > 0);
+}
+
 /** Returns the problems of a sample, the worst first: `{ severity: "bad" | "warn", text }`. */
-export function problems({ members }) {
+export function problems({ members, witnesses }) {
   const found = waitsOf(members).filter(({ severity }) => severity !== "good");
   const add = (severity, text) => found.push({ severity, text });
   const answering = members.filter((member) => member.status);
@@ -24,12 +31,21 @@ export function problems({ members }) {
   if (answering.length === 0) {
     return [{ severity: "bad", text: "No member answers. Check that they run, and that this machine reaches their client URLs." }, ...found];
   }
-  const voters = members.filter((member) => !member.learner).length;
+  const voters = [...members, ...witnesses].filter((member) => !member.learner).length;
   const quorum = Math.floor(voters / 2) + 1;
-  const spare = answering.filter((member) => !member.learner).length - quorum;
+  const helpers = witnesses.filter((witness) => !witness.learner && witness.connected !== false).length;
+  const spare = answering.filter((member) => !member.learner).length + helpers - quorum;
+  if (hasOneCopy(answering, helpers)) {
+    add("bad", "Writes have ONE COPY: the witness stands in for a member with data that is away or behind. Bring that member back.");
+  }
+  for (const { name, id, cutOff, learner } of witnesses) {
+    if (cutOff.length > 0) add("warn", `The witness ${name} is not connected to ${list(cutOff)}. Check that it runs, and the network between the peer URLs.`);
+    if (learner && !members.some((one) => one.clusterSize)) add("warn", `The witness ${name} has no vote: etcdctl member promote ${hex(id)}.`);
+  }
   if (silent.length > 0) {
     const who = `${list(silent)} ${silent.length === 1 ? "does" : "do"} not answer`;
     if (spare < 0) add("bad", `No quorum: ${who}, and nothing can be written. Start ${silent.length === 1 ? "it" : "them"} again, or restore a snapshot if the data is lost.`);
+    else if (helpers > 0 && answering.every((member) => member.status.leader === "0")) add("bad", `${who}, and the witness elects no member that lacks writes.`);
     else if (spare === 0) add("warn", `${who}. Writes go on, but the next loss stops them: start ${silent.length === 1 ? "it" : "them"} again.`);
     else add("warn", `${who}. ${plural(spare, "more member")} may be lost before writes stop.`);
   }

@@ -13,7 +13,11 @@ const QUOTA = "etcd_server_quota_backend_bytes";
 const WAITING = "ferrite_member_waiting";
 const SIZE = "ferrite_cluster_size";
 const OUTSIDE = "ferrite_outside_member";
+const HAS_LEADER = "etcd_server_has_leader";
+const PEERS = "etcd_network_active_peers";
+const ONE_COPY = "ferrite_writes_have_one_copy";
 
+const isWitness = (listed) => !listed.clientURLs?.length && listed.name?.endsWith("+witness");
 const byName = (a, b) => (a.name ?? "").localeCompare(b.name ?? "", "en", { numeric: true });
 
 /** All samples, the newest last. */
@@ -82,13 +86,23 @@ async function read(member) {
 }
 
 async function readMetrics(member) {
-  const page = await metrics(member.id, [READS, QUOTA, WAITING, SIZE, OUTSIDE]).catch(() => "");
+  const page = await metrics(member.id, [READS, QUOTA, WAITING, SIZE, OUTSIDE, HAS_LEADER, PEERS, ONE_COPY]).catch(() => "");
   member.reads = sumOf(page, READS);
   // Members older than 3.6 do not report their quota in the status.
   member.status.quota ||= sumOf(page, QUOTA) ?? 0;
   member.waits = labelsOf(page, WAITING);
   member.clusterSize = sumOf(page, SIZE);
   member.outside = labelsOf(page, OUTSIDE);
+  member.oneCopy = sumOf(page, ONE_COPY) > 0;
+  // Every member has HAS_LEADER, so an empty page means that its peers are unknown.
+  if (page) member.peers = labelsOf(page.replace(/^.* 0$/gm, ""), PEERS).map((labels) => labels.Remote);
+}
+
+/** A witness serves no clients, so the members' metrics tell its state. Without them, `connected` is undefined. */
+function describeWitness(listed, members) {
+  const reporting = members.filter((member) => member.peers);
+  const cutOff = reporting.filter((member) => !member.peers.includes(BigInt(listed.ID).toString(16)));
+  return { ...describe(listed), cutOff, connected: reporting.length > 0 ? cutOff.length < reporting.length : undefined };
 }
 
 /** Finds the waits of the processes that serve no clients: the silent members, or the endpoints if no member serves. */
@@ -159,7 +173,8 @@ export async function sample() {
     next.listed = previous?.listed ?? [];
   }
   next.listed.sort(byName);
-  next.members = await ask(next.listed.map(describe));
+  next.members = await ask(next.listed.filter((listed) => !isWitness(listed)).map(describe));
+  next.witnesses = next.listed.filter(isWitness).map((listed) => describeWitness(listed, next.members));
   next.leader = leadership(next.members, previous?.leader, next.at, next.at - previous?.at < GAP);
   await askSilent(next);
   mergeReports(next);
