@@ -266,13 +266,7 @@ impl<'a> Drill<'a> {
                     member.client_urls.join(",")
                 )));
             };
-            let at = homes.iter().position(|home| runs_member(home, &member));
-            let Some(at) = at else {
-                return Err(failed(format!(
-                    "nothing that was given or found runs member {} ({:x})",
-                    member.name, member.id
-                )));
-            };
+            let at = find_runtime(&homes, &member)?;
             members.push(Member {
                 id: member.id,
                 name: member.name,
@@ -572,14 +566,46 @@ async fn find_runtimes(place: &MemberSelector) -> Result<Vec<MemberRuntime>, Str
     }
 }
 
-/// Matches a process or container by the member's name, and by its client URLs if they are set, because one machine
+/// Returns the index of the only process or container that fits the member. One that advertises the member's URL has
+/// precedence over those that advertise none.
+fn find_runtime(homes: &[MemberRuntime], member: &pb::Member) -> Result<usize, Failure> {
+    let mut fitting: Vec<usize> = (0..homes.len())
+        .filter(|at| runs_member(&homes[*at], member))
+        .collect();
+    let advertises = |at: &usize| homes[*at].setting("advertise-client-urls").is_some();
+    if fitting.iter().any(advertises) {
+        fitting.retain(advertises);
+    }
+    let who = format!("member {} ({:x})", member.name, member.id);
+    match fitting[..] {
+        [at] => Ok(at),
+        [] => Err(failed(format!(
+            "nothing that was given or found runs {who}"
+        ))),
+        _ => Err(failed(format!(
+            "several processes or containers fit {who}: name only its own with --pids or --containers"
+        ))),
+    }
+}
+
+/// Matches a process or container by the member's name, and by its client URLs or else their ports, because one machine
 /// may run members of two clusters.
 fn runs_member(home: &MemberRuntime, member: &pb::Member) -> bool {
-    let name = home.member().unwrap_or_else(|| "default".to_owned());
-    let urls_fit = home.client_urls().is_none_or(|urls| {
-        urls.split(',')
-            .any(|url| member.client_urls.iter().any(|known| known == url))
-    });
+    let name = home.setting("name").unwrap_or_else(|| "default".to_owned());
+    let shares = |urls: String, part: fn(&str) -> Option<&str>| {
+        urls.split(',').any(|url| {
+            member
+                .client_urls
+                .iter()
+                .any(|known| part(known) == part(url))
+        })
+    };
+    let urls_fit = match home.setting("advertise-client-urls") {
+        Some(urls) => shares(urls, |url| Some(url)),
+        None => home
+            .setting("listen-client-urls")
+            .is_none_or(|urls| shares(urls, |url| url.rsplit(':').next())),
+    };
     name == member.name && urls_fit
 }
 

@@ -31,19 +31,11 @@ pub enum MemberRuntime {
 }
 
 impl MemberRuntime {
-    /// The member's name, if its command line or environment sets it.
-    pub fn member(&self) -> Option<String> {
+    /// The value of a flag, if the command line or environment sets it.
+    pub fn setting(&self, name: &str) -> Option<String> {
         match self {
-            Self::Process(process) => process.setting("name"),
-            Self::Container { arguments, .. } => flag(arguments, "name"),
-        }
-    }
-
-    /// The advertised client URLs, if the command line or environment sets them.
-    pub fn client_urls(&self) -> Option<String> {
-        match self {
-            Self::Process(process) => process.setting("advertise-client-urls"),
-            Self::Container { arguments, .. } => flag(arguments, "advertise-client-urls"),
+            Self::Process(process) => process.setting(name),
+            Self::Container { arguments, .. } => flag(arguments, name),
         }
     }
 
