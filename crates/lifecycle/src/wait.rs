@@ -14,6 +14,15 @@ pub struct Wait {
 }
 
 impl Wait {
+    /// The wait of a cluster whose witness does not help to remove the leader.
+    pub fn removal_of_only_copy() -> Wait {
+        Wait {
+            state: "quorum",
+            reason: "no write passes, because the log holds the removal of the leader, which has the only copy".into(),
+            way_out: "Start the other member with data. If there is none, stop the leader and run etcdutl recover on it; see docs/two-sites.md",
+        }
+    }
+
     /// The wait of a cluster whose witness refuses its vote to this member.
     pub fn behind_witness(member: &str) -> Wait {
         Wait {

@@ -19,12 +19,13 @@ const TRANSFER_CAMPAIGN: &[u8] = b"CampaignTransfer";
 
 /// Why a witness must not go on under its ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "this witness has acknowledged entries up to {acknowledged}, but its file ends at {last}: it is an older copy, or was lost"
-)]
-pub struct Fault {
-    acknowledged: u64,
-    last: u64,
+pub enum Fault {
+    /// It has forgotten acknowledgements.
+    #[error("this witness has acknowledged entries up to {0}, but its file ends at {1}: it is an older copy, or was lost")]
+    Lost(u64, u64),
+    /// The leader contradicts its committed entries.
+    #[error("the leader has another history than this witness, as after a restore")]
+    OtherHistory,
 }
 
 /// A change of the membership.
@@ -47,6 +48,8 @@ struct Term {
     /// Up to this index, `held` equals the leader's log.
     matched: u64,
     acknowledged: u64,
+    /// The highest index that the leader has sent. etcd would count a higher one for entries that it has still to write.
+    sent: u64,
     /// The leader's commit index.
     committed: u64,
     /// The leader sends only what may be acknowledged.
@@ -61,7 +64,7 @@ impl Term {
             leader: 0,
             held: log.clone(),
             matched: index,
-            acknowledged: index,
+acknowledged: index, sent: 0,
             committed: index,
             leader_decides: false,
             timing,
@@ -139,6 +142,11 @@ impl Witness {
     /// A candidate that it has refused for its log since it last heard a leader.
     pub fn stale_candidate(&self) -> Option<u64> {
         self.stale_candidate
+    }
+
+    /// Whether it would help its leader to commit, but for the removal of that leader.
+    pub fn holds_removal(&self) -> bool {
+        self.record.has_one_copy && self.term.held.changes.iter().any(|it| wire::removes(it, self.leader()))
     }
 
     /// Returns the messages that may be sent at once.
@@ -270,7 +278,8 @@ impl Witness {
                 (self.has_leader_stopped, self.stale_candidate) = (false, None);
                 wire::drop_values(&mut message);
                 match kind {
-                    MsgApp => self.append(message),
+                    MsgApp if self.contradicts(&message) => return Err(Fault::OtherHistory),
+MsgApp => self.append(message),
                     MsgSnap => self.restore(message),
                     _ => self.heartbeat(message)?,
                 }
@@ -344,7 +353,7 @@ impl Witness {
         // The leader caps this index at what the witness has acknowledged.
         let (acknowledged, last) = (heartbeat.commit, self.record.log.last().index);
         if acknowledged > last {
-            return Err(Fault { acknowledged, last });
+            return Err(Fault::Lost(acknowledged, last));
         }
         self.term.matched = self.term.matched.max(acknowledged);
         if let Some(has_one_copy) = wire::decision_in(&heartbeat) {
@@ -357,6 +366,12 @@ impl Witness {
         });
         self.release(acknowledged, false);
         Ok(())
+    }
+
+    /// Terms never fall along a log.
+    fn contradicts(&self, append: &Message) -> bool {
+        let committed = self.record.log.committed;
+        append.entries.iter().any(|it| it.index <= committed.index && it.term > committed.term)
     }
 
     fn append(&mut self, append: Message) {
@@ -382,7 +397,8 @@ impl Witness {
                 ..response
             });
         }
-        term.matched = term.matched.max(append.index + append.entries.len() as u64);
+        term.sent = term.sent.max(append.index + append.entries.len() as u64);
+        term.matched = term.matched.max(term.sent);
         append
             .entries
             .into_iter()
@@ -412,6 +428,7 @@ impl Witness {
                 entry: None,
             });
         }
+self.term.sent = self.term.sent.max(index);
         self.term.matched = self.term.matched.max(index);
         self.release(index, true);
     }
@@ -465,7 +482,7 @@ impl Witness {
         }
         if std::mem::replace(&mut self.term.acknowledged, index) < index || must_answer {
             self.respond(Message {
-                index,
+                index: index.min(self.term.sent),
                 ..self.message(MessageType::MsgAppResp, self.term.leader)
             });
         }

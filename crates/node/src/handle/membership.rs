@@ -53,21 +53,12 @@ impl Node {
     /// [`Error`].
     pub async fn remove_member(&self, id: u64) -> Result<Vec<pb::Member>, Error> {
         // The witness would not help to commit this, and no later write could pass it.
-        let cluster = self.published().cluster();
-        let is_current = |id| match self.status().leader() {
-            leader if leader == self.member_id() => {
-                id == leader
-                    || !self.status().core().leadership.has_one_copy
-                        && self.transport().active_since(id).is_some()
+        if id == self.member_id() && self.status().is_leader() && self.published().cluster().witnesses().next().is_some() {
+            // A member that has fallen silent is no successor after this time.
+            tokio::time::sleep(self.config().election_timeout()).await;
+            if self.status().core().successors.is_empty() {
+                return Err(Error::Unhealthy);
             }
-            leader => id == leader || id == self.member_id(),
-        };
-        if cluster.witnesses().next().is_some()
-            && !cluster
-                .voters()
-                .any(|it| it.id != id && !it.is_witness() && is_current(it.id))
-        {
-            return Err(Error::Unhealthy);
         }
         if self.config().strict_reconfig_check {
             self.may_remove(id)?;

@@ -26,6 +26,8 @@ pub struct Leadership {
     pub is_early: bool,
     /// Whether this member leads, and has committed entries with the help of a witness that other members lack.
     pub has_one_copy: bool,
+    /// Whether the removal of this leader blocks all writes, because it has the only copy.
+    pub is_removal_held: bool,
     /// Whether a witness refuses its vote for the log of this member.
     pub is_behind_witness: bool,
     /// Last index of the log in memory.

@@ -125,7 +125,8 @@ impl WitnessNode {
         let cluster = self.shared.cluster.lock();
         let target = version_policy::active_downgrade(&cluster)
             .and_then(|it| it.target_version.parse().ok());
-        target.unwrap_or_else(|| {
+        // The leader lowers the version of the cluster only while no server has the target.
+        target.filter(|target| cluster.version <= Some(*target)).unwrap_or_else(|| {
             version_policy::advertised_version(
                 SERVER_VERSION,
                 self.config().maintenance.hold_cluster_version,

@@ -90,8 +90,11 @@ impl WitnessStage {
             .find(|it| it.id < *id && !it.is_learner && !are_related(it.id, *id))
     }
 
-    /// What an operator must know while the witness keeps a member from being elected.
+    /// What an operator must know while the witness keeps a member from being elected or removed.
     pub(super) fn wait(&self) -> Option<Wait> {
+ if self.core.holds_removal() {
+ return Some(Wait::removal_of_only_copy());
+}
         let id = self
             .core
             .stale_candidate()

@@ -375,8 +375,7 @@ impl<R> RaftStage<R> {
                 }
             }
             Input::Peer(message) => {
-                self.note_witness(&message);
-                if self.note_priority(&message) && self.early_votes.admits(&message) {
+                if self.note_witness(&message) && self.note_priority(&message) && self.early_votes.admits(&message) {
                     self.receive(message, effects);
                 }
             }

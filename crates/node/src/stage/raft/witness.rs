@@ -18,7 +18,7 @@ pub(super) struct Witnesses {
     /// The members whose processes seem to have ended.
     pub(super) stopped: BTreeSet<u64>,
     /// The index of the last entry that removes this member.
-    own_removal: Option<u64>,
+    pub(super) own_removal: Option<u64>,
     pub(super) has_one_copy: bool,
     /// A witness has refused this member for its log, and there has been no leader since.
     pub(super) is_ahead: bool,
@@ -28,7 +28,7 @@ pub(super) struct Witnesses {
 
 impl Witnesses {
     pub(super) fn note_membership(&mut self, cluster: &Cluster) {
-        self.ids.retain(|id| !cluster.is_removed(*id));
+        self.ids.retain(|id| !cluster.is_removed(*id) && cluster.member(*id).is_none_or(|it| it.client_urls.is_empty()));
         self.ids.extend(
             cluster
                 .witnesses()
@@ -62,10 +62,12 @@ impl<R> RaftStage<R> {
     }
 
     /// Sees each message of another member. A witness responds before it has published its role.
-    pub(super) fn note_witness(&mut self, message: &Message) {
+    ///
+    /// Returns whether raft may handle it. etcd under the ID of a witness would apply the emptied entries, and could lead without keys.
+    pub(super) fn note_witness(&mut self, message: &Message) -> bool {
         self.witnesses.stopped.remove(&message.from);
         if !wire::is_from_witness(message) || self.witnesses.is_ignored {
-            return;
+            return !self.witnesses.ids.contains(&message.from);
         }
         if self.raw.progress().any(|(id, _)| id == message.from)
             && self.witnesses.ids.insert(message.from)
@@ -80,6 +82,7 @@ impl<R> RaftStage<R> {
             self.witnesses.is_ahead =
                 (message.log_term, message.index) > (self.raw.entry_term(last).unwrap_or(0), last);
         }
+ true
     }
 
     /// Sees each message that the core emits.

@@ -162,9 +162,7 @@ async fn the_only_copy_is_neither_removed_nor_passed_over() {
         .move_leader(pb::MoveLeaderRequest { target_id })
         .await;
     assert!(moved.is_err());
-    cluster.member(1).kill9();
-    let revision = put_until_accepted(&cluster.client(0), "key").await;
-    has_copies(&cluster, 1).await;
+    cluster.member(1).pause();
     let id = third_voter(&cluster, "m0").await.id;
     let removed = cluster
         .client(0)
@@ -172,6 +170,8 @@ async fn the_only_copy_is_neither_removed_nor_passed_over() {
         .member_remove(pb::MemberRemoveRequest { id })
         .await;
     assert!(removed.is_err_and(|status| status.message().contains("unhealthy")));
+    let revision = put_until_accepted(&cluster.client(0), "key").await;
+    has_copies(&cluster, 1).await;
     cluster.members().iter().for_each(|it| it.kill9());
     cluster.members()[1..].iter().for_each(|it| it.start());
     for member in &cluster.members()[1..] {
@@ -222,6 +222,26 @@ async fn a_witness_joins_and_turns_into_a_member_and_back() {
     }
     cluster.member(1).terminate().await;
     put_until_accepted(&cluster.client(0), "key").await;
+}
+
+#[tokio::test]
+#[ignore = "needs ETCD_36_DIR"]
+async fn a_witness_follows_a_downgrade_and_no_etcd_takes_its_id() {
+    let _shared = beside_others().await;
+    let cluster = two_sites(Ferrite, Ferrite).start().await;
+    let (third, action) = (cluster.member(WITNESS), pb::downgrade_request::DowngradeAction::Enable.into());
+    third_voter(&cluster, "m2+witness").await;
+    eventually("the witness reports the target", WAIT_TIMEOUT, async || {
+        let _repeated = cluster.client(0).maintenance().downgrade(pb::DowngradeRequest { action, version: "3.6.0".into() }).await;
+        (wire::get(third.peer_url(), "/version").await.body.matches("3.6.0").count() == 2).then_some(())
+    })
+    .await;
+    third.kill9();
+    std::fs::remove_dir_all(third.data_dir()).expect("a data directory");
+    cluster.move_leader(1 - cluster.leader().await).await;
+    third.start_as(Etcd36);
+    third.wait_for_log("failed to publish", WAIT_TIMEOUT).await;
+    third_voter(&cluster, "m2+witness").await;
 }
 
 async fn comes_to_lead(cluster: &Cluster, index: usize) {
