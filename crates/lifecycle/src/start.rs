@@ -72,7 +72,7 @@ pub enum Obstacle {
     NoProgram,
     /// The new ID could not be used.
     #[error(
-        "this program cannot join the cluster: a downgrade is under way, or its version is another one"
+        "this program cannot join the cluster: a downgrade is under way, or its version is another one or unknown"
     )]
     Incompatible,
     /// The old files may hold the last copy of a write.
@@ -135,7 +135,7 @@ impl Obstacle {
             }
             Obstacle::Left(_) => "Stop this member, or run that command at the cluster",
             Obstacle::Refused(_) => {
-                "A leader with a healthy quorum of the others continues by itself. If the quorum is lost, see docs/disaster-recovery.md"
+                "Unless the reason asks for something, a leader with a healthy quorum of the others continues by itself. If the quorum is lost, see docs/disaster-recovery.md"
             }
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ferrite_lifecycle::answer::Joiner;
 use ferrite_lifecycle::directory::Identity;
-use ferrite_lifecycle::join::search::Search;
+use ferrite_lifecycle::join::search::{Scope, Search};
 use ferrite_membership::Version;
 use ferrite_metrics::Metrics;
 use ferrite_peer::Dialer;
@@ -108,7 +108,7 @@ pub struct JoinConfig {
 }
 
 impl JoinConfig {
-    /// A digest of `--join`. An empty member asks back only callers with the same one, because addresses are reused.
+    /// A digest of `--join`. An empty member trusts only callers with the same one, because addresses are reused.
     pub fn digest(&self) -> String {
         // A port that the item has not named is the member's own.
         let urls: Vec<String> = self
@@ -284,10 +284,15 @@ impl Config {
 
     /// Begins a round of questions for `--join`.
     pub(crate) fn search(&self, identity: Option<Identity>) -> Search {
-        Search::new(
+        let mut search = Search::new(
             &self.joiner(identity).unwrap_or_default(),
             self.presence.take_callers(),
-        )
+        );
+        search.add(
+            self.presence.join.lock().other_caller.take(),
+            Scope::Listing,
+        );
+        search
     }
 
     /// With `--join`: the number of voters that are admitted, as far as this member knows.

@@ -24,6 +24,10 @@ pub struct JoinState {
     pub has_seen_cluster: bool,
     /// The content of the file `orders`.
     pub record: Record,
+    /// The member had a leader when the last round began.
+    pub had_leader: bool,
+    /// The URL of the last caller with another `--join`.
+    pub other_caller: Option<String>,
     /// The routes to members.
     pub routes: Routes,
     /// The health of the members.

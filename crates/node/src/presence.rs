@@ -46,6 +46,10 @@ pub struct Presence {
     pub join: Mutex<JoinState>,
     /// Notified when the member is about to leave.
     pub drain: Notify,
+    /// Notified when it stays after all.
+    pub stay: Notify,
+    /// Held by a leader from the checks for a member that leaves until its removal.
+    pub(crate) departure: tokio::sync::Mutex<()>,
     /// Held while the orders file is written.
     pub(crate) orders_file: Mutex<()>,
     waits: Mutex<BTreeMap<Topic, Wait>>,

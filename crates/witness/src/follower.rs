@@ -21,7 +21,9 @@ const TRANSFER_CAMPAIGN: &[u8] = b"CampaignTransfer";
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     /// It has forgotten acknowledgements.
-    #[error("this witness has acknowledged entries up to {0}, but its file ends at {1}: it is an older copy, or was lost")]
+    #[error(
+        "this witness has acknowledged entries up to {0}, but its file ends at {1}: it is an older copy, or was lost"
+    )]
     Lost(u64, u64),
     /// The leader contradicts its committed entries.
     #[error("the leader has another history than this witness, as after a restore")]
@@ -64,7 +66,8 @@ impl Term {
             leader: 0,
             held: log.clone(),
             matched: index,
-acknowledged: index, sent: 0,
+            acknowledged: index,
+            sent: 0,
             committed: index,
             leader_decides: false,
             timing,
@@ -146,7 +149,13 @@ impl Witness {
 
     /// Whether it would help its leader to commit, but for the removal of that leader.
     pub fn holds_removal(&self) -> bool {
-        self.record.has_one_copy && self.term.held.changes.iter().any(|it| wire::removes(it, self.leader()))
+        self.record.has_one_copy
+            && self
+                .term
+                .held
+                .changes
+                .iter()
+                .any(|it| wire::removes(it, self.leader()))
     }
 
     /// Returns the messages that may be sent at once.
@@ -279,7 +288,7 @@ impl Witness {
                 wire::drop_values(&mut message);
                 match kind {
                     MsgApp if self.contradicts(&message) => return Err(Fault::OtherHistory),
-MsgApp => self.append(message),
+                    MsgApp => self.append(message),
                     MsgSnap => self.restore(message),
                     _ => self.heartbeat(message)?,
                 }
@@ -371,7 +380,10 @@ MsgApp => self.append(message),
     /// Terms never fall along a log.
     fn contradicts(&self, append: &Message) -> bool {
         let committed = self.record.log.committed;
-        append.entries.iter().any(|it| it.index <= committed.index && it.term > committed.term)
+        append
+            .entries
+            .iter()
+            .any(|it| it.index <= committed.index && it.term > committed.term)
     }
 
     fn append(&mut self, append: Message) {
@@ -428,7 +440,7 @@ MsgApp => self.append(message),
                 entry: None,
             });
         }
-self.term.sent = self.term.sent.max(index);
+        self.term.sent = self.term.sent.max(index);
         self.term.matched = self.term.matched.max(index);
         self.release(index, true);
     }

@@ -18,12 +18,17 @@ pub enum Scope {
     Any,
     /// Only that of a member of this cluster.
     Cluster(u64),
+    /// Only that of a member whose cluster lists this one, with its name and its URLs.
+    Listing,
 }
 
 /// One round of questions.
 #[derive(Debug)]
 pub struct Search {
+    own_name: String,
     own_urls: Vec<String>,
+    /// The search ends at the first sign that this cluster was replaced.
+    pub unless_recovered: Option<u64>,
     scopes: BTreeMap<String, Scope>,
     unasked: Vec<String>,
     answers: Answers,
@@ -33,6 +38,8 @@ impl Search {
     /// Begins with the members that `own` has seen, and those that have called it.
     pub fn new(own: &Joiner, callers: Vec<String>) -> Search {
         let mut search = Search {
+            own_name: own.name.clone(),
+            unless_recovered: None,
             own_urls: own.peer_urls.clone(),
             scopes: BTreeMap::new(),
             unasked: Vec::new(),
@@ -93,8 +100,25 @@ impl Search {
     fn counts(&self, url: &str, answer: &Answer) -> bool {
         match self.scopes.get(url) {
             Some(Scope::Cluster(id)) => answer.cluster_id() == Some(*id),
+            Some(Scope::Listing) => answer
+                .running()
+                .and_then(|it| it.cluster.member_by_name(&self.own_name))
+                .is_some_and(|it| same_urls(&real_urls(it), &self.own_urls)),
             scope => scope.is_some(),
         }
+    }
+
+    /// Whether the open questions do not matter.
+    pub fn is_decided(&self) -> bool {
+        let replaces = |id, it: &Answer| {
+            it.joiner()
+                .is_some_and(|it| it.orders.recovered_from.contains(&id))
+        };
+        self.unless_recovered.is_some_and(|id| {
+            self.answers
+                .iter()
+                .any(|(url, it)| replaces(id, it) && self.counts(url, it))
+        })
     }
 
     /// Returns the answers.

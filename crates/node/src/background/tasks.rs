@@ -126,7 +126,12 @@ pub async fn log_missing_leader(node: Node) {
             0 if node.config().join.is_some() && now >= since + first => {
                 VoterReachability::of(&node).wait()
             }
-            _ => node.status().core().leadership.is_removal_held.then(Wait::removal_of_only_copy),
+            _ => node
+                .status()
+                .core()
+                .leadership
+                .is_removal_held
+                .then(Wait::removal_of_only_copy),
         };
         node.config().presence.set_wait(Topic::Quorum, wait);
         if node.status().leader() != 0 {

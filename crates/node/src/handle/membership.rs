@@ -53,7 +53,10 @@ impl Node {
     /// [`Error`].
     pub async fn remove_member(&self, id: u64) -> Result<Vec<pb::Member>, Error> {
         // The witness would not help to commit this, and no later write could pass it.
-        if id == self.member_id() && self.status().is_leader() && self.published().cluster().witnesses().next().is_some() {
+        if id == self.member_id()
+            && self.status().is_leader()
+            && self.published().cluster().witnesses().next().is_some()
+        {
             // A member that has fallen silent is no successor after this time.
             tokio::time::sleep(self.config().election_timeout()).await;
             if self.status().core().successors.is_empty() {

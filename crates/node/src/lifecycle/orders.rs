@@ -20,8 +20,8 @@ use crate::{Config, Node};
 
 /// A member takes a [`Relayed`] order at this path. Status 409 is a refusal.
 pub const ORDER_PATH: &str = "/ferrite/order";
-/// Most ticks for which a member that leaves finishes its writes. The order itself may be one of its calls, which end after five.
-const DRAIN_TICKS_MAX: usize = 3;
+/// Most ticks for which a member that leaves finishes its writes.
+const DRAIN_TICKS_MAX: usize = 10;
 
 /// Why an order was not executed.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +59,8 @@ enum Task {
     Leave(u64),
     /// For a member that is about to leave: send the clients to other members.
     Drain,
+    /// For that member: take clients again.
+    Stay,
 }
 
 /// Executes an order.
@@ -100,7 +102,12 @@ pub async fn give(node: &Node, order: Order) -> Result<Done, OrderError> {
     }
     Ok(Done {
         member_id,
-        voters: cluster.voters().filter(|it| it.id != gone).count(),
+        voters: node
+            .published()
+            .cluster()
+            .voters()
+            .filter(|it| it.id != gone)
+            .count(),
         size: node.config().cluster_size(),
     })
 }
@@ -113,6 +120,10 @@ pub async fn serve(node: &Node, relayed: Relayed) -> Result<(), OrderError> {
     match relayed.task {
         Task::Store(_) => store_relayed(node.config(), node.disk(), relayed).await,
         Task::Leave(id) => leave_as_leader(node, id).await,
+        Task::Stay => {
+            node.config().presence.stay.notify_waiters();
+            Ok(())
+        }
         Task::Drain => {
             check_flag(node.config())?;
             node.config().presence.drain.notify_one();
@@ -139,7 +150,7 @@ pub async fn store_relayed(
 ) -> Result<(), OrderError> {
     match relayed.task {
         Task::Store(other) => change_orders(config, disk, move |orders| orders.merge(&other)).await,
-        Task::Drain => Ok(()),
+        Task::Drain | Task::Stay => Ok(()),
         Task::Leave(_) => Err(unavailable("this member does not lead")),
     }
 }
@@ -216,6 +227,20 @@ async fn leave(node: &Node, id: u64) -> Result<(), OrderError> {
 }
 
 async fn leave_as_leader(node: &Node, id: u64) -> Result<(), OrderError> {
+    let node = node.clone();
+    // The task outlives its caller, so that no member is left without its clients.
+    let task = tokio::spawn(async move {
+        let (_turn, mut is_drained) = (node.config().presence.departure.lock().await, false);
+        let outcome = check_and_remove(&node, id, &mut is_drained).await;
+        if outcome.is_err() && is_drained {
+            let _restarts_anyway = relay(&node, id, Task::Stay).await;
+        }
+        outcome
+    });
+    task.await.map_err(unavailable)?
+}
+
+async fn check_and_remove(node: &Node, id: u64, is_drained: &mut bool) -> Result<(), OrderError> {
     node.linearizable().await.map_err(unavailable)?;
     // A healthy member applies a committed entry within an election timeout.
     let (goal, deadline) = (
@@ -227,11 +252,13 @@ async fn leave_as_leader(node: &Node, id: u64) -> Result<(), OrderError> {
         let round = ask_connected(node, None, goal).await;
         match round.leave(id) {
             Ok(departure::Step::Done) => return Ok(()),
+            // A write that the member takes after its removal has no answer. The next round checks the quorum again.
+            Ok(departure::Step::Propose(_))
+                if round.has_answered(id) && !std::mem::replace(is_drained, true) =>
+            {
+                let _leaves_anyway = relay(node, id, Task::Drain).await;
+            }
             Ok(departure::Step::Propose(change)) => {
-                // A write that the member takes after this has no answer.
-                if round.has_answered(id) {
-                    let _leaves_anyway = relay(node, id, Task::Drain).await;
-                }
                 return execute(node, &round.seen, Step::Propose(change), "a member leaves")
                     .await
                     .map(drop)

@@ -126,13 +126,15 @@ impl WitnessNode {
         let target = version_policy::active_downgrade(&cluster)
             .and_then(|it| it.target_version.parse().ok());
         // The leader lowers the version of the cluster only while no server has the target.
-        target.filter(|target| cluster.version <= Some(*target)).unwrap_or_else(|| {
-            version_policy::advertised_version(
-                SERVER_VERSION,
-                self.config().maintenance.hold_cluster_version,
-                cluster.version,
-            )
-        })
+        target
+            .filter(|target| cluster.version <= Some(*target))
+            .unwrap_or_else(|| {
+                version_policy::advertised_version(
+                    SERVER_VERSION,
+                    self.config().maintenance.hold_cluster_version,
+                    cluster.version,
+                )
+            })
     }
 
     fn connected(&self) -> impl Iterator<Item = u64> {

@@ -92,9 +92,9 @@ impl WitnessStage {
 
     /// What an operator must know while the witness keeps a member from being elected or removed.
     pub(super) fn wait(&self) -> Option<Wait> {
- if self.core.holds_removal() {
- return Some(Wait::removal_of_only_copy());
-}
+        if self.core.holds_removal() {
+            return Some(Wait::removal_of_only_copy());
+        }
         let id = self
             .core
             .stale_candidate()

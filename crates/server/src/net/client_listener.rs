@@ -71,10 +71,26 @@ pub struct ServerOptions {
     pub memory: Arc<ClientMemory>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Serving,
+    /// Only the open calls are served.
+    Draining,
+    /// They get [`SHUTDOWN_GRACE`].
+    Stopped,
+}
+
+async fn end_of_drain(phase: &mut watch::Receiver<Phase>) {
+    let _stopping = phase
+        .wait_for(|phase| *phase != Phase::Draining)
+        .await
+        .is_ok();
+}
+
 /// Accepts and serves client connections until stopped.
 pub struct ClientServer {
     threads: Vec<std::thread::JoinHandle<()>>,
-    stop: watch::Sender<bool>,
+    stop: watch::Sender<Phase>,
 }
 
 /// Error from starting the client server.
@@ -152,7 +168,7 @@ impl ClientServer {
         options: &ServerOptions,
         new_handler: impl Fn() -> H,
     ) -> Result<Self, ServeError> {
-        let (stop, stopped) = watch::channel(false);
+        let (stop, stopped) = watch::channel(Phase::Serving);
         let mut inboxes = Vec::new();
         let mut threads = Vec::new();
         for index in 0..options.threads.max(1) {
@@ -196,7 +212,7 @@ impl ClientServer {
 
     /// Stops accepting and closes every connection. Open calls get a short time to finish.
     pub fn stop(self) {
-        self.stop.send_replace(true);
+        self.stop.send_replace(Phase::Stopped);
         for thread in self.threads {
             // A thread that panicked has nothing left to stop.
             let _panicked = thread.join();
@@ -205,7 +221,7 @@ impl ClientServer {
 
     /// Takes no further connections and calls, and lets the open calls end.
     pub fn begin_stop(&self) {
-        self.stop.send_replace(true);
+        self.stop.send_replace(Phase::Draining);
     }
 }
 
@@ -223,7 +239,7 @@ async fn accept(
     inboxes: &[mpsc::UnboundedSender<AcceptedSocket>],
     next: &AtomicUsize,
     connection_limit: &ConnectionLimit,
-    mut stopped: watch::Receiver<bool>,
+    mut stopped: watch::Receiver<Phase>,
 ) {
     // Dropping `_file` at the end of this function removes the socket's file.
     let (listener, _file) = match port.listener.for_runtime() {
@@ -242,7 +258,7 @@ async fn accept(
         };
         let accepted = tokio::select! {
             accepted = arrival => accepted,
-            _ = stopped.wait_for(|stop| *stop) => return,
+            _ = stopped.wait_for(|phase| *phase != Phase::Serving) => return,
         };
         match accepted {
             Ok((socket, remote, slot)) => {
@@ -289,14 +305,14 @@ impl<H> Clone for Server<H> {
 async fn serve_connections<H: RequestHandler>(
     mut connections: mpsc::UnboundedReceiver<AcceptedSocket>,
     server: Server<H>,
-    mut stopped: watch::Receiver<bool>,
+    mut stopped: watch::Receiver<Phase>,
 ) {
     tokio::spawn(server.handler.background());
     let open = Arc::new(());
     loop {
         let arrived = tokio::select! {
             arrived = connections.recv() => arrived,
-            _ = stopped.wait_for(|stop| *stop) => None,
+            _ = stopped.wait_for(|phase| *phase != Phase::Serving) => None,
         };
         let Some(arrived) = arrived else { break };
         let Ok(socket) = Socket::try_from(arrived.socket) else {
@@ -314,7 +330,7 @@ async fn serve_connections<H: RequestHandler>(
                     established
                 }
                 () = slot.activity.close_requested.notified() => None,
-                _ = stopped.wait_for(|stop| *stop) => None,
+                _ = stopped.wait_for(|phase| *phase != Phase::Serving) => None,
             };
             if let Some(established) = established {
                 serve_connection(established, remote, traffic, &slot, server, stopped).await;
@@ -322,6 +338,7 @@ async fn serve_connections<H: RequestHandler>(
             drop((slot, counted, guard));
         });
     }
+    end_of_drain(&mut stopped).await;
     // Connections see the same signal; they only need time to send what is ready.
     let deadline = tokio::time::Instant::now() + SHUTDOWN_GRACE;
     while Arc::strong_count(&open) > 1 && tokio::time::Instant::now() < deadline {
@@ -355,7 +372,7 @@ async fn serve_connection<H: RequestHandler>(
     traffic: Traffic,
     slot: &ConnectionSlot,
     server: Server<H>,
-    mut stopped: watch::Receiver<bool>,
+    mut stopped: watch::Receiver<Phase>,
 ) {
     let Established {
         stream,
@@ -417,7 +434,7 @@ async fn serve_connection<H: RequestHandler>(
                 tokio::select! {
                     () = rest => {}
                     () = slot.activity.close_requested.notified() => {}
-                    _stopping = async { stopped.wait_for(|stop| *stop).await.is_ok() } => {}
+                    _stopping = async { stopped.wait_for(|phase| *phase != Phase::Serving).await.is_ok() } => {}
                 }
             }
         }
@@ -469,7 +486,7 @@ fn insert_tls_info(request: &mut Request<Incoming>, caller: Option<&TlsConnectIn
 async fn run_to_end<C, E>(
     connection: C,
     slot: &ConnectionSlot,
-    mut stopped: watch::Receiver<bool>,
+    mut stopped: watch::Receiver<Phase>,
     mut poll: impl FnMut(Pin<&mut C>, &mut TaskContext<'_>) -> Poll<C::Output>,
     send_goaway: impl FnOnce(Pin<&mut C>),
 ) where
@@ -479,7 +496,7 @@ async fn run_to_end<C, E>(
     tokio::select! {
         _ended = poll_fn(|cx| poll(connection.as_mut(), cx)) => return,
         // `is_ok` drops the `Ref` at once: it holds the channel's read lock.
-        _stopping = async { stopped.wait_for(|stop| *stop).await.is_ok() } => {}
+        _stopping = async { stopped.wait_for(|phase| *phase != Phase::Serving).await.is_ok() } => {}
         () = slot.activity.close_requested.notified() => {}
     }
     if slot.activity.evicted() {
@@ -487,7 +504,14 @@ async fn run_to_end<C, E>(
     }
     send_goaway(connection.as_mut());
     let ended = poll_fn(|cx| poll(connection.as_mut(), cx));
-    let _ended = tokio::time::timeout(SHUTDOWN_GRACE, ended).await;
+    let grace = async {
+        end_of_drain(&mut stopped).await;
+        tokio::time::sleep(SHUTDOWN_GRACE).await;
+    };
+    tokio::select! {
+        _ended = ended => {}
+        () = grace => {}
+    }
 }
 
 /// A response body. It keeps the call open until the body is sent.

@@ -181,7 +181,15 @@ async fn drain(
     tracing::info!("this member is about to leave, and sends its clients to the others");
     node.watch_hub().close();
     clients.inspect(|it| it.begin_stop());
-    tokio::time::sleep(node.config().request_timeout()).await;
+    let mut leader = node.status().watch_leader();
+    leader.mark_unchanged();
+    tokio::select! {
+        () = node.config().presence.stay.notified() => {}
+        _changed = leader.changed() => {}
+        () = tokio::time::sleep(node.config().request_timeout()) => {}
+    }
+    // The order may be one of the open calls, and a removal may be on its way.
+    tokio::time::sleep(node.config().tick * 3).await;
     node.transfer_leadership_on_shutdown().await;
     program.restart()
 }

@@ -664,3 +664,27 @@ fn note(seen: &Mutex<Vec<(Duration, u64, u64)>>, at: Duration, leader: u64, term
         seen.push((at, leader, term));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_namesake_in_another_cluster_is_left_alone() {
+        let runtime = |port| MemberRuntime::Container {
+            container: String::new(),
+            arguments: vec![
+                "--name=m1".into(),
+                format!("--listen-client-urls=http://0.0.0.0:{port}"),
+            ],
+        };
+        let member = pb::Member {
+            name: "m1".into(),
+            client_urls: vec!["http://a:2".into()],
+            ..pb::Member::default()
+        };
+        for (ports, found) in [([1, 2], Some(1)), ([1, 3], None), ([2, 2], None)] {
+            assert_eq!(find_runtime(&ports.map(runtime), &member).ok(), found);
+        }
+    }
+}

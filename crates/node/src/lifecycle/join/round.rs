@@ -48,7 +48,10 @@ pub fn begin(config: &Config, seen: &Observation, now: Duration) -> bool {
 /// The questions of a round.
 pub fn search(config: &Config, seen: &Observation) -> Search {
     let mut search = config.search(Some(seen.own.identity()));
-    let state = config.presence.join.lock();
+    let mut state = config.presence.join.lock();
+    state.had_leader = seen.leader != 0;
+    // An election is quicker than a silent address.
+    search.unless_recovered = Some(seen.cluster.id).filter(|_| !state.had_leader);
     let listed = seen.cluster.members.values().flat_map(real_urls);
     search.add(
         listed.chain(state.routes.values().flatten().cloned()),
@@ -177,17 +180,32 @@ impl Round {
         })
     }
 
+    /// Only the routes of a replaced cluster have an entry for the member itself.
+    fn is_cut_off(&self) -> bool {
+        self.config
+            .presence
+            .join
+            .lock()
+            .routes
+            .contains_key(&self.seen.id())
+    }
+
     /// Remembers the routes and the health. The answers must be those of a [`search`].
     pub fn remember(&self) {
         let routes = match self.recovered_at {
             // Writes to a cluster that was replaced would be lost. One that has a leader may have been copied for a rehearsal.
-            Some(_) if self.seen.leader == 0 => self
-                .seen
-                .cluster
-                .members
-                .keys()
-                .map(|id| (*id, Vec::new()))
-                .collect(),
+            Some(_)
+                if self.seen.leader == 0
+                    || !self.config.presence.join.lock().had_leader
+                    || self.is_cut_off() =>
+            {
+                self.seen
+                    .cluster
+                    .members
+                    .keys()
+                    .map(|id| (*id, Vec::new()))
+                    .collect()
+            }
             _ => self.with_moves(|it| it.next_routes()),
         };
         self.config
@@ -242,7 +260,7 @@ impl Round {
         let replaced = self.recovered_at.as_ref().map(|url| Wait {
             state: "history",
             reason: format!("etcdutl recover has replaced the cluster of this data directory by that of the member at {url}"),
-            way_out: "Stop this member, move its data directory away, and start it again",
+            way_out: "If that is a copy for a rehearsal, stop it. Otherwise stop this member, move its data directory away, and start it again",
         });
         let stranger = self.stranger_at.as_ref().map(|url| Wait {
             state: "history",

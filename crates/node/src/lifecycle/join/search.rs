@@ -47,6 +47,9 @@ pub(crate) async fn run(config: &Config, mut search: Search) -> Answers {
                 .boxed(),
             );
         }
+        if search.is_decided() {
+            return search.finish();
+        }
         match running.next().await {
             None => return search.finish(),
             Some(Event::Urls(urls)) => search.add(urls, Scope::Any),

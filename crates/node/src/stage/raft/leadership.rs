@@ -150,7 +150,8 @@ impl<R> RaftStage<R> {
             local_reads_safe: self.is_sole_voter_leader(status.hard_state.commit),
             is_early: was_elected_early || self.early_votes.is_active(),
             has_one_copy: self.witnesses.has_one_copy,
-is_removal_held: self.witnesses.has_one_copy && self.witnesses.own_removal > Some(status.hard_state.commit),
+            is_removal_held: self.witnesses.has_one_copy
+                && self.witnesses.own_removal > Some(status.hard_state.commit),
             is_behind_witness: self.witnesses.is_ahead,
             last_index: status.last_index,
             committed: status.hard_state.commit,

@@ -375,7 +375,10 @@ impl<R> RaftStage<R> {
                 }
             }
             Input::Peer(message) => {
-                if self.note_witness(&message) && self.note_priority(&message) && self.early_votes.admits(&message) {
+                if self.note_witness(&message)
+                    && self.note_priority(&message)
+                    && self.early_votes.admits(&message)
+                {
                     self.receive(message, effects);
                 }
             }

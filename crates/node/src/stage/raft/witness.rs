@@ -28,7 +28,12 @@ pub(super) struct Witnesses {
 
 impl Witnesses {
     pub(super) fn note_membership(&mut self, cluster: &Cluster) {
-        self.ids.retain(|id| !cluster.is_removed(*id) && cluster.member(*id).is_none_or(|it| it.client_urls.is_empty()));
+        self.ids.retain(|id| {
+            !cluster.is_removed(*id)
+                && cluster
+                    .member(*id)
+                    .is_none_or(|it| it.client_urls.is_empty())
+        });
         self.ids.extend(
             cluster
                 .witnesses()
@@ -82,7 +87,7 @@ impl<R> RaftStage<R> {
             self.witnesses.is_ahead =
                 (message.log_term, message.index) > (self.raw.entry_term(last).unwrap_or(0), last);
         }
- true
+        true
     }
 
     /// Sees each message that the core emits.

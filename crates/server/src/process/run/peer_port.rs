@@ -97,6 +97,9 @@ fn respond(config: &Config, request: &Request<Incoming>) -> Response<Full<Bytes>
     callers
         .into_iter()
         .for_each(|urls| presence.note_caller(urls));
+    if let Some(other) = text(JOINER_HEADER).filter(|_| callers.is_none()) {
+        presence.join.lock().other_caller = other.rsplit([' ', ',']).next().map(str::to_owned);
+    }
     let headers = response.headers_mut();
     headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     if statement.is_empty {

@@ -388,6 +388,24 @@ async fn a_member_at_a_reused_address_stays_out_of_the_cluster_that_calls_it() {
 }
 
 #[tokio::test]
+async fn of_members_that_leave_at_once_the_last_keeps_its_clients() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(Cluster::builder().members(3)).await;
+    let leaves = async |at: usize| etcdctl(&cluster, at, &format!("member leave m{at}")).await;
+    let outcomes: [Outcome; 3] = tokio::join!(leaves(0), leaves(1), leaves(2)).into();
+    let last = outcomes
+        .iter()
+        .position(|it| it.code() != Some(0))
+        .expect("a refusal");
+    put_until_accepted(&cluster.client(last), "key").await;
+    assert!(
+        !cluster.member(last).log_contains("about to leave"),
+        "{}",
+        outcomes[last].stderr
+    );
+}
+
+#[tokio::test]
 async fn only_empty_members_join_a_recovered_cluster() {
     let _shared = beside_others().await;
     let cluster = three_voters(machines(3)).await;

@@ -229,11 +229,27 @@ async fn a_witness_joins_and_turns_into_a_member_and_back() {
 async fn a_witness_follows_a_downgrade_and_no_etcd_takes_its_id() {
     let _shared = beside_others().await;
     let cluster = two_sites(Ferrite, Ferrite).start().await;
-    let (third, action) = (cluster.member(WITNESS), pb::downgrade_request::DowngradeAction::Enable.into());
+    let (third, action) = (
+        cluster.member(WITNESS),
+        pb::downgrade_request::DowngradeAction::Enable.into(),
+    );
     third_voter(&cluster, "m2+witness").await;
     eventually("the witness reports the target", WAIT_TIMEOUT, async || {
-        let _repeated = cluster.client(0).maintenance().downgrade(pb::DowngradeRequest { action, version: "3.6.0".into() }).await;
-        (wire::get(third.peer_url(), "/version").await.body.matches("3.6.0").count() == 2).then_some(())
+        let _repeated = cluster
+            .client(0)
+            .maintenance()
+            .downgrade(pb::DowngradeRequest {
+                action,
+                version: "3.6.0".into(),
+            })
+            .await;
+        (wire::get(third.peer_url(), "/version")
+            .await
+            .body
+            .matches("3.6.0")
+            .count()
+            == 2)
+            .then_some(())
     })
     .await;
     third.kill9();
