@@ -277,6 +277,11 @@ impl<S: Storage> RawNode<S> {
         self.raft.trk.reached_by_quorum(position)
     }
 
+    /// Delays the first campaign of a follower by this many ticks.
+    pub fn set_campaign_delay(&mut self, ticks: usize) {
+        self.raft.campaign_delay = ticks;
+    }
+
     /// Sets the members that count in no majority.
     pub fn set_unconfirmed(&mut self, unconfirmed: crate::quorum::Unconfirmed) {
         self.raft.set_unconfirmed(unconfirmed);

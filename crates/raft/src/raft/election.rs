@@ -27,7 +27,12 @@ pub(crate) enum Campaign {
 impl<S: Storage> Raft<S> {
     pub(super) fn tick_election(&mut self) {
         self.election_elapsed += 1;
-        if self.election_elapsed >= self.randomized_election_timeout && self.promotable() {
+        let delay = if self.state == StateRole::Follower {
+            self.campaign_delay
+        } else {
+            0
+        };
+        if self.election_elapsed >= self.randomized_election_timeout + delay && self.promotable() {
             self.election_elapsed = 0;
             self.hup(self.usual_campaign());
         }

@@ -56,6 +56,8 @@ pub(crate) struct Raft<S> {
     /// Chosen at each change of role from `[election_tick, 2 * election_tick)`.
     randomized_election_timeout: usize,
     campaign_allowed: bool,
+    /// Ticks that a follower waits in addition.
+    pub(crate) campaign_delay: usize,
     /// Members that get no entry after `append_limit`.
     limited: std::collections::BTreeSet<u64>,
     append_limit: u64,
@@ -113,6 +115,7 @@ impl<S: Storage> Raft<S> {
             heartbeat_elapsed: 0,
             randomized_election_timeout: 0,
             campaign_allowed: true,
+            campaign_delay: 0,
             limited: Default::default(),
             append_limit: 0,
             acknowledged: 0,

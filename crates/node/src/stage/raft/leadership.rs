@@ -35,11 +35,8 @@ impl<R> RaftStage<R> {
     pub(super) fn campaign_in_turn(&mut self) {
         let state = self.raw.basic_status().soft_state.state;
         let asks_already = state == StateRole::Candidate;
-        let delay = if self.campaigns_late() {
-            ferrite_witness::stall_ticks(self.params.election_ticks)
-        } else {
-            0
-        };
+        // The others take one tick each.
+        let delay = self.campaign_delay() / 2;
         if !asks_already
             && self
                 .succession

@@ -1,10 +1,11 @@
-//! `--leader-priority`: which member should lead. It only asks for transfers and delays campaigns, so it cannot cost an election.
+//! `--leader-priority`: which member should lead. It only asks for transfers and delays a first campaign, so any member can still be elected.
 //!
 //! Priorities travel in heartbeats and their responses; see `docs/formats/witness.md`. etcd has the default.
 
 use std::collections::BTreeMap;
 
 use ferrite_proto::raftpb::{Message, MessageType};
+use ferrite_raft::StateRole;
 use ferrite_witness::stall_ticks;
 
 use super::RaftStage;
@@ -51,6 +52,10 @@ pub(super) struct Priorities {
     followers: BTreeMap<u64, Standing>,
     led_ticks: usize,
     has_handed_over: bool,
+    /// The last leader that this member has followed.
+    followed: u64,
+    /// It has asked for the leadership, and no transfer has begun.
+    has_asked: bool,
     /// The leader's commit index: the newest, that at the beginning of this period, and that of the period before.
     committed: [u64; 3],
     /// The tick until which this member states the priority 0, because it has given the leadership up.
@@ -70,17 +75,23 @@ impl<R> RaftStage<R> {
         self.priorities.own.steady_ticks = 0;
     }
 
+    fn transfer_interval(&self) -> usize {
+        TRANSFER_INTERVAL_TIMEOUTS * self.params.election_ticks
+    }
+
     /// Whether a transfer to this member is within the rate, which keeps one that flaps from making the leadership flap.
-    fn may_transfer_to(&mut self, id: u64) -> bool {
-        let (now, interval) = (
-            self.priorities.now,
-            TRANSFER_INTERVAL_TIMEOUTS * self.params.election_ticks,
-        );
+    fn is_within_rate(&self, id: u64) -> bool {
+        let limit = self.priorities.now + (TRANSFER_BURST - 1) * self.transfer_interval();
+        self.priorities
+            .debts
+            .get(&id)
+            .is_none_or(|until| *until <= limit)
+    }
+
+    fn count_transfer(&mut self, id: u64) {
+        let (now, interval) = (self.priorities.now, self.transfer_interval());
         self.priorities.debts.retain(|_, until| *until > now);
-        let until = self.priorities.debts.entry(id).or_insert(now);
-        let is_allowed = *until <= now + (TRANSFER_BURST - 1) * interval;
-        *until += if is_allowed { interval } else { 0 };
-        is_allowed
+        *self.priorities.debts.entry(id).or_insert(now) += interval;
     }
 
     /// Sees each message of another member. Returns whether raft may handle it.
@@ -97,10 +108,17 @@ impl<R> RaftStage<R> {
                 let follower = state.followers.entry(message.from).or_default();
                 (follower.code, follower.heard_ticks) = (message.log_term, heard_ticks);
             }
+            MessageType::MsgTimeoutNow if std::mem::take(&mut state.has_asked) => {
+                self.count_transfer(self.params.id)
+            }
             MessageType::MsgTransferLeader if self.raw.is_leader() => {
-                return !self.is_transferring()
-                    && self.successors().any(|(_, id)| id == message.from)
-                    && self.may_transfer_to(message.from);
+                if self.is_transferring()
+                    || self.successors().all(|(_, id)| id != message.from)
+                    || !self.is_within_rate(message.from)
+                {
+                    return false;
+                }
+                self.count_transfer(message.from);
             }
             _ => {}
         }
@@ -135,9 +153,23 @@ impl<R> RaftStage<R> {
         current.map(|(id, it)| (code(it.code), *id))
     }
 
-    /// Whether another member should have the first chance in an election.
-    pub(super) fn campaigns_late(&self) -> bool {
-        self.params.priority == 0 || self.params.priority < code(self.priorities.best_code)
+    /// Whether a witness leaves only this member to succeed the last leader.
+    fn is_only_successor(&self) -> bool {
+        let is_out = |id: &u64| {
+            [self.params.id, self.priorities.followed].contains(id)
+                || self.witnesses.ids.contains(id)
+        };
+        !self.witnesses.ids.is_empty() && self.raw.config().voters.ids().iter().all(is_out)
+    }
+
+    /// The ticks for which other members have the first chance in an election.
+    pub(super) fn campaign_delay(&self) -> usize {
+        match self.params.priority {
+            _ if self.is_only_successor() => 0,
+            0 => self.params.election_ticks,
+            own if own < code(self.priorities.best_code) => self.params.election_ticks / 2,
+            _ => 0,
+        }
     }
 
     pub(super) fn tick_priority(&mut self) {
@@ -157,21 +189,27 @@ impl<R> RaftStage<R> {
         (state.led_ticks, state.has_handed_over) = (0, false);
         state.followers.clear();
         let (id, is_preferred) = (self.params.id, self.params.priority > code(state.own.code));
-        if self.campaigns_late() {
-            // The others have campaigned by then. The term varies the order among late members.
-            let spread = (id ^ status.hard_state.term).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48;
-            self.raw.set_election_timeout(
-                2 * election_ticks + spread as usize % stall_ticks(election_ticks),
-            );
+        match status.soft_state.leader {
+            // The preferred member may be lost with the leader.
+            0 if status.soft_state.state != StateRole::Follower => state.best_code = 0,
+            0 => {}
+            leader => state.followed = leader,
+        }
+        self.raw.set_campaign_delay(self.campaign_delay());
+        if self.knows_leader() && self.is_only_successor() {
+            // No vote can be split. The witness counts the same timeout, from a later heartbeat.
+            self.raw
+                .set_election_timeout(election_ticks + stall_ticks(election_ticks));
         }
         let is_steady = self.priorities.own.steady_ticks >= self.steady_ticks();
         if is_preferred
             && is_steady
             && self.knows_leader()
             && self.raw.config().voters.contains(id)
-            && self.may_transfer_to(id)
+            && self.is_within_rate(id)
         {
-            self.priorities.own.steady_ticks -= election_ticks;
+            self.priorities.own.steady_ticks = 0;
+            self.priorities.has_asked = true;
             self.raw.transfer_leader(id);
         }
     }
@@ -186,23 +224,29 @@ impl<R> RaftStage<R> {
                     .any(|(of, it)| of == *id && it.matched >= state.committed[2].max(1)),
             );
         }
+        if self.params.priority != 0 || self.is_transferring() {
+            return;
+        }
+        // The last leader may be stopping or flapping, and so may a member that arrives later. One of etcd does not ask by itself.
+        let state = &self.priorities;
+        let is_first = state.led_ticks <= self.params.election_ticks && !state.has_handed_over;
+        let is_steady = |id| {
+            state
+                .followers
+                .get(&id)
+                .is_some_and(|it| it.steady_ticks >= self.steady_ticks())
+                && self.is_within_rate(id)
+        };
         let best = self
             .successors()
-            .max()
-            .filter(|(priority, _)| *priority > 0);
-        let Some((_, to)) = best.filter(|_| self.params.priority == 0 && !self.is_transferring())
-        else {
-            return;
-        };
-        // A member that arrives later may be one that flaps. One of etcd does not ask by itself.
-        let is_first = self.priorities.led_ticks <= self.params.election_ticks
-            && !self.priorities.has_handed_over;
-        let is_steady = self
-            .priorities
-            .followers
-            .get(&to)
-            .is_some_and(|it| it.steady_ticks >= self.steady_ticks());
-        if is_first || (is_steady && self.may_transfer_to(to)) {
+            .filter(|(priority, id)| {
+                *priority > 0 && ((is_first && *id != state.followed) || is_steady(*id))
+            })
+            .max();
+        if let Some((_, to)) = best {
+            if !is_first {
+                self.count_transfer(to);
+            }
             self.priorities.has_handed_over = true;
             self.raw.transfer_leader(to);
         }
