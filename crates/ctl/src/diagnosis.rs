@@ -49,7 +49,7 @@ pub fn diagnose(
     found
 }
 
-/// A leader of etcd has no metric for this state, so it also follows from a leader that answers alone.
+/// A leader of etcd has no metric for this state, so it also follows from a leader that no other member names.
 fn has_one_copy(
     asked: usize,
     answers: &[EndpointResponse<pb::StatusResponse>],
@@ -58,9 +58,9 @@ fn has_one_copy(
     let mut voters = answers
         .iter()
         .map(|a| &a.response)
-        .filter(|r| !r.is_learner)
+        .filter(|r| !r.is_learner && r.leader != 0)
         .peekable();
-    let leads_alone = asked > answers.len()
+    let leads_alone = asked > answers.iter().filter(|a| a.response.leader != 0).count()
         && voters.peek().is_some()
         && voters.all(|r| r.header.is_some_and(|h| h.member_id == r.leader));
     let mut voting = witnesses.iter().filter(|w| !w.is_learner);

@@ -149,6 +149,9 @@ impl Obstacle {
             _ => ("join", self.to_string()),
         };
         let way_out = match self {
+            Obstacle::NoData if joins => {
+                "Start the other members, and check that --join leads to them. If another cluster lists this address, remove it there. If the data is lost, see docs/disaster-recovery.md"
+            }
             Obstacle::NoQuorum if joins => Obstacle::NoData.way_out(),
             _ => self.way_out(),
         };

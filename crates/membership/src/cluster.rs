@@ -201,11 +201,6 @@ impl Cluster {
         }
     }
 
-    /// The client URLs of all members, sorted.
-    pub fn client_urls(&self) -> Vec<String> {
-        sorted_urls(self.members.values().flat_map(|member| &member.client_urls))
-    }
-
     /// Whether the started voters would still be a quorum after another voter is added. A cluster of one can always
     /// grow.
     pub fn is_ready_to_add_voter(&self) -> bool {
@@ -381,10 +376,4 @@ fn context(change: &ConfChange) -> Result<ConfChangeContext, Error> {
         });
     }
     Ok(context)
-}
-
-fn sorted_urls<'a>(urls: impl Iterator<Item = &'a String>) -> Vec<String> {
-    let mut urls: Vec<String> = urls.cloned().collect();
-    urls.sort_unstable();
-    urls
 }

@@ -289,7 +289,12 @@ impl Config {
             self.presence.take_callers(),
         );
         search.add(
-            self.presence.join.lock().other_caller.take(),
+            self.presence
+                .join
+                .lock()
+                .other_caller
+                .clone()
+                .filter(|_| identity.is_none()),
             Scope::Listing,
         );
         search

@@ -50,6 +50,8 @@ pub struct Record {
     pub orders: Orders,
     /// The other members that had `--join` when they last answered.
     pub joiners: BTreeSet<u64>,
+    /// The URL at which this member, while it had no leader, has seen the cluster that replaces its own.
+    pub replaced_at: Option<String>,
 }
 
 /// A process whose request for an ID was refused.

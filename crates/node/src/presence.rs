@@ -49,7 +49,7 @@ pub struct Presence {
     /// Notified when it stays after all.
     pub stay: Notify,
     /// Held by a leader from the checks for a member that leaves until its removal.
-    pub(crate) departure: tokio::sync::Mutex<()>,
+    pub(crate) departure: Arc<tokio::sync::Mutex<()>>,
     /// Held while the orders file is written.
     pub(crate) orders_file: Mutex<()>,
     waits: Mutex<BTreeMap<Topic, Wait>>,

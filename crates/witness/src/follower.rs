@@ -380,10 +380,15 @@ impl Witness {
     /// Terms never fall along a log.
     fn contradicts(&self, append: &Message) -> bool {
         let committed = self.record.log.committed;
-        append
+        let mut sent = append
             .entries
             .iter()
-            .any(|it| it.index <= committed.index && it.term > committed.term)
+            .map(|it| (it.index, it.term))
+            .chain([(append.index, append.log_term)]);
+        sent.any(|(index, term)| {
+            (index <= committed.index && term > committed.term)
+                || (index >= committed.index && term < committed.term)
+        })
     }
 
     fn append(&mut self, append: Message) {

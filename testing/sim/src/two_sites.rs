@@ -25,8 +25,8 @@ const WITNESS: usize = 2;
 const EPISODES: usize = 5;
 /// Rounds of messages in one tick.
 const ROUNDS: u64 = 4;
-/// Ticks in which writes go on after the loss of a machine: a late campaign, a stall, and the round trips to a distant witness.
-const FAILOVER_TICKS: u64 = 40;
+/// Ticks in which writes go on after a loss or a restart: a late campaign of up to 30, a stall, and the round trips to a distant witness.
+const FAILOVER_TICKS: u64 = 50;
 /// Ticks in which a calm cluster is as it should be. The rate of transfers can take a minute.
 const CALM_TICKS: u64 = 1_300;
 
@@ -165,10 +165,9 @@ impl Sites {
         Ok(())
     }
 
-    /// An operator removes the leader while the other member is behind.
+    /// An operator removes the leader just as the other member is lost. A moment later, a leader of Ferrite would refuse.
     fn remove_leader(&mut self, leader: usize) -> Outcome {
         self.stop(1 - leader);
-        self.writes_go_on("machines lost beside a witness")?;
         let id = self.members[leader].id;
         self.push(
             leader,

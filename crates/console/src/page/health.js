@@ -17,7 +17,7 @@ export const waitsOf = (processes) => processes.flatMap(({ name, waits }) => wai
 
 /** A leader of etcd has no metric for this state, so it also follows from a leader that answers alone. */
 function hasOneCopy(answering, helpers) {
-  const [first, ...others] = answering.filter((member) => !member.learner);
+  const [first, ...others] = answering.filter((member) => !member.learner && answering.some(({ id }) => id === member.status.leader));
   const leadsAlone = first && first.status.leader === first.id && others.length === 0;
   return answering.some((member) => member.oneCopy) || (leadsAlone && helpers > 0);
 }

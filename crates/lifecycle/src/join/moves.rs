@@ -32,6 +32,11 @@ pub fn first_routes(cluster: &Cluster, id: u64, own_urls: &[String]) -> Routes {
     others.map(|other| (*other, Vec::new())).collect()
 }
 
+/// The routes that allow no connection.
+pub fn closed_routes(cluster: &Cluster) -> Routes {
+    cluster.members.keys().map(|id| (*id, Vec::new())).collect()
+}
+
 /// The URLs of each process with `--join` that has a log with this ID.
 pub(super) fn places_of<'a>(facts: &Facts<'a>, id: u64) -> impl Iterator<Item = &'a Vec<String>> {
     let ids = Some((facts.cluster.id, id));

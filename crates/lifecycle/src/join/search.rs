@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::answer::{Answer, Answers, Joiner};
+use crate::answer::{Answer, Answers, Joiner, Starting};
 use crate::succession::{real_urls, same_urls};
 
 /// Most URLs in one round. An answer can name any number.
@@ -18,14 +18,14 @@ pub enum Scope {
     Any,
     /// Only that of a member of this cluster.
     Cluster(u64),
-    /// Only that of a member whose cluster lists this one, with its name and its URLs.
+    /// Only that of a member whose cluster lists this one's URLs. That may be a cluster in which this member has lost its disk, or
+    /// an earlier owner of the address. So the answer shows only that there is data: it prevents a bootstrap, and leads into no cluster.
     Listing,
 }
 
 /// One round of questions.
 #[derive(Debug)]
 pub struct Search {
-    own_name: String,
     own_urls: Vec<String>,
     /// The search ends at the first sign that this cluster was replaced.
     pub unless_recovered: Option<u64>,
@@ -38,7 +38,6 @@ impl Search {
     /// Begins with the members that `own` has seen, and those that have called it.
     pub fn new(own: &Joiner, callers: Vec<String>) -> Search {
         let mut search = Search {
-            own_name: own.name.clone(),
             unless_recovered: None,
             own_urls: own.peer_urls.clone(),
             scopes: BTreeMap::new(),
@@ -85,7 +84,7 @@ impl Search {
         {
             return;
         }
-        if self.counts(&url, &answer) {
+        if self.counts(&url, &answer) && self.scopes.get(&url) != Some(&Scope::Listing) {
             let scope = answer.cluster_id().map_or(Scope::Any, Scope::Cluster);
             if let Some(joiner) = answer.joiner() {
                 self.add(joiner.peer_urls.iter().chain(&joiner.sees).cloned(), scope);
@@ -100,10 +99,7 @@ impl Search {
     fn counts(&self, url: &str, answer: &Answer) -> bool {
         match self.scopes.get(url) {
             Some(Scope::Cluster(id)) => answer.cluster_id() == Some(*id),
-            Some(Scope::Listing) => answer
-                .running()
-                .and_then(|it| it.cluster.member_by_name(&self.own_name))
-                .is_some_and(|it| same_urls(&real_urls(it), &self.own_urls)),
+            Some(Scope::Listing) => answer.running().is_some_and(|it| it.knows(&self.own_urls)),
             scope => scope.is_some(),
         }
     }
@@ -127,6 +123,8 @@ impl Search {
         for (url, answer) in &mut answers {
             if !matches!(answer, Answer::Silent(_)) && !self.counts(url, answer) {
                 *answer = Answer::Silent("no member of the cluster runs there".into());
+            } else if answer.running().is_some() && self.scopes.get(url) == Some(&Scope::Listing) {
+                *answer = Answer::Starting(Starting::default());
             }
         }
         answers

@@ -120,6 +120,13 @@ pub async fn log_missing_leader(node: Node) {
         tokio::time::sleep(LEADERLESS_POLL).await;
         let now = tokio::time::Instant::now();
         let wait = match node.status().leader() {
+            _ if node.status().core().leadership.has_false_witness => Some(Wait {
+                state: "quorum",
+                reason:
+                    "another program runs under the ID of the witness, and counts for no quorum"
+                        .into(),
+                way_out: "Stop it, and give that machine a new ID; see docs/two-sites.md",
+            }),
             0 if node.status().core().leadership.is_behind_witness => {
                 Some(Wait::behind_witness("this member"))
             }

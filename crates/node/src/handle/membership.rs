@@ -52,22 +52,19 @@ impl Node {
     /// # Errors
     /// [`Error`].
     pub async fn remove_member(&self, id: u64) -> Result<Vec<pb::Member>, Error> {
-        // The witness would not help to commit this, and no later write could pass it.
-        if id == self.member_id()
-            && self.status().is_leader()
-            && self.published().cluster().witnesses().next().is_some()
-        {
-            // A member that has fallen silent is no successor after this time.
-            tokio::time::sleep(self.config().election_timeout()).await;
-            if self.status().core().successors.is_empty() {
-                return Err(Error::Unhealthy);
-            }
-        }
         if self.config().strict_reconfig_check {
             self.may_remove(id)?;
         }
-        self.configure(ConfChangeType::ConfChangeRemoveNode, id, String::new())
+        match self
+            .configure(ConfChangeType::ConfChangeRemoveNode, id, String::new())
             .await
+        {
+            // The raft stage refuses to remove a leader that may have the only copy.
+            Err(Error::Dropped) if self.published().cluster().witnesses().next().is_some() => {
+                Err(Error::Unhealthy)
+            }
+            outcome => outcome,
+        }
     }
 
     fn may_remove(&self, id: u64) -> Result<(), Error> {

@@ -227,10 +227,15 @@ async fn leave(node: &Node, id: u64) -> Result<(), OrderError> {
 }
 
 async fn leave_as_leader(node: &Node, id: u64) -> Result<(), OrderError> {
-    let node = node.clone();
+    let (node, turn) = (
+        node.clone(),
+        Arc::clone(&node.config().presence.departure)
+            .lock_owned()
+            .await,
+    );
     // The task outlives its caller, so that no member is left without its clients.
     let task = tokio::spawn(async move {
-        let (_turn, mut is_drained) = (node.config().presence.departure.lock().await, false);
+        let (_turn, mut is_drained) = (turn, false);
         let outcome = check_and_remove(&node, id, &mut is_drained).await;
         if outcome.is_err() && is_drained {
             let _restarts_anyway = relay(&node, id, Task::Stay).await;

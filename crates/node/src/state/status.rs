@@ -28,6 +28,8 @@ pub struct Leadership {
     pub has_one_copy: bool,
     /// Whether the removal of this leader blocks all writes, because it has the only copy.
     pub is_removal_held: bool,
+    /// Whether another program runs under the ID of a witness.
+    pub has_false_witness: bool,
     /// Whether a witness refuses its vote for the log of this member.
     pub is_behind_witness: bool,
     /// Last index of the log in memory.

@@ -6,3 +6,6 @@ mod stage;
 
 pub use run::{End, WitnessNode};
 pub use stage::WitnessStage;
+
+/// At this path of its peer port, a witness lists the IDs of the members that are connected to it.
+pub const LINKS_PATH: &str = "/ferrite/witness";

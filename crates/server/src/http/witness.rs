@@ -6,7 +6,7 @@ use ferrite_node::background::corruption::HASH_PATH;
 use ferrite_node::hex;
 use ferrite_node::lifecycle::orders::{self, ORDER_PATH};
 use ferrite_node::lifecycle::questions::{CLUSTER_HEADER, REJOIN_PATH, STATEMENT_PATH};
-use ferrite_node::witness::WitnessNode;
+use ferrite_node::witness::{LINKS_PATH, WitnessNode};
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 
@@ -32,6 +32,9 @@ pub async fn serve_peer(witness: &WitnessNode, request: Request<Incoming>) -> Re
             Err(unavailable("the witness knows no members"))
         }
         "/members" => Ok(json(members_json(seen.cluster.members.values()) + "\n")),
+        LINKS_PATH => Ok(json(
+            serde_json::Value::from_iter(seen.links.keys().copied()).to_string(),
+        )),
         STATEMENT_PATH => statement(config, &seen, &parts.headers).map(json),
         // etcd leaves a member with this answer out of its comparison.
         HASH_PATH => Err((

@@ -97,10 +97,18 @@ pub fn check_quorum_without(observed: &ClusterStatus, id: u64) -> Vec<Blocker> {
         + witnesses().count();
     let silent: Vec<Blocker> = witnesses()
         .filter_map(|witness| {
+            let cut_off = observed
+                .members
+                .iter()
+                .find(|it| it.id != id && !it.learner && !witness.links.contains(&it.id));
+            let cut_off = cut_off.map(|it| super::peers::PeerPortError {
+                why: format!("no witness there is connected to {}", it.name),
+                lasting: false,
+            });
             Some(Blocker::PeerPort {
                 what: "whether the witness keeps the quorum",
                 who: witness.title(),
-                why: witness.error.clone()?,
+                why: witness.error.clone().or(cut_off)?,
             })
         })
         .collect();

@@ -48,6 +48,8 @@ pub struct WitnessStatus {
     pub listed: pb::Member,
     /// Why its peer port does not respond.
     pub error: Option<PeerPortError>,
+    /// The IDs of the members that are connected to it.
+    pub links: Vec<u64>,
 }
 
 impl WitnessStatus {
@@ -229,6 +231,10 @@ impl Cluster {
             if is_witness(&member.name, &member.client_urls) {
                 let error = self.peers.versions(&member.peer_urls, ANSWER).await.err();
                 observed.witnesses.push(WitnessStatus {
+                    links: match error {
+                        None => self.peers.links_of_witness(&member.peer_urls, ANSWER).await,
+                        Some(_) => Vec::new(),
+                    },
                     listed: member,
                     error,
                 });

@@ -119,6 +119,19 @@ impl PeerClient {
         })
     }
 
+    /// Requests the IDs of the members that are connected to a witness. Another program at its URLs has none.
+    pub async fn links_of_witness(&self, urls: &[String], limit: Duration) -> Vec<u64> {
+        let asked = get_json(
+            &self.dialer,
+            urls,
+            ferrite_node::witness::LINKS_PATH,
+            &[],
+            limit,
+        )
+        .await;
+        asked.map(|(ids, _)| ids).unwrap_or_default()
+    }
+
     /// Requests the versions that a member reports to other members.
     ///
     /// # Errors

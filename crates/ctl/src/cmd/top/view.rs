@@ -76,7 +76,7 @@ fn rate(before: f64, now: f64, between: Duration) -> f64 {
 }
 
 fn summary<'a>(before: &Sample, now: &'a Sample) -> ClusterSummary<'a> {
-    let newest = answers(now).max_by_key(|a| a.status.raft_term);
+    let newest = answers(now).max_by_key(|a| (a.status.raft_term, a.status.leader != 0));
     let (term, leader) = newest.map_or((0, 0), |a| (a.status.raft_term, a.status.leader));
     let revision = |sample| answers(sample).map(|a| a.revision).max();
     let highest = |sample| answers(sample).map(index).max();

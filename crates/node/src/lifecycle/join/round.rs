@@ -7,7 +7,7 @@ use ferrite_lifecycle::Wait;
 use ferrite_lifecycle::answer::{Answer, Answers, Request};
 use ferrite_lifecycle::join::admission::{Admission, Refusal, newcomer};
 use ferrite_lifecycle::join::departure;
-use ferrite_lifecycle::join::moves::{Moves, is_misplaced};
+use ferrite_lifecycle::join::moves::{Moves, closed_routes, is_misplaced};
 use ferrite_lifecycle::join::newcomer::recovered_at;
 use ferrite_lifecycle::join::search::{Scope, Search};
 use ferrite_lifecycle::rejoin::{self, Facts, Step};
@@ -102,7 +102,14 @@ pub struct Round {
 impl Round {
     /// A member is current if it has applied the log up to `goal`.
     pub fn new(config: &Config, seen: Observation, mut answers: Answers, goal: u64) -> Round {
-        let recovered_at = recovered_at(seen.cluster.id, &answers).cloned();
+        let recovered_at = config
+            .presence
+            .join
+            .lock()
+            .record
+            .replaced_at
+            .clone()
+            .or(recovered_at(seen.cluster.id, &answers).cloned());
         let replaced = config
             .presence
             .join
@@ -180,33 +187,18 @@ impl Round {
         })
     }
 
-    /// Only the routes of a replaced cluster have an entry for the member itself.
-    fn is_cut_off(&self) -> bool {
-        self.config
-            .presence
-            .join
-            .lock()
-            .routes
-            .contains_key(&self.seen.id())
+    /// Whether this member stays away from its cluster for good, because writes to one that was replaced would be lost. A cluster
+    /// with a leader was not lost.
+    fn is_replaced(&self) -> bool {
+        let state = self.config.presence.join.lock();
+        state.record.replaced_at.is_some() || (self.recovered_at.is_some() && !state.had_leader)
     }
 
     /// Remembers the routes and the health. The answers must be those of a [`search`].
     pub fn remember(&self) {
-        let routes = match self.recovered_at {
-            // Writes to a cluster that was replaced would be lost. One that has a leader may have been copied for a rehearsal.
-            Some(_)
-                if self.seen.leader == 0
-                    || !self.config.presence.join.lock().had_leader
-                    || self.is_cut_off() =>
-            {
-                self.seen
-                    .cluster
-                    .members
-                    .keys()
-                    .map(|id| (*id, Vec::new()))
-                    .collect()
-            }
-            _ => self.with_moves(|it| it.next_routes()),
+        let routes = match self.is_replaced() {
+            true => closed_routes(&self.seen.cluster),
+            false => self.with_moves(|it| it.next_routes()),
         };
         self.config
             .presence
@@ -228,7 +220,9 @@ impl Round {
         let (orders, size) = self.with_admission(|it| (it.orders(), it.size()));
         let joiners = self.with_moves(|it| it.next_joiners());
         self.config.presence.join.lock().size = Some(size);
+        let replaced_at = self.recovered_at.clone().filter(|_| self.is_replaced());
         orders_file::update(disk, &self.config, |record| {
+            record.replaced_at = replaced_at.or(record.replaced_at.take());
             record.orders.merge(&orders);
             record.joiners = joiners;
         })
@@ -260,7 +254,7 @@ impl Round {
         let replaced = self.recovered_at.as_ref().map(|url| Wait {
             state: "history",
             reason: format!("etcdutl recover has replaced the cluster of this data directory by that of the member at {url}"),
-            way_out: "If that is a copy for a rehearsal, stop it. Otherwise stop this member, move its data directory away, and start it again",
+            way_out: "Stop this member, move its data directory away, and start it again. To keep this cluster instead, stop the recovered one, delete the file member/orders, and restart this member",
         });
         let stranger = self.stranger_at.as_ref().map(|url| Wait {
             state: "history",

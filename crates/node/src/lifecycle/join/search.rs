@@ -129,7 +129,8 @@ async fn ask_at(config: &Config, url: PeerUrl, address: SocketAddr) -> Event {
     {
         answer = ask(config, &urls[1], Scope::Any, Some(address)).await;
     }
-    Event::SeedAnswer(with_host(&url, address), answer)
+    // The search asks again at the advertised URL, for which the certificate must be valid too.
+    Event::SeedAnswer(format!("{url} ({address})"), answer)
 }
 
 async fn ask(config: &Config, url: &str, scope: Scope, address: Option<SocketAddr>) -> Answer {

@@ -3,7 +3,7 @@
 use ferrite_lifecycle::answer::{Answers, Plan, Starting};
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::join::bootstrap::{self, Step};
-use ferrite_lifecycle::join::moves::first_routes;
+use ferrite_lifecycle::join::moves::{closed_routes, first_routes};
 use ferrite_membership::Cluster;
 
 use super::{Attempt, Start};
@@ -93,7 +93,10 @@ impl Start<'_> {
             .map_err(io("read the orders file in", &directory))?;
         let mut state = config.presence.join.lock();
         state.record = record;
-        state.routes = first_routes(cluster, id, &config.peer_urls);
+        state.routes = match state.record.replaced_at {
+            Some(_) => closed_routes(cluster),
+            None => first_routes(cluster, id, &config.peer_urls),
+        };
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! Passes proposals to the core, holds them back while there is no leader, and finds those that were lost with one.
 
 use ferrite_injected_bugs::injected_bug;
-use ferrite_proto::raftpb::ConfChange;
+use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
 
 use super::{Effects, Input, Proposal, RaftStage};
 
@@ -68,7 +68,11 @@ impl<R> RaftStage<R> {
     }
 
     pub(super) fn propose_change(&mut self, change: &ConfChange, effects: &mut Effects<R>) {
-        if self.raw.propose_conf_change(change).is_err() {
+        let is_own_removal = (change.change_type, change.node_id)
+            == (ConfChangeType::ConfChangeRemoveNode as i32, self.params.id);
+        if (is_own_removal && self.is_indispensable())
+            || self.raw.propose_conf_change(change).is_err()
+        {
             effects.dropped.push(change.id);
         }
     }

@@ -22,6 +22,8 @@ pub(super) struct Witnesses {
     pub(super) has_one_copy: bool,
     /// A witness has refused this member for its log, and there has been no leader since.
     pub(super) is_ahead: bool,
+    /// Another program has sent the last message under the ID of a witness.
+    pub(super) has_impostor: bool,
     /// The simulator imitates etcd.
     is_ignored: bool,
 }
@@ -71,6 +73,18 @@ impl<R> RaftStage<R> {
     /// Returns whether raft may handle it. etcd under the ID of a witness would apply the emptied entries, and could lead without keys.
     pub(super) fn note_witness(&mut self, message: &Message) -> bool {
         self.witnesses.stopped.remove(&message.from);
+        if self.witnesses.ids.contains(&message.from) {
+            self.witnesses.has_impostor = !wire::is_from_witness(message);
+        }
+        if message.msg_type() == MessageType::MsgProp
+            && message
+                .entries
+                .iter()
+                .any(|it| wire::removes(it, self.params.id))
+            && self.is_indispensable()
+        {
+            return false;
+        }
         if !wire::is_from_witness(message) || self.witnesses.is_ignored {
             return !self.witnesses.ids.contains(&message.from);
         }
@@ -88,6 +102,15 @@ impl<R> RaftStage<R> {
                 (message.log_term, message.index) > (self.raw.entry_term(last).unwrap_or(0), last);
         }
         true
+    }
+
+    /// Whether this leader must refuse its removal. The witness would not help to commit it, and no later write could pass it.
+    pub(super) fn is_indispensable(&self) -> bool {
+        let keeps_up =
+            |id| (id == self.params.id || self.successors().any(|it| it.1 == id)).then_some(1);
+        self.raw.is_leader()
+            && !self.witnesses.ids.is_empty()
+            && (self.witnesses.has_one_copy || self.raw.reached_by_quorum(keeps_up) == 0)
     }
 
     /// Sees each message that the core emits.
@@ -126,6 +149,7 @@ impl<R> RaftStage<R> {
     }
 
     pub(super) fn tick_witness(&mut self) {
+        self.witnesses.has_impostor &= !self.witnesses.ids.is_empty();
         self.witnesses.is_ahead &= !self.knows_leader();
         if let Some(log) = self.indexes() {
             self.witnesses.gate.0.tick(log, self.params.election_ticks);

@@ -373,17 +373,17 @@ async fn a_mistyped_url_beside_a_lost_voter_can_be_corrected() {
 async fn a_member_at_a_reused_address_stays_out_of_the_cluster_that_calls_it() {
     let _shared = beside_others().await;
     let cluster = three_voters(machines(4)).await;
-    wipe(&cluster, 2);
-    let own = [
-        "--join",
-        cluster.member(2).peer_url(),
-        "--cluster-size=1",
-        "--name=other",
-    ];
-    cluster.member(2).start_as_with(Ferrite, &own);
     start(&cluster, &[3], &["--cluster-size=1"]);
     says(&cluster, 3, "needs --cluster-size=3").await;
+    cluster.member(3).kill9();
+    wipe(&cluster, 2);
+    let own = ["--join", cluster.member(2).peer_url(), "--cluster-size=1"];
+    cluster.member(2).start_as_with(Ferrite, &own);
+    says(&cluster, 2, "If another cluster lists this address").await;
+    is_refused(&cluster, 2, "cluster init", "has data").await;
+    order(&cluster, 0, "member leave m2").await;
     order(&cluster, 2, "cluster init").await;
+    cluster.member(1).kill9();
     says(&cluster, 0, "leads to another cluster").await;
 }
 
@@ -425,6 +425,12 @@ async fn only_empty_members_join_a_recovered_cluster() {
     start(&cluster, &[0, 1, 2], &[]);
     says(&cluster, 2, "etcdutl recover has replaced").await;
     vote(&cluster, &[0, 1]).await;
+    // The old member remembers that where it cannot see the new cluster.
+    cluster.member(2).kill9();
+    cluster
+        .member(2)
+        .start_as_with(Ferrite, &["--join", &new_url()]);
+    says(&cluster, 2, "etcdutl recover has replaced").await;
     assert!(
         etcdctl(&cluster, 1, "get key --consistency=s")
             .await

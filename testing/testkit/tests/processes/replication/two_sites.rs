@@ -163,6 +163,8 @@ async fn the_only_copy_is_neither_removed_nor_passed_over() {
         .await;
     assert!(moved.is_err());
     cluster.member(1).pause();
+    let revision = put_until_accepted(&cluster.client(0), "key").await;
+    has_copies(&cluster, 1).await;
     let id = third_voter(&cluster, "m0").await.id;
     let removed = cluster
         .client(0)
@@ -170,8 +172,7 @@ async fn the_only_copy_is_neither_removed_nor_passed_over() {
         .member_remove(pb::MemberRemoveRequest { id })
         .await;
     assert!(removed.is_err_and(|status| status.message().contains("unhealthy")));
-    let revision = put_until_accepted(&cluster.client(0), "key").await;
-    has_copies(&cluster, 1).await;
+    put_until_accepted(&cluster.client(0), "key").await;
     cluster.members().iter().for_each(|it| it.kill9());
     cluster.members()[1..].iter().for_each(|it| it.start());
     for member in &cluster.members()[1..] {
@@ -254,9 +255,13 @@ async fn a_witness_follows_a_downgrade_and_no_etcd_takes_its_id() {
     .await;
     third.kill9();
     std::fs::remove_dir_all(third.data_dir()).expect("a data directory");
-    cluster.move_leader(1 - cluster.leader().await).await;
+    let leader = 1 - cluster.leader().await;
+    cluster.move_leader(leader).await;
     third.start_as(Etcd36);
-    third.wait_for_log("failed to publish", WAIT_TIMEOUT).await;
+    cluster
+        .member(leader)
+        .wait_for_log("another program runs", WAIT_TIMEOUT)
+        .await;
     third_voter(&cluster, "m2+witness").await;
 }
 
