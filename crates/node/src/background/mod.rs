@@ -7,4 +7,5 @@ pub mod corruption;
 pub mod leases;
 pub mod space;
 pub mod tasks;
+pub mod transfers;
 pub mod versions;

@@ -14,6 +14,11 @@ impl Node {
         self.0.links.raft.push(Input::AdvanceTicks(ticks));
     }
 
+    /// Counts the transfers of an earlier run, which are forgotten after this many ticks.
+    pub(crate) fn set_transfer_debt(&self, ticks: usize) {
+        self.0.links.raft.push(Input::TransferDebt(ticks));
+    }
+
     /// Asks the leader to transfer the leadership to this member.
     pub(crate) fn ask_for_leadership(&self) {
         self.0

@@ -53,6 +53,8 @@ pub struct RaftStatus {
     pub progress: BTreeMap<u64, (u64, u64, String)>,
     /// For a leader: the priority of each voter with data that answers and keeps up.
     pub successors: BTreeMap<u64, u64>,
+    /// The ticks until the transfers that this member has asked for are forgotten.
+    pub transfer_debt: usize,
     /// The state at the last tick.
     pub leadership: Leadership,
 }

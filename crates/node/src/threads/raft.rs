@@ -83,7 +83,9 @@ impl Worker for RaftThread {
         self.note_snapshots(&effects.send);
         self.note_leadership(before, now);
         self.record_metrics(before, &effects, now);
-        let counts = counts || self.stage.leadership().is_leader != before.is_leader;
+        let counts = counts
+            || self.stage.leadership().term != before.term
+            || self.stage.leadership().is_leader != before.is_leader;
         // Publish at once if there are learners, so that a learner can be promoted as soon as it has caught up.
         if counts || !self.stage.core().config().learners.is_empty() {
             self.links.status.publish_matched(self.matched());
@@ -235,6 +237,7 @@ impl RaftThread {
                 .successors()
                 .map(|(priority, id)| (id, priority))
                 .collect(),
+            transfer_debt: self.stage.transfer_debt(),
             leadership: self.stage.leadership(),
             vote: status.hard_state.vote,
             role: status.soft_state.state.to_string(),

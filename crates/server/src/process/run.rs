@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ferrite_node::background::{compactor, corruption, leases, space, tasks, versions};
+use ferrite_node::background::{compactor, corruption, leases, space, tasks, transfers, versions};
 use ferrite_node::config::ETCD_VERSION;
 use ferrite_node::lifecycle::observation::Observation;
 use ferrite_node::lifecycle::start_thread::Started;
@@ -318,6 +318,7 @@ fn spawn_background_tasks(config: &Config, node: &Node) {
     tokio::spawn(corruption::run_compaction_check(node.clone()));
     tokio::spawn(compactor::run(node.clone()));
     tokio::spawn(leases::run_expiry(node.clone()));
+    tokio::spawn(transfers::run(node.clone()));
     tokio::spawn(space::run(node.clone()));
     tokio::spawn(ferrite_node::lifecycle::scrub::run(node.clone()));
     let first_election = node.clone();

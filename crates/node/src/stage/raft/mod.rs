@@ -135,6 +135,8 @@ pub enum Input<R> {
     },
     /// Transfer leadership to this member.
     TransferLeader(u64),
+    /// The transfers that an earlier run has asked for are forgotten after this many ticks.
+    TransferDebt(usize),
     /// Transfer leadership, if this member has it, because its database is damaged.
     HandOver,
     /// The apply stage has skipped entries. They may hold any proposal, so none is safe to propose again.
@@ -439,6 +441,7 @@ impl<R> RaftStage<R> {
             Input::Membership(index, cluster) => self.note_membership(index, &cluster),
             Input::DatabaseDurable { index, conf_state } => self.durable(index, conf_state),
             Input::TransferLeader(to) => self.transfer_to(to),
+            Input::TransferDebt(ticks) => self.set_transfer_debt(ticks),
             Input::HandOver => self.hand_over(),
             Input::Skipped => self.unconfirmed.clear(),
             Input::Unreachable(id) => self.raw.report_unreachable(id),
@@ -762,6 +765,24 @@ mod tests {
     const TICK: Input<u8> = Input::Tick {
         disk_stalled: false,
     };
+
+    #[test]
+    fn a_preferred_member_asks_later_after_many_transfers_in_earlier_runs() {
+        for (debt, expected) in [(0, 30), (1_200, 30), (1_300, 100), (usize::MAX, 600)] {
+            let mut stage = member(1);
+            stage.params.priority = 2;
+            stage.step([Input::TransferDebt(debt)]);
+            let is_request = |it: &Message| it.msg_type() == MessageType::MsgTransferLeader;
+            let asked = (1..1_000).find(|_| {
+                stage
+                    .step([from_leader(3, 2), TICK])
+                    .send
+                    .iter()
+                    .any(is_request)
+            });
+            assert_eq!(asked, Some(expected));
+        }
+    }
 
     #[test]
     fn only_a_returned_proposal_whose_client_waits_is_repeated() {

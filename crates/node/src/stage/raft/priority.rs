@@ -88,6 +88,22 @@ impl<R> RaftStage<R> {
             .is_none_or(|until| *until <= limit)
     }
 
+    /// The ticks until the transfers that this member has asked for are forgotten.
+    pub fn transfer_debt(&self) -> usize {
+        self.priorities
+            .debts
+            .get(&self.params.id)
+            .map_or(0, |until| until.saturating_sub(self.priorities.now))
+    }
+
+    pub(super) fn set_transfer_debt(&mut self, ticks: usize) {
+        // The number comes from the wall clock, which may have been set back.
+        let ticks = ticks.min(TRANSFER_BURST * self.transfer_interval());
+        self.priorities
+            .debts
+            .insert(self.params.id, self.priorities.now + ticks);
+    }
+
     fn count_transfer(&mut self, id: u64) {
         let (now, interval) = (self.priorities.now, self.transfer_interval());
         self.priorities.debts.retain(|_, until| *until > now);

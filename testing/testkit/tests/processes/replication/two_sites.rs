@@ -288,6 +288,11 @@ async fn the_leadership_follows_the_priorities(second: ServerKind) {
     comes_to_lead(&cluster, 1).await;
     cluster.start_all().await;
     comes_to_lead(&cluster, 0).await;
+    let count = cluster.member(0).data_dir().join("member/transfers");
+    eventually("the transfer is counted", WAIT_TIMEOUT, async || {
+        count.exists().then_some(())
+    })
+    .await;
 
     // Only the member with the priority 0 has the whole log.
     cluster.member(1).kill9();

@@ -1,0 +1,31 @@
+//! Keeps the rate of transfers to this member across its restarts. A leader of etcd obeys every request, so only this member can keep
+//! its crash loop from making the leadership flap.
+
+use std::time::{Duration, SystemTime};
+
+use crate::Node;
+use crate::database::record_file;
+
+/// Restores the count of transfers, and records it whenever this member becomes the leader. Ends with the runtime.
+pub async fn run(node: Node) {
+    let (path, tick) = (
+        node.config().member_dir().join("transfers"),
+        node.config().tick,
+    );
+    // The file only delays transfers, so one that is damaged or cannot be written does no harm.
+    let forgotten_at: Option<SystemTime> = record_file::read(node.disk(), &path).ok().flatten();
+    if let Some(left) = forgotten_at.and_then(|time| time.duration_since(SystemTime::now()).ok()) {
+        node.set_transfer_debt(left.div_duration_f64(tick) as usize);
+    }
+    let mut leader = node.status().watch_leader();
+    while leader.changed().await.is_ok() {
+        let left: Duration = tick.mul_f64(node.status().core().transfer_debt as f64);
+        if node.status().is_leader() && !left.is_zero() {
+            let (disk, path) = (node.disk().clone(), path.clone());
+            let _unwritten = tokio::task::spawn_blocking(move || {
+                record_file::write(&disk, &path, &(SystemTime::now() + left), true)
+            })
+            .await;
+        }
+    }
+}
