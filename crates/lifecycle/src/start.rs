@@ -87,6 +87,9 @@ pub enum Obstacle {
     /// The cluster has a witness.
     #[error("a cluster has at most one witness, and {0} is one")]
     SecondWitness(String),
+    /// The operator decides whether the log is lost for good.
+    #[error("the log of the member {0:x} at this peer URL is lost, and --auto-rejoin is false")]
+    LostLog(u64),
     /// The cluster is full.
     #[error("{0}")]
     Spare(String),
@@ -129,6 +132,9 @@ impl Obstacle {
             Obstacle::SecondWitness(_) => {
                 "Remove that witness first, or start this member without the word witness"
             }
+            Obstacle::LostLog(_) => {
+                "Mount the volume of this member. If its data is lost, run etcdctl member remove with that ID, and this member joins. If the quorum is lost too, see docs/disaster-recovery.md"
+            }
             Obstacle::Closed(_) => "Restart the members of the cluster with --join, one at a time",
             Obstacle::Spare(_) => {
                 "Nothing is needed: a spare takes the place of a voter that is dead or has left. To let it vote beside them, run etcdctl cluster resize"
@@ -146,6 +152,7 @@ impl Obstacle {
             _ if !joins => ("start", format!("--auto-rejoin waits: {self}")),
             Obstacle::Spare(reason) => ("spare", reason.clone()),
             Obstacle::Left(reason) => ("left", reason.clone()),
+            Obstacle::LostLog(_) => ("lost", self.to_string()),
             _ => ("join", self.to_string()),
         };
         let way_out = match self {

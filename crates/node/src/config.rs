@@ -105,6 +105,8 @@ pub struct JoinConfig {
     pub size: usize,
     /// Bootstrap without an order.
     pub auto_init: bool,
+    /// Replace the own ID if its log is lost. Only `--auto-rejoin=false` turns this off.
+    pub replaces_lost_id: bool,
 }
 
 impl JoinConfig {

@@ -1,5 +1,6 @@
 //! What a member with `--join` and without a usable log decides when it cannot bootstrap.
 
+use super::admission::newcomer;
 use crate::answer::{Answer, Answers};
 use crate::flags::Flags;
 use crate::start::{self, Directory, Obstacle, Step};
@@ -66,4 +67,27 @@ pub fn decide(flags: &Flags, directory: Directory, all: &Answers) -> Step {
         Err(Obstacle::NoProgram) if is_open => Step::Wait(Obstacle::NoQuorum),
         other => other.unwrap_or_else(Step::Wait),
     }
+}
+
+/// Restricts a step of [`decide`] for `--auto-rejoin=false`: only an operator gives up an ID whose log is lost.
+///
+/// `is_damaged` tells that the directory has lost its log by a fault, and not by a removal.
+pub fn without_auto_rejoin(mut step: Step, is_damaged: bool, answers: &Answers) -> Step {
+    let Step::Rejoin { request, .. } = &mut step else {
+        return step;
+    };
+    let id = request.lost_id;
+    let has_place = answers.values().filter_map(Answer::running).any(|it| {
+        it.cluster
+            .member(id)
+            .is_some_and(|own| own.is_started() || newcomer(&it.cluster) != Some(own))
+    });
+    if has_place {
+        return Step::Wait(Obstacle::LostLog(id));
+    }
+    if is_damaged {
+        // The removal is the way out of that wait, so it does not bar the directory.
+        request.former_id = 0;
+    }
+    step
 }

@@ -188,10 +188,7 @@ impl Start<'_> {
             config.maintenance.auto_rejoin,
             force,
         );
-        if remedy != Remedy::End
-            && is_first
-            && !matches!(&error, StartError::LogFault(reason) if reason == lost_log::REMOVED)
-        {
+        if remedy != Remedy::End && is_first && !is_removal(&error) {
             tracing::error!(%error, "the data directory is damaged; asking the other members");
         }
         match remedy {
@@ -258,10 +255,16 @@ impl Start<'_> {
             }
             listed => survey(self.members, flags.own_urls(), &listed),
         };
-        let step = match joins {
+        let mut step = match joins {
             true => newcomer::decide(&flags, directory, &answers),
             false => start::decide(&flags, directory, &answers),
         };
+        if config.join.as_ref().is_some_and(|it| !it.replaces_lost_id) {
+            let is_damaged = cause
+                .as_ref()
+                .is_some_and(|it| it.is_lost_log() && !is_removal(it));
+            step = newcomer::without_auto_rejoin(step, is_damaged, &answers);
+        }
         if !matches!(step, Step::Rejoin { .. }) {
             config.presence.set_request(None);
         }
@@ -452,6 +455,11 @@ impl Start<'_> {
         }
         Ok(self.waits(&Obstacle::Refused(reasons.join("; "))))
     }
+}
+
+/// Whether the log counts as lost only because the member was removed.
+fn is_removal(error: &StartError) -> bool {
+    matches!(error, StartError::LogFault(reason) if reason == lost_log::REMOVED)
 }
 
 /// The cluster that a step enters. A rejoin changes its membership, so every check of a join comes before that too.

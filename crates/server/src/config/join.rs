@@ -113,6 +113,7 @@ pub(super) fn read(
         seeds,
         size,
         auto_init,
+        replaces_lost_id: values.bool("auto-rejoin") || !values.is_set("auto-rejoin"),
     }))
 }
 

@@ -46,6 +46,7 @@ impl Site {
                 seeds: Vec::new(),
                 size: self.founders,
                 auto_init: false,
+                replaces_lost_id: true,
             });
         }
         self.init()?;

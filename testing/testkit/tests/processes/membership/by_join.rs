@@ -289,6 +289,37 @@ async fn a_spare_replaces_a_dead_voter_and_a_leaver_needs_an_order() {
 }
 
 #[tokio::test]
+async fn without_auto_rejoin_a_lost_log_waits_for_its_volume_or_a_removal() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(3).extra_args(&["--auto-rejoin=false"])).await;
+    let member = cluster.member(2);
+    let aside = member.data_dir().with_extension("aside");
+    for (lost, returns) in [("member", true), ("member", false), ("member/wal", false)] {
+        let members = members_until(&cluster, 0, |_| true).await;
+        let id = members
+            .iter()
+            .find(|it| it.name == member.name())
+            .expect("the member")
+            .id;
+        member.kill9();
+        let lost = member.data_dir().join(lost);
+        std::fs::rename(&lost, &aside).expect("a directory");
+        member.start();
+        says(&cluster, 2, &format!("{id:x} at this peer URL is lost")).await;
+        if returns {
+            std::fs::rename(&aside, &lost).expect("a directory");
+        } else {
+            std::fs::remove_dir_all(&aside).expect("a directory");
+            order(&cluster, 0, &format!("member remove {id:x}")).await;
+        }
+        assert_eq!(vote(&cluster, &[2, 0, 1]).await.contains(&id), returns);
+    }
+    leave(&cluster, 2).await;
+    order(&cluster, 0, "member admit m2").await;
+    vote(&cluster, &[2, 0, 1]).await;
+}
+
+#[tokio::test]
 async fn all_members_move_and_swap_their_addresses() {
     let _shared = beside_others().await;
     let cluster = three_voters(machines(3)).await;
