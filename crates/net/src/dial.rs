@@ -4,6 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
@@ -22,6 +23,32 @@ pub async fn dial(address: &str) -> io::Result<TcpStream> {
     dial_addresses(&resolve(address).await?, None).await
 }
 
+/// Connects to `host:port` at the addresses that a hosts file has `listed` for it, or at those that it resolves to.
+///
+/// An outdated address may accept connections, so neither source is always the first. The choice is random, because turns
+/// could give a periodic caller the same source each time.
+///
+/// # Errors
+/// Both sources have failed, as in [`dial_addresses`].
+pub async fn dial_listed(
+    address: &str,
+    listed: &[SocketAddr],
+    from: Option<IpAddr>,
+) -> io::Result<TcpStream> {
+    let resolved = async { dial_addresses(&resolve(address).await?, from).await };
+    if listed.is_empty() {
+        return resolved.await;
+    }
+    let mut sources = vec![
+        dial_addresses(listed, from).left_future(),
+        resolved.right_future(),
+    ];
+    if getrandom::u32().is_ok_and(|it| it.is_multiple_of(2)) {
+        sources.reverse();
+    }
+    first_to_connect(sources, from).await
+}
+
 /// Connects to the first address that answers. With `from`, connects from this local address, and only to addresses of
 /// its family. The caller limits the time.
 ///
@@ -35,12 +62,22 @@ pub async fn dial_addresses(
     let usable = addresses
         .iter()
         .filter(|to| from.is_none_or(|from| from.is_ipv4() == to.is_ipv4()));
-    let mut untried = alternate_families(usable.copied().collect()).into_iter();
     let local = from.map(|ip| SocketAddr::new(ip, 0));
+    let ordered = alternate_families(usable.copied().collect());
+    let attempts = ordered.into_iter().map(|to| connect(to, local)).collect();
+    first_to_connect(attempts, from).await
+}
+
+/// Starts each attempt when an earlier one fails, or after [`FALLBACK_DELAY`].
+async fn first_to_connect<F: Future<Output = io::Result<TcpStream>>>(
+    untried: Vec<F>,
+    from: Option<IpAddr>,
+) -> io::Result<TcpStream> {
+    let mut untried = untried.into_iter();
     let mut attempts = FuturesUnordered::new();
     let mut failure: Option<io::Error> = None;
     loop {
-        attempts.extend(untried.next().map(|to| connect(to, local)));
+        attempts.extend(untried.next());
         let ended = tokio::select! {
             ended = attempts.next() => ended,
             () = tokio::time::sleep(FALLBACK_DELAY), if untried.len() > 0 => continue,

@@ -8,6 +8,7 @@ mod delegate;
 mod dial;
 mod dns;
 pub mod half_close;
+mod hosts;
 pub mod http1;
 mod listen;
 mod resolv_conf;
@@ -19,7 +20,8 @@ mod stream;
 pub mod url;
 
 pub use address::{join_host_port, split_host_port};
-pub use dial::{dial, dial_addresses};
+pub use dial::{dial, dial_addresses, dial_listed};
+pub use hosts::HostsFile;
 pub use listen::{ListenError, ListenOptions, accept, listen};
 pub use resolve::{first_of_each_family, resolve, resolve_at, resolve_blocking};
 pub use socket::{BoxedIo, Io, Listener, Remote, Socket};

@@ -18,8 +18,8 @@ use tokio::sync::SetOnce;
 
 use crate::address::split_host_port;
 use crate::dns::{QueryError, RecordData, Resolver};
+use crate::hosts::{self, hosts_file};
 
-const HOSTS: &str = "/etc/hosts";
 /// Time limit for the name servers. After that the number is used as an address.
 const DNS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -169,11 +169,6 @@ fn is_number(host: &str) -> bool {
     !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Reads the hosts file. Its comments may have any encoding.
-pub(crate) fn hosts_file() -> String {
-    String::from_utf8_lossy(&std::fs::read(HOSTS).unwrap_or_default()).into_owned()
-}
-
 async fn named_by_number(hosts: &str, resolver: &Resolver, host: &str) -> Vec<IpAddr> {
     let found = tokio::time::timeout(DNS_TIMEOUT, addresses_of(hosts, resolver, host)).await;
     found.ok().and_then(Result::ok).unwrap_or_default()
@@ -185,7 +180,7 @@ async fn addresses_of(
     resolver: &Resolver,
     host: &str,
 ) -> Result<Vec<IpAddr>, QueryError> {
-    let listed = listed(hosts, host);
+    let listed = hosts::addresses(hosts, host);
     if !listed.is_empty() {
         return Ok(listed);
     }
@@ -207,16 +202,6 @@ fn address(data: &RecordData) -> Option<IpAddr> {
         RecordData::Aaaa(aaaa) => Some(IpAddr::V6(aaaa.addr())),
         _ => None,
     }
-}
-
-/// Returns the addresses of a name in a hosts file.
-fn listed(hosts: &str, name: &str) -> Vec<IpAddr> {
-    let lines = hosts.lines().filter_map(|line| {
-        let mut words = line.split('#').next()?.split_whitespace();
-        let address = words.next()?.parse().ok()?;
-        words.any(|word| word == name).then_some(address)
-    });
-    lines.collect()
 }
 
 #[cfg(test)]
@@ -265,10 +250,10 @@ mod tests {
     #[test]
     fn a_hosts_file_may_name_a_host_by_a_number() {
         let hosts = "127.0.0.1 localhost\n10.0.0.7 m7.example 7 # seven\n#10.0.0.8 7\nfd00::7 7\n";
-        let addresses = listed(hosts, "7");
+        let addresses = hosts::addresses(hosts, "7");
         let expected: [IpAddr; 2] = ["10.0.0.7".parse().unwrap(), "fd00::7".parse().unwrap()];
         assert_eq!(addresses, expected);
-        assert!(listed(hosts, "8").is_empty());
+        assert!(hosts::addresses(hosts, "8").is_empty());
         assert!(is_number("7") && !is_number("7a") && !is_number("127.1") && !is_number(""));
     }
 }

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use domain::base::Rtype;
 
 use crate::dns::{RecordData, Resolver};
-use crate::resolve::hosts_file;
+use crate::hosts::{self, hosts_file};
 
 /// Returns all names of an address, or why there are none.
 #[must_use]
@@ -17,7 +17,7 @@ pub fn names_of(
 ) -> Pin<Box<dyn Future<Output = Result<Vec<String>, String>> + Send>> {
     Box::pin(async move {
         let hosts = hosts_file();
-        let listed = listed(&hosts, address);
+        let listed = hosts::names(&hosts, address);
         if !listed.is_empty() {
             return Ok(listed);
         }
@@ -34,16 +34,6 @@ fn host(data: &RecordData) -> Option<String> {
         RecordData::Ptr(pointer) => Some(pointer.ptrdname().to_string()),
         _ => None,
     }
-}
-
-/// Returns the names of an address in a hosts file.
-fn listed(hosts: &str, address: IpAddr) -> Vec<String> {
-    let entries = hosts.lines().filter_map(|line| {
-        let mut words = line.split('#').next()?.split_whitespace();
-        let known: IpAddr = words.next()?.parse().ok()?;
-        (known.to_canonical() == address).then_some(words)
-    });
-    entries.flatten().map(str::to_owned).collect()
 }
 
 /// Returns the DNS name of an address's PTR records.
@@ -69,7 +59,7 @@ mod tests {
     fn every_name_in_the_hosts_file_is_returned() {
         let hosts =
             "127.0.0.1 localhost\n10.0.0.1 m1.example m1 # first\n#10.0.0.1 old\n10.0.0.1\tetcd\n";
-        let names = |address: &str| listed(hosts, address.parse().expect("an address"));
+        let names = |address: &str| hosts::names(hosts, address.parse().expect("an address"));
         assert_eq!(names("10.0.0.1"), ["m1.example", "m1", "etcd"]);
         assert!(names("10.0.0.2").is_empty());
     }

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use ferrite_net::{BoxedIo, Remote, Socket};
+use ferrite_net::{BoxedIo, HostsFile, Remote, Socket};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
@@ -35,6 +35,11 @@ pub struct Dialed {
 pub trait Connector: Send + Sync + 'static {
     /// Connects to the host of `url`, including any handshake. The caller limits the time.
     fn connect<'a>(&'a self, url: &'a PeerUrl) -> BoxFuture<'a, io::Result<Dialed>>;
+
+    /// The addresses that `--peer-hosts-file` lists for the host of a URL.
+    fn listed_addresses(&self, _url: &PeerUrl) -> Vec<SocketAddr> {
+        Vec::new()
+    }
 }
 
 /// Shared handle to the [`Connector`] of a member.
@@ -79,10 +84,12 @@ pub trait Acceptor: Send + Sync + 'static {
 }
 
 /// Connects without TLS.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct PlainConnector {
     /// Local address to connect from. With `None` the operating system chooses it.
     pub from: Option<IpAddr>,
+    /// A source of addresses beside DNS.
+    pub hosts: HostsFile,
 }
 
 impl PlainConnector {
@@ -94,19 +101,23 @@ impl PlainConnector {
         if let Some(path) = url.socket_path() {
             return Ok((Socket::Unix(UnixStream::connect(path).await?), None));
         }
-        let addresses = match url.address {
-            Some(address) => vec![address],
+        let stream = match url.address {
+            Some(address) => ferrite_net::dial_addresses(&[address], self.from).await?,
             None => {
-                ferrite_net::resolve(&ferrite_net::join_host_port(url.host(), url.port())).await?
+                let name = ferrite_net::join_host_port(url.host(), url.port());
+                ferrite_net::dial_listed(&name, &self.listed_addresses(url), self.from).await?
             }
         };
-        let stream = ferrite_net::dial_addresses(&addresses, self.from).await?;
         let address = stream.peer_addr().ok();
         Ok((Socket::Tcp(stream), address))
     }
 }
 
 impl Connector for PlainConnector {
+    fn listed_addresses(&self, url: &PeerUrl) -> Vec<SocketAddr> {
+        self.hosts.addresses(url.host(), url.port())
+    }
+
     fn connect<'a>(&'a self, url: &'a PeerUrl) -> BoxFuture<'a, io::Result<Dialed>> {
         Box::pin(async move {
             if url.is_tls() {

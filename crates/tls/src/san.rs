@@ -65,6 +65,7 @@ impl Matches {
 pub(crate) async fn check_cert_san(
     names: &Names,
     address: IpAddr,
+    hosts_file: &ferrite_net::HostsFile,
     reverse_lookup: ReverseLookup,
 ) -> Result<(), String> {
     let address = address.to_canonical();
@@ -82,20 +83,23 @@ pub(crate) async fn check_cert_san(
     }
     let (wildcards, hosts): (Vec<&String>, Vec<&String>) =
         names.dns.iter().partition(|name| name.starts_with("*."));
+    // An address can have several names. One of them in the certificate is enough.
+    let fits = |found: &String| {
+        let found = found.strip_suffix('.').unwrap_or(found);
+        let mut endings = wildcards.iter().filter_map(|name| name.strip_prefix('*'));
+        hosts.iter().any(|name| *name == found) || endings.any(|ending| found.ends_with(ending))
+    };
+    let listed = hosts_file.names(address);
+    if listed
+        .iter()
+        .any(|it| fits(it) || fits(&it.to_ascii_lowercase()))
+    {
+        return Ok(());
+    }
     let mut why = String::new();
     match reverse_lookup(address).await {
-        Ok(found) => {
-            // An address can have several names. One of them in the certificate is enough.
-            let fits = found.iter().any(|found| {
-                let found = found.strip_suffix('.').unwrap_or(found);
-                let mut endings = wildcards.iter().filter_map(|name| name.strip_prefix('*'));
-                hosts.iter().any(|name| *name == found)
-                    || endings.any(|ending| found.ends_with(ending))
-            });
-            if fits {
-                return Ok(());
-            }
-        }
+        Ok(found) if found.iter().any(fits) => return Ok(()),
+        Ok(_) => {}
         Err(error) => why = format!(" ({error})"),
     }
     // A name whose lookup is slow must not use up the time of the handshake.

@@ -127,6 +127,7 @@ pub struct ServerTls {
     loaded: Mutex<Loaded>,
     crl: Mutex<Crl>,
     reverse_lookup: ReverseLookup,
+    hosts: ferrite_net::HostsFile,
     matches: san::Matches,
 }
 
@@ -162,6 +163,7 @@ impl ServerTls {
             loaded: Mutex::new(Loaded { files, material }),
             crl: Mutex::default(),
             reverse_lookup: san::no_names,
+            hosts: ferrite_net::HostsFile::default(),
             matches: san::Matches::default(),
         };
         tls.config(&Arc::default())?;
@@ -175,6 +177,12 @@ impl ServerTls {
             reverse_lookup,
             ..self
         }
+    }
+
+    /// Sets a file that names the addresses of other members. A match in it needs no lookup.
+    #[must_use]
+    pub fn with_hosts_file(self, hosts: ferrite_net::HostsFile) -> Self {
+        ServerTls { hosts, ..self }
     }
 
     /// The settings from the flags.
@@ -220,7 +228,7 @@ impl ServerTls {
         let certificate = session.peer_certificates().and_then(|all| all.first());
         if let Some(certificate) = certificate {
             let names = Certificate::names_in(certificate);
-            let check = san::check_cert_san(&names, remote, self.reverse_lookup);
+            let check = san::check_cert_san(&names, remote, &self.hosts, self.reverse_lookup);
             let checked = self
                 .matches
                 .check((remote, certificate.to_vec()), check)

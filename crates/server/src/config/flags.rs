@@ -435,6 +435,13 @@ pub const FLAGS: &[Flag] = &[
         "Only in Ferrite, for test clusters: with --join, form a cluster without etcdctl cluster init. Members whose volumes are late, or which are cut off, then form a second, empty cluster and accept writes.",
     ),
     flag(
+        "peer-hosts-file",
+        Kind::Text,
+        "",
+        CLUSTERING,
+        "Only in Ferrite: a file in the format of /etc/hosts with addresses of other members, which are tried beside those from DNS. It is read for each connection, and may be missing.",
+    ),
+    flag(
         "leader-priority",
         Kind::Uint32,
         "1",
@@ -446,7 +453,7 @@ pub const FLAGS: &[Flag] = &[
         Kind::Bool,
         "false",
         CLUSTERING,
-        "Only in Ferrite: if this member has lost its log or its whole data directory, get a new ID from the leader and join again. A first start then waits for all members.",
+        "Only in Ferrite: if this member has lost its log or its whole data directory, get a new ID from the leader and join again. A first start then waits for all members. With --join, the default is true.",
     ),
     flag(
         "auto-repair",

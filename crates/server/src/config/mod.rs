@@ -30,6 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_auth::password;
+use ferrite_net::HostsFile;
 use ferrite_node::background::versions;
 use ferrite_node::config::Retention;
 use ferrite_node::{Config as NodeConfig, MaintenanceConfig};
@@ -83,6 +84,8 @@ pub struct Config {
     pub http_settings: Arc<http::HttpSettings>,
     /// With [`Feature::SetMemberLocalAddr`], the local address of connections to other members.
     pub local_address: Option<IpAddr>,
+    /// `--peer-hosts-file`.
+    pub peer_hosts: HostsFile,
     /// Duration from which unary calls are logged as slow.
     pub warn_unary: Duration,
     /// `--metrics`: how detailed the metrics are.
@@ -214,6 +217,7 @@ pub fn read(
         listen: urls.listen,
         http_settings: Arc::new(http::read(values)),
         local_address,
+        peer_hosts: HostsFile::at(values.text("peer-hosts-file")),
         warn_unary: values.duration("warning-unary-request-duration"),
         metrics: values.text("metrics").to_owned(),
         watch_progress_interval,

@@ -1,11 +1,11 @@
 //! This member's TLS settings: builds them from flags, creates self-signed certificates and secures connections
 //! between members.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
-use ferrite_net::{Remote, Socket};
+use ferrite_net::{HostsFile, Remote, Socket};
 use ferrite_peer::{
     Acceptor, BoxFuture, BoxedIo, Connector, Dialed, Dialer, PeerUrl, PlainAcceptor,
     PlainConnector, RejectedConnection,
@@ -110,6 +110,7 @@ pub fn peer_acceptor(
     url: &Url,
     address: &str,
     info: &TlsInfo,
+    hosts: &HostsFile,
 ) -> Result<Arc<dyn Acceptor>, String> {
     if !url.is_encrypted() {
         return Ok(Arc::new(PlainAcceptor));
@@ -120,7 +121,9 @@ pub fn peer_acceptor(
         ));
     }
     let tls = ServerTls::new(info, &[PEER_PROTOCOL]).map_err(|error| error.to_string())?;
-    let tls = tls.with_reverse_lookup(ferrite_net::reverse::names_of);
+    let tls = tls
+        .with_reverse_lookup(ferrite_net::reverse::names_of)
+        .with_hosts_file(hosts.clone());
     Ok(Arc::new(TlsAcceptor(tls)))
 }
 
@@ -128,9 +131,13 @@ pub fn peer_acceptor(
 ///
 /// # Errors
 /// Fails with etcd's message if the certificates are invalid.
-pub fn peer_dialer(info: &TlsInfo, from: Option<IpAddr>) -> Result<Dialer, String> {
+pub fn peer_dialer(
+    info: &TlsInfo,
+    from: Option<IpAddr>,
+    hosts: HostsFile,
+) -> Result<Dialer, String> {
     let tls = ClientTls::new(info, &[]).map_err(|error| error.to_string())?;
-    let plain = PlainConnector { from };
+    let plain = PlainConnector { from, hosts };
     Ok(Dialer(Arc::new(TlsConnector { tls, plain })))
 }
 
@@ -167,6 +174,10 @@ struct TlsConnector {
 }
 
 impl Connector for TlsConnector {
+    fn listed_addresses(&self, url: &PeerUrl) -> Vec<SocketAddr> {
+        self.plain.listed_addresses(url)
+    }
+
     fn connect<'a>(&'a self, url: &'a PeerUrl) -> BoxFuture<'a, std::io::Result<Dialed>> {
         if !url.is_tls() {
             return self.plain.connect(url);

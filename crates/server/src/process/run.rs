@@ -97,7 +97,8 @@ async fn run_member(config: &Config) -> Result<Outcome, RunError> {
         number = signals.recv() => return Ok(Outcome::Signal(number)),
     };
     node_config.dialer =
-        tls::peer_dialer(&dialed_tls, config.local_address).map_err(RunError::Listen)?;
+        tls::peer_dialer(&dialed_tls, config.local_address, config.peer_hosts.clone())
+            .map_err(RunError::Listen)?;
     let tracer = config.tracing.as_ref().map(Tracer::start);
     let tracer = tracer.transpose().map_err(RunError::Runtime)?;
     if tracer.is_some() {
@@ -236,8 +237,13 @@ fn bind_ports(config: &Config, subjects: &SignalTargets) -> Result<Ports, RunErr
         .tls
         .for_peers(data_dir, &config.listen_peer)
         .map_err(own("failed to get peer self-signed certs"))?;
-    let peer_ports = peer_port::bind_all(&config.listen_peer, config.listen.sockets, &peer_tls)
-        .map_err(RunError::Listen)?;
+    let peer_ports = peer_port::bind_all(
+        &config.listen_peer,
+        config.listen.sockets,
+        &peer_tls,
+        &config.peer_hosts,
+    )
+    .map_err(RunError::Listen)?;
     tracing::info!("listen-client-urls" = ?urls(&config.listen_client), "configuring client listeners");
     let client_tls = config
         .tls

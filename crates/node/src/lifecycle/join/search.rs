@@ -1,13 +1,16 @@
 //! Runs a [`Search`] on the network. Each question is sent as soon as its URL is known, so that silent addresses cost one timeout.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
 
 use ferrite_lifecycle::answer::{Answer, Answers};
 use ferrite_lifecycle::join::search::{Scope, Search};
 use ferrite_net::{join_host_port, srv};
 use ferrite_peer::PeerUrl;
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{self, BoxStream, FuturesUnordered, SelectAll};
 use futures_util::{FutureExt as _, StreamExt as _};
+use tokio::sync::Notify;
 
 use crate::Config;
 use crate::background::versions::MEMBER_REQUEST_TIMEOUT;
@@ -16,23 +19,23 @@ use crate::lifecycle::questions::{ask_one, client};
 
 /// Most addresses of one name that are asked.
 const ADDRESSES_MAX: usize = 64;
+/// Time that is left to one source of addresses once an address from the other has answered for the name.
+const GRACE: Duration = Duration::from_millis(300);
 
 enum Event {
     /// A seed stands for these URLs.
     Urls(Vec<String>),
-    /// The host of this URL has these addresses.
-    Addresses(PeerUrl, Vec<SocketAddr>),
     SeedAnswer(String, Answer),
     Answer(String, Answer),
 }
 
 /// Asks at the addresses of `--join` and at the URLs of `search`, and then at those that the answers name.
 pub(crate) async fn run(config: &Config, mut search: Search) -> Answers {
-    let mut running = FuturesUnordered::new();
+    let mut running = SelectAll::new();
     for seed in config.join.iter().flat_map(|join| &join.seeds) {
         match PeerUrl::parse(&seed.url) {
             Ok(url) if url.socket_path().is_none() && !is_address(&url) => {
-                running.push(look_up(seed, url).boxed())
+                running.push(ask_name(config, seed, url))
             }
             _ => search.add([seed.url.clone()], Scope::Any),
         }
@@ -44,6 +47,7 @@ pub(crate) async fn run(config: &Config, mut search: Search) -> Answers {
                     let answer = ask(config, &url, scope, None).await;
                     Event::Answer(url, answer)
                 }
+                .into_stream()
                 .boxed(),
             );
         }
@@ -53,14 +57,6 @@ pub(crate) async fn run(config: &Config, mut search: Search) -> Answers {
         match running.next().await {
             None => return search.finish(),
             Some(Event::Urls(urls)) => search.add(urls, Scope::Any),
-            Some(Event::Addresses(url, addresses)) => {
-                running.extend(
-                    addresses
-                        .into_iter()
-                        .take(ADDRESSES_MAX)
-                        .map(|address| ask_at(config, url.clone(), address).boxed()),
-                );
-            }
             Some(Event::SeedAnswer(url, answer)) => search.record_seed(url, answer),
             Some(Event::Answer(url, answer)) => search.record(url, answer),
         }
@@ -78,7 +74,67 @@ fn with_host(url: &PeerUrl, host_port: impl std::fmt::Display) -> String {
     )
 }
 
-async fn look_up(seed: &Seed, url: PeerUrl) -> Event {
+/// Asks at the addresses that `--peer-hosts-file` and DNS have for a name.
+fn ask_name<'a>(config: &'a Config, seed: &'a Seed, url: PeerUrl) -> BoxStream<'a, Event> {
+    let listed = config.dialer.0.listed_addresses(&url);
+    let by_file = ask_each(config, &url, &listed);
+    let by_dns = async move {
+        match look_up(seed, &url).await {
+            Lookup::Addresses(mut addresses) => {
+                addresses.retain(|it| !listed.contains(it));
+                ask_each(config, &url, &addresses)
+            }
+            Lookup::Ended(event) => stream::iter([event]).boxed(),
+        }
+    };
+    let limited = |events: BoxStream<'a, Event>, own: Arc<Notify>, other: Arc<Notify>| {
+        let end = other.notified_owned().then(|()| tokio::time::sleep(GRACE));
+        events.take_until(end).inspect(move |event| {
+            if matches!(event, Event::SeedAnswer(_, answer) if stands_for(config, seed, answer)) {
+                own.notify_one();
+            }
+        })
+    };
+    let (file_answered, dns_answered) = (Arc::default(), Arc::default());
+    stream::select(
+        limited(
+            by_file,
+            Arc::clone(&file_answered),
+            Arc::clone(&dns_answered),
+        ),
+        limited(by_dns.flatten_stream().boxed(), dns_answered, file_answered),
+    )
+    .boxed()
+}
+
+/// Whether an answer is enough for a seed. Under a name that members share, the own answer leads to no other member.
+fn stands_for(config: &Config, seed: &Seed, answer: &Answer) -> bool {
+    match answer.joiner() {
+        Some(it) if it.peer_urls == config.peer_urls => it.peer_urls.contains(&seed.url),
+        _ => !matches!(answer, Answer::Silent(_)),
+    }
+}
+
+fn ask_each<'a>(
+    config: &'a Config,
+    url: &PeerUrl,
+    addresses: &[SocketAddr],
+) -> BoxStream<'a, Event> {
+    let questions = addresses
+        .iter()
+        .take(ADDRESSES_MAX)
+        .map(|address| ask_at(config, url.clone(), *address));
+    questions.collect::<FuturesUnordered<_>>().boxed()
+}
+
+/// What DNS says about a seed.
+enum Lookup {
+    Addresses(Vec<SocketAddr>),
+    /// The name has SRV records, or is unknown.
+    Ended(Event),
+}
+
+async fn look_up(seed: &Seed, url: &PeerUrl) -> Lookup {
     let lookup = async {
         if seed.may_have_srv
             && let Ok(records) = srv::lookup(
@@ -90,23 +146,23 @@ async fn look_up(seed: &Seed, url: PeerUrl) -> Event {
         {
             let urls = records.iter().map(|it| {
                 with_host(
-                    &url,
+                    url,
                     join_host_port(it.target.trim_end_matches('.'), it.port),
                 )
             });
-            return Ok(Event::Urls(urls.collect()));
+            return Ok(Lookup::Ended(Event::Urls(urls.collect())));
         }
         let addresses = ferrite_net::resolve(&join_host_port(url.host(), url.port())).await?;
-        Ok(Event::Addresses(url, addresses))
+        Ok(Lookup::Addresses(addresses))
     };
-    let found: std::io::Result<Event> = tokio::time::timeout(MEMBER_REQUEST_TIMEOUT, lookup)
+    let found: std::io::Result<Lookup> = tokio::time::timeout(MEMBER_REQUEST_TIMEOUT, lookup)
         .await
         .unwrap_or_else(|late| Err(late.into()));
     found.unwrap_or_else(|error| {
-        Event::SeedAnswer(
+        Lookup::Ended(Event::SeedAnswer(
             format!("--join={}", seed.url),
             Answer::Silent(error.to_string()),
-        )
+        ))
     })
 }
 

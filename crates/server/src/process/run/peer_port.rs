@@ -42,11 +42,12 @@ pub fn bind_all(
     urls: &[Url],
     options: SocketOptions,
     info: &TlsInfo,
+    hosts: &ferrite_net::HostsFile,
 ) -> Result<Vec<PeerEndpoint>, String> {
     let bind = |url: &Url| {
         let (listener, address) = bind_url(url, urls, options)?;
         Ok(PeerEndpoint {
-            acceptor: tls::peer_acceptor(url, &address, info)?,
+            acceptor: tls::peer_acceptor(url, &address, info, hosts)?,
             listener,
             address,
         })

@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 use std::path::Path;
 
 use ferrite_testkit::{
-    NameServer, Outcome, Ports, TestProcess, WAIT_TIMEOUT, ferrite_program, run,
+    CertParams, NameServer, Outcome, Pki, Ports, TestProcess, WAIT_TIMEOUT, ferrite_program, run,
 };
 use tempfile::TempDir;
 
@@ -307,4 +307,50 @@ async fn self_signed_certificates_name_the_listen_addresses() {
             "--endpoints=https://{address} --cacert={dir}/{certificates}/cert.pem put k v"
         ));
     }
+}
+
+/// Starts `m2.test` and `m3.test` with peer certificates, and waits for a write. Both run at `127.0.0.1`.
+async fn join_with_hosts_file(machine: &Machine, listed: &str) {
+    let pki = Pki::new(machine.dir.path(), "ca");
+    let file = pki.path("peers");
+    let mut members = Vec::new();
+    for n in [2, 3] {
+        let name = format!("m{n}");
+        let files = pki.issue(&name, &CertParams::hosts(&[&format!("{name}.test")]));
+        let flags = format!(
+            "{} --listen-client-urls=http://127.0.0.1:{n}379 --listen-peer-urls=https://127.0.0.1:{n}380
+            --initial-advertise-peer-urls=https://{name}.test:{n}380 --peer-hosts-file={file}
+            --peer-cert-file={} --peer-key-file={} --peer-trusted-ca-file={}
+            --join=m2.test:2380,m3.test:3380 --cluster-size=2 --auto-init",
+            machine.identity(&name),
+            files.cert,
+            files.key,
+            pki.ca()
+        );
+        // The first member begins without the file.
+        let awaited = if n == 2 { "empty members" } else { READY };
+        members.push(machine.etcd(&name, &flags, &[], awaited).await);
+        std::fs::write(&file, listed).expect("a file");
+    }
+    machine.etcdctl("--endpoints=127.0.0.1:3379 put k v");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn a_peer_hosts_file_outranks_outdated_and_silent_dns() {
+    let _turn = beside_others().await;
+    let resolv_conf = "nameserver 10.39.0.2\noptions timeout:30\n";
+    let machine = Machine::new("10.39.0.2 m2.test\n", resolv_conf).await;
+    let listed = "\u{feff}127.0.0.1\tM2.Test # one\r\nnonsense\r\n127.0.0.1 other m3.test.\r\n";
+    join_with_hosts_file(&machine, listed).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn an_outdated_peer_hosts_file_does_not_hide_dns() {
+    let _turn = beside_others().await;
+    let machine = Machine::new("127.0.0.1 m2.test m3.test\n", "").await;
+    let flags = "gateway start --listen-addr=127.0.0.9:3380 --endpoints=127.0.0.1:1";
+    let _accepts = machine.etcd("gateway", flags, &[], "ready to proxy").await;
+    join_with_hosts_file(&machine, "10.39.0.2 m2.test\n127.0.0.9 m3.test\n").await;
 }
