@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use ferrite_lifecycle::answer::Plan;
 use ferrite_lifecycle::join::health::Health;
 use ferrite_lifecycle::join::moves::Routes;
+use ferrite_lifecycle::join::newcomer::Replacement;
 use ferrite_lifecycle::orders::Orders;
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +27,10 @@ pub struct JoinState {
     pub record: Record,
     /// The member had a leader when the last round began.
     pub had_leader: bool,
+    /// What the last round of a running member has shown of a cluster that was recovered from its own.
+    pub replacement: Replacement,
+    /// The last round of a starting member has shown [`rivals`](ferrite_lifecycle::join::newcomer::rivals).
+    pub sees_rivals: bool,
     /// The URL of the last caller with another `--join`.
     pub other_caller: Option<String>,
     /// The routes to members.
@@ -38,6 +43,17 @@ pub struct JoinState {
     pub now: Duration,
     /// By name: the processes outside the membership that ask this member for an ID.
     pub outsiders: BTreeMap<String, Outsider>,
+}
+
+impl JoinState {
+    /// Whether this member stays away from its cluster, because writes to one that was replaced would be lost.
+    pub fn is_replaced(&self) -> bool {
+        self.record.replaced_at.is_some()
+            || matches!(
+                self.replacement,
+                Replacement::Suspected | Replacement::Confirmed
+            )
+    }
 }
 
 /// What a member keeps on disk.

@@ -17,8 +17,57 @@ pub fn recovered_at(cluster_id: u64, answers: &Answers) -> Option<&String> {
         .map(|(url, _)| url)
 }
 
-/// Decides the next step, which is to join, to ask for an ID, or to wait.
-pub fn decide(flags: &Flags, directory: Directory, all: &Answers) -> Step {
+/// Whether a member of the cluster with this ID states that it has a leader. Such a cluster was not lost.
+pub fn has_leader(cluster_id: u64, answers: &Answers) -> bool {
+    answers
+        .values()
+        .filter_map(Answer::running)
+        .any(|it| it.cluster.id == cluster_id && it.role().is_some_and(|it| it.leader.is_some()))
+}
+
+/// Whether a recovered cluster replaces that of a running member.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Replacement {
+    /// None is in sight. Only in this state may a search end at the first sign of one.
+    #[default]
+    Unseen,
+    /// One is in sight, and the own cluster has a leader.
+    Refuted,
+    /// One is in sight, and no leader. The member closes its routes.
+    Suspected,
+    /// A further, full round has shown the same. The member records that for good.
+    Confirmed,
+}
+
+impl Replacement {
+    /// The state after a round.
+    #[must_use]
+    pub fn next(self, sees_recovered: bool, has_leader: bool) -> Replacement {
+        match self {
+            _ if !sees_recovered => Replacement::Unseen,
+            _ if has_leader => Replacement::Refuted,
+            Replacement::Unseen | Replacement::Refuted => Replacement::Suspected,
+            Replacement::Suspected | Replacement::Confirmed => Replacement::Confirmed,
+        }
+    }
+}
+
+/// Returns a URL of a cluster with a leader, and a URL of one that was recovered from it, as in a rehearsal.
+///
+/// `were_rivals` is the result of the last round. It stands in for the leader, so that an election decides nothing.
+pub fn rivals(answers: &Answers, were_rivals: bool) -> Option<(&String, &String)> {
+    answers.iter().find_map(|(url, it)| {
+        let id = it.cluster_id()?;
+        let recovered = recovered_at(id, answers)?;
+        (were_rivals || has_leader(id, answers)).then_some((url, recovered))
+    })
+}
+
+/// Decides the next step, which is to join, to ask for an ID, or to wait. For `were_rivals`, see [`rivals`].
+pub fn decide(flags: &Flags, directory: Directory, all: &Answers, were_rivals: bool) -> Step {
+    if let Some((old, recovered)) = rivals(all, were_rivals) {
+        return Step::Wait(Obstacle::TwoHistories(old.clone(), recovered.clone()));
+    }
     let mut answers = all.clone();
     answers.retain(|_, it| {
         it.cluster_id()

@@ -256,7 +256,10 @@ impl Start<'_> {
             listed => survey(self.members, flags.own_urls(), &listed),
         };
         let mut step = match joins {
-            true => newcomer::decide(&flags, directory, &answers),
+            true => {
+                let were_rivals = config.presence.join.lock().sees_rivals;
+                newcomer::decide(&flags, directory, &answers, were_rivals)
+            }
             false => start::decide(&flags, directory, &answers),
         };
         if config.join.as_ref().is_some_and(|it| !it.replaces_lost_id) {

@@ -234,7 +234,9 @@ impl WitnessNode {
     fn tick(&self, reported: &mut (u64, bool)) {
         let mut stage = self.stage.lock();
         stage.core.tick(self.connected().collect());
-        self.config().presence.set_wait(Topic::Quorum, stage.wait());
+        let presence = &self.config().presence;
+        let wait = stage.wait().filter(|_| !presence.join.lock().is_replaced());
+        presence.set_wait(Topic::Quorum, wait);
         let (leader, has_one_copy) = (stage.core.leader(), stage.core.record().has_one_copy);
         let before = std::mem::replace(reported, (leader, has_one_copy));
         match leader {

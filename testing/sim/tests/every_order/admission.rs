@@ -222,6 +222,7 @@ impl Admissions {
                 &Flags::of_joiner(&format!("m{at}"), &urls(machine.address)),
                 directory,
                 answers,
+                false,
             ) {
                 Step::Join(_, own) => {
                     require(machine.left_as.is_none(), at, "returns without an order")?;

@@ -8,7 +8,7 @@ use ferrite_lifecycle::answer::{Answer, Answers, Request};
 use ferrite_lifecycle::join::admission::{Admission, Refusal, newcomer};
 use ferrite_lifecycle::join::departure;
 use ferrite_lifecycle::join::moves::{Moves, closed_routes, is_misplaced};
-use ferrite_lifecycle::join::newcomer::recovered_at;
+use ferrite_lifecycle::join::newcomer::{Replacement, has_leader, recovered_at};
 use ferrite_lifecycle::join::search::{Scope, Search};
 use ferrite_lifecycle::rejoin::{self, Facts, Step};
 use ferrite_lifecycle::succession::{real_urls, returning_voter};
@@ -51,7 +51,8 @@ pub fn search(config: &Config, seen: &Observation) -> Search {
     let mut state = config.presence.join.lock();
     state.had_leader = seen.leader != 0;
     // An election is quicker than a silent address.
-    search.unless_recovered = Some(seen.cluster.id).filter(|_| !state.had_leader);
+    search.unless_recovered = Some(seen.cluster.id)
+        .filter(|_| !state.had_leader && state.replacement == Replacement::Unseen);
     let listed = seen.cluster.members.values().flat_map(real_urls);
     search.add(
         listed.chain(state.routes.values().flatten().cloned()),
@@ -187,16 +188,15 @@ impl Round {
         })
     }
 
-    /// Whether this member stays away from its cluster for good, because writes to one that was replaced would be lost. A cluster
-    /// with a leader was not lost.
-    fn is_replaced(&self) -> bool {
-        let state = self.config.presence.join.lock();
-        state.record.replaced_at.is_some() || (self.recovered_at.is_some() && !state.had_leader)
-    }
-
     /// Remembers the routes and the health. The answers must be those of a [`search`].
     pub fn remember(&self) {
-        let routes = match self.is_replaced() {
+        let is_replaced = {
+            let mut state = self.config.presence.join.lock();
+            let is_led = state.had_leader || has_leader(self.seen.cluster.id, &self.answers);
+            state.replacement = state.replacement.next(self.recovered_at.is_some(), is_led);
+            state.is_replaced()
+        };
+        let routes = match is_replaced {
             true => closed_routes(&self.seen.cluster),
             false => self.with_moves(|it| it.next_routes()),
         };
@@ -220,7 +220,8 @@ impl Round {
         let (orders, size) = self.with_admission(|it| (it.orders(), it.size()));
         let joiners = self.with_moves(|it| it.next_joiners());
         self.config.presence.join.lock().size = Some(size);
-        let replaced_at = self.recovered_at.clone().filter(|_| self.is_replaced());
+        let is_confirmed = self.config.presence.join.lock().replacement == Replacement::Confirmed;
+        let replaced_at = self.recovered_at.clone().filter(|_| is_confirmed);
         orders_file::update(disk, &self.config, |record| {
             record.replaced_at = replaced_at.or(record.replaced_at.take());
             record.orders.merge(&orders);

@@ -4,6 +4,7 @@ use ferrite_lifecycle::answer::{Answers, Plan, Starting};
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::join::bootstrap::{self, Step};
 use ferrite_lifecycle::join::moves::{closed_routes, first_routes};
+use ferrite_lifecycle::join::newcomer::rivals;
 use ferrite_membership::Cluster;
 
 use super::{Attempt, Start};
@@ -26,9 +27,16 @@ impl Start<'_> {
     /// Asks all members in reach.
     pub(super) fn search(&self, identity: Option<Identity>) -> Answers {
         let answers = self.members.search(self.config.search(identity));
-        self.config
-            .presence
-            .note_answers(&answers, identity.map(|it| it.cluster_id));
+        let presence = &self.config.presence;
+        let mut state = presence.join.lock();
+        let rival =
+            rivals(&answers, state.sees_rivals).and_then(|(_, url)| answers.get(url)?.cluster_id());
+        state.sees_rivals = rival.is_some();
+        drop(state);
+        // Members of the old cluster would follow this one to the recovered cluster, and stop at their next election.
+        let mut published = answers.clone();
+        published.retain(|_, it| rival.is_none() || it.cluster_id() != rival);
+        presence.note_answers(&published, identity.map(|it| it.cluster_id));
         answers
     }
 

@@ -462,12 +462,49 @@ async fn only_empty_members_join_a_recovered_cluster() {
         .member(2)
         .start_as_with(Ferrite, &["--join", &new_url()]);
     says(&cluster, 2, "etcdutl recover has replaced").await;
+    says(&cluster, 2, "no leader for").await;
+    assert!(!cluster.member(2).log_contains("use etcdutl recover"));
     assert!(
         etcdctl(&cluster, 1, "get key --consistency=s")
             .await
             .stdout
             .starts_with("key\n")
     );
+}
+
+#[tokio::test]
+async fn a_rehearsed_recovery_takes_no_spare_and_stops_no_member() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(Cluster::builder().members(5)).await;
+    start(&cluster, &[3], &[]);
+    says(&cluster, 3, "admits 3 voters").await;
+    let [original, copy] = [2, 4].map(|index| cluster.member(index));
+    original.terminate().await;
+    let arguments = ["-aT".as_ref(), original.data_dir(), copy.data_dir()];
+    assert_eq!(run("cp".as_ref(), &arguments, WAIT_TIMEOUT).code(), Some(0));
+    original.start();
+    let arguments = ["recover".as_ref(), "--data-dir".as_ref(), copy.data_dir()];
+    assert_eq!(
+        run(&ferrite_program("etcdutl"), &arguments, WAIT_TIMEOUT).code(),
+        Some(0)
+    );
+
+    // Outside `--join`, the copy does not disturb an election.
+    start_at(&cluster, 4, &new_url(), &[]);
+    says(&cluster, 3, "different histories").await;
+    (1..3).for_each(|index| cluster.member(index).kill9());
+    says(&cluster, 0, "no leader for").await;
+    start(&cluster, &[1], &[]);
+    put_until_accepted(&cluster.client(1), "key").await;
+
+    // Inside, it does not keep a member from a cluster with a leader.
+    copy.kill9();
+    start(&cluster, &[4], &[]);
+    says(&cluster, 0, "etcdutl recover has replaced").await;
+    original.start();
+    says(&cluster, 2, "etcdutl recover has replaced").await;
+    put_until_accepted(&cluster.client(2), "key").await;
+    assert_eq!(members_until(&cluster, 4, |_| true).await.len(), 1);
 }
 
 async fn takes_the_flag_beside(etcd: ServerKind) {
