@@ -69,7 +69,9 @@ fn has_one_copy(
 
 fn of_witness(witness: &Witness, found: &mut Vec<String>) {
     let name = &witness.name;
-    if witness.is_away() {
+    if witness.is_false {
+        found.push(format!("another program runs under the ID of the witness {name}, and counts for no quorum: stop it, and give that machine a new ID"));
+    } else if witness.is_away() {
         found.push(format!("the witness {name} is not connected: check that it runs, and the network between the peer URLs"));
     } else if !witness.cut_off_from.is_empty() {
         found.push(format!(

@@ -33,6 +33,7 @@ pub struct Report {
     pub has_leader: bool,
     /// Whether writes have one copy. Only a witness and a leader of Ferrite know.
     pub has_one_copy: bool,
+    has_false_witness: bool,
     active_peers: Vec<u64>,
 }
 
@@ -44,6 +45,8 @@ impl Report {
             has_leader: flag("etcd_server_has_leader")?,
             is_witness: flag("ferrite_is_witness") == Some(true),
             has_one_copy: flag("ferrite_writes_have_one_copy") == Some(true),
+            has_false_witness: metrics::lines(page, "ferrite_member_waiting")
+                .any(|(labels, _)| metrics::label(labels, "state").as_deref() == Some("witness")),
             active_peers: metrics::lines(page, "etcd_network_active_peers")
                 .filter(|(_, value)| *value > 0.0)
                 .filter_map(|(labels, _)| metrics::label(labels, "Remote"))
@@ -72,6 +75,8 @@ pub struct Witness {
     pub is_connected: Option<bool>,
     /// The members that do not reach it.
     pub cut_off_from: Vec<String>,
+    /// Whether a member reports another program under its ID.
+    pub is_false: bool,
     /// Whether a metric says that writes have one copy.
     pub has_one_copy: bool,
 }
@@ -93,6 +98,7 @@ impl Witness {
         let reaches = report.active_peers.contains(&self.id);
         self.is_connected = self.is_connected.max(Some(reaches));
         self.has_one_copy |= report.has_one_copy;
+        self.is_false |= report.has_false_witness;
         if !reaches {
             self.cut_off_from.push(member.to_owned());
         }
@@ -106,6 +112,7 @@ impl Witness {
     /// Its state, to follow "is".
     pub fn state(&self) -> &'static str {
         match self.is_connected {
+            _ if self.is_false => "replaced by another program",
             Some(true) => "connected",
             Some(false) => "not connected",
             None => "in an unknown state, because no member shows its metrics",

@@ -23,6 +23,16 @@ impl Wait {
         }
     }
 
+    /// The wait of a member that gets messages of another program under the ID of the witness. `etcdctl` knows its state.
+    pub fn false_witness() -> Wait {
+        Wait {
+            state: "witness",
+            reason: "another program runs under the ID of the witness, and counts for no quorum"
+                .into(),
+            way_out: "Stop it, and give that machine a new ID; see docs/two-sites.md",
+        }
+    }
+
     /// The wait of a cluster whose witness refuses its vote to this member.
     pub fn behind_witness(member: &str) -> Wait {
         Wait {

@@ -120,13 +120,8 @@ pub async fn log_missing_leader(node: Node) {
         tokio::time::sleep(LEADERLESS_POLL).await;
         let now = tokio::time::Instant::now();
         let wait = match node.status().leader() {
-            _ if node.status().core().leadership.has_false_witness => Some(Wait {
-                state: "quorum",
-                reason:
-                    "another program runs under the ID of the witness, and counts for no quorum"
-                        .into(),
-                way_out: "Stop it, and give that machine a new ID; see docs/two-sites.md",
-            }),
+            // A second recovery is no way out for such a member.
+            _ if node.config().presence.join.lock().is_replaced() => None,
             0 if node.status().core().leadership.is_behind_witness => {
                 Some(Wait::behind_witness("this member"))
             }
@@ -140,6 +135,8 @@ pub async fn log_missing_leader(node: Node) {
                 .is_removal_held
                 .then(Wait::removal_of_only_copy),
         };
+        let has_false_witness = node.status().core().leadership.has_false_witness;
+        let wait = wait.or_else(|| has_false_witness.then(Wait::false_witness));
         node.config().presence.set_wait(Topic::Quorum, wait);
         if node.status().leader() != 0 {
             since = now;

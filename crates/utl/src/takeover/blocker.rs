@@ -27,6 +27,10 @@ pub enum Blocker {
     NoSuchMember(String),
     /// The member to replace is a witness.
     Witness(String),
+    /// Another program answers at the peer URLs of a witness.
+    FalseWitness(String),
+    /// A witness answers, and has no link to a member that would need it.
+    WitnessCutOff { who: String, from: String },
     /// Without the member, the remaining voters have no quorum.
     Quorum { voters: usize },
     /// A member runs a version that is too old.
@@ -67,6 +71,7 @@ impl Blocker {
                 }
                 | Self::NoSuchMember(_)
                 | Self::Witness(_)
+                | Self::FalseWitness(_)
                 | Self::Quorum { .. }
                 | Self::TooOld { .. }
                 | Self::AlreadyReplaced { .. }
@@ -110,6 +115,14 @@ impl fmt::Display for Blocker {
             Self::Witness(who) => write!(
                 f,
                 "member {who} is a witness, which has no data and always runs Ferrite: see docs/two-sites.md"
+            ),
+            Self::FalseWitness(who) => write!(
+                f,
+                "another program runs under the ID of the witness {who}: stop it, and give that machine a new ID. See docs/two-sites.md"
+            ),
+            Self::WitnessCutOff { who, from } => write!(
+                f,
+                "the witness {who} is not connected to member {from}, so the step would leave no quorum: check the network between their peer URLs"
             ),
             Self::Quorum { voters } => write!(
                 f,

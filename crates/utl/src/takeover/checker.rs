@@ -57,6 +57,8 @@ pub fn health(observed: &ClusterStatus) -> Vec<Blocker> {
             }
         }
     }
+    let false_witnesses = observed.witnesses.iter().filter(|it| it.links.is_none());
+    reasons.extend(false_witnesses.map(|it| Blocker::FalseWitness(it.title())));
     reasons.extend(observed.alarms.iter().cloned().map(Blocker::Alarm));
     let Some((_, first)) = answers(observed).next() else {
         return reasons;
@@ -97,18 +99,23 @@ pub fn check_quorum_without(observed: &ClusterStatus, id: u64) -> Vec<Blocker> {
         + witnesses().count();
     let silent: Vec<Blocker> = witnesses()
         .filter_map(|witness| {
+            let who = witness.title();
+            if let Some(why) = witness.error.clone() {
+                return Some(Blocker::PeerPort {
+                    what: "whether the witness keeps the quorum",
+                    who,
+                    why,
+                });
+            }
+            // `health` reports another program.
+            let links = witness.links.as_ref()?;
             let cut_off = observed
                 .members
                 .iter()
-                .find(|it| it.id != id && !it.learner && !witness.links.contains(&it.id));
-            let cut_off = cut_off.map(|it| super::peers::PeerPortError {
-                why: format!("no witness there is connected to {}", it.name),
-                lasting: false,
-            });
-            Some(Blocker::PeerPort {
-                what: "whether the witness keeps the quorum",
-                who: witness.title(),
-                why: witness.error.clone().or(cut_off)?,
+                .find(|it| it.id != id && !it.learner && !links.contains(&it.id))?;
+            Some(Blocker::WitnessCutOff {
+                who,
+                from: cut_off.title(),
             })
         })
         .collect();

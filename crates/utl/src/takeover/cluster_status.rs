@@ -48,8 +48,8 @@ pub struct WitnessStatus {
     pub listed: pb::Member,
     /// Why its peer port does not respond.
     pub error: Option<PeerPortError>,
-    /// The IDs of the members that are connected to it.
-    pub links: Vec<u64>,
+    /// The IDs of the members that are connected to it; `None` if another program answers at its URLs.
+    pub links: Option<Vec<u64>>,
 }
 
 impl WitnessStatus {
@@ -233,7 +233,7 @@ impl Cluster {
                 observed.witnesses.push(WitnessStatus {
                     links: match error {
                         None => self.peers.links_of_witness(&member.peer_urls, ANSWER).await,
-                        Some(_) => Vec::new(),
+                        Some(_) => Some(Vec::new()),
                     },
                     listed: member,
                     error,
@@ -499,6 +499,10 @@ impl ClusterStatus {
             }
         }
         lines.extend(self.witnesses.iter().map(|witness| match &witness.error {
+            None if witness.links.is_none() => format!(
+                "{}: another program in place of the witness",
+                witness.title()
+            ),
             None => format!(
                 "{}: witness; writes have one copy during a step",
                 witness.title()

@@ -87,6 +87,12 @@ pub fn client_tls(values: &ParsedFlags) -> Result<Option<ClientTls>, Failure> {
     tls(&info, [CLIENT.ca, CLIENT.certificate, CLIENT.key], &["h2"]).map(Some)
 }
 
+/// Connects with this configuration to URLs that ask for TLS, and without it to others.
+pub fn dialer(tls: ClientTls) -> Dialer {
+    let plain = PlainConnector::default();
+    Dialer(Arc::new(Encrypted { tls, plain }))
+}
+
 impl PeerClient {
     /// Builds the client from the flags. A missing peer flag defaults to the client flag, because both ports often
     /// use the same CA. If they do not, the handshake fails and the message names the flags.
@@ -112,15 +118,14 @@ impl PeerClient {
             used(&info.trusted_ca_file, names.ca, PEER.ca, "the system's")
         };
         let shown = used(&info.cert_file, names.certificate, PEER.certificate, "none");
-        let plain = PlainConnector::default();
         Ok(Self {
-            dialer: Dialer(Arc::new(Encrypted { tls, plain })),
+            dialer: dialer(tls),
             used: format!("CAs: {authorities}; client certificate: {shown}"),
         })
     }
 
-    /// Requests the IDs of the members that are connected to a witness. Another program at its URLs has none.
-    pub async fn links_of_witness(&self, urls: &[String], limit: Duration) -> Vec<u64> {
+    /// Requests the IDs of the members that are connected to a witness. Returns `None` if another program answers at its URLs.
+    pub async fn links_of_witness(&self, urls: &[String], limit: Duration) -> Option<Vec<u64>> {
         let asked = get_json(
             &self.dialer,
             urls,
@@ -129,7 +134,10 @@ impl PeerClient {
             limit,
         )
         .await;
-        asked.map(|(ids, _)| ids).unwrap_or_default()
+        match asked {
+            Err(FetchError::Status { status, .. }) if status == 404 => None,
+            other => Some(other.map(|(ids, _)| ids).unwrap_or_default()),
+        }
     }
 
     /// Requests the versions that a member reports to other members.

@@ -149,7 +149,7 @@ impl<R> RaftStage<R> {
             has_one_copy: self.witnesses.has_one_copy,
             is_removal_held: self.witnesses.has_one_copy
                 && self.witnesses.own_removal > Some(status.hard_state.commit),
-            has_false_witness: self.witnesses.has_impostor,
+            has_false_witness: self.witnesses.impostor_ticks > 0,
             is_behind_witness: self.witnesses.is_ahead,
             last_index: status.last_index,
             committed: status.hard_state.commit,

@@ -169,6 +169,17 @@ impl<R> RaftStage<R> {
         current.map(|(id, it)| (code(it.code), *id))
     }
 
+    /// Whether a member with data keeps up with this leader. A new leader has had no response to a heartbeat, so an acknowledged entry counts too.
+    pub(super) fn keeps_up(&self, id: u64) -> bool {
+        let is_new = self.priorities.led_ticks < self.params.election_ticks.div_ceil(2);
+        let has_acknowledged = self
+            .raw
+            .progress()
+            .any(|(of, it)| of == id && it.matched > 0);
+        self.successors().any(|it| it.1 == id)
+            || (is_new && has_acknowledged && !self.witnesses.ids.contains(&id))
+    }
+
     /// Whether a witness leaves only this member to succeed the last leader.
     fn is_only_successor(&self) -> bool {
         let is_out = |id: &u64| {

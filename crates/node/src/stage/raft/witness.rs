@@ -9,6 +9,9 @@ use ferrite_witness::{Gate, Indexes, wire};
 
 use super::RaftStage;
 
+/// Election timeouts after which a silent impostor is forgotten. One that runs responds or campaigns within two.
+const IMPOSTOR_TIMEOUTS: usize = 3;
+
 /// What the stage knows about witnesses. There are two only while one replaces the other.
 #[derive(Debug, Default)]
 pub(super) struct Witnesses {
@@ -22,8 +25,8 @@ pub(super) struct Witnesses {
     pub(super) has_one_copy: bool,
     /// A witness has refused this member for its log, and there has been no leader since.
     pub(super) is_ahead: bool,
-    /// Another program has sent the last message under the ID of a witness.
-    pub(super) has_impostor: bool,
+    /// The ticks for which another program still counts as running under the ID of a witness.
+    pub(super) impostor_ticks: usize,
     /// The simulator imitates etcd.
     is_ignored: bool,
 }
@@ -74,7 +77,10 @@ impl<R> RaftStage<R> {
     pub(super) fn note_witness(&mut self, message: &Message) -> bool {
         self.witnesses.stopped.remove(&message.from);
         if self.witnesses.ids.contains(&message.from) {
-            self.witnesses.has_impostor = !wire::is_from_witness(message);
+            self.witnesses.impostor_ticks = match wire::is_from_witness(message) {
+                true => 0,
+                false => IMPOSTOR_TIMEOUTS * self.params.election_ticks,
+            };
         }
         if message.msg_type() == MessageType::MsgProp
             && message
@@ -106,8 +112,7 @@ impl<R> RaftStage<R> {
 
     /// Whether this leader must refuse its removal. The witness would not help to commit it, and no later write could pass it.
     pub(super) fn is_indispensable(&self) -> bool {
-        let keeps_up =
-            |id| (id == self.params.id || self.successors().any(|it| it.1 == id)).then_some(1);
+        let keeps_up = |id| (id == self.params.id || self.keeps_up(id)).then_some(1);
         self.raw.is_leader()
             && !self.witnesses.ids.is_empty()
             && (self.witnesses.has_one_copy || self.raw.reached_by_quorum(keeps_up) == 0)
@@ -149,7 +154,7 @@ impl<R> RaftStage<R> {
     }
 
     pub(super) fn tick_witness(&mut self) {
-        self.witnesses.has_impostor &= !self.witnesses.ids.is_empty();
+        self.witnesses.impostor_ticks = self.witnesses.impostor_ticks.saturating_sub(1);
         self.witnesses.is_ahead &= !self.knows_leader();
         if let Some(log) = self.indexes() {
             self.witnesses.gate.0.tick(log, self.params.election_ticks);

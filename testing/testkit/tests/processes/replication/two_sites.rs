@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite, Witness};
 use ferrite_testkit::{
-    Builder, Cluster, Random, WAIT_TIMEOUT, Workload, eventually, pb, put_until_accepted, soak,
+    Builder, Cluster, Link, Random, WAIT_TIMEOUT, Workload, eventually, ferrite_program, pb,
+    put_until_accepted, run, soak,
 };
 
 use crate::beside_others;
@@ -263,6 +264,70 @@ async fn a_witness_follows_a_downgrade_and_no_etcd_takes_its_id() {
         .wait_for_log("another program runs", WAIT_TIMEOUT)
         .await;
     third_voter(&cluster, "m2+witness").await;
+    for (program, command) in [
+        ("etcdctl", "endpoint status --cluster"),
+        ("etcdutl", "takeover check"),
+    ] {
+        tool_says(&cluster, program, command, "another program runs").await;
+    }
+    third.kill9();
+    eventually("the wait ends", WAIT_TIMEOUT, async || {
+        let page = wire::get(cluster.member(leader).endpoint(), "/readyz").await;
+        (!page.body.contains("another program")).then_some(())
+    })
+    .await;
+}
+
+async fn tool_says(cluster: &Cluster, program: &str, command: &str, text: &str) {
+    let [a, b] = [0, 1].map(|index| cluster.member(index).endpoint());
+    let line = format!("{command} --endpoints={a},{b}");
+    let words: Vec<&str> = line.split(' ').collect();
+    eventually(&line, WAIT_TIMEOUT, async || {
+        let outcome = run(&ferrite_program(program), &words, WAIT_TIMEOUT);
+        outcome.text().contains(text).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_ORACLE_DIR"]
+async fn a_takeover_names_the_missing_link_of_the_witness() {
+    let _shared = beside_others().await;
+    let cluster = two_sites(Etcd, Etcd).partitionable().start().await;
+    let from_id = third_voter(&cluster, "m2+witness").await.id;
+    let links = vec![cluster.link(0, WITNESS).await, Link { from_id, to: 0 }];
+    cluster.relays().cut(links);
+    tool_says(
+        &cluster,
+        "etcdutl",
+        "takeover check --member=m1 --wait=1s",
+        "is not connected to member m0",
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn a_new_leader_beside_a_witness_can_be_removed() {
+    let _shared = beside_others().await;
+    let cluster = two_sites(Ferrite, Ferrite)
+        .heartbeat_ms(300)
+        .election_ms(3000)
+        .extra_args(&["--strict-reconfig-check=false"])
+        .start()
+        .await;
+    third_voter(&cluster, "m2+witness").await;
+    has_copies(&cluster, 2).await;
+    let next = 1 - cluster.leader().await;
+    let id = third_voter(&cluster, cluster.member(next).name()).await.id;
+    cluster.move_leader(next).await;
+    let client = cluster.client(next);
+    put_until_accepted(&client, "key").await;
+    let removed = client
+        .cluster()
+        .member_remove(pb::MemberRemoveRequest { id })
+        .await;
+    assert!(!removed.is_err_and(|status| status.message().contains("unhealthy")));
+    cluster.member(next).exit(WAIT_TIMEOUT).await;
 }
 
 async fn comes_to_lead(cluster: &Cluster, index: usize) {
