@@ -6,7 +6,15 @@ use clap::ValueEnum;
 
 use crate::error::{Error, Result};
 use crate::run::{cargo, run_visible, say};
-use crate::{FEATURES, PROFILE, clients, in_ci, manifests, root, setup, target_dir, tools};
+use crate::{
+    FEATURES, PROFILE, clients, in_ci, manifests, node_tools, root, setup, target_dir, tools,
+};
+
+const SCRIPTS: [&str; 3] = [
+    node_tools::SCRIPT,
+    "scripts/docker-image.sh",
+    "scripts/walkthrough.sh",
+];
 
 /// One of the checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -25,6 +33,8 @@ pub enum Check {
     Python,
     /// The chart, and the Kubernetes manifests
     Manifests,
+    /// shellcheck
+    Shell,
     /// actionlint
     Workflows,
 }
@@ -53,6 +63,12 @@ impl Check {
             ),
             Self::Go => go(),
             Self::Python => python(),
+            Self::Shell => match tools::SHELLCHECK.for_check()? {
+                Some(shellcheck) => {
+                    run_visible(Command::new(shellcheck).args(SCRIPTS).current_dir(root()))
+                }
+                None => Ok(()),
+            },
             Self::Workflows => match tools::ACTIONLINT.for_check()? {
                 Some(actionlint) => run_visible(Command::new(actionlint).current_dir(root())),
                 None => Ok(()),

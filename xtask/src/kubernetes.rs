@@ -1,4 +1,4 @@
-//! Provides the API server and the controller manager of Kubernetes, for the test of `backup undo`.
+//! Provides the servers of Kubernetes and kubeadm, for the tests of `backup undo` and those on a kubelet.
 
 use std::path::PathBuf;
 

@@ -26,6 +26,7 @@ pub mod known_bugs;
 pub mod kubernetes;
 pub mod manifests;
 pub mod needs;
+pub mod node_tools;
 pub mod oracle;
 pub mod package;
 pub mod previous;

@@ -9,8 +9,8 @@ use xtask::package::build::Profile;
 use xtask::run::{cargo, run_visible, say};
 use xtask::suite::{Selection, Tier};
 use xtask::{
-    PROFILE, bench, check, clients, cross, dependencies, known_bugs, manifests, oracle, package,
-    previous, release, root, suite,
+    PROFILE, bench, check, clients, cross, dependencies, known_bugs, manifests, node_tools, oracle,
+    package, previous, release, root, suite,
 };
 
 #[derive(Parser)]
@@ -100,6 +100,8 @@ enum What {
     Manifests,
     /// Build etcd of Ferrite 0.1.0 and 0.2.0, for the tests of upgrades, and print their paths
     Previous,
+    /// Download the programs with which tests run a real Kubernetes on one node
+    NodeTools,
     /// Download and build the etcd clients of other projects, and print their directory
     Clients,
     /// Make the pictures in docs/images; needs Chromium
@@ -157,6 +159,7 @@ fn main() -> ExitCode {
             };
         }
         What::Check { only } => check::check(&only),
+        What::NodeTools => node_tools::provide(),
         What::Fix => check::fix(),
         What::Broken { rows } => known_bugs::all(&rows),
         What::Previous => [previous::V0_1, previous::V0_2]

@@ -11,13 +11,13 @@ use crate::error::{Error, Result};
 use crate::package::build::installed_profile_reader;
 use crate::run::{on_path, say, succeeds};
 use crate::tools::{self, Tool};
-use crate::{clients, kubernetes, oracle, previous, root, setup, target_dir, variable};
+use crate::{clients, kubernetes, node_tools, oracle, previous, root, setup, target_dir, variable};
 
 /// Printed before anything is downloaded or installed.
 pub const ANNOUNCEMENT: &str = "\
 these programs are downloaded into target/ if they are missing:
   cargo-nextest and cargo-deny; etcd 3.7, 3.6, 3.5 and 3.4; clients in Go, Java, Python and Rust; the servers of Kubernetes;
-  Helm, promtool, actionlint, ruff and mypy
+  kubectl, CoreDNS, containerd, runc, CNI plugins and iptables; Helm, promtool, actionlint, shellcheck, ruff and mypy
 earlier versions of Ferrite are built from the history of git
 rustup adds clippy, rustfmt and llvm-tools if they are missing
 these system packages are installed only with --install or in CI:
@@ -38,8 +38,8 @@ enum Source {
     Package,
     /// A Docker engine, Compose, and a way to a base image.
     Docker,
-    /// Components of the toolchain: whether they are there, and how they are installed.
-    Toolchain(fn() -> bool, fn() -> Result<()>),
+    /// One function says whether it is there, and the other installs it.
+    Custom(fn() -> bool, fn() -> Result<()>),
     /// A property of the machine.
     Machine(fn() -> bool),
 }
@@ -63,6 +63,7 @@ const NEEDS: &[(&str, InCi, Source)] = &[
     (oracle::V3_4, InCi::Optional, Source::Download(oracle::V3_4_PROGRAM, oracle::v3_4)),
     (kubernetes::VARIABLE, InCi::Optional, Source::Download(kubernetes::DIR, kubernetes::programs)),
     ("FERRITE_HELM", InCi::Required, Source::Download(tools::HELM_PROGRAM, || tools::HELM.provide())),
+    ("kubelet", InCi::Optional, Source::Custom(node_tools::are_usable, node_tools::provide)),
     ("FERRITE_PROMTOOL", InCi::Optional, Source::Download(tools::PROMTOOL_PROGRAM, tools::promtool)),
     (previous::V0_1.variable, InCi::Optional, Source::Download(previous::V0_1.program, || previous::program(previous::V0_1))),
     (previous::V0_2.variable, InCi::Optional, Source::Download(previous::V0_2.program, || previous::program(previous::V0_2))),
@@ -73,8 +74,8 @@ const NEEDS: &[(&str, InCi, Source)] = &[
     ("openssl", InCi::Optional, Source::Package),
     ("curl", InCi::Optional, Source::Package),
     ("strace", InCi::Optional, Source::Package),
-    ("clippy", InCi::Required, Source::Toolchain(has_lints, setup::lints)),
-    ("llvm-tools", InCi::Optional, Source::Toolchain(|| installed_profile_reader().is_some(), || setup::component("llvm-tools"))),
+    ("clippy", InCi::Required, Source::Custom(has_lints, setup::lints)),
+    ("llvm-tools", InCi::Optional, Source::Custom(|| installed_profile_reader().is_some(), || setup::component("llvm-tools"))),
     ("dpkg-deb", InCi::Optional, Source::Program),
     ("man", InCi::Optional, Source::Program),
     ("systemd-analyze", InCi::Optional, Source::Program),
@@ -169,7 +170,7 @@ impl Needs {
             Source::Tool(tool) => tool.provide().map(drop),
             Source::Package => setup::packages(&[name]),
             Source::Docker => self.provide_docker(),
-            Source::Toolchain(_, install) => install(),
+            Source::Custom(_, install) => install(),
             _ => Ok(()),
         };
         if let Err(why) = &provided {
@@ -232,6 +233,6 @@ fn is_present(name: &str, source: Source) -> bool {
         Source::Tool(tool) => tool.find().is_some(),
         Source::Program | Source::Package => on_path(name).is_some(),
         Source::Docker => engine::is_running() && engine::missing_packages().is_empty(),
-        Source::Toolchain(has_it, _) | Source::Machine(has_it) => has_it(),
+        Source::Custom(has_it, _) | Source::Machine(has_it) => has_it(),
     }
 }

@@ -14,7 +14,8 @@ pub struct Version {
     pub variable: &'static str,
     /// Where the program is kept, in cargo's output directory.
     pub program: &'static str,
-    commit: &'static str,
+    /// Its commit in this repository.
+    pub commit: &'static str,
 }
 
 /// The oldest commit from which a running cluster must be able to upgrade. It calls itself 0.1.0.

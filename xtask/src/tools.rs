@@ -83,6 +83,21 @@ pub const HELM: Download = Download {
     program: "helm",
     package: ("kubernetes-helm", "4.2.0"),
 };
+/// The client of Kubernetes.
+pub const KUBECTL: Download = Download {
+    program: "kubectl",
+    package: ("kubernetes-client", "1.34.3"),
+};
+/// Resolves the names of pods and services.
+pub const COREDNS: Download = Download {
+    program: "coredns",
+    package: ("coredns", "1.8.4"),
+};
+/// Lints shell scripts.
+pub const SHELLCHECK: Download = Download {
+    program: "shellcheck",
+    package: ("shellcheck", "0.11.0"),
+};
 /// Checks the workflows of GitHub.
 pub const ACTIONLINT: Download = Download {
     program: "actionlint",

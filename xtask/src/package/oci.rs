@@ -57,7 +57,8 @@ pub fn make(release: &Release, out: &Path, tag: Option<&str>) -> Result<PathBuf>
     Ok(file)
 }
 
-/// Returns the tags of the image: Ferrite's version, and etcd's as etcd-operator (`v3.7.5`) and kubeadm (`3.7.5-0`) construct it.
+/// Returns the tags of the image: Ferrite's version, etcd's as etcd-operator (`v3.7.5`) and kubeadm (`3.7.5-0`) construct it,
+/// and one with both versions.
 fn tags(release: &Release) -> Result<Vec<String>> {
     let printed = release.output_of("etcd", &["--version"])?;
     let etcd = printed
@@ -68,7 +69,17 @@ fn tags(release: &Release) -> Result<Vec<String>> {
         release.version.clone(),
         format!("v{etcd}"),
         format!("{etcd}-0"),
+        kubeadm_tag(etcd, &release.version),
     ])
+}
+
+/// Returns the tag for kubeadm's `imageTag`.
+///
+/// kubeadm compares tags as semantic versions, and skips a lower one. This one is above etcd's own tag, `3.7.5-0`, and rises
+/// with each version of Ferrite.
+#[must_use]
+pub fn kubeadm_tag(etcd_version: &str, ferrite_version: &str) -> String {
+    format!("{etcd_version}-ferrite.{ferrite_version}")
 }
 
 /// Exports an image from the engine to a file, in which it has these tags. `work` is a directory for temporary files.

@@ -17,6 +17,7 @@ const UNSAFE: &[&str] = &[
     "testing/testkit/src/member.rs",
     "testing/testkit/src/ports.rs",
     "testing/testkit/tests/faults/net.rs",
+    "testing/testkit/tests/operators/node.rs",
     "crates/os/src/linux.rs",
     "crates/os/src/macos.rs",
     "crates/os/src/stdio.rs",
