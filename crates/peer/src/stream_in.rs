@@ -175,6 +175,10 @@ async fn read(
             Err(FetchError::Http(e)) => return Some(chain(&e)),
             Err(e) => return Some(e.to_string()),
         }
+        // An attempt that began before the streams were connected may fail later.
+        if !peer.status.is_active() && peer.slot(kind).is_attached() {
+            peer.status.activate();
+        }
         loop {
             match decoder.next_message() {
                 Ok(None) => break,

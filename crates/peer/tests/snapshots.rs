@@ -308,3 +308,16 @@ async fn concurrent_snapshots_are_delivered_one_at_a_time() {
         member.stop().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_request_does_not_leave_a_connected_member_inactive() {
+    record_logs();
+    let (a, b) = (Member::start(0xf1).await, Member::start(0xf2).await);
+    a.knows(&b);
+    b.knows(&a);
+    a.connected(&b).await;
+    *a.node.source.lock() = Some((database(1_000), 5_000));
+    a.transport.send(vec![snapshot(&a, b.id, 9)]);
+    eventually("a failure", || !a.node.snapshots.lock().is_empty()).await;
+    eventually("the link", || a.transport.active_since(b.id).is_some()).await;
+}
