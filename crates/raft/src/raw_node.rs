@@ -267,6 +267,13 @@ impl<S: Storage> RawNode<S> {
             .step(new_message(MessageType::MsgForgetLeader, NONE));
     }
 
+    /// Makes a follower that cannot campaign, such as a learner, forget a leader that has been silent for two election timeouts.
+    pub fn forget_silent_leader(&mut self) {
+        if self.raft.is_campaign_overdue() {
+            self.forget_leader();
+        }
+    }
+
     /// Sends these members no entry after `index`, as a slow network would. A new term begins with the index 0.
     pub fn limit_appends(&mut self, ids: &std::collections::BTreeSet<u64>, index: u64) {
         self.raft.limit_appends(ids, index);

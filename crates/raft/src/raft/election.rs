@@ -38,6 +38,11 @@ impl<S: Storage> Raft<S> {
         }
     }
 
+    /// Whether this follower would have campaigned by now if it could.
+    pub(crate) fn is_campaign_overdue(&self) -> bool {
+        self.election_elapsed >= 2 * self.cfg.election_tick && !self.promotable()
+    }
+
     /// Whether this member may become leader: it is a voter, has no pending snapshot, and campaigning is allowed.
     fn promotable(&self) -> bool {
         let voter = self.trk.progress.get(&self.id);

@@ -146,7 +146,8 @@ impl Admissions {
             };
             let program = Program::Ferrite(Role {
                 id,
-                leader: Some(leader),
+                // The replaced cluster has lost its quorum.
+                leader: (cluster.id == self.logs[state.log].cluster.id).then_some(leader),
                 ..Role::default()
             });
             Answer::Running(Box::new(Running {

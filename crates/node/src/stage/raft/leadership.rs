@@ -177,6 +177,8 @@ impl<R> RaftStage<R> {
         }
         self.early_votes.tick();
         self.raw.tick();
+        // A recovery takes any member's leader as proof that the quorum is not lost.
+        self.raw.forget_silent_leader();
         self.tick_succession();
     }
 }

@@ -473,6 +473,19 @@ async fn only_empty_members_join_a_recovered_cluster() {
 }
 
 #[tokio::test]
+async fn a_learner_does_not_keep_a_silent_leader() {
+    let _shared = beside_others().await;
+    let cluster = machines(2).build();
+    start(&cluster, &[0], &["--auto-init", "--cluster-size=1"]);
+    order(&cluster, 0, "cluster resize 3").await;
+    start(&cluster, &[1], &[]);
+    let has_entered = |it: &pb::Member| it.is_learner && !it.client_urls.is_empty();
+    members_until(&cluster, 0, |all| all.iter().any(has_entered)).await;
+    cluster.member(0).pause();
+    says(&cluster, 1, "no leader for").await;
+}
+
+#[tokio::test]
 async fn a_rehearsed_recovery_takes_no_spare_and_stops_no_member() {
     let _shared = beside_others().await;
     let cluster = three_voters(Cluster::builder().members(5)).await;
