@@ -14,6 +14,10 @@ metadata:
   name: etcd-backup-run
   labels:
     app: etcd-backup-run
+    app.kubernetes.io/component: backup
+    app.kubernetes.io/instance: etcd
+    app.kubernetes.io/name: ferrite
+    app.kubernetes.io/version: 0.2.0
   annotations:
     helm.sh/resource-policy: keep
 spec:
@@ -29,6 +33,10 @@ metadata:
   name: etcd-backup-run
   labels:
     app: etcd-backup-run
+    app.kubernetes.io/component: backup
+    app.kubernetes.io/instance: etcd
+    app.kubernetes.io/name: ferrite
+    app.kubernetes.io/version: 0.2.0
 spec:
   replicas: 1
   strategy:
@@ -40,11 +48,13 @@ spec:
     metadata:
       labels:
         app: etcd-backup-run
+        app.kubernetes.io/component: backup
+        app.kubernetes.io/instance: etcd
+        app.kubernetes.io/name: ferrite
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "2389"
     spec:
-      automountServiceAccountToken: false
       # Without this, a service `etcd` would set variables such as ETCD_PORT, which etcd takes for flags.
       enableServiceLinks: false
       securityContext:
@@ -55,6 +65,7 @@ spec:
         runAsUser: 65532
         seccompProfile:
           type: RuntimeDefault
+      automountServiceAccountToken: false
       # Before it stops, the backup saves the last changes.
       terminationGracePeriodSeconds: 60
       containers:

@@ -15,6 +15,10 @@ metadata:
   name: etcd-backup
   labels:
     app: etcd-backup
+    app.kubernetes.io/component: backup
+    app.kubernetes.io/instance: etcd
+    app.kubernetes.io/name: ferrite
+    app.kubernetes.io/version: 0.2.0
   annotations:
     helm.sh/resource-policy: keep
 spec:
@@ -25,11 +29,72 @@ spec:
       storage: 20Gi
 ---
 apiVersion: batch/v1
+kind: Job
+metadata:
+  name: etcd-bind-6fb5d843
+  labels:
+    app: etcd-bind
+    app.kubernetes.io/component: bind
+    app.kubernetes.io/instance: etcd
+    app.kubernetes.io/name: ferrite
+    app.kubernetes.io/version: 0.2.0
+spec:
+  # At this limit, Kubernetes would delete the pod with its log.
+  backoffLimit: 1000
+  template:
+    metadata:
+      labels:
+        app: etcd-bind
+        app.kubernetes.io/component: bind
+        app.kubernetes.io/instance: etcd
+        app.kubernetes.io/name: ferrite
+    spec:
+      # Without this, a service `etcd` would set variables such as ETCD_PORT, which etcd takes for flags.
+      enableServiceLinks: false
+      securityContext:
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
+      automountServiceAccountToken: false
+      restartPolicy: OnFailure
+      containers:
+        - name: bind
+          image: "ferrite-etcd:0.2.0"
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop:
+                - ALL
+          command:
+            - etcdutl
+            - version
+          resources:
+            limits:
+              memory: 512Mi
+            requests:
+              cpu: 100m
+              memory: 64Mi
+      volumes:
+        - name: backups
+          persistentVolumeClaim:
+            claimName: etcd-backup
+---
+apiVersion: batch/v1
 kind: CronJob
 metadata:
   name: etcd-backup
   labels:
     app: etcd-backup
+    app.kubernetes.io/component: snapshots
+    app.kubernetes.io/instance: etcd
+    app.kubernetes.io/name: ferrite
+    app.kubernetes.io/version: 0.2.0
 spec:
   schedule: "15 */6 * * *"
   concurrencyPolicy: Forbid
@@ -44,8 +109,10 @@ spec:
         metadata:
           labels:
             app: etcd-backup
+            app.kubernetes.io/component: snapshots
+            app.kubernetes.io/instance: etcd
+            app.kubernetes.io/name: ferrite
         spec:
-          automountServiceAccountToken: false
           # Without this, a service `etcd` would set variables such as ETCD_PORT, which etcd takes for flags.
           enableServiceLinks: false
           securityContext:
@@ -56,6 +123,7 @@ spec:
             runAsUser: 65532
             seccompProfile:
               type: RuntimeDefault
+          automountServiceAccountToken: false
           restartPolicy: Never
           containers:
             - name: backup
@@ -74,9 +142,10 @@ spec:
                 - |
                   now=$(date -u +%Y%m%dT%H%M%SZ)
                   cd /var/lib/etcd-backup
-                  find . -maxdepth 1 -name "*.part" -mtime +0 -delete
+                  find . -maxdepth 1 -name "*.part" -delete
                   # Without a member, fail here: at the job's deadline the pod is deleted with its log.
                   etcdctl endpoint status --dial-timeout=5m --command-timeout=5m
+                  etcdutl kubernetes prune
                   etcdctl snapshot save "$now.part"
                   etcdutl snapshot status "$now.part"
                   mv "$now.part" "$now.db"

@@ -1,7 +1,7 @@
 # Three members in Kubernetes without TLS, for a trusted network. With TLS: etcd-tls.yaml.
 #
 #   kubectl apply -f etcd.yaml
-#   kubectl rollout status statefulset/etcd
+#   kubectl rollout status deployment/etcd-controller
 #   kubectl exec etcd-0 -- etcdctl endpoint health --cluster
 #
 # Clients in the cluster: http://etcd:2379. Adapt the namespace, image, storage, memory and quota.
@@ -13,6 +13,12 @@ apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
 metadata:
   name: "etcd"
+  labels:
+    app: etcd
+    app.kubernetes.io/component: member
+    app.kubernetes.io/instance: etcd
+    app.kubernetes.io/name: ferrite
+    app.kubernetes.io/version: 0.2.0
 # On a full node, pods with a lower priority are evicted first. This object is shared by all namespaces.
 value: 1000000
 description: Members of etcd
@@ -21,6 +27,12 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: etcd
+  labels:
+    app: etcd
+    app.kubernetes.io/component: member
+    app.kubernetes.io/instance: etcd
+    app.kubernetes.io/name: ferrite
+    app.kubernetes.io/version: 0.2.0
 spec:
   # `kubectl drain` evicts one member at a time, and waits until it is ready on another node.
   maxUnavailable: 1
@@ -29,11 +41,107 @@ spec:
       app: etcd
 ---
 apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: "etcd-controller"
+  labels:
+    app: etcd
+    app.kubernetes.io/component: controller
+    app.kubernetes.io/instance: etcd
+    app.kubernetes.io/name: ferrite
+    app.kubernetes.io/version: 0.2.0
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: "etcd-member"
+  labels:
+    app: etcd
+    app.kubernetes.io/component: member
+    app.kubernetes.io/instance: etcd
+    app.kubernetes.io/name: ferrite
+    app.kubernetes.io/version: 0.2.0
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: etcd-controller
+  labels:
+    app: etcd
+    app.kubernetes.io/component: controller
+    app.kubernetes.io/instance: etcd
+    app.kubernetes.io/name: ferrite
+    app.kubernetes.io/version: 0.2.0
+rules:
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [get]}
+  - {apiGroups: [apps], resources: [statefulsets/status], resourceNames: ["etcd"], verbs: [patch]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [etcd-size, etcd-state], verbs: [get, patch]}
+  - {apiGroups: [""], resources: [configmaps, pods], verbs: [create]}
+  - {apiGroups: [""], resources: [pods], resourceNames: [etcd-0, etcd-1, etcd-2, etcd-3, etcd-4, etcd-5, etcd-6, etcd-7, etcd-8], verbs: [get, patch, delete]}
+  - {apiGroups: [""], resources: [pods/eviction], resourceNames: [etcd-0, etcd-1, etcd-2, etcd-3, etcd-4, etcd-5, etcd-6, etcd-7, etcd-8], verbs: [create]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], resourceNames: [data-etcd-0, data-etcd-1, data-etcd-2, data-etcd-3, data-etcd-4, data-etcd-5, data-etcd-6, data-etcd-7, data-etcd-8], verbs: [get]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: etcd-member
+  labels:
+    app: etcd
+    app.kubernetes.io/component: member
+    app.kubernetes.io/instance: etcd
+    app.kubernetes.io/name: ferrite
+    app.kubernetes.io/version: 0.2.0
+rules:
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [get]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [etcd-state], verbs: [get]}
+  - {apiGroups: [""], resources: [pods], resourceNames: [etcd-0], verbs: [get]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: etcd-controller
+  labels:
+    app: etcd
+    app.kubernetes.io/component: controller
+    app.kubernetes.io/instance: etcd
+    app.kubernetes.io/name: ferrite
+    app.kubernetes.io/version: 0.2.0
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: etcd-controller
+subjects:
+  - kind: ServiceAccount
+    name: "etcd-controller"
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: etcd-member
+  labels:
+    app: etcd
+    app.kubernetes.io/component: member
+    app.kubernetes.io/instance: etcd
+    app.kubernetes.io/name: ferrite
+    app.kubernetes.io/version: 0.2.0
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: etcd-member
+subjects:
+  - kind: ServiceAccount
+    name: "etcd-member"
+---
+apiVersion: v1
 kind: Service
 metadata:
   name: etcd-peers
   labels:
     app: etcd
+    app.kubernetes.io/component: member
+    app.kubernetes.io/instance: etcd
+    app.kubernetes.io/name: ferrite
+    app.kubernetes.io/version: 0.2.0
 spec:
   # Gives each pod a DNS name before it is ready. Members need these names to find each other, and are ready only after that.
   clusterIP: None
@@ -52,6 +160,10 @@ metadata:
   name: etcd
   labels:
     app: etcd
+    app.kubernetes.io/component: member
+    app.kubernetes.io/instance: etcd
+    app.kubernetes.io/name: ferrite
+    app.kubernetes.io/version: 0.2.0
 spec:
   selector:
     app: etcd
@@ -59,19 +171,42 @@ spec:
     - name: clients
       port: 2379
 ---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  # Kubernetes deletes the controller's record together with this object.
+  name: etcd-size
+  labels:
+    app: etcd
+    app.kubernetes.io/component: member
+    app.kubernetes.io/instance: etcd
+    app.kubernetes.io/name: ferrite
+    app.kubernetes.io/version: 0.2.0
+data:
+  members: "3"
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: etcd
   labels:
     app: etcd
+    app.kubernetes.io/component: member
+    app.kubernetes.io/instance: etcd
+    app.kubernetes.io/name: ferrite
+    app.kubernetes.io/version: 0.2.0
+  annotations:
+    ferrite/values: "86727771948b4422"
 spec:
   serviceName: etcd-peers
   replicas: 3
   # Start all pods at once: a new cluster waits for all its members.
   podManagementPolicy: Parallel
+  # Kubernetes replaces no pod. The controller does so when the cluster can lose its member.
   updateStrategy:
     type: RollingUpdate
+    rollingUpdate:
+      partition: 9
   selector:
     matchLabels:
       app: etcd
@@ -79,11 +214,14 @@ spec:
     metadata:
       labels:
         app: etcd
+        app.kubernetes.io/component: member
+        app.kubernetes.io/instance: etcd
+        app.kubernetes.io/name: ferrite
       annotations:
+        kubectl.kubernetes.io/default-container: etcd
         prometheus.io/port: "2381"
         prometheus.io/scrape: "true"
     spec:
-      automountServiceAccountToken: false
       # Without this, a service `etcd` would set variables such as ETCD_PORT, which etcd takes for flags.
       enableServiceLinks: false
       securityContext:
@@ -95,7 +233,9 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       priorityClassName: "etcd"
-      terminationGracePeriodSeconds: 30
+      serviceAccountName: "etcd-member"
+      automountServiceAccountToken: true
+      terminationGracePeriodSeconds: 60
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -103,7 +243,6 @@ spec:
                 matchLabels:
                   app: etcd
               topologyKey: kubernetes.io/hostname
-      # Also use different zones, where there are any.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
@@ -111,6 +250,51 @@ spec:
           labelSelector:
             matchLabels:
               app: etcd
+      # Executes a restore or a recovery, and keeps the data of a replaced cluster from running.
+      initContainers:
+        - name: prepare
+          image: "ferrite-etcd:0.2.0"
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop:
+                - ALL
+          command:
+            - etcdutl
+            - kubernetes
+            - prepare
+            - --name=etcd
+            - --pod-uid=$(POD_UID)
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
+            - name: POD_UID
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.uid
+            - name: RECORD
+              valueFrom:
+                configMapKeyRef:
+                  name: etcd-state
+                  key: record
+                  optional: true
+          resources:
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: 500m
+              memory: 1Gi
+          volumeMounts:
+            - name: data
+              mountPath: /var/lib/etcd
       containers:
         - name: etcd
           image: "ferrite-etcd:0.2.0"
@@ -126,11 +310,8 @@ spec:
           args:
             - --name=$(POD_NAME)
             - --initial-advertise-peer-urls=http://$(POD_NAME).etcd-peers.$(NAMESPACE).svc:2380
-            - --initial-cluster=etcd-0=http://etcd-0.etcd-peers.$(NAMESPACE).svc:2380,etcd-1=http://etcd-1.etcd-peers.$(NAMESPACE).svc:2380,etcd-2=http://etcd-2.etcd-peers.$(NAMESPACE).svc:2380
-            - --initial-cluster-token=etcd-in-kubernetes
-            # Members with data ignore this flag, and with --auto-rejoin so does a member whose cluster exists.
-            - --initial-cluster-state=new
-            - --auto-rejoin=true
+            - --join=http://etcd-0.etcd-peers.$(NAMESPACE).svc:2380,http://etcd-1.etcd-peers.$(NAMESPACE).svc:2380,http://etcd-2.etcd-peers.$(NAMESPACE).svc:2380
+            - --peer-hosts-file=/etc/etcd/peers/hosts
             - --data-dir=/var/lib/etcd/data
             - --listen-client-urls=http://0.0.0.0:2379
             - --advertise-client-urls=http://$(POD_NAME).etcd-peers.$(NAMESPACE).svc:2379
@@ -152,6 +333,21 @@ spec:
               value: "3"
             - name: ETCDCTL_ENDPOINTS
               value: http://localhost:2379
+            - name: ETCD_CLUSTER_SIZE
+              valueFrom:
+                configMapKeyRef:
+                  name: etcd-size
+                  key: members
+                  optional: true
+          # Kubernetes stops all surplus pods at once, so their members leave the cluster first.
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - etcdutl
+                  - kubernetes
+                  - leave
+                  - --name=etcd
           ports:
             - name: clients
               containerPort: 2379
@@ -171,15 +367,15 @@ spec:
             httpGet:
               path: /livez
               port: metrics
-            periodSeconds: 5
+            periodSeconds: 1
             timeoutSeconds: 5
-            failureThreshold: 120
+            failureThreshold: 600
           # Readiness means that the member votes, has a leader, and that its disk responds.
           readinessProbe:
             httpGet:
               path: /readyz
               port: metrics
-            periodSeconds: 5
+            periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 3
           # The member derives the sizes of its buffers from the memory limit.
@@ -192,6 +388,16 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/etcd
+            - name: peers
+              mountPath: /etc/etcd/peers
+      volumes:
+        # The controller writes the addresses of the pods here, because DNS keeps old ones in its cache.
+        - name: peers
+          downwardAPI:
+            items:
+              - path: hosts
+                fieldRef:
+                  fieldPath: metadata.annotations['ferrite/hosts']
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -201,3 +407,81 @@ spec:
         resources:
           requests:
             storage: 20Gi
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: etcd-controller
+  labels:
+    app: etcd-controller
+    app.kubernetes.io/component: controller
+    app.kubernetes.io/instance: etcd
+    app.kubernetes.io/name: ferrite
+    app.kubernetes.io/version: 0.2.0
+spec:
+  replicas: 1
+  # The controller of an earlier revision is idle. So with an image that does not start, no member is replaced.
+  strategy:
+    rollingUpdate:
+      maxSurge: 1
+      maxUnavailable: 0
+  # The pod is ready when the cluster is as described, which a restore can delay for hours.
+  progressDeadlineSeconds: 86400
+  selector:
+    matchLabels:
+      app: etcd-controller
+  template:
+    metadata:
+      labels:
+        app: etcd-controller
+        app.kubernetes.io/component: controller
+        app.kubernetes.io/instance: etcd
+        app.kubernetes.io/name: ferrite
+    spec:
+      # Without this, a service `etcd` would set variables such as ETCD_PORT, which etcd takes for flags.
+      enableServiceLinks: false
+      securityContext:
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
+        runAsNonRoot: true
+        runAsUser: 65532
+        seccompProfile:
+          type: RuntimeDefault
+      serviceAccountName: etcd-controller
+      automountServiceAccountToken: true
+      priorityClassName: "etcd"
+      containers:
+        - name: controller
+          image: "ferrite-etcd:0.2.0"
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop:
+                - ALL
+          command:
+            - etcdutl
+            - kubernetes
+            - control
+            - --name=etcd
+            - --members=3
+            - --values-digest=86727771948b4422
+          env:
+            - name: ETCDCTL_API
+              value: "3"
+            - name: ETCDCTL_ENDPOINTS
+              value: http://etcd:2379
+          readinessProbe:
+            httpGet:
+              path: /readyz
+              port: 2381
+            periodSeconds: 2
+            failureThreshold: 1
+          resources:
+            limits:
+              memory: 128Mi
+            requests:
+              cpu: 10m
+              memory: 32Mi

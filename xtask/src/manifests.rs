@@ -17,7 +17,13 @@ const PLAIN: [(&str, &[&str]); 4] = [
     ("backup.yaml", &["snapshots"]),
     ("backup-run.yaml", &["backup"]),
 ];
-const MEMBERS: &[&str] = &["policies", "services", "members"];
+const MEMBERS: &[&str] = &["policies", "access", "services", "members", "controller"];
+/// The beginnings of the lines that are untrue without Helm.
+const OF_HELM: [&str; 3] = [
+    "# Source:",
+    "app.kubernetes.io/managed-by:",
+    "helm.sh/chart:",
+];
 /// Directories with manifests.
 const DIRS: [&str; 2] = [
     "deploy/kubernetes",
@@ -58,10 +64,9 @@ fn render(helm: &Path) -> Result<Vec<(PathBuf, String)>> {
             "#",
             "# Written by `cargo xtask manifests` from the chart in deploy/helm.",
         ];
-        let objects = objects
-            .lines()
-            .skip(1)
-            .filter(|line| !line.is_empty() && !line.starts_with("# Source:"));
+        let objects = objects.lines().skip(1).filter(|line| {
+            !line.is_empty() && !OF_HELM.iter().any(|it| line.trim_start().starts_with(it))
+        });
         let lines: Vec<&str> = comment.chain(origin).chain(objects).collect();
         rendered.push((root().join(DIRS[0]).join(name), lines.join("\n") + "\n"));
     }

@@ -215,6 +215,8 @@ pub struct Role {
     pub term: u64,
     /// Its applied index.
     pub applied: u64,
+    /// The term that it has applied, and the index at which its log ends. This compares survivors.
+    pub log_end: (u64, u64),
     /// Its leader, once it has applied an entry of this term. So it has applied all that earlier leaders have committed.
     pub leader: Option<u64>,
     /// For a leader: the members that have acknowledged an entry.

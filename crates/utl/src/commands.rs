@@ -3,6 +3,7 @@
 use ferrite_cli::flags::{Flag, Kind, flag};
 
 use crate::backup::{BackupCommand, flags as backup};
+use crate::kubernetes::{KubernetesCommand, flags as kubernetes};
 use crate::takeover::TakeoverCommand;
 
 /// What a command does.
@@ -46,6 +47,8 @@ pub enum Action {
     BboltPage,
     /// Makes and reads continuous backups.
     Backup(BackupCommand),
+    /// Runs a part of the Helm chart.
+    Kubernetes(KubernetesCommand),
     /// Replaces members of a running cluster.
     Takeover(TakeoverCommand),
 }
@@ -622,8 +625,46 @@ static BACKUP: [Command; 7] = [
     ),
 ];
 
+static KUBERNETES: [Command; 5] = [
+    leaf(
+        "control",
+        "[options]",
+        "Bootstraps, resizes, upgrades and recovers the cluster of a stateful set",
+        &kubernetes::CONTROL,
+        Action::Kubernetes(KubernetesCommand::Control),
+    ),
+    leaf(
+        "leave",
+        "[options]",
+        "Removes surplus members before their pod ends",
+        &kubernetes::LEAVE,
+        Action::Kubernetes(KubernetesCommand::Leave),
+    ),
+    leaf(
+        "prepare",
+        "[options]",
+        "Restores or recovers the volume of a pod if the controller permits it",
+        &kubernetes::PREPARE,
+        Action::Kubernetes(KubernetesCommand::Prepare),
+    ),
+    leaf(
+        "prune",
+        "[options]",
+        "Deletes the oldest snapshots until another one fits",
+        &kubernetes::PRUNE,
+        Action::Kubernetes(KubernetesCommand::Prune),
+    ),
+    leaf(
+        "restore",
+        "[options] -- [arguments of the restore]",
+        "Reads a backup or a snapshot, and sends it to the first pod",
+        &kubernetes::RESTORE,
+        Action::Kubernetes(KubernetesCommand::Restore),
+    ),
+];
+
 /// The top-level commands.
-pub static COMMANDS: [Command; 13] = [
+pub static COMMANDS: [Command; 14] = [
     Command {
         children: &BACKUP,
         ..leaf(
@@ -682,6 +723,16 @@ pub static COMMANDS: [Command; 13] = [
         &[],
         Action::Help,
     ),
+    Command {
+        children: &KUBERNETES,
+        ..leaf(
+            "kubernetes",
+            "<subcommand>",
+            "The commands that the pods of the Helm chart run (only in Ferrite)",
+            &[],
+            Action::Group,
+        )
+    },
     Command {
         required: &["data-dir", "target-version"],
         ..leaf(

@@ -1,7 +1,7 @@
 //! `etcdutl`: etcd's tool for data files that no server uses.
 //!
 //! [`run`] finds the command in the table of [`commands`] and parses the flags. The module with the command's name runs
-//! it. A [`Failure`] becomes a line on standard error and an exit code. Only [`takeover`] and [`backup`] connect to
+//! it. A [`Failure`] becomes a line on standard error and an exit code. Only [`takeover`], [`backup`] and [`kubernetes`] connect to
 //! servers. The other commands refuse files that a server is using.
 
 mod backup;
@@ -15,6 +15,7 @@ mod examples;
 mod file;
 mod hashkv;
 mod help;
+mod kubernetes;
 mod log;
 mod migrate;
 mod printer;
@@ -130,9 +131,12 @@ fn run(mut arguments: Vec<Vec<u8>>) -> Result<(), Failure> {
 /// Fails if the command would read the data of a witness.
 fn refuse_witness(action: Action, values: &ParsedFlags, words: &[Vec<u8>]) -> Result<(), Error> {
     let paths = match action {
-        Action::Group | Action::Help | Action::Version | Action::Completion | Action::Backup(_) => {
-            Vec::new()
-        }
+        Action::Group
+        | Action::Help
+        | Action::Version
+        | Action::Completion
+        | Action::Backup(_)
+        | Action::Kubernetes(_) => Vec::new(),
         Action::Recover => values.list("data-dir"),
         Action::Defrag | Action::Migrate | Action::Takeover(_) => vec![values.text("data-dir")],
         _ => Vec::from_iter(words.first().map(|word| text(word))),
@@ -228,6 +232,7 @@ fn dispatch(
         | Action::BboltGet
         | Action::BboltPage => bbolt_of(command.action, path, values, words),
         Action::Backup(what) => backup::run(what, values, &words),
+        Action::Kubernetes(what) => kubernetes::run(what, values, &words),
         Action::Recover => {
             no_arguments(path, &words)?;
             recover::run(values, form()?)

@@ -2,10 +2,14 @@
 
 # The name of the StatefulSet and of the service for clients. The default is the name of the release.
 fullnameOverride: ""
+# Makes that name RELEASE-NAME, as a subchart needs it. Another name is another cluster, with other volumes.
+nameOverride: ""
+# Labels of all objects.
+commonLabels: {}
 
-# The number of members. On a running cluster, `helm upgrade` refuses another number and prints the steps.
+# The number of members. It may change at any time, and outranks `etcdctl cluster resize`.
 members: 3
-# Set this to the new number when these steps say so.
+# Accepted without effect.
 confirmMembers: 0
 
 image:
@@ -16,7 +20,7 @@ image:
   # Names of secrets.
   pullSecrets: []
 
-# The volume of each member. Kubernetes does not change these values of an existing StatefulSet.
+# The volume of each member. To grow it, follow the steps in the manual.
 storage:
   size: 20Gi
   # The default is the cluster's default class.
@@ -26,10 +30,41 @@ storage:
 quotaBytes: 8589934592
 # How long old revisions are kept.
 compactionRetention: 1h
-# A member that has lost its volume gets a new ID and copies the data of the others.
+# A member that has lost its volume gets a new ID and copies the data of the others. If false, it waits for `etcdctl member remove`.
 autoRejoin: true
 # More flags of etcd, such as --election-timeout=2000.
 extraArgs: []
+# Items of `env`, `envFrom`, `volumes` and `volumeMounts` for the members.
+extraEnv: []
+extraEnvFrom: []
+extraVolumes: []
+extraVolumeMounts: []
+
+service:
+  # ClusterIP, which is the default, NodePort or LoadBalancer.
+  type: ""
+  annotations: {}
+  nodePort: 0
+  loadBalancerSourceRanges: []
+
+# The account of the members. Its default name is NAME-member.
+serviceAccount:
+  create: true
+  name: ""
+  annotations: {}
+rbac:
+  # If false, an administrator must create the two roles of templates/access.yaml.
+  create: true
+# Use OnDelete if you may not grant `patch` on statefulsets/status. With both, the controller replaces the pods.
+updateStrategy: RollingUpdate
+
+controller:
+  resources:
+    requests:
+      cpu: 10m
+      memory: 32Mi
+    limits:
+      memory: 128Mi
 
 resources:
   requests:
@@ -40,9 +75,14 @@ resources:
 
 # required: never two members on one node. preferred: for clusters with fewer nodes than members.
 antiAffinity: required
+# required: a pod waits rather than spreading the members unevenly. Nodes without a zone are then not used.
+zoneSpread: preferred
+# The leadership moves to a member in this zone while the cluster is healthy.
+leaderZone: ""
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}
+podLabels: {}
 priorityClass:
   name: ""
   # Create the class. It is shared by all namespaces.
@@ -59,7 +99,7 @@ podSecurityContext:
     type: RuntimeDefault
 
 networkPolicy:
-  # Let only members reach the peer port. The other ports stay open.
+  # Let only members and the controller reach the peer port. The other ports stay open.
   enabled: true
 
 tls:
@@ -106,7 +146,7 @@ backup:
     limits:
       memory: 512Mi
 
-# Saves files in etcd's snapshot format to a volume, and keeps them for two weeks.
+# Saves files in etcd's snapshot format to a volume, and keeps them for two weeks, or until the volume is full.
 snapshots:
   enabled: false
   schedule: "15 */6 * * *"
@@ -116,19 +156,28 @@ snapshots:
     accessModes:
       - ReadWriteOnce
 
-# Fills the empty volumes of a new installation from a continuous backup.
+# Makes a new cluster from one pod, once, after the quorum is lost for good. Writes that it lacks are lost.
+recovery:
+  # The name of that pod, such as etcd-0.
+  survivor: ""
+  # Raise this to recover from the same pod again.
+  attempt: 1
+
+# Fills the empty volumes of a new installation from a backup, once.
 restore:
   enabled: false
-  # Either a bucket, or a claim with the backup that the nodes of all members can mount at once.
+  # Either a bucket, or a claim with the backup.
   place: ""
   existingClaim: ""
-  # Required, so that all members restore the same state. `etcdutl backup list` shows the revisions.
+  # The name of a snapshot in that claim, or `latest` for the newest one of `snapshots`. The default is a continuous backup.
+  snapshot: ""
+  # The default is the last saved change. `etcdutl backup list` shows the revisions.
   revision: 0
   credentialsSecret: ""
   serviceAccountName: ""
   # For an encrypted backup: a secret with the private key in `key.txt`.
   identitySecret: ""
-  # More flags of `etcdutl backup restore`, such as --series=2.
+  # More flags of `etcdutl backup restore`, such as --series=2, or of `etcdutl snapshot restore`.
   extraArgs: []
 
 # Objects for the Prometheus operator. Without it, the pods have the annotations prometheus.io/scrape and prometheus.io/port.

@@ -14,7 +14,7 @@
 # backups, so everyone who may exec into the pods has the rights of root. Then:
 #
 #   kubectl apply -f etcd-tls.yaml
-#   kubectl rollout status statefulset/etcd
+#   kubectl rollout status deployment/etcd-controller
 #   kubectl exec etcd-0 -- etcdctl endpoint health --cluster
 #
 # Clients in the cluster: https://etcd:2379. Adapt the namespace, image, storage, memory and quota.

@@ -30,11 +30,6 @@ pub struct ControlPlane {
 impl ControlPlane {
     /// Starts the API server, and waits until it is ready.
     pub async fn start(cluster: &Cluster) -> Self {
-        Self::start_with(cluster, &[]).await
-    }
-
-    /// Like [`Self::start`], with more flags for the API server.
-    pub async fn start_with(cluster: &Cluster, flags: &[&str]) -> Self {
         let programs = std::env::var_os(PROGRAMS).map(PathBuf::from);
         let programs = programs
             .unwrap_or_else(|| panic!("this test needs {PROGRAMS}, the programs of Kubernetes"));
@@ -72,7 +67,6 @@ impl ControlPlane {
             "--service-cluster-ip-range=10.96.0.0/24",
             "--token-auth-file=tokens",
         ];
-        let arguments = [&arguments, flags].concat();
         let (program, log) = (programs.join("kube-apiserver"), dir.join("api-server.log"));
         let plane = Self {
             _api_server: TestProcess::start(&program, &arguments, &[], &log, "").await,
@@ -96,27 +90,21 @@ impl ControlPlane {
         if !self.dir.join(MANIFEST).exists() {
             self.controller_manager = None;
         } else if self.controller_manager.is_none() {
-            self.start_controllers("*").await;
+            let arguments = [
+                "--kubeconfig=kubeconfig",
+                "--leader-elect=false",
+                "--secure-port=0",
+                "--flex-volume-plugin-dir=plugins",
+                "--kube-api-qps=200",
+            ];
+            let program = self.programs.join("kube-controller-manager");
+            let log = self.dir.join("controller-manager.log");
+            self.controller_manager =
+                Some(TestProcess::start(&program, &arguments, &[], &log, "").await);
         }
     }
 
-    /// Starts the controller manager with these controllers, separated by commas.
-    pub async fn start_controllers(&mut self, controllers: &str) {
-        let arguments = [
-            "--kubeconfig=kubeconfig",
-            "--leader-elect=false",
-            "--secure-port=0",
-            "--flex-volume-plugin-dir=plugins",
-            "--kube-api-qps=200",
-            &format!("--controllers={controllers}"),
-        ];
-        let program = self.programs.join("kube-controller-manager");
-        let log = self.dir.join("controller-manager.log");
-        self.controller_manager =
-            Some(TestProcess::start(&program, &arguments, &[], &log, "").await);
-    }
-
-    /// Returns the status and the body of a response. A body that is a string is sent as YAML, and a patch is merged.
+    /// Returns the status and the body of a response.
     pub fn call(&self, method: &str, path: &str, body: Option<&Value>) -> (u16, Value) {
         let (status, text) = self.request(method, path, body, "Accept: application/json");
         (status, serde_json::from_str(&text).unwrap_or_default())
@@ -151,26 +139,18 @@ impl ControlPlane {
             accept,
         ];
         arguments.extend(["--write-out", "\n%{http_code}", "--request", method, &url]);
-        let body = body.map(|body| match body {
-            Value::String(text) => ("Content-Type: application/yaml", text.clone()),
-            _ if method == "PATCH" => (
-                "Content-Type: application/merge-patch+json",
-                body.to_string(),
-            ),
-            _ => ("Content-Type: application/json", body.to_string()),
-        });
-        if let Some((kind, body)) = &body {
-            arguments.extend(["--header", kind, "--data-binary", body]);
+        let body = body.map(Value::to_string);
+        if let Some(body) = &body {
+            arguments.extend([
+                "--header",
+                "Content-Type: application/json",
+                "--data-binary",
+                body,
+            ]);
         }
         let outcome = run(Path::new("curl"), &arguments, WAIT_TIMEOUT);
         let (body, status) = outcome.stdout.rsplit_once('\n').unwrap_or_default();
         (status.parse().unwrap_or(0), body.to_owned())
-    }
-
-    /// Returns the body of a response that reports success.
-    pub fn attempt(&self, method: &str, path: &str, body: Option<&Value>) -> Option<Value> {
-        let (status, response) = self.call(method, path, body);
-        (200..300).contains(&status).then_some(response)
     }
 
     /// Returns the body of a response that must report success.

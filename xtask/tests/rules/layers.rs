@@ -11,6 +11,7 @@ pub const PURE_CRATES: &[&str] = &[
     "mvcc",
     "membership",
     "lifecycle",
+    "controller",
     "witness",
     "apply",
     "watch",

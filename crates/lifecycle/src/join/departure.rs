@@ -32,11 +32,7 @@ fn left_as<'a>(cluster: &'a Cluster, name: &'a str) -> impl Iterator<Item = u64>
 }
 
 /// Returns the name or the ID that an operator must admit before this request is served.
-pub(super) fn needed_admission(
-    cluster: &Cluster,
-    orders: &Orders,
-    request: &Request,
-) -> Option<String> {
+pub fn needed_admission(cluster: &Cluster, orders: &Orders, request: &Request) -> Option<String> {
     let (name, former) = (&request.name, request.former_id);
     let is_barred = |id| !orders.admitted.contains(&id) && !injected_bug!("leaver-returns");
     if cluster.member_by_name(name).is_none() && left_as(cluster, name).any(is_barred) {

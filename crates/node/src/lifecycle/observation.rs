@@ -82,6 +82,7 @@ impl Observation {
                 id: self.id(),
                 term: self.term,
                 applied: self.applied.index,
+                log_end: (self.applied.term, self.last_index),
                 leader: self.settled_leader(),
                 acknowledged: self.matched.iter().filter_map(has_entries).collect(),
                 token: token_digest(&config.initial_cluster_token, config.new_cluster),

@@ -127,7 +127,10 @@ fn json<T: serde::de::DeserializeOwned>(reply: &HttpReply) -> Result<T, String> 
 }
 
 /// Asks one member. With `own_urls`, that member can ask back.
-pub(super) async fn ask_one(
+///
+/// # Errors
+/// Why there is no usable answer.
+pub async fn ask_one(
     client: &HttpClient,
     url: &str,
     own_urls: Option<&str>,

@@ -7,7 +7,7 @@ use ferrite_cli::environment::variable;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_client::{Client, Config, describe};
 
-use super::flags::CONNECTION;
+use super::flags::{CONNECTION, ENDPOINTS};
 use crate::error::{BAD_ARGS, ERROR, Failure};
 use crate::takeover::client_tls;
 
@@ -59,4 +59,18 @@ pub async fn client(values: &ParsedFlags) -> Result<Client, Failure> {
         login.map_err(|status| Failure::new(ERROR, format!("login: {}", describe(&status))))?;
     }
     Ok(client)
+}
+
+/// Creates a client from the variables alone. A given endpoint replaces `ETCDCTL_ENDPOINTS`.
+///
+/// # Errors
+/// The same as for [`client`].
+pub async fn client_at(endpoint: Option<&str>) -> Result<Client, Failure> {
+    let mut values = ParsedFlags::new(CONNECTION.iter().collect());
+    if let Some(endpoint) = endpoint {
+        values
+            .set(&ENDPOINTS, endpoint)
+            .map_err(|error| Failure::new(BAD_ARGS, error.to_string()))?;
+    }
+    client(&values).await
 }

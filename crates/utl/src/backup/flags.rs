@@ -38,7 +38,7 @@ const PREFIX: Flag = flag(
     "",
     "required: the beginning of the keys; \"\" means all keys",
 );
-const ENDPOINTS: Flag = flag(
+pub const ENDPOINTS: Flag = flag(
     "endpoints",
     Kind::List,
     "127.0.0.1:2379",

@@ -1,7 +1,7 @@
 //! `backup`: makes continuous backups of a running cluster, and reads, compares and restores them. This module reads
 //! flags and prints results. Everything else is in the crate `ferrite-backup`.
 
-mod connect;
+pub mod connect;
 mod diff;
 pub mod flags;
 mod get;

@@ -26,7 +26,7 @@ use ferrite_membership::Version;
 use crate::error::{BAD_ARGS, ERROR, Failure};
 use blocker::Blocker;
 use cluster_status::{Cluster, ClusterStatus};
-pub use peers::client_tls;
+pub use peers::{client_tls, dialer};
 use steps::{Commands, Step};
 
 /// The subcommands.

@@ -1,7 +1,7 @@
-{{/* Names, and the parts that several pods share. */}}
+{{/* Names, and the parts that several pods share. `helm upgrade --reuse-values` keeps the defaults of the installed chart, so a value may be missing. */}}
 
 {{- define "ferrite.name" -}}
-{{ .Values.fullnameOverride | default .Release.Name }}
+{{ .Values.fullnameOverride | default (list .Release.Name .Values.nameOverride | compact | join "-") }}
 {{- end }}
 
 {{- define "ferrite.scheme" -}}
@@ -9,22 +9,52 @@
 {{- end }}
 
 {{/* The job of Prometheus. Dashboards and rules expect "etcd" in it. */}}
-{{- define "ferrite.job" -}}
+{{- define "ferrite.prometheusJob" -}}
 etcd/{{ .Release.Namespace }}/{{ include "ferrite.name" . }}
 {{- end }}
 
-{{/* The flags that give a member its identity. A restore and the member must get the same ones. */}}
-{{- define "ferrite.identity" -}}
-{{- $name := include "ferrite.name" . -}}
-{{- $scheme := include "ferrite.scheme" . -}}
-{{- $members := list -}}
-{{- range until (int .Values.members) -}}
-{{- $members = append $members (printf "%s-%d=%s://%s-%d.%s-peers.$(NAMESPACE).svc:2380" $name . $scheme $name . $name) -}}
-{{- end -}}
-- --name=$(POD_NAME)
-- --initial-advertise-peer-urls={{ $scheme }}://$(POD_NAME).{{ $name }}-peers.$(NAMESPACE).svc:2380
-- --initial-cluster={{ join "," $members }}
-- --initial-cluster-token=etcd-in-kubernetes
+{{- define "ferrite.account" -}}
+{{ (.Values.serviceAccount).name | default (printf "%s-member" (include "ferrite.name" .)) }}
+{{- end }}
+
+{{/* Ties the controller to the stateful set of the same revision. */}}
+{{- define "ferrite.digest" -}}
+{{ list .Values .Chart.Version | toJson | sha256sum | trunc 16 }}
+{{- end }}
+
+{{/* The labels that pods and other objects share. Selectors use only `app`, because they cannot change. */}}
+{{- define "ferrite.sharedLabels" -}}
+app: {{ index . 1 | quote }}
+app.kubernetes.io/name: {{ (first .).Values.nameOverride | default (first .).Chart.Name | quote }}
+app.kubernetes.io/instance: {{ quote (first .).Release.Name }}
+app.kubernetes.io/component: {{ last . }}
+{{- end }}
+
+{{/* The labels of an object. Takes the context, the label `app` and the component. */}}
+{{- define "ferrite.labels" -}}
+{{- $root := first . -}}
+{{- $own := dict "app.kubernetes.io/managed-by" $root.Release.Service "app.kubernetes.io/version" $root.Chart.AppVersion
+  "helm.sh/chart" (printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace "+" "_") -}}
+labels:
+  {{- merge $own (include "ferrite.sharedLabels" . | fromYaml) ($root.Values.commonLabels | default dict) | toYaml | nindent 2 }}
+{{- end }}
+
+{{/* The same for a pod. It has no version, because a new label replaces the pod. */}}
+{{- define "ferrite.podLabels" -}}
+{{- $values := (first .).Values -}}
+labels:
+  {{- merge (include "ferrite.sharedLabels" . | fromYaml) ($values.podLabels | default dict) ($values.commonLabels | default dict) | toYaml | nindent 2 }}
+{{- end }}
+
+{{/* A subcommand of `etcdutl kubernetes`. Takes the context and its name. */}}
+{{- define "ferrite.command" -}}
+- etcdutl
+- kubernetes
+- {{ last . }}
+- --name={{ include "ferrite.name" (first .) }}
+{{- if (first .).Values.tls.enabled }}
+- --pki=/etc/etcd/pki
+{{- end }}
 {{- end }}
 
 {{- define "ferrite.identityVariables" -}}
@@ -40,12 +70,16 @@ etcd/{{ .Release.Namespace }}/{{ include "ferrite.name" . }}
 
 {{/* The settings of every pod. */}}
 {{- define "ferrite.pod" -}}
-automountServiceAccountToken: false
 # Without this, a service `etcd` would set variables such as ETCD_PORT, which etcd takes for flags.
 enableServiceLinks: false
 securityContext:
   {{- toYaml .Values.podSecurityContext | nindent 2 }}
-{{- with .Values.image.pullSecrets }}
+{{- /* A namespace may give its pull secrets only to its default service account. */}}
+{{- $inherited := list }}
+{{- range (lookup "v1" "ServiceAccount" .Release.Namespace "default").imagePullSecrets }}
+{{- $inherited = append $inherited .name }}
+{{- end }}
+{{- with .Values.image.pullSecrets | default $inherited }}
 imagePullSecrets:
   {{- range . }}
   - name: {{ quote . }}
@@ -142,18 +176,36 @@ resources:
     storage: {{ .size }}
 {{- end }}
 
-{{/* A claim for backups, which outlives the release. Takes its name and a `storage` of the values. */}}
+{{/* A claim for backups, which outlives the release. Takes the context, its name and a `storage` of the values. */}}
 {{- define "ferrite.backupClaim" -}}
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
-  name: {{ first . }}
-  labels:
-    app: {{ first . }}
+  name: {{ index . 1 }}
+  {{- include "ferrite.labels" (list (first .) (index . 1) "backup") | nindent 2 }}
   annotations:
     helm.sh/resource-policy: keep
 spec:
   {{- include "ferrite.claim" (last .) | nindent 2 }}
+{{- end }}
+
+{{/* A job that is part of the release. A job cannot change, so its name has a digest. Takes the context, a name and the pod. */}}
+{{- define "ferrite.job" -}}
+{{- $app := printf "%s-%s" (include "ferrite.name" (first .)) (index . 1) -}}
+{{- $labels := list (first .) $app (index . 1) -}}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $app }}-{{ print (include "ferrite.podLabels" $labels) (last .) | sha256sum | trunc 8 }}
+  {{- include "ferrite.labels" $labels | nindent 2 }}
+spec:
+  # At this limit, Kubernetes would delete the pod with its log.
+  backoffLimit: 1000
+  template:
+    metadata:
+      {{- include "ferrite.podLabels" $labels | nindent 6 }}
+    spec:
+      {{- last . | nindent 6 }}
 {{- end }}
 
 {{/* A job that runs a script as root after each installation and upgrade. Takes the context, a name and the script. */}}
@@ -166,16 +218,17 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-{{ $step }}
+  {{- include "ferrite.labels" (list . $name $step) | nindent 2 }}
   annotations:
     helm.sh/hook: post-install,post-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   template:
     metadata:
-      labels:
-        app: {{ $name }}-{{ $step }}
+      {{- include "ferrite.podLabels" (list . (printf "%s-%s" $name $step) $step) | nindent 6 }}
     spec:
       {{- include "ferrite.pod" . | nindent 6 }}
+      automountServiceAccountToken: false
       restartPolicy: OnFailure
       containers:
         - name: {{ $step }}

@@ -1,14 +1,13 @@
 {{- if .Values.backup.enabled }}
 {{- $backup := .Values.backup }}
 {{- $name := printf "%s-backup-run" (include "ferrite.name" .) }}
-{{- include "ferrite.backupClaim" (list $name $backup.storage) }}
+{{- include "ferrite.backupClaim" (list . $name $backup.storage) }}
 ---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: {{ $name }}
-  labels:
-    app: {{ $name }}
+  {{- include "ferrite.labels" (list . $name "backup") | nindent 2 }}
 spec:
   replicas: 1
   strategy:
@@ -18,13 +17,13 @@ spec:
       app: {{ $name }}
   template:
     metadata:
-      labels:
-        app: {{ $name }}
+      {{- include "ferrite.podLabels" (list . $name "backup") | nindent 6 }}
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "2389"
     spec:
       {{- include "ferrite.pod" . | nindent 6 }}
+      automountServiceAccountToken: false
       {{- with $backup.serviceAccountName }}
       serviceAccountName: {{ quote . }}
       {{- end }}

@@ -9,6 +9,7 @@ apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
   name: {{ $name }}-self-signed
+  {{- include "ferrite.labels" (list $ $name "member") | nindent 2 }}
 spec:
   selfSigned: {}
 ---
@@ -16,6 +17,7 @@ apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
   name: {{ $name }}-ca
+  {{- include "ferrite.labels" (list $ $name "member") | nindent 2 }}
 spec:
   secretName: {{ $name }}-ca
   commonName: {{ $name }}-ca
@@ -33,6 +35,7 @@ apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
   name: {{ $name }}-ca
+  {{- include "ferrite.labels" (list $ $name "member") | nindent 2 }}
 spec:
   ca:
     secretName: {{ $name }}-ca
@@ -43,6 +46,7 @@ apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
   name: {{ $name }}-{{ $holder }}
+  {{- include "ferrite.labels" (list $ $name "member") | nindent 2 }}
 spec:
   secretName: {{ $name }}-{{ $holder }}-tls
   commonName: {{ $commonName }}

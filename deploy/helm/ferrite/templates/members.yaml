@@ -1,34 +1,59 @@
 {{- $name := include "ferrite.name" . -}}
 {{- $scheme := include "ferrite.scheme" . -}}
-{{- $restore := .Values.restore -}}
+{{- /* Every quorum has one of these pods. The list is the same for most sizes, so that a new size replaces no pod. */ -}}
+{{- $seeds := list -}}
+{{- range until (ternary 5 3 (gt (int .Values.members) 6)) -}}
+{{- $seeds = append $seeds (printf "%s://%s-%d.%s-peers.$(NAMESPACE).svc:2380" $scheme $name . $name) -}}
+{{- end -}}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  # Kubernetes deletes the controller's record together with this object.
+  name: {{ $name }}-size
+  {{- include "ferrite.labels" (list . $name "member") | nindent 2 }}
+data:
+  members: {{ quote .Values.members }}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
-  labels:
-    app: {{ $name }}
+  {{- include "ferrite.labels" (list . $name "member") | nindent 2 }}
+  annotations:
+    ferrite/values: {{ include "ferrite.digest" . | quote }}
+    {{- with include "ferrite.warnings" . | trim }}
+    ferrite/warnings: {{ quote . }}
+    {{- end }}
 spec:
   serviceName: {{ $name }}-peers
   replicas: {{ .Values.members }}
   # Start all pods at once: a new cluster waits for all its members.
   podManagementPolicy: Parallel
+  # Kubernetes replaces no pod. The controller does so when the cluster can lose its member.
   updateStrategy:
+    {{- if eq (toString .Values.updateStrategy) "OnDelete" }}
+    type: OnDelete
+    {{- else }}
     type: RollingUpdate
+    rollingUpdate:
+      partition: 9
+    {{- end }}
   selector:
     matchLabels:
       app: {{ $name }}
   template:
     metadata:
-      labels:
-        app: {{ $name }}
+      {{- include "ferrite.podLabels" (list . $name "member") | nindent 6 }}
       annotations:
-        {{- merge (dict) .Values.podAnnotations (dict "prometheus.io/scrape" "true" "prometheus.io/port" "2381") | toYaml | nindent 8 }}
+        {{- merge (dict) .Values.podAnnotations (dict "prometheus.io/scrape" "true" "prometheus.io/port" "2381" "kubectl.kubernetes.io/default-container" "etcd") | toYaml | nindent 8 }}
     spec:
       {{- include "ferrite.pod" . | nindent 6 }}
       {{- with .Values.priorityClass.name }}
       priorityClassName: {{ quote . }}
       {{- end }}
-      terminationGracePeriodSeconds: 30
+      serviceAccountName: {{ include "ferrite.account" . | quote }}
+      automountServiceAccountToken: true
+      terminationGracePeriodSeconds: 60
       affinity:
         podAntiAffinity:
           {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (dict "app" $name)) }}
@@ -37,32 +62,55 @@ spec:
           {{- end }}
           {{ .Values.antiAffinity }}DuringSchedulingIgnoredDuringExecution:
             {{- list $term | toYaml | nindent 12 }}
-      # Also use different zones, where there are any.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
-          whenUnsatisfiable: ScheduleAnyway
+          whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (eq (toString .Values.zoneSpread) "required") }}
           labelSelector:
             matchLabels:
               app: {{ $name }}
-      {{- if $restore.enabled }}
-      {{- with $restore.serviceAccountName }}
-      serviceAccountName: {{ quote . }}
-      {{- end }}
+      # Executes a restore or a recovery, and keeps the data of a replaced cluster from running.
       initContainers:
-        {{- include "ferrite.restoreContainer" . | nindent 8 }}
-      {{- end }}
+        - name: prepare
+          {{- include "ferrite.container" . | nindent 10 }}
+          command:
+            {{- include "ferrite.command" (list . "prepare") | nindent 12 }}
+            - --pod-uid=$(POD_UID)
+            {{- if .Values.restore.enabled }}
+            - --restore
+            {{- end }}
+          env:
+            {{- include "ferrite.identityVariables" . | nindent 12 }}
+            - name: POD_UID
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.uid
+            - name: RECORD
+              valueFrom:
+                configMapKeyRef:
+                  name: {{ $name }}-state
+                  key: record
+                  optional: true
+          resources:
+            {{- toYaml .Values.resources | nindent 12 }}
+          volumeMounts:
+            - name: data
+              mountPath: /var/lib/etcd
+            {{- if .Values.tls.enabled }}
+            {{- include "ferrite.pkiMount" . | nindent 12 }}
+            {{- end }}
       containers:
         - name: etcd
           {{- include "ferrite.container" . | nindent 10 }}
           command:
             - etcd
           args:
-            {{- include "ferrite.identity" . | nindent 12 }}
-            # Members with data ignore this flag, and with --auto-rejoin so does a member whose cluster exists.
-            - --initial-cluster-state=new
-            {{- if .Values.autoRejoin }}
-            - --auto-rejoin=true
+            - --name=$(POD_NAME)
+            - --initial-advertise-peer-urls={{ $scheme }}://$(POD_NAME).{{ $name }}-peers.$(NAMESPACE).svc:2380
+            - --join={{ join "," $seeds }}
+            - --peer-hosts-file=/etc/etcd/peers/hosts
+            {{- if not .Values.autoRejoin }}
+            - --auto-rejoin=false
             {{- end }}
             - --data-dir=/var/lib/etcd/data
             - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
@@ -93,6 +141,25 @@ spec:
           env:
             {{- include "ferrite.identityVariables" . | nindent 12 }}
             {{- include "ferrite.clientVariables" (list . "localhost") | nindent 12 }}
+            - name: ETCD_CLUSTER_SIZE
+              valueFrom:
+                configMapKeyRef:
+                  name: {{ $name }}-size
+                  key: members
+                  optional: true
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          {{- with .Values.extraEnvFrom }}
+          envFrom:
+            {{- toYaml . | nindent 12 }}
+          {{- end }}
+          # Kubernetes stops all surplus pods at once, so their members leave the cluster first.
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  {{- include "ferrite.command" (list . "leave") | nindent 18 }}
           ports:
             - name: clients
               containerPort: 2379
@@ -112,15 +179,15 @@ spec:
             httpGet:
               path: /livez
               port: metrics
-            periodSeconds: 5
+            periodSeconds: 1
             timeoutSeconds: 5
-            failureThreshold: 120
+            failureThreshold: 600
           # Readiness means that the member votes, has a leader, and that its disk responds.
           readinessProbe:
             httpGet:
               path: /readyz
               port: metrics
-            periodSeconds: 5
+            periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 3
           # The member derives the sizes of its buffers from the memory limit.
@@ -132,23 +199,25 @@ spec:
             {{- if .Values.tls.enabled }}
             {{- include "ferrite.pkiMount" . | nindent 12 }}
             {{- end }}
-      {{- if or .Values.tls.enabled (and $restore.enabled (or $restore.existingClaim $restore.identitySecret)) }}
+            - name: peers
+              mountPath: /etc/etcd/peers
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
         {{- if .Values.tls.enabled }}
         {{- include "ferrite.pkiVolume" (list . "member" "root") | nindent 8 }}
         {{- end }}
-        {{- if and $restore.enabled $restore.existingClaim }}
-        - name: backup
-          persistentVolumeClaim:
-            claimName: {{ quote $restore.existingClaim }}
+        # The controller writes the addresses of the pods here, because DNS keeps old ones in its cache.
+        - name: peers
+          downwardAPI:
+            items:
+              - path: hosts
+                fieldRef:
+                  fieldPath: metadata.annotations['ferrite/hosts']
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
-        {{- if and $restore.enabled $restore.identitySecret }}
-        - name: identity
-          secret:
-            secretName: {{ quote $restore.identitySecret }}
-            defaultMode: 0440
-        {{- end }}
-      {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -3,6 +3,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: {{ $name }}
+  {{- include "ferrite.labels" (list $ $name "member") | nindent 2 }}
 spec:
   # `kubectl drain` evicts one member at a time, and waits until it is ready on another node.
   maxUnavailable: 1
@@ -15,6 +16,7 @@ apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
 metadata:
   name: {{ quote .Values.priorityClass.name }}
+  {{- include "ferrite.labels" (list $ $name "member") | nindent 2 }}
 # On a full node, pods with a lower priority are evicted first. This object is shared by all namespaces.
 value: 1000000
 description: Members of etcd
@@ -25,6 +27,7 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: {{ $name }}
+  {{- include "ferrite.labels" (list $ $name "member") | nindent 2 }}
 spec:
   podSelector:
     matchLabels:
@@ -42,4 +45,15 @@ spec:
         - podSelector:
             matchLabels:
               app: {{ $name }}
+        - podSelector:
+            matchLabels:
+              app: {{ $name }}-controller
+    {{- if .Values.restore.enabled }}
+    - ports:
+        - port: 2382
+      from:
+        - podSelector:
+            matchLabels:
+              app: {{ $name }}-restore
+    {{- end }}
 {{- end }}

@@ -1,5 +1,5 @@
 {{- $name := include "ferrite.name" . }}
-{{- $job := include "ferrite.job" . }}
+{{- $job := include "ferrite.prometheusJob" . }}
 {{- if .Values.prometheus.podMonitor }}
 {{- /* The rules count the targets of a job as members, so the backup has a job of its own. */}}
 {{- $jobs := dict $name $job }}
@@ -13,7 +13,7 @@ kind: PodMonitor
 metadata:
   name: {{ $app }}
   labels:
-    {{- merge (dict "app" $app) $.Values.prometheus.labels | toYaml | nindent 4 }}
+    {{- merge (dict "app" $app) $.Values.prometheus.labels (include "ferrite.labels" (list $ $app "monitoring") | fromYaml).labels | toYaml | nindent 4 }}
 spec:
   selector:
     matchLabels:
@@ -34,7 +34,7 @@ kind: PrometheusRule
 metadata:
   name: {{ $name }}
   labels:
-    {{- merge (dict "app" $name) .Values.prometheus.labels | toYaml | nindent 4 }}
+    {{- merge (dict "app" $name) .Values.prometheus.labels (include "ferrite.labels" (list $ $name "monitoring") | fromYaml).labels | toYaml | nindent 4 }}
 spec:
   groups:
     {{- required "files/alerts.yml is a symbolic link, and this copy of the chart has lost it" $rules.groups | toYaml | nindent 4 }}

@@ -18,8 +18,29 @@
 {{- if and .enabled (eq (empty .place) (empty .existingClaim)) -}}
 {{- fail "restore.enabled needs either restore.place or restore.existingClaim" -}}
 {{- end -}}
-{{- if and .enabled (not .revision) -}}
-{{- fail "restore.enabled needs restore.revision, so that all members restore the same state: see `etcdutl backup list`" -}}
+{{- if and .enabled .snapshot (or .place .revision .identitySecret) -}}
+{{- fail "restore.snapshot is a file in restore.existingClaim, and takes no restore.place, restore.revision or restore.identitySecret" -}}
+{{- end -}}
+{{- end -}}
+{{- $settings := .Values.extraArgs | default list -}}
+{{- range .Values.extraEnv -}}
+{{- $settings = append $settings (printf "%s=%v" (.name | lower | replace "etcd_" "--" | replace "_" "-") .value) -}}
+{{- end -}}
+{{- range $settings -}}
+{{- if and (regexMatch "^--(force-new-cluster|auto-init)(=|$)" .) (not (regexMatch "(?i)=(false|f|0)$" .)) -}}
+{{- fail (printf "%s would let every pod form a cluster of its own. If the quorum is lost, set recovery.survivor to the pod that has the data" .) -}}
+{{- end -}}
+{{- if regexMatch "^--(cluster-size|join)(=|$)" . -}}
+{{- fail (printf "%s follows from the value `members`" .) -}}
+{{- end -}}
+{{- if and ($.Values.recovery).survivor (regexMatch "^--(data|wal)-dir" .) -}}
+{{- fail (printf "recovery.survivor needs the chart's own directories, and not %s. Restore a backup instead" .) -}}
+{{- end -}}
+{{- end -}}
+{{- with (.Values.recovery).survivor -}}
+{{- $last := sub (int $.Values.members) 1 -}}
+{{- if not (regexMatch (printf "^%s-[0-%d]$" $name $last) .) -}}
+{{- fail (printf "recovery.survivor must be one of the pods %s-0 to %s-%d. After a recovery, remove the value" $name $name $last) -}}
 {{- end -}}
 {{- end -}}
 {{- if and .Values.priorityClass.create (not .Values.priorityClass.name) -}}
@@ -36,28 +57,11 @@
 {{- if not (contains (printf "--listen-peer-urls=%s://" $scheme) $flags) -}}
 {{- fail "tls.enabled cannot change, because the members know each other by their URLs. Install a second release with restore.enabled, from a backup of this one" -}}
 {{- end -}}
-{{- if and $.Values.restore.enabled (not $pod.initContainers) -}}
+{{- $size := (first .spec.volumeClaimTemplates).spec.resources.requests.storage | toString -}}
+{{- if and (regexMatch "[MGT]i?$" $size) (ne (include "ferrite.bytes" $size) (include "ferrite.bytes" $.Values.storage.size)) -}}
+{{- fail (printf "Kubernetes cannot change storage.size=%s in place. Resize each claim data-%s-N, run `kubectl -n %s delete statefulset %s --cascade=orphan`, and repeat this command" $size $name $.Release.Namespace $name) -}}
+{{- end -}}
+{{- if and $.Values.restore.enabled (not (regexMatch `"(--)?restore"` (toJson $pod.initContainers))) -}}
 {{- fail "restore.enabled is for a new installation. Uninstall this release and delete the claims of its members, or install a second release" -}}
-{{- end -}}
-
-{{- /* The flag counts, because `kubectl scale` changes the replicas without changing the membership. */ -}}
-{{- $running := regexFind "--initial-cluster=[^ ]*" $flags | splitList "," | len -}}
-{{- $wanted := int $.Values.members -}}
-{{- $next := ternary (add1 $running) (sub $running 1) (gt $wanted $running) | int -}}
-{{- if and (ne $wanted $running) (or (ne $wanted $next) (ne (int $.Values.confirmMembers) $next)) -}}
-{{- $etcdctl := printf "kubectl -n %s exec %s-0 -- etcdctl" $.Release.Namespace $name -}}
-{{- $upgrade := printf "repeat this command with --set members=%d,confirmMembers=%d" $next $next -}}
-{{- $steps := list
-  (printf "%s member list" $etcdctl)
-  (printf "%s member remove ID    (the ID of %s-%d)" $etcdctl $name $next)
-  $upgrade
-  (printf "kubectl -n %s delete pvc data-%s-%d" $.Release.Namespace $name $next) -}}
-{{- if gt $wanted $running -}}
-{{- $steps = list
-  (printf "%s member add %s-%d --learner --peer-urls=%s://%s-%d.%s-peers.%s.svc:2380" $etcdctl $name $running $scheme $name $running $name $.Release.Namespace)
-  (printf "%s, without --wait" $upgrade)
-  (printf "%s member promote ID    (until it succeeds)" $etcdctl) -}}
-{{- end -}}
-{{- fail (printf "the cluster has %d members, and changes by one at a time. To get %d:\n  %s" $running $next (join "\n  " $steps)) -}}
 {{- end -}}
 {{- end -}}

@@ -1,13 +1,33 @@
+{{- /* A class may bind a claim only when a pod uses it, and `helm --wait` waits for that. */ -}}
+{{- define "ferrite.bindingPod" -}}
+{{ include "ferrite.pod" . }}
+automountServiceAccountToken: false
+restartPolicy: OnFailure
+containers:
+  - name: bind
+    {{- include "ferrite.container" . | nindent 4 }}
+    command:
+      - etcdutl
+      - version
+    resources:
+      {{- toYaml .Values.backup.resources | nindent 6 }}
+volumes:
+  - name: backups
+    persistentVolumeClaim:
+      claimName: {{ include "ferrite.name" . }}-backup
+{{- end }}
+
 {{- if .Values.snapshots.enabled }}
 {{- $name := printf "%s-backup" (include "ferrite.name" .) }}
-{{- include "ferrite.backupClaim" (list $name .Values.snapshots.storage) }}
+{{- include "ferrite.backupClaim" (list . $name .Values.snapshots.storage) }}
+---
+{{ include "ferrite.job" (list . "bind" (include "ferrite.bindingPod" .)) }}
 ---
 apiVersion: batch/v1
 kind: CronJob
 metadata:
   name: {{ $name }}
-  labels:
-    app: {{ $name }}
+  {{- include "ferrite.labels" (list . $name "snapshots") | nindent 2 }}
 spec:
   schedule: {{ quote .Values.snapshots.schedule }}
   concurrencyPolicy: Forbid
@@ -20,10 +40,10 @@ spec:
       activeDeadlineSeconds: 3600
       template:
         metadata:
-          labels:
-            app: {{ $name }}
+          {{- include "ferrite.podLabels" (list . $name "snapshots") | nindent 10 }}
         spec:
           {{- include "ferrite.pod" . | nindent 10 }}
+          automountServiceAccountToken: false
           restartPolicy: Never
           containers:
             - name: backup
@@ -35,9 +55,10 @@ spec:
                 - |
                   now=$(date -u +%Y%m%dT%H%M%SZ)
                   cd /var/lib/etcd-backup
-                  find . -maxdepth 1 -name "*.part" -mtime +0 -delete
+                  find . -maxdepth 1 -name "*.part" -delete
                   # Without a member, fail here: at the job's deadline the pod is deleted with its log.
                   etcdctl endpoint status --dial-timeout=5m --command-timeout=5m
+                  etcdutl kubernetes prune
                   etcdctl snapshot save "$now.part"
                   etcdutl snapshot status "$now.part"
                   mv "$now.part" "$now.db"

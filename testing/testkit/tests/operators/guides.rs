@@ -1,6 +1,6 @@
 //! Runs the commands in the guides of `docs/`. One shell runs each block of commands, and the test compares the
-//! output with the block that follows. Directories take the place of machines, and stand-ins replace `ssh`, `scp`,
-//! `kubectl` and `systemctl`; the members are real.
+//! output with the block that follows. Directories take the place of machines, and stand-ins replace `ssh`, `scp`
+//! and `systemctl`; the members are real.
 //!
 //! In the commands the test replaces addresses by loopback ones, ports by free ones and the quota by a small one.
 //! In the output, IDs, times and sizes may differ, and `…` stands for anything. A `sh retry` block is repeated
@@ -218,7 +218,6 @@ impl Desk {
         }
         for (folder, name, text) in [
             (&bin, "ssh", include_str!("machines/ssh")),
-            (&bin, "kubectl", include_str!("machines/kubectl")),
             (&bin, "scp", include_str!("machines/scp")),
             (
                 &machine_bin,
@@ -363,7 +362,7 @@ impl Desk {
             let again = block.retry && start.elapsed() < LIMIT;
             assert!(
                 again,
-                "{}, line {}:\n{}\n{wrong}\n{}\nwhat was wrong first: {first:?}",
+                "{}, line {}: {wrong}\ncommands:\n{}\n{}\nwhat was wrong first: {first:?}",
                 block.section,
                 block.line,
                 block.commands,

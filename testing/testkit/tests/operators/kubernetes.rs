@@ -116,7 +116,7 @@ fn is_sound(name: &str, scheme: &str) {
     let container = &list(&pod["containers"])[0];
     let image = concat!("ferrite-etcd:", env!("CARGO_PKG_VERSION"));
     assert_eq!(container["image"], image);
-    let labels = &spec["template"]["metadata"]["labels"];
+    let labels = &serde_json::json!({"app": spec["template"]["metadata"]["labels"]["app"]});
     assert_eq!(spec["replicas"], "3");
     assert_eq!(
         spec["podManagementPolicy"], "Parallel",
@@ -158,9 +158,9 @@ fn is_sound(name: &str, scheme: &str) {
     assert_eq!(flag("advertise-client-urls"), own(2379));
     assert_eq!(flag("initial-advertise-peer-urls"), own(2380));
     let initial: Vec<String> = (0..3)
-        .map(|n| format!("etcd-{n}={scheme}://etcd-{n}.etcd-peers.$(NAMESPACE).svc:2380"))
+        .map(|n| format!("{scheme}://etcd-{n}.etcd-peers.$(NAMESPACE).svc:2380"))
         .collect();
-    assert_eq!(flag("initial-cluster"), initial.join(","));
+    assert_eq!(flag("join"), initial.join(","));
     for (name, flag, at) in [
         ("clients", flag("listen-client-urls"), scheme),
         ("peers", flag("listen-peer-urls"), scheme),
@@ -408,12 +408,6 @@ fn makes_a_cluster(name: &str, scheme: &str) {
     });
     assert_eq!(get(0, metrics, "/readyz").as_deref(), Some("503"));
     let (_second, third) = (start(1), start(2));
-    for pod in 0..3 {
-        wait("a member is ready", || {
-            get(pod, metrics, "/readyz").as_deref() == Some("200")
-        });
-        assert_eq!(get(pod, metrics, "/livez").as_deref(), Some("200"));
-    }
     let etcdctl = |words: &[&str], pod: usize| {
         let endpoint = format!("--endpoints={scheme}://{}:{clients}", host(pod));
         let cacert = format!("--cacert={}", pki.ca());
@@ -430,6 +424,14 @@ fn makes_a_cluster(name: &str, scheme: &str) {
         assert_eq!(outcome.code(), Some(0), "{}", outcome.text());
         outcome.stdout
     };
+    // The order of the controller.
+    etcdctl(&["cluster", "init"], 0);
+    for pod in 0..3 {
+        wait("a member is ready", || {
+            get(pod, metrics, "/readyz").as_deref() == Some("200")
+        });
+        assert_eq!(get(pod, metrics, "/livez").as_deref(), Some("200"));
+    }
     assert_eq!(etcdctl(&["put", "k", "v"], 0), "OK\n");
     assert_eq!(etcdctl(&["get", "k", "--print-value-only"], 2), "v\n");
     assert_eq!(etcdctl(&["member", "list"], 1).lines().count(), 3);

@@ -1,0 +1,115 @@
+//! Decides what the controller of the Helm chart does. The folder `kubernetes` of `etcdutl` gathers the facts and executes the steps.
+//!
+//! The members have `--join`, and heal by themselves. The controller gives the orders that an operator would give.
+//!
+//! # Why this is safe
+//!
+//! 1. **The record comes first.** A round that changes the [`Record`] takes no step. The write fails if another controller has written.
+//! 2. **A cluster begins once.** The permit names one volume, and ends when any member has stated a cluster.
+//! 3. **A recovery names a cluster ID**, which it ends. It begins when every earlier pod is gone, and its order is never taken again.
+//! 4. **Silence permits nothing.** A member that may vote is stopped only if the others state that they can do without it, or if
+//!    the kubelets report too that no member serves.
+
+mod beginning;
+mod facts;
+pub mod preparation;
+mod record;
+mod recovery;
+mod rollout;
+mod size;
+
+use std::time::Duration;
+
+pub use facts::{Facts, Pod, RecoveryOrder, Settings, Stage, ordinal};
+pub use record::{Permit, Phase, Record, Recovery};
+
+/// A state counts as lasting after this time. An election, or the restart of a pod, takes less.
+pub const LASTING: Duration = Duration::from_secs(15);
+
+/// One action. A number is the ordinal of a pod.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    /// Let Kubernetes create pods from the newest template.
+    ReleaseTemplate,
+    /// Delete a pod.
+    Delete(usize),
+    /// Delete a pod if the disruption budget allows it.
+    Evict(usize),
+    /// Run a surplus voter whose pod has ended before it could leave.
+    StandIn(usize),
+    /// `cluster init` at the first pod.
+    Init,
+    /// `cluster resize`.
+    Resize(usize),
+    /// `member leave` for this ID.
+    Leave(u64),
+    /// `member admit` for this name or ID.
+    Admit(String),
+    /// `move-leader` at this pod, to the member with this ID.
+    MoveLeader(usize, u64),
+}
+
+/// The result of a round.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Decision {
+    /// The record to store.
+    pub record: Record,
+    /// The steps. None depends on the success of another.
+    pub steps: Vec<Step>,
+    /// What keeps the cluster from being as the chart describes it.
+    pub waits: Vec<String>,
+}
+
+/// What a controller remembers between rounds. A new process only waits longer.
+#[derive(Debug, Default)]
+pub struct Controller {
+    down_since: Option<Duration>,
+    settled_since: Option<Duration>,
+}
+
+/// Notes whether a state holds, and returns whether it lasts.
+fn lasts(since: &mut Option<Duration>, holds: bool, now: Duration) -> bool {
+    *since = holds.then(|| since.unwrap_or(now));
+    since.is_some_and(|since| now.saturating_sub(since) >= LASTING)
+}
+
+impl Controller {
+    /// Decides a round. The `stored` record was read before the facts, and is `None` if there is none.
+    pub fn decide(&mut self, facts: &Facts, stored: Option<&Record>, now: Duration) -> Decision {
+        let is_down =
+            facts.replicas > 0 && !facts.pods.values().any(|it| it.has_leader || it.is_ready);
+        let is_lost = lasts(&mut self.down_since, is_down, now);
+        // An order that is older than the record may be left over from an earlier installation.
+        let first = || Record {
+            past_orders: facts.settings.recovery.into_iter().collect(),
+            ..Record::default()
+        };
+        let mut decision = Decision {
+            record: stored.cloned().unwrap_or_else(first),
+            ..Decision::default()
+        };
+        decision.record.learn(facts);
+        if !recovery::decide(facts, is_lost, &mut decision) {
+            beginning::decide(facts, &mut decision);
+            size::decide(facts, is_lost, &mut decision);
+            rollout::decide(facts, is_lost, &mut decision);
+        }
+        decision.waits.extend(facts.troubles());
+        if lasts(&mut self.settled_since, decision.waits.is_empty(), now) {
+            decision.steps.extend(place_leader(facts));
+        }
+        if stored != Some(&decision.record) {
+            decision.steps.clear();
+        }
+        decision
+    }
+}
+
+fn place_leader(facts: &Facts) -> Option<Step> {
+    let (at, _) = facts
+        .pods
+        .iter()
+        .find(|(_, it)| it.is_leader && !it.is_in_leader_zone)?;
+    let to = facts.pods.values().find(|it| it.is_in_leader_zone)?;
+    Some(Step::MoveLeader(*at, to.member_id))
+}

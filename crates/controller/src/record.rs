@@ -1,0 +1,91 @@
+//! What must outlive the volumes. The controller keeps it in a config map, which Helm does not manage.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::facts::{Facts, RecoveryOrder};
+
+/// The record of a release.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Record {
+    /// The ID of the cluster, once a member has stated one.
+    pub cluster_id: Option<u64>,
+    /// The ordinals of its voters. Without a leader, these are all that any member has listed since the last one.
+    pub voters: BTreeSet<usize>,
+    /// Where the cluster may begin, until it has an ID.
+    pub permit: Option<Permit>,
+    /// The recovery that is under way.
+    pub recovery: Option<Recovery>,
+    /// The orders that were taken or rejected.
+    pub past_orders: BTreeSet<RecoveryOrder>,
+    /// The IDs of the clusters that such orders have replaced.
+    pub replaced: BTreeSet<u64>,
+}
+
+/// The permit to bootstrap or to restore.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Permit {
+    /// The UID of the first pod's claim. It never changes.
+    pub claim: String,
+    /// The UID of the pod that uses this claim.
+    pub pod: String,
+}
+
+/// A recovery of the cluster that the record names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recovery {
+    /// Its order.
+    pub order: RecoveryOrder,
+    /// Its progress.
+    pub phase: Phase,
+}
+
+/// The progress of a recovery.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Phase {
+    /// New pods wait in their init container.
+    Announced,
+    /// The pods with these UIDs may not have seen that, and must end.
+    Stopping(BTreeSet<String>),
+    /// The survivor recovers its data directory.
+    Recovering,
+    /// The order was withdrawn, perhaps too late. Only the survivor starts, and states which cluster it has.
+    Withdrawn,
+}
+
+impl Record {
+    /// Notes the cluster and its voters.
+    pub(crate) fn learn(&mut self, facts: &Facts) {
+        let mut stated = facts.pods.values().filter_map(|it| it.cluster_id());
+        self.cluster_id = self.cluster_id.or_else(|| stated.next());
+        let running = facts.pods.values().filter_map(|it| it.running());
+        let listed = running
+            .filter(|it| Some(it.cluster.id) == self.cluster_id)
+            .flat_map(|it| it.cluster.voters());
+        self.voters
+            .extend(listed.filter_map(|it| facts.ordinal(it)));
+        if let Some(view) = facts
+            .view()
+            .filter(|it| !self.replaced.contains(&it.cluster.id))
+        {
+            let is_replaced = |id: &u64| {
+                view.joiner
+                    .as_ref()
+                    .is_some_and(|it| it.orders.recovered_from.contains(id))
+            };
+            if let Some(old) = self.cluster_id.replace(view.cluster.id).filter(is_replaced) {
+                self.replaced.insert(old);
+                self.recovery = None;
+            }
+            self.voters = view
+                .cluster
+                .voters()
+                .filter_map(|it| facts.ordinal(it))
+                .collect();
+        }
+        self.permit.take_if(|_| self.cluster_id.is_some());
+    }
+}

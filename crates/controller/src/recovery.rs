@@ -1,0 +1,158 @@
+//! The controller's side of a recovery. [`crate::preparation`] has that of the pods.
+
+use crate::beginning::WITHOUT_DATA;
+use crate::size::absent_voters;
+use crate::{Decision, Facts, Phase, Pod, Recovery, RecoveryOrder, Stage, Step};
+
+/// Returns whether a recovery is under way, during which nothing else is decided.
+pub(crate) fn decide(facts: &Facts, is_lost: bool, decision: &mut Decision) -> bool {
+    match decision.record.recovery.take() {
+        Some(recovery) => {
+            decision.record.recovery =
+                advance(facts, &recovery, decision).map(|phase| Recovery { phase, ..recovery });
+        }
+        None => take_order(facts, is_lost, decision),
+    }
+    decision.record.recovery.is_some()
+}
+
+/// The position of a pod's log, if its member runs in this cluster. Ferrite 0.2.0 does not state one.
+fn log_end(pod: &Pod, cluster_id: Option<u64>) -> Option<(u64, u64)> {
+    let running = pod
+        .running()
+        .filter(|it| Some(it.cluster.id) == cluster_id)?;
+    Some(running.role().map(|it| it.log_end).unwrap_or_default())
+}
+
+fn take_order(facts: &Facts, is_lost: bool, decision: &mut Decision) {
+    let record = &mut decision.record;
+    let order = facts
+        .settings
+        .recovery
+        .filter(|it| !record.past_orders.contains(it));
+    if facts.pods.values().any(|it| it.has_leader) {
+        // The order must not wait for a later outage.
+        record.past_orders.extend(order);
+        return;
+    }
+    // A surplus voter may restore the quorum, so its stand-in comes first.
+    if !is_lost || absent_voters(facts, record).next().is_some() {
+        return;
+    }
+    let named = facts.settings.recovery.map(|it| it.survivor);
+    let survivors = facts
+        .pods
+        .iter()
+        .filter_map(|(at, it)| Some((log_end(it, record.cluster_id)?, named == Some(*at), *at)));
+    let Some((_, _, best)) = survivors.max() else {
+        let have_all_stated = (0..facts.replicas).all(|at| facts.pods.contains_key(&at))
+            && facts
+                .pods
+                .values()
+                .all(|it| it.lacks_log() || it.running().is_some());
+        if have_all_stated && record.cluster_id.is_some() {
+            decision.waits.push(format!("no pod has the data of a voter, and this release has begun a cluster before. {WITHOUT_DATA}"));
+        }
+        return;
+    };
+    if let Some(order) = order.filter(|it| it.survivor == best && best < facts.replicas) {
+        record.past_orders.insert(order);
+        record.recovery = Some(Recovery {
+            order,
+            phase: Phase::Announced,
+        });
+        return;
+    }
+    let is_past = |attempt: &u64| {
+        record.past_orders.contains(&RecoveryOrder {
+            survivor: best,
+            attempt: *attempt,
+        })
+    };
+    let attempt = (1..).take_while(is_past).count() as u64 + 1;
+    let name = facts.pod_name(best);
+    let values = values_for(
+        facts,
+        RecoveryOrder {
+            survivor: best,
+            attempt,
+        },
+    );
+    decision.waits.push(format!(
+        "the cluster has no quorum, and {name} has the newest log in reach. If the other members cannot return, upgrade the release with --set {values}"
+    ));
+}
+
+/// The values that give an order. The chart refuses a survivor outside the stateful set.
+fn values_for(facts: &Facts, order: RecoveryOrder) -> String {
+    let (name, attempt) = (facts.pod_name(order.survivor), order.attempt);
+    let values = format!("recovery.survivor={name},recovery.attempt={attempt}");
+    match order.survivor < facts.replicas {
+        true => values,
+        false => format!("{values},members={}", order.survivor + 1),
+    }
+}
+
+/// Returns the next phase, or `None` if the recovery is given up.
+fn advance(facts: &Facts, recovery: &Recovery, decision: &mut Decision) -> Option<Phase> {
+    let (survivor, name) = (
+        facts.pods.get(&recovery.order.survivor),
+        facts.pod_name(recovery.order.survivor),
+    );
+    let is_ordered = facts.settings.recovery == Some(recovery.order);
+    let is_needed = is_ordered && !facts.pods.values().any(|it| it.has_leader);
+    let earlier = match &recovery.phase {
+        Phase::Recovering if !is_ordered => return Some(Phase::Withdrawn),
+        Phase::Recovering => {
+            let text = match survivor.map(|it| it.stage) {
+                Some(Stage::PreparationFailed) => {
+                    "cannot recover the cluster. Remove the value or name another survivor"
+                }
+                _ => "recovers the cluster",
+            };
+            decision
+                .waits
+                .push(format!("{name} {text}: kubectl logs {name} -c prepare"));
+            None
+        }
+        Phase::Withdrawn => {
+            // A report of the kubelet proves nothing, because a later attempt may have succeeded.
+            if survivor
+                .is_some_and(|it| it.lacks_log() || it.cluster_id() == decision.record.cluster_id)
+            {
+                return None;
+            }
+            let members = recovery.order.survivor + 1;
+            decision.waits.push(format!("the order is withdrawn, and the other pods wait until {name} states whether it has recovered. That needs at least --set members={members}. If its volume is the obstacle, delete its claim and its pod"));
+            None
+        }
+        _ if !is_needed => return None,
+        Phase::Announced if facts.is_template_released => {
+            return Some(Phase::Stopping(
+                facts.pods.values().map(|it| it.uid.clone()).collect(),
+            ));
+        }
+        Phase::Announced => None,
+        Phase::Stopping(uids) => Some(uids),
+    };
+    let must_end = |pod: &Pod| !pod.is_current || earlier.is_some_and(|it| it.contains(&pod.uid));
+    if earlier.is_some() {
+        if !facts.pods.values().any(must_end) {
+            return Some(Phase::Recovering);
+        }
+        decision.waits.push("the recovery waits until all pods have ended. If the node of one is switched off for good, run kubectl delete pod --force".into());
+    }
+    match facts.is_template_released {
+        false => decision.steps.push(Step::ReleaseTemplate),
+        true => {
+            let ending = facts
+                .pods
+                .iter()
+                .filter(|(_, it)| !it.is_terminating && must_end(it));
+            decision
+                .steps
+                .extend(ending.map(|(at, _)| Step::Delete(*at)));
+        }
+    }
+    Some(recovery.phase.clone())
+}

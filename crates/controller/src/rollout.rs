@@ -1,0 +1,79 @@
+//! Which outdated pod is replaced next. Kubernetes replaces none by itself.
+
+use ferrite_lifecycle::answer::{Answer, Running};
+
+use crate::{Decision, Facts, Pod, Step};
+
+pub(crate) fn decide(facts: &Facts, is_lost: bool, decision: &mut Decision) {
+    if !facts.is_template_released {
+        decision.steps.push(Step::ReleaseTemplate);
+        return;
+    }
+    let is_outdated = |at: usize, pod: &Pod| match at < facts.replicas {
+        true => !pod.is_current || pod.is_stand_in,
+        false => !pod.is_current && pod.is_stand_in,
+    };
+    let outdated = || {
+        facts
+            .pods
+            .iter()
+            .filter(|(at, it)| !it.is_terminating && is_outdated(**at, it))
+    };
+    let view = facts.view();
+    let has_spare_quorum =
+        view.is_some_and(|view| sound_voters(facts, view) > view.cluster.voters().count() / 2);
+    let useless = outdated().filter(|(_, it)| {
+        is_lost || !may_vote(it) || (!it.serves && !it.is_ready && has_spare_quorum)
+    });
+    decision
+        .steps
+        .extend(useless.map(|(at, _)| Step::Delete(*at)));
+
+    let is_changing = decision
+        .steps
+        .iter()
+        .any(|it| matches!(it, Step::Delete(_) | Step::Leave(_)));
+    if let Some(view) = view.filter(|_| !is_changing)
+        && can_lose_one(facts, view)
+        // The leader goes last, so that the leadership moves once.
+        && let Some((at, _)) = outdated().max_by_key(|(at, it)| (!it.is_leader, **at))
+    {
+        // A disruption budget refuses everything while a pod is not ready or not in the stateful set.
+        let has_budget = facts.pods.values().all(|it| it.is_ready && !it.is_stand_in);
+        decision.steps.push(if has_budget {
+            Step::Evict(*at)
+        } else {
+            Step::Delete(*at)
+        });
+    }
+}
+
+/// A silent member may vote whatever its kubelet has reported, because reports lag.
+fn may_vote(pod: &Pod) -> bool {
+    !matches!(pod.answer, Some(Answer::Starting(_)))
+}
+
+/// The number of voters that are healthy, and connected to all other healthy ones.
+fn sound_voters(facts: &Facts, view: &Running) -> usize {
+    let healthy = || facts.pods.values().filter(|it| it.is_healthy());
+    // After a late failure of a request, Ferrite 0.2.0 reports a link as lost although it works.
+    let reporters = || healthy().filter(|it| it.running().and_then(Running::role).is_some());
+    let sound = view.cluster.voters().filter(|voter| {
+        let is_up = facts.ordinal(voter).is_none() || healthy().any(|it| it.member_id == voter.id);
+        is_up && reporters().all(|it| it.member_id == voter.id || it.links.contains(&voter.id))
+    });
+    sound.count()
+}
+
+/// All voters must be sound, also where the quorum needs fewer. So a bad template takes one member down, and no more.
+fn can_lose_one(facts: &Facts, view: &Running) -> bool {
+    let voters = view.cluster.voters().count();
+    // A cluster of one or two is interrupted in any case, unless it grows first.
+    let grows = voters < facts.replicas.min(3)
+        && facts
+            .pods
+            .values()
+            .filter_map(Pod::running)
+            .all(|it| it.joiner.is_some());
+    sound_voters(facts, view) == voters && !grows
+}

@@ -1,0 +1,247 @@
+//! The faults, and what the operator does.
+
+use ferrite_controller::{Controller, RecoveryOrder, Stage};
+
+use crate::world::{Values, World};
+
+#[derive(Clone, Copy)]
+enum Fault {
+    Crash,
+    Hang,
+    Unreachable,
+    Deletion,
+    VolumeLoss,
+    VolumeReturn,
+}
+
+impl World {
+    pub fn install(&mut self) {
+        self.pods.clear();
+        self.claims.clear();
+        self.volumes.clear();
+        self.executed_orders.clear();
+        (self.record, self.has_begun) = (None, false);
+        let mut values = Values {
+            members: [1, 3, 3, 5][self.below(4)],
+            ..Values::default()
+        };
+        (values.template.restores, values.template.is_broken) = (self.fails(30), self.fails(10));
+        self.upgrade(|it| *it = values);
+        self.released = self.values.template;
+    }
+
+    fn upgrade(&mut self, change: impl FnOnce(&mut Values)) {
+        let mut values = self.values;
+        change(&mut values);
+        // The chart refuses this.
+        if values
+            .recovery
+            .is_some_and(|it| it.survivor >= values.members)
+        {
+            return;
+        }
+        self.note(format!("{values:?}"));
+        self.revisions.push(values);
+        (self.values, self.controller, self.victim) = (values, Controller::default(), None);
+    }
+
+    pub fn disturb(&mut self) {
+        if self.fails(30) {
+            self.follow_advice_to_recover();
+        }
+        if self.status.iter().any(|it| it.contains("cannot recover")) && self.fails(30) {
+            self.upgrade(|it| it.recovery = None);
+        }
+        // Independent faults rarely lead to a second recovery.
+        if self.has_outages && self.status.is_empty() && self.fails(30) {
+            let fault = [Fault::Crash, Fault::VolumeLoss][self.below(2)];
+            (1..5).for_each(|at| self.hit(at, fault));
+        }
+        // Beginnings and recoveries are short, so they get more events.
+        let is_critical = self
+            .record
+            .as_ref()
+            .is_some_and(|it| it.recovery.is_some() || it.permit.is_some());
+        if self.fails(if is_critical { 12 } else { 6 }) {
+            self.change_values();
+        }
+        if self.fails(if is_critical { 20 } else { 12 }) {
+            // One fault may hit several pods.
+            use Fault::*;
+            let faults = [
+                Crash,
+                Crash,
+                Hang,
+                Unreachable,
+                Unreachable,
+                Deletion,
+                VolumeLoss,
+                VolumeReturn,
+            ];
+            let fault = faults[self.below(faults.len())];
+            let share = [25, 25, 60, 100][self.below(4)];
+            for at in 0..5 {
+                if self.fails(share) {
+                    self.hit(at, fault);
+                }
+            }
+        }
+        if self.fails(2) {
+            self.controller = Controller::default();
+            self.controller_down_until = self.now + self.below(25) as u64;
+            self.note(format!(
+                "the controller is down until {}",
+                self.controller_down_until
+            ));
+        }
+    }
+
+    fn hit(&mut self, at: usize, fault: Fault) {
+        let until = self.now + self.below(25) as u64;
+        let Some(pod) = self.pods.get_mut(&at) else {
+            return;
+        };
+        let event = match fault {
+            Fault::Crash => {
+                (pod.stage, pod.task, pod.leader, pod.stalled_until) =
+                    (Stage::Stopped, None, None, until);
+                format!("crashed until {until}")
+            }
+            Fault::Hang => {
+                pod.stalled_until = until;
+                format!("hangs until {until}")
+            }
+            Fault::Unreachable => {
+                pod.unreachable_until = until;
+                format!("unreachable until {until}")
+            }
+            Fault::Deletion => {
+                pod.is_terminating = true;
+                "deleted".into()
+            }
+            Fault::VolumeLoss => {
+                self.lost_volumes.extend(self.volumes.remove_entry(&at));
+                return self.delete_claim(at);
+            }
+            Fault::VolumeReturn => {
+                let Some(data) = self.lost_volumes.remove(&at) else {
+                    return;
+                };
+                // The limit in docs/kubernetes-recovery.md: the controller has never seen the cluster that was recovered on it.
+                let record = self.record.clone().unwrap_or_default();
+                if record.cluster_id.is_some_and(|it| it != data.cluster.id)
+                    && !record.replaced.contains(&data.cluster.id)
+                {
+                    return;
+                }
+                self.delete_claim(at);
+                let claim = self.new_id();
+                self.claims.insert(at, claim);
+                self.volumes.insert(at, data);
+                "the volume returns".into()
+            }
+        };
+        self.note(format!("etcd-{at}: {event}"));
+    }
+
+    pub fn delete_claim(&mut self, at: usize) {
+        self.note(format!("etcd-{at}: the claim is deleted"));
+        self.pods.remove(&at);
+        self.claims.remove(&at);
+        self.volumes.remove(&at);
+    }
+
+    fn change_values(&mut self) {
+        let (kind, version, members) = (
+            self.below(11),
+            self.now,
+            [0, 1, 1, 2, 3, 3, 4, 5, 5][self.below(9)],
+        );
+        let order = RecoveryOrder {
+            survivor: self.below(3),
+            attempt: 1 + self.below(2) as u64,
+        };
+        let revision = self.below(self.revisions.len());
+        let earlier = self.revisions[revision];
+        self.upgrade(|it| match kind {
+            0..=2 => it.members = members,
+            3..=5 => (it.template.version, it.template.is_broken) = (version, kind == 5),
+            6 => it.recovery = Some(order),
+            7 | 8 => it.recovery = None,
+            9 => it.template.restores ^= true,
+            _ => *it = earlier,
+        });
+    }
+
+    pub fn end_faults(&mut self) {
+        self.note("the faults end");
+        self.has_faults = false;
+        self.upgrade(|it| (it.members, it.template.is_broken) = (it.members.max(1), false));
+    }
+
+    /// The number that follows this text in the status.
+    fn advised(&self, text: &str) -> Option<usize> {
+        let (_, rest) = self.status.iter().find_map(|it| it.split_once(text))?;
+        rest.split(|it: char| !it.is_ascii_digit())
+            .next()?
+            .parse()
+            .ok()
+    }
+
+    fn follow_advice_to_recover(&mut self) {
+        let Some(survivor) = self.advised("recovery.survivor=etcd-") else {
+            return;
+        };
+        let order = Some(RecoveryOrder {
+            survivor,
+            attempt: self.advised("recovery.attempt=").unwrap() as u64,
+        });
+        let members = self.advised("members=").unwrap_or(self.values.members);
+        if self.values.recovery != order {
+            self.upgrade(|it| (it.recovery, it.members) = (order, members));
+        }
+    }
+
+    /// Does what the status, the logs that it names, or docs/kubernetes-recovery.md say.
+    pub fn follow_status(&mut self) {
+        let says = |text| self.status.iter().any(|it| it.contains(text));
+        let newest = self
+            .volumes
+            .values()
+            .map(|it| &it.cluster)
+            .max_by_key(|it| (it.id, it.log_end));
+        let is_intact = newest.is_some_and(|it| {
+            it.voters
+                .iter()
+                .all(|(at, id)| self.volumes.get(at).is_some_and(|it| it.id == *id))
+        });
+        assert!(
+            !is_intact || !(says("no quorum") || says("install it again")),
+            "the status gives up a cluster that has all its volumes"
+        );
+        if says("install it again") {
+            self.note("the operator installs again");
+            self.install();
+        } else if says("-c prepare") && self.values.recovery.is_some() {
+            self.upgrade(|it| it.recovery = None);
+        } else if let Some(members) = self
+            .advised("at least --set members=")
+            .filter(|it| *it > self.values.members)
+        {
+            self.upgrade(|it| it.members = members);
+        } else if let Some(cluster) = self.serving() {
+            // A member with the data of another cluster states that as its reason.
+            for at in self.pods.clone().into_keys() {
+                if self
+                    .volumes
+                    .get(&at)
+                    .is_some_and(|it| it.cluster.id != cluster.id)
+                {
+                    self.delete_claim(at);
+                }
+            }
+        } else {
+            self.follow_advice_to_recover();
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! `kubernetes control`: the loop of the controller. It is ready while the cluster is as the chart describes it, so `helm --wait`
+//! waits for that.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use ferrite_cli::flags::ParsedFlags;
+use ferrite_controller::{Controller, RecoveryOrder, Settings, Step};
+use ferrite_net::{ListenOptions, http1};
+use http::{Response, StatusCode};
+use serde_json::Value;
+
+use super::api::STATEFUL_SETS;
+use super::error::{ChartError, Result};
+use super::observe::Objects;
+use super::release::{METRICS_PORT, Release};
+use super::{ChangeLog, PAUSE, steps};
+
+/// The time between rounds while neither the stateful set nor the status changes. A round makes about 20 requests.
+const QUIET_PAUSE: Duration = Duration::from_secs(10);
+/// Most connections of probes.
+const CONNECTIONS_MAX: usize = 16;
+/// The status without a wait.
+const SETTLED: &str = "the cluster is as the values describe it";
+
+struct Rounds<'a> {
+    release: &'a Release,
+    values: &'a ParsedFlags,
+    settings: Settings,
+    controller: Controller,
+    began: Instant,
+    /// The stateful set and the status of the last round.
+    last: (Value, Vec<String>),
+    changed_at: Instant,
+    next_at: Instant,
+}
+
+pub async fn run(release: &Release, values: &ParsedFlags) -> Result<()> {
+    let survivor = Some(values.text("recovery-survivor"))
+        .filter(|it| !it.is_empty())
+        .map(|it| release.ordinal(&it));
+    let settings = Settings {
+        name: release.name.clone(),
+        members: values.uint("members") as usize,
+        restores: values.bool("restore"),
+        recovery: survivor.transpose()?.map(|survivor| RecoveryOrder {
+            survivor,
+            attempt: values.uint("recovery-attempt"),
+        }),
+    };
+    let (is_settled, began, mut log) = (serve_probe()?, Instant::now(), ChangeLog::default());
+    let mut rounds = Rounds {
+        release,
+        values,
+        settings,
+        controller: Controller::default(),
+        began,
+        last: Default::default(),
+        changed_at: began,
+        next_at: began,
+    };
+    loop {
+        let status = rounds.poll().await.unwrap_or_else(|error| {
+            // The cluster may recover unobserved.
+            rounds.controller = Controller::default();
+            vec![error.to_string()]
+        });
+        is_settled.store(status.iter().any(|it| it == SETTLED), Ordering::Relaxed);
+        log.set(status);
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+fn serve_probe() -> Result<Arc<AtomicBool>> {
+    let is_settled = Arc::new(AtomicBool::new(false));
+    let shared = Arc::clone(&is_settled);
+    let service = hyper::service::service_fn(move |_| {
+        let mut response = Response::new(String::new());
+        if !shared.load(Ordering::Relaxed) {
+            *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+        }
+        async { Ok::<_, Infallible>(response) }
+    });
+    let listener =
+        ferrite_net::listen(&format!("0.0.0.0:{METRICS_PORT}"), ListenOptions::default())
+            .map_err(std::io::Error::other)?;
+    http1::Server::default().spawn("probe", listener, CONNECTIONS_MAX, service)?;
+    Ok(is_settled)
+}
+
+impl Rounds<'_> {
+    /// Runs a round if one is due, and returns the status.
+    async fn poll(&mut self) -> Result<Vec<String>> {
+        let set = self
+            .release
+            .api
+            .get(STATEFUL_SETS, &self.release.name)
+            .await?
+            .unwrap_or_default();
+        // Helm changes the controller and the stateful set one after the other.
+        if set["metadata"]["annotations"]["ferrite/values"] != self.values.text("values-digest") {
+            return Err(ChartError::OtherRevision);
+        }
+        if set["status"]["observedGeneration"] != set["metadata"]["generation"] {
+            return Ok(vec![
+                "Kubernetes has not processed the change of the stateful set".into(),
+            ]);
+        }
+        if set != self.last.0 || Instant::now() >= self.next_at {
+            let outcome = (set.clone(), self.round(set).await?);
+            if outcome != self.last {
+                (self.last, self.changed_at) = (outcome, Instant::now());
+            }
+            // A wait grows by at most a tenth.
+            self.next_at = Instant::now() + QUIET_PAUSE.min(self.changed_at.elapsed() / 10);
+        }
+        Ok(self.last.1.clone())
+    }
+
+    async fn round(&mut self, set: Value) -> Result<Vec<String>> {
+        let release = self.release;
+        let state = release.state().await?;
+        let objects = Objects::read(release, set).await?;
+        steps::publish_addresses(release, &objects).await;
+        let facts = objects
+            .facts(release, &self.settings, &self.values.text("leader-zone"))
+            .await?;
+        let mut decision =
+            self.controller
+                .decide(&facts, state.record.as_ref(), self.began.elapsed());
+        let mut status = decision.waits;
+        if status.is_empty() {
+            status.push(SETTLED.into());
+        }
+        // An order may take seconds, after which the facts are too old to stop a pod.
+        decision
+            .steps
+            .sort_by_key(|it| !matches!(it, Step::Delete(_) | Step::Evict(_)));
+        for step in &decision.steps {
+            let failure = steps::execute(release, &objects, step)
+                .await
+                .err()
+                .map(|error| format!(" has failed: {error}"));
+            status.push(steps::describe(release, step) + &failure.unwrap_or_default());
+        }
+        release.store(&state, &decision.record, &status).await?;
+        Ok(status)
+    }
+}

@@ -1,0 +1,104 @@
+//! `kubernetes`: the commands that the pods of the Helm chart run. The crate `ferrite-controller` makes their decisions.
+
+mod api;
+mod control;
+mod error;
+pub mod flags;
+mod leave;
+mod observe;
+mod prepare;
+mod release;
+mod restore;
+mod snapshots;
+mod steps;
+mod transfer;
+
+use std::time::Duration;
+
+use ferrite_cli::flags::ParsedFlags;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::error::Failure;
+use crate::log;
+use error::{ChartError, Result};
+use release::Release;
+
+/// The pause before a command looks at Kubernetes again.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// The subcommands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KubernetesCommand {
+    /// Runs the controller.
+    Control,
+    /// Removes surplus members before their pod ends.
+    Leave,
+    /// Prepares a volume before its member starts.
+    Prepare,
+    /// Makes room for a snapshot.
+    Prune,
+    /// Reads a backup, and sends it to the first pod.
+    Restore,
+}
+
+/// Runs a subcommand.
+///
+/// # Errors
+/// An argument is invalid, or the operation failed.
+pub fn run(
+    what: KubernetesCommand,
+    values: &ParsedFlags,
+    words: &[Vec<u8>],
+) -> Result<(), Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(ChartError::from)?;
+    let command = async {
+        match what {
+            KubernetesCommand::Control => control::run(&Release::of(values)?, values).await,
+            KubernetesCommand::Leave => leave::run(&Release::of(values)?).await,
+            KubernetesCommand::Prepare => prepare::run(&Release::of(values)?, values).await,
+            KubernetesCommand::Prune => snapshots::prune(values).await,
+            KubernetesCommand::Restore => restore::run(&Release::of(values)?, values, words).await,
+        }
+    };
+    let result = runtime.block_on(async {
+        // The first process of a container ignores signals without a handler. Every command may be interrupted at any point.
+        let mut termination = signal(SignalKind::terminate())?;
+        tokio::select! {
+            result = command => result,
+            _ = termination.recv() => (what == KubernetesCommand::Control).then_some(()).ok_or(ChartError::Terminated),
+        }
+    });
+    runtime.shutdown_background();
+    Ok(result?)
+}
+
+/// Runs another command of this program.
+async fn etcdutl(words: impl IntoIterator<Item = impl Into<Vec<u8>>>) -> Result<()> {
+    let words = words.into_iter().map(Into::into).collect();
+    Ok(tokio::task::spawn_blocking(|| crate::run(words))
+        .await
+        .map_err(std::io::Error::from)??)
+}
+
+/// Logs the lines of a loop, except those that it had the last time.
+#[derive(Default)]
+struct ChangeLog(Vec<String>);
+
+impl ChangeLog {
+    fn set(&mut self, lines: Vec<String>) {
+        lines
+            .iter()
+            .filter(|it| !self.0.contains(it))
+            .for_each(|it| log::info(it, &[]));
+        self.0 = lines;
+    }
+
+    /// Logs why the loop goes on, and pauses.
+    async fn wait(&mut self, reason: impl ToString) {
+        self.set(vec![reason.to_string()]);
+        tokio::time::sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,197 @@
+//! The names, ports and certificates that the chart gives a release, and the config map with its record.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use ferrite_cli::flags::ParsedFlags;
+use ferrite_client::Client;
+use ferrite_client::tls::{ClientTls, TlsInfo};
+use ferrite_controller::Record;
+use ferrite_peer::{Dialer, HttpClient};
+use http::Method;
+use serde_json::{Value, json};
+
+use super::api::{Api, CONFIG_MAPS, RESPONSE_BYTES_MAX, is_terminating, text};
+use super::error::{ChartError, Result};
+use crate::backup;
+use crate::takeover::dialer;
+
+pub const CLIENT_PORT: u16 = 2379;
+pub const PEER_PORT: u16 = 2380;
+/// Members and the controller answer their probes here.
+pub const METRICS_PORT: u16 = 2381;
+/// The init container of the first pod receives a restore here.
+pub const RESTORE_PORT: u16 = 2382;
+/// Time limit for a question to a member.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// One installation of the chart.
+pub struct Release {
+    pub api: Api,
+    /// The name of the stateful set.
+    pub name: String,
+    pki: String,
+}
+
+/// The config map of the controller.
+#[derive(Default)]
+pub struct State {
+    pub record: Option<Record>,
+    object: Value,
+}
+
+/// The number of pods that a stateful set asks for.
+pub fn replicas(set: &Value) -> usize {
+    set["spec"]["replicas"]
+        .as_u64()
+        .filter(|_| !is_terminating(set))
+        .unwrap_or(0) as usize
+}
+
+/// The address of a pod.
+pub fn address(pod: &Value) -> Option<IpAddr> {
+    text(&pod["status"]["podIP"]).parse().ok()
+}
+
+/// The reference by which Kubernetes deletes an object together with `owner`.
+pub fn owner_references(owner: &Value) -> Value {
+    json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": owner["metadata"]["name"], "uid": owner["metadata"]["uid"], "controller": true}])
+}
+
+impl Release {
+    pub fn of(values: &ParsedFlags) -> Result<Release> {
+        Ok(Release {
+            api: Api::of_pod()?,
+            name: values.text("name"),
+            pki: values.text("pki"),
+        })
+    }
+
+    pub fn pod(&self, ordinal: usize) -> String {
+        format!("{}-{ordinal}", self.name)
+    }
+
+    pub fn claim(&self, ordinal: usize) -> String {
+        format!("data-{}", self.pod(ordinal))
+    }
+
+    pub fn host(&self, ordinal: usize) -> String {
+        format!(
+            "{}.{}-peers.{}.svc",
+            self.pod(ordinal),
+            self.name,
+            self.api.namespace
+        )
+    }
+
+    pub fn url(&self, ordinal: usize, port: u16) -> String {
+        let scheme = if self.pki.is_empty() || port == METRICS_PORT {
+            "http"
+        } else {
+            "https"
+        };
+        format!("{scheme}://{}:{port}", self.host(ordinal))
+    }
+
+    /// The ordinal of the pod with this name.
+    pub fn ordinal(&self, pod: &str) -> Result<usize> {
+        let number = pod
+            .strip_prefix(&self.name)
+            .and_then(|it| it.strip_prefix('-')?.parse().ok());
+        number.ok_or_else(|| ChartError::UnknownPod(pod.to_owned(), self.name.clone()))
+    }
+
+    /// The ordinal of the pod that runs this process.
+    pub fn own_ordinal(&self) -> Result<usize> {
+        self.ordinal(
+            &ferrite_cli::environment::variable("POD_NAME")
+                .ok_or_else(|| ChartError::OutsidePod("POD_NAME".into()))?,
+        )
+    }
+
+    /// The certificate of `member` or `root`, if the release has TLS.
+    pub fn tls(&self, holder: &str) -> Option<TlsInfo> {
+        (!self.pki.is_empty()).then(|| TlsInfo {
+            trusted_ca_file: format!("{}/ca.crt", self.pki),
+            cert_file: format!("{}/{holder}.crt", self.pki),
+            key_file: format!("{}/{holder}.key", self.pki),
+            ..TlsInfo::default()
+        })
+    }
+
+    /// Connects to the service for clients, with the certificate and the user in the variables of `etcdctl`.
+    pub async fn client(&self) -> Result<Client> {
+        let scheme = if self.pki.is_empty() { "http" } else { "https" };
+        Ok(
+            backup::connect::client_at(Some(&format!("{scheme}://{}:{CLIENT_PORT}", self.name)))
+                .await?,
+        )
+    }
+
+    /// A client for one port of a pod, which needs no DNS.
+    pub fn http(&self, address: IpAddr, port: u16) -> Result<HttpClient> {
+        let tls = self
+            .tls(if port == CLIENT_PORT {
+                "root"
+            } else {
+                "member"
+            })
+            .map(|it| ClientTls::new(&it, &["http/1.1"]));
+        let dialer = tls.transpose()?.map_or_else(Dialer::default, dialer);
+        Ok(
+            HttpClient::new(&dialer, QUESTION_TIMEOUT, RESPONSE_BYTES_MAX)
+                .at((address, port).into()),
+        )
+    }
+
+    /// The object that `helm uninstall` deletes, and that no other operation replaces.
+    pub async fn anchor(&self) -> Result<Value> {
+        self.api
+            .send(
+                Method::GET,
+                CONFIG_MAPS,
+                &format!("/{}-size", self.name),
+                &Value::Null,
+            )
+            .await
+    }
+
+    pub async fn state(&self) -> Result<State> {
+        let Some(object) = self
+            .api
+            .get(CONFIG_MAPS, &format!("{}-state", self.name))
+            .await?
+        else {
+            return Ok(State::default());
+        };
+        Ok(State {
+            record: Some(serde_json::from_str(text(&object["data"]["record"]))?),
+            object,
+        })
+    }
+
+    /// Replaces the state, unless it has changed since `old` was read.
+    pub async fn store(&self, old: &State, record: &Record, status: &[String]) -> Result<()> {
+        let (name, data) = (
+            format!("{}-state", self.name),
+            json!({"record": serde_json::to_string(record)?, "status": status.join("\n") + "\n"}),
+        );
+        if old.record.is_none() {
+            let metadata = json!({"name": name, "labels": {"app": self.name}, "ownerReferences": owner_references(&self.anchor().await?)});
+            self.api
+                .send(
+                    Method::POST,
+                    CONFIG_MAPS,
+                    "",
+                    &json!({"metadata": metadata, "data": data}),
+                )
+                .await?;
+        } else if old.object["data"] != data {
+            let patch = json!({"metadata": {"resourceVersion": old.object["metadata"]["resourceVersion"]}, "data": data});
+            self.api
+                .send(Method::PATCH, CONFIG_MAPS, &format!("/{name}"), &patch)
+                .await?;
+        }
+        Ok(())
+    }
+}
