@@ -92,6 +92,8 @@ pub struct Joiner {
     pub sees: Vec<String>,
     /// Its IDs and its history, unless it has no usable log.
     pub identity: Option<Identity>,
+    /// It stays out of its cluster, because a recovery has replaced that.
+    pub is_replaced: bool,
     /// The new cluster that it proposes, or is promised to.
     pub plan: Option<Plan>,
     /// The orders that it knows.

@@ -279,6 +279,7 @@ impl Config {
             is_witness: self.is_witness,
             sees: state.sees.clone(),
             identity,
+            is_replaced: state.is_replaced(),
             plan: state.plan.clone(),
             orders: state.record.orders.clone(),
         }))

@@ -48,11 +48,7 @@ pub struct JoinState {
 impl JoinState {
     /// Whether this member stays away from its cluster, because writes to one that was replaced would be lost.
     pub fn is_replaced(&self) -> bool {
-        self.record.replaced_at.is_some()
-            || matches!(
-                self.replacement,
-                Replacement::Suspected | Replacement::Confirmed
-            )
+        self.replacement == Replacement::Replaced
     }
 }
 

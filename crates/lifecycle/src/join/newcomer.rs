@@ -33,21 +33,18 @@ pub enum Replacement {
     Unseen,
     /// One is in sight, and the own cluster has a leader.
     Refuted,
-    /// One is in sight, and no leader. The member closes its routes.
-    Suspected,
-    /// A further, full round has shown the same. The member records that for good.
-    Confirmed,
+    /// One was in sight, and no leader. The member closes its routes and records that. Only a leader ends this state.
+    Replaced,
 }
 
 impl Replacement {
     /// The state after a round.
     #[must_use]
     pub fn next(self, sees_recovered: bool, has_leader: bool) -> Replacement {
-        match self {
-            _ if !sees_recovered => Replacement::Unseen,
-            _ if has_leader => Replacement::Refuted,
-            Replacement::Unseen | Replacement::Refuted => Replacement::Suspected,
-            Replacement::Suspected | Replacement::Confirmed => Replacement::Confirmed,
+        match (sees_recovered || self == Replacement::Replaced, has_leader) {
+            (false, _) => Replacement::Unseen,
+            (true, true) => Replacement::Refuted,
+            (true, false) => Replacement::Replaced,
         }
     }
 }
@@ -59,7 +56,8 @@ pub fn rivals(answers: &Answers, were_rivals: bool) -> Option<(&String, &String)
     answers.iter().find_map(|(url, it)| {
         let id = it.cluster_id()?;
         let recovered = recovered_at(id, answers)?;
-        (were_rivals || has_leader(id, answers)).then_some((url, recovered))
+        let may_elect = were_rivals && !it.joiner().is_some_and(|it| it.is_replaced);
+        (may_elect || has_leader(id, answers)).then_some((url, recovered))
     })
 }
 

@@ -36,7 +36,11 @@ pub fn begin(config: &Config, seen: &Observation, now: Duration) -> bool {
         .iter()
         .map(|(id, urls)| (*id, urls))
         .chain([(seen.id(), &config.peer_urls)]);
+    // If `--join` names no member of the cluster, newcomers find it only by its calls.
+    let size = state.record.orders.size.map(|it| it.voters).or(state.size);
+    let lacks_voters = size > Some(cluster.voters().count());
     seen.leader == 0
+        || (seen.leader == seen.id() && lacks_voters)
         || places.any(|(id, urls)| is_misplaced(cluster, id, urls))
         || cluster
             .members
@@ -220,10 +224,10 @@ impl Round {
         let (orders, size) = self.with_admission(|it| (it.orders(), it.size()));
         let joiners = self.with_moves(|it| it.next_joiners());
         self.config.presence.join.lock().size = Some(size);
-        let is_confirmed = self.config.presence.join.lock().replacement == Replacement::Confirmed;
-        let replaced_at = self.recovered_at.clone().filter(|_| is_confirmed);
+        let is_replaced = self.config.presence.join.lock().is_replaced();
         orders_file::update(disk, &self.config, |record| {
-            record.replaced_at = replaced_at.or(record.replaced_at.take());
+            let url = record.replaced_at.take().or(self.recovered_at.clone());
+            record.replaced_at = url.filter(|_| is_replaced);
             record.orders.merge(&orders);
             record.joiners = joiners;
         })

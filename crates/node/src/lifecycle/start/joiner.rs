@@ -4,7 +4,7 @@ use ferrite_lifecycle::answer::{Answers, Plan, Starting};
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::join::bootstrap::{self, Step};
 use ferrite_lifecycle::join::moves::{closed_routes, first_routes};
-use ferrite_lifecycle::join::newcomer::rivals;
+use ferrite_lifecycle::join::newcomer::{Replacement, rivals};
 use ferrite_membership::Cluster;
 
 use super::{Attempt, Start};
@@ -101,9 +101,12 @@ impl Start<'_> {
             .map_err(io("read the orders file in", &directory))?;
         let mut state = config.presence.join.lock();
         state.record = record;
-        state.routes = match state.record.replaced_at {
-            Some(_) => closed_routes(cluster),
-            None => first_routes(cluster, id, &config.peer_urls),
+        (state.replacement, state.routes) = match state.record.replaced_at {
+            Some(_) => (Replacement::Replaced, closed_routes(cluster)),
+            None => (
+                Replacement::Unseen,
+                first_routes(cluster, id, &config.peer_urls),
+            ),
         };
         Ok(())
     }

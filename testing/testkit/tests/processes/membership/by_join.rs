@@ -12,7 +12,7 @@ use crate::beside_others;
 use crate::support::wire;
 
 /// Machines on which a learner votes after 0.6 seconds, and a voter counts as dead after 6.
-fn machines(count: usize) -> Builder {
+pub(super) fn machines(count: usize) -> Builder {
     Cluster::builder()
         .members(count)
         .heartbeat_ms(20)
@@ -20,7 +20,7 @@ fn machines(count: usize) -> Builder {
 }
 
 /// Starts machines whose `--join` lists all peer URLs. The static flags of the test kit stay in place.
-fn start(cluster: &Cluster, indexes: &[usize], more: &[&str]) {
+pub(super) fn start(cluster: &Cluster, indexes: &[usize], more: &[&str]) {
     let urls: Vec<&str> = cluster.members().iter().map(|it| it.peer_url()).collect();
     for index in indexes {
         cluster
@@ -30,7 +30,7 @@ fn start(cluster: &Cluster, indexes: &[usize], more: &[&str]) {
 }
 
 /// Starts a machine at another peer URL.
-fn start_at(cluster: &Cluster, index: usize, url: &str, more: &[&str]) {
+pub(super) fn start_at(cluster: &Cluster, index: usize, url: &str, more: &[&str]) {
     start(
         cluster,
         &[index],
@@ -47,11 +47,11 @@ fn start_at(cluster: &Cluster, index: usize, url: &str, more: &[&str]) {
     );
 }
 
-fn new_url() -> String {
+pub(super) fn new_url() -> String {
     format!("http://127.0.0.1:{}", Ports::take_until_exit())
 }
 
-async fn etcdctl(cluster: &Cluster, at: usize, command: &str) -> Outcome {
+pub(super) async fn etcdctl(cluster: &Cluster, at: usize, command: &str) -> Outcome {
     let line = format!("--endpoints={} {command}", cluster.member(at).endpoint());
     let outcome = tokio::task::spawn_blocking(move || {
         run(
@@ -64,7 +64,7 @@ async fn etcdctl(cluster: &Cluster, at: usize, command: &str) -> Outcome {
 }
 
 /// Gives an order, again if an election or a slow member is in its way.
-async fn order(cluster: &Cluster, at: usize, command: &str) {
+pub(super) async fn order(cluster: &Cluster, at: usize, command: &str) {
     eventually(command, WAIT_TIMEOUT, async || {
         (etcdctl(cluster, at, command).await.code() == Some(0)).then_some(())
     })
@@ -80,11 +80,11 @@ async fn is_refused(cluster: &Cluster, at: usize, command: &str, reason: &str) {
     .await;
 }
 
-async fn says(cluster: &Cluster, at: usize, text: &str) {
+pub(super) async fn says(cluster: &Cluster, at: usize, text: &str) {
     cluster.member(at).wait_for_log(text, WAIT_TIMEOUT).await;
 }
 
-async fn members_until(
+pub(super) async fn members_until(
     cluster: &Cluster,
     at: usize,
     holds: impl Fn(&[pb::Member]) -> bool,
@@ -101,7 +101,7 @@ async fn members_until(
 }
 
 /// Waits until these machines are the voters, and there is no learner. Returns their IDs.
-async fn vote(cluster: &Cluster, indexes: &[usize]) -> BTreeSet<u64> {
+pub(super) async fn vote(cluster: &Cluster, indexes: &[usize]) -> BTreeSet<u64> {
     let votes = |it: &pb::Member| {
         !it.is_learner
             && !it.client_urls.is_empty()
@@ -115,7 +115,7 @@ async fn vote(cluster: &Cluster, indexes: &[usize]) -> BTreeSet<u64> {
     members.await.iter().map(|it| it.id).collect()
 }
 
-async fn three_voters(builder: Builder) -> Cluster {
+pub(super) async fn three_voters(builder: Builder) -> Cluster {
     let cluster = builder.build();
     start(&cluster, &[0, 1, 2], &["--auto-init"]);
     vote(&cluster, &[0, 1, 2]).await;
@@ -137,7 +137,7 @@ async fn leave(cluster: &Cluster, index: usize) {
     says(cluster, index, "etcdctl member admit").await;
 }
 
-fn wipe(cluster: &Cluster, index: usize) {
+pub(super) fn wipe(cluster: &Cluster, index: usize) {
     cluster.member(index).kill9();
     std::fs::remove_dir_all(cluster.member(index).data_dir()).expect("a data directory");
 }
@@ -434,90 +434,6 @@ async fn of_members_that_leave_at_once_the_last_keeps_its_clients() {
         "{}",
         outcomes[last].stderr
     );
-}
-
-#[tokio::test]
-async fn only_empty_members_join_a_recovered_cluster() {
-    let _shared = beside_others().await;
-    let cluster = three_voters(machines(3)).await;
-    order(&cluster, 0, "cluster resize 2").await;
-    put_until_accepted(&cluster.client(0), "key").await;
-    cluster.members().iter().for_each(|it| it.kill9());
-    let arguments = [
-        "recover".as_ref(),
-        "--data-dir".as_ref(),
-        cluster.member(0).data_dir(),
-    ];
-    assert_eq!(
-        run(&ferrite_program("etcdutl"), &arguments, WAIT_TIMEOUT).code(),
-        Some(0)
-    );
-    wipe(&cluster, 1);
-    start(&cluster, &[0, 1, 2], &[]);
-    says(&cluster, 2, "etcdutl recover has replaced").await;
-    vote(&cluster, &[0, 1]).await;
-    // The old member remembers that where it cannot see the new cluster.
-    cluster.member(2).kill9();
-    cluster
-        .member(2)
-        .start_as_with(Ferrite, &["--join", &new_url()]);
-    says(&cluster, 2, "etcdutl recover has replaced").await;
-    says(&cluster, 2, "no leader for").await;
-    assert!(!cluster.member(2).log_contains("use etcdutl recover"));
-    assert!(
-        etcdctl(&cluster, 1, "get key --consistency=s")
-            .await
-            .stdout
-            .starts_with("key\n")
-    );
-}
-
-#[tokio::test]
-async fn a_learner_does_not_keep_a_silent_leader() {
-    let _shared = beside_others().await;
-    let cluster = machines(2).build();
-    start(&cluster, &[0], &["--auto-init", "--cluster-size=1"]);
-    order(&cluster, 0, "cluster resize 3").await;
-    start(&cluster, &[1], &[]);
-    let has_entered = |it: &pb::Member| it.is_learner && !it.client_urls.is_empty();
-    members_until(&cluster, 0, |all| all.iter().any(has_entered)).await;
-    cluster.member(0).pause();
-    says(&cluster, 1, "no leader for").await;
-}
-
-#[tokio::test]
-async fn a_rehearsed_recovery_takes_no_spare_and_stops_no_member() {
-    let _shared = beside_others().await;
-    let cluster = three_voters(Cluster::builder().members(5)).await;
-    start(&cluster, &[3], &[]);
-    says(&cluster, 3, "admits 3 voters").await;
-    let [original, copy] = [2, 4].map(|index| cluster.member(index));
-    original.terminate().await;
-    let arguments = ["-aT".as_ref(), original.data_dir(), copy.data_dir()];
-    assert_eq!(run("cp".as_ref(), &arguments, WAIT_TIMEOUT).code(), Some(0));
-    original.start();
-    let arguments = ["recover".as_ref(), "--data-dir".as_ref(), copy.data_dir()];
-    assert_eq!(
-        run(&ferrite_program("etcdutl"), &arguments, WAIT_TIMEOUT).code(),
-        Some(0)
-    );
-
-    // Outside `--join`, the copy does not disturb an election.
-    start_at(&cluster, 4, &new_url(), &[]);
-    says(&cluster, 3, "different histories").await;
-    (1..3).for_each(|index| cluster.member(index).kill9());
-    says(&cluster, 0, "no leader for").await;
-    start(&cluster, &[1], &[]);
-    put_until_accepted(&cluster.client(1), "key").await;
-
-    // Inside, it does not keep a member from a cluster with a leader.
-    copy.kill9();
-    start(&cluster, &[4], &[]);
-    says(&cluster, 0, "etcdutl recover has replaced").await;
-    original.start();
-    says(&cluster, 2, "etcdutl recover has replaced").await;
-    put_until_accepted(&cluster.client(2), "key").await;
-    assert_eq!(members_until(&cluster, 4, |_| true).await.len(), 1);
 }
 
 async fn takes_the_flag_beside(etcd: ServerKind) {

@@ -1,0 +1,140 @@
+//! Members with `--join` tell a recovered cluster from the one that it replaces.
+
+use ferrite_testkit::ServerKind::Ferrite;
+use ferrite_testkit::{Cluster, WAIT_TIMEOUT, ferrite_program, pb, put_until_accepted, run};
+
+use super::by_join::{
+    etcdctl, machines, members_until, new_url, order, says, start, start_at, three_voters, vote,
+    wipe,
+};
+use crate::beside_others;
+
+fn recover(cluster: &Cluster, index: usize) {
+    let arguments = [
+        "recover".as_ref(),
+        "--data-dir".as_ref(),
+        cluster.member(index).data_dir(),
+    ];
+    let outcome = run(&ferrite_program("etcdutl"), &arguments, WAIT_TIMEOUT);
+    assert_eq!(outcome.code(), Some(0), "{}", outcome.stderr);
+}
+
+#[tokio::test]
+async fn only_empty_members_join_a_recovered_cluster() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(3)).await;
+    order(&cluster, 0, "cluster resize 2").await;
+    put_until_accepted(&cluster.client(0), "key").await;
+    cluster.members().iter().for_each(|it| it.kill9());
+    recover(&cluster, 0);
+    wipe(&cluster, 1);
+    start(&cluster, &[0, 1, 2], &[]);
+    says(&cluster, 2, "etcdutl recover has replaced").await;
+    vote(&cluster, &[0, 1]).await;
+    // The old member remembers that where it cannot see the new cluster.
+    cluster.member(2).kill9();
+    cluster
+        .member(2)
+        .start_as_with(Ferrite, &["--join", &new_url()]);
+    says(&cluster, 2, "etcdutl recover has replaced").await;
+    says(&cluster, 2, "no leader for").await;
+    assert!(!cluster.member(2).log_contains("use etcdutl recover"));
+    assert!(
+        etcdctl(&cluster, 1, "get key --consistency=s")
+            .await
+            .stdout
+            .starts_with("key\n")
+    );
+}
+
+#[tokio::test]
+async fn old_members_remember_their_first_sight_of_a_recovered_cluster() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(4)).await;
+    (0..3).for_each(|index| cluster.member(index).kill9());
+    recover(&cluster, 0);
+    start(&cluster, &[0, 3], &[]);
+    members_until(&cluster, 0, |all| all.len() == 2).await;
+    // A silent address makes each full round slow.
+    cluster.member(3).pause();
+    for index in [1, 2] {
+        start(&cluster, &[index], &[]);
+        says(&cluster, index, "etcdutl recover has replaced").await;
+        cluster.member(index).kill9();
+    }
+    cluster.member(0).kill9();
+    start(&cluster, &[1, 2], &[]);
+    says(&cluster, 1, "no leader for").await;
+}
+
+#[tokio::test]
+async fn a_newcomer_enters_the_recovered_cluster_when_the_old_one_has_given_up() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(Cluster::builder().members(4)).await;
+    cluster.member(0).terminate().await;
+    put_until_accepted(&cluster.client(1), "key").await;
+    recover(&cluster, 0);
+    start(&cluster, &[0], &[]);
+    order(&cluster, 0, "cluster resize 2").await;
+    start(&cluster, &[3], &[]);
+    says(&cluster, 3, "different histories").await;
+    cluster.member(1).kill9();
+    vote(&cluster, &[0, 3]).await;
+}
+
+#[tokio::test]
+async fn a_leader_that_lacks_voters_calls_the_addresses_of_its_flag() {
+    let _shared = beside_others().await;
+    let cluster = machines(2).build();
+    let join = ["--join", cluster.member(1).peer_url(), "--cluster-size=1"];
+    cluster.member(0).start_as_with(Ferrite, &join);
+    order(&cluster, 0, "cluster init").await;
+    vote(&cluster, &[0]).await;
+    order(&cluster, 0, "cluster resize 2").await;
+    cluster.member(1).start_as_with(Ferrite, &join);
+    vote(&cluster, &[0, 1]).await;
+}
+
+#[tokio::test]
+async fn a_learner_does_not_keep_a_silent_leader() {
+    let _shared = beside_others().await;
+    let cluster = machines(2).build();
+    start(&cluster, &[0], &["--auto-init", "--cluster-size=1"]);
+    order(&cluster, 0, "cluster resize 3").await;
+    start(&cluster, &[1], &[]);
+    let has_entered = |it: &pb::Member| it.is_learner && !it.client_urls.is_empty();
+    members_until(&cluster, 0, |all| all.iter().any(has_entered)).await;
+    cluster.member(0).pause();
+    says(&cluster, 1, "no leader for").await;
+}
+
+#[tokio::test]
+async fn a_rehearsed_recovery_takes_no_spare_and_stops_no_member() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(Cluster::builder().members(5)).await;
+    start(&cluster, &[3], &[]);
+    says(&cluster, 3, "admits 3 voters").await;
+    let [original, copy] = [2, 4].map(|index| cluster.member(index));
+    original.terminate().await;
+    let arguments = ["-aT".as_ref(), original.data_dir(), copy.data_dir()];
+    assert_eq!(run("cp".as_ref(), &arguments, WAIT_TIMEOUT).code(), Some(0));
+    original.start();
+    recover(&cluster, 4);
+
+    // Outside `--join`, the copy does not disturb an election.
+    start_at(&cluster, 4, &new_url(), &[]);
+    says(&cluster, 3, "different histories").await;
+    (1..3).for_each(|index| cluster.member(index).kill9());
+    says(&cluster, 0, "no leader for").await;
+    start(&cluster, &[1], &[]);
+    put_until_accepted(&cluster.client(1), "key").await;
+
+    // Inside, it does not keep a member from a cluster with a leader.
+    copy.kill9();
+    start(&cluster, &[4], &[]);
+    says(&cluster, 0, "etcdutl recover has replaced").await;
+    original.start();
+    says(&cluster, 2, "etcdutl recover has replaced").await;
+    put_until_accepted(&cluster.client(2), "key").await;
+    assert_eq!(members_until(&cluster, 4, |_| true).await.len(), 1);
+}
