@@ -234,6 +234,8 @@ spec:
           type: RuntimeDefault
       priorityClassName: "etcd"
       serviceAccountName: "etcd-member"
+      # The API server would fill this field in, and a rollback to a revision without the account would keep it.
+      serviceAccount: "etcd-member"
       automountServiceAccountToken: true
       terminationGracePeriodSeconds: 60
       affinity:

@@ -107,7 +107,7 @@ pub struct Facts {
     pub is_template_released: bool,
     /// The pods, by ordinal.
     pub pods: BTreeMap<usize, Pod>,
-    /// The UIDs of the claims that are not being deleted, by ordinal.
+    /// The UIDs of the claims that have a volume and are not being deleted, by ordinal.
     pub claims: BTreeMap<usize, String>,
 }
 
@@ -159,6 +159,12 @@ impl Facts {
                 None => "does not exist".to_owned(),
                 Some(it) if it.is_terminating => "is terminating".to_owned(),
                 Some(_) if at >= self.replicas => "runs until it has left the cluster".to_owned(),
+                Some(it) if matches!(it.stage, Stage::Preparing | Stage::PreparationFailed) => {
+                    format!(
+                        "is not ready: kubectl logs {} -c prepare",
+                        self.pod_name(at)
+                    )
+                }
                 Some(it) if !it.is_healthy() && it.reason.is_empty() => "is not ready".to_owned(),
                 Some(it) if !it.is_healthy() => format!("is not ready: {}", it.reason),
                 Some(it) if !it.is_current || it.is_stand_in => {

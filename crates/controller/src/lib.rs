@@ -5,7 +5,8 @@
 //! # Why this is safe
 //!
 //! 1. **The record comes first.** A round that changes the [`Record`] takes no step. The write fails if another controller has written.
-//! 2. **A cluster begins once.** The permit names one volume, and ends when any member has stated a cluster.
+//! 2. **A cluster begins once.** The permit needs all volumes to be empty, names one, and ends when any member has stated a cluster.
+//!    No pod starts on the volume of another cluster.
 //! 3. **A recovery names a cluster ID**, which it ends. It begins when every earlier pod is gone, and its order is never taken again.
 //! 4. **Silence permits nothing.** A member that may vote is stopped only if the others state that they can do without it, or if
 //!    the kubelets report too that no member serves.
@@ -21,7 +22,7 @@ mod size;
 use std::time::Duration;
 
 pub use facts::{Facts, Pod, RecoveryOrder, Settings, Stage, ordinal};
-pub use record::{Permit, Phase, Record, Recovery};
+pub use record::{Permit, Phase, Record, Recovery, StatedLog};
 
 /// A state counts as lasting after this time. An election, or the restart of a pod, takes less.
 pub const LASTING: Duration = Duration::from_secs(15);

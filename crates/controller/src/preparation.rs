@@ -51,6 +51,11 @@ pub fn decide(
         (None, Volume::Used(Some(id))) if record.replaced.contains(&id) => {
             Preparation::SetAside(id)
         }
+        (None, Volume::Used(Some(id))) if record.is_confirmed && Some(id) != record.cluster_id => {
+            Preparation::Wait(
+                "this volume holds another cluster than the release. Delete its claim and this pod. To run its cluster instead, uninstall the release, remove the other cluster's claims, and install it again",
+            )
+        }
         (None, Volume::Empty) if restores && ordinal == 0 && record.cluster_id.is_none() => {
             match record.permit.as_ref().is_some_and(|it| it.pod == uid) {
                 true => Preparation::Restore,

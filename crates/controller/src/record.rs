@@ -1,6 +1,6 @@
 //! What must outlive the volumes. The controller keeps it in a config map, which Helm does not manage.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -12,16 +12,29 @@ use crate::facts::{Facts, RecoveryOrder};
 pub struct Record {
     /// The ID of the cluster, once a member has stated one.
     pub cluster_id: Option<u64>,
+    /// A leader or an order to recover has confirmed that ID. Before, it may come from an outdated volume.
+    pub is_confirmed: bool,
     /// The ordinals of its voters. Without a leader, these are all that any member has listed since the last one.
     pub voters: BTreeSet<usize>,
     /// Where the cluster may begin, until it has an ID.
     pub permit: Option<Permit>,
+    /// What the pods have stated since the quorum was lost, by ordinal. A pod that restarts is silent, and still has its log.
+    pub logs: BTreeMap<usize, StatedLog>,
     /// The recovery that is under way.
     pub recovery: Option<Recovery>,
     /// The orders that were taken or rejected.
     pub past_orders: BTreeSet<RecoveryOrder>,
     /// The IDs of the clusters that such orders have replaced.
     pub replaced: BTreeSet<u64>,
+}
+
+/// The log on a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StatedLog {
+    /// The UID of the claim.
+    pub claim: String,
+    /// The term and the index of its end.
+    pub end: (u64, u64),
 }
 
 /// The permit to bootstrap or to restore.
@@ -80,6 +93,7 @@ impl Record {
                 self.replaced.insert(old);
                 self.recovery = None;
             }
+            self.is_confirmed = true;
             self.voters = view
                 .cluster
                 .voters()

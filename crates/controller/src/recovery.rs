@@ -2,7 +2,7 @@
 
 use crate::beginning::WITHOUT_DATA;
 use crate::size::absent_voters;
-use crate::{Decision, Facts, Phase, Pod, Recovery, RecoveryOrder, Stage, Step};
+use crate::{Decision, Facts, Phase, Pod, Record, Recovery, RecoveryOrder, Stage, StatedLog, Step};
 
 /// Returns whether a recovery is under way, during which nothing else is decided.
 pub(crate) fn decide(facts: &Facts, is_lost: bool, decision: &mut Decision) -> bool {
@@ -24,6 +24,20 @@ fn log_end(pod: &Pod, cluster_id: Option<u64>) -> Option<(u64, u64)> {
     Some(running.role().map(|it| it.log_end).unwrap_or_default())
 }
 
+/// A log is forgotten only with its claim, or when its member states that it lacks it.
+fn note_logs(facts: &Facts, record: &mut Record) {
+    record.logs.retain(|at, it| {
+        facts.claims.get(at) == Some(&it.claim) && !facts.pods.get(at).is_some_and(Pod::lacks_log)
+    });
+    record.logs.extend(facts.pods.iter().filter_map(|(at, it)| {
+        let (claim, end) = (
+            facts.claims.get(at)?.clone(),
+            log_end(it, record.cluster_id)?,
+        );
+        Some((*at, StatedLog { claim, end }))
+    }));
+}
+
 fn take_order(facts: &Facts, is_lost: bool, decision: &mut Decision) {
     let record = &mut decision.record;
     let order = facts
@@ -33,8 +47,10 @@ fn take_order(facts: &Facts, is_lost: bool, decision: &mut Decision) {
     if facts.pods.values().any(|it| it.has_leader) {
         // The order must not wait for a later outage.
         record.past_orders.extend(order);
+        record.logs.clear();
         return;
     }
+    note_logs(facts, record);
     // A surplus voter may restore the quorum, so its stand-in comes first.
     if !is_lost || absent_voters(facts, record).next().is_some() {
         return;
@@ -43,8 +59,9 @@ fn take_order(facts: &Facts, is_lost: bool, decision: &mut Decision) {
     let survivors = facts
         .pods
         .iter()
+        .filter(|(at, _)| facts.claims.contains_key(at))
         .filter_map(|(at, it)| Some((log_end(it, record.cluster_id)?, named == Some(*at), *at)));
-    let Some((_, _, best)) = survivors.max() else {
+    let Some((end, _, best)) = survivors.max() else {
         let have_all_stated = (0..facts.replicas).all(|at| facts.pods.contains_key(&at))
             && facts
                 .pods
@@ -55,8 +72,16 @@ fn take_order(facts: &Facts, is_lost: bool, decision: &mut Decision) {
         }
         return;
     };
+    if let Some((at, _)) = record.logs.iter().find(|(_, it)| it.end > end) {
+        let name = facts.pod_name(*at);
+        decision.waits.push(format!(
+            "there is no leader, and {name} has the newest log but does not answer. To give its writes up, delete the claim data-{name}"
+        ));
+        return;
+    }
     if let Some(order) = order.filter(|it| it.survivor == best && best < facts.replicas) {
         record.past_orders.insert(order);
+        record.is_confirmed = true;
         record.recovery = Some(Recovery {
             order,
             phase: Phase::Announced,

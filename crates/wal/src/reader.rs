@@ -518,6 +518,19 @@ pub(crate) fn valid_snapshots(fs: &dyn Fs, dir: &Path) -> Result<Vec<walpb::Snap
     valid_snapshots_in(fs, dir, &segments(fs, dir)?)
 }
 
+/// The metadata of the newest segment whose first records can be read.
+pub(crate) fn metadata(fs: &dyn Fs, dir: &Path) -> Option<etcdserverpb::Metadata> {
+    segments(fs, dir).ok()?.rchunks(1).find_map(|segment| {
+        let mut reader = LogReader::open(fs, dir, segment).ok()?;
+        loop {
+            let item = reader.next().ok()??;
+            if item.record.kind == record::METADATA {
+                return item.message("metadata").ok();
+            }
+        }
+    })
+}
+
 /// The last snapshot record up to that commit index. Reads only as many segments from the end of the log as that takes.
 pub(crate) fn newest_valid_snapshot(
     fs: &dyn Fs,

@@ -308,6 +308,12 @@ impl Wal {
         Ok(reader::read_all(&mut log, dir, from, true)?.0)
     }
 
+    /// The IDs of the member and of its cluster, if they can be read. Reads no entry.
+    #[must_use]
+    pub fn read_metadata(dir: &Path) -> Option<etcdserverpb::Metadata> {
+        reader::metadata(&RealFs, dir)
+    }
+
     /// Snapshot records up to the commit index of the log's last hard state, oldest first. Changes nothing on disk.
     pub fn valid_snapshots_on(fs: &dyn Fs, dir: &Path) -> Result<Vec<walpb::Snapshot>, Error> {
         reader::valid_snapshots(fs, dir)

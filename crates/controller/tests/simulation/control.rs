@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ferrite_controller::{Controller, Facts, Pod, Settings, Step};
+use ferrite_controller::{Controller, Facts, Pod, Record, Settings, Step};
 use ferrite_lifecycle::answer::{Answer, Joiner, Program, Request, Role, Running, Starting};
 use ferrite_membership::{Cluster, Member};
 
@@ -52,7 +52,33 @@ impl World {
         if is_changed {
             self.note(format!("{:?}", decision.record));
         }
+        self.check_survivor(&facts, &decision.record);
         (self.record, self.status) = (Some(decision.record), decision.waits);
+    }
+
+    /// A recovery must not pass over a longer log that the controller has heard of.
+    fn check_survivor(&mut self, facts: &Facts, next: &Record) {
+        if self.serving().is_some() || self.record.as_ref().is_some_and(|it| it.recovery.is_some())
+        {
+            return self.heard.clear();
+        }
+        let running = facts
+            .pods
+            .iter()
+            .filter(|(_, it)| matches!(it.answer, Some(Answer::Running(_))));
+        self.heard.extend(running.map(|(at, _)| self.claims[at]));
+        let Some(recovery) = &next.recovery else {
+            return;
+        };
+        let survivor = &self.volumes[&recovery.order.survivor].cluster;
+        for (at, data) in &self.volumes {
+            let is_newer =
+                data.cluster.id == survivor.id && data.cluster.log_end > survivor.log_end;
+            assert!(
+                !(is_newer && self.heard.contains(&self.claims[at])),
+                "a recovery passes over etcd-{at}"
+            );
+        }
     }
 
     fn observe(&self, at: usize) -> Pod {

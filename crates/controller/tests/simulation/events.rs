@@ -1,5 +1,6 @@
 //! The faults, and what the operator does.
 
+use ferrite_controller::preparation::{self, Preparation, Volume};
 use ferrite_controller::{Controller, RecoveryOrder, Stage};
 
 use crate::world::{Values, World};
@@ -86,6 +87,20 @@ impl World {
                 }
             }
         }
+        // A new installation finds the claims, and no record.
+        if self.has_begun
+            && self.executed_orders.is_empty()
+            && self.lost_volumes.is_empty()
+            && self.fails(1)
+        {
+            self.note("the release is installed on its old claims");
+            self.pods.clear();
+            self.record = None;
+            if self.volumes.range(1..).next().is_some() {
+                self.delete_claim(0);
+            }
+            self.upgrade(|it| (it.members, it.recovery) = (1, None));
+        }
         if self.fails(2) {
             self.controller = Controller::default();
             self.controller_down_until = self.now + self.below(25) as u64;
@@ -127,13 +142,6 @@ impl World {
                 let Some(data) = self.lost_volumes.remove(&at) else {
                     return;
                 };
-                // The limit in docs/kubernetes-recovery.md: the controller has never seen the cluster that was recovered on it.
-                let record = self.record.clone().unwrap_or_default();
-                if record.cluster_id.is_some_and(|it| it != data.cluster.id)
-                    && !record.replaced.contains(&data.cluster.id)
-                {
-                    return;
-                }
                 self.delete_claim(at);
                 let claim = self.new_id();
                 self.claims.insert(at, claim);
@@ -149,6 +157,15 @@ impl World {
         self.pods.remove(&at);
         self.claims.remove(&at);
         self.volumes.remove(&at);
+        // With the record and all volumes lost, a new cluster is right.
+        let is_recorded = self
+            .record
+            .as_ref()
+            .is_some_and(|it| it.cluster_id.is_some() || it.permit.is_some());
+        if self.volumes.is_empty() && !is_recorded {
+            self.has_begun = false;
+            self.lost_volumes.clear();
+        }
     }
 
     fn change_values(&mut self) {
@@ -202,6 +219,16 @@ impl World {
         }
     }
 
+    fn pod_with_foreign_volume(&self) -> Option<usize> {
+        let record = self.record.as_ref()?;
+        self.volumes.iter().find_map(|(at, it)| {
+            let step =
+                preparation::decide(record, *at, "", false, Volume::Used(Some(it.cluster.id)));
+            matches!(step, Preparation::Wait(reason) if reason.contains("Delete its claim"))
+                .then_some(*at)
+        })
+    }
+
     /// Does what the status, the logs that it names, or docs/kubernetes-recovery.md say.
     pub fn follow_status(&mut self) {
         let says = |text| self.status.iter().any(|it| it.contains(text));
@@ -216,19 +243,27 @@ impl World {
                 .all(|(at, id)| self.volumes.get(at).is_some_and(|it| it.id == *id))
         });
         assert!(
-            !is_intact || !(says("no quorum") || says("install it again")),
+            !is_intact
+                || self.pod_with_foreign_volume().is_some()
+                || !(says("no quorum") || says("install it again")),
             "the status gives up a cluster that has all its volumes"
         );
         if says("install it again") {
             self.note("the operator installs again");
             self.install();
-        } else if says("-c prepare") && self.values.recovery.is_some() {
+        } else if (says("recovers the") || says("cannot recover")) && self.values.recovery.is_some()
+        {
             self.upgrade(|it| it.recovery = None);
         } else if let Some(members) = self
             .advised("at least --set members=")
             .filter(|it| *it > self.values.members)
         {
             self.upgrade(|it| it.members = members);
+        } else if let Some(at) = self
+            .pod_with_foreign_volume()
+            .or(self.advised("delete the claim data-etcd-"))
+        {
+            self.delete_claim(at);
         } else if let Some(cluster) = self.serving() {
             // A member with the data of another cluster states that as its reason.
             for at in self.pods.clone().into_keys() {

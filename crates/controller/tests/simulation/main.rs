@@ -23,7 +23,7 @@ const PATIENCE_TICKS: u64 = 40;
 const INTERVENTIONS_MAX: u64 = 10;
 
 /// Each of these must be in some trace, or the invariants would hold for no reason.
-const MILESTONES: [&str; 16] = [
+const MILESTONES: [&str; 17] = [
     "begins by bootstrap",
     "begins by restore",
     "recovers as",
@@ -39,6 +39,7 @@ const MILESTONES: [&str; 16] = [
     "step MoveLeader",
     "a broken template takes",
     "volume returns",
+    "on its old claims",
     "operator installs again",
 ];
 

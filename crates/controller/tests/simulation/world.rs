@@ -69,6 +69,8 @@ pub struct World {
     pub controller_down_until: u64,
     pub record: Option<Record>,
     pub status: Vec<String>,
+    /// The claims whose members the controller has heard since the last leader.
+    pub heard: BTreeSet<u64>,
     pub has_begun: bool,
     pub executed_orders: BTreeSet<RecoveryOrder>,
     /// The healthy member that a broken template has taken since the last upgrade.
@@ -118,6 +120,9 @@ impl World {
             }
         }
         self.run_members();
+        if self.serving().is_some() || self.record.is_none() {
+            self.heard.clear();
+        }
         if self.now >= self.controller_down_until {
             self.run_controller();
         }

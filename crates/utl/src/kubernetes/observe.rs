@@ -49,7 +49,7 @@ impl Objects {
         let mut pods = by_ordinal(release, PODS, Release::pod).await?;
         pods.retain(|_, it| it["metadata"]["labels"]["app"] == *release.name);
         let mut claims = by_ordinal(release, CLAIMS, Release::claim).await?;
-        claims.retain(|_, it| !is_terminating(it));
+        claims.retain(|_, it| !is_terminating(it) && it["spec"]["volumeName"].is_string());
         Ok(Objects { set, pods, claims })
     }
 

@@ -1,6 +1,5 @@
 //! `kubernetes prepare`: the init container of a member.
 
-use std::cell::OnceCell;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -8,6 +7,7 @@ use ferrite_cli::environment::variable;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_controller::Record;
 use ferrite_controller::preparation::{self, Preparation, Volume};
+use ferrite_wal::Wal;
 
 use super::error::Result;
 use super::release::{PEER_PORT, Release};
@@ -16,7 +16,6 @@ use super::{ChangeLog, etcdutl};
 use crate::error::Error;
 use crate::log;
 use crate::restore::random_token;
-use crate::salvage::log::Log;
 use crate::salvage::swap::{Purpose, Target};
 
 pub async fn run(release: &Release, values: &ParsedFlags) -> Result<()> {
@@ -24,7 +23,7 @@ pub async fn run(release: &Release, values: &ParsedFlags) -> Result<()> {
         release.own_ordinal()?,
         PathBuf::from(values.text("volume")).join("data"),
     );
-    let (mut log, mut receiver, cluster_id) = (ChangeLog::default(), None, OnceCell::new());
+    let (mut log, mut receiver) = (ChangeLog::default(), None);
     // The kubelet has read the record too. So a pod that cannot reach the API server still starts.
     let mut copy =
         variable("RECORD").map_or(Some(Record::default()), |it| serde_json::from_str(&it).ok());
@@ -36,7 +35,7 @@ pub async fn run(release: &Release, values: &ParsedFlags) -> Result<()> {
             .map(|it| it.record.unwrap_or_default())
             .or_else(|error| first.ok_or(error));
         let step = record.and_then(|record| {
-            let volume = inspect(&data, &record, &cluster_id)?;
+            let volume = inspect(&data)?;
             Ok(preparation::decide(
                 &record,
                 ordinal,
@@ -89,8 +88,7 @@ pub async fn run(release: &Release, values: &ParsedFlags) -> Result<()> {
     }
 }
 
-/// Reads the log only once, and only if the record has a recovery.
-fn inspect(data: &Path, record: &Record, cluster_id: &OnceCell<Option<u64>>) -> Result<Volume> {
+fn inspect(data: &Path) -> Result<Volume> {
     if Target::of(data, None, Purpose::Recover)
         .is_ok_and(|it| it.interrupted() == Some(Purpose::Recover))
     {
@@ -104,12 +102,9 @@ fn inspect(data: &Path, record: &Record, cluster_id: &OnceCell<Option<u64>>) -> 
     {
         return Ok(Volume::Empty);
     }
-    if record.recovery.is_none() && record.replaced.is_empty() {
-        return Ok(Volume::Used(None));
-    }
-    Ok(Volume::Used(*cluster_id.get_or_init(|| {
-        Log::read_from(&wal, None).ok().map(|it| it.cluster_id)
-    })))
+    Ok(Volume::Used(
+        Wal::read_metadata(&wal).map(|it| it.cluster_id),
+    ))
 }
 
 /// Makes a cluster of one of the received snapshot. The other pods join it.

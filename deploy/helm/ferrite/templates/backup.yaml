@@ -26,6 +26,7 @@ spec:
       automountServiceAccountToken: false
       {{- with $backup.serviceAccountName }}
       serviceAccountName: {{ quote . }}
+      serviceAccount: {{ quote . }}
       {{- end }}
       # Before it stops, the backup saves the last changes.
       terminationGracePeriodSeconds: 60

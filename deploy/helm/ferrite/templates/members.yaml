@@ -1,6 +1,6 @@
 {{- $name := include "ferrite.name" . -}}
 {{- $scheme := include "ferrite.scheme" . -}}
-{{- /* Every quorum has one of these pods. The list is the same for most sizes, so that a new size replaces no pod. */ -}}
+{{- /* Every quorum has one of these pods, and the survivor of a recovery calls them. The list is the same for most sizes, so that a new size replaces no pod. */ -}}
 {{- $seeds := list -}}
 {{- range until (ternary 5 3 (gt (int .Values.members) 6)) -}}
 {{- $seeds = append $seeds (printf "%s://%s-%d.%s-peers.$(NAMESPACE).svc:2380" $scheme $name . $name) -}}
@@ -52,6 +52,8 @@ spec:
       priorityClassName: {{ quote . }}
       {{- end }}
       serviceAccountName: {{ include "ferrite.account" . | quote }}
+      # The API server would fill this field in, and a rollback to a revision without the account would keep it.
+      serviceAccount: {{ include "ferrite.account" . | quote }}
       automountServiceAccountToken: true
       terminationGracePeriodSeconds: 60
       affinity:
@@ -151,6 +153,9 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
           {{- with .Values.extraEnvFrom }}
+            # The chart cannot see the variables below, and these outrank them.
+            - {name: ETCD_FORCE_NEW_CLUSTER, value: "false"}
+            - {name: ETCD_AUTO_INIT, value: "false"}
           envFrom:
             {{- toYaml . | nindent 12 }}
           {{- end }}

@@ -86,6 +86,6 @@ volumes:
 {{- if .Values.restore.enabled }}
 {{ include "ferrite.job" (list . "restore" (include "ferrite.restorePod" .)) }}
 ---
-{{- /* Helm returns when the data can be read, also without --wait. */}}
-{{ include "ferrite.hook" (list . "restored" "until etcdctl endpoint health; do sleep 1; done") }}
+{{- /* Helm returns when the data can be read, also without --wait. An alarm does not keep it waiting. */}}
+{{ include "ferrite.hook" (list . "restored" "until etcdctl member list; do sleep 1; done") }}
 {{- end }}

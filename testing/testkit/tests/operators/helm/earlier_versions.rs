@@ -45,7 +45,7 @@ fn the_chart_takes_over_the_manifest_of_0_1() {
 
 #[test]
 #[ignore = "long run, needs kubelet, FERRITE_0_2"]
-fn the_chart_upgrades_a_release_of_0_2() {
+fn the_chart_upgrades_a_release_of_0_2_and_is_rolled_back() {
     let namespace = Namespace::create();
     namespace
         .node
@@ -53,4 +53,9 @@ fn the_chart_upgrades_a_release_of_0_2() {
     success(namespace.helm("install etcd CHART_0_2 --set=image.tag=old"));
     let upgrade = "upgrade etcd CHART --reuse-values --set=image.tag=next";
     upgrades_in_place(&namespace, xtask::previous::V0_2.commit, upgrade);
+
+    let voters = namespace.voters();
+    success(namespace.helm(&format!("rollback etcd 1 {WAIT}")));
+    namespace.wait_for_rollout(3);
+    assert_eq!(namespace.voters(), voters);
 }

@@ -45,6 +45,31 @@ fn a_lost_quorum_is_recovered_once_and_an_old_volume_returns() {
     namespace.status("has begun a cluster before");
 }
 
+#[test]
+#[ignore = "long run, needs kubelet"]
+fn a_smaller_installation_finds_the_last_claim_and_no_foreign_volume_starts() {
+    let namespace = Namespace::with_release("--set=members=4");
+    assert_eq!(namespace.value("etcd-3", "colour"), "red");
+    let old = namespace.volume("data-etcd-0");
+    success(
+        namespace.helm("uninstall etcd && kubectl delete pvc data-etcd-0 data-etcd-1 data-etcd-2"),
+    );
+    success(namespace.helm("install etcd CHART --set=members=1"));
+    namespace.status("data-etcd-3 may hold one");
+    namespace.set("members=4");
+    namespace.upgrade(&advice(&namespace));
+    namespace.assert_cluster(4, "red");
+
+    // A new record does not know that the old cluster was replaced.
+    success(namespace.kubectl("delete configmap etcd-state"));
+    namespace.status("as the values describe it");
+    let (new, attach) = (namespace.volume("data-etcd-0"), namespace.detach("etcd-0"));
+    success(namespace.shell(&format!("rm -r {new}.away/data; mv {old}/data {new}.away")));
+    attach();
+    namespace.status("logs etcd-0 -c prepare");
+    retry(|| namespace.kubectl("logs etcd-0 -c prepare | grep 'holds another cluster'"));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long run, needs kubelet, ETCD_ORACLE_DIR"]
 async fn a_snapshot_of_etcd_is_restored_once_although_helm_has_given_up() {
