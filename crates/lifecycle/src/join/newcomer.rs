@@ -1,6 +1,8 @@
 //! What a member with `--join` and without a usable log decides when it cannot bootstrap.
 
 use super::admission::newcomer;
+use ferrite_membership::Cluster;
+
 use crate::answer::{Answer, Answers};
 use crate::flags::Flags;
 use crate::start::{self, Directory, Obstacle, Step};
@@ -18,7 +20,7 @@ pub fn recovered_at(cluster_id: u64, answers: &Answers) -> Option<&String> {
 }
 
 /// Whether a member of the cluster with this ID states that it has a leader. Such a cluster was not lost.
-pub fn has_leader(cluster_id: u64, answers: &Answers) -> bool {
+fn has_leader(cluster_id: u64, answers: &Answers) -> bool {
     answers
         .values()
         .filter_map(Answer::running)
@@ -33,20 +35,47 @@ pub enum Replacement {
     Unseen,
     /// One is in sight, and the own cluster has a leader.
     Refuted,
-    /// One was in sight, and no leader. The member closes its routes and records that. Only a leader ends this state.
+    /// One was in sight, and no leader. The member closes its routes and records that.
     Replaced,
 }
 
 impl Replacement {
-    /// The state after a round.
+    /// The state of a member of `own` after a round. `had_leader` is what the member knew before it.
     #[must_use]
-    pub fn next(self, sees_recovered: bool, has_leader: bool) -> Replacement {
-        match (sees_recovered || self == Replacement::Replaced, has_leader) {
-            (false, _) => Replacement::Unseen,
-            (true, true) => Replacement::Refuted,
-            (true, false) => Replacement::Replaced,
+    pub fn next(
+        self,
+        own: &Cluster,
+        answers: &Answers,
+        sees_recovered: bool,
+        had_leader: bool,
+    ) -> Replacement {
+        match self {
+            // A leader that was frozen still says that it leads, and this member must not give it a quorum.
+            Replacement::Replaced if !serves_without_own_vote(own, answers) => {
+                Replacement::Replaced
+            }
+            _ if !sees_recovered => Replacement::Unseen,
+            _ if had_leader || has_leader(own.id, answers) => Replacement::Refuted,
+            _ => Replacement::Replaced,
         }
     }
+}
+
+/// Whether the other voters that state a leader are a quorum.
+fn serves_without_own_vote(own: &Cluster, answers: &Answers) -> bool {
+    let is_led = |id| {
+        let taking_part = answers
+            .values()
+            .filter(|it| it.cluster_id() == Some(own.id) && !is_replaced(it));
+        taking_part
+            .filter_map(|it| it.running()?.role())
+            .any(|it| it.id == id && it.leader.is_some())
+    };
+    own.voters().filter(|it| is_led(it.id)).count() > own.voters().count() / 2
+}
+
+fn is_replaced(answer: &Answer) -> bool {
+    answer.joiner().is_some_and(|it| it.is_replaced)
 }
 
 /// Returns a URL of a cluster with a leader, and a URL of one that was recovered from it, as in a rehearsal.
@@ -56,7 +85,7 @@ pub fn rivals(answers: &Answers, were_rivals: bool) -> Option<(&String, &String)
     answers.iter().find_map(|(url, it)| {
         let id = it.cluster_id()?;
         let recovered = recovered_at(id, answers)?;
-        let may_elect = were_rivals && !it.joiner().is_some_and(|it| it.is_replaced);
+        let may_elect = were_rivals && !is_replaced(it);
         (may_elect || has_leader(id, answers)).then_some((url, recovered))
     })
 }

@@ -8,7 +8,7 @@ use ferrite_lifecycle::answer::{Answer, Answers, Request};
 use ferrite_lifecycle::join::admission::{Admission, Refusal, newcomer};
 use ferrite_lifecycle::join::departure;
 use ferrite_lifecycle::join::moves::{Moves, closed_routes, is_misplaced};
-use ferrite_lifecycle::join::newcomer::{Replacement, has_leader, recovered_at};
+use ferrite_lifecycle::join::newcomer::{Replacement, recovered_at};
 use ferrite_lifecycle::join::search::{Scope, Search};
 use ferrite_lifecycle::rejoin::{self, Facts, Step};
 use ferrite_lifecycle::succession::{real_urls, returning_voter};
@@ -196,8 +196,12 @@ impl Round {
     pub fn remember(&self) {
         let is_replaced = {
             let mut state = self.config.presence.join.lock();
-            let is_led = state.had_leader || has_leader(self.seen.cluster.id, &self.answers);
-            state.replacement = state.replacement.next(self.recovered_at.is_some(), is_led);
+            state.replacement = state.replacement.next(
+                &self.seen.cluster,
+                &self.answers,
+                self.recovered_at.is_some(),
+                state.had_leader,
+            );
             state.is_replaced()
         };
         let routes = match is_replaced {

@@ -1,7 +1,9 @@
 //! Members with `--join` tell a recovered cluster from the one that it replaces.
 
 use ferrite_testkit::ServerKind::Ferrite;
-use ferrite_testkit::{Cluster, WAIT_TIMEOUT, ferrite_program, pb, put_until_accepted, run};
+use ferrite_testkit::{
+    Cluster, WAIT_TIMEOUT, eventually, ferrite_program, pb, put_until_accepted, run,
+};
 
 use super::by_join::{
     etcdctl, machines, members_until, new_url, order, says, start, start_at, three_voters, vote,
@@ -65,6 +67,31 @@ async fn old_members_remember_their_first_sight_of_a_recovered_cluster() {
     cluster.member(0).kill9();
     start(&cluster, &[1, 2], &[]);
     says(&cluster, 1, "no leader for").await;
+}
+
+#[tokio::test]
+async fn a_frozen_leader_does_not_win_an_old_member_back() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(Cluster::builder().members(3)).await;
+    let leader = cluster.leader().await;
+    let [survivor, old] = [1, 2].map(|step| (leader + step) % 3);
+    cluster.member(leader).pause();
+    cluster.member(survivor).kill9();
+    recover(&cluster, survivor);
+    start(&cluster, &[survivor], &[]);
+    let orders = cluster.member(old).data_dir().join("member/orders");
+    let url = cluster.member(survivor).peer_url();
+    eventually("the recovery is recorded", WAIT_TIMEOUT, async || {
+        std::fs::read_to_string(&orders)
+            .ok()
+            .filter(|it| it.contains(url))
+    })
+    .await;
+    cluster.member(leader).resume();
+    assert_ne!(
+        etcdctl(&cluster, leader, "put key value").await.code(),
+        Some(0)
+    );
 }
 
 #[tokio::test]
