@@ -697,8 +697,8 @@ async fn renewing_an_expired_lease_waits_for_its_revocation() {
         done.unwrap();
     }
     renew_all(&client, 1..=COUNT).await;
-    // With this disk, the revocations take seconds.
-    cluster.member(0).set_sync_time(Duration::from_secs(1));
+    // With this disk, the revocations take ten seconds.
+    cluster.member(0).set_sync_time(Duration::from_millis(100));
     // The TTL passes.
     tokio::time::sleep(Duration::from_secs(6)).await;
     let last = *ids(&client).await.last().expect("an expired lease");

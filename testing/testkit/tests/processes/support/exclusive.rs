@@ -24,7 +24,7 @@ const DIR: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/process-tests");
 const ROW: usize = 3;
 
 /// A test that has waited this long begins a row by itself.
-const ROW_WAIT_MAX: Duration = Duration::from_secs(90);
+const ROW_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Number of tests that depend on timing and run at the same time. They mostly wait.
 const MEASURING_MAX: usize = 2;
