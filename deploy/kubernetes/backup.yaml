@@ -21,6 +21,7 @@ metadata:
     app.kubernetes.io/version: 0.2.0
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
 spec:
   accessModes:
     - ReadWriteOnce

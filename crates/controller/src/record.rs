@@ -84,15 +84,12 @@ impl Record {
             .view()
             .filter(|it| !self.replaced.contains(&it.cluster.id))
         {
-            let is_replaced = |id: &u64| {
-                view.joiner
-                    .as_ref()
-                    .is_some_and(|it| it.orders.recovered_from.contains(id))
-            };
-            if let Some(old) = self.cluster_id.replace(view.cluster.id).filter(is_replaced) {
-                self.replaced.insert(old);
-                self.recovery = None;
-            }
+            // A new record learns the earlier recoveries here too.
+            self.replaced
+                .extend(view.joiner.iter().flat_map(|it| &it.orders.recovered_from));
+            let old = self.cluster_id.replace(view.cluster.id);
+            self.recovery
+                .take_if(|_| old.is_some_and(|it| self.replaced.contains(&it)));
             self.is_confirmed = true;
             self.voters = view
                 .cluster

@@ -9,8 +9,11 @@ pub(crate) fn decide(facts: &Facts, is_lost: bool, decision: &mut Decision) {
         decision.steps.push(Step::ReleaseTemplate);
         return;
     }
+    // The init container sets such data aside.
+    let replaced = &decision.record.replaced;
+    let has_replaced_data = |pod: &Pod| pod.cluster_id().is_some_and(|it| replaced.contains(&it));
     let is_outdated = |at: usize, pod: &Pod| match at < facts.replicas {
-        true => !pod.is_current || pod.is_stand_in,
+        true => !pod.is_current || pod.is_stand_in || has_replaced_data(pod),
         false => !pod.is_current && pod.is_stand_in,
     };
     let outdated = || {

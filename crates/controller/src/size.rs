@@ -52,11 +52,13 @@ fn remove_surplus(facts: &Facts, view: &Running, decision: &mut Decision) {
 
 fn admit_missing(facts: &Facts, view: &Running, decision: &mut Decision) {
     let Some(joiner) = &view.joiner else { return };
-    let flags = facts
+    let mut flags = facts
         .pods
         .values()
-        .filter_map(|it| Some(it.running()?.joiner.as_ref()?.size));
-    let size = joiner.orders.size.map(|it| it.voters).or(flags.min());
+        .filter_map(|it| Some(it.answer.as_ref()?.joiner()?.size));
+    // Without an order, a member enters only with the flag of the others.
+    let agreed = Some(joiner.size).filter(|size| flags.all(|it| it == *size));
+    let size = joiner.orders.size.map(|it| it.voters).or(agreed);
     // The last voter cannot leave before another one has entered.
     let are_all_surplus = view
         .cluster

@@ -224,7 +224,7 @@ impl World {
         self.volumes.iter().find_map(|(at, it)| {
             let step =
                 preparation::decide(record, *at, "", false, Volume::Used(Some(it.cluster.id)));
-            matches!(step, Preparation::Wait(reason) if reason.contains("Delete its claim"))
+            matches!(step, Preparation::Wait(reason) if reason.contains("another cluster"))
                 .then_some(*at)
         })
     }

@@ -176,20 +176,20 @@ impl Release {
             format!("{}-state", self.name),
             json!({"record": serde_json::to_string(record)?, "status": status.join("\n") + "\n"}),
         );
+        let mut metadata = json!({"name": name, "labels": {"app": self.name}, "resourceVersion": old.object["metadata"]["resourceVersion"]});
+        // `helm uninstall --cascade=orphan` leaves a record without an owner.
+        let lacks_owner = old.object["metadata"]["ownerReferences"].is_null();
+        if lacks_owner {
+            metadata["ownerReferences"] = owner_references(&self.anchor().await?);
+        }
+        let object = json!({"metadata": metadata, "data": data});
         if old.record.is_none() {
-            let metadata = json!({"name": name, "labels": {"app": self.name}, "ownerReferences": owner_references(&self.anchor().await?)});
             self.api
-                .send(
-                    Method::POST,
-                    CONFIG_MAPS,
-                    "",
-                    &json!({"metadata": metadata, "data": data}),
-                )
+                .send(Method::POST, CONFIG_MAPS, "", &object)
                 .await?;
-        } else if old.object["data"] != data {
-            let patch = json!({"metadata": {"resourceVersion": old.object["metadata"]["resourceVersion"]}, "data": data});
+        } else if lacks_owner || old.object["data"] != data {
             self.api
-                .send(Method::PATCH, CONFIG_MAPS, &format!("/{name}"), &patch)
+                .send(Method::PATCH, CONFIG_MAPS, &format!("/{name}"), &object)
                 .await?;
         }
         Ok(())

@@ -185,6 +185,7 @@ metadata:
   {{- include "ferrite.labels" (list (first .) (index . 1) "backup") | nindent 2 }}
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
 spec:
   {{- include "ferrite.claim" (last .) | nindent 2 }}
 {{- end }}
@@ -223,6 +224,8 @@ metadata:
     helm.sh/hook: post-install,post-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
+  # Without Helm the job would stay, and a job cannot be changed.
+  ttlSecondsAfterFinished: 60
   template:
     metadata:
       {{- include "ferrite.podLabels" (list . (printf "%s-%s" $name $step) $step) | nindent 6 }}
@@ -240,6 +243,10 @@ spec:
               {{- $script | nindent 14 }}
           env:
             {{- include "ferrite.clientVariables" (list . $name) | nindent 12 }}
+            {{- if eq $step "auth" }}
+            # A rollback does not delete a job that waits. Without this key, its container does not start.
+            - {name: AUTH, valueFrom: {configMapKeyRef: {name: {{ $name }}-size, key: auth}}}
+            {{- end }}
           resources:
             {{- toYaml .Values.backup.resources | nindent 12 }}
           {{- if .Values.tls.enabled }}

@@ -13,6 +13,9 @@ metadata:
   {{- include "ferrite.labels" (list . $name "member") | nindent 2 }}
 data:
   members: {{ quote .Values.members }}
+  {{- if .Values.auth.enabled }}
+  auth: enabled
+  {{- end }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -154,8 +157,11 @@ spec:
             {{- end }}
           {{- with .Values.extraEnvFrom }}
             # The chart cannot see the variables below, and these outrank them.
-            - {name: ETCD_FORCE_NEW_CLUSTER, value: "false"}
-            - {name: ETCD_AUTO_INIT, value: "false"}
+            {{- range list "force-new-cluster" "auto-init" }}
+            {{- if not (contains (print "--" .) (toJson $.Values.extraArgs)) }}
+            - {name: ETCD_{{ upper . | replace "-" "_" }}, value: "false"}
+            {{- end }}
+            {{- end }}
           envFrom:
             {{- toYaml . | nindent 12 }}
           {{- end }}

@@ -47,7 +47,7 @@ fn a_lost_quorum_is_recovered_once_and_an_old_volume_returns() {
 
 #[test]
 #[ignore = "long run, needs kubelet"]
-fn a_smaller_installation_finds_the_last_claim_and_no_foreign_volume_starts() {
+fn a_smaller_installation_finds_the_last_claim_and_a_new_record_learns_the_recovery() {
     let namespace = Namespace::with_release("--set=members=4");
     assert_eq!(namespace.value("etcd-3", "colour"), "red");
     let old = namespace.volume("data-etcd-0");
@@ -60,14 +60,34 @@ fn a_smaller_installation_finds_the_last_claim_and_no_foreign_volume_starts() {
     namespace.upgrade(&advice(&namespace));
     namespace.assert_cluster(4, "red");
 
-    // A new record does not know that the old cluster was replaced.
     success(namespace.kubectl("delete configmap etcd-state"));
     namespace.status("as the values describe it");
-    let (new, attach) = (namespace.volume("data-etcd-0"), namespace.detach("etcd-0"));
-    success(namespace.shell(&format!("rm -r {new}.away/data; mv {old}/data {new}.away")));
-    attach();
-    namespace.status("logs etcd-0 -c prepare");
+    namespace.replace_data("etcd-0", &old);
+    namespace.until("etcd-0", "ls /var/lib/etcd/replaced-*/member/snap/db");
+}
+
+#[test]
+#[ignore = "long run, needs kubelet"]
+fn no_pod_starts_on_the_volume_of_another_cluster() {
+    let namespace = Namespace::with_release("--set=members=1");
+    let foreign = namespace.volume("data-etcd-0");
+    // The record must get an owner again, or it would outlive the release.
+    success(namespace.kubectl(r#"patch configmap etcd-state --type=merge --patch='{"metadata":{"ownerReferences":null}}'"#));
+    retry(|| namespace.kubectl("get configmap etcd-state --output=yaml | grep ownerReferences"));
+    success(namespace.helm("uninstall etcd && kubectl delete pvc -l app=etcd"));
+    success(namespace.helm(&format!("install etcd CHART {WAIT}")));
+    namespace.until("etcd-0", "etcdctl put colour green");
+
+    // The empty pod keeps its smaller `--cluster-size`.
+    success(namespace.helm("uninstall etcd && kubectl delete pvc data-etcd-0"));
+    success(namespace.helm("install etcd CHART --set=members=1"));
+    namespace.status("data-etcd-2 may hold one");
+    namespace.upgrade("members=3");
+    namespace.assert_cluster(3, "green");
+
+    namespace.replace_data("etcd-0", &foreign);
     retry(|| namespace.kubectl("logs etcd-0 -c prepare | grep 'holds another cluster'"));
+    namespace.status("logs etcd-0 -c prepare");
 }
 
 #[tokio::test(flavor = "multi_thread")]

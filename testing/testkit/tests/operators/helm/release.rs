@@ -82,6 +82,16 @@ impl Namespace {
         move || drop(success(self.shell(&format!("mv {volume}.away {volume}"))))
     }
 
+    /// Starts a pod again, with the data directory of another volume.
+    #[track_caller]
+    pub fn replace_data(&self, pod: &str, volume: &str) {
+        let (own, attach) = (self.volume(&format!("data-{pod}")), self.detach(pod));
+        success(self.shell(&format!(
+            "rm -r {own}.away/data; mv {volume}/data {own}.away"
+        )));
+        attach();
+    }
+
     /// Creates a claim whose volume has the files of a new directory with the same name.
     pub fn create_claim(&self, name: &str) {
         let (path, volume) = (self.dir.join(name), format!("{}-{name}", self.name));
