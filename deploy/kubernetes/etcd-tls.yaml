@@ -89,6 +89,8 @@ rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [get]}
   - {apiGroups: [apps], resources: [statefulsets/status], resourceNames: ["etcd"], verbs: [patch]}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [etcd-size, etcd-state], verbs: [get, patch]}
+  # Some clusters demand this right for setting the owner.
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [etcd-state], verbs: [delete]}
   - {apiGroups: [""], resources: [configmaps, pods], verbs: [create]}
   - {apiGroups: [""], resources: [pods], resourceNames: [etcd-0, etcd-1, etcd-2, etcd-3, etcd-4, etcd-5, etcd-6, etcd-7, etcd-8], verbs: [get, patch, delete]}
   - {apiGroups: [""], resources: [pods/eviction], resourceNames: [etcd-0, etcd-1, etcd-2, etcd-3, etcd-4, etcd-5, etcd-6, etcd-7, etcd-8], verbs: [create]}

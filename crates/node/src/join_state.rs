@@ -48,7 +48,10 @@ pub struct JoinState {
 impl JoinState {
     /// Whether this member stays away from its cluster, because writes to one that was replaced would be lost.
     pub fn is_replaced(&self) -> bool {
-        self.replacement == Replacement::Replaced
+        matches!(
+            self.replacement,
+            Replacement::Suspected | Replacement::Replaced
+        )
     }
 }
 

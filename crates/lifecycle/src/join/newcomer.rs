@@ -35,7 +35,9 @@ pub enum Replacement {
     Unseen,
     /// One is in sight, and the own cluster has a leader.
     Refuted,
-    /// One was in sight, and no leader. The member closes its routes and records that.
+    /// One was in sight, and no leader. The member closes its routes and records that. The search may have ended before a leader answered.
+    Suspected,
+    /// A full round has shown no leader either, or the member has started with that record.
     Replaced,
 }
 
@@ -54,9 +56,10 @@ impl Replacement {
             Replacement::Replaced if !serves_without_own_vote(own, answers) => {
                 Replacement::Replaced
             }
-            _ if !sees_recovered => Replacement::Unseen,
+            Replacement::Unseen | Replacement::Refuted if !sees_recovered => Replacement::Unseen,
             _ if had_leader || has_leader(own.id, answers) => Replacement::Refuted,
-            _ => Replacement::Replaced,
+            Replacement::Unseen | Replacement::Refuted => Replacement::Suspected,
+            Replacement::Suspected | Replacement::Replaced => Replacement::Replaced,
         }
     }
 }

@@ -53,16 +53,15 @@ impl SenderCheck<'_> {
         false
     }
 
-    /// A copy of a disk would take the streams away from its original. It is served once a round has chosen it.
+    /// A copy of a disk would take the streams away from its original. It is served once a round has chosen it. A member of a replaced
+    /// cluster serves none.
     pub(crate) fn admits_address(&self, from: u64, introduction: &str, urls: &str) -> bool {
-        let had_flag = self
-            .config
-            .presence
-            .join
-            .lock()
-            .record
-            .joiners
-            .contains(&from);
+        let state = self.config.presence.join.lock();
+        if state.is_replaced() {
+            return false;
+        }
+        let had_flag = state.record.joiners.contains(&from);
+        drop(state);
         let has_flag = self.config.join.is_some() && parse_introduction(introduction).1.joins;
         if !has_flag && !had_flag {
             return true;

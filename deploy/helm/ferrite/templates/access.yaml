@@ -41,6 +41,8 @@ rules:
   - {apiGroups: [apps], resources: [statefulsets/status], resourceNames: [{{ quote $name }}], verbs: [patch]}
   {{- end }}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-size, {{ $name }}-state], verbs: [get, patch]}
+  # Some clusters demand this right for setting the owner.
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-state], verbs: [delete]}
   - {apiGroups: [""], resources: [configmaps, pods], verbs: [create]}
   - {apiGroups: [""], resources: [pods], resourceNames: [{{ join ", " $pods }}], verbs: [get, patch, delete]}
   - {apiGroups: [""], resources: [pods/eviction], resourceNames: [{{ join ", " $pods }}], verbs: [create]}

@@ -87,11 +87,28 @@ async fn a_frozen_leader_does_not_win_an_old_member_back() {
             .filter(|it| it.contains(url))
     })
     .await;
+    // From its start, a member takes that record as confirmed.
+    cluster.member(old).kill9();
+    cluster.member(old).start();
+    says(&cluster, old, "no leader for").await;
     cluster.member(leader).resume();
     assert_ne!(
         etcdctl(&cluster, leader, "put key value").await.code(),
         Some(0)
     );
+}
+
+#[tokio::test]
+async fn an_old_member_gives_no_quorum_to_one_with_static_flags() {
+    let _shared = beside_others().await;
+    let cluster = machines(3).start().await;
+    put_until_accepted(&cluster.client(0), "key").await;
+    cluster.members().iter().for_each(|it| it.kill9());
+    recover(&cluster, 0);
+    start(&cluster, &[0, 1], &[]);
+    says(&cluster, 1, "etcdutl recover has replaced").await;
+    cluster.member(2).start();
+    says(&cluster, 2, "no leader for").await;
 }
 
 #[tokio::test]
