@@ -5,10 +5,12 @@
 //! SIGHUP and SIGQUIT are handled on a thread of their own, because they are most needed when other threads hang.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError};
 
 use ferrite_node::Node;
 use ferrite_tls::{CertUsage, ServerTls, TlsInfo, UnixTime, examine};
+use signal_hook::consts::{SIGINT, SIGTERM};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::config::urls::Url;
@@ -17,6 +19,19 @@ use crate::http::debug;
 use crate::net::client_listener::ThreadLoads;
 use crate::net::connection_limit::ConnectionLimit;
 use crate::telemetry::log;
+
+/// SIGTERM or SIGINT has arrived, whether or not a task has received it.
+static IS_STOP_REQUESTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
+/// These signals end the process in their handler.
+static EXITS_AT_ONCE: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
+
+/// Ends the process if it was told to stop, or when it is. A program that starts again would forget that signal.
+pub fn exit_on_stop_request() {
+    EXITS_AT_ONCE.store(true, Ordering::SeqCst);
+    if IS_STOP_REQUESTED.load(Ordering::SeqCst) {
+        signal_hook::low_level::exit(0);
+    }
+}
 
 /// Receives the signals that shut the member down.
 pub struct Signals {
@@ -38,17 +53,22 @@ impl Signals {
             // The handler stays installed when the stream is dropped.
             drop(signal(ignored)?);
         }
-        Ok(Signals {
+        let signals = Signals {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
-        })
+        };
+        for stop in [SIGTERM, SIGINT] {
+            signal_hook::flag::register(stop, Arc::clone(&IS_STOP_REQUESTED))?;
+            signal_hook::flag::register_conditional_shutdown(stop, 0, Arc::clone(&EXITS_AT_ONCE))?;
+        }
+        Ok(signals)
     }
 
     /// Waits for the next signal and returns its number.
     pub async fn recv(&mut self) -> i32 {
         let (number, name) = tokio::select! {
-            _ = self.terminate.recv() => (signal_hook::consts::SIGTERM, "terminated"),
-            _ = self.interrupt.recv() => (signal_hook::consts::SIGINT, "interrupt"),
+            _ = self.terminate.recv() => (SIGTERM, "terminated"),
+            _ = self.interrupt.recv() => (SIGINT, "interrupt"),
         };
         tracing::info!(signal = name, "received signal; shutting down");
         number

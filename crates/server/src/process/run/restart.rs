@@ -11,6 +11,7 @@ use ferrite_node::lifecycle::{start, start_thread};
 use ferrite_node::{Config, OnFatal, hex};
 
 use super::bootstrap::on_recovery_thread;
+use crate::process::signals;
 use crate::telemetry::log;
 
 /// On Linux, this path names the running program also after its file was removed.
@@ -68,6 +69,7 @@ impl Program {
     pub(super) fn restart(&self) -> ! {
         tracing::warn!("starting again to heal this member");
         log::flush();
+        signals::exit_on_stop_request();
         let run = |path: PathBuf| {
             let mut arguments = std::env::args_os();
             let name = arguments.next().unwrap_or_default();
