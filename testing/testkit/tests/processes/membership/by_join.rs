@@ -419,6 +419,36 @@ async fn a_member_at_a_reused_address_stays_out_of_the_cluster_that_calls_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs root, strace"]
+async fn a_member_that_starts_again_after_its_removal_obeys_sigterm() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(Cluster::builder().members(3)).await;
+    let member = cluster.member(2);
+    let pid = member.pid().expect("the member runs").to_string();
+    // The member stands still for two seconds between its last log line and its new start.
+    let mut tracer = std::process::Command::new("strace")
+        .args([
+            "-qq",
+            "-o/dev/null",
+            "--trace=execve",
+            "--inject=execve:delay_enter=2s",
+            "-p",
+            &pid,
+        ])
+        .spawn()
+        .expect("strace starts");
+    eventually("strace is attached", WAIT_TIMEOUT, async || {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        (!status.contains("TracerPid:\t0\n")).then_some(())
+    })
+    .await;
+    order(&cluster, 0, "member leave m2").await;
+    says(&cluster, 2, "starting again").await;
+    member.terminate().await;
+    tracer.wait().expect("strace ends with the member");
+}
+
+#[tokio::test]
 async fn of_members_that_leave_at_once_the_last_keeps_its_clients() {
     let _shared = beside_others().await;
     let cluster = three_voters(Cluster::builder().members(3)).await;
