@@ -217,7 +217,7 @@ pub struct Role {
     pub term: u64,
     /// Its applied index.
     pub applied: u64,
-    /// The term that it has applied, and the index at which its log ends. This compares survivors.
+    /// The term and the index of its last entry. They rank the survivors of a lost quorum, as they rank candidates in raft.
     pub log_end: (u64, u64),
     /// Its leader, once it has applied an entry of this term. So it has applied all that earlier leaders have committed.
     pub leader: Option<u64>,

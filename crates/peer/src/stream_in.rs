@@ -175,10 +175,6 @@ async fn read(
             Err(FetchError::Http(e)) => return Some(chain(&e)),
             Err(e) => return Some(e.to_string()),
         }
-        // An attempt that began before the streams were connected may fail later.
-        if !peer.status.is_active() && peer.slot(kind).is_attached() {
-            peer.status.activate();
-        }
         loop {
             match decoder.next_message() {
                 Ok(None) => break,
@@ -186,6 +182,9 @@ async fn read(
                     add(&peer.counters.received_bytes, msg.encoded_len() as u64);
                     if !is_link_heartbeat(&msg) {
                         peer.received(msg);
+                    } else if peer.slot(kind).is_attached() && !peer.status.is_active() {
+                        // A failed request marks the peer as inactive, even if both streams work.
+                        peer.status.activate();
                     }
                 }
                 Err(e) => {

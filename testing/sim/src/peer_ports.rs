@@ -129,6 +129,7 @@ impl<'a> PeerPorts<'a> {
             leader: seen.leader,
             term: seen.term,
             last_index: seen.last_index,
+            last_term: seen.last_term,
             matched: (running.stages.raft.core().progress())
                 .map(|(id, it)| (id, it.matched))
                 .collect(),

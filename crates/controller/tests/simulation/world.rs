@@ -32,7 +32,7 @@ pub struct Pod {
     pub is_stand_in: bool,
     pub is_terminating: bool,
     pub is_prepared: bool,
-    /// What the init container has decided and not yet done.
+    /// The step that the init container executes in its next tick.
     pub task: Option<(Preparation, Option<RecoveryOrder>)>,
     pub stage: Stage,
     /// The `--cluster-size` of its process.

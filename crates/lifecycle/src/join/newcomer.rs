@@ -1,8 +1,8 @@
 //! What a member with `--join` and without a usable log decides when it cannot bootstrap.
 
-use super::admission::newcomer;
 use ferrite_membership::Cluster;
 
+use super::admission::newcomer;
 use crate::answer::{Answer, Answers};
 use crate::flags::Flags;
 use crate::start::{self, Directory, Obstacle, Step};
@@ -35,7 +35,7 @@ pub enum Replacement {
     Unseen,
     /// One is in sight, and the own cluster has a leader.
     Refuted,
-    /// One was in sight, and no leader. The member closes its routes and records that. The search may have ended before a leader answered.
+    /// A search has found a recovered cluster and no leader. The member disconnects and stores that. The search may have ended before a leader answered.
     Suspected,
     /// A full round has shown no leader either, or the member has started with that record.
     Replaced,

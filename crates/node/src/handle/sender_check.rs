@@ -54,7 +54,7 @@ impl SenderCheck<'_> {
     }
 
     /// A copy of a disk would take the streams away from its original. It is served once a round has chosen it. A member of a replaced
-    /// cluster serves none.
+    /// cluster refuses all peers.
     pub(crate) fn admits_address(&self, from: u64, introduction: &str, urls: &str) -> bool {
         let state = self.config.presence.join.lock();
         if state.is_replaced() {

@@ -30,6 +30,8 @@ pub struct Observation {
     pub term: u64,
     /// The end of its log.
     pub last_index: u64,
+    /// The term of its last entry.
+    pub last_term: u64,
     /// For a leader: the index up to which each member has its log.
     pub matched: BTreeMap<u64, u64>,
     /// The connected members, and this one.
@@ -54,6 +56,7 @@ impl Observation {
             leader: status.leader(),
             term: status.term(),
             last_index: status.last_index(),
+            last_term: status.last_term(),
             matched: status.matched(),
             links: others.chain([(node.member_id(), Link::Stable)]).collect(),
             is_corrupt: !published.alarms(AlarmType::Corrupt).is_empty(),
@@ -82,7 +85,7 @@ impl Observation {
                 id: self.id(),
                 term: self.term,
                 applied: self.applied.index,
-                log_end: (self.applied.term, self.last_index),
+                log_end: (self.last_term, self.last_index),
                 leader: self.settled_leader(),
                 acknowledged: self.matched.iter().filter_map(has_entries).collect(),
                 token: token_digest(&config.initial_cluster_token, config.new_cluster),

@@ -34,6 +34,8 @@ pub struct Leadership {
     pub is_behind_witness: bool,
     /// Last index of the log in memory.
     pub last_index: u64,
+    /// Term of the entry at `last_index`.
+    pub last_term: u64,
     /// Commit index.
     pub committed: u64,
 }
@@ -68,6 +70,7 @@ pub struct Status {
     local_reads_safe: AtomicBool,
     committed: AtomicU64,
     last_index: AtomicU64,
+    last_term: AtomicU64,
     elected: Mutex<Option<Instant>>,
     /// When the last leader was lost. Only valid while there is none.
     leader_lost: Mutex<Option<Instant>>,
@@ -96,6 +99,7 @@ impl Status {
             local_reads_safe: AtomicBool::new(false),
             committed: AtomicU64::new(0),
             last_index: AtomicU64::new(0),
+            last_term: AtomicU64::new(0),
             elected: Mutex::new(None),
             leader_lost: Mutex::new(None),
             leader_watch: watch::Sender::new(0),
@@ -111,6 +115,7 @@ impl Status {
         self.term.store(seen.term, Ordering::Release);
         self.committed.store(seen.committed, Ordering::Release);
         self.last_index.store(seen.last_index, Ordering::Release);
+        self.last_term.store(seen.last_term, Ordering::Release);
         self.is_early.store(seen.is_early, Ordering::Release);
         self.is_leader.store(seen.is_leader, Ordering::Release);
         // Store this after the role, so that a stalled leader never looks fresh in its old role.
@@ -171,6 +176,11 @@ impl Status {
     /// The last index of the log.
     pub fn last_index(&self) -> u64 {
         self.last_index.load(Ordering::Acquire)
+    }
+
+    /// The term of the last entry of the log.
+    pub fn last_term(&self) -> u64 {
+        self.last_term.load(Ordering::Acquire)
     }
 
     /// When this member was last elected. As in etcd, elections of other members are not recorded.

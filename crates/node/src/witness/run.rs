@@ -156,6 +156,7 @@ impl WitnessNode {
             leader: stage.core.leader(),
             term: record.term,
             last_index: record.last().1,
+            last_term: record.last().0,
             matched: BTreeMap::new(),
             links: self
                 .connected()

@@ -38,7 +38,7 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Whether this follower would have campaigned by now if it could.
+    /// Whether this follower cannot campaign, and has not heard from a leader for the longest election timeout.
     pub(crate) fn is_campaign_overdue(&self) -> bool {
         self.election_elapsed >= 2 * self.cfg.election_tick && !self.promotable()
     }

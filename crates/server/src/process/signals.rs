@@ -22,10 +22,10 @@ use crate::telemetry::log;
 
 /// SIGTERM or SIGINT has arrived, whether or not a task has received it.
 static IS_STOP_REQUESTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
-/// These signals end the process in their handler.
+/// While this is set, the handlers of SIGTERM and SIGINT end the process.
 static EXITS_AT_ONCE: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
-/// Ends the process if it was told to stop, or when it is. A program that starts again would forget that signal.
+/// Ends the process if SIGTERM or SIGINT has arrived, and lets a later one end it at once. `exec` would discard a handled signal.
 pub fn exit_on_stop_request() {
     EXITS_AT_ONCE.store(true, Ordering::SeqCst);
     if IS_STOP_REQUESTED.load(Ordering::SeqCst) {

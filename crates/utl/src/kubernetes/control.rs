@@ -16,7 +16,7 @@ use super::api::STATEFUL_SETS;
 use super::error::{ChartError, Result};
 use super::observe::Objects;
 use super::release::{METRICS_PORT, Release};
-use super::{ChangeLog, PAUSE, steps};
+use super::{PAUSE, StatusLog, steps};
 
 /// The time between rounds while neither the stateful set nor the status changes. A round makes about 20 requests.
 const QUIET_PAUSE: Duration = Duration::from_secs(10);
@@ -50,7 +50,7 @@ pub async fn run(release: &Release, values: &ParsedFlags) -> Result<()> {
             attempt: values.uint("recovery-attempt"),
         }),
     };
-    let (is_settled, began, mut log) = (serve_probe()?, Instant::now(), ChangeLog::default());
+    let (is_settled, began, mut log) = (serve_probe()?, Instant::now(), StatusLog::default());
     let mut rounds = Rounds {
         release,
         values,
@@ -113,7 +113,7 @@ impl Rounds<'_> {
             if outcome != self.last {
                 (self.last, self.changed_at) = (outcome, Instant::now());
             }
-            // A wait grows by at most a tenth.
+            // Polling slows down while nothing changes, and lengthens an operation by at most a tenth.
             self.next_at = Instant::now() + QUIET_PAUSE.min(self.changed_at.elapsed() / 10);
         }
         Ok(self.last.1.clone())

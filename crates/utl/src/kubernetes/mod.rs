@@ -83,11 +83,11 @@ async fn etcdutl(words: impl IntoIterator<Item = impl Into<Vec<u8>>>) -> Result<
         .map_err(std::io::Error::from)??)
 }
 
-/// Logs the lines of a loop, except those that it had the last time.
+/// Logs the status of a polling loop. A line that the previous status had is not repeated.
 #[derive(Default)]
-struct ChangeLog(Vec<String>);
+struct StatusLog(Vec<String>);
 
-impl ChangeLog {
+impl StatusLog {
     fn set(&mut self, lines: Vec<String>) {
         lines
             .iter()

@@ -12,7 +12,7 @@ use ferrite_wal::Wal;
 use super::error::Result;
 use super::release::{PEER_PORT, Release};
 use super::transfer::Receiver;
-use super::{ChangeLog, etcdutl};
+use super::{StatusLog, etcdutl};
 use crate::error::Error;
 use crate::log;
 use crate::restore::random_token;
@@ -23,7 +23,7 @@ pub async fn run(release: &Release, values: &ParsedFlags) -> Result<()> {
         release.own_ordinal()?,
         PathBuf::from(values.text("volume")).join("data"),
     );
-    let (mut log, mut receiver) = (ChangeLog::default(), None);
+    let (mut log, mut receiver) = (StatusLog::default(), None);
     // The kubelet has read the record too. So a pod that cannot reach the API server still starts.
     let mut copy =
         variable("RECORD").map_or(Some(Record::default()), |it| serde_json::from_str(&it).ok());

@@ -7,7 +7,7 @@ use ferrite_cli::flags::ParsedFlags;
 use super::api::PODS;
 use super::error::Result;
 use super::release::{Release, address};
-use super::{ChangeLog, etcdutl, prepare, snapshots, transfer};
+use super::{StatusLog, etcdutl, prepare, snapshots, transfer};
 use crate::log;
 
 /// Revisions are raised as by `backup restore`, so that watchers read everything again.
@@ -17,7 +17,7 @@ const SNAPSHOT_FLAGS: [&str; 2] = ["--bump-revision=1000000000", "--mark-compact
 pub async fn run(release: &Release, values: &ParsedFlags, arguments: &[Vec<u8>]) -> Result<()> {
     let (work, mut log) = (
         PathBuf::from(values.text("volume")).join("restoring"),
-        ChangeLog::default(),
+        StatusLog::default(),
     );
     let mut is_read = false;
     loop {

@@ -36,7 +36,7 @@ pub fn begin(config: &Config, seen: &Observation, now: Duration) -> bool {
         .iter()
         .map(|(id, urls)| (*id, urls))
         .chain([(seen.id(), &config.peer_urls)]);
-    // If `--join` names no member of the cluster, newcomers find it only by its calls.
+    // If `--join` names no member of the cluster, newcomers find the leader only when it calls them.
     let size = state.record.orders.size.map(|it| it.voters).or(state.size);
     let lacks_voters = size > Some(cluster.voters().count());
     seen.leader == 0

@@ -152,6 +152,7 @@ impl<R> RaftStage<R> {
             has_false_witness: self.witnesses.impostor_ticks > 0,
             is_behind_witness: self.witnesses.is_ahead,
             last_index: status.last_index,
+            last_term: self.raw.entry_term(status.last_index).unwrap_or_default(),
             committed: status.hard_state.commit,
         };
     }

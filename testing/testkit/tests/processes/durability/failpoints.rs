@@ -386,3 +386,31 @@ async fn a_stalled_stage_shows_in_health_checks_and_metrics() {
         says("/readyz", "ok").await;
     }
 }
+
+/// The controller of the chart chooses the survivor of a lost quorum by this statement.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_member_states_the_term_of_its_last_entry_before_it_applies_it() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder()
+        .members(3)
+        .variable("GOFAIL_HTTP", "127.0.0.1:0")
+        .start()
+        .await;
+    let (leader, term) = cluster.leader_and_term().await;
+    let [stalled, other] = [1, 2].map(|step| (leader + step) % 3);
+    let member = cluster.member(stalled);
+    set(
+        &address(member).await,
+        "beforeApplyOneEntryNormal",
+        r#"sleep("600s")"#,
+    );
+    ferrite_testkit::put_until_accepted(&cluster.client(other), "key").await;
+    cluster.member(leader).kill9();
+    eventually("the log ends in a later term", WAIT_TIMEOUT, async || {
+        let statement = http_get(member.peer_url(), "/ferrite/member").await;
+        let (stated, _) = statement.split_once(r#""logEnd":["#)?.1.split_once(',')?;
+        (stated.parse::<u64>().ok()? > term).then_some(())
+    })
+    .await;
+}
