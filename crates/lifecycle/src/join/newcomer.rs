@@ -30,14 +30,16 @@ fn has_leader(cluster_id: u64, answers: &Answers) -> bool {
 /// Whether a recovered cluster replaces that of a running member.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Replacement {
-    /// None is in sight. Only in this state may a search end at the first sign of one.
+    /// The member has just started, and has completed no round.
     #[default]
+    Starting,
+    /// None is in sight.
     Unseen,
     /// One is in sight, and the own cluster has a leader.
     Refuted,
-    /// A search has found a recovered cluster and no leader. The member disconnects and stores that. The search may have ended before a leader answered.
+    /// The first round has found one and no leader, but may have ended before a leader answered. The member disconnects and stores that.
     Suspected,
-    /// A full round has shown no leader either, or the member has started with that record.
+    /// A later round has found one and no leader, or the member has started with that record.
     Replaced,
 }
 
@@ -56,10 +58,14 @@ impl Replacement {
             Replacement::Replaced if !serves_without_own_vote(own, answers) => {
                 Replacement::Replaced
             }
-            Replacement::Unseen | Replacement::Refuted if !sees_recovered => Replacement::Unseen,
+            Replacement::Starting | Replacement::Unseen | Replacement::Refuted
+                if !sees_recovered =>
+            {
+                Replacement::Unseen
+            }
             _ if had_leader || has_leader(own.id, answers) => Replacement::Refuted,
-            Replacement::Unseen | Replacement::Refuted => Replacement::Suspected,
-            Replacement::Suspected | Replacement::Replaced => Replacement::Replaced,
+            Replacement::Starting => Replacement::Suspected,
+            _ => Replacement::Replaced,
         }
     }
 }

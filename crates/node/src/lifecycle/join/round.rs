@@ -55,8 +55,13 @@ pub fn search(config: &Config, seen: &Observation) -> Search {
     let mut state = config.presence.join.lock();
     state.had_leader = seen.leader != 0;
     // An election is quicker than a silent address.
-    search.unless_recovered = Some(seen.cluster.id)
-        .filter(|_| !state.had_leader && state.replacement == Replacement::Unseen);
+    search.unless_recovered = Some(seen.cluster.id).filter(|_| {
+        !state.had_leader
+            && matches!(
+                state.replacement,
+                Replacement::Starting | Replacement::Unseen
+            )
+    });
     let listed = seen.cluster.members.values().flat_map(real_urls);
     search.add(
         listed.chain(state.routes.values().flatten().cloned()),

@@ -104,7 +104,7 @@ impl Start<'_> {
         (state.replacement, state.routes) = match state.record.replaced_at {
             Some(_) => (Replacement::Replaced, closed_routes(cluster)),
             None => (
-                Replacement::Unseen,
+                Replacement::Starting,
                 first_routes(cluster, id, &config.peer_urls),
             ),
         };

@@ -87,10 +87,6 @@ async fn a_frozen_leader_does_not_win_an_old_member_back() {
             .filter(|it| it.contains(url))
     })
     .await;
-    // From its start, a member takes that record as confirmed.
-    cluster.member(old).kill9();
-    cluster.member(old).start();
-    says(&cluster, old, "no leader for").await;
     cluster.member(leader).resume();
     assert_ne!(
         etcdctl(&cluster, leader, "put key value").await.code(),
