@@ -10,7 +10,7 @@ use ferrite_node::database::index_file::{LiveRevisions, Section};
 use ferrite_proto::etcdserverpb::compare::TargetUnion;
 use ferrite_proto::mvccpb::KeyValue;
 use prost::Message;
-use prost::encoding::decode_varint;
+use prost::encoding::{WireType, decode_key, decode_varint};
 
 use super::draft::Draft;
 use super::error::SalvageError;
@@ -22,6 +22,8 @@ const WINDOW_BYTES: usize = 8 << 20;
 const CORRECTED_BYTES_MAX: usize = 16 << 10;
 /// The first byte of a stored pair: the tag of its key.
 const KEY_TAG: u8 = 0x0a;
+/// Two revisions with one key and one value differ by at most this many bytes before the value.
+const NUMBERS_BYTES_MAX: usize = 33;
 
 /// A revision in a hole.
 struct Missing {
@@ -142,7 +144,25 @@ pub fn fill(
         .try_for_each(|lost| draft.put_placeholder(place_of(&lost.version).revision, lost.pair))
 }
 
-/// Searches every byte: the rest of a damaged leaf, the leaves below a damaged branch, and earlier copies in free pages.
+/// Takes a length and that many bytes from the front.
+fn take_bytes<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = decode_varint(rest).ok()?;
+    rest.split_off(..usize::try_from(length).ok()?)
+}
+
+/// Returns the value of a stored pair from the bytes after its key. Up to three numbers precede it.
+fn value_after_key(mut rest: &[u8]) -> Option<&[u8]> {
+    for _ in 0..=3 {
+        match decode_key(&mut rest).ok()? {
+            (_, WireType::Varint) => decode_varint(&mut rest).ok()?,
+            _ => return take_bytes(&mut rest),
+        };
+    }
+    None
+}
+
+/// Searches every byte: the rest of a damaged leaf, the leaves below a damaged branch, earlier copies in free pages, and other
+/// revisions with the same value.
 fn search_file(
     missing: &mut BTreeMap<Bytes, Missing>,
     file: &DamagedFile,
@@ -150,7 +170,7 @@ fn search_file(
 ) -> Result<(), SalvageError> {
     let overlap = missing
         .values()
-        .map(|wanted| wanted.version.length as usize)
+        .map(|wanted| wanted.version.length as usize + NUMBERS_BYTES_MAX)
         .max()
         .unwrap_or(0);
     for offset in (0..file.size()).step_by(WINDOW_BYTES) {
@@ -158,15 +178,17 @@ fn search_file(
             break;
         }
         let length = (file.size() - offset).min(WINDOW_BYTES as u64) as usize;
-        let window = file.read(offset, length + overlap)?;
+        let window = Bytes::from(file.read(offset, length + overlap)?);
         for start in (0..length).filter(|start| window[*start] == KEY_TAG) {
             let mut rest = &window[start + 1..];
-            if let Some(key) = decode_varint(&mut rest)
-                .ok()
-                .and_then(|length| rest.get(..length as usize))
+            if let Some(key) = take_bytes(&mut rest)
                 && let Some(wanted) = missing.get(key)
-                && wanted
-                    .accept_corrected(&window[start..][..wanted.version.length as usize], draft)
+                && (value_after_key(rest)
+                    .is_some_and(|value| wanted.accept_value(&window.slice_ref(value), draft))
+                    || wanted.accept_corrected(
+                        &window[start..][..wanted.version.length as usize],
+                        draft,
+                    ))
             {
                 missing.remove(key);
             }

@@ -203,3 +203,29 @@ async fn each_key_is_kept_or_named_and_no_old_state_returns() {
         "{lost} keys lost, {refused} refusals"
     );
 }
+
+/// With the earlier meta page, the log repeats the put, and only the abandoned commit has its value.
+#[tokio::test]
+async fn a_value_is_taken_from_another_revision_of_its_key() {
+    let _shared = beside_others().await;
+    let cluster = filled(Cluster::builder()).await;
+    let (member, name) = (cluster.member(0), key(100));
+    let first = served(&cluster).await[&name].encode_to_vec();
+    drop_copies(&cluster).await;
+    start_without_commits(member).await;
+    success(etcdctl(member, &format!("put --ignore-value {name}")));
+    member.terminate().await;
+    let dir = cluster.scratch().join("copy");
+    for meta in 0..2 {
+        copy_member(member.data_dir(), &dir);
+        edit(&database(&dir), |bytes| {
+            for at in offsets(bytes, &first) {
+                bytes[at..][..first.len()].fill(0);
+            }
+            bytes[meta * PAGE..][..PAGE].fill(0);
+        });
+        let report = success(salvage(&dir));
+        let kept = stored(&database(&dir)).remove(&name).map(|it| it.value);
+        assert_eq!(kept, Some(value(100).into()), "{report}");
+    }
+}
