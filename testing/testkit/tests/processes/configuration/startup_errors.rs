@@ -301,7 +301,8 @@ async fn a_member_starts_with_one_damaged_meta_page() {
         for n in 0..50 {
             put(&client, &format!("key{n}"), "v").await;
         }
-        cluster.member(0).kill9();
+        // A kill could interrupt a commit, which reuses pages of the older meta page.
+        cluster.member(0).terminate().await;
         flip(
             &cluster.member(0).data_dir().join("member/snap/db"),
             meta * 4096 + 16 + 40,
