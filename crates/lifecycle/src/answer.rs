@@ -60,6 +60,12 @@ impl Answer {
         }
     }
 
+    /// Whether `etcdutl recover` has made the cluster of this member from the one with this ID.
+    pub fn is_recovered_from(&self, cluster_id: u64) -> bool {
+        self.joiner()
+            .is_some_and(|it| it.orders.recovered_from.contains(&cluster_id))
+    }
+
     /// Whether the member is proved to have another cluster or history than `own`.
     pub fn contradicts(&self, own: Identity) -> bool {
         match self {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use ferrite_lifecycle::answer::Plan;
 use ferrite_lifecycle::join::health::Health;
 use ferrite_lifecycle::join::moves::Routes;
-use ferrite_lifecycle::join::newcomer::Replacement;
+use ferrite_lifecycle::join::replacement::Replacement;
 use ferrite_lifecycle::orders::Orders;
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +29,7 @@ pub struct JoinState {
     pub had_leader: bool,
     /// What the last round of a running member has shown of a cluster that was recovered from its own.
     pub replacement: Replacement,
-    /// The last round of a starting member has shown [`rivals`](ferrite_lifecycle::join::newcomer::rivals).
+    /// The last round of a starting member has shown [`rivals`](ferrite_lifecycle::join::replacement::rivals).
     pub sees_rivals: bool,
     /// The URL of the last caller with another `--join`.
     pub other_caller: Option<String>,
@@ -48,10 +48,7 @@ pub struct JoinState {
 impl JoinState {
     /// Whether this member stays away from its cluster, because writes to one that was replaced would be lost.
     pub fn is_replaced(&self) -> bool {
-        matches!(
-            self.replacement,
-            Replacement::Suspected | Replacement::Replaced
-        )
+        self.replacement == Replacement::Replaced
     }
 }
 

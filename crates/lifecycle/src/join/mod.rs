@@ -16,4 +16,5 @@ pub mod departure;
 pub mod health;
 pub mod moves;
 pub mod newcomer;
+pub mod replacement;
 pub mod search;

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use ferrite_membership::Cluster;
+
 use crate::answer::{Answer, Answers, Joiner, Starting};
 use crate::succession::{real_urls, same_urls};
 
@@ -16,6 +18,8 @@ const URLS_MAX: usize = 128;
 pub enum Scope {
     /// Any answer. The question names the URLs of its sender, so that the receiver can ask back.
     Any,
+    /// This cluster lists the URL. The answer of one of its members counts, also after a recovery.
+    Member(u64),
     /// Only that of a member of this cluster.
     Cluster(u64),
     /// Only that of a member whose cluster lists this one's URLs. That may be a cluster in which this member has lost its disk, or
@@ -28,7 +32,7 @@ pub enum Scope {
 pub struct Search {
     own_urls: Vec<String>,
     /// The search ends at the first sign that this cluster was replaced.
-    pub unless_recovered: Option<u64>,
+    unless_recovered: Option<u64>,
     scopes: BTreeMap<String, Scope>,
     unasked: Vec<String>,
     answers: Answers,
@@ -49,6 +53,15 @@ impl Search {
             .map_or(Scope::Any, |it| Scope::Cluster(it.cluster_id));
         search.add(own.sees.iter().cloned().chain(callers), scope);
         search
+    }
+
+    /// Adds the members of the own cluster. With `ends_early`, the first sign that it was replaced ends the search.
+    pub fn add_members(&mut self, own: &Cluster, ends_early: bool) {
+        self.unless_recovered = ends_early.then_some(own.id);
+        self.add(
+            own.members.values().flat_map(real_urls),
+            Scope::Member(own.id),
+        );
     }
 
     /// Adds URLs to ask.
@@ -98,7 +111,8 @@ impl Search {
 
     fn counts(&self, url: &str, answer: &Answer) -> bool {
         match self.scopes.get(url) {
-            Some(Scope::Cluster(id)) => answer.cluster_id() == Some(*id),
+            Some(Scope::Member(id)) if answer.is_recovered_from(*id) => true,
+            Some(Scope::Member(id) | Scope::Cluster(id)) => answer.cluster_id() == Some(*id),
             Some(Scope::Listing) => answer.running().is_some_and(|it| it.knows(&self.own_urls)),
             scope => scope.is_some(),
         }
@@ -106,14 +120,10 @@ impl Search {
 
     /// Whether the open questions do not matter.
     pub fn is_decided(&self) -> bool {
-        let replaces = |id, it: &Answer| {
-            it.joiner()
-                .is_some_and(|it| it.orders.recovered_from.contains(&id))
-        };
         self.unless_recovered.is_some_and(|id| {
             self.answers
                 .iter()
-                .any(|(url, it)| replaces(id, it) && self.counts(url, it))
+                .any(|(url, it)| it.is_recovered_from(id) && self.counts(url, it))
         })
     }
 

@@ -3,13 +3,14 @@
 //! The decisions are those of `ferrite-lifecycle`. Raft is abstract: any member whose log is not shorter than those of a quorum can
 //! commit an entry on that quorum, and takes any log of the same cluster ID for a copy of its own. Each step may reach any subset
 //! of the members, which stands for kills and partitions. `FERRITE_MODEL_FAULTS` sets the number of faults.
-//! [`bootstrap`], [`admission`] and [`copies`] are the models of members with `--join`, and [`witness`] is that of two machines.
+//! [`bootstrap`], [`admission`], [`copies`] and [`recovery`] are the models of members with `--join`, and [`witness`] is that of two machines.
 #![allow(clippy::print_stdout)] // the number of states shows what a run has covered
 
 mod admission;
 mod bootstrap;
 mod copies;
 mod logs;
+mod recovery;
 mod search;
 mod state;
 mod steps;
@@ -18,6 +19,7 @@ mod witness;
 use admission::Admissions;
 use bootstrap::Bootstrap;
 use copies::{Beginning, Copies};
+use recovery::{Place, Recovery};
 use search::{System, check};
 use state::{Model, Scenario};
 use witness::TwoMachines;
@@ -103,6 +105,19 @@ fn a_copy_of_a_disk_at_another_address_costs_no_write() {
 }
 
 #[test]
+fn old_members_stay_out_after_a_recovery_and_go_on_after_a_rehearsal() {
+    for (voters, place) in [
+        (3, Place::Survivor),
+        (5, Place::Survivor),
+        (3, Place::RehearsalInside),
+        (3, Place::RehearsalOutside),
+    ] {
+        let model = Recovery { voters, place };
+        holds_for(&format!("{model:?}"), model, faults() + 1);
+    }
+}
+
+#[test]
 fn a_witness_costs_no_write_and_no_election() {
     for has_gate in [false, true] {
         holds_for(
@@ -168,6 +183,12 @@ fn the_checker_finds_each_injected_bug() {
     finds("witness-gets-unsynced", || TwoMachines { has_gate: true });
     finds("one-copy-never-ends", || TwoMachines { has_gate: false });
     finds("witness-removes-leader", || TwoMachines { has_gate: false });
+    for bug in ["starter-trusts-leader", "thawed-leader-refutes"] {
+        finds(bug, || Recovery {
+            voters: 3,
+            place: Place::Survivor,
+        });
+    }
     finds("grow-to-two", || Admissions::new(1));
     finds("mover-counts-at-once", || {
         Copies::new(Beginning::ThreeVoters)

@@ -8,7 +8,7 @@ use ferrite_lifecycle::answer::{Answer, Answers, Request};
 use ferrite_lifecycle::join::admission::{Admission, Refusal, newcomer};
 use ferrite_lifecycle::join::departure;
 use ferrite_lifecycle::join::moves::{Moves, closed_routes, is_misplaced};
-use ferrite_lifecycle::join::newcomer::{Replacement, recovered_at};
+use ferrite_lifecycle::join::replacement::{has_leader, recovered_at};
 use ferrite_lifecycle::join::search::{Scope, Search};
 use ferrite_lifecycle::rejoin::{self, Facts, Step};
 use ferrite_lifecycle::succession::{real_urls, returning_voter};
@@ -54,17 +54,12 @@ pub fn search(config: &Config, seen: &Observation) -> Search {
     let mut search = config.search(Some(seen.own.identity()));
     let mut state = config.presence.join.lock();
     state.had_leader = seen.leader != 0;
-    // An election is quicker than a silent address.
-    search.unless_recovered = Some(seen.cluster.id).filter(|_| {
-        !state.had_leader
-            && matches!(
-                state.replacement,
-                Replacement::Starting | Replacement::Unseen
-            )
-    });
-    let listed = seen.cluster.members.values().flat_map(real_urls);
+    search.add_members(
+        &seen.cluster,
+        state.replacement.ends_round_early(state.had_leader),
+    );
     search.add(
-        listed.chain(state.routes.values().flatten().cloned()),
+        state.routes.values().flatten().cloned(),
         Scope::Cluster(seen.cluster.id),
     );
     search.add(
@@ -130,9 +125,9 @@ impl Round {
             .clone();
         let is_stranger = |it: &Answer| {
             it.contradicts(seen.own.identity())
-                && it
-                    .running()
-                    .is_some_and(|it| !replaced.contains(&it.cluster.id))
+                && it.running().is_some_and(|it| {
+                    !replaced.contains(&it.cluster.id) || has_leader(it.cluster.id, &answers)
+                })
         };
         let stranger_at = answers
             .iter()

@@ -4,7 +4,7 @@ use ferrite_lifecycle::answer::{Answers, Plan, Starting};
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::join::bootstrap::{self, Step};
 use ferrite_lifecycle::join::moves::{closed_routes, first_routes};
-use ferrite_lifecycle::join::newcomer::{Replacement, rivals};
+use ferrite_lifecycle::join::replacement::{Replacement, rivals};
 use ferrite_membership::Cluster;
 
 use super::{Attempt, Start};

@@ -71,14 +71,30 @@ async fn old_members_remember_their_first_sight_of_a_recovered_cluster() {
 
 #[tokio::test]
 async fn a_frozen_leader_does_not_win_an_old_member_back() {
+    thaw_a_leader(false).await;
+}
+
+#[tokio::test]
+async fn a_frozen_leader_does_not_win_an_old_member_that_has_just_started() {
+    thaw_a_leader(true).await;
+}
+
+async fn thaw_a_leader(is_restarted: bool) {
     let _shared = beside_others().await;
     let cluster = three_voters(Cluster::builder().members(3)).await;
     let leader = cluster.leader().await;
     let [survivor, old] = [1, 2].map(|step| (leader + step) % 3);
     cluster.member(leader).pause();
     cluster.member(survivor).kill9();
+    if is_restarted {
+        cluster.member(old).kill9();
+    }
     recover(&cluster, survivor);
     start(&cluster, &[survivor], &[]);
+    if is_restarted {
+        cluster.member(survivor).ready(WAIT_TIMEOUT).await;
+        start(&cluster, &[old], &[]);
+    }
     let orders = cluster.member(old).data_dir().join("member/orders");
     let url = cluster.member(survivor).peer_url();
     eventually("the recovery is recorded", WAIT_TIMEOUT, async || {
@@ -92,6 +108,17 @@ async fn a_frozen_leader_does_not_win_an_old_member_back() {
         etcdctl(&cluster, leader, "put key value").await.code(),
         Some(0)
     );
+}
+
+#[tokio::test]
+async fn an_old_member_notices_a_survivor_that_only_its_membership_names() {
+    let _shared = beside_others().await;
+    let cluster = three_voters(machines(3)).await;
+    cluster.members().iter().for_each(|it| it.kill9());
+    recover(&cluster, 0);
+    let flags = ["--join", cluster.member(2).peer_url()];
+    (0..2).for_each(|index| cluster.member(index).start_as_with(Ferrite, &flags));
+    says(&cluster, 1, "etcdutl recover has replaced").await;
 }
 
 #[tokio::test]

@@ -1,0 +1,102 @@
+//! What members decide when they see a cluster and one that `etcdutl recover` has made from it.
+//!
+//! A recovery and its rehearsal look the same. So a member that follows a leader goes on, and one that starts or finds no leader
+//! stays out. It returns only to a cluster that serves without it.
+
+use ferrite_injected_bugs::injected_bug;
+use ferrite_membership::Cluster;
+
+use crate::answer::{Answer, Answers};
+
+/// Returns the URL of a member whose cluster was recovered from the one with this ID.
+pub fn recovered_at(cluster_id: u64, answers: &Answers) -> Option<&String> {
+    answers
+        .iter()
+        .find(|(_, it)| it.is_recovered_from(cluster_id))
+        .map(|(url, _)| url)
+}
+
+/// Whether a member of the cluster with this ID states that it has a leader. Such a cluster was not lost.
+pub fn has_leader(cluster_id: u64, answers: &Answers) -> bool {
+    answers
+        .values()
+        .filter_map(Answer::running)
+        .any(|it| it.cluster.id == cluster_id && it.role().is_some_and(|it| it.leader.is_some()))
+}
+
+/// Whether a recovered cluster replaces that of a running member.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub enum Replacement {
+    /// The member has just started, and has completed no round.
+    #[default]
+    Starting,
+    /// None is in sight.
+    Unseen,
+    /// One is in sight, and the own cluster has a leader.
+    Refuted,
+    /// The member stays out of its cluster, and stores that.
+    Replaced,
+}
+
+impl Replacement {
+    /// Whether a round ends at the first answer of a recovered cluster. An election is quicker than a silent address.
+    pub fn ends_round_early(self, has_leader: bool) -> bool {
+        self == Replacement::Starting || (self == Replacement::Unseen && !has_leader)
+    }
+
+    /// The state of a member of `own` after a round. `had_leader` is what the member knew before it.
+    #[must_use]
+    pub fn next(
+        self,
+        own: &Cluster,
+        answers: &Answers,
+        sees_recovered: bool,
+        had_leader: bool,
+    ) -> Replacement {
+        let goes_on = match self {
+            Replacement::Replaced if injected_bug!("thawed-leader-refutes") => {
+                has_leader(own.id, answers)
+            }
+            Replacement::Replaced => serves_without_own_vote(own, answers),
+            _ if !sees_recovered => return Replacement::Unseen,
+            // A leader that was frozen still says that it leads, and this member must not give it a quorum.
+            Replacement::Starting if !injected_bug!("starter-trusts-leader") => {
+                serves_without_own_vote(own, answers)
+            }
+            _ => had_leader || has_leader(own.id, answers),
+        };
+        match goes_on {
+            true => Replacement::Refuted,
+            false => Replacement::Replaced,
+        }
+    }
+}
+
+/// Whether the other voters that state a leader are a quorum.
+fn serves_without_own_vote(own: &Cluster, answers: &Answers) -> bool {
+    let is_led = |id| {
+        let taking_part = answers
+            .values()
+            .filter(|it| it.cluster_id() == Some(own.id) && !is_replaced(it));
+        taking_part
+            .filter_map(|it| it.running()?.role())
+            .any(|it| it.id == id && it.leader.is_some())
+    };
+    own.voters().filter(|it| is_led(it.id)).count() > own.voters().count() / 2
+}
+
+fn is_replaced(answer: &Answer) -> bool {
+    answer.joiner().is_some_and(|it| it.is_replaced)
+}
+
+/// Returns a URL of a cluster with a leader, and a URL of one that was recovered from it, as in a rehearsal.
+///
+/// `were_rivals` is the result of the last round. It stands in for the leader, so that an election decides nothing.
+pub fn rivals(answers: &Answers, were_rivals: bool) -> Option<(&String, &String)> {
+    answers.iter().find_map(|(url, it)| {
+        let id = it.cluster_id()?;
+        let recovered = recovered_at(id, answers)?;
+        let may_elect = were_rivals && !is_replaced(it);
+        (may_elect || has_leader(id, answers)).then_some((url, recovered))
+    })
+}
