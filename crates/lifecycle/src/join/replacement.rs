@@ -44,7 +44,7 @@ impl Replacement {
         self == Replacement::Starting || (self == Replacement::Unseen && !has_leader)
     }
 
-    /// The state of a member of `own` after a round. `had_leader` is what the member knew before it.
+    /// The state of a member of `own` after a round. `had_leader` tells that it knew one at the beginning or the end.
     #[must_use]
     pub fn next(
         self,

@@ -14,6 +14,12 @@ impl Node {
         self.0.links.raft.push(Input::AdvanceTicks(ticks));
     }
 
+    /// Tells raft whether the last round has found that a recovery replaces this cluster.
+    pub(crate) fn follow_replacement(&self) {
+        let is_replaced = self.config().presence.join.lock().is_replaced();
+        self.0.links.raft.push(Input::Replaced(is_replaced));
+    }
+
     /// Counts the transfers of an earlier run, which are forgotten after this many ticks.
     pub(crate) fn set_transfer_debt(&self, ticks: usize) {
         self.0.links.raft.push(Input::TransferDebt(ticks));

@@ -92,6 +92,7 @@ pub fn assemble<R>(
         recovered.applier.cluster(),
         config.join.as_ref().map(|_| &*config.peer_urls),
     );
+    raft.set_replaced(config.presence.join.lock().is_replaced());
     let log = LogStage::new(
         recovered.wal,
         snaps.clone(),

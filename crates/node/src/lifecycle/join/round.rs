@@ -200,7 +200,7 @@ impl Round {
                 &self.seen.cluster,
                 &self.answers,
                 self.recovered_at.is_some(),
-                state.had_leader,
+                state.had_leader || self.seen.leader != 0,
             );
             state.is_replaced()
         };
@@ -263,7 +263,10 @@ impl Round {
         let replaced = self.recovered_at.as_ref().map(|url| Wait {
             state: "history",
             reason: format!("etcdutl recover has replaced the cluster of this data directory by that of the member at {url}"),
-            way_out: "Stop this member, move its data directory away, and start it again. To keep this cluster instead, stop the recovered one, delete the file member/orders, and restart this member",
+            way_out: match self.config.presence.join.lock().is_replaced() {
+                true => "Stop this member, move its data directory away, and start it again. To keep this cluster instead, stop the recovered one, delete the file member/orders, restart this member, and repeat any etcdctl cluster resize",
+                false => "Both clusters serve. After a rehearsal, stop the recovered one. Otherwise stop the members of this one, move their data directories away, and start them again",
+            },
         });
         let stranger = self.stranger_at.as_ref().map(|url| Wait {
             state: "history",

@@ -55,6 +55,7 @@ pub async fn run(node: Node) {
 async fn finish(node: &Node, round: Round, goal: u64) -> bool {
     let (presence, mut round) = (&node.config().presence, Arc::new(round));
     let wait = remember(node.config(), node.disk(), node.transport(), &round).await;
+    node.follow_replacement();
     if round.is_removed() {
         node.report_removal();
     }

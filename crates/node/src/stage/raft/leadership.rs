@@ -157,6 +157,14 @@ impl<R> RaftStage<R> {
         };
     }
 
+    /// Keeps a member of a replaced cluster from leading. A single voter needs no connection to serve.
+    pub fn set_replaced(&mut self, is_replaced: bool) {
+        self.is_replaced = is_replaced;
+        if is_replaced {
+            self.raw.set_campaign_allowed(false);
+        }
+    }
+
     pub(super) fn tick_leadership(&mut self, disk_stalled: bool) {
         self.stalled_ticks = if disk_stalled {
             self.yield_leadership();
@@ -174,7 +182,8 @@ impl<R> RaftStage<R> {
                 self.raw.transfer_leader(to);
             }
         } else {
-            self.raw.set_campaign_allowed(!disk_stalled);
+            self.raw
+                .set_campaign_allowed(!disk_stalled && !self.is_replaced);
         }
         self.early_votes.tick();
         self.raw.tick();

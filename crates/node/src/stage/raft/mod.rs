@@ -154,6 +154,8 @@ pub enum Input<R> {
         /// Whether the member received it.
         ok: bool,
     },
+    /// Whether a recovery has replaced the cluster of this member.
+    Replaced(bool),
     /// One tick has passed.
     Tick {
         /// Whether the oldest unfinished fsync has taken longer than an election timeout.
@@ -292,6 +294,7 @@ pub struct RaftStage<R> {
     rounds: VecDeque<ReadRound<R>>,
     read_context: u64,
     stalled_ticks: usize,
+    is_replaced: bool,
     fault_told: bool,
 }
 
@@ -322,6 +325,7 @@ impl<R> RaftStage<R> {
             rounds: VecDeque::new(),
             read_context,
             stalled_ticks: 0,
+            is_replaced: false,
             fault_told: false,
         }
     }
@@ -442,6 +446,7 @@ impl<R> RaftStage<R> {
             Input::DatabaseDurable { index, conf_state } => self.durable(index, conf_state),
             Input::TransferLeader(to) => self.transfer_to(to),
             Input::TransferDebt(ticks) => self.set_transfer_debt(ticks),
+            Input::Replaced(is_replaced) => self.set_replaced(is_replaced),
             Input::HandOver => self.hand_over(),
             Input::Skipped => self.unconfirmed.clear(),
             Input::Unreachable(id) => self.raw.report_unreachable(id),

@@ -162,17 +162,41 @@ async fn a_leader_that_lacks_voters_calls_the_addresses_of_its_flag() {
     vote(&cluster, &[0, 1]).await;
 }
 
-#[tokio::test]
-async fn a_learner_does_not_keep_a_silent_leader() {
-    let _shared = beside_others().await;
+async fn voter_and_learner() -> Cluster {
     let cluster = machines(2).build();
     start(&cluster, &[0], &["--auto-init", "--cluster-size=1"]);
     order(&cluster, 0, "cluster resize 3").await;
     start(&cluster, &[1], &[]);
     let has_entered = |it: &pb::Member| it.is_learner && !it.client_urls.is_empty();
     members_until(&cluster, 0, |all| all.iter().any(has_entered)).await;
+    cluster
+}
+
+#[tokio::test]
+async fn a_learner_does_not_keep_a_silent_leader() {
+    let _shared = beside_others().await;
+    let cluster = voter_and_learner().await;
     cluster.member(0).pause();
     says(&cluster, 1, "no leader for").await;
+}
+
+#[tokio::test]
+async fn a_single_voter_does_not_serve_beside_its_recovered_learner() {
+    let _shared = beside_others().await;
+    let cluster = voter_and_learner().await;
+    cluster.member(1).ready(WAIT_TIMEOUT).await;
+    cluster.members().iter().for_each(|it| it.kill9());
+    recover(&cluster, 1);
+    start(&cluster, &[1], &[]);
+    put_until_accepted(&cluster.client(1), "key").await;
+    // The second start finds only the record.
+    for _ in 0..2 {
+        start(&cluster, &[0], &[]);
+        says(&cluster, 0, "etcdutl recover has replaced").await;
+        let outcome = etcdctl(&cluster, 0, "--command-timeout=1s put key old").await;
+        assert_ne!(outcome.code(), Some(0));
+        cluster.members().iter().for_each(|it| it.kill9());
+    }
 }
 
 #[tokio::test]
