@@ -33,8 +33,8 @@ pub trait PageFile: Send + Sync + 'static {
 /// Interval between attempts to take the lock.
 const LOCK_POLL: Duration = Duration::from_millis(50);
 
-/// Most parts that the system writes with one call.
-const PARTS_MAX: usize = 1024;
+/// Most bytes of one write. Linux may cache them as one unit, and then counts all of it as dirty whenever one page is reused.
+const WRITE_BYTES_MAX: usize = 32 << 10;
 
 /// A file on disk. It is locked with `flock(2)` while it is open.
 #[derive(Debug)]
@@ -132,16 +132,21 @@ impl PageFile for DiskFile {
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
-        self.file.write_all_at(buf, offset)
+        self.write_parts_at(&[buf], offset)
     }
 
     fn write_parts_at(&self, parts: &[&[u8]], mut offset: u64) -> io::Result<()> {
-        let mut slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(part)).collect();
+        // No piece is empty, so that a write of 0 bytes is always an error.
+        let pieces = parts.iter().flat_map(|part| part.chunks(WRITE_BYTES_MAX));
+        let mut slices: Vec<IoSlice<'_>> = pieces.map(IoSlice::new).collect();
         let mut rest = &mut slices[..];
-        // Removes empty parts, so that a write of 0 bytes is always an error.
-        IoSlice::advance_slices(&mut rest, 0);
         while !rest.is_empty() {
-            let next = &rest[..rest.len().min(PARTS_MAX)];
+            let mut bytes = 0;
+            let fitting = rest.iter().take_while(|piece| {
+                bytes += piece.len();
+                bytes <= WRITE_BYTES_MAX
+            });
+            let next = &rest[..fitting.count()];
             match rustix::io::pwritev(&self.file, next, offset) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => {

@@ -23,7 +23,8 @@ const STEP_BYTES: u64 = 256 << 10;
 /// If the helper is late or absent, the appender writes zeros up to the next multiple of this offset.
 const INLINE_BYTES: u64 = 64 << 10;
 
-static ZEROS: [u8; INLINE_BYTES as usize] = [0; INLINE_BYTES as usize];
+/// The zeros of one write. Linux may cache them as one unit, and then counts all of it as dirty for each small append.
+static ZEROS: [u8; 16 << 10] = [0; _];
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // No code panics in the middle of a change while it holds these locks.
@@ -68,7 +69,7 @@ impl PreallocatedSegment {
         let mut at = self.zeroed_to();
         let end = target.min(self.limit);
         while at < end {
-            let len = (end - at).min(INLINE_BYTES);
+            let len = (end - at).min(ZEROS.len() as u64);
             self.file.write_at(at, &ZEROS[..len as usize])?;
             at += len;
             self.zeroed_to.store(at, Ordering::Release);
