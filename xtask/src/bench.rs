@@ -7,7 +7,8 @@ use crate::run::{cargo, run_visible};
 use crate::{oracle, root, target_dir};
 
 /// The commands of `ferrite-bench` in the order in which they run, each with the options that shorten it.
-const TABLES: [(&[&str], &[&str]); 7] = [
+const TABLES: [(&[&str], &[&str]); 8] = [
+    (&["capacity"], &[]),
     (&["production"], &["--seconds=6"]),
     (&["beside"], &["--seconds=5"]),
     (&["compare", "--restart-keys=1000000"], &["--quick"]),

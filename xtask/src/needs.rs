@@ -21,7 +21,7 @@ these programs are downloaded into target/ if they are missing:
 earlier versions of Ferrite are built from the history of git
 rustup adds clippy, rustfmt and llvm-tools if they are missing
 these system packages are installed only with --install or in CI:
-  docker.io, docker-compose, debootstrap, chromium, openssl, curl, strace, python3-pip, protobuf-compiler, etcd-client";
+  docker.io, docker-compose, debootstrap, chromium, openssl, curl, strace, valgrind, python3-pip, protobuf-compiler, etcd-client";
 
 /// Where the suite finds something that tests need.
 #[derive(Clone, Copy)]
@@ -74,6 +74,7 @@ const NEEDS: &[(&str, InCi, Source)] = &[
     ("openssl", InCi::Optional, Source::Package),
     ("curl", InCi::Optional, Source::Package),
     ("strace", InCi::Optional, Source::Package),
+    ("valgrind", InCi::Required, Source::Package),
     ("clippy", InCi::Required, Source::Custom(has_lints, setup::lints)),
     ("llvm-tools", InCi::Optional, Source::Custom(|| installed_profile_reader().is_some(), || setup::component("llvm-tools"))),
     ("dpkg-deb", InCi::Optional, Source::Program),

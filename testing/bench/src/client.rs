@@ -83,38 +83,47 @@ macro_rules! bidi {
     };
 }
 
+/// A socket, with or without TLS.
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+
+/// Connects to an endpoint. Returns the stream, and the URL for its requests.
+pub(crate) async fn dial(endpoint: &str) -> Result<(GatheredWrites<Box<dyn Stream>>, String)> {
+    let address = endpoint
+        .trim_start_matches("http://")
+        .trim_start_matches("https://")
+        .trim_end_matches('/');
+    let what = || format!("connecting to {address}");
+    let stream = tokio::net::TcpStream::connect(address)
+        .await
+        .map_err(Error::io(what()))?;
+    stream.set_nodelay(true).map_err(Error::io(what()))?;
+    if !endpoint.starts_with("https://") {
+        return Ok((
+            GatheredWrites::new(Box::new(stream)),
+            format!("http://{address}"),
+        ));
+    }
+    let settings = TlsInfo {
+        insecure_skip_verify: true,
+        ..TlsInfo::default()
+    };
+    let tls = ClientTls::new(&settings, &["h2"]).map_err(Error::msg)?;
+    let stream = tls.connect("localhost", stream).await;
+    Ok((
+        GatheredWrites::new(Box::new(stream.map_err(Error::io(what()))?)),
+        endpoint.to_owned(),
+    ))
+}
+
 impl Client {
     /// Opens a connection to `host:port`, `http://host:port` or `https://host:port`. It accepts any certificate.
     ///
     /// # Errors
     /// Nobody listens there, or it speaks no HTTP/2.
     pub async fn connect(endpoint: &str) -> Result<Self> {
-        let address = endpoint
-            .trim_start_matches("http://")
-            .trim_start_matches("https://")
-            .trim_end_matches('/');
-        let what = || format!("connecting to {address}");
-        let stream = tokio::net::TcpStream::connect(address)
-            .await
-            .map_err(Error::io(what()))?;
-        stream.set_nodelay(true).map_err(Error::io(what()))?;
-        if !endpoint.starts_with("https://") {
-            return Self::on(stream, &format!("http://{address}")).await;
-        }
-        let settings = TlsInfo {
-            insecure_skip_verify: true,
-            ..TlsInfo::default()
-        };
-        let tls = ClientTls::new(&settings, &["h2"]).map_err(Error::msg)?;
-        let stream = tls.connect("localhost", stream).await;
-        Self::on(stream.map_err(Error::io(what()))?, endpoint).await
-    }
-
-    async fn on<S>(stream: S, url: &str) -> Result<Self>
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
-        let stream = GatheredWrites::new(stream);
+        let (stream, url) = dial(endpoint).await?;
         let (sender, connection) = http2::Builder::new(ClientExecutor::new(stream.clone()))
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(8 << 20)

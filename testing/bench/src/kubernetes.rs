@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ferrite_proto::etcdserverpb::watch_request::RequestUnion;
 use ferrite_proto::etcdserverpb::{self as pb, compare, request_op, response_op};
-use tokio::sync::mpsc;
+use h2::SendStream;
+use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::client::Client;
+use crate::api_connection::{ApiConnection, Messages, send};
 use crate::closed_loop::{Outcome, mix, prefix_end, put_request, value};
 use crate::error::{Error, Result};
 use crate::fixed_rate;
@@ -39,6 +39,7 @@ pub(crate) const KINDS: [Kind; 4] = [
     kind("pods", 10_000, None),
     kind("events", 1_000, None),
 ];
+const LEASES: usize = 0;
 const PODS: usize = 2;
 const EVENTS: usize = 3;
 /// Consistent lists a second for each node.
@@ -51,6 +52,12 @@ const FILLERS: usize = 8;
 /// Events that share a lease, and its TTL in seconds.
 const EVENTS_PER_LEASE: u64 = 1_000;
 const EVENT_TTL: i64 = 3_660;
+/// Measurements of the watchers' delay in a second.
+const DELAY_PROBES: f64 = 20.0;
+/// Pods in one page of a list.
+const PAGE_PODS: i64 = 500;
+pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
+pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
 
 const fn kind(name: &'static str, bytes: usize, writes_per_node: Option<f64>) -> Kind {
     Kind {
@@ -92,6 +99,8 @@ impl Size {
 pub(crate) struct Figures {
     /// Cores that all members use together.
     pub cores: f64,
+    /// Cores that the load generator uses.
+    pub own_cores: f64,
     /// Latency of Lease updates, in milliseconds.
     pub p50_ms: f64,
     pub p99_ms: f64,
@@ -101,18 +110,36 @@ pub(crate) struct Figures {
     pub errors: u64,
 }
 
+impl std::fmt::Display for Figures {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Figures {
+            cores,
+            own_cores,
+            p50_ms,
+            p99_ms,
+            rss_mib,
+            errors,
+        } = self;
+        write!(
+            f,
+            "{cores:.3} cores, p50 {p50_ms:.1} ms, p99 {p99_ms:.1} ms, {rss_mib:.0} MiB, {errors} failed, generator {own_cores:.2} cores"
+        )
+    }
+}
+
 impl Figures {
     /// Measures the processes while `load` runs. Its first outcome is that of the Lease updates.
     pub(crate) async fn of(pids: &[u32], load: impl Future<Output = Vec<Outcome>>) -> Result<Self> {
         let (meter, started) = (Meter::start(pids)?, Instant::now());
         let outcomes = load.await;
-        let (_, members) = meter.stop()?;
+        let (own_s, members) = meter.stop()?;
         let cpu_s: f64 = members.iter().map(|member| member.cpu_s).sum();
         let errors = outcomes.iter().map(|outcome| outcome.errors).sum();
         let leases = outcomes.into_iter().next().unwrap_or_default();
         let latency = Latency::of(leases.latencies);
         Ok(Figures {
             cores: cpu_s / started.elapsed().as_secs_f64(),
+            own_cores: own_s / started.elapsed().as_secs_f64(),
             p50_ms: latency.as_ref().map_or(f64::NAN, |l| l.p50_us / 1e3),
             p99_ms: latency.as_ref().map_or(f64::NAN, |l| l.p99_us / 1e3),
             rss_mib: members.iter().map(|member| member.rss_mib).sum(),
@@ -121,13 +148,69 @@ impl Figures {
     }
 }
 
+pub(crate) fn put(key: Bytes, value: &Bytes, lease: i64) -> pb::RequestOp {
+    let request = pb::PutRequest {
+        lease,
+        ..put_request(key, value)
+    };
+    pb::RequestOp {
+        request: Some(request_op::Request::RequestPut(request)),
+    }
+}
+
+/// A transaction that puts if the key has this revision, and reads the key otherwise.
+pub(crate) fn update(key: Bytes, revision: i64, put: pb::RequestOp) -> pb::TxnRequest {
+    let get = pb::RangeRequest {
+        key: key.clone(),
+        ..Default::default()
+    };
+    pb::TxnRequest {
+        compare: vec![pb::Compare {
+            key,
+            target: compare::CompareTarget::Mod as i32,
+            target_union: Some(compare::TargetUnion::ModRevision(revision)),
+            ..Default::default()
+        }],
+        success: vec![put],
+        failure: vec![pb::RequestOp {
+            request: Some(request_op::Request::RequestRange(get)),
+        }],
+    }
+}
+
+/// Watches a prefix with previous values, and waits until the watcher exists.
+pub(crate) async fn watch_prefix(
+    client: &ApiConnection,
+    prefix: String,
+) -> Result<(SendStream<Bytes>, Messages)> {
+    let create = pb::WatchCreateRequest {
+        range_end: prefix_end(&prefix),
+        key: prefix.into(),
+        prev_kv: true,
+        progress_notify: true,
+        ..Default::default()
+    };
+    let first = pb::WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(create)),
+    };
+    let (requests, mut responses) = client
+        .watch(&first)
+        .await
+        .map_err(Error::call("opening a watch"))?;
+    let created = responses.next::<pb::WatchResponse>().await;
+    created.map_err(Error::call("creating a watcher"))?;
+    Ok((requests, responses))
+}
+
 /// The objects of one kind, and the connections of the API servers for them.
 struct Resource {
     kind: Kind,
     value: Bytes,
     /// The last known revision of each stored object.
     revisions: Vec<AtomicI64>,
-    clients: Vec<Client>,
+    clients: Vec<ApiConnection>,
+    /// The revision of the newest write that was answered.
+    newest: AtomicI64,
     /// Number of writes so far.
     writes: AtomicU64,
     /// The lease of new Events.
@@ -145,29 +228,21 @@ impl Resource {
         format!("{prefix}namespace-{namespace:03}/object-{hash:016x}").into()
     }
 
-    fn put(&self, number: u64, lease: i64) -> pb::RequestOp {
-        let request = pb::PutRequest {
-            lease,
-            ..put_request(self.key(number), &self.value)
-        };
-        pb::RequestOp {
-            request: Some(request_op::Request::RequestPut(request)),
-        }
-    }
-
     /// Creates every `FILLERS`-th batch of objects, beginning with batch `first`.
     async fn fill(self: Arc<Self>, first: usize) -> std::result::Result<(), Status> {
         let batch = (FILL_BYTES / self.kind.bytes).min(128);
-        let mut client = self.clients[0].clone();
         let batches = self.revisions.chunks(batch).enumerate();
         for (index, revisions) in batches.skip(first).step_by(FILLERS) {
             let numbers = (index * batch) as u64..;
-            let puts = numbers.take(revisions.len()).map(|n| self.put(n, 0));
+            let puts = numbers
+                .take(revisions.len())
+                .map(|n| put(self.key(n), &self.value, 0));
             let request = pb::TxnRequest {
                 success: puts.collect(),
                 ..Default::default()
             };
-            let header = client.txn(request).await?.header.unwrap_or_default();
+            let response: pb::TxnResponse = self.clients[0].call(TXN, request).await?;
+            let header = response.header.unwrap_or_default();
             for revision in revisions {
                 revision.store(header.revision, Ordering::Relaxed);
             }
@@ -178,7 +253,7 @@ impl Resource {
     /// Updates the next object, or creates one if the resource has no stored objects.
     async fn write(self: Arc<Self>) -> std::result::Result<(), Status> {
         let count = self.writes.fetch_add(1, Ordering::Relaxed);
-        let mut client = self.clients[count as usize % self.clients.len()].clone();
+        let client = &self.clients[count as usize % self.clients.len()];
         let stored = self.revisions.len() as u64;
         let number = count.checked_rem(stored).unwrap_or(count);
         let known = self.revisions.get(number as usize);
@@ -187,32 +262,24 @@ impl Resource {
                 id: 0,
                 ttl: EVENT_TTL,
             };
-            (self.lease).store(client.grant(grant).await?.id, Ordering::Relaxed);
+            let granted: pb::LeaseGrantResponse =
+                client.call("/etcdserverpb.Lease/LeaseGrant", grant).await?;
+            self.lease.store(granted.id, Ordering::Relaxed);
         }
         let revision = known.map_or(0, |revision| revision.load(Ordering::Relaxed));
-        let get = pb::RangeRequest {
-            key: self.key(number),
-            ..Default::default()
-        };
-        let request = pb::TxnRequest {
-            compare: vec![pb::Compare {
-                key: self.key(number),
-                target: compare::CompareTarget::Mod as i32,
-                target_union: Some(compare::TargetUnion::ModRevision(revision)),
-                ..Default::default()
-            }],
-            success: vec![self.put(number, self.lease.load(Ordering::Relaxed))],
-            failure: vec![pb::RequestOp {
-                request: Some(request_op::Request::RequestRange(get)),
-            }],
-        };
-        let response = client.txn(request).await?;
+        let key = self.key(number);
+        let put = put(key.clone(), &self.value, self.lease.load(Ordering::Relaxed));
+        let request = update(key, revision, put);
+        let response: pb::TxnResponse = client.call(TXN, request).await?;
         let revision = match response.responses.first().and_then(|r| r.response.as_ref()) {
             Some(response_op::Response::ResponseRange(found)) => {
                 found.kvs.first().map_or(0, |pair| pair.mod_revision)
             }
             _ => response.header.unwrap_or_default().revision,
         };
+        if response.succeeded {
+            self.newest.fetch_max(revision, Ordering::Relaxed);
+        }
         if let Some(known) = known {
             known.store(revision, Ordering::Relaxed);
         }
@@ -224,31 +291,48 @@ impl Resource {
 pub(crate) struct ApiServers {
     size: Size,
     resources: Vec<Arc<Resource>>,
-    /// The requests of each API server's watch of Pods.
-    pod_watches: Vec<mpsc::Sender<pb::WatchRequest>>,
-    watches: JoinSet<()>,
+    /// By kind, the watch of each API server.
+    watches: Vec<Vec<Arc<Watch>>>,
+    readers: JoinSet<()>,
+}
+
+/// An open watch.
+struct Watch {
+    requests: Mutex<SendStream<Bytes>>,
+    /// The revision of the last event.
+    seen: watch::Receiver<i64>,
 }
 
 impl ApiServers {
     /// Connects one API server to each endpoint, creates the objects, and opens the watches.
     pub(crate) async fn start(endpoints: &[String], size: Size) -> Result<Self> {
+        let counts = [size.nodes, size.nodes, size.nodes * size.pods_per_node, 0];
+        Self::start_with(endpoints, size, counts).await
+    }
+
+    /// Like [`ApiServers::start`], with this number of stored objects of each kind.
+    pub(crate) async fn start_with(
+        endpoints: &[String],
+        size: Size,
+        counts: [u64; 4],
+    ) -> Result<Self> {
         let mut servers = ApiServers {
             size,
             resources: Vec::new(),
-            pod_watches: Vec::new(),
-            watches: JoinSet::new(),
+            watches: Vec::new(),
+            readers: JoinSet::new(),
         };
-        let counts = [size.nodes, size.nodes, size.nodes * size.pods_per_node, 0];
         for (kind, count) in KINDS.into_iter().zip(counts) {
             let mut clients = Vec::new();
             for endpoint in endpoints {
-                clients.push(Client::connect(endpoint).await?);
+                clients.push(ApiConnection::open(endpoint).await?);
             }
             let resource = Arc::new(Resource {
                 kind,
                 value: value(kind.bytes),
                 revisions: (0..count).map(|_| AtomicI64::new(0)).collect(),
                 clients,
+                newest: AtomicI64::new(0),
                 writes: AtomicU64::new(0),
                 lease: AtomicI64::new(0),
             });
@@ -260,73 +344,123 @@ impl ApiServers {
         }
         // An API server does not cache Events, so it does not watch them.
         for index in 0..EVENTS {
+            let mut watches = Vec::new();
             for client in servers.resources[index].clients.clone() {
-                let requests = servers.watch(index, client).await?;
-                servers
-                    .pod_watches
-                    .extend((index == PODS).then_some(requests));
+                watches.push(Arc::new(servers.watch(index, &client).await?));
             }
+            servers.watches.push(watches);
         }
         Ok(servers)
     }
 
-    async fn watch(
-        &mut self,
-        resource: usize,
-        mut client: Client,
-    ) -> Result<mpsc::Sender<pb::WatchRequest>> {
+    async fn watch(&mut self, resource: usize, client: &ApiConnection) -> Result<Watch> {
         let prefix = self.resources[resource].prefix();
-        let create = pb::WatchCreateRequest {
-            range_end: prefix_end(&prefix),
-            key: prefix.into(),
-            prev_kv: true,
-            progress_notify: true,
-            ..Default::default()
-        };
-        let (requests, outgoing) = mpsc::channel(1);
-        // The channel is empty and its receiver exists.
-        let _sent = requests.try_send(pb::WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(create)),
+        let (requests, mut responses) = watch_prefix(client, prefix).await?;
+        let (publish, seen) = watch::channel(0);
+        self.readers.spawn(async move {
+            while let Ok(mut response) = responses.next::<pb::WatchResponse>().await {
+                if let Some(pair) = response.events.pop().and_then(|it| it.kv) {
+                    publish.send_replace(pair.mod_revision);
+                }
+            }
         });
-        let responses = client.watch(ReceiverStream::new(outgoing)).await;
-        let mut responses = responses.map_err(Error::call("opening a watch"))?;
-        let open = requests.clone();
-        self.watches.spawn(async move {
-            while let Ok(Some(_)) = responses.message().await {}
-            drop(open);
-        });
-        Ok(requests)
+        Ok(Watch {
+            requests: requests.into(),
+            seen,
+        })
     }
 
-    /// Sends the requests for `duration`. Returns the outcomes of the writes of each kind, and then that of the reads.
+    /// Sends the requests for `duration`. Returns the outcomes of the writes of each kind, then that of the reads, and last the delays of the watchers.
     pub(crate) async fn run(&self, duration: Duration) -> Vec<Outcome> {
+        self.run_as(self.size.nodes, duration).await
+    }
+
+    /// Like [`ApiServers::run`], with the rates of another number of nodes.
+    pub(crate) async fn run_as(&self, nodes: u64, duration: Duration) -> Vec<Outcome> {
+        let size = Size { nodes, ..self.size };
         let writes = |index: usize| {
             let resource = &self.resources[index];
-            let per_second = self.size.writes_per_second(resource.kind);
+            let per_second = size.writes_per_second(resource.kind);
             fixed_rate::run(per_second, duration, |_| Arc::clone(resource).write())
         };
-        let reads = fixed_rate::run(self.size.reads_per_second(), duration, |number| {
-            let server = number as usize % self.pod_watches.len();
+        let reads = fixed_rate::run(size.reads_per_second(), duration, |number| {
+            let server = number as usize % self.watches[PODS].len();
             let client = self.resources[PODS].clients[server].clone();
-            consistent_list(client, self.pod_watches[server].clone())
+            consistent_list(client, Arc::clone(&self.watches[PODS][server]))
         });
-        let all = tokio::join!(writes(0), writes(1), writes(PODS), writes(EVENTS), reads);
-        <[Outcome; 5]>::from(all).into()
+        let delays = fixed_rate::run(DELAY_PROBES, duration, |_| self.wait_for_watchers());
+        let all = tokio::join!(
+            writes(LEASES),
+            writes(1),
+            writes(PODS),
+            writes(EVENTS),
+            reads,
+            delays
+        );
+        <[Outcome; 6]>::from(all).into()
+    }
+
+    /// Waits until all watchers have the events of the writes that were answered before this call.
+    fn wait_for_watchers(&self) -> impl Future<Output = std::result::Result<(), Status>> + use<> {
+        let goals = self
+            .watches
+            .iter()
+            .zip(&self.resources)
+            .flat_map(|(watches, resource)| {
+                let newest = resource.newest.load(Ordering::Relaxed);
+                watches.iter().map(move |it| (it.seen.clone(), newest))
+            });
+        let goals: Vec<_> = goals.collect();
+        async move {
+            for (mut seen, newest) in goals {
+                let arrived = seen.wait_for(|it| *it >= newest).await;
+                arrived.map_err(|_| Status::unavailable("the watch has ended"))?;
+            }
+            Ok(())
+        }
+    }
+
+    /// Lists all Pods in pages, as an API server does at its start, and then compacts the history before that list.
+    pub(crate) async fn list_and_compact(&self) -> std::result::Result<(), Status> {
+        let (prefix, client) = (
+            self.resources[PODS].prefix(),
+            &self.resources[PODS].clients[0],
+        );
+        let mut request = pb::RangeRequest {
+            range_end: prefix_end(&prefix),
+            key: prefix.into(),
+            limit: PAGE_PODS,
+            ..Default::default()
+        };
+        loop {
+            let page: pb::RangeResponse = client.call(RANGE, request.clone()).await?;
+            if request.revision == 0 {
+                request.revision = page.header.unwrap_or_default().revision;
+            }
+            match page.kvs.last().filter(|_| page.more) {
+                Some(last) => request.key = [&last.key[..], &[0]].concat().into(),
+                None => break,
+            }
+        }
+        let compaction = pb::CompactionRequest {
+            revision: request.revision,
+            physical: false,
+        };
+        client.call("/etcdserverpb.KV/Compact", compaction).await
     }
 }
 
 async fn consistent_list(
-    mut client: Client,
-    watch: mpsc::Sender<pb::WatchRequest>,
+    client: ApiConnection,
+    watch: Arc<Watch>,
 ) -> std::result::Result<(), Status> {
     let absent = pb::RangeRequest {
         key: Bytes::from_static(b"/registry/pods"),
         ..Default::default()
     };
-    client.range(absent).await?;
+    client.call::<pb::RangeResponse>(RANGE, absent).await?;
     let progress = pb::WatchRequest {
         request_union: Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})),
     };
-    let sent = watch.send(progress).await;
-    sent.map_err(|_| Status::unavailable("the watch has ended"))
+    send(&mut *watch.requests.lock().await, &progress, false)
 }

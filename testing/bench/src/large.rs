@@ -97,7 +97,7 @@ async fn measure(program: &Program, size: Size) -> Result<Figures> {
         status(&mut client).await?.db_size as f64 / f64::from(1 << 20),
     );
     note(
-        "resident memory after the restart, MiB",
+        "memory without mapped files after the restart, MiB",
         procstat::sample(cluster.pids()[0])?.rss_kib as f64 / 1024.0,
     );
     fill(&endpoint, 4, 900, |_| (object_key("leases", 0), 0)).await?;
@@ -126,8 +126,8 @@ async fn measure(program: &Program, size: Size) -> Result<Figures> {
         size.events as f64 / 1000.0 / started.elapsed().as_secs_f64(),
     );
     note(
-        "peak memory since the restart, MiB",
-        procstat::sample(cluster.pids()[0])?.peak_rss_kib as f64 / 1024.0,
+        "the same at the end, MiB",
+        procstat::sample(cluster.pids()[0])?.rss_kib as f64 / 1024.0,
     );
     Ok(figures)
 }

@@ -2,12 +2,15 @@
 //!
 //! `run` measures one workload against servers that already run. The other commands start the servers themselves.
 
+mod api_connection;
 mod background_load;
 mod backup;
 mod budget;
+mod capacity;
 mod client;
 mod closed_loop;
 mod compare;
+mod counts;
 mod error;
 mod exercise;
 mod failover;
@@ -17,6 +20,7 @@ mod floor;
 mod idle;
 mod kubernetes;
 mod large;
+mod overload;
 mod procstat;
 mod production;
 mod proxies;
@@ -50,6 +54,10 @@ struct Cli {
 enum Commands {
     /// One workload against servers that run already.
     Run(RunArgs),
+    /// The most nodes of Kubernetes that three members of etcd and of Ferrite carry.
+    Capacity(CapacityArgs),
+    /// Twice that load, and pauses, lists and kills below it.
+    Overload(OverloadArgs),
     /// The load of Kubernetes at fixed rates under the conditions of production, on etcd, Ferrite and the floor.
     Production(ProductionArgs),
     /// The same load beside compactions, defragmentations, large reads and large writes.
@@ -77,6 +85,8 @@ enum Commands {
     Backup(backup::BackupArgs),
     /// The CPU time that each thread of a member takes for a put and for a get.
     Budget(BudgetArgs),
+    /// The instructions, allocations, system calls, copies and wake-ups of single requests. It needs valgrind.
+    Counts(CountsArgs),
     /// Each kind of request for a short time, without figures: the load for a build with a profile.
     Exercise(Ferrite),
 }
@@ -176,8 +186,63 @@ impl ProductionArgs {
         let programs = self.programs.both()?;
         let table = until_interrupted(table(&programs, self.length))?;
         let runs = medians(self.length.runs, false);
-        (self.output).publish(name, &headed(&programs[0], &runs, &table))
+        (self.output).publish(name, &headed(&programs, &runs, &table))
     }
+}
+
+#[derive(Args)]
+struct CapacityArgs {
+    #[command(flatten)]
+    programs: Programs,
+    /// Seconds of each run.
+    #[arg(long, default_value_t = 10)]
+    seconds: u64,
+    #[command(flatten)]
+    output: Output,
+}
+
+impl CapacityArgs {
+    fn run(&self) -> Result<()> {
+        let programs = self.programs.both()?;
+        let table = until_interrupted(capacity::table(
+            &programs,
+            std::time::Duration::from_secs(self.seconds),
+        ))?;
+        let runs = format!("; runs of {} seconds", self.seconds);
+        self.output
+            .publish("capacity", &headed(&programs, &runs, &table))
+    }
+}
+
+#[derive(Args)]
+struct CountsArgs {
+    #[command(flatten)]
+    ferrite: Ferrite,
+    /// Keep the profiles of callgrind in this directory.
+    #[arg(long)]
+    profiles: Option<PathBuf>,
+    #[command(flatten)]
+    output: Output,
+}
+
+impl CountsArgs {
+    fn run(&self) -> Result<()> {
+        let (program, temporary) = (self.ferrite.program()?, servers::temporary_dir()?);
+        let table = until_interrupted(counts::table(
+            &program,
+            self.profiles.as_deref().unwrap_or(temporary.path()),
+        ))?;
+        self.output
+            .publish("counts", &format!("{}.\n\n{table}", commit_of(&program)))
+    }
+}
+
+#[derive(Args)]
+struct OverloadArgs {
+    #[command(flatten)]
+    ferrite: Ferrite,
+    #[command(flatten)]
+    options: overload::Options,
 }
 
 #[derive(Args)]
@@ -376,6 +441,12 @@ fn main() -> ExitCode {
     let cli = Cli::parse();
     let done = match cli.command {
         Commands::Run(args) => run(args),
+        Commands::Capacity(args) => args.run(),
+        Commands::Overload(args) => args
+            .ferrite
+            .program()
+            .and_then(|program| until_interrupted(overload::run(&program, &args.options))),
+        Commands::Counts(args) => args.run(),
         Commands::Compare(args) => compare(&args),
         Commands::Production(args) => args.publish("production", production::steady),
         Commands::Beside(args) => args.publish("beside", production::beside),
@@ -424,20 +495,19 @@ fn idle(args: &IdleArgs) -> Result<()> {
     let programs = args.programs.both()?;
     let long = std::time::Duration::from_secs(args.seconds.max(1));
     let table = until_interrupted(idle::run(&programs, long))?;
-    args.output
-        .publish("idle", &headed(&programs[0], "", &table))
+    args.output.publish("idle", &headed(&programs, "", &table))
 }
 
 fn failover(args: &FailoverArgs) -> Result<()> {
     let programs = args.programs.both()?;
     let table = until_interrupted(failover::run(&programs, args.kills.max(1)))?;
     args.output
-        .publish("failover", &headed(&programs[0], "", &table))
+        .publish("failover", &headed(&programs, "", &table))
 }
 
 fn budget(args: &BudgetArgs) -> Result<()> {
     let program = args.ferrite.program()?;
-    let mut tables = String::new();
+    let mut tables = format!("{}.\n", commit_of(&program));
     for (members, name) in [(1, "One member"), (3, "Three members")] {
         let table = until_interrupted(budget::run(&program, members, args.quick))?;
         tables.push_str(&format!("\n{name}:\n\n{table}"));
@@ -475,7 +545,7 @@ fn proxies(args: &ProxiesArgs) -> Result<()> {
     let table = until_interrupted(proxies::run(&options))?;
     let runs = medians(options.runs, options.quick);
     args.output
-        .publish("proxies", &headed(&options.programs[0], &runs, &table))
+        .publish("proxies", &headed(&options.programs, &runs, &table))
 }
 
 fn compare(args: &CompareArgs) -> Result<()> {
@@ -504,7 +574,7 @@ fn compare(args: &CompareArgs) -> Result<()> {
     };
     let sections = until_interrupted(compare::run(&options))?;
     let runs = medians(options.runs, options.quick);
-    let tables = headed(&options.programs[0], &runs, &table::render(&sections));
+    let tables = headed(&options.programs, &runs, &table::render(&sections));
     output.publish("compare", &tables)
 }
 
@@ -520,8 +590,12 @@ fn until_interrupted<T>(measurement: impl Future<Output = Result<T>>) -> Result<
 }
 
 /// Tables below a line that says what was measured where.
-fn headed(etcd: &Program, runs: &str, tables: &str) -> String {
-    let version = first_line(&etcd.path);
+fn headed([etcd, ferrite]: &[Program; 2], runs: &str, tables: &str) -> String {
+    let version = format!(
+        "etcd {}, {}",
+        stated(&etcd.path, "etcd Version: "),
+        commit_of(ferrite)
+    );
     let machine = machine();
     format!("{version}; {machine}{runs}.\n\n{}", tables.trim_start())
 }
@@ -584,19 +658,17 @@ fn build_ferrite() -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// `etcd --version`'s first line, as a name and a number.
-fn first_line(program: &Path) -> String {
+fn commit_of(ferrite: &Program) -> String {
+    format!("Ferrite at commit `{}`", stated(&ferrite.path, "Git SHA: "))
+}
+
+/// What `etcd --version` prints after this label.
+fn stated(program: &Path, label: &str) -> String {
     let output = Command::new(program).arg("--version").output();
     let text = output.map(|output| output.stdout).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
-    match text
-        .lines()
-        .next()
-        .and_then(|line| line.strip_prefix("etcd Version: "))
-    {
-        Some(version) => format!("etcd {version}"),
-        None => "etcd of an unknown version".to_owned(),
-    }
+    let value = text.lines().find_map(|line| line.strip_prefix(label));
+    value.unwrap_or("unknown").to_owned()
 }
 
 /// What kind of machine this is, without its name.

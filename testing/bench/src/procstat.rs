@@ -11,9 +11,9 @@ use crate::error::{Error, Result};
 pub struct Sample {
     /// User and system time of all threads, in seconds (resolution: one tick, 10 ms).
     pub cpu_s: f64,
-    /// Resident memory.
+    /// Resident memory that the system cannot reclaim. The file that etcd maps does not count.
     pub rss_kib: u64,
-    /// The most it ever was.
+    /// The most resident memory that it ever had, with mapped files.
     pub peak_rss_kib: u64,
     /// Bytes sent to the block layer.
     pub write_bytes: u64,
@@ -26,9 +26,9 @@ pub struct Usage {
     pub pid: u32,
     /// CPU time in seconds.
     pub cpu_s: f64,
-    /// Resident memory at the end.
+    /// Resident memory without mapped files, at the end.
     pub rss_mib: f64,
-    /// The most it ever was.
+    /// The most resident memory that it ever had, with mapped files.
     pub peak_rss_mib: f64,
     /// Written to the block layer in between.
     pub written_mib: f64,
@@ -46,6 +46,27 @@ impl Usage {
                 / (1024.0 * 1024.0),
         }
     }
+}
+
+/// The number after a name at the beginning of a line, or 0.
+pub(crate) fn field(text: &str, name: &str) -> u64 {
+    text.lines()
+        .find_map(|line| line.strip_prefix(name))
+        .and_then(|value| value.split_whitespace().next())
+        .and_then(|value| value.parse::<u64>().ok())
+        .unwrap_or(0)
+}
+
+/// How often the threads of a process have gone to sleep.
+pub(crate) fn sleeps(pid: u32) -> Result<u64> {
+    let threads =
+        std::fs::read_dir(format!("/proc/{pid}/task")).map_err(Error::io("listing threads"))?;
+    let states = threads
+        .flatten()
+        .flat_map(|it| std::fs::read_to_string(it.path().join("status")));
+    Ok(states
+        .map(|it| field(&it, "voluntary_ctxt_switches:"))
+        .sum())
 }
 
 /// Reads a process's figures.
@@ -72,18 +93,11 @@ pub fn sample(pid: u32) -> Result<Sample> {
 
     let path = format!("/proc/{pid}/status");
     let status = std::fs::read_to_string(&path).map_err(Error::io(format!("reading {path}")))?;
-    let field = |text: &str, name: &str| {
-        text.lines()
-            .find_map(|line| line.strip_prefix(name))
-            .and_then(|value| value.split_whitespace().next())
-            .and_then(|value| value.parse::<u64>().ok())
-            .unwrap_or(0)
-    };
     // /proc/PID/io is readable only by the process's owner.
     let io = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
     Ok(Sample {
         cpu_s: ticks as f64 / per_second,
-        rss_kib: field(&status, "VmRSS:"),
+        rss_kib: field(&status, "RssAnon:"),
         peak_rss_kib: field(&status, "VmHWM:"),
         write_bytes: field(&io, "write_bytes:"),
     })

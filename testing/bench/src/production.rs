@@ -12,7 +12,7 @@ use crate::servers::{Cluster, Conditions, Program};
 use crate::table::median;
 
 /// Requests before the first measured run.
-const WARM_UP: Duration = Duration::from_secs(1);
+pub(crate) const WARM_UP: Duration = Duration::from_secs(1);
 
 /// The length of a measurement.
 #[derive(Debug, Clone, Copy, clap::Args)]
@@ -214,14 +214,15 @@ fn summarize(name: &str, runs: &[Figures]) -> Figures {
     let of = |figure: fn(&Figures) -> f64| median(&runs.iter().map(figure).collect::<Vec<_>>());
     let all = Figures {
         cores: of(|run| run.cores),
+        own_cores: of(|run| run.own_cores),
         p50_ms: of(|run| run.p50_ms),
         p99_ms: of(|run| run.p99_ms),
         rss_mib: of(|run| run.rss_mib),
         errors: runs.iter().map(|run| run.errors).sum(),
     };
-    say(&format!(
-        "{name}: {:.3} cores, p50 {:.1} ms, p99 {:.1} ms, {:.0} MiB, {} failed",
-        all.cores, all.p50_ms, all.p99_ms, all.rss_mib, all.errors
-    ));
+    for (number, run) in (1..).zip(runs).filter(|_| runs.len() > 1) {
+        say(&format!("  run {number} of {name}: {run}"));
+    }
+    say(&format!("{name}: {all}"));
     all
 }

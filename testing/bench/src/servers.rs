@@ -31,6 +31,8 @@ pub struct Program {
     pub path: PathBuf,
     /// The disk and the network of its members.
     pub conditions: Conditions,
+    /// Arguments before the flags that each member gets.
+    pub arguments: Vec<String>,
 }
 
 /// The disk, the network and the processors of the members.
@@ -133,6 +135,7 @@ impl Program {
                 name,
                 path,
                 conditions: Conditions::NONE,
+                arguments: Vec::new(),
             })
         } else {
             Err(Error::msg(format!("there is no {}", path.display())))
@@ -309,6 +312,17 @@ impl Cluster {
     /// # Errors
     /// A member does not end or does not come back.
     pub async fn restart(&mut self) -> Result<Duration> {
+        self.stop().await?;
+        let begun = Instant::now();
+        for member in 0..self.members.len() {
+            self.spawn(member)?;
+        }
+        self.ready().await?;
+        Ok(begun.elapsed())
+    }
+
+    /// Ends all members with SIGTERM.
+    pub(crate) async fn stop(&mut self) -> Result<()> {
         for member in &mut self.members {
             if let Some(child) = &member.child {
                 terminate(&child.0)?;
@@ -335,12 +349,7 @@ impl Cluster {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         }
-        let begun = Instant::now();
-        for member in 0..self.members.len() {
-            self.spawn(member)?;
-        }
-        self.ready().await?;
-        Ok(begun.elapsed())
+        Ok(())
     }
 
     /// The data directory of a member. Its log has the same path with the extension `log`.
@@ -367,6 +376,7 @@ impl Cluster {
         let err = log.try_clone().map_err(Error::io("sharing a log file"))?;
         let mut command = Command::new(&self.program.path);
         command
+            .args(&self.program.arguments)
             .args(["--name", &member.name])
             .arg("--data-dir")
             .arg(self.surroundings.dir().join(&member.name))

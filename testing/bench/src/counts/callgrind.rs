@@ -1,0 +1,72 @@
+//! Reads the counters of a process that runs under callgrind.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::error::{Error, Result};
+use crate::procstat::field;
+
+/// The functions by which Rust reaches the allocator.
+const ALLOCATORS: [&str; 3] = [
+    "mi_malloc_aligned",
+    "mi_zalloc_aligned",
+    "mi_realloc_aligned",
+];
+
+/// Instructions, allocations and system calls.
+pub(super) type Counts = [u64; 3];
+
+/// The options of valgrind. The profiles go to `dir`.
+pub(super) fn options(dir: &Path) -> Vec<String> {
+    let fixed = [
+        "--tool=callgrind",
+        "--instr-atstart=no",
+        "--collect-systime=yes",
+        "--compress-strings=no",
+        "--dump-line=no",
+    ];
+    let file = format!("--callgrind-out-file={}/%p", dir.display());
+    fixed.map(String::from).into_iter().chain([file]).collect()
+}
+
+/// Sends a command, and waits for its end.
+pub(super) fn order(pid: u32, command: &str) -> Result<()> {
+    let output = Command::new("vgdb")
+        .args([&format!("--pid={pid}"), "--max-invoke-ms=10", command])
+        .output();
+    let output = output.map_err(Error::io("running vgdb"))?;
+    match output.status.success() {
+        true => Ok(()),
+        false => Err(Error::msg(String::from_utf8_lossy(&output.stderr))),
+    }
+}
+
+/// Returns the counts since the last call. This is call `number` for the process, from 1.
+pub(super) fn take(dir: &Path, pid: u32, number: usize) -> Result<Counts> {
+    order(pid, "dump")?;
+    let profile = std::fs::read_to_string(dir.join(format!("{pid}.{number}")));
+    parse(&profile.map_err(Error::io("reading a profile"))?)
+        .ok_or_else(|| Error::msg("a profile has no totals"))
+}
+
+fn parse(profile: &str) -> Option<Counts> {
+    let calls = |is_counted: &dyn Fn(&str) -> bool| -> u64 {
+        let pairs = profile.lines().zip(profile.lines().skip(1));
+        let counted =
+            pairs.filter(|(callee, _)| callee.strip_prefix("cfn=").is_some_and(is_counted));
+        counted.map(|(_, calls)| field(calls, "calls=")).sum()
+    };
+    let mut totals = profile
+        .lines()
+        .rev()
+        .find_map(|it| it.strip_prefix("totals: "))?
+        .split(' ')
+        .flat_map(str::parse::<u64>);
+    // Reading the clock is a system call only under valgrind.
+    let clock = calls(&|name| name.starts_with("clock_gettime"));
+    Some([
+        totals.next()?,
+        calls(&|name| ALLOCATORS.contains(&name)),
+        totals.next().unwrap_or(0).saturating_sub(clock),
+    ])
+}
