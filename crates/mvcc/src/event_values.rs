@@ -28,13 +28,10 @@ impl Store {
             pin: self.pins.pin(&self.state.read(), need)?,
         };
         let mut copies = Vec::with_capacity(events.len());
-        for Event { kind, kv } in events {
+        for Event { kind, kv, .. } in events {
             // A key may be a slice of its stored pair.
             let (key, value) = (Bytes::copy_from_slice(&kv.key), Bytes::new());
-            let mut copy = Event {
-                kind: *kind,
-                kv: KeyValue { key, value, ..*kv },
-            };
+            let mut copy = Event::new(*kind, KeyValue { key, value, ..*kv });
             if values.find(&copy)?.is_none() {
                 copy.kv.value = kv.value.clone();
             }

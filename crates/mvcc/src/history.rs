@@ -93,18 +93,15 @@ fn event(key: &[u8], value: &[u8]) -> Result<Event, Error> {
     let at = BucketKey::decode(key).map_err(|e| Error::Damaged(e.to_string()))?;
     let kv = decode(at.revision, Bytes::copy_from_slice(value))?;
     Ok(if at.tombstone {
-        Event {
-            kind: EventKind::Delete,
-            kv: KeyValue {
+        Event::new(
+            EventKind::Delete,
+            KeyValue {
                 key: kv.key,
                 mod_revision: at.revision.main,
                 ..KeyValue::default()
             },
-        }
+        )
     } else {
-        Event {
-            kind: EventKind::Put,
-            kv,
-        }
+        Event::new(EventKind::Put, kv)
     })
 }

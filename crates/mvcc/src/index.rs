@@ -94,10 +94,13 @@ impl Index {
 
     /// Returns the create revision and the version that a put at main revision `main` gives the key at `place`.
     pub(crate) fn numbers_of_put(&self, place: Place, main: i64) -> (i64, i64) {
-        match place.map(|position| &self.tree.get(position).newest) {
-            Ok(before) if !before.tombstone => (before.created, before.version.saturating_add(1)),
-            _ => (main, 1),
-        }
+        self.live_version(place)
+            .map_or((main, 1), |it| (it.created, it.version.saturating_add(1)))
+    }
+
+    /// Returns the newest version of the key at `place`, if the key exists.
+    pub(crate) fn live_version(&self, place: Place) -> Option<&Version> {
+        Some(&self.tree.get(place.ok()?).newest).filter(|it| !it.tombstone)
     }
 
     /// Adds a version of the key at `place`. Returns the index's copy of the key, and the lease that the key had before.

@@ -1,6 +1,7 @@
 //! The previous values of a watcher's events, which are measured first and read while the events are sent.
 
 use bytes::Bytes;
+use ferrite_proto::mvccpb::KeyValue;
 
 use crate::error::Error;
 use crate::need::Need;
@@ -18,6 +19,18 @@ pub struct PreviousValues<'a> {
 }
 
 impl Store {
+    /// Returns the pair of an event's key at the revision before the event.
+    ///
+    /// # Errors
+    /// As for [`Store::range`].
+    pub fn previous_value(&self, event: &Event) -> Result<Option<KeyValue>, Error> {
+        let (key, at) = (&event.kv.key, event.kv.mod_revision - 1);
+        match event.replaces {
+            Some(revision) => self.get_known(key, revision, at).map(Some),
+            None => self.get(key, at),
+        }
+    }
+
     /// Pins the previous values of these events, which are in the order of their revisions, except those that are compacted.
     ///
     /// # Errors

@@ -106,6 +106,55 @@ impl Store {
         Ok(self.range(key, &[], options)?.kvs.pop())
     }
 
+    /// Like [`Store::get`], if it is known which `revision` the key has at the main revision `at`.
+    pub(crate) fn get_known(
+        &self,
+        key: &[u8],
+        revision: Revision,
+        at: i64,
+    ) -> Result<KeyValue, Error> {
+        self.counters.ranges.inc();
+        let mut buffered = Vec::with_capacity(1);
+        let file = {
+            let state = self.state.read();
+            state.check_readable(at)?;
+            self.backend
+                .buffered(Bucket::Key, [revision.encode()].into_iter(), &mut buffered)
+        };
+        self.read_pair(&*file, buffered.pop().flatten(), key, revision, at)
+    }
+
+    /// Decodes the pair of a revision, which is read from the file unless it was in the buffers.
+    fn read_pair(
+        &self,
+        file: &dyn FileView,
+        buffered: Option<Bytes>,
+        key: &[u8],
+        revision: Revision,
+        at: i64,
+    ) -> Result<KeyValue, Error> {
+        let value = match buffered {
+            Some(value) => value,
+            None => match file.get(Bucket::Key, &revision.encode())? {
+                Some(value) => value,
+                None => {
+                    // The value may be missing because the whole state was replaced by a newer one. Check this
+                    // first.
+                    self.state.read().check_readable(at)?;
+                    return Err(missing(revision));
+                }
+            },
+        };
+        let kv = decode(revision, value)?;
+        if kv.key != key {
+            return Err(Error::Damaged(format!(
+                "revision {}.{} holds another key than the index says",
+                revision.main, revision.sub
+            )));
+        }
+        Ok(kv)
+    }
+
     /// Reads a range. `current` replaces the store's current revision if it is set.
     pub(crate) fn range_at(
         &self,
@@ -263,26 +312,7 @@ impl RangePage {
             if *room == 0 {
                 break;
             }
-            let revision = version.revision();
-            let value = match value {
-                Some(value) => value,
-                None => match file.get(Bucket::Key, &revision.encode())? {
-                    Some(value) => value,
-                    None => {
-                        // The value may be missing because the whole state was replaced by a newer one. Check this
-                        // first.
-                        store.state.read().check_readable(at)?;
-                        return Err(missing(revision));
-                    }
-                },
-            };
-            let kv = decode(revision, value)?;
-            if kv.key != key[..] {
-                return Err(Error::Damaged(format!(
-                    "revision {}.{} holds another key than the index says",
-                    revision.main, revision.sub
-                )));
-            }
+            let kv = store.read_pair(&*file, value, key, version.revision(), at)?;
             *room = room.saturating_sub(kv.key.len() + kv.value.len());
             out.push(kv);
             read += 1;

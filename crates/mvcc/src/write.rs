@@ -16,7 +16,7 @@ use prost::Message;
 use crate::error::Error;
 use crate::key_range::KeyRange;
 use crate::range::{RangeOptions, RangeResult, ReadPoint};
-use crate::schema::Bucket;
+use crate::schema::{Bucket, Revision};
 use crate::store::{LeaseAttachments, Store, Writer};
 use crate::summary::Summary;
 use crate::version::Version;
@@ -34,16 +34,33 @@ pub enum EventKind {
 }
 
 /// A change. Its position in [`Changes::events`] is its sub-revision.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct Event {
     /// The type of the change.
     pub kind: EventKind,
     /// The new key-value pair; after a deletion, only the key and `mod_revision`. Its bytes do not belong to the
     /// request's buffer.
     pub kv: KeyValue,
+    /// The revision of the previous value, if the writer has seen it. It saves a search in the index.
+    pub(crate) replaces: Option<Revision>,
+}
+
+impl PartialEq for Event {
+    fn eq(&self, other: &Event) -> bool {
+        (self.kind, &self.kv) == (other.kind, &other.kv)
+    }
 }
 
 impl Event {
+    /// Creates an event.
+    pub fn new(kind: EventKind, kv: KeyValue) -> Event {
+        Event {
+            kind,
+            kv,
+            replaces: None,
+        }
+    }
+
     /// The memory that the event keeps alive, in bytes.
     pub fn memory(&self) -> usize {
         /// The numbers of the stored pair, and the reference count of its buffer.
@@ -161,6 +178,11 @@ impl WriteTxn<'_> {
         let state = self.store.state.upgradable_read();
         let place = state.index.find(key);
         let (created, number) = state.index.numbers_of_put(place, main);
+        let replaces = state
+            .index
+            .live_version(place)
+            .map(Version::revision)
+            .filter(|it| it.main < main);
         let (stored, kv) = encode(key, value, created, main, number, lease);
         let version = Version::new((main, sub), Some((created, number)), &stored);
         let summary = Summary {
@@ -177,6 +199,7 @@ impl WriteTxn<'_> {
         self.events.push(Event {
             kind: EventKind::Put,
             kv,
+            replaces,
         });
         if before != 0 && before != lease {
             leases.detach(before, &key);
@@ -210,10 +233,7 @@ impl WriteTxn<'_> {
                     self.store
                         .backend
                         .put_owned(Bucket::Key, &version.key().encode(), stored);
-                    self.events.push(Event {
-                        kind: EventKind::Delete,
-                        kv,
-                    });
+                    self.events.push(Event::new(EventKind::Delete, kv));
                     leased.extend((lease != 0).then(|| (lease, Arc::clone(key))));
                     version
                 });

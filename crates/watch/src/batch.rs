@@ -8,8 +8,8 @@ use ferrite_mvcc::kv::INLINE_BYTES;
 use ferrite_mvcc::{Event, EventKind};
 use ferrite_proto::mvccpb::{self, KeyValue};
 
-/// Looks up the value of a key at a revision.
-pub type PrevKvLookup<'a, E> = dyn Fn(&[u8], i64) -> Result<Option<KeyValue>, E> + 'a;
+/// Looks up the previous value of an event.
+pub type PrevKvLookup<'a, E> = dyn Fn(&Event) -> Result<Option<KeyValue>, E> + 'a;
 
 /// Approximate size of a sent event besides its key and value, in bytes.
 const EVENT_OVERHEAD: usize = 64;
@@ -206,7 +206,7 @@ impl Batch {
     }
 
     /// Converts the selected events to protobuf, with the previous value of each. Returns `None` if these values take more than
-    /// `bytes_max`. `find` returns a key's value at a revision. The results are kept for other watchers while they fit.
+    /// `bytes_max`. The results of `find` are kept for other watchers while they fit.
     ///
     /// # Errors
     /// The error of `find`. An unreadable value must not look like a missing one.
@@ -216,14 +216,15 @@ impl Batch {
         find: &PrevKvLookup<'_, E>,
         bytes_max: usize,
     ) -> Result<Option<Vec<mvccpb::Event>>, E> {
-        let (mut events, mut bytes) = (Vec::new(), 0);
+        let mut events = Vec::with_capacity(self.select(selection).count());
+        let mut bytes = 0;
         for (index, event) in self.select(selection) {
             let mut sent = mvccpb::Event::from(event.clone());
             if !event.creates_key() {
                 let known = self.previous.as_ref().and_then(|it| it.cells[index].get());
                 sent.prev_kv = match known {
                     Some(known) => known.clone(),
-                    None => find(&event.kv.key, event.kv.mod_revision - 1)?,
+                    None => find(event)?,
                 };
                 if let (Some(cache), None) = (&self.previous, known) {
                     cache.offer(index, sent.prev_kv.as_ref());

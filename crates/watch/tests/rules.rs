@@ -7,16 +7,16 @@ use ferrite_watch::{
 };
 
 fn event(key: &str, revision: i64) -> Event {
-    Event {
-        kind: EventKind::Put,
-        kv: KeyValue {
+    Event::new(
+        EventKind::Put,
+        KeyValue {
             key: key.to_owned().into(),
             mod_revision: revision,
             create_revision: revision,
             version: 1,
             ..KeyValue::default()
         },
-    }
+    )
 }
 
 fn publish(registry: &mut Registry, revision: i64, keys: &[&str]) {

@@ -163,7 +163,7 @@ impl World {
                     ));
                 }
                 if prev {
-                    let find = |key: &[u8], revision| stream.previous(key, revision);
+                    let find = |event: &_| stream.previous(event);
                     let sent = match batch.to_proto_with_previous(selection, &find, usize::MAX) {
                         Ok(sent) => sent.unwrap_or_default(),
                         // None of these events was sent, so the stream ends.

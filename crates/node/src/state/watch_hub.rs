@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use ferrite_injected_bugs::injected_bug;
-use ferrite_mvcc::{Changes, Error as StoreError, Store};
+use ferrite_mvcc::{Changes, Error as StoreError, Event, Store};
 use ferrite_proto::mvccpb::KeyValue;
 use ferrite_watch::{
     Allowance, CatchUp, CreateError, Delivery, Limits, Registry, Stats, StreamId, WatcherLag,
@@ -356,12 +356,12 @@ impl WatchStream {
         })
     }
 
-    /// The value of a key at a revision; `None` if the key did not exist or the revision is compacted.
+    /// The previous value of an event; `None` if the key did not exist or the revision is compacted.
     ///
     /// # Errors
     /// [`WatchError::Damaged`]: the value exists but is unreadable.
-    pub fn previous(&self, key: &[u8], revision: i64) -> Result<Option<KeyValue>, WatchError> {
-        match self.hub.0.store.get(key, revision) {
+    pub fn previous(&self, event: &Event) -> Result<Option<KeyValue>, WatchError> {
+        match self.hub.0.store.previous_value(event) {
             Ok(found) => Ok(found),
             Err(StoreError::Damaged(_)) if injected_bug!("unreadable-is-absent") => Ok(None),
             Err(StoreError::Damaged(reason)) => Err(WatchError::Damaged(reason)),

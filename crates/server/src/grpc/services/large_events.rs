@@ -227,13 +227,13 @@ mod tests {
     /// Returns how many bytes of a revision with this many values of 10 KB are sent before other calls run, and whether that was all.
     fn first_turn(values: usize) -> (usize, bool) {
         let mut stream = ResponseStream::new(|mut responses| async move {
-            let event = Event {
-                kind: ferrite_mvcc::EventKind::Put,
-                kv: mvccpb::KeyValue {
+            let event = Event::new(
+                ferrite_mvcc::EventKind::Put,
+                mvccpb::KeyValue {
                     value: vec![0; 10_000].into(),
                     ..Default::default()
                 },
-            };
+            );
             let large = LargeEvents {
                 head: WatchResponse::default(),
                 values: None,

@@ -328,7 +328,7 @@ impl WatchService {
                 call.budget.wait_for_room().await;
                 // No limit for messages is as low as a piece, so these events need no fragments.
                 let piece_bytes = call.budget.piece_bytes();
-                let find = |key: &[u8], revision| stream.previous(key, revision);
+                let find = |event: &_| stream.previous(event);
                 let values = detached.values_of(&batch);
                 let small = match prev_kv {
                     _ if values.is_some() || batch.bytes(&selection) > piece_bytes => None,
