@@ -14,9 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Maximum number of bytes held.
 const HELD_MAX: usize = 32 << 10;
-/// Size in bytes from which a write goes to the stream directly, without a copy: the size of a full DATA frame.
-const DIRECT_MIN: usize = 16 << 10;
-/// Initial capacity of the buffer, which exists only while it holds bytes.
+/// Initial capacity of the buffer, which exists only until the next [`GatheredWrites::send`].
 const HELD_MIN: usize = 4 << 10;
 
 /// A stream that holds small writes until [`GatheredWrites::send`] is called. Clones share the stream: the HTTP/2
@@ -79,9 +77,7 @@ impl<S: AsyncWrite + Unpin> Inner<S> {
     }
 
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.held.is_empty() {
-            ready!(self.poll_write_held(cx))?;
-        }
+        ready!(self.poll_write_held(cx))?;
         if self.unflushed {
             ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
             self.unflushed = false;
@@ -93,28 +89,43 @@ impl<S: AsyncWrite + Unpin> Inner<S> {
         self.failed.take().map_or(Ok(()), Err)
     }
 
-    /// Holds a small write. For a large one, writes what is held before it, and returns `None`.
-    fn poll_hold(
+    /// Holds a write that fits. Any other goes to the stream without a copy, in one call with what is held.
+    fn poll_write(
         &mut self,
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<Option<usize>>> {
+    ) -> Poll<io::Result<usize>> {
         self.check()?;
         let length: usize = bufs.iter().map(|buf| buf.len()).sum();
-        if length >= DIRECT_MIN || self.held.len() + length > HELD_MAX {
-            ready!(self.poll_write_held(cx))?;
-        }
-        if length >= DIRECT_MIN {
+        while self.held.len() + length > HELD_MAX {
+            let rest = &self.held[self.sent..];
+            let parts = [&[io::IoSlice::new(rest)], bufs].concat();
+            let count = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, &parts))?;
             self.unflushed = true;
-            return Poll::Ready(Ok(None));
+            match count.checked_sub(rest.len()) {
+                _ if count == 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                None => self.sent += count,
+                Some(taken) => {
+                    self.held.clear();
+                    self.sent = 0;
+                    if taken > 0 {
+                        return Poll::Ready(Ok(taken));
+                    }
+                }
+            }
         }
-        if self.held.capacity() == 0 {
-            self.held.reserve(length.max(HELD_MIN));
+        if self.held.len() + length > self.held.capacity() {
+            let capacity = if self.held.len() + length > HELD_MIN {
+                HELD_MAX
+            } else {
+                HELD_MIN
+            };
+            self.held.reserve_exact(capacity - self.held.len());
         }
         for buf in bufs {
             self.held.extend_from_slice(buf);
         }
-        Poll::Ready(Ok(Some(length)))
+        Poll::Ready(Ok(length))
     }
 }
 
@@ -142,11 +153,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for GatheredWrites<S> {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut inner = self.0.lock();
-        match ready!(inner.poll_hold(cx, bufs))? {
-            Some(length) => Poll::Ready(Ok(length)),
-            None => Pin::new(&mut inner.stream).poll_write_vectored(cx, bufs),
-        }
+        self.0.lock().poll_write(cx, bufs)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -135,6 +135,10 @@ fn suites(names: &[String]) -> Result<Vec<CipherSuite>, TlsError> {
 /// Returns the crypto provider, restricted to these cipher suites; without any, all are allowed.
 pub(crate) fn provider(names: &[String]) -> Result<CryptoProvider, TlsError> {
     let mut provider = rustls::crypto::aws_lc_rs::default_provider();
+    // Go prefers this suite too. It takes fewer rounds than the library's first choice.
+    provider
+        .cipher_suites
+        .sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     if !names.is_empty() {
         let allowed = suites(names)?;
         provider

@@ -11,7 +11,7 @@ use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_rustls::TlsConnector;
 
 use crate::check::AllowList;
@@ -20,6 +20,9 @@ use crate::info::TlsInfo;
 use crate::load::CaCerts;
 use crate::verify::{ServerVerifier, ServerVerifierConfig, VerifyFailure};
 use crate::{cipher_suites, go_errors, load};
+
+/// Bytes that one system call reads. The TLS library would ask for a quarter of a record at a time.
+const READ_BYTES: usize = 32 << 10;
 
 /// Content of the files when they were last read successfully. Does not implement `Debug`, because it contains a
 /// private key.
@@ -89,6 +92,7 @@ impl ClientTls {
         let config = self
             .config(host, &failure)
             .map_err(|error| refused(error.to_string()))?;
+        let io = BufReader::with_capacity(READ_BYTES, io);
         match TlsConnector::from(Arc::new(config)).connect(name, io).await {
             Ok(stream) => Ok(ClientStream {
                 stream: Box::new(stream),
@@ -215,7 +219,7 @@ fn make(
 /// end of the connection.
 #[derive(Debug)]
 pub struct ClientStream<IO: AsyncRead + AsyncWrite + Unpin> {
-    stream: Box<tokio_rustls::client::TlsStream<IO>>,
+    stream: Box<tokio_rustls::client::TlsStream<BufReader<IO>>>,
     /// Whether any data has been read.
     has_read: bool,
 }
@@ -231,8 +235,6 @@ pub(crate) fn send_close_notify<S: AsyncWrite + Unpin>(stream: &mut S) {
     let mut cx = Context::from_waker(Waker::noop());
     let _taken = Pin::new(stream).poll_shutdown(&mut cx);
 }
-
-impl<IO: AsyncRead + AsyncWrite + Unpin> ClientStream<IO> {}
 
 impl<IO: AsyncRead + AsyncWrite + Unpin> ClientStream<IO> {
     /// A server that rejects us closes while we still write. Until something was read, report such a write as
