@@ -280,7 +280,7 @@ cells! {
     scrub_damaged_files: Gauge, Gauge, "ferrite_scrub_last_damaged_files",
         "The number of damaged files that the last scrub found.";
     pacing_refusals: Counter, Counter, "ferrite_pacing_refusals_total",
-        "The number of proposals refused because those that wait took too much memory.";
+        "The number of proposals refused because those that wait took too much memory or time.";
     scrapes_in_flight: Gauge, Gauge, "promhttp_metric_handler_requests_in_flight",
         "Current number of scrapes being served.";
 }

@@ -9,7 +9,9 @@ use tokio::sync::oneshot;
 
 use crate::config::Config;
 use crate::error::Error;
-use crate::pacing::fair_queue::{Arrival, ConnectionId, Ending, FairQueue, Limits, Place, Slot};
+use crate::pacing::fair_queue::{
+    Arrival, ConnectionId, Ending, FairQueue, Limits, Place, Slot, is_too_late,
+};
 
 /// A waiting caller. Its sender is dropped if the proposal is refused.
 type Caller = oneshot::Sender<Slot>;
@@ -24,6 +26,8 @@ struct State {
     queue: FairQueue<Caller>,
     /// When the last proposal was applied.
     progressed: Instant,
+    /// How long it was in raft.
+    commit_time: Duration,
 }
 
 /// A proposal's place in the queue, and then its slot. Dropping it gives up either.
@@ -42,6 +46,7 @@ impl Admission {
             state: Mutex::new(State {
                 queue: FairQueue::new(limits),
                 progressed: now,
+                commit_time: Duration::ZERO,
             }),
             metrics: Arc::clone(&config.metrics),
         }
@@ -94,7 +99,7 @@ impl Turn<'_> {
     /// Waits for the slot, as long as the member applies a proposal within each `timeout`.
     ///
     /// # Errors
-    /// [`Error::TooManyRequests`] if too much waits, [`Error::Timeout`] without progress or at the deadline.
+    /// [`Error::TooManyRequests`] if too much waits or the turn comes too late, [`Error::Timeout`] without progress or at the deadline.
     pub(crate) async fn wait(
         &mut self,
         timeout: Duration,
@@ -121,6 +126,11 @@ impl Turn<'_> {
         metrics.pacing_wait.observe(started.elapsed());
         self.waiting = None;
         self.slot = Some(slot);
+        let (now, commit_time) = (Instant::now(), self.admission.state.lock().commit_time);
+        if deadline.is_some_and(|it| is_too_late(now - started, it - now, commit_time)) {
+            metrics.pacing_refusals.inc();
+            return Err(Error::TooManyRequests);
+        }
         Ok(())
     }
 }
@@ -135,10 +145,10 @@ impl Drop for Turn<'_> {
             self.slot = receiver.try_recv().ok();
         }
         if let Some(slot) = self.slot.take() {
+            if self.ending == Ending::Applied {
+                (state.progressed, state.commit_time) = (now, now - slot.granted());
+            }
             state.queue.release(slot, self.ending);
-        }
-        if self.ending == Ending::Applied {
-            state.progressed = now;
         }
         self.admission.wake(&mut state.queue, now);
     }

@@ -25,6 +25,11 @@ pub const SLOW_READ_TIME: Duration = Duration::from_secs(1);
 /// Bytes of one message that a watch stream sends before other calls of its thread run. A watcher that is behind catches up only
 /// if it sends more in a turn than the writers add. It equals the history that a stream reads in one turn.
 pub const WATCH_TURN_BYTES: usize = 1 << 20;
+/// Cost of the writes that a connection begins before other calls of its thread run. A watcher with previous values keeps up with
+/// several such connections.
+pub const WRITE_TURN_BYTES: u64 = 64 << 10;
+/// A write with a deadline is refused if it would wait longer for its connection's turn. The backlog of an election passes.
+pub const WRITE_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// An operator's rate lets this much of itself pass at once, so that a client below the rate never waits.
 pub const RATE_BURST: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::constants::{ABANDONED_MAX, PROPOSAL_OVERHEAD_BYTES, WINDOW_BYTES, WINDOW_PROPOSALS};
 use crate::memory::Budget;
@@ -47,6 +47,19 @@ pub fn cost(bytes: usize) -> u64 {
 pub struct Slot {
     cost: u64,
     granted: Instant,
+}
+
+impl Slot {
+    /// When the proposal got it.
+    pub fn granted(&self) -> Instant {
+        self.granted
+    }
+}
+
+/// Whether a proposal that has waited for most of its time would be applied after its deadline. In a queue that stays full, each
+/// proposal gets its turn just before its deadline, so that none would be answered. Commits vary, so their time counts twice.
+pub fn is_too_late(waited: Duration, left: Duration, commit_time: Duration) -> bool {
+    left <= waited.min(2 * commit_time)
 }
 
 /// What became of the proposal of a [`Slot`].

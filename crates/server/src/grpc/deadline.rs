@@ -54,7 +54,8 @@ pub async fn enforce(
             }
             Body::new(DeadlineBody {
                 body: Some(body),
-                end: Box::pin(tokio::time::sleep_until(deadline)),
+                deadline,
+                timer: None,
             })
         }),
         Err(_) => status::deadline_exceeded().into_http(),
@@ -65,7 +66,9 @@ pub async fn enforce(
 struct DeadlineBody {
     /// `None` after the deadline.
     body: Option<Body>,
-    end: Pin<Box<Sleep>>,
+    deadline: Instant,
+    /// Most bodies never wait, and need none.
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl http_body::Body for DeadlineBody {
@@ -83,7 +86,10 @@ impl http_body::Body for DeadlineBody {
         if let Poll::Ready(frame) = pin!(body).poll_frame(cx) {
             return Poll::Ready(frame);
         }
-        if this.end.as_mut().poll(cx).is_pending() {
+        let timer = this
+            .timer
+            .get_or_insert_with(|| Box::pin(tokio::time::sleep_until(this.deadline)));
+        if timer.as_mut().poll(cx).is_pending() {
             return Poll::Pending;
         }
         // Drop the rest of the response.

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, eventually, pb};
 use tokio::task::JoinSet;
-use tonic::Status;
+use tonic::{Code, Status};
 
+use crate::api::errors::wire::Connection;
 use crate::{beside_others, http_get, put};
 
 const MIB: usize = 1 << 20;
@@ -76,6 +77,57 @@ async fn a_write_overtakes_a_flood_on_a_follower_and_none_is_refused() {
     let overtaken = revisions.iter().filter(|at| **at > late).count();
     assert!(overtaken >= 16, "it overtook {overtaken} writes");
     assert!(sample(&cluster, follower, "ferrite_pacing_waits_total").await >= 32.0);
+}
+
+/// Puts with a deadline that only the member knows, so that its status arrives.
+async fn put_within(connection: Connection, timeout: Option<&str>) -> (Code, String) {
+    let request = pb::PutRequest {
+        key: "timed".into(),
+        ..Default::default()
+    };
+    let (code, text) = connection
+        .call(
+            "/etcdserverpb.KV/Put",
+            "application/grpc",
+            timeout,
+            &request,
+        )
+        .await
+        .status;
+    (code.cast_signed().into(), text)
+}
+
+#[tokio::test]
+async fn a_write_whose_deadline_has_passed_is_not_proposed() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().start().await;
+    let connection = Connection::open(cluster.member(0).endpoint()).await;
+    for _ in 0..20 {
+        assert_eq!(
+            put_within(connection.clone(), Some("1n")).await.0,
+            Code::DeadlineExceeded
+        );
+    }
+    put(&cluster.client(0), "after", "v").await;
+    assert_eq!(crate::get(&cluster.client(0), "timed").await, None);
+}
+
+#[tokio::test]
+async fn a_write_that_would_wait_too_long_behind_its_connection_is_refused() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().start().await;
+    let connection = Connection::open(cluster.member(0).endpoint()).await;
+    eventually("a write is refused", WAIT_TIMEOUT, async || {
+        let puts: JoinSet<_> = (0..1_000)
+            .map(|_| put_within(connection.clone(), None))
+            .collect();
+        let hasty = tokio::spawn(put_within(connection.clone(), Some("2m")));
+        for (code, text) in puts.join_all().await {
+            assert_eq!(code, Code::Ok, "a write without a deadline waits: {text}");
+        }
+        (hasty.await.expect("no panic").1 == "etcdserver: too many requests").then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
