@@ -1,15 +1,16 @@
 //! Decides whether a queue can serve one more call in time, by the rate at which it has served the last ones.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use super::constants::WRITE_WAIT_MAX;
+use super::constants::{WRITE_GAP_MAX, WRITE_WAIT_MAX};
 
 /// The length and the rate of one queue.
 #[derive(Debug, Default)]
 pub struct Backlog {
     waiting: u32,
-    /// The queue has not been empty since then.
-    since: Option<Instant>,
+    last_arrival: Option<Instant>,
+    /// For this long the queue has not been empty.
+    age: Duration,
     /// The calls that it has served in that time.
     served: u32,
 }
@@ -18,13 +19,12 @@ impl Backlog {
     /// Counts a new call, unless it would wait for half of its time or for [`WRITE_WAIT_MAX`]. A burst passes: nothing is refused
     /// before the queue is that old.
     pub fn try_enter(&mut self, now: Instant, deadline: Option<Instant>) -> bool {
-        let since = self.since.get_or_insert(now);
+        self.age += (now - self.last_arrival.replace(now).unwrap_or(now)).min(WRITE_GAP_MAX);
         // The older half is forgotten, so that the rate follows a change.
-        if now - *since > 2 * WRITE_WAIT_MAX {
-            *since += (now - *since) / 2;
-            self.served /= 2;
+        if self.age > 2 * WRITE_WAIT_MAX {
+            (self.age, self.served) = (self.age / 2, self.served / 2);
         }
-        let age = now - *since;
+        let age = self.age;
         let patience = deadline.map(|it| ((it - now) / 2).min(WRITE_WAIT_MAX));
         let is_late = patience.is_some_and(|it| age >= it && age * self.waiting > it * self.served);
         self.waiting += u32::from(!is_late);
@@ -43,8 +43,6 @@ impl Backlog {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     /// Serves one call in each millisecond of a minute. Returns the refusals, and the last length of the queue.
@@ -69,6 +67,16 @@ mod tests {
             let (refused, waiting) = run(Some(timeout_ms), |_| 2);
             assert!(waiting.abs_diff(wait_ms) < 5, "{waiting}");
             assert_eq!(refused + waiting as usize, 60_000);
+        }
+    }
+
+    #[test]
+    fn a_pause_causes_no_refusal() {
+        let (mut backlog, begin) = (Backlog::default(), Instant::now());
+        for now in [begin, begin + Duration::from_secs(5)] {
+            assert!(
+                (0..1_000).all(|_| backlog.try_enter(now, Some(now + Duration::from_secs(30))))
+            );
         }
     }
 

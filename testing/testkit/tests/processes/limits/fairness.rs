@@ -113,10 +113,29 @@ async fn a_write_whose_deadline_has_passed_is_not_proposed() {
 }
 
 #[tokio::test]
-async fn a_write_that_would_wait_too_long_behind_its_connection_is_refused() {
+async fn a_write_that_would_wait_too_long_for_its_own_watchers_is_refused() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;
     let connection = Connection::open(cluster.member(0).endpoint()).await;
+    flood(&patient(&cluster, 0), 6, MIB).join_all().await;
+    let create = pb::WatchCreateRequest {
+        key: "flood".into(),
+        start_revision: 1,
+        ..Default::default()
+    };
+    let request = pb::WatchRequest {
+        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
+    };
+    let _unread = connection
+        .clone()
+        .send(
+            "/etcdserverpb.Watch/Watch",
+            "application/grpc",
+            None,
+            &request,
+        )
+        .await
+        .expect("a watch");
     eventually("a write is refused", WAIT_TIMEOUT, async || {
         let puts: JoinSet<_> = (0..1_000)
             .map(|_| put_within(connection.clone(), None))

@@ -65,13 +65,14 @@ impl Connection {
         Connection(endpoint.to_owned(), sender)
     }
 
-    pub(crate) async fn call(
+    /// Sends one message, and leaves the response unread.
+    pub(crate) async fn send(
         self,
         path: &str,
         kind: &str,
         timeout: Option<&str>,
         message: &impl Message,
-    ) -> Answer {
+    ) -> hyper::Result<http::Response<hyper::body::Incoming>> {
         let Connection(endpoint, mut sender) = self;
         let mut frame = vec![0];
         let size = u32::try_from(message.encoded_len()).expect("a small message");
@@ -85,7 +86,17 @@ impl Connection {
         }
         let request = request.body(Full::new(Bytes::from(frame)));
         let request = request.expect("a request");
-        let (parts, body) = match sender.send_request(request).await {
+        sender.send_request(request).await
+    }
+
+    pub(crate) async fn call(
+        self,
+        path: &str,
+        kind: &str,
+        timeout: Option<&str>,
+        message: &impl Message,
+    ) -> Answer {
+        let (parts, body) = match self.send(path, kind, timeout, message).await {
             Ok(answer) => answer.into_parts(),
             Err(error) => return Answer::reset(&error),
         };
