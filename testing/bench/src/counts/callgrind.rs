@@ -29,8 +29,20 @@ pub(super) fn options(dir: &Path) -> Vec<String> {
     fixed.map(String::from).into_iter().chain([file]).collect()
 }
 
-/// Sends a command, and waits for its end.
-pub(super) fn order(pid: u32, command: &str) -> Result<()> {
+/// Sends a command to all processes at once, and waits for its end.
+pub(super) fn order(pids: &[u32], command: &str) -> Result<()> {
+    std::thread::scope(|scope| {
+        let orders: Vec<_> = pids
+            .iter()
+            .map(|pid| scope.spawn(|| order_one(*pid, command)))
+            .collect();
+        orders
+            .into_iter()
+            .try_for_each(|it| it.join().map_err(|_| Error::msg("a thread has panicked"))?)
+    })
+}
+
+fn order_one(pid: u32, command: &str) -> Result<()> {
     let output = Command::new("vgdb")
         .args([&format!("--pid={pid}"), "--max-invoke-ms=10", command])
         .output();
@@ -41,9 +53,8 @@ pub(super) fn order(pid: u32, command: &str) -> Result<()> {
     }
 }
 
-/// Returns the counts since the last call. This is call `number` for the process, from 1.
-pub(super) fn take(dir: &Path, pid: u32, number: usize) -> Result<Counts> {
-    order(pid, "dump")?;
+/// Returns the counts of a dump of the process. The first has the number 1.
+pub(super) fn read(dir: &Path, pid: u32, number: usize) -> Result<Counts> {
     let profile = std::fs::read_to_string(dir.join(format!("{pid}.{number}")));
     parse(&profile.map_err(Error::io("reading a profile"))?)
         .ok_or_else(|| Error::msg("a profile has no totals"))

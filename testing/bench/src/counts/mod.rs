@@ -1,4 +1,4 @@
-//! Counts the work of single requests on the leader and on a follower. Counts do not depend on the speed of the machine.
+//! Counts the work of single requests on the leader and on a follower. The machine must be idle.
 
 mod callgrind;
 #[cfg(test)]
@@ -43,18 +43,21 @@ async fn count_work(
     is_enough: impl Fn(Request, [Counts; 2]) -> bool,
 ) -> Result<Vec<[Counts; 2]>> {
     let cluster = start(program, Some(callgrind::options(profiles))).await?;
-    for pid in cluster.pids() {
-        callgrind::order(pid, "instrumentation on")?;
-    }
+    callgrind::order(&cluster.pids(), "instrumentation on")?;
     let mut sender = Sender::connect(&cluster, VALUE_BYTES).await?;
+    let pids = sender.members.map(|it| cluster.pids()[it]);
     let (mut all, mut dumps) = (Vec::new(), 0);
     for request in REQUESTS {
         let mut least = [[u64::MAX; 3]; 2];
         for _ in 0..BATCHES {
+            // The timers that were due during the last dump run first.
+            sender.repeat(request, 1).await?;
+            callgrind::order(&pids, "zero")?;
             sender.repeat(request, BATCH).await?;
+            callgrind::order(&pids, "dump")?;
             dumps += 1;
-            for (least, member) in least.iter_mut().zip(sender.members) {
-                let counts = callgrind::take(profiles, cluster.pids()[member], dumps)?;
+            for (least, pid) in least.iter_mut().zip(pids) {
+                let counts = callgrind::read(profiles, pid, dumps)?;
                 *least = std::array::from_fn(|at| least[at].min(counts[at]));
             }
             if is_enough(request, least) {

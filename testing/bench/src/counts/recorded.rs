@@ -1,4 +1,6 @@
 //! Fails if the work of a request has grown by more than a twentieth. If that is intended, copy the numbers from the failure.
+//!
+//! It runs alone, and not in CI: on a busy machine, timers and races add up to a seventh to the counts.
 
 use std::path::PathBuf;
 
@@ -6,7 +8,7 @@ use super::*;
 use crate::servers::temporary_dir;
 
 /// The instructions and the allocations of each of [`REQUESTS`], on the leader and on a follower together.
-const RECORDED: [[u64; 2]; 3] = [[1, 1], [1, 1], [1, 1]];
+const RECORDED: [[u64; 2]; 3] = [[1_187_182, 177], [813_510, 119], [530_386, 61]];
 /// The instructions are those of the build of `.ci/run` with this compiler on x86-64. In other builds only allocations count.
 const COMPILER: &str = "rustc 1.95.";
 
@@ -24,7 +26,7 @@ fn of_one_request([leader, follower]: [Counts; 2]) -> [u64; 2] {
 }
 
 #[tokio::test]
-#[ignore = "needs valgrind"]
+#[ignore = "long run, needs valgrind"]
 async fn no_request_takes_more_work_than_recorded() {
     let dir =
         PathBuf::from(std::env::var_os("FERRITE_BIN_DIR").expect("the suite names the programs"));
