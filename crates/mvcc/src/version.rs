@@ -34,7 +34,7 @@ impl Version {
             sub,
             // The database file holds no value of 2 GiB.
             length: u32::try_from(stored.len()).unwrap_or(u32::MAX),
-            checksum: crc_fast::crc32_iscsi(stored),
+            checksum: crc32c::crc32c(stored),
             tombstone: put.is_none(),
         }
     }

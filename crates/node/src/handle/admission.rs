@@ -153,3 +153,36 @@ impl Drop for Turn<'_> {
         self.admission.wake(&mut state.queue, now);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_turn_that_comes_too_late_for_a_commit_is_refused() {
+        let (now, minute) = (Instant::now(), Duration::from_secs(60));
+        let queue = FairQueue::new(Limits {
+            window: 1,
+            waiting_max: u64::MAX,
+        });
+        let state = Mutex::new(State {
+            queue,
+            progressed: now,
+            commit_time: minute,
+        });
+        let admission = Admission {
+            state,
+            metrics: Arc::default(),
+        };
+        let [first, mut late, mut timely] =
+            [(); 3].map(|()| admission.arrive(ConnectionId(1), 1, now));
+        drop(first);
+        assert_eq!(
+            late.wait(minute, Some(now)).await,
+            Err(Error::TooManyRequests)
+        );
+        drop(late);
+        // It has less time than two commits take, but has hardly waited.
+        assert_eq!(timely.wait(minute, Some(now + minute)).await, Ok(()));
+    }
+}

@@ -110,20 +110,23 @@ impl Node {
         let mut timeout = self.0.config.request_timeout();
         let cost = fair_queue::cost(proposal.data.len());
         let mut turn = connection.map(|from| self.0.admission.arrive(from, cost, started));
-        if let Some(turn) = &mut turn {
-            if turn.is_waiting() {
-                observe(ProposalStage::Queue, started);
-                // Boxed, so that the futures of requests that do not wait stay small.
-                match Box::pin(turn.wait(timeout, deadline)).await {
-                    Err(Error::Timeout) => return Err(self.timeout_cause(started)),
-                    waited => waited?,
-                }
-                observe(ProposalStage::Commit, Instant::now());
+        if let Some(turn) = turn.as_mut().filter(|it| it.is_waiting()) {
+            observe(ProposalStage::Queue, started);
+            // Boxed, so that the futures of requests that do not wait stay small.
+            match Box::pin(turn.wait(timeout, deadline)).await {
+                Err(Error::Timeout) => return Err(self.timeout_cause(started)),
+                waited => waited?,
             }
-            turn.ending = Ending::Abandoned;
+            observe(ProposalStage::Commit, Instant::now());
         }
         if let Some(deadline) = deadline {
             timeout = timeout.min(deadline.saturating_duration_since(Instant::now()));
+        }
+        if timeout.is_zero() {
+            return Err(self.timeout_cause(started));
+        }
+        if let Some(turn) = &mut turn {
+            turn.ending = Ending::Abandoned;
         }
         let id = proposal.id;
         let outcome = self

@@ -25,13 +25,6 @@ pub const SLOW_READ_TIME: Duration = Duration::from_secs(1);
 /// Bytes of one message that a watch stream sends before other calls of its thread run. A watcher that is behind catches up only
 /// if it sends more in a turn than the writers add. It equals the history that a stream reads in one turn.
 pub const WATCH_TURN_BYTES: usize = 1 << 20;
-/// Cost of the writes that a connection begins in one turn while its watchers are behind. A watcher with previous values catches up
-/// beside several such connections.
-pub const WRITE_TURN_BYTES: u64 = 64 << 10;
-/// A write with a deadline is refused if it would wait longer for its connection's turn. The backlog of an election passes.
-pub const WRITE_WAIT_MAX: Duration = Duration::from_secs(2);
-/// A longer time between two such writes is a pause of the member or the client, and says nothing about the rate.
-pub const WRITE_GAP_MAX: Duration = Duration::from_millis(250);
 
 /// An operator's rate lets this much of itself pass at once, so that a client below the rate never waits.
 pub const RATE_BURST: Duration = Duration::from_secs(1);

@@ -37,8 +37,6 @@ pub trait StreamBudget {
     fn wait_for_room(&self, origin: Origin) -> impl Future<Output = ()> + Send;
     /// Waits until the stream may take a revision of any size.
     fn wait_for_large_room(&self, origin: Origin) -> impl Future<Output = ()> + Send;
-    /// Is told whether the stream has more to send than it has just taken.
-    fn note_backlog(&self, _is_behind: bool) {}
 }
 
 /// The budget of a stream whose events are not sent to a client.
@@ -296,7 +294,7 @@ impl WatchStream {
     ) -> Result<Vec<Delivery>, WatchError> {
         loop {
             budget.wait_for_room(Origin::Live).await;
-            let work = self.take_work(budget)?;
+            let work = self.take_work(budget.allowance(Origin::Live))?;
             if matches!(work, Work::CatchUp(_)) {
                 budget.wait_for_room(Origin::History).await;
             }
@@ -314,18 +312,15 @@ impl WatchStream {
     /// # Errors
     /// The stream must end.
     pub fn step(&mut self) -> Result<Step, WatchError> {
-        self.perform(self.take_work(&Unlimited)?, &Unlimited)
+        self.perform(self.take_work(Allowance::default())?, &Unlimited)
     }
 
-    fn take_work(&self, budget: &impl StreamBudget) -> Result<Work, WatchError> {
-        let allowance = budget.allowance(Origin::Live);
+    fn take_work(&self, allowance: Allowance) -> Result<Work, WatchError> {
         let mut state = self.hub.0.state.lock();
-        if state.closed {
-            return Err(WatchError::Stopped);
+        match state.closed {
+            true => Err(WatchError::Stopped),
+            false => Ok(state.registry.take(self.id, allowance)),
         }
-        let work = state.registry.take(self.id, allowance);
-        budget.note_backlog(state.registry.has_backlog(self.id, 0));
-        Ok(work)
     }
 
     fn perform(&self, work: Work, budget: &impl StreamBudget) -> Result<Step, WatchError> {

@@ -50,7 +50,6 @@ use crate::grpc::services::{HealthStatus, LocalMember};
 use crate::grpc::{deadline, recording, status, unary};
 use crate::net::authority_rewrite::malformed_path;
 use crate::net::memory::{CallMemory, ClientMemory, Exhausted, Reservation};
-use crate::net::write_turns::Refusal;
 use crate::telemetry::load::ThreadLoad;
 use crate::telemetry::metrics::calls::{self, CountedRequestBody, CountedResponseBody};
 use crate::telemetry::slow_requests::{self, RemoteAddr, RequestStats};
@@ -73,13 +72,6 @@ pub(crate) const STREAMING_METHODS: &[&str] = &[
 const CLIENT_STREAMING_METHODS: &[&str] = &[
     "/etcdserverpb.Watch/Watch",
     "/etcdserverpb.Lease/LeaseKeepAlive",
-];
-
-/// Calls that can change keys.
-const WRITE_METHODS: &[&str] = &[
-    "/etcdserverpb.KV/Txn",
-    "/etcdserverpb.KV/Put",
-    "/etcdserverpb.KV/DeleteRange",
 ];
 
 /// The services that this server implements.
@@ -343,30 +335,21 @@ impl Services {
         })
     }
 
-    /// Receives the message of a call that has only one, and waits for the turn of a write. Returns its reservation.
+    /// Receives the message of a call that has only one. Returns its reservation.
     async fn receive(
         &self,
         path: &str,
         request: &mut CallRequest,
-    ) -> Result<Option<Reservation>, Refusal> {
+    ) -> Result<Option<Reservation>, Exhausted> {
         if CLIENT_STREAMING_METHODS.contains(&path) || !request.body().inner().is_of_known_method()
         {
             return Ok(None);
         }
         let memory = request.extensions().get::<Arc<CallMemory>>().cloned();
         let is_compressed = request.headers().contains_key(&GRPC_ENCODING);
-        let reservation = (request.body_mut())
+        (request.body_mut())
             .receive(self.receive_max, is_compressed, memory.as_ref())
             .await
-            .map_err(|Exhausted| Refusal::Overloaded)?;
-        if let Some(memory) = memory.filter(|_| WRITE_METHODS.contains(&path)) {
-            let deadline = request.extensions().get().map(|it: &Deadline| it.0);
-            let turn = memory
-                .write_turns()
-                .wait(request.body().received_bytes(), deadline);
-            turn.await?;
-        }
-        Ok(reservation)
     }
 
     async fn call(&self, path: &str, request: &mut CallRequest, traced: bool) -> Response<Body> {
@@ -379,13 +362,9 @@ impl Services {
         {
             return refused;
         }
-        let _reservation = match self.receive(path, request).await {
-            Ok(reservation) => reservation,
-            Err(Refusal::Expired) => return status::deadline_exceeded().into_http(),
-            Err(Refusal::Overloaded) => {
-                self.metrics.pacing_refusals.inc();
-                return status::status(&ferrite_node::Error::TooManyRequests).into_http();
-            }
+        let Ok(_reservation) = self.receive(path, request).await else {
+            self.metrics.pacing_refusals.inc();
+            return status::status(&ferrite_node::Error::TooManyRequests).into_http();
         };
         let mut response = if service == "etcdserverpb.KV"
             && !traced

@@ -12,4 +12,3 @@ pub mod listeners;
 pub mod memory;
 pub mod small_frames;
 pub mod tls;
-pub mod write_turns;

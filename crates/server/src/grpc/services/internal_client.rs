@@ -253,7 +253,6 @@ impl Watcher {
                 let on_history = || {};
                 self.stream
                     .next_within(&WatchBudget {
-                        behind: Default::default(),
                         budget,
                         store: None,
                         on_history,

@@ -127,7 +127,6 @@ impl WatchService {
         let budget = WatchBudget {
             budget: &call.budget,
             store: Some(store),
-            behind: Default::default(),
             on_history: || count_history_read(record, self.member.node.watch_hub(), id),
         };
         let mut long_keys = LongKeys::default();

@@ -7,11 +7,9 @@ use ferrite_mvcc::{EventValues, Store};
 use ferrite_node::pacing::constants::WATCH_TURN_BYTES;
 use ferrite_node::state::watch_hub::{Origin, StreamBudget};
 use ferrite_watch::{Allowance, Batch, Delivery};
-use parking_lot::Mutex;
 
 use super::CallBudget;
 use crate::net::memory::{Exhausted, LARGE_BYTES, Need, Reservation};
-use crate::net::write_turns::Behind;
 
 /// A watcher counts as a request if its keys are longer than this many bytes.
 const COUNTED_KEYS_MIN_BYTES: usize = 1 << 10;
@@ -23,8 +21,6 @@ pub struct WatchBudget<'a, F> {
     pub store: Option<&'a Store>,
     /// Is called before each read of history.
     pub on_history: F,
-    /// Set while the stream is behind.
-    pub behind: Mutex<Option<Behind<'a>>>,
 }
 
 fn need_of(origin: Origin) -> Need {
@@ -64,11 +60,6 @@ impl<F: Fn() + Sync> StreamBudget for WatchBudget<'_, F> {
         if let Some(memory) = self.budget.memory() {
             memory.wait_to_keep().await;
         }
-    }
-
-    fn note_backlog(&self, is_behind: bool) {
-        let memory = self.budget.memory().filter(|_| is_behind);
-        *self.behind.lock() = memory.map(|it| it.write_turns().mark_behind());
     }
 
     async fn wait_for_large_room(&self, origin: Origin) {

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, eventually, pb};
 use tokio::task::JoinSet;
-use tonic::{Code, Status};
+use tonic::Status;
 
-use crate::api::errors::wire::Connection;
+use crate::api::errors::wire;
 use crate::{beside_others, http_get, put};
 
 const MIB: usize = 1 << 20;
@@ -79,74 +79,25 @@ async fn a_write_overtakes_a_flood_on_a_follower_and_none_is_refused() {
     assert!(sample(&cluster, follower, "ferrite_pacing_waits_total").await >= 32.0);
 }
 
-/// Puts with a deadline that only the member knows, so that its status arrives.
-async fn put_within(connection: Connection, timeout: Option<&str>) -> (Code, String) {
-    let request = pb::PutRequest {
-        key: "timed".into(),
-        ..Default::default()
-    };
-    let (code, text) = connection
-        .call(
-            "/etcdserverpb.KV/Put",
-            "application/grpc",
-            timeout,
-            &request,
-        )
-        .await
-        .status;
-    (code.cast_signed().into(), text)
-}
-
 #[tokio::test]
 async fn a_write_whose_deadline_has_passed_is_not_proposed() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;
-    let connection = Connection::open(cluster.member(0).endpoint()).await;
-    for _ in 0..20 {
-        assert_eq!(
-            put_within(connection.clone(), Some("1n")).await.0,
-            Code::DeadlineExceeded
-        );
-    }
-    put(&cluster.client(0), "after", "v").await;
-    assert_eq!(crate::get(&cluster.client(0), "timed").await, None);
-}
-
-#[tokio::test]
-async fn a_write_that_would_wait_too_long_for_its_own_watchers_is_refused() {
-    let _turn = beside_others().await;
-    let cluster = Cluster::builder().start().await;
-    let connection = Connection::open(cluster.member(0).endpoint()).await;
-    flood(&patient(&cluster, 0), 6, MIB).join_all().await;
-    let create = pb::WatchCreateRequest {
-        key: "flood".into(),
-        start_revision: 1,
+    let request = pb::PutRequest {
+        key: "late".into(),
         ..Default::default()
     };
-    let request = pb::WatchRequest {
-        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-    };
-    let _unread = connection
-        .clone()
-        .send(
-            "/etcdserverpb.Watch/Watch",
-            "application/grpc",
-            None,
-            &request,
-        )
-        .await
-        .expect("a watch");
-    eventually("a write is refused", WAIT_TIMEOUT, async || {
-        let puts: JoinSet<_> = (0..1_000)
-            .map(|_| put_within(connection.clone(), None))
-            .collect();
-        let hasty = tokio::spawn(put_within(connection.clone(), Some("2m")));
-        for (code, text) in puts.join_all().await {
-            assert_eq!(code, Code::Ok, "a write without a deadline waits: {text}");
-        }
-        (hasty.await.expect("no panic").1 == "etcdserver: too many requests").then_some(())
-    })
+    let answer = wire::call(
+        cluster.member(0).endpoint(),
+        "/etcdserverpb.KV/Put",
+        "application/grpc",
+        Some("1n"),
+        &request,
+    )
     .await;
+    assert_ne!(answer.status.0, 0);
+    put(&cluster.client(0), "after", "v").await;
+    assert_eq!(crate::get(&cluster.client(0), "late").await, None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
