@@ -114,6 +114,9 @@ async fn thaw_a_leader(is_restarted: bool) {
 async fn an_old_member_notices_a_survivor_that_only_its_membership_names() {
     let _shared = beside_others().await;
     let cluster = three_voters(machines(3)).await;
+    // A quorum votes before the third member has stored the membership.
+    put_until_accepted(&cluster.client(1), "key").await;
+    cluster.member(1).terminate().await;
     cluster.members().iter().for_each(|it| it.kill9());
     recover(&cluster, 0);
     let flags = ["--join", cluster.member(2).peer_url()];

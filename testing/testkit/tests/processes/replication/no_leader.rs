@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use ferrite_client::{Config, last_failure};
 use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
 use pb::alarm_request::AlarmAction;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::{measuring, put};
 
@@ -154,12 +154,10 @@ async fn alone_and_asked(kind: ServerKind) {
     );
 
     for (what, status, took) in [added, removed, updated] {
-        // etcd also knows the caller's deadline, and may be the first to report it.
-        let etcd_deadline =
-            kind == ServerKind::Etcd && status.message() == "context deadline exceeded";
+        // The member also knows the caller's deadline, and may be the first to report it.
         assert!(
-            etcd_deadline
-                || status.code() == Code::DeadlineExceeded && last_failure(&status).is_none(),
+            words(&status).contains("context deadline exceeded")
+                && last_failure(&status).is_none_or(|it| it == "context deadline exceeded"),
             "{kind:?} {what}: {status:?}"
         );
         assert!(took >= CALLERS_LIMIT, "{kind:?} {what} after {took:?}");
