@@ -183,7 +183,11 @@ pub fn log_config(config: &Config) {
         member_fields(config),
         feature_fields(config),
     ];
-    log::info_with_fields("starting an etcd server", &fields.concat());
+    log::with_fields(
+        crate::config::log::Severity::Info,
+        "starting an etcd server",
+        || fields.concat(),
+    );
 }
 
 fn program_fields() -> Fields {

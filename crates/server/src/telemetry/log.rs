@@ -173,24 +173,30 @@ pub fn fatal(message: &str, fields: &[(&str, &str)]) -> ! {
     std::process::exit(1)
 }
 
-/// Logs at level `info` with more fields than a tracing event supports.
+/// Logs a line whose fields are computed only if it is written. They may be more than a tracing event supports.
 #[track_caller]
-pub fn info_with_fields(message: &str, fields: &[(&str, serde_json::Value)]) {
+pub fn with_fields<'a, F>(severity: Severity, message: &str, fields: impl FnOnce() -> F)
+where
+    F: IntoIterator<Item = (&'a str, serde_json::Value)>,
+{
     let Some(logger) = LOGGER.get() else { return };
-    if Severity::Info < level() {
+    if severity < level() || !logger.admits(severity, message) {
         return;
     }
     let location = std::panic::Location::caller();
     let mut line = Fields::new(message.to_owned());
-    for (name, value) in fields {
-        line.push(name, |out| out.push_str(&value.to_string()));
+    for (name, value) in fields() {
+        line.push(name, |out| match value.as_str() {
+            Some(text) => json_string(out, text),
+            None => out.push_str(&value.to_string()),
+        });
     }
     let location = SourceLocation {
         function: "ferrite_server",
         file: location.file(),
         line: location.line(),
     };
-    logger.emit(Severity::Info, None, &location, line);
+    logger.emit(severity, None, &location, line);
 }
 
 /// The source location of a log line.
@@ -201,6 +207,15 @@ struct SourceLocation<'a> {
 }
 
 impl Logger {
+    /// Whether sampling keeps a line. It comes before the fields are formatted: in an overload, each call logs that it was slow.
+    fn admits(&self, severity: Severity, message: &str) -> bool {
+        self.sampler.as_ref().is_none_or(|sampler| {
+            let since = UNIX_EPOCH.elapsed().unwrap_or_default();
+            let now_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
+            sampler.admits(usize::from(severity as u8), message, now_ms)
+        })
+    }
+
     fn emit(
         &self,
         severity: Severity,
@@ -209,15 +224,6 @@ impl Logger {
         mut fields: Fields,
     ) {
         let now = SystemTime::now();
-        if let Some(sampler) = &self.sampler {
-            let since = now.duration_since(UNIX_EPOCH).unwrap_or_default();
-            let now_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
-            if severity < Severity::Fatal
-                && !sampler.admits(usize::from(severity as u8), &fields.message, now_ms)
-            {
-                return;
-            }
-        }
         let caller = caller(location.file, location.line);
         let trace = (severity >= Severity::Error && self.sampler.is_some()).then(|| {
             format!(
@@ -324,7 +330,12 @@ impl Subscriber for Forwarder {
     fn event(&self, event: &Event<'_>) {
         let Some(logger) = LOGGER.get() else { return };
         let metadata = event.metadata();
-        let mut fields = Fields::new(String::new());
+        let mut message = Message::default();
+        event.record(&mut message);
+        if !logger.admits(Severity::of(*metadata.level()), &message.0) {
+            return;
+        }
+        let mut fields = Fields::new(message.0);
         event.record(&mut fields);
         let name = (metadata.target() == "raft").then_some("raft");
         let location = SourceLocation {
@@ -358,6 +369,22 @@ pub fn caller(file: &str, line: u32) -> String {
     format!("{}:{line}", parts.join("/"))
 }
 
+/// The message of an event.
+#[derive(Default)]
+struct Message(String);
+
+impl Visit for Message {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        self.record_debug(field, &format_args!("{value}"));
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
+        if field.name() == "message" {
+            self.0 = format!("{value:?}");
+        }
+    }
+}
+
 struct Fields {
     message: String,
     rest: String,
@@ -381,9 +408,7 @@ impl Fields {
 
 impl Visit for Fields {
     fn record_str(&mut self, field: &Field, value: &str) {
-        if field.name() == "message" {
-            value.clone_into(&mut self.message);
-        } else {
+        if field.name() != "message" {
             self.push(field.name(), |out| json_string(out, value));
         }
     }
@@ -413,11 +438,10 @@ impl Visit for Fields {
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
-        let text = format!("{value:?}");
         if field.name() == "message" {
-            self.message = text;
             return;
         }
+        let text = format!("{value:?}");
         // Durations are formatted as in Go.
         let text = match rust_duration(&text) {
             Some(duration) => go_text::duration(duration),

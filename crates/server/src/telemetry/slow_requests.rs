@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use ferrite_cli::go_text;
 use ferrite_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     TxnRequest, TxnResponse,
@@ -12,6 +13,7 @@ use ferrite_proto::loggable;
 use prost::Message;
 use tonic::Request;
 
+use crate::config::log::Severity;
 use crate::telemetry::log;
 use crate::telemetry::log::local_time::local_offset_seconds;
 
@@ -191,32 +193,30 @@ pub fn log_request_stats(
     if !every && took <= limit {
         return;
     }
-    let stats = stats();
-    let now = SystemTime::now();
-    let started = now.checked_sub(took).unwrap_or(now);
-    let started = log::timestamp(started, local_offset_seconds(started));
-    macro_rules! line {
-        ($level:ident) => {
-            tracing::$level!(
-                "start time" = started,
-                "time spent" = ?took,
-                remote,
-                "response type" = method,
-                "request count" = stats.request_count,
-                "request size" = stats.request_size,
-                "response count" = stats.response_count,
-                "response size" = stats.response_size,
-                "request content" = stats.content,
-                "request stats"
-            )
-        };
-    }
     // As in etcd, slow calls are not distinguished at debug level.
-    if every {
-        line!(debug);
+    let severity = if every {
+        Severity::Debug
     } else {
-        line!(warn);
-    }
+        Severity::Warn
+    };
+    log::with_fields(severity, "request stats", || {
+        let (stats, now) = (stats(), SystemTime::now());
+        let started = now.checked_sub(took).unwrap_or(now);
+        [
+            (
+                "start time",
+                log::timestamp(started, local_offset_seconds(started)).into(),
+            ),
+            ("time spent", go_text::duration(took).into()),
+            ("remote", remote.into()),
+            ("response type", method.into()),
+            ("request count", stats.request_count.into()),
+            ("request size", stats.request_size.into()),
+            ("response count", stats.response_count.into()),
+            ("response size", stats.response_size.into()),
+            ("request content", stats.content.into()),
+        ]
+    });
 }
 
 #[cfg(test)]
