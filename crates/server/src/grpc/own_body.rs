@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::HeaderMap;
@@ -103,26 +103,47 @@ struct EncodedStream<S> {
     outcome: Option<Result<(), Status>>,
 }
 
-fn append(
-    frame: &mut BytesMut,
-    outgoing: Outgoing<impl Message>,
-    compressed: bool,
-) -> Result<(), Status> {
-    match outgoing {
-        Outgoing::Piece(piece) if frame.is_empty() => *frame = Bytes::from(piece).into(),
-        Outgoing::Piece(piece) => frame.extend_from_slice(&piece),
-        Outgoing::Message(message) if compressed => {
-            frame.extend_from_slice(&compress(&message.encode_to_vec())?);
-        }
-        Outgoing::Message(message) => {
-            let length = message.encoded_len();
-            let prefix = response_length(length)?;
-            frame.reserve(PREFIX_BYTES + length);
-            put_prefix(frame, prefix);
-            message.encode_raw(frame);
-        }
+/// The parts of a frame with their sizes in bytes. They are encoded at the end, so that the buffer need not grow.
+struct Parts<M> {
+    list: Vec<(Outgoing<M>, usize)>,
+    bytes: usize,
+}
+
+impl<M: Message> Parts<M> {
+    fn push(&mut self, outgoing: Outgoing<M>, compressed: bool) -> Result<(), Status> {
+        let outgoing = match outgoing {
+            Outgoing::Message(message) if compressed => {
+                Outgoing::Piece(compress(&message.encode_to_vec())?)
+            }
+            other => other,
+        };
+        let bytes = match &outgoing {
+            Outgoing::Piece(piece) => piece.len(),
+            Outgoing::Message(message) => {
+                PREFIX_BYTES + response_length(message.encoded_len())? as usize
+            }
+        };
+        self.bytes += bytes;
+        self.list.push((outgoing, bytes));
+        Ok(())
     }
-    Ok(())
+
+    fn encode(mut self) -> Bytes {
+        if let [(Outgoing::Piece(piece), _)] = &mut self.list[..] {
+            return std::mem::take(piece).into();
+        }
+        let mut frame = Vec::with_capacity(self.bytes);
+        for (outgoing, bytes) in self.list {
+            match outgoing {
+                Outgoing::Piece(piece) => frame.extend_from_slice(&piece),
+                Outgoing::Message(message) => {
+                    put_prefix(&mut frame, (bytes - PREFIX_BYTES) as u32);
+                    message.encode_raw(&mut frame);
+                }
+            }
+        }
+        frame.into()
+    }
 }
 
 impl<M: Message, S> http_body::Body for EncodedStream<S>
@@ -136,19 +157,22 @@ where
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let mut frame = BytesMut::new();
-        while frame.len() < FRAME_BYTES
+        let mut parts = Parts {
+            list: Vec::new(),
+            bytes: 0,
+        };
+        while parts.bytes < FRAME_BYTES
             && let Some(messages) = &mut self.messages
             && let Poll::Ready(next) = Pin::new(messages).poll_next(cx)
         {
-            let appended = next.map(|message| append(&mut frame, message?, self.compressed));
+            let appended = next.map(|message| parts.push(message?, self.compressed));
             if !matches!(appended, Some(Ok(()))) {
                 self.messages = None;
                 self.outcome = appended.or(Some(Ok(())));
             }
         }
-        match (frame.is_empty(), &self.messages) {
-            (false, _) => Poll::Ready(Some(Ok(Frame::data(frame.freeze())))),
+        match (parts.bytes == 0, &self.messages) {
+            (false, _) => Poll::Ready(Some(Ok(Frame::data(parts.encode())))),
             (true, Some(_)) => Poll::Pending,
             (true, None) => Poll::Ready(self.outcome.take().map(trailers)),
         }
