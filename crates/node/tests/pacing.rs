@@ -44,7 +44,7 @@ fn run(limits: Limits, sync: Duration, connections: &[Clients]) -> Vec<Vec<Durat
             let (id, cost) = (ConnectionId(at as u64), cost(connections[at].bytes));
             if connections[at].are_foreign {
                 in_raft.push_back((at, now, None));
-            } else if let Arrival::Granted(slot) = queue.arrive(id, cost, now, || (at, now)) {
+            } else if let Arrival::Granted(slot) = queue.arrive(id, cost, now, None, || (at, now)) {
                 in_raft.push_back((at, now, Some(slot)));
             }
         }
@@ -141,7 +141,7 @@ fn tiny(waiting_max: u64, now: Instant) -> (FairQueue<&'static str>, Slot) {
         waiting_max,
     };
     let mut queue = FairQueue::new(limits);
-    let Arrival::Granted(slot) = queue.arrive(ConnectionId(1), 100, now, || "first") else {
+    let Arrival::Granted(slot) = queue.arrive(ConnectionId(1), 100, now, None, || "first") else {
         panic!("a proposal of any size enters an idle queue");
     };
     (queue, slot)
@@ -153,7 +153,7 @@ fn a_full_queue_refuses_the_flooding_client_and_not_a_new_one() {
     let (mut queue, _slot) = tiny(200, now);
     for (connection, caller) in [(1, "second"), (1, "third"), (2, "newcomer")] {
         assert!(queue.next_turn(now).is_none());
-        queue.arrive(ConnectionId(connection), 100, now, || caller);
+        queue.arrive(ConnectionId(connection), 100, now, None, || caller);
     }
     assert!(matches!(queue.next_turn(now), Some(("third", None))));
     assert!(queue.next_turn(now).is_none());
@@ -164,7 +164,7 @@ fn an_abandoned_proposal_counts_until_a_later_one_is_applied() {
     let now = Instant::now();
     let (mut queue, slot) = tiny(u64::MAX, now);
     for caller in ["second", "third"] {
-        queue.arrive(ConnectionId(1), 1, now, || caller);
+        queue.arrive(ConnectionId(1), 1, now, None, || caller);
     }
     queue.release(slot, Ending::Abandoned);
     let Some(("second", Some(slot))) = queue.next_turn(now) else {

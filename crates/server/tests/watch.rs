@@ -487,7 +487,11 @@ async fn a_progress_notification_follows_the_events_it_covers() {
 /// KB-08: a client that does not read loses no event, and other clients do not wait for it.
 #[tokio::test]
 async fn a_client_that_does_not_read_loses_nothing_and_delays_no_other() {
-    let cluster = Cluster::builder().members(1).start().await;
+    // With this limit, the events overflow the queue of the stream.
+    let cluster = Cluster::builder()
+        .extra_args(&["--memory-limit-bytes=536870912"])
+        .start()
+        .await;
     let client = cluster.client(0);
     let mut slow = Watch::open(&client).await;
     slow.created(prefix("k")).await;

@@ -39,13 +39,22 @@ pub struct Limits {
     pub total_bytes: usize,
 }
 
+impl Limits {
+    /// The limits for queues that may take this many bytes together. One stream may take a quarter. Reading history costs several
+    /// times as much as sending from the queue, so a stream that overflowed in each burst would add to an overload.
+    pub fn within(total_bytes: usize) -> Self {
+        let bytes = (total_bytes / 4).max(8 << 20);
+        Limits {
+            responses: bytes >> 11,
+            bytes,
+            total_bytes,
+        }
+    }
+}
+
 impl Default for Limits {
     fn default() -> Self {
-        Limits {
-            responses: 4096,
-            bytes: 8 << 20,
-            total_bytes: 256 << 20,
-        }
+        Limits::within(256 << 20)
     }
 }
 

@@ -24,11 +24,12 @@ impl World {
         let turns = &mut running.turns;
         let connection = ConnectionId((client % CONNECTIONS) as u64);
         let cost = cost(proposal.data.len());
-        match (turns.queue).arrive(connection, cost, now, || proposal.clone()) {
+        match (turns.queue).arrive(connection, cost, now, None, || proposal.clone()) {
             Arrival::Granted(slot) => {
                 turns.slots.insert(proposal.id, slot);
                 self.push_raft(member_index, Input::Propose(proposal));
             }
+            Arrival::Refused => self.fail("a proposal without a deadline was refused".to_owned()),
             Arrival::Waiting(place) => {
                 turns.places.insert(proposal.id, place);
                 self.stats.count("proposals that waited for their turn");

@@ -58,10 +58,16 @@ impl Admission {
         (state.queue.in_raft(), state.queue.waiting())
     }
 
-    pub(crate) fn arrive(&self, connection: ConnectionId, cost: u64, now: Instant) -> Turn<'_> {
+    pub(crate) fn arrive(
+        &self,
+        connection: ConnectionId,
+        cost: u64,
+        now: Instant,
+        deadline: Option<Instant>,
+    ) -> Result<Turn<'_>, Error> {
         let mut receiver = None;
         let queue = &mut self.state.lock().queue;
-        let arrival = queue.arrive(connection, cost, now, || {
+        let arrival = queue.arrive(connection, cost, now, deadline, || {
             let channel = oneshot::channel();
             receiver = Some(channel.1);
             channel.0
@@ -70,13 +76,17 @@ impl Admission {
         let (slot, waiting) = match arrival {
             Arrival::Granted(slot) => (Some(slot), None),
             Arrival::Waiting(place) => (None, receiver.map(|receiver| (place, receiver))),
+            Arrival::Refused => {
+                self.metrics.pacing_refusals.inc();
+                return Err(Error::TooManyRequests);
+            }
         };
-        Turn {
+        Ok(Turn {
             admission: self,
             slot,
             waiting,
             ending: Ending::Unused,
-        }
+        })
     }
 
     /// Runs under the lock, so that a caller that is not in the queue finds its slot in its channel.
@@ -174,8 +184,11 @@ mod tests {
             state,
             metrics: Arc::default(),
         };
-        let [first, mut late, mut timely] =
-            [(); 3].map(|()| admission.arrive(ConnectionId(1), 1, now));
+        let [first, mut late, mut timely] = [(); 3].map(|()| {
+            admission
+                .arrive(ConnectionId(1), 1, now, None)
+                .expect("no deadline")
+        });
         drop(first);
         assert_eq!(
             late.wait(minute, Some(now)).await,

@@ -109,7 +109,9 @@ impl Node {
     ) -> ProposalResult {
         let mut timeout = self.0.config.request_timeout();
         let cost = fair_queue::cost(proposal.data.len());
-        let mut turn = connection.map(|from| self.0.admission.arrive(from, cost, started));
+        let mut turn = connection
+            .map(|from| self.0.admission.arrive(from, cost, started, deadline))
+            .transpose()?;
         if let Some(turn) = turn.as_mut().filter(|it| it.is_waiting()) {
             observe(ProposalStage::Queue, started);
             // Boxed, so that the futures of requests that do not wait stay small.

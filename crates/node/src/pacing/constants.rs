@@ -25,6 +25,17 @@ pub const SLOW_READ_TIME: Duration = Duration::from_secs(1);
 /// Bytes of one message that a watch stream sends before other calls of its thread run. A watcher that is behind catches up only
 /// if it sends more in a turn than the writers add. It equals the history that a stream reads in one turn.
 pub const WATCH_TURN_BYTES: usize = 1 << 20;
+/// Cost of the writes that the connections of a serving thread begin in one turn. A watcher can send twice that in a turn, and a
+/// turn ends before the buffers of the sockets are full.
+pub const WRITE_TURN_BYTES: u64 = 256 << 10;
+/// Cost of the writes that a thread may begin in a second of its CPU time, however long other calls make its turns. They take a fifth
+/// of that time.
+pub const WRITE_RATE_MIN_BYTES: u64 = 8 << 20;
+/// Interval in which a queue of writes compares its arrivals with its departures. It covers several commits on a slow disk. In an
+/// overload, the queue keeps what it serves in this time.
+pub const EXCESS_PERIOD: Duration = Duration::from_millis(250);
+/// Such periods in a row with an excess that make an overload. The backlog of a pause or an election arrives in fewer.
+pub const EXCESS_PERIODS: u32 = 8;
 
 /// An operator's rate lets this much of itself pass at once, so that a client below the rate never waits.
 pub const RATE_BURST: Duration = Duration::from_secs(1);

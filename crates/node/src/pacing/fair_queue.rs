@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::{Duration, Instant};
 
+use super::backlog::Backlog;
 use super::constants::{ABANDONED_MAX, PROPOSAL_OVERHEAD_BYTES, WINDOW_BYTES, WINDOW_PROPOSALS};
 use crate::memory::Budget;
 
@@ -85,6 +86,8 @@ pub enum Arrival {
     Granted(Slot),
     /// It waits until [`FairQueue::next_turn`] returns it.
     Waiting(Place),
+    /// It would wait too long.
+    Refused,
 }
 
 #[derive(Debug)]
@@ -97,9 +100,8 @@ struct Waiting<T> {
 /// A connection with proposals that wait.
 #[derive(Debug, Default)]
 struct Writer {
-    /// Number of these proposals.
-    waiting: usize,
-    /// Tag of the last one.
+    backlog: Backlog,
+    /// Tag of the last proposal.
     tag: u64,
 }
 
@@ -156,6 +158,7 @@ impl<T> FairQueue<T> {
         connection: ConnectionId,
         cost: u64,
         now: Instant,
+        deadline: Option<Instant>,
         caller: impl FnOnce() -> T,
     ) -> Arrival {
         let is_old = |slot: &Slot| now.saturating_duration_since(slot.granted) >= ABANDONED_MAX;
@@ -167,9 +170,11 @@ impl<T> FairQueue<T> {
         }
         self.arrivals += 1;
         let writer = self.writers.entry(connection).or_default();
+        if !writer.backlog.try_enter(now, deadline) {
+            return Arrival::Refused;
+        }
         let place = Place(writer.tag.max(self.clock) + cost, self.arrivals);
         writer.tag = place.0;
-        writer.waiting += 1;
         self.waiting_cost += cost;
         let waiting = Waiting {
             connection,
@@ -186,7 +191,7 @@ impl<T> FairQueue<T> {
         let first = *self.waiting.first_key_value()?.0;
         if self.has_room() {
             self.clock = self.clock.max(first.0);
-            let waiting = self.take(first)?;
+            let waiting = self.take(first, true)?;
             return Some((waiting.caller, Some(self.grant(waiting.cost, now))));
         }
         if self.waiting_cost <= self.limits.waiting_max {
@@ -198,7 +203,7 @@ impl<T> FairQueue<T> {
 
     /// Removes a waiting proposal. Returns `None` if its wait is already over.
     pub fn cancel(&mut self, place: Place) -> Option<T> {
-        let waiting = self.take(place)?;
+        let waiting = self.take(place, false)?;
         // The connection is not charged for it.
         if let Some(writer) = self.writers.get_mut(&waiting.connection) {
             writer.tag = writer.tag.saturating_sub(waiting.cost);
@@ -236,12 +241,12 @@ impl<T> FairQueue<T> {
         }
     }
 
-    fn take(&mut self, place: Place) -> Option<Waiting<T>> {
+    fn take(&mut self, place: Place, is_served: bool) -> Option<Waiting<T>> {
         let waiting = self.waiting.remove(&place)?;
         self.waiting_cost -= waiting.cost;
         if let Entry::Occupied(mut writer) = self.writers.entry(waiting.connection) {
-            writer.get_mut().waiting -= 1;
-            if writer.get().waiting == 0 {
+            writer.get_mut().backlog.leave(is_served);
+            if writer.get().backlog.is_empty() {
                 writer.remove();
             }
         }

@@ -3,6 +3,7 @@
 //! They change when a member does something, and never what an entry does to the state.
 
 pub mod background;
+pub mod backlog;
 pub mod constants;
 pub mod fair_queue;
 pub mod rate;

@@ -94,10 +94,7 @@ impl Links {
             config.maintenance.lease_checkpoint_interval,
             now,
         );
-        let watch_limits = ferrite_watch::Limits {
-            total_bytes: config.budget().bytes(Share::WatchQueues),
-            ..ferrite_watch::Limits::default()
-        };
+        let watch_limits = ferrite_watch::Limits::within(config.budget().bytes(Share::WatchQueues));
         Links {
             raft: Queue::new(RAFT_QUEUE_MAX),
             wal: Queue::new(usize::MAX),

@@ -50,6 +50,7 @@ use crate::grpc::services::{HealthStatus, LocalMember};
 use crate::grpc::{deadline, recording, status, unary};
 use crate::net::authority_rewrite::malformed_path;
 use crate::net::memory::{CallMemory, ClientMemory, Exhausted, Reservation};
+use crate::net::write_turns::Overloaded;
 use crate::telemetry::load::ThreadLoad;
 use crate::telemetry::metrics::calls::{self, CountedRequestBody, CountedResponseBody};
 use crate::telemetry::slow_requests::{self, RemoteAddr, RequestStats};
@@ -72,6 +73,13 @@ pub(crate) const STREAMING_METHODS: &[&str] = &[
 const CLIENT_STREAMING_METHODS: &[&str] = &[
     "/etcdserverpb.Watch/Watch",
     "/etcdserverpb.Lease/LeaseKeepAlive",
+];
+
+/// Calls that can change keys.
+const WRITE_METHODS: &[&str] = &[
+    "/etcdserverpb.KV/Txn",
+    "/etcdserverpb.KV/Put",
+    "/etcdserverpb.KV/DeleteRange",
 ];
 
 /// The services that this server implements.
@@ -335,21 +343,30 @@ impl Services {
         })
     }
 
-    /// Receives the message of a call that has only one. Returns its reservation.
+    /// Receives the message of a call that has only one, and waits for the turn of a write. Returns its reservation.
     async fn receive(
         &self,
         path: &str,
         request: &mut CallRequest,
-    ) -> Result<Option<Reservation>, Exhausted> {
+    ) -> Result<Option<Reservation>, Overloaded> {
         if CLIENT_STREAMING_METHODS.contains(&path) || !request.body().inner().is_of_known_method()
         {
             return Ok(None);
         }
         let memory = request.extensions().get::<Arc<CallMemory>>().cloned();
         let is_compressed = request.headers().contains_key(&GRPC_ENCODING);
-        (request.body_mut())
+        let reservation = (request.body_mut())
             .receive(self.receive_max, is_compressed, memory.as_ref())
             .await
+            .map_err(|Exhausted| Overloaded)?;
+        if let Some(memory) = memory.filter(|_| WRITE_METHODS.contains(&path)) {
+            let deadline = request.extensions().get().map(|it: &Deadline| it.0);
+            let turn = memory
+                .write_turns()
+                .wait(request.body().received_bytes(), deadline);
+            turn.await?;
+        }
+        Ok(reservation)
     }
 
     async fn call(&self, path: &str, request: &mut CallRequest, traced: bool) -> Response<Body> {

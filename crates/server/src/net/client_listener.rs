@@ -386,7 +386,7 @@ async fn serve_connection<H: RequestHandler>(
     let connection_memory = server.memory.connection(&activity, Arc::clone(&remote.0));
     let afterwards = UpgradeTask::default();
     let load = Arc::clone(&server.load);
-    let later = afterwards.clone();
+    let (later, account) = (afterwards.clone(), Arc::clone(&connection_memory));
     let service = service_fn(move |mut request: Request<Incoming>| -> ServeFuture {
         let call = activity.begin(Instant::now());
         let counted = CountGuard::new(&server.load, |load| &load.calls);
@@ -456,6 +456,7 @@ async fn serve_connection<H: RequestHandler>(
                 slot,
                 stopped,
                 |mut connection, cx| {
+                    account.write_turns.begin_turn();
                     calls.poll_with(cx, |cx| {
                         let polled = connection.as_mut().poll(cx);
                         writes.send(cx);

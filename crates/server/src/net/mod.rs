@@ -12,3 +12,4 @@ pub mod listeners;
 pub mod memory;
 pub mod small_frames;
 pub mod tls;
+pub mod write_turns;

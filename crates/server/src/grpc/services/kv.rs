@@ -49,7 +49,11 @@ impl KvService {
             .node
             .linearizable()
             .await
-            .map_err(|error| status::status(&error))
+            .map_err(|error| status::status(&error))?;
+        match caller.deadline().is_some_and(|it| it <= Instant::now()) {
+            true => Err(status::deadline_exceeded()),
+            false => Ok(()),
+        }
     }
 
     /// Waits until this member may serve a range, and checks permission to read it.

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, eventually, pb};
 use tokio::task::JoinSet;
-use tonic::Status;
+use tonic::{Code, Status};
 
-use crate::api::errors::wire;
+use crate::api::errors::wire::Connection;
 use crate::{beside_others, http_get, put};
 
 const MIB: usize = 1 << 20;
@@ -79,25 +79,91 @@ async fn a_write_overtakes_a_flood_on_a_follower_and_none_is_refused() {
     assert!(sample(&cluster, follower, "ferrite_pacing_waits_total").await >= 32.0);
 }
 
+/// Puts with a deadline that only the member knows, so that its status arrives.
+async fn put_within(connection: Connection, timeout: Option<&str>) -> (Code, String) {
+    let request = pb::PutRequest {
+        key: "timed".into(),
+        ..Default::default()
+    };
+    let (code, text) = connection
+        .call(
+            "/etcdserverpb.KV/Put",
+            "application/grpc",
+            timeout,
+            &request,
+        )
+        .await
+        .status;
+    (code.cast_signed().into(), text)
+}
+
 #[tokio::test]
 async fn a_write_whose_deadline_has_passed_is_not_proposed() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;
-    let request = pb::PutRequest {
-        key: "late".into(),
-        ..Default::default()
-    };
-    let answer = wire::call(
-        cluster.member(0).endpoint(),
-        "/etcdserverpb.KV/Put",
-        "application/grpc",
-        Some("1n"),
-        &request,
-    )
-    .await;
-    assert_ne!(answer.status.0, 0);
+    let connection = Connection::open(cluster.member(0).endpoint()).await;
+    for _ in 0..20 {
+        assert_ne!(put_within(connection.clone(), Some("1n")).await.0, Code::Ok);
+    }
     put(&cluster.client(0), "after", "v").await;
-    assert_eq!(crate::get(&cluster.client(0), "late").await, None);
+    assert_eq!(crate::get(&cluster.client(0), "timed").await, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn twice_the_capacity_is_refused_on_arrival_and_the_rest_is_answered() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder()
+        .election_ms(5_000)
+        .variable("GOFAIL_FAILPOINTS", "beforeApplyOneEntryNormal=sleep(40)");
+    let cluster = builder.start().await;
+    let (client, mut puts) = (patient(&cluster, 0), JoinSet::new());
+    let (mut answered, mut refused) = (0, Vec::new());
+    let (mut started, mut room) = (0_usize, 1);
+    loop {
+        for number in started..room {
+            let put = flood(&client, 1, MIB / 2).join_all();
+            puts.spawn(async move { (number, put.await.remove(0)) });
+        }
+        started = room;
+        match puts.join_next().await.map(|it| it.expect("no panic")) {
+            Some((_, Ok(_))) => {
+                answered += 1;
+                // Two new puts for each answer are twice the capacity, on any machine.
+                room += if refused.is_empty() { 2 } else { 0 };
+            }
+            Some((number, Err(status))) => {
+                assert_eq!(status.message(), "etcdserver: too many requests");
+                refused.push(number.saturating_sub(answered));
+            }
+            None => break,
+        }
+    }
+    // Raft holds 32 of these puts, so the first refusal did not wait for its turn.
+    assert!(refused[0] > 48, "{} puts were before it", refused[0]);
+    let last = flood(&client, 1, 1).join_all().await.remove(0);
+    assert_eq!(
+        last.expect("the overload is over") as usize,
+        answered + 2,
+        "only the answered puts have taken effect"
+    );
+}
+
+#[tokio::test]
+async fn a_write_that_would_wait_too_long_is_refused() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().start().await;
+    let connection = Connection::open(cluster.member(0).endpoint()).await;
+    eventually("a write is refused", WAIT_TIMEOUT, async || {
+        let puts: JoinSet<_> = (0..1_000)
+            .map(|_| put_within(connection.clone(), None))
+            .collect();
+        let hasty = tokio::spawn(put_within(connection.clone(), Some("2m")));
+        for (code, text) in puts.join_all().await {
+            assert_eq!(code, Code::Ok, "a write without a deadline waits: {text}");
+        }
+        (hasty.await.expect("no panic").1 == "etcdserver: too many requests").then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -44,45 +44,79 @@ pub(crate) async fn call(
     timeout: Option<&str>,
     message: &impl Message,
 ) -> Answer {
-    let address = endpoint.strip_prefix("http://").expect("clear text");
-    let stream = TcpStream::connect(address).await.expect("a connection");
-    let (mut sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
+    Connection::open(endpoint)
         .await
-        .expect("HTTP/2");
-    let connection = tokio::spawn(connection);
-    let mut frame = vec![0];
-    let size = u32::try_from(message.encoded_len()).expect("a small message");
-    frame.extend(size.to_be_bytes());
-    frame.extend(message.encode_to_vec());
-    let mut request = http::Request::post(format!("{endpoint}{path}"))
-        .header("content-type", kind)
-        .header("te", "trailers");
-    if let Some(timeout) = timeout {
-        request = request.header("grpc-timeout", timeout);
+        .call(path, kind, timeout, message)
+        .await
+}
+
+/// Clones share the connection, which ends with the last one.
+#[derive(Clone)]
+pub(crate) struct Connection(String, http2::SendRequest<Full<Bytes>>);
+
+impl Connection {
+    pub(crate) async fn open(endpoint: &str) -> Connection {
+        let address = endpoint.strip_prefix("http://").expect("clear text");
+        let stream = TcpStream::connect(address).await.expect("a connection");
+        let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
+            .await
+            .expect("HTTP/2");
+        tokio::spawn(connection);
+        Connection(endpoint.to_owned(), sender)
     }
-    let request = request.body(Full::new(Bytes::from(frame)));
-    let request = request.expect("a request");
-    let (parts, body) = match sender.send_request(request).await {
-        Ok(answer) => answer.into_parts(),
-        Err(error) => return Answer::reset(&error),
-    };
-    let body = match body.collect().await {
-        Ok(body) => body,
-        Err(error) => return Answer::reset(&error),
-    };
-    let trailers = body.trailers().unwrap_or(&parts.headers).clone();
-    connection.abort();
-    let text = |headers: &http::HeaderMap, name: &str| {
-        let value = headers.get(name).map(|value| value.to_str().expect("text"));
-        decoded(value.unwrap_or_default())
-    };
-    Answer {
-        kind: text(&parts.headers, "content-type"),
-        status: (
-            text(&trailers, "grpc-status").parse().expect("a number"),
-            text(&trailers, "grpc-message"),
-        ),
-        messages: body.to_bytes(),
+
+    /// Sends one message, and leaves the response unread.
+    pub(crate) async fn send(
+        self,
+        path: &str,
+        kind: &str,
+        timeout: Option<&str>,
+        message: &impl Message,
+    ) -> hyper::Result<http::Response<hyper::body::Incoming>> {
+        let Connection(endpoint, mut sender) = self;
+        let mut frame = vec![0];
+        let size = u32::try_from(message.encoded_len()).expect("a small message");
+        frame.extend(size.to_be_bytes());
+        frame.extend(message.encode_to_vec());
+        let mut request = http::Request::post(format!("{endpoint}{path}"))
+            .header("content-type", kind)
+            .header("te", "trailers");
+        if let Some(timeout) = timeout {
+            request = request.header("grpc-timeout", timeout);
+        }
+        let request = request.body(Full::new(Bytes::from(frame)));
+        let request = request.expect("a request");
+        sender.send_request(request).await
+    }
+
+    pub(crate) async fn call(
+        self,
+        path: &str,
+        kind: &str,
+        timeout: Option<&str>,
+        message: &impl Message,
+    ) -> Answer {
+        let (parts, body) = match self.send(path, kind, timeout, message).await {
+            Ok(answer) => answer.into_parts(),
+            Err(error) => return Answer::reset(&error),
+        };
+        let body = match body.collect().await {
+            Ok(body) => body,
+            Err(error) => return Answer::reset(&error),
+        };
+        let trailers = body.trailers().unwrap_or(&parts.headers).clone();
+        let text = |headers: &http::HeaderMap, name: &str| {
+            let value = headers.get(name).map(|value| value.to_str().expect("text"));
+            decoded(value.unwrap_or_default())
+        };
+        Answer {
+            kind: text(&parts.headers, "content-type"),
+            status: (
+                text(&trailers, "grpc-status").parse().expect("a number"),
+                text(&trailers, "grpc-message"),
+            ),
+            messages: body.to_bytes(),
+        }
     }
 }
 
