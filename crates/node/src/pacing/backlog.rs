@@ -7,10 +7,14 @@ use std::time::{Duration, Instant};
 
 use super::constants::{EXCESS_PERIOD, EXCESS_PERIODS, WRITE_RATE_MIN_BYTES, WRITE_TURN_BYTES};
 
-/// The cost of the writes that a connection may begin after a turn that took this CPU time, if `others` of its thread wait too.
-pub fn turn_share(last_turn: Duration, others: u64) -> u64 {
-    let by_time = (last_turn.as_secs_f64() * WRITE_RATE_MIN_BYTES as f64) as u64;
-    by_time.max(WRITE_TURN_BYTES).div_ceil(others + 1)
+/// The cost of the writes that a connection may begin, if `others` of its thread wait too. The last turn took `cpu_time`, and read
+/// `bulk_bytes` for large responses. Writers get as much as those readers.
+pub fn turn_share(cpu_time: Duration, bulk_bytes: u64, others: u64) -> u64 {
+    let by_time = (cpu_time.as_secs_f64() * WRITE_RATE_MIN_BYTES as f64) as u64;
+    by_time
+        .max(bulk_bytes)
+        .max(WRITE_TURN_BYTES)
+        .div_ceil(others + 1)
 }
 
 /// Whether a write that has waited this long for a turn has enough of its time left to be committed.
@@ -52,7 +56,7 @@ impl Backlog {
         self.waiting == 0
     }
 
-    /// Counts a new call, unless it is refused. Once an overload has made the queue as long as a quarter of the time that calls have,
+    /// Counts a new call, unless it is refused. Once an overload has made the queue as long as half of the time that calls have,
     /// they are refused until it is short.
     pub fn try_enter(&mut self, now: Instant, deadline: Option<Instant>) -> bool {
         self.count_arrival(now);
@@ -60,7 +64,7 @@ impl Backlog {
         if let Some(deadline) = deadline.filter(|_| excess.periods >= EXCESS_PERIODS) {
             let wait = excess.time.saturating_mul(self.waiting) / excess.served;
             excess.longest_wait = excess.longest_wait.max(wait);
-            let patience = (deadline - now) / 4;
+            let patience = (deadline - now) / 2;
             if excess.longest_wait > patience && wait > patience.min(EXCESS_PERIOD) {
                 self.period.iter_mut().for_each(|it| it.has_refused = true);
                 return false;
@@ -140,7 +144,7 @@ mod tests {
 
     #[test]
     fn an_overload_is_served_at_the_full_rate_from_a_short_queue() {
-        for (timeout_ms, wait_ms) in [(200, 50), (30_000, 250)] {
+        for (timeout_ms, wait_ms) in [(200, 100), (30_000, 250)] {
             let (refused, waiting) = run(Some(timeout_ms), |_| (2, 1));
             assert!(waiting.abs_diff(wait_ms) < 5, "{waiting}");
             assert_eq!(refused + waiting as usize, 60_000);
@@ -182,7 +186,7 @@ mod tests {
             (0, 0)
         );
         assert_eq!(
-            run(Some(30_000), |ms| (if ms < 5_000 { 2 } else { 0 }, 1)),
+            run(Some(11_000), |ms| (if ms < 5_000 { 2 } else { 0 }, 1)),
             (0, 0)
         );
         assert_eq!(run(None, |_| (2, 1)).0, 0);
@@ -191,9 +195,13 @@ mod tests {
     #[test]
     fn long_turns_leave_the_writers_a_minimum_rate() {
         assert_eq!(
-            turn_share(Duration::from_millis(1), 3),
+            turn_share(Duration::from_millis(1), 0, 3),
             WRITE_TURN_BYTES / 4
         );
-        assert_eq!(turn_share(Duration::from_secs(1), 0), WRITE_RATE_MIN_BYTES);
+        assert_eq!(
+            turn_share(Duration::from_secs(1), 0, 0),
+            WRITE_RATE_MIN_BYTES
+        );
+        assert_eq!(turn_share(Duration::from_millis(1), 6 << 20, 1), 3 << 20);
     }
 }

@@ -13,6 +13,9 @@ use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::MutexGuard;
 
+use crate::net::bulk_turns::granted_pieces;
+use crate::net::memory::LARGE_BYTES;
+
 thread_local! {
     /// The connections of this thread that have writes in their queues. A connection never changes its thread.
     static QUEUES: Cell<u64> = const { Cell::new(0) };
@@ -69,7 +72,7 @@ impl WriteTurns {
     /// Notes that the other tasks of the thread have had their turn. Writes that wait notice that by themselves.
     pub fn begin_turn(&self) {
         if let Ok(mut left) = self.left.try_lock() {
-            *left = turn_share(Duration::ZERO, QUEUES.get());
+            *left = turn_share(Duration::ZERO, 0, QUEUES.get());
         }
     }
 
@@ -94,10 +97,11 @@ impl WriteTurns {
         let mut waiting = Waiting::enter(&self.backlog, arrived, deadline).ok_or(Overloaded)?;
         let mut left = self.left.lock().await;
         if *left == 0 {
-            let began = thread_time();
+            let (began, pieces) = (thread_time(), granted_pieces());
             next_turn().await;
             *left = turn_share(
                 thread_time().saturating_sub(began),
+                (granted_pieces() - pieces) * LARGE_BYTES as u64,
                 QUEUES.get().saturating_sub(1),
             );
         }

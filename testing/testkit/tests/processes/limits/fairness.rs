@@ -114,7 +114,7 @@ async fn twice_the_capacity_is_refused_on_arrival_and_the_rest_is_answered() {
     let _turn = beside_others().await;
     let builder = Cluster::builder()
         .election_ms(5_000)
-        .variable("GOFAIL_FAILPOINTS", "beforeApplyOneEntryNormal=sleep(40)");
+        .variable("GOFAIL_FAILPOINTS", "beforeApplyOneEntryNormal=sleep(50)");
     let cluster = builder.start().await;
     let (client, mut puts) = (patient(&cluster, 0), JoinSet::new());
     let (mut answered, mut refused) = (0, Vec::new());
