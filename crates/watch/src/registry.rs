@@ -23,6 +23,8 @@ use crate::slab::Slab;
 const CATCH_UP_WATCHERS: usize = 512;
 /// Most queued deliveries taken at once.
 const TAKE_MAX: usize = 64;
+/// Most responses queued for a stream with many watchers.
+const SHORT_QUEUE: usize = 4096;
 
 /// Identifies a watch stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +42,11 @@ pub struct Limits {
 }
 
 impl Limits {
+    /// Creating or cancelling a watcher searches the queue, so a stream with many watchers gets a short one.
+    fn responses_of(self, stream: &Stream) -> usize {
+        (self.responses / stream.watchers.len().max(1)).max(self.responses.min(SHORT_QUEUE))
+    }
+
     /// The limits for queues that may take this many bytes together. One stream may take a quarter. Reading history costs several
     /// times as much as sending from the queue, so a stream that overflowed in each burst would add to an overload.
     pub fn within(total_bytes: usize) -> Self {
@@ -618,7 +625,7 @@ impl Registry {
             false => batch.event_memory(),
         };
         let fits = stream.queue.is_empty()
-            || (stream.queue.len() < self.limits.responses
+            || (stream.queue.len() < self.limits.responses_of(stream)
                 && (bytes == 0 || stream.queued_bytes + bytes <= self.limits.bytes));
         if !fits && injected_bug!("full-queue-drops") {
             return;
@@ -749,7 +756,7 @@ impl Registry {
             return;
         };
         // Send no notification to a client that does not read its events.
-        if stream.queue.len() >= self.limits.responses {
+        if stream.queue.len() >= self.limits.responses_of(stream) {
             return;
         }
         if let Some(watcher) = watcher.and_then(|number| self.watchers.get_mut(number)) {

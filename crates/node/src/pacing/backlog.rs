@@ -42,12 +42,23 @@ struct Period {
 /// The last periods, as far as more calls arrived in each than were served.
 #[derive(Debug, Default)]
 struct Excess {
-    periods: u32,
-    /// Their length and the calls that they served. Older ones count less.
-    time: Duration,
-    served: u32,
+    /// The time for one call in each, the newest last.
+    paces: Vec<Duration>,
+    /// Their median, if they are enough for an overload. A standstill does not change it.
+    pace: Option<Duration>,
     /// The longest wait that a new call had to expect in the overload.
     longest_wait: Duration,
+}
+
+impl Excess {
+    fn add_period(&mut self, pace: Duration) {
+        self.paces.push(pace);
+        if let Ok(mut sorted) = <[_; EXCESS_PERIODS]>::try_from(&self.paces[..]) {
+            sorted.sort_unstable();
+            self.pace = Some(sorted[(EXCESS_PERIODS - 1) / 2]);
+            self.paces.remove(0);
+        }
+    }
 }
 
 impl Backlog {
@@ -61,8 +72,8 @@ impl Backlog {
     pub fn try_enter(&mut self, now: Instant, deadline: Option<Instant>) -> bool {
         self.count_arrival(now);
         let excess = &mut self.excess;
-        if let Some(deadline) = deadline.filter(|_| excess.periods >= EXCESS_PERIODS) {
-            let wait = excess.time.saturating_mul(self.waiting) / excess.served;
+        if let Some((deadline, pace)) = deadline.zip(excess.pace) {
+            let wait = pace.saturating_mul(self.waiting);
             excess.longest_wait = excess.longest_wait.max(wait);
             let patience = (deadline - now) / 2;
             if excess.longest_wait > patience && wait > patience.min(EXCESS_PERIOD) {
@@ -93,15 +104,11 @@ impl Backlog {
             has_refused,
         }) = self.period.take_if(is_over)
         {
-            let last = std::mem::take(&mut self.excess);
             // The responses that are on their way make the arrivals of any client vary.
             if arrived > served + served / 16 + 1 || has_refused {
-                self.excess = Excess {
-                    periods: last.periods.saturating_add(1),
-                    time: last.time / 2 + (now - began),
-                    served: served.saturating_add(last.served / 2),
-                    ..last
-                };
+                self.excess.add_period((now - began) / served);
+            } else {
+                self.excess = Excess::default();
             }
         }
         let period = self.period.get_or_insert(Period {
@@ -158,6 +165,35 @@ mod tests {
             (overload(ms) + if ms == 25_000 { 5_000 } else { 0 }, 1)
         });
         assert_eq!(with_burst, run(Some(10_000), |ms| (overload(ms), 1)));
+    }
+
+    #[test]
+    fn refusals_end_with_the_excess() {
+        let refused_until = |end| {
+            run(Some(10_000), |ms| {
+                (
+                    if ms < 20_000 {
+                        6
+                    } else {
+                        2 * u32::from(ms < end)
+                    },
+                    3,
+                )
+            })
+            .0
+        };
+        assert_eq!(refused_until(60_000), refused_until(20_100));
+    }
+
+    #[test]
+    fn a_standstill_in_a_burst_does_not_lengthen_the_expected_wait() {
+        let rates = |ms| {
+            (
+                if ms < 6_000 { 4 } else { 1 },
+                if (3_000..5_000).contains(&ms) { 0 } else { 3 },
+            )
+        };
+        assert_eq!(run(Some(10_000), rates), (0, 0));
     }
 
     #[test]

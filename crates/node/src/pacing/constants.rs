@@ -35,7 +35,7 @@ pub const WRITE_RATE_MIN_BYTES: u64 = 8 << 20;
 /// overload, the queue keeps what it serves in this time.
 pub const EXCESS_PERIOD: Duration = Duration::from_millis(250);
 /// Such periods in a row with an excess that make an overload. The backlog of a pause or an election arrives in fewer.
-pub const EXCESS_PERIODS: u32 = 8;
+pub const EXCESS_PERIODS: usize = 8;
 
 /// An operator's rate lets this much of itself pass at once, so that a client below the rate never waits.
 pub const RATE_BURST: Duration = Duration::from_secs(1);

@@ -157,11 +157,24 @@ async fn a_write_that_would_wait_too_long_is_refused() {
         let puts: JoinSet<_> = (0..1_000)
             .map(|_| put_within(connection.clone(), None))
             .collect();
-        let hasty = tokio::spawn(put_within(connection.clone(), Some("2m")));
+        // However long the wait is, it ends in the last quarter of one of these timeouts.
+        let hasty: JoinSet<_> = (0..80)
+            .map(|step| {
+                let (connection, timeout) = (
+                    connection.clone(),
+                    format!("{:.0}u", 500.0 * 1.1_f64.powi(step)),
+                );
+                async move { put_within(connection, Some(&timeout)).await.1 }
+            })
+            .collect();
         for (code, text) in puts.join_all().await {
             assert_eq!(code, Code::Ok, "a write without a deadline waits: {text}");
         }
-        (hasty.await.expect("no panic").1 == "etcdserver: too many requests").then_some(())
+        hasty
+            .join_all()
+            .await
+            .into_iter()
+            .find(|it| it == "etcdserver: too many requests")
     })
     .await;
 }
