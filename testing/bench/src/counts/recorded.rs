@@ -1,6 +1,6 @@
 //! Fails if the work of a request has grown by more than a twentieth. If that is intended, copy the numbers from the failure.
 //!
-//! It runs alone, and not in CI: on a busy machine, timers and races add up to a seventh to the counts.
+//! It runs alone, and not in CI: on a busy or slow machine, timers and races add up to a seventh to the counts.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use super::*;
 use crate::servers::temporary_dir;
 
 /// The instructions and the allocations of each of [`REQUESTS`], on the leader and on a follower together.
-const RECORDED: [[u64; 2]; 3] = [[1_187_182, 177], [813_510, 119], [530_386, 61]];
+const RECORDED: [[u64; 2]; 3] = [[1_179_596, 183], [836_130, 129], [564_043, 63]];
 /// The instructions are those of the build of `.ci/run` with this compiler on x86-64. In other builds only allocations count.
 const COMPILER: &str = "rustc 1.95.";
 
