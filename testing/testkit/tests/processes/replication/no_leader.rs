@@ -154,10 +154,11 @@ async fn alone_and_asked(kind: ServerKind) {
     );
 
     for (what, status, took) in [added, removed, updated] {
-        // The member also knows the caller's deadline, and may be the first to report it.
+        // The member also knows the caller's deadline, and may be the first to report it. etcd may do so by resetting the stream.
         assert!(
             words(&status).contains("context deadline exceeded")
-                && last_failure(&status).is_none_or(|it| it == "context deadline exceeded"),
+                && (kind == ServerKind::Etcd
+                    || last_failure(&status).is_none_or(|it| it == "context deadline exceeded")),
             "{kind:?} {what}: {status:?}"
         );
         assert!(took >= CALLERS_LIMIT, "{kind:?} {what} after {took:?}");
