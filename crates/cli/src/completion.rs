@@ -5,7 +5,7 @@
 //! and a description. The last line is a colon and a number with [`Directive`] flags.
 
 use crate::console;
-use crate::flags::{Flag, ParsedFlags};
+use crate::flags::{Flag, Kind, ParsedFlags};
 
 /// Name of the command that answers with descriptions.
 const REQUEST: &str = "__complete";
@@ -59,6 +59,23 @@ impl Candidate {
 
 /// The words that can follow, and what the shell does with them.
 pub type Answer = (Vec<Candidate>, Directive);
+
+/// Offers nothing.
+pub const NOTHING: Answer = (Vec::new(), Directive::NoFiles);
+/// Lets the shell offer the names of files.
+pub const FILES: Answer = (Vec::new(), Directive::Files);
+/// The shells that have a script.
+pub const SHELLS: &[&str] = &["bash", "zsh", "fish", "powershell"];
+
+/// Offers the values of `--write-out` or of a boolean flag; `None` for any other flag.
+pub fn common_values(flag: &Flag, typed: &str) -> Option<Answer> {
+    let words: &[&str] = match (flag.name, flag.kind) {
+        ("write-out", _) => &["fields", "json", "protobuf", "simple", "table"],
+        (_, Kind::Bool) => &["true", "false"],
+        _ => return None,
+    };
+    Some(fixed(words, typed))
+}
 
 /// Offers the words that begin with `typed`.
 pub fn fixed(words: &[&str], typed: &str) -> Answer {
@@ -291,7 +308,7 @@ mod tests {
 
     #[test]
     fn every_shell_has_a_completion_script() {
-        for shell in ["bash", "zsh", "fish", "powershell"] {
+        for shell in SHELLS {
             let script = script("my-tool", shell.as_bytes()).unwrap_or_default();
             assert!(
                 script.contains("my-tool") && script.contains("__complete"),

@@ -2,6 +2,7 @@
 //! only after `=`. The error messages are those of etcd's parser.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::arguments::{Argument, Arguments, Syntax};
@@ -54,6 +55,24 @@ pub const fn flag(
         kind,
         default,
         help,
+    }
+}
+
+/// Defines a boolean flag that is off by default.
+pub const fn switch(name: &'static str, help: &'static str) -> Flag {
+    flag(name, Kind::Bool, "false", help)
+}
+
+/// Defines a text flag that is empty by default.
+pub const fn text(name: &'static str, help: &'static str) -> Flag {
+    flag(name, Kind::Text, "", help)
+}
+
+impl Flag {
+    /// Adds a one-letter name.
+    pub const fn short(mut self, letter: char) -> Self {
+        self.short = Some(letter);
+        self
     }
 }
 
@@ -336,6 +355,12 @@ impl ParsedFlags {
         }
     }
 
+    /// The value of a text flag as a path; `None` if it is empty.
+    pub fn path(&self, name: &str) -> Option<PathBuf> {
+        let text = self.text(name);
+        (!text.is_empty()).then(|| text.into())
+    }
+
     /// The value of a duration flag.
     pub fn duration(&self, name: &str) -> Duration {
         match self.get(name) {
@@ -393,34 +418,10 @@ mod tests {
     use super::*;
 
     static FLAGS: [Flag; 4] = [
-        Flag {
-            name: "write-out",
-            short: Some('w'),
-            kind: Kind::Text,
-            default: "simple",
-            help: "",
-        },
-        Flag {
-            name: "hex",
-            short: None,
-            kind: Kind::Bool,
-            default: "false",
-            help: "",
-        },
-        Flag {
-            name: "interactive",
-            short: Some('i'),
-            kind: Kind::Bool,
-            default: "false",
-            help: "",
-        },
-        Flag {
-            name: "endpoints",
-            short: None,
-            kind: Kind::List,
-            default: "127.0.0.1:2379",
-            help: "",
-        },
+        flag("write-out", Kind::Text, "simple", "").short('w'),
+        switch("hex", ""),
+        switch("interactive", "").short('i'),
+        flag("endpoints", Kind::List, "127.0.0.1:2379", ""),
     ];
 
     fn parse(words: &[&str]) -> Result<(ParsedFlags, Vec<String>), ParseError> {

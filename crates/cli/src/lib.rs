@@ -4,13 +4,16 @@
 //! like in etcd, and the output has the format that scripts expect.
 
 pub mod arguments;
+#[cfg(feature = "test-controls")]
+pub mod check;
+pub mod command;
 pub mod completion;
 pub mod console;
 pub mod environment;
-pub mod examples;
 pub mod flags;
 pub mod key_text;
 pub mod outages;
+pub mod program;
 pub mod progress;
 pub mod removed_flags;
 mod similar;

@@ -1,351 +1,75 @@
-//! The tree of commands: one table for parsing, abbreviations, suggestions and help.
+//! The tree of commands: one table for parsing, abbreviations, suggestions, help, examples, completion and dispatch.
 
-use ferrite_cli::flags::{Flag, Kind, flag};
+use std::pin::Pin;
 
-/// Headings that group the commands in the help.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Group {
-    /// Commands on keys and values.
-    KeyValue,
-    /// Commands on members, endpoints and storage.
-    Maintenance,
-    /// Locks and elections.
-    Concurrency,
-    /// Users and roles.
-    Authentication,
-    /// All other commands.
-    Utility,
+use ferrite_cli::command::{Action, Command};
+use ferrite_cli::flags::Kind::{Bool, Duration, Int, List, Text, Uint};
+use ferrite_cli::flags::{Flag, flag, switch, text};
+use ferrite_cli::program::{Invocation, Program};
+
+use crate::cmd::{
+    auth, check, complete, console, context, downgrade, drill, du, elect, endpoint, init, kv,
+    lease, lock, maintenance, member, mirror, orders, playground, role, snapshot, top, txn, user,
+    watch,
+};
+use crate::exit::Failure;
+use crate::flags::{CONSISTENCY, DEL, GET, GLOBAL, PUT, WATCH};
+use crate::help::{self, AUTHENTICATION, CONCURRENCY, KEY_VALUE, MAINTENANCE, UTILITY};
+
+/// Runs a command.
+pub type Run = fn(&Invocation) -> Pin<Box<dyn Future<Output = Result<(), Failure>> + '_>>;
+
+/// Converts an `async fn` to a [`Run`].
+macro_rules! run {
+    ($function:path) => {
+        |call| Box::pin($function(call))
+    };
 }
 
-impl Group {
-    /// All groups, in the order of help.
-    pub const ALL: [Self; 5] = [
-        Self::KeyValue,
-        Self::Maintenance,
-        Self::Concurrency,
-        Self::Authentication,
-        Self::Utility,
-    ];
-
-    /// The text of the heading.
-    pub fn title(self) -> &'static str {
-        match self {
-            Self::KeyValue => "Key-value commands",
-            Self::Maintenance => "Cluster maintenance commands",
-            Self::Concurrency => "Concurrency commands",
-            Self::Authentication => "Authentication commands",
-            Self::Utility => "Utility commands",
-        }
-    }
-}
-
-/// What a command does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
-    /// A command that only has subcommands.
-    Help,
-    /// Prints help about a topic.
-    HelpTopic,
-    /// Prints the global flags.
-    Options,
-    /// Prints versions.
-    Version,
-    Put,
-    Get,
-    Del,
-    Txn,
-    Compaction,
-    MemberAdd,
-    MemberRemove,
-    MemberUpdate,
-    MemberList,
-    MemberPromote,
-    MemberLeave,
-    MemberAdmit,
-    ClusterInit,
-    ClusterResize,
-    EndpointHealth,
-    EndpointStatus,
-    EndpointHashKv,
-    MoveLeader,
-    AlarmList,
-    AlarmDisarm,
-    Defrag,
-    SnapshotSave,
-    LeaseGrant,
-    LeaseRevoke,
-    LeaseTimeToLive,
-    LeaseList,
-    LeaseKeepAlive,
-    Watch,
-    AuthEnable,
-    AuthDisable,
-    AuthStatus,
-    UserAdd,
-    UserDelete,
-    UserGet,
-    UserList,
-    UserPasswd,
-    UserGrantRole,
-    UserRevokeRole,
-    RoleAdd,
-    RoleDelete,
-    RoleGet,
-    RoleList,
-    RoleGrantPermission,
-    RoleRevokePermission,
-    DowngradeValidate,
-    DowngradeEnable,
-    DowngradeCancel,
-    Lock,
-    Elect,
-    CheckPerf,
-    CheckDatascale,
-    MakeMirror,
-    Du,
-    Top,
-    Drill,
-    Console,
-    /// Runs a cluster in this terminal.
-    Playground,
-    Completion,
-    ContextAdd,
-    ContextUse,
-    ContextList,
-    ContextShow,
-    ContextRemove,
-}
-
-/// One command.
-#[derive(Debug)]
-pub struct Command {
-    /// Its name.
-    pub name: &'static str,
-    /// The heading in the help; not used for subcommands.
-    pub group: Group,
-    /// The arguments in the usage line, after the name.
-    pub usage: &'static str,
-    /// One line of help.
-    pub help: &'static str,
-    /// More help, for the command's own page.
-    pub long_help: &'static str,
-    /// The flags of this command.
-    pub flags: &'static [Flag],
-    /// The flags of this command and all its subcommands.
-    pub inherited_flags: &'static [Flag],
-    /// Subcommands.
-    pub children: &'static [Command],
-    /// What it does.
-    pub action: Action,
-}
-
-const fn switch(name: &'static str, help: &'static str) -> Flag {
-    flag(name, Kind::Bool, "false", help)
-}
-
-const fn short(mut flag: Flag, short: char) -> Flag {
-    flag.short = Some(short);
-    flag
-}
-
-const fn leaf(
-    name: &'static str,
-    group: Group,
-    usage: &'static str,
-    help: &'static str,
-    flags: &'static [Flag],
-    action: Action,
-) -> Command {
-    Command {
-        name,
-        group,
-        usage,
-        help,
-        long_help: "",
-        flags,
-        inherited_flags: &[],
-        children: &[],
-        action,
-    }
-}
-
-const fn parent(
-    name: &'static str,
-    help: &'static str,
-    shared: &'static [Flag],
-    children: &'static [Command],
-) -> Command {
-    Command {
-        name,
-        group: Group::Maintenance,
-        usage: "<subcommand>",
-        help,
-        long_help: "",
-        flags: &[],
-        inherited_flags: shared,
-        children,
-        action: Action::Help,
-    }
-}
-
-const fn in_group(group: Group, mut command: Command) -> Command {
-    command.group = group;
-    command
-}
-
-const fn with_more(mut command: Command, more: &'static str) -> Command {
-    command.long_help = more;
-    command
-}
-
-use Group::{Authentication, Concurrency, KeyValue, Maintenance, Utility};
-use Kind::{Bool, Duration, Int, List, Text, Uint};
-
-/// The flags of every command.
-pub static GLOBAL: [Flag; 22] = [
-    flag(
-        "endpoints",
-        List,
-        "127.0.0.1:2379",
-        "addresses of the members to talk to",
-    ),
-    flag(
-        "context",
-        Text,
-        "",
-        "name of the stored connection to use (see etcdctl context); an empty name means none",
-    ),
-    switch(
-        "debug",
-        "print the settings and every step of the connections to standard error",
-    ),
-    short(
-        flag(
-            "write-out",
-            Text,
-            "simple",
-            "form of the output (fields, json, protobuf, simple, table)",
+/// The commands of version 3.
+pub static ETCDCTL: Program<Run> = Program {
+    name: "etcdctl",
+    flags: &GLOBAL,
+    commands: COMMANDS,
+    moved: &[
+        (
+            "etcdctl defrag",
+            "data-dir",
+            "etcdutl defrag --data-dir <folder>",
         ),
-        'w',
-    ),
-    switch("hex", "print keys, values and IDs in hexadecimal"),
-    flag(
-        "dial-timeout",
-        Duration,
-        "2s",
-        "how long connecting may take",
-    ),
-    flag(
-        "command-timeout",
-        Duration,
-        "5s",
-        "how long the command may take, connecting aside",
-    ),
-    flag(
-        "keepalive-time",
-        Duration,
-        "2s",
-        "silence after which a connection is probed",
-    ),
-    flag(
-        "keepalive-timeout",
-        Duration,
-        "6s",
-        "how long the answer to a probe may take",
-    ),
-    flag(
-        "max-request-bytes",
-        Int,
-        "0",
-        "largest request (0 means 2 MiB)",
-    ),
-    flag(
-        "max-recv-bytes",
-        Int,
-        "0",
-        "largest response (0 means 2 GiB)",
-    ),
-    flag("insecure-transport", Bool, "true", "do without TLS"),
-    flag(
-        "insecure-discovery",
-        Bool,
-        "true",
-        "accept addresses without TLS from DNS",
-    ),
-    switch(
-        "insecure-skip-tls-verify",
-        "do not check the server's certificate (for tests)",
-    ),
-    flag("cert", Text, "", "file with this client's TLS certificate"),
-    flag("key", Text, "", "file with the key of that certificate"),
-    flag(
-        "cacert",
-        Text,
-        "",
-        "file with the authorities that servers' certificates are checked against",
-    ),
-    flag(
-        "auth-jwt-token",
-        Text,
-        "",
-        "token to authenticate with, instead of a user and a password",
-    ),
-    flag(
-        "user",
-        Text,
-        "",
-        "user[:password] to authenticate with; without a password it is asked for",
-    ),
-    flag("password", Text, "", "the password, if --user holds none"),
-    short(
-        flag(
-            "discovery-srv",
-            Text,
-            "",
-            "domain whose SRV records name the members",
+        (
+            "etcdctl snapshot",
+            "restore",
+            "etcdutl snapshot restore <file> --data-dir <folder>",
         ),
-        'd',
-    ),
-    flag(
-        "discovery-srv-name",
-        Text,
-        "",
-        "service name to put into that query",
-    ),
-];
+        (
+            "etcdctl snapshot",
+            "status",
+            "etcdutl snapshot status <file>",
+        ),
+        ("etcdctl", "migrate", "etcdutl migrate"),
+    ],
+    suggests_subcommands: true,
+    help: help::page,
+    complete: complete::complete,
+};
 
-static CLUSTER: [Flag; 1] = [switch(
+const ASKS_PASSWORD: Flag = flag(
+    "interactive",
+    Bool,
+    "true",
+    "ask for the password; else it is read from standard input in silence",
+);
+
+static ALL_MEMBERS: [Flag; 1] = [switch(
     "cluster",
     "ask every member of the cluster, not only the endpoints given",
 )];
-static PEER_URLS: [Flag; 1] = [flag(
-    "peer-urls",
-    Text,
-    "",
-    "the member's peer URLs, with commas between",
-)];
-
-/// The flags of `watch`, on the command line and in a line of its interactive mode.
-pub static WATCH: [Flag; 5] = [
-    short(
-        switch("interactive", "read what to watch from standard input"),
-        'i',
-    ),
-    switch("prefix", "watch the keys that begin with <key>"),
-    flag("rev", Int, "0", "begin with this revision"),
-    switch("prev-kv", "also print what was there before"),
-    switch(
-        "progress-notify",
-        "have the server say from time to time how far the watch has come",
-    ),
-];
 
 static PERMISSION: [Flag; 2] = [
     switch("prefix", "the keys that begin with <key>"),
     switch("from-key", "the keys from <key> on, in byte order"),
 ];
-
-static DETAIL: [Flag; 1] = [switch("detail", "print what the user's roles permit")];
 
 const fn load_flags(prefix: &'static str) -> [Flag; 4] {
     [
@@ -368,1004 +92,926 @@ static PERF: [Flag; 5] = {
 };
 static DATASCALE: [Flag; 4] = load_flags("/etcdctl-check-datascale/");
 
-/// All commands.
-pub static COMMANDS: [Command; 32] = [
-    leaf(
-        "get",
-        KeyValue,
-        "[options] <key> [range_end]",
-        "Reads a key, or the keys of a range",
-        &[
-            flag(
-                "consistency",
-                Text,
-                "l",
-                "l for linearizable, s for serializable",
+/// Fixes the type of `run`, so that functions and closures convert to it.
+const fn command(name: &'static str, run: Run, help: &'static str) -> Command<Run> {
+    Command::new(name, run, help)
+}
+
+static COMMANDS: &[Command<Run>] = &[
+    command("get", run!(kv::get), "Reads a key, or the keys of a range")
+        .usage("[options] <key> [range_end]")
+        .heading(KEY_VALUE)
+        .flags(GET)
+        .examples(&[
+            ("The value of a key", "etcdctl get foo --print-value-only"),
+            (
+                "All keys under a prefix, without values",
+                "etcdctl get --prefix --keys-only app/",
             ),
-            flag("order", Text, "", "order of the results: ASCEND or DESCEND"),
-            flag(
-                "sort-by",
-                Text,
-                "",
-                "what to sort by: CREATE, KEY, MODIFY, VALUE or VERSION",
+            ("Everything, as JSON", "etcdctl get '' --prefix -w json"),
+            ("As it was at a revision", "etcdctl get foo --rev=42"),
+            (
+                "An object of Kubernetes",
+                "etcdctl get --kubernetes /registry/pods/default/web",
             ),
-            flag("limit", Int, "0", "at most so many results"),
-            switch("prefix", "read the keys that begin with <key>"),
-            switch("from-key", "read the keys from <key> on, in byte order"),
-            flag("rev", Int, "0", "read as of this revision"),
-            switch("keys-only", "read keys without values"),
-            switch("count-only", "only count"),
-            switch("print-value-only", "print values only (simple output)"),
-            switch("kubernetes", "print the objects of Kubernetes as YAML"),
-            switch("show-secrets", "with --kubernetes, do not mask Secrets"),
-            flag(
-                "min-create-rev",
-                Int,
-                "0",
-                "only keys created at this revision or later",
+            (
+                "How many keys there are",
+                "etcdctl get '' --prefix --count-only -w fields",
             ),
-            flag(
-                "max-create-rev",
-                Int,
-                "0",
-                "only keys created at this revision or earlier",
+        ]),
+    command("put", run!(kv::put), "Writes a key")
+        .usage("[options] <key> <value> (<value> can also be given from stdin)")
+        .heading(KEY_VALUE)
+        .long_help("Without <value> the value is read from standard input, to its end.\nA value that begins with a dash goes after two dashes: put <key> -- <value>")
+        .flags(PUT)
+        .examples(&[
+            ("Write a key", "etcdctl put foo bar"),
+            ("A value from a file", "etcdctl put config < app.yaml"),
+            ("A value that begins with a dash", "etcdctl put foo -- -1"),
+            (
+                "A key that goes with a lease",
+                "etcdctl put foo bar --lease=1234abcd",
             ),
-            flag(
-                "min-mod-rev",
-                Int,
-                "0",
-                "only keys changed at this revision or later",
-            ),
-            flag(
-                "max-mod-rev",
-                Int,
-                "0",
-                "only keys changed at this revision or earlier",
-            ),
-            switch("stream", "receive the result in pieces (RangeStream)"),
-        ],
-        Action::Get,
-    ),
-    with_more(
-        leaf(
-            "put",
-            KeyValue,
-            "[options] <key> <value> (<value> can also be given from stdin)",
-            "Writes a key",
-            &[
-                flag(
-                    "lease",
-                    Text,
-                    "0",
-                    "ID (hexadecimal) of the lease to attach the key to",
-                ),
-                switch("prev-kv", "also print what was there before"),
-                switch("ignore-value", "keep the value the key has"),
-                switch("ignore-lease", "keep the lease the key has"),
-            ],
-            Action::Put,
-        ),
-        "Without <value> the value is read from standard input, to its end.\nA value that begins with a dash goes after two dashes: put <key> -- <value>",
-    ),
-    leaf(
+        ]),
+    command(
         "del",
-        KeyValue,
-        "[options] <key> [range_end]",
+        run!(kv::del),
         "Deletes a key, or the keys of the range [key, range_end)",
-        &[
-            switch("prefix", "delete the keys that begin with <key>"),
-            switch("prev-kv", "also print what was deleted"),
-            switch("from-key", "delete the keys from <key> on, in byte order"),
-            switch(
-                "range",
-                "a range is meant: do not warn and wait when <range_end> is given",
-            ),
-        ],
-        Action::Del,
-    ),
-    with_more(
-        leaf(
-            "txn",
-            KeyValue,
-            "[options]",
-            "Runs several requests as one transaction",
-            &[short(switch("interactive", "ask for each part"), 'i')],
-            Action::Txn,
+    )
+    .usage("[options] <key> [range_end]")
+    .heading(KEY_VALUE)
+    .flags(DEL)
+    .examples(&[
+        (
+            "Delete a key, and print what it was",
+            "etcdctl del foo --prev-kv",
         ),
-        "Standard input holds three parts, each ended by an empty line: comparisons, requests to run if\nall of them hold, requests to run if not. A comparison looks like this:  mod(\"key\") > \"0\"\nIts target is one of ver, c, m, val, lease (or version, create, mod, value); its operator one of\n= != < >. A request is a put, get or del command.",
-    ),
-    leaf(
+        (
+            "Delete all keys under a prefix",
+            "etcdctl del --prefix app/",
+        ),
+        (
+            "Delete the keys from a to c, without c",
+            "etcdctl del --range a c",
+        ),
+    ]),
+    command(
+        "txn",
+        run!(txn::run),
+        "Runs several requests as one transaction",
+    )
+    .usage("[options]")
+    .heading(KEY_VALUE)
+    .long_help("Standard input holds three parts, each ended by an empty line: comparisons, requests to run if\nall of them hold, requests to run if not. A comparison looks like this:  mod(\"key\") > \"0\"\nIts target is one of ver, c, m, val, lease (or version, create, mod, value); its operator one of\n= != < >. A request is a put, get or del command.")
+    .flags(&[switch("interactive", "ask for each part").short('i')])
+    .examples(&[
+        ("Asked for line by line", "etcdctl txn -i"),
+        (
+            "Write a key only if it is not there",
+            "printf 'create(\"foo\") = \"0\"\\n\\nput foo bar\\n\\nget foo\\n\\n' | etcdctl txn",
+        ),
+    ]),
+    command(
         "compaction",
-        KeyValue,
-        "[options] <revision>",
+        run!(kv::compaction),
         "Forgets the history before a revision",
-        &[switch(
-            "physical",
-            "wait until the old revisions are gone from the database",
-        )],
-        Action::Compaction,
-    ),
-    parent(
-        "alarm",
-        "Alarms of the cluster",
-        &[],
-        &[
-            leaf(
-                "disarm",
-                Maintenance,
-                "",
-                "Clears all alarms",
-                &[],
-                Action::AlarmDisarm,
-            ),
-            leaf(
-                "list",
-                Maintenance,
-                "",
-                "Lists the alarms",
-                &[],
-                Action::AlarmList,
-            ),
-        ],
-    ),
-    leaf(
+    )
+    .usage("[options] <revision>")
+    .heading(KEY_VALUE)
+    .flags(&[switch(
+        "physical",
+        "wait until the old revisions are gone from the database",
+    )])
+    .examples(&[
+        (
+            "Forget what was before a revision",
+            "etcdctl compaction 1000",
+        ),
+        (
+            "... and wait until it is gone from the database",
+            "etcdctl compaction --physical 1000",
+        ),
+    ]),
+    Command::group("alarm", ALARM, "Alarms of the cluster").heading(MAINTENANCE),
+    command(
         "defrag",
-        Maintenance,
-        "[options]",
+        run!(maintenance::defrag),
         "Gives unused space in the members' databases back",
-        &CLUSTER,
-        Action::Defrag,
-    ),
-    parent(
+    )
+    .usage("[options]")
+    .heading(MAINTENANCE)
+    .flags(&ALL_MEMBERS)
+    .examples(&[(
+        "Give the free space of every member back",
+        "etcdctl defrag --cluster --command-timeout=60s",
+    )]),
+    Command::group(
         "endpoint",
+        ENDPOINT,
         "What the members behind the endpoints say of themselves",
-        &CLUSTER,
-        &[
-            leaf(
-                "health",
-                Maintenance,
-                "",
-                "Checks that each endpoint serves",
-                &[],
-                Action::EndpointHealth,
-            ),
-            leaf(
-                "status",
-                Maintenance,
-                "",
-                "Prints each endpoint's version, sizes and place in the cluster",
-                &[],
-                Action::EndpointStatus,
-            ),
-            leaf(
-                "hashkv",
-                Maintenance,
-                "[options]",
-                "Prints the hash of each endpoint's history",
-                &[flag(
-                    "rev",
-                    Int,
-                    "0",
-                    "hash up to this revision (0 means the latest)",
-                )],
-                Action::EndpointHashKv,
-            ),
-        ],
-    ),
-    leaf(
+    )
+    .heading(MAINTENANCE)
+    .flags(&ALL_MEMBERS),
+    command(
         "move-leader",
-        Maintenance,
-        "<transferee-member-id>",
+        run!(maintenance::move_leader),
         "Hands the leadership to another member",
-        &[],
-        Action::MoveLeader,
-    ),
-    with_more(
-        leaf(
-            "watch",
-            KeyValue,
-            "[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
-            "Watches keys",
-            &WATCH,
-            Action::Watch,
-        ),
-        "A command after -- runs for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,\nETCD_WATCH_KEY and ETCD_WATCH_VALUE set (the last three in quotes). The key and the end of the\nrange can also come from ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END.\n\nWith -i each line of standard input is a watch of its own, or \"progress\":\n  watch [options] <key or prefix> [range_end] [--] [exec-command arg1 arg2 ...]",
-    ),
-    leaf(
-        "version",
-        Utility,
-        "",
-        "Prints the version of etcdctl",
-        &[],
-        Action::Version,
-    ),
-    in_group(
-        KeyValue,
-        parent(
-            "lease",
-            "Leases",
-            &[],
-            &[
-                leaf(
-                    "grant",
-                    KeyValue,
-                    "<ttl>",
-                    "Makes a lease that lives for this many seconds",
-                    &[],
-                    Action::LeaseGrant,
-                ),
-                leaf(
-                    "revoke",
-                    KeyValue,
-                    "<leaseID>",
-                    "Ends a lease and deletes its keys",
-                    &[],
-                    Action::LeaseRevoke,
-                ),
-                leaf(
-                    "timetolive",
-                    KeyValue,
-                    "<leaseID> [options]",
-                    "Prints how long a lease will live",
-                    &[switch("keys", "print the keys attached to it too")],
-                    Action::LeaseTimeToLive,
-                ),
-                leaf(
-                    "list",
-                    KeyValue,
-                    "",
-                    "Lists the leases",
-                    &[],
-                    Action::LeaseList,
-                ),
-                leaf(
-                    "keep-alive",
-                    KeyValue,
-                    "[options] <leaseID>",
-                    "Renews a lease until it is gone",
-                    &[switch("once", "renew it once and end")],
-                    Action::LeaseKeepAlive,
-                ),
-            ],
-        ),
-    ),
-    parent(
-        "member",
-        "Members of the cluster",
-        &[],
-        &[
-            leaf(
-                "add",
-                Maintenance,
-                "<memberName> [options]",
-                "Adds a member",
-                &[
-                    flag(
-                        "peer-urls",
-                        Text,
-                        "",
-                        "the new member's peer URLs, with commas between",
-                    ),
-                    switch("learner", "add it without a vote"),
-                ],
-                Action::MemberAdd,
+    )
+    .usage("<transferee-member-id>")
+    .heading(MAINTENANCE)
+    .examples(&[(
+        "Before its machine is taken down; the endpoint is the leader's",
+        "etcdctl --endpoints etcd-00:2379 move-leader 8211f1d0f64f3269",
+    )]),
+    command("watch", run!(watch::run), "Watches keys")
+        .usage("[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]")
+        .heading(KEY_VALUE)
+        .long_help("A command after -- runs for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,\nETCD_WATCH_KEY and ETCD_WATCH_VALUE set (the last three in quotes). The key and the end of the\nrange can also come from ETCDCTL_WATCH_KEY and ETCDCTL_WATCH_RANGE_END.\n\nWith -i each line of standard input is a watch of its own, or \"progress\":\n  watch [options] <key or prefix> [range_end] [--] [exec-command arg1 arg2 ...]")
+        .flags(&WATCH)
+        .examples(&[
+            ("Print every change of a key", "etcdctl watch foo"),
+            (
+                "All keys under a prefix from a revision on, with what was there before",
+                "etcdctl watch --prefix foo --rev 7 --prev-kv",
             ),
-            leaf(
-                "remove",
-                Maintenance,
-                "<memberID>",
-                "Removes a member",
-                &[],
-                Action::MemberRemove,
+            (
+                "Run a command for each event",
+                "etcdctl watch foo -- sh -c 'echo $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_VALUE'",
             ),
-            leaf(
-                "update",
-                Maintenance,
-                "<memberID> [options]",
-                "Changes a member's peer URLs",
-                &PEER_URLS,
-                Action::MemberUpdate,
-            ),
-            leaf(
-                "list",
-                Maintenance,
-                "[options]",
-                "Lists the members",
-                &[flag(
-                    "consistency",
-                    Text,
-                    "l",
-                    "l for linearizable, s for serializable",
-                )],
-                Action::MemberList,
-            ),
-            leaf(
-                "promote",
-                Maintenance,
-                "<memberID>",
-                "Gives a learner a vote",
-                &[],
-                Action::MemberPromote,
-            ),
-            with_more(
-                leaf(
-                    "leave",
-                    Maintenance,
-                    "<memberName or ID>",
-                    "Takes a member out of a cluster with --join, if the others are a healthy quorum",
-                    &[],
-                    Action::MemberLeave,
-                ),
-                "A leader first hands over its leadership. The member keeps running, and stays outside until\n\"member admit\". The size stays, so a spare takes its place. The default time limit is 20s.",
-            ),
-            with_more(
-                leaf(
-                    "admit",
-                    Maintenance,
-                    "<memberName or ID>",
-                    "Lets a member that has left or was removed join again",
-                    &[],
-                    Action::MemberAdmit,
-                ),
-                "The member needs --join. If the cluster is full, it waits as a spare. The default time limit is 20s.",
-            ),
-        ],
-    ),
-    parent(
+        ]),
+    Command::with_action("version", "Prints the version of etcdctl", Action::Version)
+        .heading(UTILITY)
+        .examples(&[("Of this program", "etcdctl version")]),
+    Command::group("lease", LEASE, "Leases").heading(KEY_VALUE),
+    Command::group("member", MEMBER, "Members of the cluster").heading(MAINTENANCE),
+    Command::group(
         "cluster",
+        CLUSTER,
         "Forms and resizes a cluster whose members have --join",
-        &[],
-        &[
-            with_more(
-                leaf(
-                    "init",
-                    Maintenance,
-                    "",
-                    "Forms a cluster of empty members that wait for it",
-                    &[],
-                    Action::ClusterInit,
-                ),
-                "The order goes to the first endpoint that answers. It is refused if a member in reach has data, and\nharmless when repeated. With --listen-client-http-urls, the endpoint must be that URL. The default\ntime limit is 30s.",
-            ),
-            with_more(
-                leaf(
-                    "resize",
-                    Maintenance,
-                    "<voters>",
-                    "Sets how many voters are admitted",
-                    &[],
-                    Action::ClusterResize,
-                ),
-                "The size is 1 to 9, and overrides --cluster-size. It removes no voter: \"member leave\" does. The\ndefault time limit is 20s.",
-            ),
-        ],
-    ),
-    parent(
-        "snapshot",
-        "Snapshots of a member's database",
-        &[],
-        &[leaf(
-            "save",
-            Maintenance,
-            "<filename>",
-            "Saves the database of the one endpoint given to a file",
-            &[],
-            Action::SnapshotSave,
-        )],
-    ),
-    with_more(
-        leaf(
-            "make-mirror",
-            Utility,
-            "[options] <destination>",
-            "Copies keys to another cluster as they change",
-            &[
-                flag("prefix", Text, "", "copy the keys that begin with this"),
-                flag(
-                    "rev",
-                    Int,
-                    "0",
-                    "do not copy what is there, but what changes from this revision on",
-                ),
-                flag(
-                    "max-txn-ops",
-                    Uint,
-                    "128",
-                    "at most so many changes in a transaction",
-                ),
-                flag(
-                    "dest-prefix",
-                    Text,
-                    "",
-                    "what keys begin with there, in place of --prefix",
-                ),
-                switch("no-dest-prefix", "leave --prefix out there"),
-                flag(
-                    "dest-cert",
-                    Text,
-                    "",
-                    "file with the TLS certificate to show there",
-                ),
-                flag(
-                    "dest-key",
-                    Text,
-                    "",
-                    "file with the key of that certificate",
-                ),
-                flag(
-                    "dest-cacert",
-                    Text,
-                    "",
-                    "file with the authorities to check the destination against",
-                ),
-                flag(
-                    "dest-insecure-transport",
-                    Bool,
-                    "true",
-                    "do without TLS there",
-                ),
-                flag(
-                    "dest-user",
-                    Text,
-                    "",
-                    "user[:password] to authenticate with there; without a password it is asked for",
-                ),
-                flag(
-                    "dest-password",
-                    Text,
-                    "",
-                    "the password, if --dest-user holds none",
-                ),
-            ],
-            Action::MakeMirror,
+    )
+    .heading(MAINTENANCE)
+    .extension(),
+    Command::group("snapshot", SNAPSHOT, "Snapshots of a member's database").heading(MAINTENANCE),
+    command(
+        "make-mirror",
+        run!(mirror::run),
+        "Copies keys to another cluster as they change",
+    )
+    .usage("[options] <destination>")
+    .heading(UTILITY)
+    .long_help("Every 30 seconds it prints how many keys have been written. A destination that is away is\nwaited for. Leases are not copied.")
+    .flags(&[
+        text("prefix", "copy the keys that begin with this"),
+        flag(
+            "rev",
+            Int,
+            "0",
+            "do not copy what is there, but what changes from this revision on",
         ),
-        "Every 30 seconds it prints how many keys have been written. A destination that is away is\nwaited for. Leases are not copied.",
-    ),
-    with_more(
-        leaf(
-            "lock",
-            Concurrency,
-            "<lockname> [exec-command arg1 arg2 ...]",
-            "Takes a lock, and holds it while a command runs or until Ctrl-C",
-            &[flag(
-                "ttl",
-                Int,
-                "10",
-                "seconds after which the lock falls if this client is gone",
-            )],
-            Action::Lock,
+        flag(
+            "max-txn-ops",
+            Uint,
+            "128",
+            "at most so many changes in a transaction",
         ),
-        "The command finds ETCD_LOCK_KEY and ETCD_LOCK_REV set; its exit code is etcdctl's.",
-    ),
-    leaf(
+        text(
+            "dest-prefix",
+            "what keys begin with there, in place of --prefix",
+        ),
+        switch("no-dest-prefix", "leave --prefix out there"),
+        text("dest-cert", "file with the TLS certificate to show there"),
+        text("dest-key", "file with the key of that certificate"),
+        text(
+            "dest-cacert",
+            "file with the authorities to check the destination against",
+        ),
+        flag(
+            "dest-insecure-transport",
+            Bool,
+            "true",
+            "do without TLS there",
+        ),
+        text(
+            "dest-user",
+            "user[:password] to authenticate with there; without a password it is asked for",
+        ),
+        text("dest-password", "the password, if --dest-user holds none"),
+    ])
+    .examples(&[
+        (
+            "One prefix, to another cluster",
+            "etcdctl --endpoints source:2379 make-mirror --prefix app/ destination:2379",
+        ),
+        (
+            "To a cluster with TLS and users",
+            "etcdctl make-mirror --dest-cacert=ca.pem --dest-insecure-transport=false --dest-user=root:secret https://destination:2379",
+        ),
+    ]),
+    command(
+        "lock",
+        run!(lock::run),
+        "Takes a lock, and holds it while a command runs or until Ctrl-C",
+    )
+    .usage("<lockname> [exec-command arg1 arg2 ...]")
+    .heading(CONCURRENCY)
+    .long_help("The command finds ETCD_LOCK_KEY and ETCD_LOCK_REV set; its exit code is etcdctl's.")
+    .flags(&[flag(
+        "ttl",
+        Int,
+        "10",
+        "seconds after which the lock falls if this client is gone",
+    )])
+    .examples(&[
+        ("Hold a lock until Ctrl-C", "etcdctl lock backup"),
+        (
+            "Run a command under it",
+            "etcdctl lock backup -- sh -c 'tar czf /backup/app.tgz /srv/app'",
+        ),
+    ]),
+    command(
         "elect",
-        Concurrency,
-        "<election-name> [proposal]",
+        run!(elect::run),
         "Stands in an election, or listens (-l) to who is elected",
-        &[short(
-            switch("listen", "do not stand, only print who is elected"),
-            'l',
-        )],
-        Action::Elect,
-    ),
-    in_group(
-        Authentication,
-        parent(
-            "auth",
-            "Turns authentication on and off",
-            &[],
-            &[
-                leaf(
-                    "enable",
-                    Authentication,
-                    "",
-                    "Turns authentication on; a user root has to be there",
-                    &[],
-                    Action::AuthEnable,
-                ),
-                leaf(
-                    "disable",
-                    Authentication,
-                    "",
-                    "Turns authentication off",
-                    &[],
-                    Action::AuthDisable,
-                ),
-                leaf(
-                    "status",
-                    Authentication,
-                    "",
-                    "Says whether authentication is on",
-                    &[],
-                    Action::AuthStatus,
-                ),
-            ],
+    )
+    .usage("<election-name> [proposal]")
+    .heading(CONCURRENCY)
+    .flags(&[switch("listen", "do not stand, only print who is elected").short('l')])
+    .examples(&[
+        ("Stand in an election", "etcdctl elect scheduler host-1"),
+        (
+            "Print who is elected, again and again",
+            "etcdctl elect -l scheduler",
         ),
-    ),
-    in_group(
-        Authentication,
-        parent(
-            "user",
-            "Users",
-            &[],
-            &[
-                leaf(
-                    "add",
-                    Authentication,
-                    "<user name or user:password> [options]",
-                    "Adds a user",
-                    &[
-                        flag(
-                            "interactive",
-                            Bool,
-                            "true",
-                            "ask for the password; else it is read from standard input in silence",
-                        ),
-                        flag("new-user-password", Text, "", "the password"),
-                        switch(
-                            "no-password",
-                            "no password: the user is known by a certificate",
-                        ),
-                    ],
-                    Action::UserAdd,
-                ),
-                leaf(
-                    "delete",
-                    Authentication,
-                    "<user name>",
-                    "Deletes a user",
-                    &[],
-                    Action::UserDelete,
-                ),
-                leaf(
-                    "get",
-                    Authentication,
-                    "<user name> [options]",
-                    "Prints a user's roles",
-                    &DETAIL,
-                    Action::UserGet,
-                ),
-                leaf(
-                    "list",
-                    Authentication,
-                    "",
-                    "Lists the users",
-                    &[],
-                    Action::UserList,
-                ),
-                leaf(
-                    "passwd",
-                    Authentication,
-                    "<user name> [options]",
-                    "Changes a user's password",
-                    &[flag(
-                        "interactive",
-                        Bool,
-                        "true",
-                        "ask for the password; else it is read from standard input in silence",
-                    )],
-                    Action::UserPasswd,
-                ),
-                leaf(
-                    "grant-role",
-                    Authentication,
-                    "<user name> <role name>",
-                    "Gives a role to a user",
-                    &[],
-                    Action::UserGrantRole,
-                ),
-                leaf(
-                    "revoke-role",
-                    Authentication,
-                    "<user name> <role name>",
-                    "Takes a role from a user",
-                    &[],
-                    Action::UserRevokeRole,
-                ),
-            ],
+    ]),
+    Command::group("auth", AUTH, "Turns authentication on and off").heading(AUTHENTICATION),
+    Command::group("user", USER, "Users").heading(AUTHENTICATION),
+    Command::group("role", ROLE, "Roles").heading(AUTHENTICATION),
+    Command::group("check", CHECK, "Checks of performance").heading(UTILITY),
+    command(
+        "du",
+        run!(du::run),
+        "Lists what fills the database, by prefix, the largest first",
+    )
+    .usage("[options] [prefix]")
+    .heading(MAINTENANCE)
+    .extension()
+    .long_help("LIVE is the size of the current values with their keys. HISTORY is that of older versions and deletions,\nwhich a compaction removes. With authentication the command needs the role root. A member of etcd does not\ntell its history, and has to send all values under the prefix.")
+    .flags(&ferrite_cli::usage::FLAGS)
+    .examples(&[
+        ("What fills the database", "etcdctl du"),
+        (
+            "Two levels below a prefix, and the ten largest keys",
+            "etcdctl du /registry/ --depth 2 --largest 10",
         ),
-    ),
-    in_group(
-        Authentication,
-        parent(
-            "role",
-            "Roles",
-            &[],
-            &[
-                leaf(
-                    "add",
-                    Authentication,
-                    "<role name>",
-                    "Adds a role",
-                    &[],
-                    Action::RoleAdd,
-                ),
-                leaf(
-                    "delete",
-                    Authentication,
-                    "<role name>",
-                    "Deletes a role",
-                    &[],
-                    Action::RoleDelete,
-                ),
-                leaf(
-                    "get",
-                    Authentication,
-                    "<role name>",
-                    "Prints what a role permits",
-                    &[],
-                    Action::RoleGet,
-                ),
-                leaf(
-                    "list",
-                    Authentication,
-                    "",
-                    "Lists the roles",
-                    &[],
-                    Action::RoleList,
-                ),
-                with_more(
-                    leaf(
-                        "grant-permission",
-                        Authentication,
-                        "[options] <role name> <permission type> <key> [endkey]",
-                        "Permits a role to use keys",
-                        &PERMISSION,
-                        Action::RoleGrantPermission,
-                    ),
-                    "The permission type is read, write or readwrite.",
-                ),
-                leaf(
-                    "revoke-permission",
-                    Authentication,
-                    "<role name> <key> [endkey]",
-                    "Takes a permission back",
-                    &PERMISSION,
-                    Action::RoleRevokePermission,
-                ),
-            ],
+    ]),
+    command(
+        "top",
+        run!(top::run),
+        "Shows the members live: who leads, rates, sizes, what is wrong, and who causes the load",
+    )
+    .usage("[options]")
+    .heading(UTILITY)
+    .extension()
+    .long_help("READ is how long a read through the quorum took just now. REQ/S, FSYNC P99 and MEMORY come from a\nmember's /metrics, where those can be had. Without a terminal every look is printed;\n-w json prints an object for each.\n\nMembers of Ferrite also tell who loads them; with authentication only to the role root. On a terminal,\nc, p, k and s show only clients, prefixes, keys or slow requests, a shows all, and w changes the window.")
+    .flags(&[
+        flag(
+            "cluster",
+            Bool,
+            "true",
+            "ask every member of the cluster; false asks the endpoints given",
         ),
-    ),
-    in_group(
-        Utility,
-        parent(
-            "check",
-            "Checks of performance",
-            &[],
-            &[
-                leaf(
-                    "perf",
-                    Utility,
-                    "[options]",
-                    "Writes at a given pace and judges throughput and delays",
-                    &PERF,
-                    Action::CheckPerf,
-                ),
-                leaf(
-                    "datascale",
-                    Utility,
-                    "[options]",
-                    "Measures the memory that a member takes for many keys",
-                    &DATASCALE,
-                    Action::CheckDatascale,
-                ),
-            ],
+        flag("interval", Duration, "2s", "how often to look"),
+        switch(
+            "once",
+            "print one look and end; rates are those of one interval",
         ),
-    ),
-    with_more(
-        leaf(
-            "du",
-            Maintenance,
-            "[options] [prefix]",
-            "Lists what fills the database, by prefix, the largest first",
-            &ferrite_cli::usage::FLAGS,
-            Action::Du,
+        flag(
+            "rows",
+            Uint,
+            "5",
+            "lines for each of clients, prefixes, keys and slow requests; 0 leaves them out",
         ),
-        "LIVE is the size of the current values with their keys. HISTORY is that of older versions and deletions,\nwhich a compaction removes. With authentication the command needs the role root. A member of etcd does not\ntell its history, and has to send all values under the prefix.",
-    ),
-    with_more(
-        leaf(
-            "top",
-            Utility,
-            "[options]",
-            "Shows the members live: who leads, rates, sizes, what is wrong, and who causes the load",
-            &[
-                flag(
-                    "cluster",
-                    Bool,
-                    "true",
-                    "ask every member of the cluster; false asks the endpoints given",
-                ),
-                flag("interval", Duration, "2s", "how often to look"),
-                switch(
-                    "once",
-                    "print one look and end; rates are those of one interval",
-                ),
-                flag(
-                    "rows",
-                    Uint,
-                    "5",
-                    "lines for each of clients, prefixes, keys and slow requests; 0 leaves them out",
-                ),
-                flag(
-                    "window",
-                    Text,
-                    "minute",
-                    "the time that these lines cover: minute or hour",
-                ),
-            ],
-            Action::Top,
+        flag(
+            "window",
+            Text,
+            "minute",
+            "the time that these lines cover: minute or hour",
         ),
-        "READ is how long a read through the quorum took just now. REQ/S, FSYNC P99 and MEMORY come from a\nmember's /metrics, where those can be had. Without a terminal every look is printed;\n-w json prints an object for each.\n\nMembers of Ferrite also tell who loads them; with authentication only to the role root. On a terminal,\nc, p, k and s show only clients, prefixes, keys or slow requests, a shows all, and w changes the window.",
-    ),
-    with_more(
-        leaf(
-            "console",
-            Utility,
-            "[options]",
-            "Opens a page in the browser that shows members, keys, events, leases and users",
-            &[
-                switch("write", "let the page create, change and delete keys"),
-                flag(
-                    "listen",
-                    Text,
-                    "127.0.0.1:0",
-                    "IP address and port to serve the page at; port 0 is any free one",
-                ),
-                flag("open", Bool, "true", "open the browser, if there is one"),
-            ],
-            Action::Console,
+    ])
+    .examples(&[
+        ("Watch the cluster; q ends it", "etcdctl top"),
+        ("Look once, for a script", "etcdctl top --once -w json"),
+        (
+            "Who caused the load of the last hour",
+            "etcdctl top --once --window hour --rows 20",
         ),
-        "The page is served by this command, not by the members, until Ctrl-C. Its address has a token in it\nthat works once; when it is used, the next address is printed. Nobody else gets an answer.",
-    ),
-    with_more(
-        leaf(
-            "playground",
-            Utility,
-            "[options]",
-            "Runs a cluster of three members in this terminal, to try things out",
-            &[
-                flag(
-                    "data-dir",
-                    Text,
-                    "",
-                    "keep the data in this directory; without it they are deleted at the end",
-                ),
-                switch("fresh", "delete the members' data in --data-dir first"),
-                flag(
-                    "base-port",
-                    Text,
-                    "",
-                    "the first of six ports; without it 2379 and its like, or free ones",
-                ),
-                flag(
-                    "program",
-                    Text,
-                    "",
-                    "the server to run; without it the program etcd beside etcdctl, or in $PATH",
-                ),
-                switch(
-                    "witness",
-                    "run the third member as a witness, which votes and has no data",
-                ),
-                switch("raw", "show log lines as the members write them"),
-            ],
-            Action::Playground,
+    ]),
+    command(
+        "console",
+        run!(console::run),
+        "Opens a page in the browser that shows members, keys, events, leases and users",
+    )
+    .usage("[options]")
+    .heading(UTILITY)
+    .extension()
+    .long_help("The page is served by this command, not by the members, until Ctrl-C. Its address has a token in it\nthat works once; when it is used, the next address is printed. Nobody else gets an answer.")
+    .flags(&[
+        switch("write", "let the page create, change and delete keys"),
+        flag(
+            "listen",
+            Text,
+            "127.0.0.1:0",
+            "IP address and port to serve the page at; port 0 is any free one",
         ),
-        "It shows how to use the cluster from another terminal. 1, 2 and 3 stop and start a member, k1, k2 and\nk3 kill it, + adds a member, - removes the last one with its data, l shows the log, and q ends all.",
-    ),
-    with_more(
-        leaf(
-            "drill",
-            Utility,
-            "--local|--pids <pid,...>|--containers <name,...> [options]",
-            "Stops and kills members, and says for how long writes and reads were refused",
-            &[
-                switch(
-                    "local",
-                    "the members are processes of this machine, found by their names and URLs",
-                ),
-                flag(
-                    "pids",
-                    List,
-                    "",
-                    "the members are these processes of this machine",
-                ),
-                flag(
-                    "containers",
-                    List,
-                    "",
-                    "the members are these containers of Docker",
-                ),
-                flag(
-                    "steps",
-                    List,
-                    "follower-stop,leader-stop,follower-kill,leader-kill",
-                    "what to do, in this order",
-                ),
-                flag(
-                    "away",
-                    Duration,
-                    "2s",
-                    "how long a member stays away at least",
-                ),
-                flag(
-                    "max-refused",
-                    Duration,
-                    "0s",
-                    "fail if writes are refused for longer in a step; 0 only says how long",
-                ),
-                flag(
-                    "prefix",
-                    Text,
-                    "etcdctl-drill/",
-                    "what the keys that it writes begin with",
-                ),
-                switch("keep", "leave those keys there"),
-                switch("yes", "do not ask before anything is stopped"),
-            ],
-            Action::Drill,
+        flag("open", Bool, "true", "open the browser, if there is one"),
+    ])
+    .examples(&[
+        ("Look at the cluster in a browser", "etcdctl console"),
+        ("Change keys there too", "etcdctl console --write"),
+        (
+            "On a server: forward the port, then open the address at home",
+            "etcdctl console --listen 127.0.0.1:2388",
         ),
-        "Members are told to end (SIGTERM, docker stop) or killed, one at a time, and started again as they were\nstarted before. Meanwhile writes and reads go on, fifty of each a second, through all members. At the end\nevery acknowledged write is looked for on every member. The exit code is 1 if one is lost.",
-    ),
-    in_group(
-        Utility,
-        parent(
-            "context",
-            "Stores connections by name, so that commands need no flags for them",
-            &[],
-            &[
-                with_more(
-                    leaf(
-                        "add",
-                        Utility,
-                        "<name> [options]",
-                        "Stores the global options of this command line under a name",
-                        &[],
-                        Action::ContextAdd,
-                    ),
-                    "Only you can read the file with the contexts. A password in --user or --password is stored in clear\ntext; without one, etcdctl asks for it.",
-                ),
-                leaf(
-                    "use",
-                    Utility,
-                    "[name]",
-                    "Selects the context of all commands without --context; without a name, none",
-                    &[],
-                    Action::ContextUse,
-                ),
-                leaf(
-                    "list",
-                    Utility,
-                    "",
-                    "Lists the contexts; a star marks the selected one",
-                    &[],
-                    Action::ContextList,
-                ),
-                leaf(
-                    "show",
-                    Utility,
-                    "<name>",
-                    "Prints what a context stores, without secrets",
-                    &[],
-                    Action::ContextShow,
-                ),
-                leaf(
-                    "remove",
-                    Utility,
-                    "<name>",
-                    "Removes a context",
-                    &[],
-                    Action::ContextRemove,
-                ),
-            ],
+    ]),
+    command(
+        "playground",
+        run!(playground::run),
+        "Runs a cluster of three members in this terminal, to try things out",
+    )
+    .usage("[options]")
+    .heading(UTILITY)
+    .extension()
+    .long_help("It shows how to use the cluster from another terminal. 1, 2 and 3 stop and start a member, k1, k2 and\nk3 kill it, + adds a member, - removes the last one with its data, l shows the log, and q ends all.")
+    .flags(&[
+        text(
+            "data-dir",
+            "keep the data in this directory; without it they are deleted at the end",
         ),
-    ),
-    leaf(
+        switch("fresh", "delete the members' data in --data-dir first"),
+        text(
+            "base-port",
+            "the first of six ports; without it 2379 and its like, or free ones",
+        ),
+        text(
+            "program",
+            "the server to run; without it the program etcd beside etcdctl, or in $PATH",
+        ),
+        switch(
+            "witness",
+            "run the third member as a witness, which votes and has no data",
+        ),
+        switch("raw", "show log lines as the members write them"),
+    ])
+    .examples(&[
+        ("Three members, gone at the end", "etcdctl playground"),
+        (
+            "Keep the data for the next time",
+            "etcdctl playground --data-dir ~/etcd-playground",
+        ),
+    ]),
+    command(
+        "drill",
+        run!(drill::run),
+        "Stops and kills members, and says for how long writes and reads were refused",
+    )
+    .usage("--local|--pids <pid,...>|--containers <name,...> [options]")
+    .heading(UTILITY)
+    .extension()
+    .long_help("Members are told to end (SIGTERM, docker stop) or killed, one at a time, and started again as they were\nstarted before. Meanwhile writes and reads go on, fifty of each a second, through all members. At the end\nevery acknowledged write is looked for on every member. The exit code is 1 if one is lost.")
+    .flags(&[
+        switch(
+            "local",
+            "the members are processes of this machine, found by their names and URLs",
+        ),
+        flag(
+            "pids",
+            List,
+            "",
+            "the members are these processes of this machine",
+        ),
+        flag(
+            "containers",
+            List,
+            "",
+            "the members are these containers of Docker",
+        ),
+        flag(
+            "steps",
+            List,
+            "follower-stop,leader-stop,follower-kill,leader-kill",
+            "what to do, in this order",
+        ),
+        flag(
+            "away",
+            Duration,
+            "2s",
+            "how long a member stays away at least",
+        ),
+        flag(
+            "max-refused",
+            Duration,
+            "0s",
+            "fail if writes are refused for longer in a step; 0 only says how long",
+        ),
+        flag(
+            "prefix",
+            Text,
+            "etcdctl-drill/",
+            "what the keys that it writes begin with",
+        ),
+        switch("keep", "leave those keys there"),
+        switch("yes", "do not ask before anything is stopped"),
+    ])
+    .examples(&[
+        (
+            "Of members that run on this machine, found by their names",
+            "etcdctl drill --local",
+        ),
+        (
+            "Of containers",
+            "etcdctl drill --containers etcd-etcd-00-1,etcd-etcd-01-1,etcd-etcd-02-1",
+        ),
+        (
+            "A leader that is killed, nothing else",
+            "etcdctl drill --local --steps leader-kill --yes",
+        ),
+    ]),
+    Command::group(
+        "context",
+        CONTEXT,
+        "Stores connections by name, so that commands need no flags for them",
+    )
+    .heading(UTILITY)
+    .extension(),
+    Command::with_action(
         "completion",
-        Utility,
-        "[bash|zsh|fish|powershell]",
         "Prints a completion script for a shell",
-        &[],
         Action::Completion,
-    ),
-    parent(
+    )
+    .usage("[bash|zsh|fish|powershell]")
+    .heading(UTILITY)
+    .examples(&[
+        ("For this bash", "source <(etcdctl completion bash)"),
+        (
+            "For every zsh",
+            "etcdctl completion zsh > \"${fpath[1]}/_etcdctl\"",
+        ),
+        (
+            "For fish",
+            "etcdctl completion fish > ~/.config/fish/completions/etcdctl.fish",
+        ),
+        (
+            "For PowerShell",
+            "etcdctl completion powershell | Out-String | Invoke-Expression",
+        ),
+    ]),
+    Command::group(
         "downgrade",
+        DOWNGRADE,
         "Prepares a downgrade of the cluster",
-        &[],
-        &[
-            leaf(
-                "validate",
-                Maintenance,
-                "<TARGET_VERSION>",
-                "Checks that a downgrade is possible",
-                &[],
-                Action::DowngradeValidate,
-            ),
-            leaf(
-                "enable",
-                Maintenance,
-                "<TARGET_VERSION>",
-                "Begins a downgrade",
-                &[],
-                Action::DowngradeEnable,
-            ),
-            leaf(
-                "cancel",
-                Maintenance,
-                "",
-                "Calls the downgrade off",
-                &[],
-                Action::DowngradeCancel,
-            ),
-        ],
-    ),
-    leaf(
+    )
+    .heading(MAINTENANCE),
+    command(
         "options",
-        Utility,
-        "",
+        run!(help::options),
         "Prints the flags that every command takes",
-        &[],
-        Action::Options,
-    ),
-    leaf(
-        "help",
-        Utility,
-        "[command]",
-        "Prints help about a command",
-        &[],
-        Action::HelpTopic,
-    ),
+    )
+    .heading(UTILITY)
+    .examples(&[("Flags of every command", "etcdctl options")]),
+    Command::with_action("help", "Prints help about a command", Action::Help)
+        .usage("[command]")
+        .heading(UTILITY)
+        .examples(&[("About a command", "etcdctl help member add")]),
 ];
 
-/// Top-level commands that etcd's etcdctl does not have.
-const NOT_IN_ETCD: [&str; 9] = [
-    "admit",
-    "cluster",
-    "console",
-    "context",
-    "drill",
-    "du",
-    "leave",
-    "playground",
-    "top",
+static ALARM: &[Command<Run>] = &[
+    command(
+        "disarm",
+        run!(maintenance::alarm_disarm),
+        "Clears all alarms",
+    )
+    .examples(&[("After space has been made", "etcdctl alarm disarm")]),
+    command("list", run!(maintenance::alarm_list), "Lists the alarms")
+        .examples(&[("Whether anybody raised one", "etcdctl alarm list")]),
 ];
 
-/// Finds a command by its name or by an unambiguous prefix of it. A prefix that is unambiguous among etcd's commands
-/// stands for etcd's command, because scripts use it.
-pub fn find(commands: &'static [Command], name: &str) -> Option<&'static Command> {
-    if let Some(command) = commands.iter().find(|c| c.name == name) {
-        return Some(command);
-    }
-    let (own, etcds): (Vec<_>, Vec<_>) = commands
-        .iter()
-        .filter(|c| c.name.starts_with(name))
-        .partition(|c| NOT_IN_ETCD.contains(&c.name));
-    match (&etcds[..], &own[..]) {
-        ([command], _) | ([], [command]) => Some(command),
-        _ => None,
-    }
-}
+static ENDPOINT: &[Command<Run>] = &[
+    command(
+        "health",
+        run!(endpoint::health),
+        "Checks that each endpoint serves",
+    )
+    .examples(&[
+        ("Of every member", "etcdctl endpoint health --cluster"),
+        (
+            "Of one, for a script",
+            "etcdctl --endpoints etcd-01:2379 endpoint health -w json",
+        ),
+    ]),
+    command(
+        "status",
+        run!(endpoint::status),
+        "Prints each endpoint's version, sizes and place in the cluster",
+    )
+    .examples(&[(
+        "Who leads, sizes, versions, and what is wrong in words",
+        "etcdctl endpoint status --cluster -w table",
+    )]),
+    command(
+        "hashkv",
+        run!(endpoint::hash_kv),
+        "Prints the hash of each endpoint's history",
+    )
+    .usage("[options]")
+    .flags(&[flag(
+        "rev",
+        Int,
+        "0",
+        "hash up to this revision (0 means the latest)",
+    )])
+    .examples(&[(
+        "Whether all members hold the same",
+        "etcdctl endpoint hashkv --cluster --rev=1000",
+    )]),
+];
 
-/// Returns the replacement for a subcommand or flag `word` that older versions of `command` had.
-pub fn moved(command: &str, word: &str) -> Option<&'static str> {
-    Some(match (command, word) {
-        ("etcdctl defrag", "data-dir") => "etcdutl defrag --data-dir <folder>",
-        ("etcdctl snapshot", "restore") => "etcdutl snapshot restore <file> --data-dir <folder>",
-        ("etcdctl snapshot", "status") => "etcdutl snapshot status <file>",
-        ("etcdctl", "migrate") => "etcdutl migrate",
-        _ => return None,
-    })
-}
+static LEASE: &[Command<Run>] = &[
+    command(
+        "grant",
+        run!(lease::grant),
+        "Makes a lease that lives for this many seconds",
+    )
+    .usage("<ttl>")
+    .examples(&[("A lease of a minute", "etcdctl lease grant 60")]),
+    command(
+        "revoke",
+        run!(lease::revoke),
+        "Ends a lease and deletes its keys",
+    )
+    .usage("<leaseID>")
+    .examples(&[(
+        "End a lease; its keys go with it",
+        "etcdctl lease revoke 1234abcd",
+    )]),
+    command(
+        "timetolive",
+        run!(lease::time_to_live),
+        "Prints how long a lease will live",
+    )
+    .usage("<leaseID> [options]")
+    .flags(&[switch("keys", "print the keys attached to it too")])
+    .examples(&[(
+        "How long it still has, and which keys hang on it",
+        "etcdctl lease timetolive 1234abcd --keys",
+    )]),
+    command("list", run!(lease::list), "Lists the leases")
+        .examples(&[("All leases", "etcdctl lease list")]),
+    command(
+        "keep-alive",
+        run!(lease::keep_alive),
+        "Renews a lease until it is gone",
+    )
+    .usage("[options] <leaseID>")
+    .flags(&[switch("once", "renew it once and end")])
+    .examples(&[
+        (
+            "Renew a lease until Ctrl-C",
+            "etcdctl lease keep-alive 1234abcd",
+        ),
+        ("Renew it once", "etcdctl lease keep-alive --once 1234abcd"),
+    ]),
+];
+
+static MEMBER: &[Command<Run>] = &[
+    command("add", run!(member::add), "Adds a member")
+        .usage("<memberName> [options]")
+        .flags(&[
+            text(
+                "peer-urls",
+                "the new member's peer URLs, with commas between",
+            ),
+            switch("learner", "add it without a vote"),
+        ])
+        .examples(&[
+            (
+                "A member that first catches up, and then is given its vote by \"member promote\"",
+                "etcdctl member add etcd-03 --peer-urls=http://etcd-03:2380 --learner",
+            ),
+            (
+                "A member with a vote at once",
+                "etcdctl member add etcd-03 --peer-urls=http://etcd-03:2380",
+            ),
+        ]),
+    command("remove", run!(member::remove), "Removes a member")
+        .usage("<memberID>")
+        .examples(&[(
+            "By the ID that \"member list\" shows",
+            "etcdctl member remove 8211f1d0f64f3269",
+        )]),
+    command(
+        "update",
+        run!(member::update),
+        "Changes a member's peer URLs",
+    )
+    .usage("<memberID> [options]")
+    .flags(&[text(
+        "peer-urls",
+        "the member's peer URLs, with commas between",
+    )])
+    .examples(&[(
+        "It has moved to another host",
+        "etcdctl member update 8211f1d0f64f3269 --peer-urls=http://etcd-10:2380",
+    )]),
+    command("list", run!(member::list), "Lists the members")
+        .usage("[options]")
+        .flags(&[CONSISTENCY])
+        .examples(&[
+            ("Everybody, as a table", "etcdctl member list -w table"),
+            (
+                "As this one member sees it, even without a leader",
+                "etcdctl member list --consistency=s",
+            ),
+        ]),
+    command("promote", run!(member::promote), "Gives a learner a vote")
+        .usage("<memberID>")
+        .examples(&[(
+            "A learner that has caught up",
+            "etcdctl member promote 8211f1d0f64f3269",
+        )]),
+    command(
+        "leave",
+        run!(orders::leave),
+        "Takes a member out of a cluster with --join, if the others are a healthy quorum",
+    )
+    .usage("<memberName or ID>")
+    .extension()
+    .long_help("A leader first hands over its leadership. The member keeps running, and stays outside until\n\"member admit\". The size stays, so a spare takes its place. The default time limit is 20s.")
+    .examples(&[(
+        "Before its machine is switched off",
+        "etcdctl member leave etcd-04",
+    )]),
+    command(
+        "admit",
+        run!(orders::admit),
+        "Lets a member that has left or was removed join again",
+    )
+    .usage("<memberName or ID>")
+    .extension()
+    .long_help("The member needs --join. If the cluster is full, it waits as a spare. The default time limit is 20s.")
+    .examples(&[("A member that has left", "etcdctl member admit etcd-04")]),
+];
+
+static CLUSTER: &[Command<Run>] = &[
+    command(
+        "init",
+        run!(init::run),
+        "Forms a cluster of empty members that wait for it",
+    )
+    .long_help("The order goes to the first endpoint that answers. It is refused if a member in reach has data, and\nharmless when repeated. With --listen-client-http-urls, the endpoint must be that URL. The default\ntime limit is 30s.")
+    .examples(&[(
+        "Once, at any of the new members",
+        "etcdctl cluster init --endpoints=http://etcd-00:2379",
+    )]),
+    command(
+        "resize",
+        run!(orders::resize),
+        "Sets how many voters are admitted",
+    )
+    .usage("<voters>")
+    .long_help("The size is 1 to 9, and overrides --cluster-size. It removes no voter: \"member leave\" does. The\ndefault time limit is 20s.")
+    .examples(&[("Admit members until five vote", "etcdctl cluster resize 5")]),
+];
+
+static SNAPSHOT: &[Command<Run>] = &[command(
+    "save",
+    run!(snapshot::save),
+    "Saves the database of the one endpoint given to a file",
+)
+.usage("<filename>")
+.examples(&[
+    (
+        "A backup from one member",
+        "etcdctl --endpoints etcd-00:2379 snapshot save backup.db",
+    ),
+    (
+        "What is in it, and back from it (etcdutl)",
+        "etcdctl snapshot save backup.db; etcdutl snapshot status backup.db",
+    ),
+])];
+
+static AUTH: &[Command<Run>] = &[
+    command(
+        "enable",
+        run!(auth::enable),
+        "Turns authentication on; a user root has to be there",
+    )
+    .examples(&[(
+        "Running clients need a user first, and there has to be a user root",
+        "etcdctl user add root; etcdctl auth enable",
+    )]),
+    command("disable", run!(auth::disable), "Turns authentication off")
+        .examples(&[("As root", "etcdctl --user=root auth disable")]),
+    command(
+        "status",
+        run!(auth::status),
+        "Says whether authentication is on",
+    )
+    .examples(&[("On or off", "etcdctl auth status")]),
+];
+
+static USER: &[Command<Run>] = &[
+    command("add", run!(user::add), "Adds a user")
+        .usage("<user name or user:password> [options]")
+        .flags(&[
+            ASKS_PASSWORD,
+            text("new-user-password", "the password"),
+            switch(
+                "no-password",
+                "no password: the user is known by a certificate",
+            ),
+        ])
+        .examples(&[
+            ("The password is asked for", "etcdctl user add alice"),
+            (
+                "A user that is known by a certificate's common name",
+                "etcdctl user add alice --no-password",
+            ),
+        ]),
+    command("delete", run!(user::delete), "Deletes a user")
+        .usage("<user name>")
+        .examples(&[("Delete a user", "etcdctl user delete alice")]),
+    command("get", run!(user::get), "Prints a user's roles")
+        .usage("<user name> [options]")
+        .flags(&[switch("detail", "print what the user's roles permit")])
+        .examples(&[("What a user may do", "etcdctl user get alice --detail")]),
+    command("list", run!(user::list), "Lists the users")
+        .examples(&[("All users", "etcdctl user list")]),
+    command("passwd", run!(user::passwd), "Changes a user's password")
+        .usage("<user name> [options]")
+        .flags(&[ASKS_PASSWORD])
+        .examples(&[
+            (
+                "The password is asked for twice",
+                "etcdctl user passwd alice",
+            ),
+            (
+                "From a script",
+                "printf secret | etcdctl user passwd alice --interactive=false",
+            ),
+        ]),
+    command(
+        "grant-role",
+        run!(user::grant_role),
+        "Gives a role to a user",
+    )
+    .usage("<user name> <role name>")
+    .examples(&[(
+        "Give a role to a user",
+        "etcdctl user grant-role alice reader",
+    )]),
+    command(
+        "revoke-role",
+        run!(user::revoke_role),
+        "Takes a role from a user",
+    )
+    .usage("<user name> <role name>")
+    .examples(&[("Take it back", "etcdctl user revoke-role alice reader")]),
+];
+
+static ROLE: &[Command<Run>] = &[
+    command("add", run!(role::add), "Adds a role")
+        .usage("<role name>")
+        .examples(&[("A role that may do nothing yet", "etcdctl role add reader")]),
+    command("delete", run!(role::delete), "Deletes a role")
+        .usage("<role name>")
+        .examples(&[("Delete a role", "etcdctl role delete reader")]),
+    command("get", run!(role::get), "Prints what a role permits")
+        .usage("<role name>")
+        .examples(&[("What a role permits", "etcdctl role get reader")]),
+    command("list", run!(role::list), "Lists the roles")
+        .examples(&[("All roles", "etcdctl role list")]),
+    command(
+        "grant-permission",
+        run!(role::grant),
+        "Permits a role to use keys",
+    )
+    .usage("[options] <role name> <permission type> <key> [endkey]")
+    .long_help("The permission type is read, write or readwrite.")
+    .flags(&PERMISSION)
+    .examples(&[
+        (
+            "To read all keys under a prefix",
+            "etcdctl role grant-permission --prefix reader read app/",
+        ),
+        (
+            "To read and write one key",
+            "etcdctl role grant-permission writer readwrite foo",
+        ),
+    ]),
+    command(
+        "revoke-permission",
+        run!(role::revoke),
+        "Takes a permission back",
+    )
+    .usage("<role name> <key> [endkey]")
+    .flags(&PERMISSION)
+    .examples(&[(
+        "Take a permission back",
+        "etcdctl role revoke-permission --prefix reader app/",
+    )]),
+];
+
+static CHECK: &[Command<Run>] = &[
+    command(
+        "perf",
+        run!(check::perf),
+        "Writes at a given pace and judges throughput and delays",
+    )
+    .usage("[options]")
+    .flags(&PERF)
+    .examples(&[(
+        "A minute of writes as of a middling cluster",
+        "etcdctl check perf --load=m --auto-compact",
+    )]),
+    command(
+        "datascale",
+        run!(check::datascale),
+        "Measures the memory that a member takes for many keys",
+    )
+    .usage("[options]")
+    .flags(&DATASCALE)
+    .examples(&[(
+        "A member's memory for ten thousand keys",
+        "etcdctl check datascale --load=s",
+    )]),
+];
+
+static CONTEXT: &[Command<Run>] = &[
+    command(
+        "add",
+        run!(context::add),
+        "Stores the global options of this command line under a name",
+    )
+    .usage("<name> [options]")
+    .long_help("Only you can read the file with the contexts. A password in --user or --password is stored in clear\ntext; without one, etcdctl asks for it.")
+    .examples(&[(
+        "Store how to reach the production cluster",
+        "etcdctl context add prod --endpoints https://etcd-00:2379,https://etcd-01:2379 --cacert ca.pem --user root",
+    )]),
+    command(
+        "use",
+        run!(context::select),
+        "Selects the context of all commands without --context; without a name, none",
+    )
+    .usage("[name]")
+    .examples(&[
+        ("Connect to it from now on", "etcdctl context use prod"),
+        ("Connect to 127.0.0.1:2379 again", "etcdctl context use"),
+    ]),
+    command(
+        "list",
+        run!(context::list),
+        "Lists the contexts; a star marks the selected one",
+    )
+    .examples(&[("What can be chosen", "etcdctl context list")]),
+    command(
+        "show",
+        run!(context::show),
+        "Prints what a context stores, without secrets",
+    )
+    .usage("<name>")
+    .examples(&[("What a context stores", "etcdctl context show prod")]),
+    command("remove", run!(context::remove), "Removes a context")
+        .usage("<name>")
+        .examples(&[("Forget a context", "etcdctl context remove prod")]),
+];
+
+static DOWNGRADE: &[Command<Run>] = &[
+    command(
+        "validate",
+        run!(downgrade::validate),
+        "Checks that a downgrade is possible",
+    )
+    .usage("<TARGET_VERSION>")
+    .examples(&[(
+        "Whether the cluster may go back to 3.6",
+        "etcdctl downgrade validate 3.6",
+    )]),
+    command("enable", run!(downgrade::enable), "Begins a downgrade")
+        .usage("<TARGET_VERSION>")
+        .examples(&[("Begin", "etcdctl downgrade enable 3.6")]),
+    command("cancel", run!(downgrade::cancel), "Calls the downgrade off")
+        .examples(&[("Stay where we are", "etcdctl downgrade cancel")]),
+];
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ferrite_cli::flags::ParsedFlags;
+    use ferrite_cli::check;
 
     #[test]
     fn a_unique_prefix_selects_a_command() {
-        let name = |typed| find(&COMMANDS, typed).map(|c| c.name);
+        let name = |typed: &str| ETCDCTL.find(&[typed.into()]).names().pop();
         assert_eq!(name("compact"), Some("compaction"));
         assert_eq!(name("snap"), Some("snapshot"));
         assert_eq!(name("e"), None);
@@ -1374,33 +1020,19 @@ mod tests {
         assert_eq!(name("t"), Some("txn"));
         assert_eq!(name("to"), Some("top"));
         assert_eq!(name("con"), None);
-        let member = find(&COMMANDS, "member").expect("a command").children;
         for (typed, meant) in [("ad", "add"), ("l", "list"), ("le", "leave")] {
-            assert_eq!(find(member, typed).map(|c| c.name), Some(meant));
+            let found = ETCDCTL.find(&["member".into(), typed.into()]);
+            assert_eq!(found.names(), ["member", meant]);
         }
     }
 
     #[test]
     fn every_flag_default_parses() {
-        fn walk(commands: &'static [Command]) {
-            for command in commands {
-                for flag in command.flags.iter().chain(command.inherited_flags) {
-                    assert!(
-                        ParsedFlags::new(vec![flag]).get(flag.name).is_some(),
-                        "{}",
-                        flag.name
-                    );
-                }
-                walk(command.children);
-            }
-        }
-        walk(&COMMANDS);
-        for flag in &GLOBAL {
-            assert!(
-                ParsedFlags::new(vec![flag]).get(flag.name).is_some(),
-                "{}",
-                flag.name
-            );
-        }
+        check::flags(&ETCDCTL);
+    }
+
+    #[test]
+    fn every_command_has_valid_examples() {
+        assert_eq!(check::examples(&ETCDCTL), Vec::<String>::new());
     }
 }

@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use ferrite_cli::flags::{Flag, ParsedFlags, Value};
 use serde::{Deserialize, Serialize};
 
-use crate::commands::GLOBAL;
 use crate::console;
 use crate::exit::{self, Failure};
+use crate::flags::GLOBAL;
 
 /// The flag that selects a context.
 const FLAG: &str = "context";

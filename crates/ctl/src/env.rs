@@ -1,13 +1,11 @@
 //! `ETCDCTL_*` environment variables. Each global flag has one. It is an error to set both the flag and its variable.
 //! An unknown variable or an invalid value only causes a warning.
 
-use std::ffi::OsString;
-
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::go_text::quote;
-use ferrite_cli::arguments;
 use ferrite_cli::flags::{Flag, ParsedFlags};
+use ferrite_cli::{arguments, environment};
 
 const PREFIX: &str = "ETCDCTL_";
 /// Environment variable that selects the command set of version 2 or 3. The container image sets it.
@@ -19,21 +17,8 @@ pub fn variable(flag: &str) -> String {
 }
 
 /// Sets the flags that are not on the command line from the environment.
-pub fn apply(
-    values: &mut ParsedFlags,
-    inherited: &[&'static Flag],
-    environment: impl Iterator<Item = (OsString, OsString)>,
-) -> Result<(), Failure> {
-    let environment: Vec<(String, String)> = environment
-        .map(|(name, value)| {
-            (
-                name.to_string_lossy().into_owned(),
-                value.to_string_lossy().into_owned(),
-            )
-        })
-        .filter(|(name, _)| name.starts_with(PREFIX))
-        .collect();
-    for (name, value) in environment {
+pub fn apply(values: &mut ParsedFlags, inherited: &[&'static Flag]) -> Result<(), Failure> {
+    for (name, value) in environment::variables().filter(|(name, _)| name.starts_with(PREFIX)) {
         let flag = inherited.iter().copied().find(|f| variable(f.name) == name);
         match flag {
             Some(flag) if values.changed(flag.name) => {

@@ -1,5 +1,6 @@
 //! Exit codes, and the error type that carries one.
 
+use ferrite_cli::program::UsageError;
 use ferrite_client::ConnectError;
 
 use crate::connect_advice::explain;
@@ -68,6 +69,16 @@ impl Failure {
     /// Creates a failure for invalid arguments.
     pub fn args(message: impl Into<String>) -> Self {
         Self::new(BAD_ARGS, message)
+    }
+}
+
+impl From<UsageError> for Failure {
+    fn from(UsageError { message, hint }: UsageError) -> Self {
+        Self {
+            message,
+            hint,
+            ..Self::silent(ERROR)
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ferrite_cli::program::Invocation;
 use ferrite_client::tls::{ClientTls, TlsInfo};
 use ferrite_client::{Client, Config, RetryPolicy, srv};
 use tokio::sync::OnceCell;
@@ -10,7 +11,7 @@ use tokio::sync::OnceCell;
 use crate::console::{self, ClientLog};
 use crate::exit::{self, Failure};
 use crate::output::{OutputFormat, Printer};
-use crate::prompt;
+use crate::{contexts, env, prompt};
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_cli::go_text;
 
@@ -32,8 +33,12 @@ pub struct Session {
 }
 
 impl Session {
-    /// Creates a session from the global flags.
-    pub fn new(values: ParsedFlags) -> Result<Self, Failure> {
+    /// Creates a session from the global flags, their variables and the context. As in etcd, a command checks its own arguments
+    /// before it calls this.
+    pub fn open(call: &Invocation) -> Result<Self, Failure> {
+        let mut values = call.values.clone();
+        env::apply(&mut values, &call.inherited)?;
+        contexts::apply(&mut values)?;
         if values.bool("debug") {
             show_settings(&values);
         }
@@ -315,11 +320,11 @@ fn encryption(
 
 /// Prints every global flag as its environment variable, for `--debug`.
 fn show_settings(values: &ParsedFlags) {
-    let mut flags: Vec<_> = crate::commands::GLOBAL.iter().collect();
+    let mut flags: Vec<_> = crate::flags::GLOBAL.iter().collect();
     flags.sort_by_key(|f| f.name);
     for flag in flags {
         if let Some(value) = values.get(flag.name) {
-            console::err(&format!("{}={value}", crate::env::variable(flag.name)));
+            console::err(&format!("{}={value}", env::variable(flag.name)));
         }
     }
 }

@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cmd::{self, endpoint::is_denied};
+use crate::commands::ETCDCTL;
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::go_text::parse_duration;
@@ -90,7 +91,7 @@ pub async fn run(arguments: &[Vec<u8>]) -> Result<(), Failure> {
             return Ok(());
         }
         Start::Version => {
-            console::out(crate::version().as_bytes());
+            console::out(ETCDCTL.version().as_bytes());
             return Ok(());
         }
         Start::Command(options, words) => (options, words),
@@ -102,7 +103,7 @@ pub async fn run(arguments: &[Vec<u8>]) -> Result<(), Failure> {
             Ok(())
         }
         ["version"] => {
-            console::out(crate::version().as_bytes());
+            console::out(ETCDCTL.version().as_bytes());
             Ok(())
         }
         ["member", "list"] => member_list(&options).await,

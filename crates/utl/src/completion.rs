@@ -1,82 +1,33 @@
-//! `completion` prints a script for a shell. The script runs `etcdutl __complete` to get the words that can follow.
+//! `__complete`: returns the words that can follow on a command line, for the completion script of a shell.
 
+use ferrite_cli::command::Action;
 use ferrite_cli::completion::{
-    Answer, Candidate, Directive, fixed, flag_names, script, typed_value,
+    Answer, FILES, NOTHING, Request, SHELLS, common_values, fixed, flag_names, typed_value,
 };
 use ferrite_cli::flags::{Flag, Kind};
-use ferrite_cli::{console, go_text};
+use ferrite_cli::program::CommandMatch;
 
-use crate::commands::{Action, Command};
-use crate::error::{ERROR, Failure};
-use crate::{children, find_command, known};
-
-const SHELLS: &[&str] = &["bash", "zsh", "fish", "powershell"];
-
-/// Prints the script for the named shell.
-///
-/// # Errors
-/// There is not exactly one argument, or the shell is not supported.
-pub fn print(words: &[Vec<u8>]) -> Result<(), Failure> {
-    let [shell] = words else {
-        return Err(Failure::new(
-            ERROR,
-            format!("accepts 1 arg(s), received {}", words.len()),
-        ));
-    };
-    let script = script("etcdutl", shell).ok_or_else(|| {
-        Failure::new(
-            ERROR,
-            format!(
-                "invalid argument {} for \"etcdutl completion\"",
-                go_text::quote(shell)
-            ),
-        )
-    })?;
-    console::out(script.as_bytes());
-    Ok(())
-}
-
-/// Completes the word that begins with `typed`. `before` are the words before it.
-pub fn complete(typed: &str, before: &[Vec<u8>]) -> Answer {
-    let mut arguments = before.to_vec();
-    let path = find_command(&mut arguments);
-    let mut parser = known(&path);
-    if let Some((flag, value)) = typed_value(parser.known(), before, typed) {
-        return values(flag, value);
+/// Completes the last word of the request.
+pub fn complete<R: Copy>(found: &CommandMatch<R>, request: &Request<'_>) -> Answer {
+    let (before, typed) = (request.before, &request.typed[..]);
+    if let Some((flag, value)) = typed_value(&found.known(), before, typed) {
+        return flag.map_or(NOTHING, |flag| values(flag, value));
     }
     if typed.starts_with('-') {
-        return flag_names(parser.known().iter().copied(), typed);
+        return flag_names(found.known(), typed);
     }
-    let words = parser.parse(&arguments).unwrap_or_default();
-    match path.last().map(|command| command.action) {
+    let words = found.words().unwrap_or_default();
+    match found.command().map(|command| command.action) {
         Some(Action::Completion) if words.is_empty() => fixed(SHELLS, typed),
-        Some(Action::Help) => {
-            let mut topics = words;
-            subcommands(children(&find_command(&mut topics)), typed)
-        }
-        None | Some(Action::Group) => subcommands(children(&path), typed),
+        Some(Action::Help) => found.program.find(&words).subcommands(typed),
+        None | Some(Action::Group) => found.subcommands(typed),
         // Most arguments are files.
-        Some(_) => (Vec::new(), Directive::Files),
+        Some(_) => FILES,
     }
 }
 
-fn subcommands(commands: &[Command], typed: &str) -> Answer {
-    let matching = commands.iter().filter(|c| c.name.starts_with(typed));
-    let mut candidates: Vec<_> = matching.map(|c| Candidate::new(c.name, c.help)).collect();
-    candidates.sort_by(|a, b| a.word.cmp(&b.word));
-    (candidates, Directive::NoFiles)
-}
-
-fn values(flag: Option<&'static Flag>, typed: &str) -> Answer {
-    match flag {
-        Some(flag) if flag.name == "write-out" => {
-            fixed(&["fields", "json", "protobuf", "simple", "table"], typed)
-        }
-        Some(flag) if flag.kind == Kind::Bool => fixed(&["true", "false"], typed),
-        // Most texts are files or directories.
-        Some(flag) if flag.kind == Kind::Text || flag.name.ends_with("-dir") => {
-            (Vec::new(), Directive::Files)
-        }
-        _ => (Vec::new(), Directive::NoFiles),
-    }
+fn values(flag: &Flag, typed: &str) -> Answer {
+    // Most texts are files or directories.
+    let is_path = flag.kind == Kind::Text || flag.name.ends_with("-dir");
+    common_values(flag, typed).unwrap_or(if is_path { FILES } else { NOTHING })
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use ferrite_cli::go_text;
+use ferrite_cli::program::UsageError;
 
 /// A failure without a specific exit code.
 pub const ERROR: u8 = 1;
@@ -30,6 +31,15 @@ impl Failure {
             code,
             message: message.into(),
             hint: None,
+        }
+    }
+}
+
+impl From<UsageError> for Failure {
+    fn from(UsageError { message, hint }: UsageError) -> Self {
+        Self {
+            hint,
+            ..Self::new(ERROR, message.unwrap_or_default())
         }
     }
 }

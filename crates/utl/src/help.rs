@@ -1,49 +1,21 @@
 //! Generates the help texts from the table of commands.
 
-use ferrite_cli::examples;
-use ferrite_cli::flags::{self, Flag};
+use ferrite_cli::program::CommandMatch;
+use ferrite_cli::{command, flags};
 
-use crate::commands::{COMMANDS, Command, GLOBAL};
-use crate::examples::EXAMPLES;
+const INTRODUCTION: &str =
+    "etcdutl - administers etcd's files offline, by Ferrite\n\nUsage:\n  etcdutl [command]\n";
+const COMMANDS: &str = "Available Commands:";
 
-/// Returns the help page of the last command in `path`, or of the program if `path` is empty.
-pub fn page(path: &[&'static Command]) -> String {
-    let mut names = String::from("etcdutl");
-    for command in path {
-        names.push(' ');
-        names.push_str(command.name);
-    }
-    let (mut text, children) = match path.last() {
-        Some(command) => (
-            format!("{}\n\nUsage:\n  {names} {}\n", command.help, command.usage),
-            command.children,
-        ),
-        None => (
-            format!(
-                "etcdutl - administers etcd's files offline, by Ferrite\n\nUsage:\n  {names} [command]\n"
-            ),
-            &COMMANDS[..],
-        ),
-    };
-    if !children.is_empty() {
-        text.push_str("\nAvailable Commands:\n");
-        let width = children.iter().map(|c| c.name.len()).max().unwrap_or(0);
-        for child in children {
-            text.push_str(&format!("  {:width$}  {}\n", child.name, child.help));
-        }
-    }
-    let words: Vec<&str> = path.iter().map(|c| c.name).collect();
-    text.push_str(&examples::render(examples::of(EXAMPLES, &words.join(" "))));
-    let own: Vec<&Flag> = path.last().map_or(&[][..], |c| c.flags).iter().collect();
-    if !own.is_empty() {
-        text.push_str(&format!("\nFlags:\n{}", flags::help(&own)));
-    }
-    let global: Vec<&Flag> = GLOBAL.iter().collect();
-    text.push_str(&format!("\nGlobal Flags:\n{}", flags::help(&global)));
-    if !children.is_empty() {
-        text.push_str(&format!(
-            "\nUse \"{names} [command] --help\" for more about a command.\n"
-        ));
+/// The help page of a command, or of the program.
+pub fn page<R>(found: &CommandMatch<R>) -> String {
+    let of_program = || INTRODUCTION.to_owned() + &command::list(COMMANDS, found.children().iter());
+    let mut text = found.description(COMMANDS).unwrap_or_else(of_program);
+    let global = Vec::from_iter(found.program.flags);
+    text += &format!("\nGlobal Flags:\n{}", flags::help(&global));
+    if !found.children().is_empty() {
+        let name = found.full_name();
+        text += &format!("\nUse \"{name} [command] --help\" for more about a command.\n");
     }
     text
 }

@@ -66,7 +66,7 @@ const PURE: &[&str] = &[
 pub const TEST_FEATURES: [&str; 2] = [
     // Disks in memory that fail on demand, and the inspection of logs and caches.
     "simulated-disk",
-    // The protocol scripts make a leader step down.
+    // The protocol scripts make a leader step down, and the programs check their trees of commands.
     "test-controls",
 ];
 

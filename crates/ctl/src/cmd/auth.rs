@@ -1,8 +1,9 @@
 //! `auth …`.
 
+use ferrite_cli::program::Invocation;
 use ferrite_client::pb;
 
-use super::Words;
+use super::no_words;
 use crate::console;
 use crate::exit::Failure;
 use crate::session::Session;
@@ -10,18 +11,13 @@ use crate::session::Session;
 const NO_ROOT_ROLE: &str = "etcdserver: root user does not have root role";
 const ROOT: &str = "root";
 
-/// Checks that an `auth …` command got no arguments.
-pub fn check(words: &Words, name: &str) -> Result<(), Failure> {
-    if words.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::args(format!(
-        "auth {name} command does not accept any arguments"
-    )))
-}
-
 /// `auth enable`. Grants the root role to the root user first if it is missing.
-pub async fn enable(session: &Session) -> Result<(), Failure> {
+pub async fn enable(call: &Invocation) -> Result<(), Failure> {
+    no_words(
+        &call.words,
+        "auth enable command does not accept any arguments",
+    )?;
+    let session = &Session::open(call)?;
     let client = session.client().await?;
     let enable = async || client.auth().auth_enable(pb::AuthEnableRequest {}).await;
     if let Err(status) = enable().await {
@@ -44,7 +40,12 @@ pub async fn enable(session: &Session) -> Result<(), Failure> {
 }
 
 /// `auth disable`.
-pub async fn disable(session: &Session) -> Result<(), Failure> {
+pub async fn disable(call: &Invocation) -> Result<(), Failure> {
+    no_words(
+        &call.words,
+        "auth disable command does not accept any arguments",
+    )?;
+    let session = &Session::open(call)?;
     let client = session.client().await?;
     client
         .auth()
@@ -55,7 +56,12 @@ pub async fn disable(session: &Session) -> Result<(), Failure> {
 }
 
 /// `auth status`.
-pub async fn status(session: &Session) -> Result<(), Failure> {
+pub async fn status(call: &Invocation) -> Result<(), Failure> {
+    no_words(
+        &call.words,
+        "auth status command does not accept any arguments",
+    )?;
+    let session = &Session::open(call)?;
     let client = session.client().await?;
     let response = client.auth().auth_status(pb::AuthStatusRequest {}).await?;
     session.printer.auth_status(response.get_ref())

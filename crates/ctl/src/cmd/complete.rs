@@ -1,30 +1,16 @@
 //! `__complete`: returns the words that can follow on a command line, for the completion script of a shell.
 
-use ferrite_cli::completion::{Answer, Candidate, Directive, fixed, flag_names, typed_value};
-use ferrite_cli::flags::{Flag, Kind, ParsedFlags};
+use ferrite_cli::completion::{
+    Answer, FILES, NOTHING, Request, SHELLS, common_values, fixed, flag_names, typed_value,
+};
+use ferrite_cli::flags::Flag;
+use ferrite_cli::program::CommandMatch;
 
-use super::{Words, text};
-use crate::command_line::CommandMatch;
-use crate::commands::{self, Action, COMMANDS, Command};
 use crate::contexts::Contexts;
 
-/// Names of flags whose value is a file.
-const FILES: [&str; 6] = [
-    "cacert",
-    "cert",
-    "key",
-    "dest-cacert",
-    "dest-cert",
-    "dest-key",
-];
-
-fn nothing() -> Answer {
-    (Vec::new(), Directive::NoFiles)
-}
-
-/// Completes the word that begins with `typed`. `before` are the words before it.
-pub fn complete(typed: &str, before: &Words) -> Answer {
-    let found = CommandMatch::find(before);
+/// Completes the last word of the request.
+pub fn complete<R: Copy>(found: &CommandMatch<R>, request: &Request<'_>) -> Answer {
+    let (before, typed) = (request.before, &request.typed[..]);
     let known = found.known();
     let only_arguments = before.iter().any(|word| word == b"--");
     if !only_arguments {
@@ -32,48 +18,52 @@ pub fn complete(typed: &str, before: &Words) -> Answer {
             return values(flag, value);
         }
         if typed.starts_with('-') {
-            return flag_names(flags(&found, typed), typed);
+            return flag_names(flags(found, typed), typed);
         }
     }
-    let mut parser = ParsedFlags::new(known);
-    let Ok(arguments) = parser.parse(&found.arguments) else {
-        return nothing();
+    let Some(words) = found.words() else {
+        return NOTHING;
     };
-    arguments_of(&found, &arguments, typed, only_arguments)
+    match (&found.names()[..], &words[..]) {
+        ([], _) if only_arguments => NOTHING,
+        (["help"], topics) => match found.program.topic(topics) {
+            topic if topic.arguments.is_empty() => topic.subcommands(typed),
+            _ => NOTHING,
+        },
+        (["completion"], []) => fixed(SHELLS, typed),
+        (["context", "use" | "show" | "remove"], []) => contexts(typed),
+        (["role", "grant-permission"], [_role]) => fixed(&["read", "write", "readwrite"], typed),
+        (["cluster", "resize"], []) => fixed(&["1", "3", "5", "7", "9"], typed),
+        (["snapshot", "save"], []) => FILES,
+        // A program and its arguments.
+        (["lock"], [_, ..]) => FILES,
+        (["watch"], _) if only_arguments => FILES,
+        (_, []) => found.subcommands(typed),
+        _ => NOTHING,
+    }
 }
 
 /// Completes the value of a flag.
 fn values(flag: Option<&'static Flag>, typed: &str) -> Answer {
-    let Some(flag) = flag else { return nothing() };
+    let Some(flag) = flag else { return NOTHING };
     match flag.name {
-        name if FILES.contains(&name) => (Vec::new(), Directive::Files),
+        "cacert" | "cert" | "key" | "dest-cacert" | "dest-cert" | "dest-key" => FILES,
         "context" => contexts(typed),
         "window" => fixed(&["hour", "minute"], typed),
-        "write-out" => fixed(&["fields", "json", "protobuf", "simple", "table"], typed),
         "consistency" => fixed(&["l", "s"], typed),
         "order" => fixed(&["ASCEND", "DESCEND"], typed),
         "sort-by" => fixed(&["CREATE", "KEY", "MODIFY", "VALUE", "VERSION"], typed),
         "load" => fixed(&["small", "medium", "large", "xLarge"], typed),
-        _ if flag.kind == Kind::Bool => fixed(&["true", "false"], typed),
-        _ => nothing(),
+        _ => common_values(flag, typed).unwrap_or(NOTHING),
     }
 }
 
 /// The flags to offer. Those of every command appear only after a letter.
-fn flags(found: &CommandMatch, typed: &str) -> Vec<&'static Flag> {
-    if !typed.trim_start_matches('-').is_empty() || found.path.is_empty() {
+fn flags<R>(found: &CommandMatch<R>, typed: &str) -> Vec<&'static Flag> {
+    if !typed.trim_start_matches('-').is_empty() || found.command().is_none() {
         return found.known();
     }
-    let inherited = found.path.iter().flat_map(|c| c.inherited_flags);
-    let own = found.path.last().into_iter().flat_map(|c| c.flags);
-    inherited.chain(own).collect()
-}
-
-fn subcommands(commands: &'static [Command], typed: &str) -> Answer {
-    let matching = commands.iter().filter(|c| c.name.starts_with(typed));
-    let mut candidates: Vec<_> = matching.map(|c| Candidate::new(c.name, c.help)).collect();
-    candidates.sort_by(|a, b| a.word.cmp(&b.word));
-    (candidates, Directive::NoFiles)
+    found.own_flags()
 }
 
 fn contexts(typed: &str) -> Answer {
@@ -81,39 +71,4 @@ fn contexts(typed: &str) -> Answer {
     let names = names.unwrap_or_default();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     fixed(&names, typed)
-}
-
-/// Completes a word that is neither a flag nor its value.
-fn arguments_of(
-    found: &CommandMatch,
-    arguments: &Words,
-    typed: &str,
-    only_arguments: bool,
-) -> Answer {
-    let Some(command) = found.command() else {
-        return match arguments {
-            [] if !only_arguments => subcommands(&COMMANDS, typed),
-            _ => nothing(),
-        };
-    };
-    match (command.action, arguments) {
-        (Action::Help, []) => subcommands(command.children, typed),
-        (Action::HelpTopic, topics) => {
-            let mut children = &COMMANDS[..];
-            for topic in topics {
-                let topic = commands::find(children, &text(topic));
-                children = topic.map_or(&[], |command| command.children);
-            }
-            subcommands(children, typed)
-        }
-        (Action::Completion, []) => fixed(&["bash", "zsh", "fish", "powershell"], typed),
-        (Action::ContextUse | Action::ContextShow | Action::ContextRemove, []) => contexts(typed),
-        (Action::RoleGrantPermission, [_role]) => fixed(&["read", "write", "readwrite"], typed),
-        (Action::ClusterResize, []) => fixed(&["1", "3", "5", "7", "9"], typed),
-        (Action::SnapshotSave, []) => (Vec::new(), Directive::Files),
-        // A program and its arguments.
-        (Action::Lock, [_, ..]) => (Vec::new(), Directive::Files),
-        (Action::Watch, _) if only_arguments => (Vec::new(), Directive::Files),
-        _ => nothing(),
-    }
 }

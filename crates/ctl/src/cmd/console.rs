@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 
 use ferrite_cli::flags::ParsedFlags;
+use ferrite_cli::program::Invocation;
 use ferrite_console::{Console, Options};
 
 use crate::concurrency::Signals;
@@ -21,10 +22,8 @@ pub struct Plan {
 }
 
 /// Parses the flags.
-pub fn plan(values: &ParsedFlags, words: &super::Words) -> Result<Plan, Failure> {
-    if !words.is_empty() {
-        return Err(Failure::args("console command accepts no arguments"));
-    }
+fn plan(values: &ParsedFlags, words: &super::Words) -> Result<Plan, Failure> {
+    super::no_words(words, "console command accepts no arguments")?;
     let listen = values.text("listen");
     let listen = listen.parse().map_err(|_| {
         Failure::args(format!(
@@ -39,7 +38,9 @@ pub fn plan(values: &ParsedFlags, words: &super::Words) -> Result<Plan, Failure>
 }
 
 /// `console`.
-pub async fn run(session: &Session, plan: Plan) -> Result<(), Failure> {
+pub async fn run(call: &Invocation) -> Result<(), Failure> {
+    let plan = plan(&call.values, &call.words)?;
+    let session = &Session::open(call)?;
     let options = Options {
         listen: plan.listen,
         write: plan.write,

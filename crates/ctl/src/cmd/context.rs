@@ -1,6 +1,6 @@
 //! `context …`: manages named connections.
 
-use ferrite_cli::flags::ParsedFlags;
+use ferrite_cli::program::Invocation;
 
 use super::{Words, text};
 use crate::console;
@@ -22,9 +22,9 @@ fn name(words: &Words, command: &str) -> Result<String, Failure> {
 }
 
 /// `context add <name>`: stores the global flags of the command line.
-pub fn add(values: &ParsedFlags, words: &Words) -> Result<(), Failure> {
-    let name = name(words, "add")?;
-    let settings = contexts::given(values)?;
+pub async fn add(call: &Invocation) -> Result<(), Failure> {
+    let name = name(&call.words, "add")?;
+    let settings = contexts::given(&call.values)?;
     if settings.is_empty() {
         return Err(Failure::args(
             "context add needs the flags to store, such as --endpoints",
@@ -56,15 +56,15 @@ fn secret(settings: &Settings) -> Option<&'static str> {
 }
 
 /// `context use [name]`: selects the context of commands without `--context`, or none.
-pub fn select(words: &Words) -> Result<(), Failure> {
+pub async fn select(call: &Invocation) -> Result<(), Failure> {
     let mut all = Contexts::load()?;
-    let message = match words {
+    let message = match call.words[..] {
         [] => {
             all.current = None;
             "No context is used".to_owned()
         }
         _ => {
-            let name = name(words, "use")?;
+            let name = name(&call.words, "use")?;
             all.get(&name)?;
             all.current = Some(name.clone());
             format!("Context {name} is used")
@@ -76,8 +76,8 @@ pub fn select(words: &Words) -> Result<(), Failure> {
 }
 
 /// `context remove <name>`.
-pub fn remove(words: &Words) -> Result<(), Failure> {
-    let name = name(words, "remove")?;
+pub async fn remove(call: &Invocation) -> Result<(), Failure> {
+    let name = name(&call.words, "remove")?;
     let mut all = Contexts::load()?;
     all.get(&name)?;
     all.contexts.remove(&name);
@@ -90,10 +90,8 @@ pub fn remove(words: &Words) -> Result<(), Failure> {
 }
 
 /// `context list`: prints the names, with a star before the selected one.
-pub fn list(words: &Words) -> Result<(), Failure> {
-    if !words.is_empty() {
-        return Err(Failure::args("context list accepts no arguments"));
-    }
+pub async fn list(call: &Invocation) -> Result<(), Failure> {
+    super::no_words(&call.words, "context list accepts no arguments")?;
     let all = Contexts::load()?;
     for name in all.contexts.keys() {
         let mark = if all.current.as_ref() == Some(name) {
@@ -107,8 +105,8 @@ pub fn list(words: &Words) -> Result<(), Failure> {
 }
 
 /// `context show <name>`: prints the stored flags without secrets.
-pub fn show(words: &Words) -> Result<(), Failure> {
-    let name = name(words, "show")?;
+pub async fn show(call: &Invocation) -> Result<(), Failure> {
+    let name = name(&call.words, "show")?;
     for (flag, value) in Contexts::load()?.get(&name)? {
         console::line(&format!("--{flag}={}", shown(flag, value)));
     }

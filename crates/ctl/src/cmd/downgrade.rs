@@ -1,5 +1,6 @@
 //! `downgrade …`.
 
+use ferrite_cli::program::Invocation;
 use ferrite_client::pb::{DowngradeRequest, downgrade_request::DowngradeAction};
 
 use super::{Words, text};
@@ -7,7 +8,7 @@ use crate::exit::Failure;
 use crate::session::Session;
 
 /// Parses the target version, the only argument.
-pub fn version(words: &Words) -> Result<String, Failure> {
+fn version(words: &Words) -> Result<String, Failure> {
     match words {
         [] => Err(Failure::args("TARGET_VERSION not provided")),
         [version] if version.is_empty() => Err(Failure::args("target version not provided")),
@@ -17,11 +18,12 @@ pub fn version(words: &Words) -> Result<String, Failure> {
 }
 
 async fn run(
-    session: &Session,
+    call: &Invocation,
     action: DowngradeAction,
     version: String,
     step: &str,
 ) -> Result<(), Failure> {
+    let session = Session::open(call)?;
     let client = session.client().await?;
     let request = DowngradeRequest {
         action: action.into(),
@@ -32,16 +34,18 @@ async fn run(
 }
 
 /// `downgrade validate`.
-pub async fn validate(session: &Session, version: String) -> Result<(), Failure> {
-    run(session, DowngradeAction::Validate, version, "validate").await
+pub async fn validate(call: &Invocation) -> Result<(), Failure> {
+    let version = version(&call.words)?;
+    run(call, DowngradeAction::Validate, version, "validate").await
 }
 
 /// `downgrade enable`.
-pub async fn enable(session: &Session, version: String) -> Result<(), Failure> {
-    run(session, DowngradeAction::Enable, version, "enable").await
+pub async fn enable(call: &Invocation) -> Result<(), Failure> {
+    let version = version(&call.words)?;
+    run(call, DowngradeAction::Enable, version, "enable").await
 }
 
 /// `downgrade cancel`.
-pub async fn cancel(session: &Session) -> Result<(), Failure> {
-    run(session, DowngradeAction::Cancel, String::new(), "cancel").await
+pub async fn cancel(call: &Invocation) -> Result<(), Failure> {
+    run(call, DowngradeAction::Cancel, String::new(), "cancel").await
 }

@@ -1,31 +1,26 @@
 //! `du`: lists what fills the database, by prefix.
 
-use ferrite_cli::flags::ParsedFlags;
+use ferrite_cli::program::Invocation;
 use ferrite_cli::progress::{Progress, Unit};
 use ferrite_cli::usage::{self, Report};
-use ferrite_client::ferritepb::UsageRequest;
 use ferrite_client::insight;
 use prost::Message as _;
 
-use super::Words;
 use super::endpoint::is_denied;
 use crate::console;
 use crate::exit::Failure;
 use crate::output::OutputFormat;
 use crate::session::Session;
 
-/// Parses the arguments.
-pub fn plan(values: &ParsedFlags, words: &Words) -> Result<UsageRequest, Failure> {
-    let prefix = match words {
+/// `du`.
+pub async fn run(call: &Invocation) -> Result<(), Failure> {
+    let prefix = match &call.words[..] {
         [] => &[][..],
         [prefix] => prefix,
         _ => return Err(Failure::args("du command accepts at most one prefix")),
     };
-    usage::request(values, prefix).map_err(Failure::args)
-}
-
-/// `du`.
-pub async fn run(session: &Session, request: UsageRequest) -> Result<(), Failure> {
+    let request = usage::request(&call.values, prefix).map_err(Failure::args)?;
+    let session = &Session::open(call)?;
     let client = session.client().await?;
     let mut progress = Progress::new("reading keys", Unit::Count, None);
     let found = insight::usage(&client, request, |keys| progress.set(keys)).await;

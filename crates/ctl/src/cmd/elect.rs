@@ -1,6 +1,7 @@
 //! `elect`: campaigns in an election, or observes its leaders.
 
 use bytes::Bytes;
+use ferrite_cli::program::Invocation;
 use ferrite_client::{Client, Watcher, pb, prefix_end};
 use ferrite_proto::mvccpb::{KeyValue, event::EventType};
 
@@ -14,7 +15,7 @@ use crate::session::Session;
 use ferrite_cli::flags::ParsedFlags;
 
 /// Parses the election's name and the proposal. With `-l` there is no proposal.
-pub fn arguments<'a>(
+fn arguments<'a>(
     values: &ParsedFlags,
     words: &'a Words,
 ) -> Result<(&'a [u8], Option<&'a [u8]>), Failure> {
@@ -30,8 +31,16 @@ pub fn arguments<'a>(
     }
 }
 
+/// `elect`.
+pub async fn run(call: &Invocation) -> Result<(), Failure> {
+    match arguments(&call.values, &call.words)? {
+        (name, Some(proposal)) => campaign(&Session::open(call)?, name, proposal).await,
+        (name, None) => listen(&Session::open(call)?, name).await,
+    }
+}
+
 /// `elect <name> <proposal>`.
-pub async fn campaign(session: &Session, name: &[u8], proposal: &[u8]) -> Result<(), Failure> {
+async fn campaign(session: &Session, name: &[u8], proposal: &[u8]) -> Result<(), Failure> {
     let client = session.client_without_timeout().await?;
     let held = LeaseSession::start(&client, TTL_DEFAULT).await?;
     let mut signals = Signals::new()?;
@@ -67,7 +76,7 @@ fn lost() -> Failure {
 }
 
 /// `elect -l <name>`.
-pub async fn listen(session: &Session, name: &[u8]) -> Result<(), Failure> {
+async fn listen(session: &Session, name: &[u8]) -> Result<(), Failure> {
     let client = session.client_without_timeout().await?;
     let mut signals = Signals::new()?;
     tokio::select! {

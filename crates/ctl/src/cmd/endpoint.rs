@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use ferrite_cli::program::Invocation;
 use ferrite_client::{Client, Status, connect_errors, describe, pb};
 use tokio::task::JoinSet;
 
@@ -49,7 +50,8 @@ async fn endpoints_and_witnesses(
 }
 
 /// `endpoint health`.
-pub async fn health(session: &Session) -> Result<(), Failure> {
+pub async fn health(call: &Invocation) -> Result<(), Failure> {
+    let session = &Session::open(call)?;
     let mut checks = JoinSet::new();
     for (index, endpoint) in endpoints(session).await?.into_iter().enumerate() {
         let client = match session.client_at(&endpoint).await {
@@ -149,7 +151,8 @@ pub fn is_denied(status: &Status) -> bool {
 }
 
 /// `endpoint status`.
-pub async fn status(session: &Session) -> Result<(), Failure> {
+pub async fn status(call: &Invocation) -> Result<(), Failure> {
+    let session = &Session::open(call)?;
     let mut list = Vec::new();
     let mut failed = false;
     let (endpoints, witnesses) = endpoints_and_witnesses(session).await?;
@@ -193,7 +196,8 @@ pub async fn status(session: &Session) -> Result<(), Failure> {
 }
 
 /// `endpoint hashkv`.
-pub async fn hash_kv(session: &Session) -> Result<(), Failure> {
+pub async fn hash_kv(call: &Invocation) -> Result<(), Failure> {
+    let session = &Session::open(call)?;
     let request = pb::HashKvRequest {
         revision: session.values.int("rev"),
     };

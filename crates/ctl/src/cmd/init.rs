@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ferrite_cli::program::Invocation;
 use ferrite_client::http1::Http1;
 use serde::{Deserialize, Serialize};
 
-use super::{Words, printable, text};
+use super::{no_words, printable, text};
 use crate::connect_advice::explain;
 use crate::console;
 use crate::exit::{self, Failure};
@@ -34,18 +35,13 @@ struct Cluster {
     formed: bool,
 }
 
-/// Checks the arguments.
-pub fn check(words: &Words) -> Result<(), Failure> {
-    match words {
-        [] => Ok(()),
-        _ => Err(Failure::args(
-            "cluster init accepts no arguments: the size is the members' --cluster-size",
-        )),
-    }
-}
-
 /// `cluster init`.
-pub async fn run(session: &Session) -> Result<(), Failure> {
+pub async fn run(call: &Invocation) -> Result<(), Failure> {
+    no_words(
+        &call.words,
+        "cluster init accepts no arguments: the size is the members' --cluster-size",
+    )?;
+    let session = &Session::open(call)?;
     let is_json = session.printer.wants_json()?;
     let (tls, endpoints) = (session.http_tls()?, session.members().await?);
     let mut init = Init {

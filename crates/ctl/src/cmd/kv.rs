@@ -4,6 +4,7 @@ use std::io::Read;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ferrite_cli::program::Invocation;
 use ferrite_client::pb::range_request::{SortOrder, SortTarget};
 use ferrite_client::{pb, prefix_end};
 
@@ -93,7 +94,9 @@ pub fn put_request(
 }
 
 /// `put`.
-pub async fn put(session: &Session, request: pb::PutRequest) -> Result<(), Failure> {
+pub async fn put(call: &Invocation) -> Result<(), Failure> {
+    let request = put_request(&call.values, &call.words, &mut console::stdin())?;
+    let session = &Session::open(call)?;
     let client = session.client().await?;
     let response = client.kv().put(request).await?;
     session.printer.put(response.get_ref())
@@ -176,7 +179,9 @@ pub fn get_request(values: &ParsedFlags, words: &Words) -> Result<pb::RangeReque
 }
 
 /// `get`.
-pub async fn get(session: &Session, request: pb::RangeRequest) -> Result<(), Failure> {
+pub async fn get(call: &Invocation) -> Result<(), Failure> {
+    let request = get_request(&call.values, &call.words)?;
+    let session = &Session::open(call)?;
     let style = kubernetes::Style::from_flags(&session.values, session.printer)?;
     let client = session.client().await?;
     let response = if session.values.bool("stream") {
@@ -265,29 +270,25 @@ pub fn del_request(values: &ParsedFlags, words: &Words) -> Result<pb::DeleteRang
 }
 
 /// `del`.
-pub async fn del(session: &Session, request: pb::DeleteRangeRequest) -> Result<(), Failure> {
+pub async fn del(call: &Invocation) -> Result<(), Failure> {
+    let request = del_request(&call.values, &call.words)?;
+    let session = &Session::open(call)?;
     let client = session.client().await?;
     let response = client.kv().delete_range(request).await?;
     session.printer.del(response.get_ref())
 }
 
-/// Builds the request of a `compaction`.
-pub fn compaction_request(
-    values: &ParsedFlags,
-    words: &Words,
-) -> Result<pb::CompactionRequest, Failure> {
-    let [revision] = words else {
+/// `compaction`.
+pub async fn compaction(call: &Invocation) -> Result<(), Failure> {
+    let [revision] = &call.words[..] else {
         return Err(Failure::args("compaction command needs 1 argument"));
     };
     let revision = parse_int(&text(revision), 10).map_err(|e| Failure::new(exit::ERROR, e))?;
-    Ok(pb::CompactionRequest {
+    let request = pb::CompactionRequest {
         revision,
-        physical: values.bool("physical"),
-    })
-}
-
-/// `compaction`.
-pub async fn compaction(session: &Session, request: pb::CompactionRequest) -> Result<(), Failure> {
+        physical: call.values.bool("physical"),
+    };
+    let session = &Session::open(call)?;
     let client = session.client().await?;
     client.kv().compact(request).await?;
     console::line(&format!("compacted revision {}", request.revision));

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use ferrite_cli::program::Invocation;
 use ferrite_client::{Client, Status, connect_errors, is_misconfigured, pb};
 
 use super::{Words, text};
@@ -33,30 +34,6 @@ fn id(words: &Words, missing: &str) -> Result<i64, Failure> {
         .map_err(|e| Failure::args(format!("bad lease ID arg ({e}), expecting ID in Hex")))
 }
 
-/// Builds the request of `lease grant`.
-pub fn grant_request(words: &Words) -> Result<pb::LeaseGrantRequest, Failure> {
-    let [ttl] = words else {
-        return Err(Failure::args("lease grant command needs TTL argument"));
-    };
-    let ttl = parse_int(&text(ttl), 10).map_err(|e| Failure::args(format!("bad TTL ({e})")))?;
-    Ok(pb::LeaseGrantRequest { id: 0, ttl })
-}
-
-/// Parses the lease ID of `lease revoke`.
-pub fn revoke_id(words: &Words) -> Result<i64, Failure> {
-    id(words, "lease revoke command needs 1 argument")
-}
-
-/// Parses the lease ID of `lease timetolive`.
-pub fn time_to_live_id(words: &Words) -> Result<i64, Failure> {
-    id(words, "lease timetolive command needs lease ID as argument")
-}
-
-/// Parses the lease ID of `lease keep-alive`.
-pub fn keep_alive_id(words: &Words) -> Result<i64, Failure> {
-    id(words, "lease keep-alive command needs lease ID as argument")
-}
-
 fn failed(what: &str, status: &Status) -> Failure {
     let text = ferrite_client::describe(status);
     Failure::of_call(
@@ -74,7 +51,13 @@ fn unanswered(status: Status) -> Failure {
 }
 
 /// `lease grant`.
-pub async fn grant(session: &Session, request: pb::LeaseGrantRequest) -> Result<(), Failure> {
+pub async fn grant(call: &Invocation) -> Result<(), Failure> {
+    let [ttl] = &call.words[..] else {
+        return Err(Failure::args("lease grant command needs TTL argument"));
+    };
+    let ttl = parse_int(&text(ttl), 10).map_err(|e| Failure::args(format!("bad TTL ({e})")))?;
+    let request = pb::LeaseGrantRequest { id: 0, ttl };
+    let session = &Session::open(call)?;
     let client = session.client().await?;
     let response = client.lease().lease_grant(request).await;
     let response = response.map_err(|status| failed("grant", &status))?;
@@ -82,7 +65,9 @@ pub async fn grant(session: &Session, request: pb::LeaseGrantRequest) -> Result<
 }
 
 /// `lease revoke`.
-pub async fn revoke(session: &Session, id: i64) -> Result<(), Failure> {
+pub async fn revoke(call: &Invocation) -> Result<(), Failure> {
+    let id = id(&call.words, "lease revoke command needs 1 argument")?;
+    let session = &Session::open(call)?;
     let client = session.client().await?;
     let response = client
         .lease()
@@ -93,7 +78,17 @@ pub async fn revoke(session: &Session, id: i64) -> Result<(), Failure> {
 }
 
 /// `lease timetolive`.
-pub async fn time_to_live(session: &Session, id: i64) -> Result<(), Failure> {
+pub async fn time_to_live(call: &Invocation) -> Result<(), Failure> {
+    let id = id(
+        &call.words,
+        "lease timetolive command needs lease ID as argument",
+    );
+    if call.words.len() != 1 {
+        return id.map(drop);
+    }
+    let session = &Session::open(call)?;
+    // As in etcd, an invalid ID is reported last.
+    let id = id?;
     let keys = session.values.bool("keys");
     let client = session.patient_client().await?;
     let request = pb::LeaseTimeToLiveRequest { id, keys };
@@ -103,7 +98,8 @@ pub async fn time_to_live(session: &Session, id: i64) -> Result<(), Failure> {
 }
 
 /// `lease list`.
-pub async fn list(session: &Session) -> Result<(), Failure> {
+pub async fn list(call: &Invocation) -> Result<(), Failure> {
+    let session = &Session::open(call)?;
     let client = session.patient_client().await?;
     let response = client.lease().lease_leases(pb::LeaseLeasesRequest {}).await;
     let response = response.map_err(unanswered)?;
@@ -169,7 +165,12 @@ pub async fn keep_alive_until_expired(
 }
 
 /// `lease keep-alive`: renews a lease until it expires, or once with `--once`.
-pub async fn keep_alive(session: &Session, id: i64) -> Result<(), Failure> {
+pub async fn keep_alive(call: &Invocation) -> Result<(), Failure> {
+    let id = id(
+        &call.words,
+        "lease keep-alive command needs lease ID as argument",
+    )?;
+    let session = &Session::open(call)?;
     let client = session.patient_client().await?;
     if session.values.bool("once") {
         return keep_alive_once(session, &client, id).await;

@@ -1,26 +1,23 @@
 //! `lock`: holds a lock while a command runs or until a signal arrives.
 
 use bytes::Bytes;
+use ferrite_cli::program::Invocation;
 
-use super::{Words, text};
+use super::text;
 use crate::child;
 use crate::concurrency::{LeaseSession, QueueEntry, Signals, canceled, expired, withdraw};
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::session::Session;
 
-/// Parses the lock's name and the command to run.
-pub fn name(words: &Words) -> Result<(&[u8], &Words), Failure> {
-    match words {
-        [name, command @ ..] => Ok((name, command)),
-        [] => Err(Failure::args(
-            "lock takes a lock name argument and an optional command to execute",
-        )),
-    }
-}
-
 /// `lock`.
-pub async fn run(session: &Session, name: &[u8], command: &Words) -> Result<(), Failure> {
+pub async fn run(call: &Invocation) -> Result<(), Failure> {
+    let [name, command @ ..] = &call.words[..] else {
+        return Err(Failure::args(
+            "lock takes a lock name argument and an optional command to execute",
+        ));
+    };
+    let session = &Session::open(call)?;
     let client = session.client_without_timeout().await?;
     let held = LeaseSession::start(&client, session.values.int("ttl")).await?;
     let mut signals = Signals::new()?;

@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use ferrite_cli::program::Invocation;
 use ferrite_cli::progress::{Progress, Unit};
 use ferrite_client::pb::alarm_request::AlarmAction;
 use ferrite_client::{Client, describe, pb};
 
-use super::{Words, endpoint, text};
+use super::{endpoint, no_words, text};
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::go_text::{duration, parse_uint};
@@ -15,16 +16,13 @@ use crate::session::Session;
 /// Interval at which progress is shown on a terminal.
 const TICK: Duration = Duration::from_millis(250);
 
-/// Parses the member ID of `move-leader`.
-pub fn move_leader_target(words: &Words) -> Result<u64, Failure> {
-    let [target] = words else {
+/// `move-leader`.
+pub async fn move_leader(call: &Invocation) -> Result<(), Failure> {
+    let [target] = &call.words[..] else {
         return Err(Failure::args("move-leader command needs 1 argument"));
     };
-    parse_uint(&text(target), 16).map_err(Failure::args)
-}
-
-/// `move-leader`.
-pub async fn move_leader(session: &Session, target: u64) -> Result<(), Failure> {
+    let target = parse_uint(&text(target), 16).map_err(Failure::args)?;
+    let session = &Session::open(call)?;
     let endpoints = session.members().await?;
     for endpoint in &endpoints {
         let client = session.client_at(endpoint).await?;
@@ -48,29 +46,23 @@ pub async fn move_leader(session: &Session, target: u64) -> Result<(), Failure> 
     )))
 }
 
-/// Checks that an `alarm …` command got no arguments.
-pub fn check_alarm(words: &Words, name: &str) -> Result<(), Failure> {
-    if words.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::args(format!(
-        "alarm {name} command accepts no arguments"
-    )))
-}
-
 async fn alarms(client: &Client) -> Result<pb::AlarmResponse, Failure> {
     let request = pb::AlarmRequest::default();
     Ok(client.maintenance().alarm(request).await?.into_inner())
 }
 
 /// `alarm list`.
-pub async fn alarm_list(session: &Session) -> Result<(), Failure> {
+pub async fn alarm_list(call: &Invocation) -> Result<(), Failure> {
+    no_words(&call.words, "alarm list command accepts no arguments")?;
+    let session = &Session::open(call)?;
     let client = session.client().await?;
     session.printer.alarms(&alarms(&client).await?)
 }
 
 /// `alarm disarm`: disarms every active alarm.
-pub async fn alarm_disarm(session: &Session) -> Result<(), Failure> {
+pub async fn alarm_disarm(call: &Invocation) -> Result<(), Failure> {
+    no_words(&call.words, "alarm disarm command accepts no arguments")?;
+    let session = &Session::open(call)?;
     let client = session.client().await?;
     let mut all = pb::AlarmResponse::default();
     for alarm in alarms(&client).await?.alarms {
@@ -86,7 +78,8 @@ pub async fn alarm_disarm(session: &Session) -> Result<(), Failure> {
 }
 
 /// `defrag`.
-pub async fn defrag(session: &Session) -> Result<(), Failure> {
+pub async fn defrag(call: &Invocation) -> Result<(), Failure> {
+    let session = &Session::open(call)?;
     let mut failed = false;
     for endpoint in endpoint::endpoints(session).await? {
         let client = session.client_at(&endpoint).await?;

@@ -1,5 +1,6 @@
 //! `member …`.
 
+use ferrite_cli::program::Invocation;
 use ferrite_client::{check_peer_urls, pb};
 
 use super::{Words, serializable, text};
@@ -33,7 +34,7 @@ fn validate_peer_urls(urls: &[String]) -> Result<(), Failure> {
 }
 
 /// Parses the member's name and builds the request of `member add`.
-pub fn add_request(
+fn add_request(
     values: &ParsedFlags,
     words: &Words,
 ) -> Result<(String, pb::MemberAddRequest), Failure> {
@@ -57,11 +58,9 @@ pub fn add_request(
 }
 
 /// `member add`.
-pub async fn add(
-    session: &Session,
-    name: String,
-    request: pb::MemberAddRequest,
-) -> Result<(), Failure> {
+pub async fn add(call: &Invocation) -> Result<(), Failure> {
+    let (name, request) = add_request(&call.values, &call.words)?;
+    let session = &Session::open(call)?;
     let client = session.client().await?;
     validate_peer_urls(&request.peer_urls)?;
     let response = client.cluster().member_add(request).await?.into_inner();
@@ -98,13 +97,12 @@ pub async fn add(
     Ok(())
 }
 
-/// Builds the request of `member remove`.
-pub fn remove_request(words: &Words) -> Result<pb::MemberRemoveRequest, Failure> {
-    Ok(pb::MemberRemoveRequest { id: id(words)? })
-}
-
 /// `member remove`.
-pub async fn remove(session: &Session, request: pb::MemberRemoveRequest) -> Result<(), Failure> {
+pub async fn remove(call: &Invocation) -> Result<(), Failure> {
+    let request = pb::MemberRemoveRequest {
+        id: id(&call.words)?,
+    };
+    let session = &Session::open(call)?;
     let client = session.client().await?;
     let r = client.cluster().member_remove(request).await?.into_inner();
     session.printer.member_change(
@@ -116,19 +114,13 @@ pub async fn remove(session: &Session, request: pb::MemberRemoveRequest) -> Resu
     )
 }
 
-/// Builds the request of `member update`.
-pub fn update_request(
-    values: &ParsedFlags,
-    words: &Words,
-) -> Result<pb::MemberUpdateRequest, Failure> {
-    Ok(pb::MemberUpdateRequest {
-        id: id(words)?,
-        peer_urls: peer_urls(values)?,
-    })
-}
-
 /// `member update`.
-pub async fn update(session: &Session, request: pb::MemberUpdateRequest) -> Result<(), Failure> {
+pub async fn update(call: &Invocation) -> Result<(), Failure> {
+    let request = pb::MemberUpdateRequest {
+        id: id(&call.words)?,
+        peer_urls: peer_urls(&call.values)?,
+    };
+    let session = &Session::open(call)?;
     let client = session.client().await?;
     validate_peer_urls(&request.peer_urls)?;
     let id = request.id;
@@ -138,13 +130,12 @@ pub async fn update(session: &Session, request: pb::MemberUpdateRequest) -> Resu
         .member_change("updated in", id, r.header.as_ref(), &r.members, &r)
 }
 
-/// Builds the request of `member promote`.
-pub fn promote_request(words: &Words) -> Result<pb::MemberPromoteRequest, Failure> {
-    Ok(pb::MemberPromoteRequest { id: id(words)? })
-}
-
 /// `member promote`.
-pub async fn promote(session: &Session, request: pb::MemberPromoteRequest) -> Result<(), Failure> {
+pub async fn promote(call: &Invocation) -> Result<(), Failure> {
+    let request = pb::MemberPromoteRequest {
+        id: id(&call.words)?,
+    };
+    let session = &Session::open(call)?;
     let client = session.client().await?;
     let r = client.cluster().member_promote(request).await?.into_inner();
     session
@@ -152,15 +143,12 @@ pub async fn promote(session: &Session, request: pb::MemberPromoteRequest) -> Re
         .member_change("promoted in", request.id, r.header.as_ref(), &r.members, &r)
 }
 
-/// Builds the request of `member list`.
-pub fn list_request(values: &ParsedFlags) -> Result<pb::MemberListRequest, Failure> {
-    Ok(pb::MemberListRequest {
-        linearizable: !serializable(&values.text("consistency"))?,
-    })
-}
-
 /// `member list`.
-pub async fn list(session: &Session, request: pb::MemberListRequest) -> Result<(), Failure> {
+pub async fn list(call: &Invocation) -> Result<(), Failure> {
+    let request = pb::MemberListRequest {
+        linearizable: !serializable(&call.values.text("consistency"))?,
+    };
+    let session = &Session::open(call)?;
     let client = session.client().await?;
     let response = client.cluster().member_list(request).await?;
     session.printer.member_list(response.get_ref())

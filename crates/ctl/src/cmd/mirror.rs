@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ferrite_cli::program::Invocation;
 use ferrite_client::pb::{self, request_op::Request};
 use ferrite_client::{Client, Code, Status, Watcher, describe, prefix_end};
 use ferrite_proto::mvccpb::{Event, event::EventType};
@@ -41,7 +42,7 @@ pub struct Plan {
 }
 
 /// Parses the arguments.
-pub fn plan(values: &ParsedFlags, words: &Words) -> Result<Plan, Failure> {
+fn plan(values: &ParsedFlags, words: &Words) -> Result<Plan, Failure> {
     let [destination] = words else {
         return Err(Failure::args("make-mirror takes one destination argument"));
     };
@@ -70,7 +71,9 @@ pub fn plan(values: &ParsedFlags, words: &Words) -> Result<Plan, Failure> {
 }
 
 /// `make-mirror`. Returns only on an error that a retry cannot solve.
-pub async fn run(session: &Session, plan: Plan) -> Result<(), Failure> {
+pub async fn run(call: &Invocation) -> Result<(), Failure> {
+    let plan = plan(&call.values, &call.words)?;
+    let session = &Session::open(call)?;
     let destination = session.destination(&plan.destination).await?;
     let source = session.client_without_timeout().await?;
     let mirror = Mirror {

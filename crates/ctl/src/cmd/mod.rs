@@ -4,7 +4,6 @@
 pub mod auth;
 pub mod check;
 pub mod complete;
-pub mod completion;
 pub mod console;
 pub mod context;
 pub mod downgrade;
@@ -36,6 +35,14 @@ pub type Words = [Vec<u8>];
 /// Converts an argument to text, for numbers and for names that the API defines as strings.
 pub fn text(word: &[u8]) -> String {
     String::from_utf8_lossy(word).into_owned()
+}
+
+/// Fails with `refusal` if a command that takes no arguments got some.
+fn no_words(words: &Words, refusal: &str) -> Result<(), Failure> {
+    match words {
+        [] => Ok(()),
+        _ => Err(Failure::args(refusal)),
+    }
 }
 
 /// Replaces the control characters in the text of another process, which a terminal would execute.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ferrite_cli::program::Invocation;
 use ferrite_client::ferritepb::{AdmitRequest, LeaveRequest, OrderResponse, ResizeRequest};
 use ferrite_client::{
     Client, Code, ConnectCause, Status, connect_errors, is_local_deadline, last_failure, pb,
@@ -46,17 +47,30 @@ impl Order {
     }
 }
 
-/// Parses the argument of `cluster resize`. The cluster checks the upper limit.
-pub fn voters(words: &Words) -> Result<u32, Failure> {
-    let voters = match words {
+/// `cluster resize`. The cluster checks the upper limit.
+pub async fn resize(call: &Invocation) -> Result<(), Failure> {
+    let voters = match &call.words[..] {
         [word] => text(word).parse().ok().filter(|voters| *voters > 0),
         _ => None,
     };
-    voters.ok_or_else(|| Failure::args("cluster resize needs the number of voters, such as 3 or 5"))
+    let voters = voters.ok_or_else(|| {
+        Failure::args("cluster resize needs the number of voters, such as 3 or 5")
+    })?;
+    run(call, Order::Resize(voters)).await
+}
+
+/// `member leave`.
+pub async fn leave(call: &Invocation) -> Result<(), Failure> {
+    run(call, Order::Leave(member(&call.words, "leave")?)).await
+}
+
+/// `member admit`.
+pub async fn admit(call: &Invocation) -> Result<(), Failure> {
+    run(call, Order::Admit(member(&call.words, "admit")?)).await
 }
 
 /// Parses the argument of `member leave` or `member admit`.
-pub fn member(words: &Words, command: &str) -> Result<String, Failure> {
+fn member(words: &Words, command: &str) -> Result<String, Failure> {
     match words {
         [word] if !word.is_empty() => Ok(text(word)),
         _ => Err(Failure::args(format!(
@@ -66,7 +80,8 @@ pub fn member(words: &Words, command: &str) -> Result<String, Failure> {
 }
 
 /// Gives an order, and prints the state after it.
-pub async fn run(session: &Session, order: Order) -> Result<(), Failure> {
+async fn run(call: &Invocation, order: Order) -> Result<(), Failure> {
+    let session = Session::open(call)?;
     let is_json = session.printer.wants_json()?;
     let client = session.client_with_timeout(TIMEOUT).await?;
     let done = order.send(&client).await.map_err(failure)?;

@@ -1,10 +1,11 @@
 //! `role …`.
 
 use bytes::Bytes;
+use ferrite_cli::program::Invocation;
 use ferrite_client::{pb, prefix_end};
 use ferrite_proto::authpb::{Permission, permission};
 
-use super::{Words, text};
+use super::{Words, no_words, text};
 use crate::exit::Failure;
 use crate::session::Session;
 use ferrite_cli::flags::ParsedFlags;
@@ -14,21 +15,13 @@ const BOTH: &str = "--from-key and --prefix flags are mutually exclusive";
 const ZERO: &[u8] = b"\0";
 
 /// Parses the role name, the only argument.
-pub fn name(words: &Words, command: &str) -> Result<String, Failure> {
+fn name(words: &Words, command: &str) -> Result<String, Failure> {
     let [name] = words else {
         return Err(Failure::args(format!(
             "role {command} command requires role name as its argument"
         )));
     };
     Ok(text(name))
-}
-
-/// Checks that `role list` got no arguments.
-pub fn check_list(words: &Words) -> Result<(), Failure> {
-    if words.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::args("role list command requires no arguments"))
 }
 
 /// Builds the range from a key, an optional end and the flags.
@@ -61,51 +54,10 @@ fn range(values: &ParsedFlags, key: &[u8], more: &Words) -> Result<(Bytes, Bytes
     Ok((Bytes::copy_from_slice(key), end))
 }
 
-/// Builds the request of `role grant-permission`.
-pub fn grant_request(
-    values: &ParsedFlags,
-    words: &Words,
-) -> Result<pb::AuthRoleGrantPermissionRequest, Failure> {
-    let [role, kind, key, more @ ..] = words else {
-        return Err(Failure::args(
-            "role grant command requires role name, permission type, and key [endkey] as its argument",
-        ));
-    };
-    let kind = text(kind);
-    let perm_type = permission::Type::from_str_name(&kind.to_uppercase())
-        .ok_or_else(|| Failure::args(format!("invalid permission type: {kind}")))?;
-    let (key, range_end) = range(values, key, more)?;
-    Ok(pb::AuthRoleGrantPermissionRequest {
-        name: text(role),
-        perm: Some(Permission {
-            perm_type: perm_type.into(),
-            key,
-            range_end,
-        }),
-    })
-}
-
-/// Builds the request of `role revoke-permission`; also returns the key as the user typed it.
-pub fn revoke_request(
-    values: &ParsedFlags,
-    words: &Words,
-) -> Result<(pb::AuthRoleRevokePermissionRequest, String), Failure> {
-    let [role, given, more @ ..] = words else {
-        return Err(Failure::args(
-            "role revoke-permission command requires role name and key [endkey] as its argument",
-        ));
-    };
-    let (key, range_end) = range(values, given, more)?;
-    let request = pb::AuthRoleRevokePermissionRequest {
-        role: text(role),
-        key,
-        range_end,
-    };
-    Ok((request, text(given)))
-}
-
 /// `role add`.
-pub async fn add(session: &Session, name: String) -> Result<(), Failure> {
+pub async fn add(call: &Invocation) -> Result<(), Failure> {
+    let name = name(&call.words, "add")?;
+    let session = &Session::open(call)?;
     let client = session.patient_client().await?;
     let done = format!("Role {name} created");
     let request = pb::AuthRoleAddRequest { name };
@@ -114,7 +66,9 @@ pub async fn add(session: &Session, name: String) -> Result<(), Failure> {
 }
 
 /// `role delete`.
-pub async fn delete(session: &Session, role: String) -> Result<(), Failure> {
+pub async fn delete(call: &Invocation) -> Result<(), Failure> {
+    let role = name(&call.words, "delete")?;
+    let session = &Session::open(call)?;
     let client = session.patient_client().await?;
     let done = format!("Role {role} deleted");
     let request = pb::AuthRoleDeleteRequest { role };
@@ -123,7 +77,9 @@ pub async fn delete(session: &Session, role: String) -> Result<(), Failure> {
 }
 
 /// `role get`.
-pub async fn get(session: &Session, role: String) -> Result<(), Failure> {
+pub async fn get(call: &Invocation) -> Result<(), Failure> {
+    let role = name(&call.words, "get")?;
+    let session = &Session::open(call)?;
     let client = session.patient_client().await?;
     let request = pb::AuthRoleGetRequest { role: role.clone() };
     let response = client.auth().role_get(request).await?;
@@ -131,17 +87,34 @@ pub async fn get(session: &Session, role: String) -> Result<(), Failure> {
 }
 
 /// `role list`.
-pub async fn list(session: &Session) -> Result<(), Failure> {
+pub async fn list(call: &Invocation) -> Result<(), Failure> {
+    no_words(&call.words, "role list command requires no arguments")?;
+    let session = &Session::open(call)?;
     let client = session.patient_client().await?;
     let response = client.auth().role_list(pb::AuthRoleListRequest {}).await?;
     session.printer.role_list(response.get_ref())
 }
 
 /// `role grant-permission`.
-pub async fn grant(
-    session: &Session,
-    request: pb::AuthRoleGrantPermissionRequest,
-) -> Result<(), Failure> {
+pub async fn grant(call: &Invocation) -> Result<(), Failure> {
+    let [role, kind, key, more @ ..] = &call.words[..] else {
+        return Err(Failure::args(
+            "role grant command requires role name, permission type, and key [endkey] as its argument",
+        ));
+    };
+    let kind = text(kind);
+    let perm_type = permission::Type::from_str_name(&kind.to_uppercase())
+        .ok_or_else(|| Failure::args(format!("invalid permission type: {kind}")))?;
+    let (key, range_end) = range(&call.values, key, more)?;
+    let request = pb::AuthRoleGrantPermissionRequest {
+        name: text(role),
+        perm: Some(Permission {
+            perm_type: perm_type.into(),
+            key,
+            range_end,
+        }),
+    };
+    let session = &Session::open(call)?;
     let client = session.patient_client().await?;
     let done = format!("Role {} updated", request.name);
     let r = client.auth().role_grant_permission(request).await?;
@@ -149,14 +122,22 @@ pub async fn grant(
     session.printer.done(&done, r.header.as_ref(), &r)
 }
 
-/// `role revoke-permission`; `key` is the key as the user typed it.
-pub async fn revoke(
-    session: &Session,
-    request: pb::AuthRoleRevokePermissionRequest,
-    key: String,
-) -> Result<(), Failure> {
+/// `role revoke-permission`. It prints the key as the user typed it.
+pub async fn revoke(call: &Invocation) -> Result<(), Failure> {
+    let [role, given, more @ ..] = &call.words[..] else {
+        return Err(Failure::args(
+            "role revoke-permission command requires role name and key [endkey] as its argument",
+        ));
+    };
+    let (key, range_end) = range(&call.values, given, more)?;
+    let request = pb::AuthRoleRevokePermissionRequest {
+        role: text(role),
+        key,
+        range_end,
+    };
+    let session = &Session::open(call)?;
     let client = session.patient_client().await?;
-    let role = &request.role;
+    let (role, key) = (&request.role, text(given));
     let what = match &request.range_end[..] {
         b"" => format!("key {key}"),
         ZERO => format!("range [{key}, <open ended>"),

@@ -8,11 +8,11 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use ferrite_cli::program::Invocation;
 use ferrite_cli::progress::{Progress, Unit};
 use ferrite_client::{Client, Status, pb};
 use ferrite_os::stdio::{Blocking, stdout};
 
-use super::Words;
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::go_text::{self, duration};
@@ -26,16 +26,6 @@ const SUM_BYTES: u64 = 32;
 const OPEN_FILES: &str = "/dev/fd";
 const STDOUT: &str = "/dev/stdout";
 
-/// Parses the output path of `snapshot save`.
-pub fn path(words: &Words) -> Result<PathBuf, Failure> {
-    let [path] = words else {
-        return Err(Failure::args(
-            "snapshot save expects one argument <filename>",
-        ));
-    };
-    Ok(PathBuf::from(std::ffi::OsStr::from_bytes(path)))
-}
-
 fn failure(text: impl Into<String>) -> Failure {
     Failure::new(exit::INTERRUPTED, text)
 }
@@ -48,7 +38,14 @@ fn failed_call(status: Status) -> Failure {
 }
 
 /// `snapshot save`. It waits for the member as long as necessary, unless the user sets `--command-timeout`.
-pub async fn save(session: &Session, path: &Path) -> Result<(), Failure> {
+pub async fn save(call: &Invocation) -> Result<(), Failure> {
+    let [path] = &call.words[..] else {
+        return Err(Failure::args(
+            "snapshot save expects one argument <filename>",
+        ));
+    };
+    let path = Path::new(std::ffi::OsStr::from_bytes(path));
+    let session = &Session::open(call)?;
     let endpoints = session.members().await?;
     let [endpoint] = &endpoints[..] else {
         return Err(failure(format!(

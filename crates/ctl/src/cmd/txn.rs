@@ -2,16 +2,17 @@
 
 use std::io::{BufRead, IsTerminal, Read};
 
+use ferrite_cli::program::Invocation;
 use ferrite_client::pb::{
     self, Compare,
     compare::{CompareResult, CompareTarget, TargetUnion},
     request_op::Request,
 };
 
-use super::{Words, kv};
-use crate::commands::{Action, COMMANDS, Command};
+use super::{kv, no_words};
 use crate::console;
 use crate::exit::{self, Failure};
+use crate::flags::{DEL, GET, PUT};
 use crate::go_text::{parse_int, quote, unquote};
 use crate::session::Session;
 use ferrite_cli::flags::ParsedFlags;
@@ -20,16 +21,10 @@ fn invalid(message: impl Into<String>) -> Failure {
     Failure::new(exit::INVALID_INPUT, message)
 }
 
-/// Checks that `txn` got no arguments.
-pub fn check(words: &Words) -> Result<(), Failure> {
-    if words.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::args("txn command does not accept argument"))
-}
-
 /// `txn`.
-pub async fn run(session: &Session) -> Result<(), Failure> {
+pub async fn run(call: &Invocation) -> Result<(), Failure> {
+    no_words(&call.words, "txn command does not accept argument")?;
+    let session = &Session::open(call)?;
     let client = session.patient_client().await?;
     let mode = match session.values.bool("interactive") {
         true if std::io::stdin().is_terminal() => Mode::Dialogue,
@@ -237,42 +232,34 @@ impl<'a> Scanner<'a> {
 /// Parses a `put`, `get` or `del` command.
 fn parse_request(line: &[u8]) -> Result<pb::RequestOp, Failure> {
     let text = String::from_utf8_lossy(line).into_owned();
-    let words = split(line)?;
+    let mut words = split(line)?;
     if words.len() < 2 {
         return Err(invalid(format!("invalid txn compare request: {text}")));
     }
     let unreadable = || invalid(format!("invalid txn request: {text}"));
-    let (command, arguments) = find(&words).ok_or_else(unreadable)?;
-    let mut values = ParsedFlags::new(command.flags.iter().collect());
-    let words = values.parse(&arguments).map_err(|_| unreadable())?;
-    let request = match command.action {
+    // Flags before the command name are still unknown, and an unknown flag consumes the next word.
+    let index = ParsedFlags::default().first_word(&words);
+    let typed = words.remove(index.ok_or_else(unreadable)?);
+    let (name, flags) = [("get", GET), ("put", PUT), ("del", DEL)]
+        .into_iter()
+        .find(|(name, _)| name.as_bytes().starts_with(&typed))
+        .ok_or_else(unreadable)?;
+    let mut values = ParsedFlags::new(flags.iter().collect());
+    let words = values.parse(&words).map_err(|_| unreadable())?;
+    let request = match name {
         // Standard input contains the transaction itself, so a value must be on the command's line.
-        Action::Put => Request::RequestPut(kv::put_request(
+        "put" => Request::RequestPut(kv::put_request(
             &values,
             &words,
             &mut std::io::empty().take(0),
         )?),
-        Action::Get => Request::RequestRange(kv::get_request(&values, &words)?),
-        Action::Del => Request::RequestDeleteRange(kv::del_request(&values, &words)?),
+        "get" => Request::RequestRange(kv::get_request(&values, &words)?),
+        "del" => Request::RequestDeleteRange(kv::del_request(&values, &words)?),
         _ => return Err(unreadable()),
     };
     Ok(pb::RequestOp {
         request: Some(request),
     })
-}
-
-/// Finds the command among the words; also returns the words without it.
-fn find(words: &[Vec<u8>]) -> Option<(&'static Command, Vec<Vec<u8>>)> {
-    // Flags before the command name are still unknown, and an unknown flag consumes the next word.
-    let index = ParsedFlags::new(Vec::new()).first_word(words)?;
-    let name = std::str::from_utf8(&words[index]).ok()?;
-    let allowed = [Action::Put, Action::Get, Action::Del];
-    let command = COMMANDS
-        .iter()
-        .find(|c| allowed.contains(&c.action) && !name.is_empty() && c.name.starts_with(name))?;
-    let mut arguments = words.to_vec();
-    arguments.remove(index);
-    Some((command, arguments))
 }
 
 /// Splits a line into words. `"…"` supports Go's escapes, `'…'` none.

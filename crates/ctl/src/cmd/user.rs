@@ -1,9 +1,10 @@
 //! `user …`.
 
+use ferrite_cli::program::Invocation;
 use ferrite_client::pb;
 use ferrite_proto::authpb;
 
-use super::{Words, text};
+use super::{Words, no_words, text};
 use crate::console;
 use crate::exit::Failure;
 use crate::prompt;
@@ -11,7 +12,7 @@ use crate::session::Session;
 use ferrite_cli::flags::ParsedFlags;
 
 /// Parses the user name, the only argument.
-pub fn name(words: &Words, command: &str) -> Result<String, Failure> {
+fn name(words: &Words, command: &str) -> Result<String, Failure> {
     let [name] = words else {
         return Err(Failure::args(format!(
             "user {command} command requires user name as its argument"
@@ -21,37 +22,11 @@ pub fn name(words: &Words, command: &str) -> Result<String, Failure> {
 }
 
 /// Parses the user name and the role name.
-pub fn user_and_role(words: &Words, refusal: &str) -> Result<(String, String), Failure> {
+fn user_and_role(words: &Words, refusal: &str) -> Result<(String, String), Failure> {
     let [user, role] = words else {
         return Err(Failure::args(refusal));
     };
     Ok((text(user), text(role)))
-}
-
-/// Builds the request of `user add`. The flags select where the password comes from.
-pub fn add_request(values: &ParsedFlags, words: &Words) -> Result<pb::AuthUserAddRequest, Failure> {
-    let given = name(words, "add")?;
-    let no_password = values.bool("no-password");
-    let flag = values.text("new-user-password");
-    let (name, password) = if no_password {
-        (given, String::new())
-    } else if !flag.is_empty() {
-        (given, flag)
-    } else if let Some((name, password)) = given.split_once(':') {
-        if name.is_empty() {
-            return Err(Failure::args("empty user name is not allowed"));
-        }
-        (name.to_owned(), password.to_owned())
-    } else {
-        let password = password(values, &given)?;
-        (given, password)
-    };
-    Ok(pb::AuthUserAddRequest {
-        name,
-        password,
-        options: Some(authpb::UserAddOptions { no_password }),
-        ..Default::default()
-    })
 }
 
 fn password(values: &ParsedFlags, user: &str) -> Result<String, Failure> {
@@ -62,8 +37,31 @@ fn password(values: &ParsedFlags, user: &str) -> Result<String, Failure> {
     }
 }
 
-/// `user add`.
-pub async fn add(session: &Session, request: pb::AuthUserAddRequest) -> Result<(), Failure> {
+/// `user add`. The flags select where the password comes from.
+pub async fn add(call: &Invocation) -> Result<(), Failure> {
+    let given = name(&call.words, "add")?;
+    let no_password = call.values.bool("no-password");
+    let flag = call.values.text("new-user-password");
+    let (name, password) = if no_password {
+        (given, String::new())
+    } else if !flag.is_empty() {
+        (given, flag)
+    } else if let Some((name, password)) = given.split_once(':') {
+        if name.is_empty() {
+            return Err(Failure::args("empty user name is not allowed"));
+        }
+        (name.to_owned(), password.to_owned())
+    } else {
+        let password = password(&call.values, &given)?;
+        (given, password)
+    };
+    let request = pb::AuthUserAddRequest {
+        name,
+        password,
+        options: Some(authpb::UserAddOptions { no_password }),
+        ..Default::default()
+    };
+    let session = &Session::open(call)?;
     let client = session.patient_client().await?;
     let done = format!("User {} created", request.name);
     let r = client.auth().user_add(request).await?.into_inner();
@@ -71,7 +69,9 @@ pub async fn add(session: &Session, request: pb::AuthUserAddRequest) -> Result<(
 }
 
 /// `user delete`.
-pub async fn delete(session: &Session, name: String) -> Result<(), Failure> {
+pub async fn delete(call: &Invocation) -> Result<(), Failure> {
+    let name = name(&call.words, "delete")?;
+    let session = &Session::open(call)?;
     let client = session.patient_client().await?;
     let done = format!("User {name} deleted");
     let request = pb::AuthUserDeleteRequest { name };
@@ -80,7 +80,9 @@ pub async fn delete(session: &Session, name: String) -> Result<(), Failure> {
 }
 
 /// `user get`.
-pub async fn get(session: &Session, name: String) -> Result<(), Failure> {
+pub async fn get(call: &Invocation) -> Result<(), Failure> {
+    let name = name(&call.words, "get")?;
+    let session = &Session::open(call)?;
     let client = session.patient_client().await?;
     let request = pb::AuthUserGetRequest { name: name.clone() };
     let user = client.auth().user_get(request).await?.into_inner();
@@ -97,39 +99,24 @@ pub async fn get(session: &Session, name: String) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Checks that `user list` got no arguments.
-pub fn check_list(words: &Words) -> Result<(), Failure> {
-    if words.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::args("user list command requires no arguments"))
-}
-
 /// `user list`.
-pub async fn list(session: &Session) -> Result<(), Failure> {
+pub async fn list(call: &Invocation) -> Result<(), Failure> {
+    no_words(&call.words, "user list command requires no arguments")?;
+    let session = &Session::open(call)?;
     let client = session.patient_client().await?;
     let response = client.auth().user_list(pb::AuthUserListRequest {}).await?;
     session.printer.user_list(response.get_ref())
 }
 
-/// Builds the request of `user passwd`.
-pub fn passwd_request(
-    values: &ParsedFlags,
-    words: &Words,
-) -> Result<pb::AuthUserChangePasswordRequest, Failure> {
-    let name = name(words, "passwd")?;
-    Ok(pb::AuthUserChangePasswordRequest {
-        password: password(values, &name)?,
+/// `user passwd`.
+pub async fn passwd(call: &Invocation) -> Result<(), Failure> {
+    let name = name(&call.words, "passwd")?;
+    let request = pb::AuthUserChangePasswordRequest {
+        password: password(&call.values, &name)?,
         name,
         ..Default::default()
-    })
-}
-
-/// `user passwd`.
-pub async fn passwd(
-    session: &Session,
-    request: pb::AuthUserChangePasswordRequest,
-) -> Result<(), Failure> {
+    };
+    let session = &Session::open(call)?;
     let client = session.patient_client().await?;
     let r = client.auth().user_change_password(request).await?;
     let r = r.into_inner();
@@ -138,7 +125,10 @@ pub async fn passwd(
 }
 
 /// `user grant-role`.
-pub async fn grant_role(session: &Session, user: String, role: String) -> Result<(), Failure> {
+pub async fn grant_role(call: &Invocation) -> Result<(), Failure> {
+    let refusal = "user grant command requires user name and role name as its argument";
+    let (user, role) = user_and_role(&call.words, refusal)?;
+    let session = &Session::open(call)?;
     let client = session.patient_client().await?;
     let done = format!("Role {role} is granted to user {user}");
     let request = pb::AuthUserGrantRoleRequest { user, role };
@@ -147,7 +137,10 @@ pub async fn grant_role(session: &Session, user: String, role: String) -> Result
 }
 
 /// `user revoke-role`.
-pub async fn revoke_role(session: &Session, name: String, role: String) -> Result<(), Failure> {
+pub async fn revoke_role(call: &Invocation) -> Result<(), Failure> {
+    let refusal = "user revoke-role requires user name and role name as its argument";
+    let (name, role) = user_and_role(&call.words, refusal)?;
+    let session = &Session::open(call)?;
     let client = session.patient_client().await?;
     let done = format!("Role {role} is revoked from user {name}");
     let request = pb::AuthUserRevokeRoleRequest { name, role };

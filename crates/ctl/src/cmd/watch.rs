@@ -4,14 +4,15 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, IsTerminal};
 
+use ferrite_cli::program::Invocation;
 use ferrite_client::{WatchEvent, Watcher, pb, prefix_end};
 use ferrite_proto::mvccpb;
 
 use super::{Words, text, txn};
 use crate::child;
-use crate::commands::WATCH;
 use crate::console;
 use crate::exit::{self, Failure};
+use crate::flags::WATCH;
 use crate::go_text::quote;
 use crate::output::simple::event_name;
 use crate::session::Session;
@@ -27,20 +28,20 @@ const LINES_MAX: usize = 16;
 
 /// The parsed arguments of one watch.
 #[derive(Debug, PartialEq)]
-pub struct WatchArgs {
+struct WatchArgs {
     request: Result<pb::WatchCreateRequest, String>,
     command: Vec<Vec<u8>>,
 }
 
 /// The key and the range end from the environment.
-pub struct Environment {
+struct Environment {
     key: String,
     end: String,
 }
 
 impl Environment {
     /// Reads the environment variables.
-    pub fn read() -> Result<Self, Failure> {
+    fn read() -> Result<Self, Failure> {
         let get = |name| {
             std::env::var_os(name)
                 .map(|v| v.to_string_lossy().into_owned())
@@ -59,7 +60,7 @@ impl Environment {
 
 /// Parses the arguments after `watch`: flags and keys, then a command after `--`. An invalid range is reported only
 /// when the watch is created.
-pub fn parse_watch_args(
+fn parse_watch_args(
     environment: &Environment,
     known: Vec<&'static Flag>,
     arguments: &Words,
@@ -121,8 +122,18 @@ fn request(values: &ParsedFlags, words: &Words) -> Result<pb::WatchCreateRequest
     })
 }
 
+/// `watch`.
+pub async fn run(call: &Invocation) -> Result<(), Failure> {
+    let environment = Environment::read()?;
+    if call.values.bool("interactive") {
+        return interactive(&Session::open(call)?, &environment).await;
+    }
+    let order = parse_watch_args(&environment, call.values.known().to_vec(), &call.arguments)?;
+    once(&Session::open(call)?, order).await
+}
+
 /// Runs one watch until it ends.
-pub async fn once(session: &Session, order: WatchArgs) -> Result<(), Failure> {
+async fn once(session: &Session, order: WatchArgs) -> Result<(), Failure> {
     let client = session.client().await?;
     let mut watcher = Watcher::new(client.clone(), true);
     watcher.add(order.request.map_err(Failure::args)?);
@@ -137,7 +148,7 @@ pub async fn once(session: &Session, order: WatchArgs) -> Result<(), Failure> {
 }
 
 /// Runs the watches that standard input requests, until it ends.
-pub async fn interactive(session: &Session, environment: &Environment) -> Result<(), Failure> {
+async fn interactive(session: &Session, environment: &Environment) -> Result<(), Failure> {
     let mut watcher = Watcher::new(session.client().await?, true);
     let mut commands: BTreeMap<u64, Vec<Vec<u8>>> = BTreeMap::new();
     let mut lines = lines();

@@ -4,7 +4,7 @@
 use ferrite_cli::arguments::Syntax;
 
 use crate::cmd;
-use crate::command_line::CommandMatch;
+use crate::commands::ETCDCTL;
 use crate::env;
 
 /// Commands that version 3 does not have.
@@ -112,7 +112,7 @@ pub fn accepts(arguments: &[Vec<u8>]) -> bool {
                 _ => is_valid(&words) && !is_configured_for_version_3(arguments),
             }
         }
-        Err(_) => CommandMatch::find(arguments).command().is_none() && texts.iter().any(is_own),
+        Err(_) => ETCDCTL.find(arguments).command().is_none() && texts.iter().any(is_own),
     }
 }
 
@@ -171,7 +171,5 @@ fn is_configured_for_version_3(arguments: &[Vec<u8>]) -> bool {
     {
         return false;
     }
-    let found = CommandMatch::find(arguments);
-    let mut values = ferrite_cli::flags::ParsedFlags::new(found.known());
-    values.parse(&found.arguments).is_ok()
+    ETCDCTL.find(arguments).words().is_some()
 }

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ferrite_cli::arguments;
 use ferrite_cli::environment::variable;
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_client::{Client, Config, describe};
 
-use super::flags::{CONNECTION, ENDPOINTS};
 use crate::error::{BAD_ARGS, ERROR, Failure};
+use crate::flags::{CONNECTION, ENDPOINTS};
 use crate::takeover::client_tls;
 
 /// Time limit for a call. It is long enough for an election.
@@ -21,7 +22,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 fn with_variables(values: &ParsedFlags) -> Result<ParsedFlags, Failure> {
     let mut values = values.clone();
     for flag in &CONNECTION {
-        let name = format!("ETCDCTL_{}", flag.name.to_uppercase().replace('-', "_"));
+        let name = arguments::variable("ETCDCTL_", flag.name);
         let Some(value) = variable(&name).filter(|value| !value.is_empty()) else {
             continue;
         };

@@ -1,11 +1,14 @@
 //! The flags of `backup`.
 
-use ferrite_cli::flags::{Flag, Kind, flag};
+use ferrite_cli::flags::{Flag, Kind, flag, switch, text};
 
-const AT: Flag = flag(
+use crate::flags::{
+    CACERT, CERT, DATA_DIR, ENDPOINTS, INITIAL_ADVERTISE_PEER_URLS, INITIAL_CLUSTER,
+    INITIAL_CLUSTER_TOKEN, INSECURE, KEY, NAME, USER, WAL_DIR,
+};
+
+const AT: Flag = text(
     "at",
-    Kind::Text,
-    "",
     "the time to go back to: 2026-12-21T09:37:00Z, \"2026-12-21 09:37\" (in UTC), 10:37+01:00 (today) or \"10 minutes ago\"; the last saved change if not set",
 );
 const REVISION: Flag = flag(
@@ -20,53 +23,18 @@ const SERIES: Flag = flag(
     "0",
     "the series to read, as `backup list` shows it; needed if a revision exists in more than one",
 );
-const IDENTITY: Flag = flag(
+const IDENTITY: Flag = text(
     "identity",
-    Kind::Text,
-    "",
     "file with the secret key of age, for an encrypted backup",
 );
-const WORK_DIR: Flag = flag(
+const WORK_DIR: Flag = text(
     "work-dir",
-    Kind::Text,
-    "",
     "directory for temporary files, with room for a database; if not set, $TMPDIR, /var/tmp or another writable one",
 );
-const PREFIX: Flag = flag(
+const PREFIX: Flag = text(
     "prefix",
-    Kind::Text,
-    "",
     "required: the beginning of the keys; \"\" means all keys",
 );
-pub const ENDPOINTS: Flag = flag(
-    "endpoints",
-    Kind::List,
-    "127.0.0.1:2379",
-    "client endpoints of the members; like the flags for certificates and --user, also read from ETCDCTL_ENDPOINTS and so on",
-);
-const CACERT: Flag = flag(
-    "cacert",
-    Kind::Text,
-    "",
-    "CA certificates for verifying the members (PEM)",
-);
-const CERT: Flag = flag("cert", Kind::Text, "", "client certificate (PEM)");
-const KEY: Flag = flag("key", Kind::Text, "", "private key of --cert (PEM)");
-const INSECURE: Flag = flag(
-    "insecure-skip-tls-verify",
-    Kind::Bool,
-    "false",
-    "do not verify the members' certificates",
-);
-const USER: Flag = flag(
-    "user",
-    Kind::Text,
-    "",
-    "name:password of a user with the role root",
-);
-
-/// Flags that can also be set by a variable `ETCDCTL_…`.
-pub static CONNECTION: [Flag; 6] = [CACERT, CERT, ENDPOINTS, INSECURE, KEY, USER];
 
 pub static RUN: [Flag; 12] = [
     CACERT,
@@ -98,10 +66,8 @@ pub static RUN: [Flag; 12] = [
         "how much of the past can be restored at least; older files are deleted",
     ),
     KEY,
-    flag(
+    text(
         "listen-metrics",
-        Kind::Text,
-        "",
         "address for /metrics and /health, such as 127.0.0.1:2389; none if not set",
     ),
     USER,
@@ -110,24 +76,12 @@ pub static RUN: [Flag; 12] = [
 
 pub static GET: [Flag; 10] = [
     AT,
-    flag(
-        "hex",
-        Kind::Bool,
-        "false",
-        "print bytes as hexadecimal numbers",
-    ),
+    switch("hex", "print bytes as hexadecimal numbers"),
     IDENTITY,
-    flag("keys-only", Kind::Bool, "false", "print only the keys"),
-    flag(
-        "prefix",
-        Kind::Bool,
-        "false",
-        "print all keys that begin with the argument",
-    ),
-    flag(
+    switch("keys-only", "print only the keys"),
+    switch("prefix", "print all keys that begin with the argument"),
+    switch(
         "print-value-only",
-        Kind::Bool,
-        "false",
         "print only the values, in the format simple",
     ),
     REVISION,
@@ -142,19 +96,15 @@ pub static GET: [Flag; 10] = [
 ];
 
 pub static DIFF: [Flag; 6] = [
-    flag(
+    text(
         "from",
-        Kind::Text,
-        "",
         "required: the earlier time, or a revision such as rev:1000",
     ),
     IDENTITY,
     PREFIX,
     SERIES,
-    flag(
+    text(
         "to",
-        Kind::Text,
-        "",
         "the later time, or a revision such as rev:2000; the last saved change if not set",
     ),
     WORK_DIR,
@@ -186,16 +136,12 @@ pub static UNDO: [Flag; 20] = [
         "",
         "namespaces of Kubernetes, each with its objects and custom resources",
     ),
-    flag(
+    switch(
         "only-missing",
-        Kind::Bool,
-        "false",
         "only bring back deleted keys; overwrite and delete none",
     ),
-    flag(
+    switch(
         "other-cluster",
-        Kind::Bool,
-        "false",
         "allow another cluster than the one that the backup is of",
     ),
     flag(
@@ -212,20 +158,13 @@ pub static UNDO: [Flag; 20] = [
     ),
     REVISION,
     SERIES,
-    flag(
+    switch(
         "show-values",
-        Kind::Bool,
-        "false",
         "print the values in the preview; they may be secrets",
     ),
     USER,
     WORK_DIR,
-    flag(
-        "yes",
-        Kind::Bool,
-        "false",
-        "make the changes without a question",
-    ),
+    switch("yes", "make the changes without a question"),
 ];
 
 pub static VERIFY: [Flag; 8] = [
@@ -240,45 +179,18 @@ pub static RESTORE: [Flag; 13] = [
         "1000000000",
         "number of revisions to skip, so that watchers and Kubernetes notice the restore; they are marked as compacted. 0 skips none",
     ),
-    flag(
-        "data-dir",
-        Kind::Text,
-        "",
-        "directory to create; <name>.etcd if not set",
-    ),
+    DATA_DIR,
     IDENTITY,
-    flag(
-        "initial-advertise-peer-urls",
-        Kind::Text,
-        "http://localhost:2380",
-        "peer URLs of this member",
-    ),
-    flag(
-        "initial-cluster",
-        Kind::Text,
-        "default=http://localhost:2380",
-        "members of the new cluster",
-    ),
-    flag(
-        "initial-cluster-token",
-        Kind::Text,
-        "etcd-cluster",
-        "token of the new cluster",
-    ),
-    flag("name", Kind::Text, "default", "name of this member"),
+    INITIAL_ADVERTISE_PEER_URLS,
+    INITIAL_CLUSTER,
+    INITIAL_CLUSTER_TOKEN,
+    NAME,
     REVISION,
     SERIES,
-    flag(
+    text(
         "snapshot",
-        Kind::Text,
-        "",
         "the full snapshot to take users and roles from, as the restore on the first machine prints it",
     ),
-    flag(
-        "wal-dir",
-        Kind::Text,
-        "",
-        "directory of the write-ahead log; part of the data directory if not set",
-    ),
+    WAL_DIR,
     WORK_DIR,
 ];

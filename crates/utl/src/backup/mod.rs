@@ -13,13 +13,12 @@ mod run;
 mod undo;
 mod verify;
 
-use std::path::PathBuf;
-
 use ferrite_backup::history::{History, Target};
 use ferrite_backup::temporary::WorkDir;
 use ferrite_backup::{Error, Identities, Moment, Storage};
 use ferrite_cli::flags::ParsedFlags;
 use ferrite_cli::go_text;
+use ferrite_cli::program::Invocation;
 
 use crate::error::{BAD_ARGS, ERROR, Failure};
 use crate::log;
@@ -62,7 +61,8 @@ fn bad(message: impl Into<String>) -> Failure {
 ///
 /// # Errors
 /// An argument is invalid, or the operation failed.
-pub fn run(what: BackupCommand, values: &ParsedFlags, words: &[Vec<u8>]) -> Result<(), Failure> {
+pub fn run(what: BackupCommand, call: &Invocation) -> Result<(), Failure> {
+    let Invocation { values, words, .. } = call;
     let wanted = if what == BackupCommand::Get { 2 } else { 1 };
     if words.len() != wanted {
         let names = [
@@ -100,14 +100,8 @@ pub fn run(what: BackupCommand, values: &ParsedFlags, words: &[Vec<u8>]) -> Resu
     result
 }
 
-fn path(values: &ParsedFlags, flag: &str) -> Option<PathBuf> {
-    Some(values.text(flag))
-        .filter(|path| !path.is_empty())
-        .map(PathBuf::from)
-}
-
 async fn history(storage: Storage, values: &ParsedFlags) -> Result<History, Failure> {
-    let keys = match path(values, "identity") {
+    let keys = match values.path("identity") {
         Some(file) if Identities::occur_in(&file.to_string_lossy()) => {
             return Err(bad(
                 "--identity takes the name of a file that contains the secret key, not the key itself",
@@ -122,9 +116,11 @@ async fn history(storage: Storage, values: &ParsedFlags) -> Result<History, Fail
         }
         None => Identities::default(),
     };
-    let data_dir = path(values, "data-dir").map(|dir| nearest_existing(&dir).to_owned());
+    let data_dir = values
+        .path("data-dir")
+        .map(|dir| nearest_existing(&dir).to_owned());
     let fallbacks = data_dir.into_iter().chain(storage.folder());
-    let work = WorkDir::with_fallbacks(path(values, "work-dir"), fallbacks);
+    let work = WorkDir::with_fallbacks(values.path("work-dir"), fallbacks);
     let mut history = History::open(storage, Some(work.path().to_owned()), keys).await?;
     if values.changed("series") {
         history.select_series(values.uint("series"))?;

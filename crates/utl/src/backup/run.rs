@@ -9,7 +9,7 @@ use ferrite_cli::flags::ParsedFlags;
 use ferrite_cli::go_text;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{bad, connect, path};
+use super::{bad, connect};
 use crate::error::{ERROR, Failure};
 use crate::log;
 
@@ -23,7 +23,7 @@ pub(super) async fn run(storage: Storage, values: &ParsedFlags) -> Result<(), Fa
         full_every: parse_span(&values.text("full-every"))?,
         keep: parse_span(&values.text("keep"))?,
         recipients: Recipients::parse(&values.list("encrypt-to"))?,
-        work_dir: path(values, "work-dir"),
+        work_dir: values.path("work-dir"),
         clock: Moment::now,
     };
     if settings.full_every < every {

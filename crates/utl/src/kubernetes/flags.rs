@@ -1,20 +1,13 @@
 //! The flags of `kubernetes`. The connection to the cluster comes from the variables of `etcdctl`.
 
-use ferrite_cli::flags::{Flag, Kind, flag};
+use ferrite_cli::flags::{Flag, Kind, flag, switch, text};
 
 const NAME: Flag = flag("name", Kind::Text, "etcd", "name of the stateful set");
-const PKI: Flag = flag(
+const PKI: Flag = text(
     "pki",
-    Kind::Text,
-    "",
     "directory with ca.crt and the files of `member` and `root`; no TLS if not set",
 );
-const RESTORES: Flag = flag(
-    "restore",
-    Kind::Bool,
-    "false",
-    "the cluster begins with a restore",
-);
+const RESTORES: Flag = switch("restore", "the cluster begins with a restore");
 const DIR: Flag = flag(
     "dir",
     Kind::Text,
@@ -29,12 +22,7 @@ const VOLUME: Flag = flag(
 );
 
 pub static CONTROL: [Flag; 8] = [
-    flag(
-        "leader-zone",
-        Kind::Text,
-        "",
-        "zone to which the leadership is moved",
-    ),
+    text("leader-zone", "zone to which the leadership is moved"),
     flag("members", Kind::Uint, "3", "the --cluster-size of new pods"),
     NAME,
     PKI,
@@ -44,17 +32,13 @@ pub static CONTROL: [Flag; 8] = [
         "1",
         "tells recoveries with the same survivor apart",
     ),
-    flag(
+    text(
         "recovery-survivor",
-        Kind::Text,
-        "",
         "pod from which a cluster without a quorum is recovered, once",
     ),
     RESTORES,
-    flag(
+    text(
         "values-digest",
-        Kind::Text,
-        "",
         "act only while the stateful set has this annotation ferrite/values",
     ),
 ];
@@ -62,7 +46,7 @@ pub static LEAVE: [Flag; 2] = [NAME, PKI];
 pub static PREPARE: [Flag; 5] = [
     NAME,
     PKI,
-    flag("pod-uid", Kind::Text, "", "UID of this pod"),
+    text("pod-uid", "UID of this pod"),
     RESTORES,
     VOLUME,
 ];
@@ -71,10 +55,8 @@ pub static RESTORE: [Flag; 5] = [
     DIR,
     NAME,
     PKI,
-    flag(
+    text(
         "snapshot",
-        Kind::Text,
-        "",
         "restore this file in --dir, or the `latest`, instead of a continuous backup",
     ),
     VOLUME,

@@ -15,7 +15,7 @@ mod transfer;
 
 use std::time::Duration;
 
-use ferrite_cli::flags::ParsedFlags;
+use ferrite_cli::program::Invocation;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::error::Failure;
@@ -45,11 +45,8 @@ pub enum KubernetesCommand {
 ///
 /// # Errors
 /// An argument is invalid, or the operation failed.
-pub fn run(
-    what: KubernetesCommand,
-    values: &ParsedFlags,
-    words: &[Vec<u8>],
-) -> Result<(), Failure> {
+pub fn run(what: KubernetesCommand, call: &Invocation) -> Result<(), Failure> {
+    let Invocation { values, words, .. } = call;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

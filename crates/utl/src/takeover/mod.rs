@@ -12,6 +12,7 @@ mod blocker;
 mod checker;
 mod cluster_status;
 mod data_dir;
+pub mod flags;
 mod peers;
 mod running_program;
 mod steps;
@@ -21,9 +22,11 @@ use std::time::{Duration, Instant};
 
 use ferrite_cli::console;
 use ferrite_cli::flags::ParsedFlags;
+use ferrite_cli::program::Invocation;
 use ferrite_membership::Version;
 
 use crate::error::{BAD_ARGS, ERROR, Failure};
+use crate::offline;
 use blocker::Blocker;
 use cluster_status::{Cluster, ClusterStatus};
 pub use peers::{client_tls, dialer};
@@ -46,7 +49,10 @@ pub enum TakeoverCommand {
 ///
 /// # Errors
 /// The reason why the step is blocked, or the error and the state in which it left the cluster.
-pub fn run(what: TakeoverCommand, values: &ParsedFlags) -> Result<(), Failure> {
+pub fn run(what: TakeoverCommand, call: &Invocation) -> Result<(), Failure> {
+    offline::data_dir(call)?;
+    offline::no_words(call)?;
+    let values = &call.values;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -135,17 +141,11 @@ async fn check(cluster: &Cluster, values: &ParsedFlags, limit: Duration) -> Resu
     outcome.map_err(|reasons| refused(&reasons))?;
     let data_dir = values.text("data-dir");
     if !data_dir.is_empty() {
-        let found = data_dir::inspect(&PathBuf::from(data_dir), wal_dir(values).as_deref())?;
+        let found = data_dir::inspect(&PathBuf::from(data_dir), values.path("wal-dir").as_deref())?;
         say(&found.line());
     }
     say("nothing stands against the next step");
     Ok(())
-}
-
-fn wal_dir(values: &ParsedFlags) -> Option<PathBuf> {
-    Some(values.text("wal-dir"))
-        .filter(|dir| !dir.is_empty())
-        .map(PathBuf::from)
 }
 
 /// Parses the target version of `back`.
@@ -209,7 +209,7 @@ async fn step(
         before: &before,
         member,
         data_dir: PathBuf::from(values.text("data-dir")),
-        wal_dir: wal_dir(values),
+        wal_dir: values.path("wal-dir"),
         to,
         limit,
         commands: Commands {

@@ -1,5 +1,6 @@
 //! `check datascale`: measures how much memory a member needs for a given number of keys.
 
+use ferrite_cli::program::Invocation;
 use ferrite_client::tls::ClientTls;
 
 use super::bar::Bar;
@@ -22,7 +23,8 @@ const LOADS: [(u64, usize); 4] = [
 ];
 
 /// `check datascale`.
-pub async fn datascale(session: &Session) -> Result<(), Failure> {
+pub async fn datascale(call: &Invocation) -> Result<(), Failure> {
+    let session = &Session::open(call)?;
     let values = &session.values;
     let (pairs, count) = LOADS[size(&values.text("load"))?];
     let prefix = values.text("prefix");

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ferrite_cli::program::Invocation;
 use ferrite_client::{Client, describe};
 
 use super::bar::Bar;
@@ -24,7 +25,8 @@ const DEVIATION_MAX: f64 = 0.1;
 const LOADS: [(u32, usize); 4] = [(150, 50), (1000, 200), (8000, 500), (15000, 1000)];
 
 /// `check perf`.
-pub async fn perf(session: &Session) -> Result<(), Failure> {
+pub async fn perf(call: &Invocation) -> Result<(), Failure> {
+    let session = &Session::open(call)?;
     let values = &session.values;
     let (per_second, count) = LOADS[size(&values.text("load"))?];
     let prefix = values.text("prefix");

@@ -14,6 +14,7 @@ use std::io::IsTerminal;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use ferrite_cli::program::Invocation;
 use ferrite_client::{Client, describe, pb, prefix_end};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -104,12 +105,11 @@ pub struct Plan {
 }
 
 /// Parses the flags.
-pub fn plan(values: &ParsedFlags, words: &Words) -> Result<Plan, Failure> {
-    if !words.is_empty() {
-        return Err(Failure::args(
-            "drill command accepts no arguments: members are named by --local, --pids or --containers",
-        ));
-    }
+fn plan(values: &ParsedFlags, words: &Words) -> Result<Plan, Failure> {
+    super::no_words(
+        words,
+        "drill command accepts no arguments: members are named by --local, --pids or --containers",
+    )?;
     let (pids, containers) = (values.list("pids"), values.list("containers"));
     let place = match (values.bool("local"), pids.is_empty(), containers.is_empty()) {
         (true, true, true) => MemberSelector::Local,
@@ -165,7 +165,9 @@ fn failed(message: impl Into<String>) -> Failure {
 }
 
 /// `drill`.
-pub async fn run(session: &Session, plan: Plan) -> Result<(), Failure> {
+pub async fn run(call: &Invocation) -> Result<(), Failure> {
+    let plan = plan(&call.values, &call.words)?;
+    let session = &Session::open(call)?;
     let json = match session.printer.form {
         OutputFormat::Simple | OutputFormat::Table => false,
         OutputFormat::Json => true,

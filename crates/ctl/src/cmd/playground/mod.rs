@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use ferrite_cli::flags::ParsedFlags;
+use ferrite_cli::program::Invocation;
 use ferrite_client::{Status, last_failure};
 use tokio::task::JoinSet;
 
@@ -50,10 +51,8 @@ pub struct Plan {
 }
 
 /// Parses the flags.
-pub fn plan(values: &ParsedFlags, words: &super::Words) -> Result<Plan, Failure> {
-    if !words.is_empty() {
-        return Err(Failure::args("playground command accepts no arguments"));
-    }
+fn plan(values: &ParsedFlags, words: &super::Words) -> Result<Plan, Failure> {
+    super::no_words(words, "playground command accepts no arguments")?;
     let path = |name: &str| match values.text(name) {
         text if text.is_empty() => Ok(None),
         text => std::path::absolute(&text)
@@ -177,7 +176,8 @@ fn choose_witness(
 }
 
 /// `playground`.
-pub async fn run(plan: Plan) -> Result<(), Failure> {
+pub async fn run(call: &Invocation) -> Result<(), Failure> {
+    let plan = plan(&call.values, &call.words)?;
     let failed = |what: &str, error: std::io::Error| {
         Failure::new(exit::ERROR, format!("cannot {what}: {error}"))
     };

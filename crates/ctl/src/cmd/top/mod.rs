@@ -21,6 +21,7 @@ use crate::console;
 use crate::exit::{self, Failure};
 use crate::session::Session;
 use ferrite_cli::flags::ParsedFlags;
+use ferrite_cli::program::Invocation;
 use ferrite_client::ferritepb::LoadRequest;
 use ferrite_client::ferritepb::load_request::Window;
 use load::{LISTS, List};
@@ -53,10 +54,8 @@ impl Plan {
 }
 
 /// Parses the flags.
-pub fn plan(values: &ParsedFlags, words: &super::Words) -> Result<Plan, Failure> {
-    if !words.is_empty() {
-        return Err(Failure::args("top command accepts no arguments"));
-    }
+fn plan(values: &ParsedFlags, words: &super::Words) -> Result<Plan, Failure> {
+    super::no_words(words, "top command accepts no arguments")?;
     let interval = values.duration("interval");
     if interval < INTERVAL_MIN {
         return Err(Failure::args("--interval must be 100ms at least"));
@@ -80,7 +79,9 @@ pub fn plan(values: &ParsedFlags, words: &super::Words) -> Result<Plan, Failure>
 }
 
 /// `top`.
-pub async fn run(session: &Session, plan: Plan) -> Result<(), Failure> {
+pub async fn run(call: &Invocation) -> Result<(), Failure> {
+    let plan = plan(&call.values, &call.words)?;
+    let session = &Session::open(call)?;
     let json = session.printer.wants_json()?;
     let mut looker = Sampler::new(session, plan.cluster)?;
     looker.load = plan.load_request();

@@ -1,43 +1,50 @@
-//! Examples for the help pages: a purpose and the command line for it.
+//! Checks a tree of commands, for the tests of its program.
 
-/// An example.
-#[derive(Clone, Copy, Debug)]
-pub struct Example {
-    /// A short description of its purpose.
-    pub what: &'static str,
-    /// The command line.
-    pub line: &'static str,
-}
+use crate::flags::ParsedFlags;
+use crate::program::{CommandMatch, Program};
 
-/// Examples by command. The key is the command's full name with spaces.
-pub type Table = [(&'static str, &'static [Example])];
-
-/// Creates an example in a table.
-pub const fn example(what: &'static str, line: &'static str) -> Example {
-    Example { what, line }
-}
-
-/// Returns the examples of a command.
-pub fn of(table: &'static Table, command: &str) -> &'static [Example] {
-    let found = table.iter().find(|(name, _)| *name == command);
-    found.map_or(&[], |(_, examples)| examples)
-}
-
-/// Formats examples for a help page; empty if there are none.
-pub fn render(examples: &[Example]) -> String {
-    if examples.is_empty() {
-        return String::new();
+/// Returns the command with these names and all commands below it.
+fn subtree<R: Copy>(program: &'static Program<R>, names: &[Vec<u8>]) -> Vec<CommandMatch<R>> {
+    let mut all = vec![program.find(names)];
+    for child in all[0].children() {
+        all.extend(subtree(program, &[names, &[child.name.into()]].concat()));
     }
-    let shown = examples
-        .iter()
-        .map(|example| format!("  # {}\n  {}\n", example.what, example.line));
-    let shown: Vec<String> = shown.collect();
-    format!("\nExamples:\n{}", shown.join("\n"))
+    all
+}
+
+/// Panics unless every default can be parsed and every required flag exists.
+pub fn flags<R: Copy>(program: &'static Program<R>) {
+    for found in subtree(program, &[]) {
+        let values = ParsedFlags::new(found.known());
+        let required = found.command().map_or(&[][..], |c| c.required);
+        for name in values.known().iter().map(|flag| &flag.name).chain(required) {
+            assert!(values.get(name).is_some(), "{name}");
+        }
+    }
+}
+
+/// Panics unless every example is a valid call of its command. Returns the commands without examples or subcommands.
+pub fn examples<R: Copy>(program: &'static Program<R>) -> Vec<String> {
+    let mut without = Vec::new();
+    for found in subtree(program, &[]) {
+        let name = found.full_name();
+        let examples = found.command().map_or(&[][..], |c| c.examples);
+        for (_, line) in examples {
+            let typed = program.find(&arguments(line, program.name).expect(line));
+            // The example of "auth enable" starts with the commands that must run first.
+            let is_called = typed.full_name() == name || line.contains(&format!("; {name}"));
+            assert!(is_called && matches!(typed.parse(), Ok(Some(_))), "{line}");
+        }
+        if examples.is_empty() && found.children().is_empty() {
+            without.push(name);
+        }
+    }
+    without
 }
 
 /// Returns the arguments that a shell would pass to `program`, without the program's name. Other commands before it
 /// or in the same pipe are ignored. `None` if the line does not call `program`.
-pub fn arguments(line: &str, program: &str) -> Option<Vec<Vec<u8>>> {
+fn arguments(line: &str, program: &str) -> Option<Vec<Vec<u8>>> {
     let mut words: Vec<String> = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;
