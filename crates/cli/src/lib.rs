@@ -12,6 +12,7 @@ pub mod console;
 pub mod environment;
 pub mod flags;
 pub mod key_text;
+pub mod launch;
 pub mod outages;
 pub mod program;
 pub mod progress;

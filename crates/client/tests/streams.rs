@@ -1,30 +1,19 @@
 //! Tests streams, authentication and Unix sockets with a real etcd member.
 
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use ferrite_client::pb::{self, watch_request::RequestUnion};
 use ferrite_client::{Client, Config, describe};
+use ferrite_launch::{MemberSpec, Process, bootstrap_flags, command, free_ports};
 use ferrite_proto::grpc_health_v1::HealthCheckRequest;
 
 struct Member {
-    child: Child,
+    _process: Process,
     _data: tempfile::TempDir,
     endpoint: String,
     unix: String,
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-fn free_port() -> u16 {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap().port()
 }
 
 /// Starts a member of etcd.
@@ -32,25 +21,22 @@ fn start() -> Member {
     let dir = std::env::var_os("ETCD_ORACLE_DIR").map(PathBuf::from);
     let dir = dir.expect("this test needs ETCD_ORACLE_DIR, the directory of etcd's programs");
     let data = tempfile::tempdir().unwrap();
-    let (client, peer) = (free_port(), free_port());
-    let url = format!("http://127.0.0.1:{client}");
-    let peer = format!("http://127.0.0.1:{peer}");
+    let ports = free_ports(3).unwrap();
+    let spec = MemberSpec::loopback("default", ports[0], ports[1]);
+    let url = spec.client_url.clone();
     // etcd reads a unix URL's host and port as a file name in its working directory.
-    let unix = format!("localhost:{}", free_port());
-    let child = Command::new(dir.join("etcd"))
+    let unix = format!("localhost:{}", ports[2]);
+    let child = command(dir.join("etcd"))
         .current_dir(data.path())
-        .arg(format!("--data-dir={}", data.path().join("d").display()))
+        .args(spec.flags(&data.path().join("d")))
+        .args(bootstrap_flags([&spec], "streams"))
         .arg(format!("--listen-client-urls={url},unix://{unix}"))
-        .arg(format!("--advertise-client-urls={url}"))
-        .arg(format!("--listen-peer-urls={peer}"))
-        .arg(format!("--initial-advertise-peer-urls={peer}"))
-        .arg(format!("--initial-cluster=default={peer}"))
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
     Member {
-        child,
+        _process: Process(child),
         unix: format!("unix://{}", data.path().join(unix).display()),
         _data: data,
         endpoint: url,

@@ -1,13 +1,13 @@
 //! What continuous backups cost: the time of a restore, the processor time of `etcdutl backup run` next to that of the
 //! leader, and the memory of each command for databases of different sizes.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::ValueEnum;
+use ferrite_launch::{self as launch, Process, kill_with_parent};
 use ferrite_proto::etcdserverpb as pb;
 use ferrite_proto::etcdserverpb::request_op::Request;
 
@@ -16,7 +16,7 @@ use crate::closed_loop::{closed_loop, mix, put_request};
 use crate::error::{Error, Result};
 use crate::procstat::{Meter, sample};
 use crate::report::say;
-use crate::servers::{Cluster, Program, kill_with_parent};
+use crate::servers::{Cluster, Program};
 
 /// Keys of the restored database, and changes after its full snapshot.
 const KEYS: u64 = 1_000_000;
@@ -252,26 +252,9 @@ async fn leader(cluster: &Cluster) -> Result<usize> {
 struct Backup {
     tool: PathBuf,
     endpoints: String,
-    run: Running,
+    run: Process,
     // After the process: it ends before its folder goes.
     dir: tempfile::TempDir,
-}
-
-/// A process that ends when this is dropped.
-struct Running(Child);
-
-impl Running {
-    fn id(&self) -> u32 {
-        self.0.id()
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // Both fail only for a child that has already ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 impl Backup {
@@ -346,7 +329,7 @@ impl Backup {
         loop {
             // A process that has ended has no memory.
             peak = sample(running.id()).map_or(peak, |sample| peak.max(sample.peak_rss_kib));
-            let ended = running.0.try_wait().map_err(Error::io("waiting"))?;
+            let ended = running.try_wait().map_err(Error::io("waiting"))?;
             if let Some(status) = ended {
                 if !status.success() {
                     let log = std::fs::read_to_string(self.dir.path().join("log"));
@@ -361,31 +344,19 @@ impl Backup {
 }
 
 fn command(tool: &Path, what: &str, dir: &Path, arguments: &[&str]) -> Command {
-    let mut command = Command::new(tool);
+    let mut command = launch::command(tool);
     command
         .args(["backup", what])
         .arg(dir.join("backup"))
         .args(arguments)
         .env("TMPDIR", dir);
-    for (name, _) in std::env::vars_os() {
-        if name.as_encoded_bytes().starts_with(b"ETCD") {
-            command.env_remove(name);
-        }
-    }
     command
 }
 
-fn spawn(mut command: Command, dir: &Path) -> Result<Running> {
-    let log = File::options()
-        .create(true)
-        .append(true)
-        .open(dir.join("log"))
-        .map_err(Error::io("opening the log"))?;
-    command
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(log);
+fn spawn(mut command: Command, dir: &Path) -> Result<Process> {
+    launch::log_to(&mut command, &dir.join("log")).map_err(Error::io("opening the log"))?;
+    command.stdout(Stdio::null());
     kill_with_parent(&mut command);
     let child = command.spawn().map_err(Error::io("starting etcdutl"))?;
-    Ok(Running(child))
+    Ok(Process(child))
 }

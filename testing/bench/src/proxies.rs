@@ -1,23 +1,20 @@
 //! The proxies: Ferrite's and etcd's before the same member, every row measured through one and then through the
 //! other, several times. CPU and memory are the proxy's alone.
 
-use std::fs::File;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+
+use ferrite_launch::{Process, kill_with_parent};
 
 use crate::closed_loop::Measurement;
 use crate::compare::{KEY_SPACE, SETTLE, fill};
 use crate::error::{Error, Result};
 use crate::report::{Report, say};
-use crate::servers::{Cluster, Program, free_ports, kill_with_parent, serves, temporary_dir};
+use crate::servers::{Cluster, Program, await_serving, free_ports, logging_command, temporary_dir};
 use crate::table::{self, Row};
 use crate::workload::{Keys, Run, Workload};
 
 /// The proxies, in the order of the table.
 const KINDS: [&str; 3] = ["gateway", "grpc-proxy", "leasing"];
-/// How long a proxy may take until it serves.
-const READY_MAX: Duration = Duration::from_secs(30);
 /// Keys that fit into a proxy's cache.
 const FEW_KEYS: u64 = 1_000;
 /// Watchers of one prefix, and the streams that they share.
@@ -42,16 +39,8 @@ pub struct Options {
 /// A proxy of one program.
 struct Proxy {
     name: &'static str,
-    child: Child,
+    child: Process,
     endpoint: String,
-}
-
-impl Drop for Proxy {
-    fn drop(&mut self) {
-        // Both fail only for a child that has already ended.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 impl Proxy {
@@ -60,8 +49,7 @@ impl Proxy {
         let port = free_ports(1)?.first().copied().unwrap_or_default();
         let own = format!("127.0.0.1:{port}");
         let path = dir.join(format!("{own}.log"));
-        let log = File::create(&path).map_err(Error::io(format!("opening {}", path.display())))?;
-        let mut started = Command::new(&program.path);
+        let mut started = logging_command(&program.path, &path)?;
         let command = match kind {
             "gateway" => "gateway",
             _ => "grpc-proxy",
@@ -69,10 +57,7 @@ impl Proxy {
         started
             .args([command, "start"])
             .arg(format!("--listen-addr={own}"))
-            .arg(format!("--endpoints={endpoint}"))
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log);
+            .arg(format!("--endpoints={endpoint}"));
         if kind != "gateway" {
             started.arg(format!("--advertise-client-url={own}"));
         }
@@ -85,20 +70,11 @@ impl Proxy {
         let starting = format!("starting {}", program.path.display());
         let mut proxy = Proxy {
             name: program.name,
-            child: started.spawn().map_err(Error::io(starting))?,
+            child: started.spawn().map(Process).map_err(Error::io(starting))?,
             endpoint: own,
         };
-        let begun = Instant::now();
-        while !serves(&proxy.endpoint).await {
-            let ended = proxy.child.try_wait().map_err(Error::io("a proxy"))?;
-            if ended.is_some() || begun.elapsed() > READY_MAX {
-                let text = std::fs::read_to_string(&path).unwrap_or_default();
-                let last = text.lines().next_back().unwrap_or_default();
-                let name = program.name;
-                return Err(Error::msg(format!("{name} {kind} does not serve: {last}")));
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        let name = format!("{} {kind}", program.name);
+        await_serving(&name, &mut proxy.child, &proxy.endpoint, false, &path).await?;
         Ok(proxy)
     }
 }

@@ -1,15 +1,14 @@
 //! Servers under test: started on ephemeral loopback ports with data in a temporary folder, gone when
 //! dropped, and gone too when this program is killed.
 
-use std::fs::File;
-use std::io;
-use std::net::TcpListener;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use ferrite_conditions::{Relays, SlowDisk};
+use ferrite_launch::{
+    self as launch, MemberSpec, Process, SIGTERM, bootstrap_flags, kill_with_parent, loopback_url,
+};
 use ferrite_proto::etcdserverpb as pb;
 
 use crate::client::Client;
@@ -60,22 +59,6 @@ impl Conditions {
         tls: false,
         processors: None,
     };
-
-    fn url(self, port: u16) -> String {
-        let scheme = if self.tls { "https" } else { "http" };
-        format!("{scheme}://127.0.0.1:{port}")
-    }
-}
-
-/// A process that is killed when this is dropped.
-pub(crate) struct Process(pub Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Both fail only for a child that has already ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 /// The directory, the disk and the relays of a cluster. Drop its processes first.
@@ -144,12 +127,27 @@ impl Program {
 }
 
 struct Member {
-    name: String,
-    client: u16,
-    peer: u16,
-    /// The port that other members connect to: that of a relay, or `peer`.
-    advertised: u16,
+    spec: MemberSpec,
+    /// Differs from the advertised URL behind a relay.
+    listen_peer_url: String,
     child: Option<Process>,
+}
+
+impl Member {
+    /// `ports` are the client port, the peer port, and the port that other members connect to.
+    fn new(index: usize, ports: [u16; 3], tls: bool) -> Self {
+        let [client_url, listen_peer_url, peer_url] = ports.map(|port| loopback_url(port, tls));
+        let spec = MemberSpec {
+            name: format!("m{index}"),
+            client_url,
+            peer_url,
+        };
+        Self {
+            spec,
+            listen_peer_url,
+            child: None,
+        }
+    }
 }
 
 /// A cluster of one program.
@@ -186,13 +184,8 @@ impl Cluster {
         let mut members = Vec::new();
         for (index, ports) in free_ports(size * 3)?.chunks_exact(3).enumerate() {
             let (client, peer, relay) = (ports[0], ports[1], ports[2]);
-            members.push(Member {
-                name: format!("m{index}"),
-                client,
-                peer,
-                advertised: surroundings.advertise(index, peer, relay)?,
-                child: None,
-            });
+            let ports = [client, peer, surroundings.advertise(index, peer, relay)?];
+            members.push(Member::new(index, ports, program.conditions.tls));
         }
         let mut cluster = Self {
             program: program.clone(),
@@ -214,24 +207,19 @@ impl Cluster {
     /// The cluster refuses it, or it does not serve in time.
     pub async fn time_learner(&mut self) -> Result<Duration> {
         let (ports, index) = (free_ports(2)?, self.members.len());
-        let (client, peer, name) = (ports[0], ports[1], format!("m{index}"));
+        let ports = [ports[0], ports[1], ports[1]];
+        let learner = Member::new(index, ports, self.program.conditions.tls);
         let mut voter = Client::connect(&self.endpoints()[0]).await?;
         let request = pb::MemberAddRequest {
-            peer_urls: vec![self.program.conditions.url(peer)],
+            peer_urls: vec![learner.spec.peer_url.clone()],
             is_learner: true,
         };
         let added = voter
             .member_add(request)
             .await
             .map_err(Error::call("adding a learner"))?;
-        let data_dir = self.surroundings.dir().join(&name);
-        self.members.push(Member {
-            name,
-            client,
-            peer,
-            advertised: peer,
-            child: None,
-        });
+        self.members.push(learner);
+        let data_dir = self.data_dir(index);
         let begun = Instant::now();
         self.spawn(index)?;
         self.ready().await?;
@@ -253,13 +241,8 @@ impl Cluster {
 
     /// Client addresses.
     pub fn endpoints(&self) -> Vec<String> {
-        self.members
-            .iter()
-            .map(|member| match self.program.conditions.tls {
-                true => self.program.conditions.url(member.client),
-                false => format!("127.0.0.1:{}", member.client),
-            })
-            .collect()
+        let urls = self.members.iter().map(|member| &member.spec.client_url);
+        urls.map(|url| url.replace("http://", "")).collect()
     }
 
     /// The index of the member that leads.
@@ -283,7 +266,7 @@ impl Cluster {
     pub fn pids(&self) -> Vec<u32> {
         self.members
             .iter()
-            .filter_map(|member| member.child.as_ref().map(|child| child.0.id()))
+            .filter_map(|member| member.child.as_ref().map(|child| child.id()))
             .collect()
     }
 
@@ -294,7 +277,7 @@ impl Cluster {
     pub fn kill(&mut self, index: usize) -> Result<()> {
         let member = &mut self.members[index];
         let killed = member.child.take().map(drop);
-        killed.ok_or_else(|| Error::msg(format!("{} does not run", member.name)))
+        killed.ok_or_else(|| Error::msg(format!("{} does not run", member.spec.name)))
     }
 
     /// Starts a member that was killed, and waits until all members serve.
@@ -325,7 +308,9 @@ impl Cluster {
     pub(crate) async fn stop(&mut self) -> Result<()> {
         for member in &mut self.members {
             if let Some(child) = &member.child {
-                terminate(&child.0)?;
+                child
+                    .signal(SIGTERM)
+                    .map_err(Error::io("ending a member"))?;
             }
         }
         for member in &mut self.members {
@@ -334,7 +319,6 @@ impl Cluster {
             };
             let begun = Instant::now();
             while child
-                .0
                 .try_wait()
                 .map_err(Error::io("waiting for a member"))?
                 .is_none()
@@ -343,7 +327,7 @@ impl Cluster {
                     member.child = Some(child);
                     return Err(Error::msg(format!(
                         "{} {} does not end",
-                        self.program.name, member.name
+                        self.program.name, member.spec.name
                     )));
                 }
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -354,46 +338,23 @@ impl Cluster {
 
     /// The data directory of a member. Its log has the same path with the extension `log`.
     pub fn data_dir(&self, index: usize) -> PathBuf {
-        self.surroundings.dir().join(&self.members[index].name)
+        self.surroundings.dir().join(&self.members[index].spec.name)
     }
 
     fn spawn(&mut self, index: usize) -> Result<()> {
         let conditions = self.program.conditions;
-        let initial: Vec<String> = self
-            .members
-            .iter()
-            .map(|member| format!("{}={}", member.name, conditions.url(member.advertised)))
-            .collect();
-        let member = &mut self.members[index];
-        let [client, peer, advertised] =
-            [member.client, member.peer, member.advertised].map(|port| conditions.url(port));
-        let log_path = self.surroundings.dir().join(format!("{}.log", member.name));
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(&log_path)
-            .map_err(Error::io(format!("opening {}", log_path.display())))?;
-        let err = log.try_clone().map_err(Error::io("sharing a log file"))?;
-        let mut command = Command::new(&self.program.path);
+        let (member, data_dir) = (&self.members[index], self.data_dir(index));
+        let specs = self.members.iter().map(|member| &member.spec);
+        let mut command = logging_command(&self.program.path, &data_dir.with_extension("log"))?;
         command
             .args(&self.program.arguments)
-            .args(["--name", &member.name])
-            .arg("--data-dir")
-            .arg(self.surroundings.dir().join(&member.name))
-            .args(["--listen-client-urls", &client])
-            .args(["--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer])
-            .args(["--initial-advertise-peer-urls", &advertised])
-            .args(["--initial-cluster", &initial.join(",")])
-            .args(["--quota-backend-bytes", &self.quota_bytes.to_string()])
-            .stdin(Stdio::null())
-            .stdout(log)
-            .stderr(err);
-        for (name, _) in std::env::vars_os() {
-            if name.as_encoded_bytes().starts_with(b"ETCD_") {
-                command.env_remove(name);
-            }
-        }
+            .args(
+                member
+                    .spec
+                    .flags_behind_relay(&data_dir, &member.listen_peer_url),
+            )
+            .args(bootstrap_flags(specs, "etcd-cluster"))
+            .arg(format!("--quota-backend-bytes={}", self.quota_bytes));
         if let Some(processors) = conditions.processors {
             command.env("GOMAXPROCS", processors.to_string());
         }
@@ -403,53 +364,62 @@ impl Cluster {
         if conditions.tls {
             command.args(["--auto-tls", "--peer-auto-tls"]);
         }
-        member.child = Some(self.surroundings.spawn(command)?);
+        self.members[index].child = Some(self.surroundings.spawn(command)?);
         Ok(())
     }
 
     /// Waits until every member answers a linearizable read.
     async fn ready(&mut self) -> Result<()> {
-        let begun = Instant::now();
-        for (index, endpoint) in self.endpoints().into_iter().enumerate() {
-            while !serves_as(&endpoint, index >= self.voters).await {
-                if let Some(child) = &mut self.members[index].child
-                    && let Ok(Some(status)) = child.0.try_wait()
-                {
-                    return Err(Error::msg(format!(
-                        "{} ended while starting ({status}): {}",
-                        self.program.name,
-                        self.log_tail(index)
-                    )));
-                }
-                if begun.elapsed() > READY_MAX {
-                    return Err(Error::msg(format!(
-                        "{} does not serve: {}",
-                        self.program.name,
-                        self.log_tail(index)
-                    )));
-                }
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
+        for (index, endpoint) in self.endpoints().iter().enumerate() {
+            let log = self.data_dir(index).with_extension("log");
+            let down = || Error::msg(format!("member {index} does not run"));
+            let process = self.members[index].child.as_mut().ok_or_else(down)?;
+            await_serving(
+                self.program.name,
+                process,
+                endpoint,
+                index >= self.voters,
+                &log,
+            )
+            .await?;
         }
         Ok(())
     }
-
-    fn log_tail(&self, index: usize) -> String {
-        let path = self
-            .surroundings
-            .dir()
-            .join(format!("{}.log", self.members[index].name));
-        let text = std::fs::read_to_string(path).unwrap_or_default();
-        text.lines().next_back().unwrap_or_default().to_owned()
-    }
 }
 
-pub(crate) async fn serves(endpoint: &str) -> bool {
-    serves_as(endpoint, false).await
+/// Returns a command that appends its output to `log`.
+pub(crate) fn logging_command(program: &Path, log: &Path) -> Result<Command> {
+    let mut command = launch::command(program);
+    launch::log_to(&mut command, log).map_err(Error::io(format!("opening {}", log.display())))?;
+    Ok(command)
 }
 
-/// Like [`serves`]. A learner takes only serializable reads.
-async fn serves_as(endpoint: &str, is_learner: bool) -> bool {
+/// Waits until a member or a proxy answers a read. An error has the last line of its log.
+pub(crate) async fn await_serving(
+    name: &str,
+    process: &mut Process,
+    endpoint: &str,
+    is_learner: bool,
+    log: &Path,
+) -> Result<()> {
+    let begun = Instant::now();
+    let problem = loop {
+        if serves(endpoint, is_learner).await {
+            return Ok(());
+        }
+        match process.try_wait() {
+            Ok(Some(status)) => break format!("ended while starting ({status})"),
+            _ if begun.elapsed() > READY_MAX => break "does not serve".to_owned(),
+            _ => tokio::time::sleep(Duration::from_millis(5)).await,
+        }
+    };
+    let log = launch::read_log(log);
+    let last = log.lines().next_back().unwrap_or_default();
+    Err(Error::msg(format!("{name} {problem}: {last}")))
+}
+
+/// A learner takes only serializable reads.
+async fn serves(endpoint: &str, is_learner: bool) -> bool {
     let ask = async {
         let mut client = Client::connect(endpoint).await.ok()?;
         let request = pb::RangeRequest {
@@ -475,50 +445,5 @@ pub(crate) fn temporary_dir() -> Result<tempfile::TempDir> {
 
 /// Ports nobody listens on now.
 pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>> {
-    let held: Vec<TcpListener> = (0..count)
-        .map(|_| TcpListener::bind("127.0.0.1:0"))
-        .collect::<io::Result<_>>()
-        .map_err(Error::io("looking for free ports"))?;
-    held.iter()
-        .map(|listener| listener.local_addr().map(|address| address.port()))
-        .collect::<io::Result<_>>()
-        .map_err(Error::io("looking for free ports"))
-}
-
-fn terminate(child: &Child) -> Result<()> {
-    let pid = libc::pid_t::try_from(child.id())
-        .map_err(|_| Error::msg("a process ID that the system cannot have given"))?;
-    // SAFETY: kill takes two integers and touches no memory. `pid` is positive and belongs to a child that is not
-    // reaped while the caller's `&Child` exists, so it cannot name another process.
-    if unsafe { libc::kill(pid, libc::SIGTERM) } == 0 {
-        Ok(())
-    } else {
-        Err(Error::io("ending a member")(io::Error::last_os_error()))
-    }
-}
-
-/// The kernel kills the child when the thread that spawned it ends, however it ends.
-pub(crate) fn kill_with_parent(command: &mut Command) {
-    let parent = std::process::id();
-    let hook = move || {
-        // SAFETY: prctl(PR_SET_PDEATHSIG) and getppid are bare system calls: they take no lock, allocate nothing and
-        // touch no memory of this process, so they are sound between fork and exec.
-        let (set, now) = unsafe {
-            let signal = libc::SIGKILL as libc::c_ulong;
-            (libc::prctl(libc::PR_SET_PDEATHSIG, signal), libc::getppid())
-        };
-        if set != 0 {
-            return Err(io::Error::last_os_error());
-        }
-        // The parent may have died before the call above: then no signal will ever come.
-        if u32::try_from(now) != Ok(parent) {
-            return Err(io::Error::from_raw_os_error(libc::ESRCH));
-        }
-        Ok(())
-    };
-    // SAFETY: the hook runs in the forked child before exec, and only makes the calls proved above; building an
-    // `io::Error` from a number does not allocate.
-    unsafe {
-        command.pre_exec(hook);
-    }
+    launch::free_ports(count).map_err(Error::io("looking for free ports"))
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use ferrite_client::tls::ClientTls;
 use ferrite_client::{Client, Config, pb};
 use ferrite_conditions::{Link, Relays, SlowDisk};
+use ferrite_launch::{MemberSpec, bootstrap_flags, loopback_url};
 
 use crate::member::State;
 use crate::{Member, Ports, ServerKind, WAIT_TIMEOUT, eventually, set_up};
@@ -209,10 +210,10 @@ impl Builder {
             .expect("a temporary folder can be made");
         let mut ports = Ports::default();
         let relays = (self.relay_delay).map(|delay| Relays::new(delay).expect("relays start"));
-        // For each member: its client URL, the peer URL it listens on, and the peer URL it advertises.
-        let urls: Vec<(String, String, String)> = (0..self.kinds.len())
+        // Each member, and the peer URL on which it listens.
+        let urls: Vec<(MemberSpec, String)> = (0..self.kinds.len())
             .map(|index| {
-                let clients = loopback(ports.take(), self.tls.is_some());
+                let client_url = loopback_url(ports.take(), self.tls.is_some());
                 let real = ports.take();
                 let advertised = match &relays {
                     Some(relays) => {
@@ -222,48 +223,30 @@ impl Builder {
                     }
                     None => real,
                 };
-                (
-                    clients,
-                    loopback(real, self.encrypted_peers),
-                    loopback(advertised, self.encrypted_peers),
-                )
+                let spec = MemberSpec {
+                    name: format!("m{index}"),
+                    client_url,
+                    peer_url: loopback_url(advertised, self.encrypted_peers),
+                };
+                (spec, loopback_url(real, self.encrypted_peers))
             })
             .collect();
-        let initial: Vec<String> = urls
-            .iter()
-            .enumerate()
-            .map(|(index, (_, _, peer))| format!("m{index}={peer}"))
-            .collect();
+        let mut shared = bootstrap_flags(urls.iter().map(|(spec, _)| spec), &self.token);
+        shared.push(format!("--heartbeat-interval={}", self.heartbeat_ms));
+        shared.push(format!("--election-timeout={}", self.election_ms));
+        shared.extend(self.snapshot_count.map(|n| format!("--snapshot-count={n}")));
         let members = self
             .kinds
             .iter()
-            .zip(&urls)
+            .zip(urls)
             .enumerate()
-            .map(|(index, (kind, (client, listen, peer)))| {
-                let name = format!("m{index}");
-                let data_dir = dir.path().join(&name);
+            .map(|(index, (kind, (spec, listen)))| {
+                let data_dir = dir.path().join(&spec.name);
                 if let Some(Some(from)) = self.data_from.get(index) {
                     crate::DirSnapshot::copy(from, &data_dir);
                 }
-                let mut arguments: Vec<(Option<ServerKind>, String)> = [
-                    format!("--name={name}"),
-                    format!("--data-dir={}", data_dir.display()),
-                    format!("--listen-client-urls={client}"),
-                    format!("--advertise-client-urls={client}"),
-                    format!("--listen-peer-urls={listen}"),
-                    format!("--initial-advertise-peer-urls={peer}"),
-                    format!("--initial-cluster={}", initial.join(",")),
-                    "--initial-cluster-state=new".to_owned(),
-                    format!("--initial-cluster-token={}", self.token),
-                    format!("--heartbeat-interval={}", self.heartbeat_ms),
-                    format!("--election-timeout={}", self.election_ms),
-                ]
-                .into_iter()
-                .map(|argument| (None, argument))
-                .collect();
-                if let Some(entries) = self.snapshot_count {
-                    arguments.push((None, format!("--snapshot-count={entries}")));
-                }
+                let flags = [spec.flags_behind_relay(&data_dir, &listen), shared.clone()].concat();
+                let mut arguments: Vec<_> = flags.into_iter().map(|flag| (None, flag)).collect();
                 if let Some(entries) = self.catchup_entries {
                     let argument = format!("--snapshot-catchup-entries={entries}");
                     let kinds = [ServerKind::Ferrite, ServerKind::Ferrite02];
@@ -274,9 +257,7 @@ impl Builder {
                 arguments.extend(own.map(|(_, argument)| (None, argument.clone())));
                 Member {
                     index,
-                    name,
-                    client_url: client.clone(),
-                    peer_url: peer.clone(),
+                    spec,
                     data_dir,
                     log_dir: dir.path().to_owned(),
                     variables: self.variables.clone(),
@@ -330,11 +311,6 @@ fn client_threads(member: usize) -> u64 {
     let seed = std::env::var_os("FERRITE_SEED");
     (std::thread::current().name(), seed, member).hash(&mut hasher);
     1 + hasher.finish() % 8
-}
-
-fn loopback(port: u16, encrypted: bool) -> String {
-    let scheme = if encrypted { "https" } else { "http" };
-    format!("{scheme}://127.0.0.1:{port}")
 }
 
 /// A cluster on loopback; dropping it kills the members.
@@ -398,7 +374,7 @@ impl Cluster {
         self.members
             .iter()
             .filter(|member| member.kind() != ServerKind::Witness)
-            .map(|m| m.client_url.clone())
+            .map(|m| m.endpoint().to_owned())
             .collect()
     }
 
@@ -420,7 +396,7 @@ impl Cluster {
     /// A client that knows one member only.
     #[must_use]
     pub fn client(&self, index: usize) -> Client {
-        client_of(self.config(vec![self.members[index].client_url.clone()]))
+        client_of(self.config(vec![self.members[index].endpoint().to_owned()]))
     }
 
     /// A client that knows all members and fails over between them.

@@ -46,6 +46,7 @@ pub use dir_snapshot::DirSnapshot;
 pub use ferrite_client::tls;
 pub use ferrite_client::{Client, Config as ClientConfig, pb};
 pub use ferrite_conditions::{Link, Relays, SlowDisk};
+pub use ferrite_launch::{self as launch, Outcome, Process};
 pub use ferrite_proto::grpc_health_v1 as health;
 pub use file_lock::{lock_file, open_lock_file};
 pub use member::Member;
@@ -55,7 +56,7 @@ pub use pki::{CertFiles, CertParams, Pki};
 pub use ports::Ports;
 pub use programs::{ServerKind, etcd35, ferrite_program, oracle};
 pub use random::Random;
-pub use run::{Outcome, run};
+pub use run::run;
 pub use test_process::TestProcess;
 pub use workload::{History, Load, Workload, Write, put_until_accepted};
 

@@ -3,13 +3,14 @@
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use ferrite_conditions::SlowDisk;
+use ferrite_launch::{self as launch, MemberSpec, Process};
 
-use crate::{ServerKind, WAIT_TIMEOUT, eventually, run};
+use crate::{ServerKind, WAIT_TIMEOUT, eventually};
 
 /// The log message of a server that is ready.
 const READY: &str = "ready to serve client requests";
@@ -18,9 +19,7 @@ const READY: &str = "ready to serve client requests";
 #[derive(Debug)]
 pub struct Member {
     pub(crate) index: usize,
-    pub(crate) name: String,
-    pub(crate) client_url: String,
-    pub(crate) peer_url: String,
+    pub(crate) spec: MemberSpec,
     pub(crate) data_dir: PathBuf,
     pub(crate) log_dir: PathBuf,
     /// Environment variables of the process.
@@ -39,7 +38,7 @@ pub struct Member {
 #[derive(Debug)]
 pub(crate) struct State {
     pub kind: ServerKind,
-    pub child: Option<Child>,
+    pub child: Option<Process>,
     pub paused: bool,
     pub runs: u32,
     /// Additional arguments for this run and later ones.
@@ -66,19 +65,25 @@ impl Member {
     /// The member's name.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.name
+        &self.spec.name
     }
 
     /// The client URL.
     #[must_use]
     pub fn endpoint(&self) -> &str {
-        &self.client_url
+        &self.spec.client_url
+    }
+
+    /// The client URL without its scheme.
+    #[must_use]
+    pub fn address(&self) -> &str {
+        self.endpoint().rsplit('/').next().unwrap_or_default()
     }
 
     /// The peer URL.
     #[must_use]
     pub fn peer_url(&self) -> &str {
-        &self.peer_url
+        &self.spec.peer_url
     }
 
     /// The data directory.
@@ -90,7 +95,7 @@ impl Member {
     /// The ID of the process, if one is running.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
-        self.state().child.as_ref().map(Child::id)
+        self.state().child.as_ref().map(|child| child.id())
     }
 
     /// The resident memory of the process, in bytes.
@@ -188,19 +193,17 @@ impl Member {
         let mut state = self.state();
         assert!(state.child.is_none(), "member {} runs already", self.index);
         state.runs += 1;
-        let log = File::create(self.log_path(state.runs)).expect("a log file can be made");
-        let second = log.try_clone().expect("a descriptor can be copied");
         let program = state.kind.server();
         let mut command = match self.descriptors {
-            None => Command::new(&program),
+            None => launch::command(&program),
             Some(limit) => {
-                let mut shell = Command::new("sh");
+                let mut shell = launch::command("sh");
                 let script = format!("ulimit -n {limit}; exec \"$0\" \"$@\"");
                 shell.arg("-c").arg(script).arg(&program);
                 shell
             }
         };
-        run::clean(&mut command);
+        launch::log_to(&mut command, &self.log_path(state.runs)).expect("a log file can be made");
         if state.kind == ServerKind::Ferrite {
             // Half of the processors serve clients.
             command.env("GOMAXPROCS", (2 * self.client_threads).to_string());
@@ -209,25 +212,14 @@ impl Member {
         command.envs(variables.iter().copied());
         let kind = state.kind;
         command.args((kind == ServerKind::Witness).then_some("witness"));
-        command
-            .args(
-                self.arguments
-                    .iter()
-                    .filter(|(only, _)| only.is_none_or(|only| only == kind))
-                    .map(|(_, argument)| argument)
-                    .chain(&state.more),
-            )
-            .args(more)
-            .stdin(Stdio::null())
-            .stdout(log)
-            .stderr(second);
+        command.args(self.arguments_of(kind).chain(&state.more).chain(more));
         let spawned = match &self.disk {
             Some(disk) => disk.spawn(command),
             None => command.spawn(),
         };
         let child =
             spawned.unwrap_or_else(|error| panic!("{} does not start: {error}", program.display()));
-        state.child = Some(child);
+        state.child = Some(Process(child));
         state.paused = false;
     }
 
@@ -255,12 +247,17 @@ impl Member {
     /// The path of the program and all arguments that [`Member::start`] passes to it.
     #[must_use]
     pub fn command(&self, kind: ServerKind) -> Vec<String> {
-        let own = self.arguments.iter();
-        let own = own.filter(|(only, _)| only.is_none_or(|only| only == kind));
         let program = kind.server().display().to_string();
-        std::iter::once(program)
-            .chain(own.map(|(_, argument)| argument.clone()))
+        [program]
+            .into_iter()
+            .chain(self.arguments_of(kind).cloned())
             .collect()
+    }
+
+    fn arguments_of(&self, kind: ServerKind) -> impl Iterator<Item = &String> {
+        let own = self.arguments.iter();
+        let own = own.filter(move |(only, _)| only.is_none_or(|only| only == kind));
+        own.map(|(_, argument)| argument)
     }
 
     /// Waits until the process serves clients.
@@ -313,10 +310,7 @@ impl Member {
     /// Kills the process with SIGKILL and waits for it. Does nothing if none is running.
     pub fn kill9(&self) {
         let mut state = self.state();
-        if let Some(mut child) = state.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        state.child = None;
         state.paused = false;
     }
 
@@ -334,8 +328,10 @@ impl Member {
     /// # Panics
     /// If no process is running.
     pub fn pause(&self) {
-        suspend(self.state().child.as_ref().expect("the member runs"));
-        self.state().paused = true;
+        let mut state = self.state();
+        let child = state.child.as_ref().expect("the member runs");
+        child.suspend().expect("it stops");
+        state.paused = true;
     }
 
     /// Sends SIGCONT.
@@ -354,16 +350,13 @@ impl Member {
             .child
             .as_ref()
             .unwrap_or_else(|| panic!("member {} is down", self.index));
-        send(child, signal);
+        child.signal(signal).expect("a child can be signalled");
     }
 
     /// The log of the current or last run.
     #[must_use]
     pub fn log(&self) -> String {
-        let path = self.log_path(self.state().runs);
-        std::fs::read(path)
-            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
-            .unwrap_or_default()
+        launch::read_log(&self.log_path(self.state().runs))
     }
 
     /// Whether the log of the current or last run contains this text.
@@ -411,7 +404,7 @@ impl Member {
     }
 
     fn log_path(&self, run: u32) -> PathBuf {
-        self.log_dir.join(format!("{}.{run}.log", self.name))
+        self.log_dir.join(format!("{}.{run}.log", self.spec.name))
     }
 }
 
@@ -419,23 +412,4 @@ impl Drop for Member {
     fn drop(&mut self) {
         self.kill9();
     }
-}
-
-/// Sends SIGSTOP and waits for its effect. On a busy machine, threads can still answer requests after `kill` has returned.
-pub(crate) fn suspend(child: &Child) {
-    send(child, libc::SIGSTOP);
-    let mut info = std::mem::MaybeUninit::<libc::siginfo_t>::zeroed();
-    let events = libc::WSTOPPED | libc::WEXITED | libc::WNOWAIT;
-    // SAFETY: `info` is valid for one `siginfo_t`. With `WNOWAIT` the child is not reaped, so its handle stays valid.
-    let waited = unsafe { libc::waitid(libc::P_PID, child.id(), info.as_mut_ptr(), events) };
-    assert_eq!(waited, 0, "{}", std::io::Error::last_os_error());
-}
-
-/// Sends a signal to a child that has not been waited for.
-pub(crate) fn send(child: &Child, signal: i32) {
-    let pid = libc::pid_t::try_from(child.id()).expect("a process id fits");
-    // SAFETY: kill takes two integers and accesses no memory of this process. The ID belongs to a child that has
-    // not been waited for (both callers drop the handle when they do), so it cannot belong to another process.
-    let sent = unsafe { libc::kill(pid, signal) };
-    assert_eq!(sent, 0, "process {pid} cannot be signalled");
 }

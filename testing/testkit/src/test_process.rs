@@ -2,24 +2,23 @@
 //! ends with the test.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use ferrite_launch::{self as launch, Process};
 use serde_json::Value;
 
-use crate::{WAIT_TIMEOUT, eventually, member, run};
+use crate::{WAIT_TIMEOUT, eventually};
 
 /// A running program, and the file with its standard error.
 #[derive(Debug)]
 pub struct TestProcess {
-    child: Child,
+    child: Process,
     log: PathBuf,
 }
 
 impl Drop for TestProcess {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
         if std::thread::panicking() {
             eprintln!("--- {}\n{}", self.log.display(), self.log());
         }
@@ -39,8 +38,7 @@ impl TestProcess {
         log: &Path,
         ready: &str,
     ) -> Self {
-        let mut command = Command::new(program);
-        run::clean(&mut command);
+        let mut command = launch::command(program);
         if let Some(folder) = log.parent() {
             command.current_dir(folder);
         }
@@ -49,13 +47,12 @@ impl TestProcess {
         let child = command
             .args(arguments)
             .envs(variables.iter().copied())
-            .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(file)
             .spawn()
             .unwrap_or_else(|error| panic!("{} does not start: {error}", program.display()));
         let running = TestProcess {
-            child,
+            child: Process(child),
             log: log.to_owned(),
         };
         running.logs(ready).await;
@@ -65,9 +62,7 @@ impl TestProcess {
     /// Everything logged so far.
     #[must_use]
     pub fn log(&self) -> String {
-        std::fs::read(&self.log)
-            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
-            .unwrap_or_default()
+        launch::read_log(&self.log)
     }
 
     /// The log lines with this message.
@@ -96,12 +91,12 @@ impl TestProcess {
     /// # Panics
     /// If that fails.
     pub fn signal(&self, signal: i32) {
-        member::send(&self.child, signal);
+        self.child.signal(signal).expect("the process runs");
     }
 
     /// Sends SIGSTOP, which suspends the process until [`TestProcess::resume`].
     pub fn pause(&self) {
-        member::suspend(&self.child);
+        self.child.suspend().expect("the process runs");
     }
 
     /// Sends SIGCONT.

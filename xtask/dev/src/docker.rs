@@ -7,11 +7,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use ferrite_launch::Process;
+
 use crate::error::{Error, Result};
-use crate::process::{LogCapture, Process};
+use crate::process::LogCapture;
 use crate::report::Report;
 use crate::run;
-use crate::spec::{MEMBERS, MemberSpec};
+use crate::spec::{self, MEMBERS, MemberSpec};
 use crate::testbed::{Stop, StopOutcome, Testbed};
 
 /// The Compose project of the walkthrough. Everything that belongs to it may be removed.
@@ -48,7 +50,7 @@ impl Docker {
             root: root.to_owned(),
             compose: find_compose(compose)?,
             image: image.to_owned(),
-            specs: MemberSpec::compose(),
+            specs: spec::compose(),
             followers: Default::default(),
             journals: Default::default(),
             force,
@@ -89,7 +91,7 @@ impl Docker {
             .args(["logs", "--follow", "--since"])
             .arg(format!("{}.{:09}", since.as_secs(), since.subsec_nanos()))
             .arg(self.container(member));
-        self.followers[member] = Some(Process::spawn(&mut command, &self.journals[member].sink())?);
+        self.followers[member] = Some(self.journals[member].spawn(&mut command)?);
         Ok(())
     }
 

@@ -6,40 +6,16 @@ use serde_json::{Map, Value};
 
 use crate::run::cut;
 
-/// Maximum length of the displayed fields: about two lines of a terminal. `--raw` shows everything.
+/// Maximum length of the displayed fields: about two lines of a terminal.
 const FIELDS_MAX: usize = 180;
 
-/// How log lines are displayed.
-#[derive(Debug, Clone, Copy)]
-pub struct Style {
-    /// Use colours.
-    pub colour: bool,
-    /// Do not change the line.
-    pub raw: bool,
-}
-
-/// Colours of the members' names: cyan, magenta and green. They are legible on dark and light backgrounds.
-const PREFIX: [&str; 3] = ["\x1b[36m", "\x1b[35m", "\x1b[32m"];
-const RESET: &str = "\x1b[0m";
-const DIM: &str = "\x1b[2m";
-
-/// Formats a line of member number `member` with its name.
-pub fn show(style: Style, member: usize, name: &str, line: &str) -> String {
-    let prefix = if style.colour {
-        format!("{}{name} |{RESET}", PREFIX[member % PREFIX.len()])
-    } else {
-        format!("{name} |")
-    };
-    let short = if style.raw {
-        None
-    } else {
-        brief(line, style.colour)
-    };
-    format!("{prefix} {}", short.as_deref().unwrap_or(line))
+/// Formats a line of a member with its name.
+pub fn show(name: &str, line: &str) -> String {
+    format!("{name} | {}", brief(line).as_deref().unwrap_or(line))
 }
 
 /// Formats a line as `time LEVEL message key=value …`; returns `None` if it is not a JSON log line.
-fn brief(line: &str, colour: bool) -> Option<String> {
+fn brief(line: &str) -> Option<String> {
     let fields: Map<String, Value> = serde_json::from_str(line).ok()?;
     let message = fields.get("msg")?.as_str()?;
     let level = fields.get("level")?.as_str()?;
@@ -58,18 +34,8 @@ fn brief(line: &str, colour: bool) -> Option<String> {
         .collect();
     let rest = cut(&rest.join(" "), FIELDS_MAX);
     let level = level.to_uppercase();
-    Some(if colour {
-        let tint = match level.as_str() {
-            "WARN" => "\x1b[33m",
-            "ERROR" | "FATAL" | "PANIC" | "DPANIC" => "\x1b[31m",
-            _ => "",
-        };
-        format!("{DIM}{time}{RESET} {tint}{level:<5} {message}{RESET}  {DIM}{rest}{RESET}")
-    } else {
-        format!("{time} {level:<5} {message}  {rest}")
-            .trim_end()
-            .to_owned()
-    })
+    let line = format!("{time} {level:<5} {message}  {rest}");
+    Some(line.trim_end().to_owned())
 }
 
 /// Returns `12:34:56.789` from an RFC 3339 time.
@@ -92,29 +58,20 @@ mod tests {
     use super::*;
 
     const LINE: &str = r#"{"level":"warn","ts":"2026-01-02T03:04:05.678901Z","caller":"rafthttp/probing_status.go:68","msg":"prober detected unhealthy status","remote-peer-id":"9772fa935aee2fcb","rtt":"0s","n":3}"#;
-    const PLAIN: Style = Style {
-        colour: false,
-        raw: false,
-    };
 
     #[test]
     fn a_json_log_line_is_shortened() {
         assert_eq!(
-            show(PLAIN, 0, "etcd-00", LINE),
+            show("etcd-00", LINE),
             "etcd-00 | 03:04:05.678 WARN  prober detected unhealthy status  \
              n=3 remote-peer-id=9772fa935aee2fcb rtt=0s"
         );
     }
 
     #[test]
-    fn other_lines_and_raw_mode_are_unchanged() {
-        assert_eq!(show(PLAIN, 0, "etcd-00", "panic: x"), "etcd-00 | panic: x");
-        assert_eq!(show(PLAIN, 0, "etcd-00", "[1]"), "etcd-00 | [1]");
-        let raw = Style {
-            colour: false,
-            raw: true,
-        };
-        assert_eq!(show(raw, 0, "etcd-00", LINE), format!("etcd-00 | {LINE}"));
+    fn other_lines_are_unchanged() {
+        assert_eq!(show("etcd-00", "panic: x"), "etcd-00 | panic: x");
+        assert_eq!(show("etcd-00", "[1]"), "etcd-00 | [1]");
     }
 
     #[test]
@@ -127,7 +84,7 @@ mod tests {
             "Tжжжжжжжжжжжжж",
         ] {
             let line = format!(r#"{{"level":"info","ts":"{ts}","msg":"m"}}"#);
-            assert!(show(PLAIN, 1, "a", &line).contains("INFO  m"), "{ts}");
+            assert!(show("a", &line).contains("INFO  m"), "{ts}");
         }
     }
 
@@ -152,7 +109,7 @@ mod tests {
             r#"{{"level":"info","ts":"x","msg":"m","f":"{}"}}"#,
             "é".repeat(500)
         );
-        let shown = show(PLAIN, 0, "a", &line);
+        let shown = show("a", &line);
         assert!(shown.ends_with('…') && shown.chars().count() < 220);
     }
 }

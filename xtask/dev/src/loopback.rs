@@ -1,16 +1,16 @@
 //! Runs the walkthrough's cluster as three processes on 127.0.0.1, with free ports and a temporary directory.
 
-use std::net::TcpListener;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use ferrite_launch::{self as launch, Process, bootstrap_flags, free_ports};
 
 use crate::error::{Error, Result};
-use crate::process::{LogCapture, Process};
+use crate::process::LogCapture;
 use crate::report::Report;
-use crate::run;
-use crate::spec::{MEMBERS, MemberSpec};
+use crate::spec::{CLUSTER_TOKEN, MEMBERS, MemberSpec};
 use crate::sys;
 use crate::testbed::{Stop, StopOutcome, Testbed};
 
@@ -38,10 +38,13 @@ impl Loopback {
     pub fn new(programs: &Path, writer: Option<PathBuf>, etcd: bool) -> Result<Self> {
         let dir = std::env::temp_dir().join(format!("ferrite-walkthrough-{}", std::process::id()));
         std::fs::create_dir_all(&dir).map_err(Error::io(dir.display()))?;
+        let ports = free_ports(2 * MEMBERS).map_err(Error::io("looking for a free port"))?;
+        let spec =
+            |i: usize| MemberSpec::loopback(format!("etcd-0{i}"), ports[2 * i], ports[2 * i + 1]);
         Ok(Self {
             programs: programs.to_owned(),
             dir,
-            specs: MemberSpec::loopback(&free_ports()?),
+            specs: std::array::from_fn(spec),
             members: Default::default(),
             journals: Default::default(),
             etcd,
@@ -50,29 +53,12 @@ impl Loopback {
     }
 
     fn ctl(&self, member: usize, version: &str) -> Command {
-        let mut command = Command::new(self.programs.join("etcdctl"));
-        run::clean_environment(&mut command);
+        let mut command = launch::command(self.programs.join("etcdctl"));
         command
             .env("ETCDCTL_API", version)
             .arg(format!("--endpoints={}", self.specs[member].client_url));
         command
     }
-}
-
-/// Returns ports without a listener.
-fn free_ports() -> Result<[(u16, u16); MEMBERS]> {
-    let mut held = Vec::new();
-    let mut port = || -> Result<u16> {
-        let listener =
-            TcpListener::bind("127.0.0.1:0").map_err(Error::io("looking for a free port"))?;
-        let port = listener
-            .local_addr()
-            .map_err(Error::io("looking for a free port"))?
-            .port();
-        held.push(listener);
-        Ok(port)
-    };
-    Ok([(port()?, port()?), (port()?, port()?), (port()?, port()?)])
 }
 
 impl Testbed for Loopback {
@@ -91,11 +77,13 @@ impl Testbed for Loopback {
 
     fn restart_all(&mut self) -> Result<()> {
         for process in self.members.iter().flatten() {
-            process.signal(sys::SIGTERM);
+            process
+                .signal(sys::SIGTERM)
+                .map_err(Error::io("stopping a member"))?;
         }
         for (process, spec) in self.members.iter_mut().zip(&self.specs) {
             if let Some(mut process) = process.take()
-                && !process.wait(STOP_LIMIT)
+                && !matches!(process.end_within(STOP_LIMIT), Ok(Some(_)))
             {
                 return Err(Error::msg(format!("{} did not end on SIGTERM", spec.name)));
             }
@@ -114,17 +102,15 @@ impl Testbed for Loopback {
             Stop::Term => sys::SIGTERM,
             Stop::Kill => sys::SIGKILL,
         };
-        process.signal(signal);
-        let limit = Instant::now() + STOP_LIMIT;
-        while Instant::now() < limit {
-            if let Some(status) = process.ended() {
-                // etcd shuts down on SIGTERM and then sends the signal to itself again.
-                return Ok(StopOutcome {
-                    clean: status.signal() == Some(signal),
-                    words: status.to_string(),
-                });
-            }
-            std::thread::sleep(Duration::from_millis(2));
+        let ended = process
+            .signal(signal)
+            .and_then(|()| process.end_within(STOP_LIMIT));
+        if let Some(status) = ended.map_err(Error::io("stopping a member"))? {
+            // etcd shuts down on SIGTERM and then sends the signal to itself again.
+            return Ok(StopOutcome {
+                clean: status.signal() == Some(signal),
+                words: status.to_string(),
+            });
         }
         Ok(StopOutcome {
             clean: false,
@@ -134,13 +120,13 @@ impl Testbed for Loopback {
 
     fn start(&mut self, member: usize) -> Result<()> {
         let spec = &self.specs[member];
-        let mut command = Command::new(self.programs.join("etcd"));
-        run::clean_environment(&mut command);
+        let mut command = launch::command(self.programs.join("etcd"));
         if self.etcd {
             command.env("ETCD_ENABLE_V2", "true");
         }
-        command.args(spec.etcd_args(&self.specs, &self.dir.join(&spec.name)));
-        self.members[member] = Some(Process::spawn(&mut command, &self.journals[member].sink())?);
+        command.args(spec.flags(&self.dir.join(&spec.name)));
+        command.args(bootstrap_flags(&self.specs, CLUSTER_TOKEN));
+        self.members[member] = Some(self.journals[member].spawn(&mut command)?);
         Ok(())
     }
 
@@ -157,8 +143,7 @@ impl Testbed for Loopback {
     }
 
     fn shell(&self, member: usize) -> Command {
-        let mut command = Command::new("/bin/sh");
-        run::clean_environment(&mut command);
+        let mut command = launch::command("/bin/sh");
         command
             .env("ETCDCTL_API", "3")
             .env("ETCDCTL_ENDPOINTS", &self.specs[member].client_url)

@@ -4,11 +4,11 @@
 //! program, which decides the order in which the others end. A program that prints to the terminal, such as a
 //! build, stays in the same group and ends with it.
 
-use std::io::{self, Read};
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
-use std::thread;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
+
+use ferrite_launch::{self as launch, Process};
 
 use crate::error::{Error, Result};
 use crate::sys;
@@ -55,27 +55,27 @@ pub fn cut(text: &str, limit: usize) -> String {
 pub fn run(command: &mut Command, limit: Duration) -> Result<RunOutput> {
     let begun = Instant::now();
     sys::prepare_child(command);
-    let mut child = command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .process_group(0)
-        .spawn()
-        .map_err(Error::io(format!("starting `{}`", describe(command))))?;
-    let out = drain(child.stdout.take());
-    let err = drain(child.stderr.take());
-    let (status, late) = wait(&mut child, limit).map_err(Error::io(describe(command)))?;
-    let took = begun.elapsed();
-    let mut err = err.join().unwrap_or_default();
-    if late {
-        err.push_str(&format!(" (killed after {} ms)", limit.as_millis()));
+    let ended = launch::run(command.stdin(Stdio::null()).process_group(0), limit);
+    let mut ended = ended.map_err(Error::io(format!("starting `{}`", describe(command))))?;
+    if ended.status.is_none() {
+        ended.stderr += &format!(" (killed after {} ms)", limit.as_millis());
     }
     Ok(RunOutput {
-        ok: !late && status.success(),
-        out: out.join().unwrap_or_default(),
-        err,
-        took,
+        ok: ended.code() == Some(0),
+        out: ended.stdout,
+        err: ended.stderr,
+        took: begun.elapsed(),
     })
+}
+
+/// Starts a program that ends with the calling thread at the latest.
+///
+/// # Errors
+/// It cannot be started.
+pub fn spawn(command: &mut Command) -> Result<Process> {
+    sys::prepare_child(command);
+    let spawned = command.spawn().map(Process);
+    spawned.map_err(Error::io(format!("starting `{}`", describe(command))))
 }
 
 /// Runs a program that prints to the terminal.
@@ -83,26 +83,13 @@ pub fn run(command: &mut Command, limit: Duration) -> Result<RunOutput> {
 /// # Errors
 /// It cannot be started, does not end within `limit`, or fails.
 pub fn run_visibly(command: &mut Command, limit: Duration) -> Result<()> {
-    sys::prepare_child(command);
-    let mut child = command
-        .stdin(Stdio::null())
-        .spawn()
-        .map_err(Error::io(format!("starting `{}`", describe(command))))?;
-    let (status, late) = wait(&mut child, limit).map_err(Error::io(describe(command)))?;
-    if late {
-        return Err(Error::msg(format!(
-            "`{}` did not end within {} s",
-            describe(command),
-            limit.as_secs()
-        )));
-    }
-    if !status.success() {
-        return Err(Error::msg(format!(
-            "`{}` failed: {status}",
-            describe(command)
-        )));
-    }
-    Ok(())
+    let ended = spawn(command.stdin(Stdio::null()))?.end_within(limit);
+    let problem = match ended.map_err(Error::io(describe(command)))? {
+        Some(status) if status.success() => return Ok(()),
+        Some(status) => format!("failed: {status}"),
+        None => format!("did not end within {} s", limit.as_secs()),
+    };
+    Err(Error::msg(format!("`{}` {problem}", describe(command))))
 }
 
 /// Like [`run`], for a program that must succeed. Returns its standard output.
@@ -134,43 +121,4 @@ pub fn describe(command: &Command) -> String {
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
     words.join(" ")
-}
-
-/// Removes etcd's environment variables from a command. There is one for every flag, and a variable in the user's
-/// shell would change the test.
-pub fn clean_environment(command: &mut Command) {
-    for (name, _) in std::env::vars_os() {
-        let shown = name.to_string_lossy();
-        if shown.starts_with("ETCD_") || shown.starts_with("ETCDCTL_") {
-            command.env_remove(&name);
-        }
-    }
-}
-
-/// Waits for the program and kills it after `limit`. Also returns whether it was killed.
-fn wait(child: &mut Child, limit: Duration) -> io::Result<(std::process::ExitStatus, bool)> {
-    let begun = Instant::now();
-    let mut pause = Duration::from_millis(1);
-    loop {
-        if let Some(status) = child.try_wait()? {
-            return Ok((status, false));
-        }
-        if begun.elapsed() > limit {
-            child.kill()?;
-            return Ok((child.wait()?, true));
-        }
-        thread::sleep(pause);
-        pause = (pause * 2).min(Duration::from_millis(10));
-    }
-}
-
-fn drain(from: Option<impl Read + Send + 'static>) -> thread::JoinHandle<String> {
-    thread::spawn(move || {
-        let mut bytes = Vec::new();
-        if let Some(mut from) = from {
-            // If reading fails, the text is incomplete. The exit status shows whether that matters.
-            let _ = from.read_to_end(&mut bytes);
-        }
-        String::from_utf8_lossy(&bytes).into_owned()
-    })
 }

@@ -1,9 +1,8 @@
-//! The members of the walkthrough's cluster: names, URLs, IDs and flags.
+//! The members of the walkthrough's cluster: names, URLs and IDs.
 //!
 //! This module has no side effects.
 
-use std::path::Path;
-
+pub use ferrite_launch::MemberSpec;
 use sha1::{Digest, Sha1};
 
 /// Number of members.
@@ -12,70 +11,29 @@ pub const MEMBERS: usize = 3;
 /// The cluster token, which affects the member IDs.
 pub const CLUSTER_TOKEN: &str = "etcd-cluster-1";
 
-/// The name and URLs of a member.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MemberSpec {
-    /// `etcd-00`, `etcd-01`, `etcd-02`.
-    pub name: String,
-    /// The peer URL.
-    pub peer_url: String,
-    /// The client URL.
-    pub client_url: String,
+/// Returns the three members of `docker-compose.yml`.
+pub fn compose() -> [MemberSpec; MEMBERS] {
+    std::array::from_fn(|i| MemberSpec {
+        name: format!("etcd-0{i}"),
+        peer_url: format!("http://etcd-0{i}:2380"),
+        client_url: format!("http://etcd-0{i}:2379"),
+    })
 }
 
-impl MemberSpec {
-    /// Returns the three members on loopback, with these pairs of client and peer ports.
-    pub fn loopback(ports: &[(u16, u16); MEMBERS]) -> [MemberSpec; MEMBERS] {
-        std::array::from_fn(|i| MemberSpec {
-            name: format!("etcd-0{i}"),
-            peer_url: format!("http://127.0.0.1:{}", ports[i].1),
-            client_url: format!("http://127.0.0.1:{}", ports[i].0),
-        })
-    }
+/// Returns the ID of the member; see [`member_id`].
+pub fn id(spec: &MemberSpec) -> u64 {
+    member_id(&[spec.peer_url.as_str()], CLUSTER_TOKEN)
+}
 
-    /// Returns the three members of `docker-compose.yml`.
-    pub fn compose() -> [MemberSpec; MEMBERS] {
-        std::array::from_fn(|i| MemberSpec {
-            name: format!("etcd-0{i}"),
-            peer_url: format!("http://etcd-0{i}:2380"),
-            client_url: format!("http://etcd-0{i}:2379"),
-        })
-    }
-
-    /// Returns the ID of the member; see [`member_id`].
-    pub fn id(&self) -> u64 {
-        member_id(&[self.peer_url.as_str()], CLUSTER_TOKEN)
-    }
-
-    /// Returns the line for this member in the output of `etcdctl member list` with `ETCDCTL_API=2`.
-    pub fn list_line(&self, leads: bool) -> String {
-        format!(
-            "{:x}: name={} peerURLs={} clientURLs={} isLeader={leads}",
-            self.id(),
-            self.name,
-            self.peer_url,
-            self.client_url,
-        )
-    }
-
-    /// Returns the arguments of `etcd` for this member.
-    pub fn etcd_args(&self, all: &[MemberSpec], data_dir: &Path) -> Vec<String> {
-        let initial: Vec<String> = all
-            .iter()
-            .map(|m| format!("{}={}", m.name, m.peer_url))
-            .collect();
-        vec![
-            format!("--name={}", self.name),
-            format!("--data-dir={}", data_dir.display()),
-            format!("--listen-peer-urls={}", self.peer_url),
-            format!("--initial-advertise-peer-urls={}", self.peer_url),
-            format!("--listen-client-urls={}", self.client_url),
-            format!("--advertise-client-urls={}", self.client_url),
-            format!("--initial-cluster={}", initial.join(",")),
-            format!("--initial-cluster-token={CLUSTER_TOKEN}"),
-            "--initial-cluster-state=new".to_owned(),
-        ]
-    }
+/// Returns the line for this member in the output of `etcdctl member list` with `ETCDCTL_API=2`.
+pub fn list_line(spec: &MemberSpec, leads: bool) -> String {
+    format!(
+        "{:x}: name={} peerURLs={} clientURLs={} isLeader={leads}",
+        id(spec),
+        spec.name,
+        spec.peer_url,
+        spec.client_url,
+    )
 }
 
 /// Computes the ID of an initial member like etcd: the first eight bytes of the SHA-1 hash of its sorted,
@@ -98,10 +56,10 @@ pub fn member_id(peer_urls: &[&str], token: &str) -> u64 {
 /// Returns the output of `member list`, sorted by ID, if member `leader` leads.
 pub fn member_list(specs: &[MemberSpec], leader: usize) -> Vec<String> {
     let mut order: Vec<usize> = (0..specs.len()).collect();
-    order.sort_by_key(|&i| specs[i].id());
+    order.sort_by_key(|&i| id(&specs[i]));
     order
         .into_iter()
-        .map(|i| specs[i].list_line(i == leader))
+        .map(|i| list_line(&specs[i], i == leader))
         .collect()
 }
 
@@ -152,7 +110,7 @@ mod tests {
 dc6856a29b285c1c: name=etcd-01 peerURLs=http://etcd-01:2380 clientURLs=http://etcd-01:2379 isLeader=false
 f9bb7dc32e4429fd: name=etcd-00 peerURLs=http://etcd-00:2380 clientURLs=http://etcd-00:2379 isLeader=true
 ";
-        let specs = MemberSpec::compose();
+        let specs = compose();
         assert_eq!(text.lines().collect::<Vec<_>>(), member_list(&specs, 0));
         assert_eq!(read_member_list(&specs, text), Ok(Some(0)));
         let nobody = text.replace("true", "false");

@@ -10,11 +10,9 @@ use std::process::Command;
 pub use libc::{SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGTERM};
 
 /// Prepares a command for a child process. The child starts without blocked signals: it would otherwise inherit the
-/// mask of [`on_signals`], and a member would never receive SIGTERM. On Linux, the kernel kills the child when the
-/// thread that spawned it ends, even after a `kill -9`. So spawn it from a thread that lives long enough. On other
-/// systems, children only end with this program if it exits regularly.
+/// mask of [`on_signals`], and a member would never receive SIGTERM. It ends with the thread that spawns it.
 pub fn prepare_child(command: &mut Command) {
-    let parent = std::process::id();
+    ferrite_launch::kill_with_parent(command);
     let hook = move || {
         // SAFETY: `none` is plain data that sigemptyset initialises before pthread_sigmask reads it through a valid
         // pointer; the old mask is not asked for. Both are async-signal-safe, as code between fork and exec of a
@@ -27,51 +25,12 @@ pub fn prepare_child(command: &mut Command) {
         if answer != 0 {
             return Err(io::Error::from_raw_os_error(answer));
         }
-        die_with(parent)
+        Ok(())
     };
-    // SAFETY: the hook runs in the forked child before exec. It only makes the calls above and in `die_with`;
+    // SAFETY: the hook runs in the forked child before exec. It only makes the calls above;
     // creating an `io::Error` from a number does not allocate.
     unsafe {
         command.pre_exec(hook);
-    }
-}
-
-/// In the child: lets the kernel kill this process when its parent thread ends.
-#[cfg(target_os = "linux")]
-fn die_with(parent: u32) -> io::Result<()> {
-    // SAFETY: prctl(PR_SET_PDEATHSIG) and getppid are bare system calls: they take no lock, allocate nothing and touch
-    // no memory of this process, so they are sound between fork and exec. The argument is a signal number passed by value.
-    let (set, now) = unsafe {
-        let signal = libc::SIGKILL as libc::c_ulong;
-        (libc::prctl(libc::PR_SET_PDEATHSIG, signal), libc::getppid())
-    };
-    if set != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // If the parent has ended before the call above, the signal never arrives.
-    if u32::try_from(now) != Ok(parent) {
-        return Err(io::Error::from_raw_os_error(libc::ESRCH));
-    }
-    Ok(())
-}
-
-#[cfg(not(target_os = "linux"))]
-fn die_with(_parent: u32) -> io::Result<()> {
-    Ok(())
-}
-
-/// Sends a signal to a child that has not been reaped, so its ID is still valid.
-///
-/// # Errors
-/// The system's error; `ESRCH` if the process does not exist.
-pub fn signal_child(child: &std::process::Child, signal: i32) -> io::Result<()> {
-    let pid = libc::pid_t::try_from(child.id()).map_err(io::Error::other)?;
-    // SAFETY: kill takes two integers and touches no memory. `pid` is positive and belongs to a child
-    // that is not reaped while the caller's `&Child` exists, so it cannot name another process.
-    if unsafe { libc::kill(pid, signal) } == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
     }
 }
 

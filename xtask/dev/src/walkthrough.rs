@@ -351,7 +351,7 @@ impl Walk<'_> {
     /// Waits until the other members have connected their streams to a restarted one. Otherwise they could not log
     /// its loss in the next step. If this takes too long, the run continues.
     fn let_settle(&mut self, back: usize, stay: &[usize], started: Instant) -> Result<()> {
-        let id = format!("{:x}", self.testbed.specs()[back].id());
+        let id = format!("{:x}", spec::id(&self.testbed.specs()[back]));
         for &member in stay {
             let journal = self.testbed.log(member).clone();
             let stands = |line: &str| {
@@ -372,7 +372,7 @@ impl Walk<'_> {
 
     /// Checks that the other members log the loss in time.
     fn logs_name(&mut self, loss: &Loss, stay: &[usize]) -> Result<()> {
-        let id = format!("{:x}", self.testbed.specs()[loss.down].id());
+        let id = format!("{:x}", spec::id(&self.testbed.specs()[loss.down]));
         let deadline = loss.gone + loss.log_limit;
         for message in [LOST, UNHEALTHY] {
             for &member in stay {
@@ -396,7 +396,7 @@ impl Walk<'_> {
 
     /// Checks that they repeat it.
     fn logs_repeat(&mut self, loss: &Loss, stay: &[usize]) -> Result<()> {
-        let id = format!("{:x}", self.testbed.specs()[loss.down].id());
+        let id = format!("{:x}", spec::id(&self.testbed.specs()[loss.down]));
         self.until_moment(loss.gone + AWAY, |_| false)?;
         for &member in stay {
             let journal = self.testbed.log(member);
@@ -701,12 +701,7 @@ impl Walk<'_> {
             }
             self.report.step(&format!("The end of {}", file.display()));
             for line in &lines[lines.len().saturating_sub(LOG_END)..] {
-                let style = logline::Style {
-                    colour: false,
-                    raw: false,
-                };
-                self.report
-                    .note(&logline::show(style, member, &spec.name, line));
+                self.report.note(&logline::show(&spec.name, line));
             }
         }
     }

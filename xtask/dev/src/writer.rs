@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{ChildStdin, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,10 +16,11 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use ferrite_cli::outages;
+use ferrite_launch::Process;
 
 use crate::error::{Error, Result};
+use crate::run;
 use crate::testbed::Testbed;
-use crate::{run, sys};
 
 /// The prefix of every key that a writer puts.
 pub const PREFIX: &str = "walkthrough/";
@@ -60,7 +61,7 @@ pub struct Writer {
     ending: Arc<AtomicBool>,
     ticker: Option<JoinHandle<()>>,
     taker: Option<JoinHandle<()>>,
-    shells: Vec<Child>,
+    shells: Vec<Process>,
     begun: Instant,
 }
 
@@ -124,11 +125,7 @@ impl Writer {
         // The shells end after their last attempt, because their input is closed.
         let limit = Instant::now() + Duration::from_secs(4);
         for shell in &mut self.shells {
-            while Instant::now() < limit && shell.try_wait().ok().flatten().is_none() {
-                thread::sleep(Duration::from_millis(5));
-            }
-            let _ = shell.kill();
-            let _ = shell.wait();
+            let _ = shell.end_within(limit.saturating_duration_since(Instant::now()));
         }
         if let Some(taker) = self.taker.take() {
             let _ = taker.join();
@@ -147,12 +144,6 @@ impl Writer {
 impl Drop for Writer {
     fn drop(&mut self) {
         self.ending.store(true, Ordering::Relaxed);
-        for shell in &mut self.shells {
-            if shell.try_wait().ok().flatten().is_none() {
-                let _ = shell.kill();
-                let _ = shell.wait();
-            }
-        }
     }
 }
 
@@ -171,16 +162,14 @@ impl WriterResult {
 fn open_shell(
     mut command: Command,
     answers: &Sender<(Instant, String)>,
-) -> Result<(Child, ChildStdin)> {
-    sys::prepare_child(&mut command);
+) -> Result<(Process, ChildStdin)> {
     let failed = format!("starting `{}`", run::describe(&command));
-    let mut child = command
+    command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
-        .process_group(0)
-        .spawn()
-        .map_err(Error::io(&failed))?;
+        .process_group(0);
+    let mut child = run::spawn(&mut command)?;
     let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
         return Err(Error::msg(failed));
     };

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use ferrite_dev::spec::{CLUSTER_TOKEN, MemberSpec, member_id};
+use ferrite_dev::spec::{self, CLUSTER_TOKEN, member_id};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
@@ -132,7 +132,7 @@ fn compose_members_match_the_walkthrough() {
     let text = read("docker-compose.yml");
     let file = mapping(text.lines());
     let services = file["services"].mapping();
-    let specs = MemberSpec::compose();
+    let specs = spec::compose();
     let cluster: Vec<String> = specs
         .iter()
         .map(|spec| format!("{}={}", spec.name, spec.peer_url))

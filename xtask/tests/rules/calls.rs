@@ -6,7 +6,7 @@ use super::{File, Line, has_word, is_rust, is_source_of, lines};
 /// Files that may contain `unsafe` code. Each block explains why it is sound.
 const UNSAFE: &[&str] = &[
     "testing/bench/src/procstat.rs",
-    "testing/bench/src/servers.rs",
+    "testing/launch/src/lib.rs",
     "testing/conditions/src/slow_disk.rs",
     "xtask/dev/src/sys.rs",
     "testing/fuzz/src/memory.rs",
@@ -14,7 +14,6 @@ const UNSAFE: &[&str] = &[
     "crates/server/src/main.rs",
     "crates/server/src/process/allocator.rs",
     "crates/server/src/telemetry/log/local_time.rs",
-    "testing/testkit/src/member.rs",
     "testing/testkit/src/ports.rs",
     "testing/testkit/tests/faults/net.rs",
     "testing/testkit/tests/operators/node.rs",

@@ -2,32 +2,20 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{ChildStdout, Stdio};
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{Client, Cluster, ServerKind, ferrite_program, pb};
+use ferrite_testkit::{Client, Cluster, Process, ServerKind, ferrite_program, launch, pb};
 
 /// A running `etcdctl console`. It stops when this is dropped.
 pub struct Console {
-    child: Child,
+    _process: Process,
     output: BufReader<ChildStdout>,
-}
-
-impl Drop for Console {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 impl Console {
     pub fn start(endpoints: &[String], more: &[&str]) -> Self {
-        let mut command = Command::new(ferrite_program("etcdctl"));
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("ETCDCTL_") {
-                command.env_remove(name);
-            }
-        }
+        let command = &mut launch::command(ferrite_program("etcdctl"));
         let mut child = command
             .args([
                 "--endpoints",
@@ -39,9 +27,13 @@ impl Console {
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
+            .map(Process)
             .expect("etcdctl starts");
         let output = BufReader::new(child.stdout.take().expect("a pipe"));
-        Self { child, output }
+        Self {
+            _process: child,
+            output,
+        }
     }
 
     /// Returns the next address that the console prints.

@@ -5,9 +5,10 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use ferrite_testkit::{Member, ServerKind};
+
 use crate::common::{
-    Member, Run, Running, Terminal, at_each, cluster, cluster_of, cluster_with, ferrite_etcdctl,
-    oracle, run, servers,
+    Run, Running, SERVERS, Terminal, at_each, cluster_of, ferrite_etcdctl, oracle, run,
 };
 
 /// Removes the IDs of members, clusters and leases, which differ between the two servers.
@@ -43,9 +44,9 @@ impl Pair<'_> {
         };
         // Runs both at the same time, because starting the programs takes most of the test.
         let (etcd, ferrite) = std::thread::scope(|scope| {
-            let (program, endpoint) = (self.dir.join("etcdctl"), &self.etcd.endpoint[..]);
+            let (program, endpoint) = (self.dir.join("etcdctl"), self.etcd.address());
             let etcd = scope.spawn(move || on(&program, endpoint));
-            let ferrite = on(&ferrite_etcdctl(), &self.ferrite.endpoint);
+            let ferrite = on(&ferrite_etcdctl(), self.ferrite.address());
             (etcd.join().unwrap(), ferrite)
         });
         let mut expected = without_ids(&etcd.stdout);
@@ -78,22 +79,22 @@ impl Pair<'_> {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn user_and_role_commands_match_etcds_etcdctl() {
     let dir = oracle();
-    for etcd in servers(&dir) {
-        users_and_roles(&dir, &etcd);
+    for etcd in SERVERS {
+        users_and_roles(&dir, etcd);
     }
 }
 
-fn users_and_roles(dir: &Path, etcd: &Path) {
+fn users_and_roles(dir: &Path, etcd: ServerKind) {
     let flags = ["--bcrypt-cost=4"];
-    let (_a, one) = cluster_with(dir, 1, &flags);
-    let (_b, two) = cluster_of(etcd, 1, &flags);
+    let one = cluster_of(ServerKind::Etcd, 1, &flags);
+    let two = cluster_of(etcd, 1, &flags);
     let pair = Pair {
         dir,
-        etcd: &one[0],
-        ferrite: &two[0],
+        etcd: one.member(0),
+        ferrite: two.member(0),
     };
     // The output formats depend only on the program, so one server is enough to test them all.
-    let forms: &[&str] = if etcd.starts_with(dir) {
+    let forms: &[&str] = if etcd == ServerKind::Etcd {
         &["simple"]
     } else {
         &["simple", "json", "fields", "table", "protobuf"]
@@ -227,19 +228,19 @@ fn users_and_roles(dir: &Path, etcd: &Path) {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn users_may_do_what_their_roles_permit() {
     let dir = oracle();
-    for etcd in servers(&dir) {
-        logins(&dir, &etcd);
+    for etcd in SERVERS {
+        logins(&dir, etcd);
     }
 }
 
-fn logins(dir: &Path, etcd: &Path) {
+fn logins(dir: &Path, etcd: ServerKind) {
     let flags = ["--bcrypt-cost=4"];
-    let (_a, one) = cluster_with(dir, 1, &flags);
-    let (_b, two) = cluster_of(etcd, 1, &flags);
+    let one = cluster_of(ServerKind::Etcd, 1, &flags);
+    let two = cluster_of(etcd, 1, &flags);
     let pair = Pair {
         dir,
-        etcd: &one[0],
-        ferrite: &two[0],
+        etcd: one.member(0),
+        ferrite: two.member(0),
     };
     let root = "--user=root:pw";
     let user = ["--user", "u", "--password", "a:b"];
@@ -286,7 +287,14 @@ fn logins(dir: &Path, etcd: &Path) {
         pair.step(step, "new\n");
     }
     // Since 3.6 the permissions of the role root are printed, also for servers that do not send them.
-    let args = ["--endpoints", &two[0].endpoint, root, "role", "get", "root"];
+    let args = [
+        "--endpoints",
+        two.member(0).address(),
+        root,
+        "role",
+        "get",
+        "root",
+    ];
     assert_eq!(
         run(&ferrite_etcdctl(), &[], &args, b"").stdout,
         "Role root\nKV Read:\n\t[, <open ended>\nKV Write:\n\t[, <open ended>\n"
@@ -302,13 +310,12 @@ fn logins(dir: &Path, etcd: &Path) {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn an_expired_token_is_renewed() {
-    let dir = oracle();
-    at_each(&servers(&dir), a_long_command);
+    at_each(a_long_command);
 }
 
-fn a_long_command(etcd: &Path) {
-    let (_data, members) = cluster_of(etcd, 1, &["--bcrypt-cost=4", "--auth-token-ttl=1"]);
-    let endpoint = members[0].endpoint.as_str();
+fn a_long_command(etcd: ServerKind) {
+    let cluster = cluster_of(etcd, 1, &["--bcrypt-cost=4", "--auth-token-ttl=1"]);
+    let endpoint = cluster.member(0).address();
     let run_ferrite = |args: &[&str]| {
         let all = [&["--endpoints", endpoint][..], args].concat();
         let run = run(&ferrite_etcdctl(), &[], &all, b"");
@@ -333,9 +340,8 @@ fn a_long_command(etcd: &Path) {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn a_terminal_does_not_show_passwords() {
-    let dir = oracle();
-    let (_data, members) = cluster(&dir, 1);
-    let endpoint = members[0].endpoint.as_str();
+    let cluster = cluster_of(ServerKind::Etcd, 1, &[]);
+    let endpoint = cluster.member(0).address();
     let mut terminal = Terminal::open();
     let spawn = |terminal: &Terminal, args: &[&str]| {
         Command::new(ferrite_etcdctl())

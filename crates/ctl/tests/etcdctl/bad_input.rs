@@ -3,9 +3,7 @@
 
 use ferrite_testkit::{CertParams, Cluster, Pki, ServerKind};
 
-use crate::common::{
-    Run, cluster, cluster_of, ferrite_etcdctl, free_port, oracle, run, servers, without_causes,
-};
+use crate::common::{Run, cluster_of, ferrite_etcdctl, free_port, oracle, run, without_causes};
 
 /// Asserts that the program wrote exactly one error line with this text, and its exit code.
 #[track_caller]
@@ -84,10 +82,9 @@ fn unreachable_and_invalid_endpoints_are_named() {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn missing_permissions_are_named() {
     let dir = oracle();
-    let server = servers(&dir).pop().unwrap();
-    let (_data, members) = cluster_of(&server, 1, &["--bcrypt-cost=4"]);
+    let cluster = cluster_of(ServerKind::Ferrite, 1, &["--bcrypt-cost=4"]);
     let on = |program: &std::path::Path, args: &[&str]| {
-        let all = [&["--endpoints", &members[0].endpoint][..], args].concat();
+        let all = [&["--endpoints", cluster.member(0).address()][..], args].concat();
         run(program, &[], &all, b"")
     };
     for args in [
@@ -237,14 +234,13 @@ async fn untrusted_certificates_are_reported() {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn an_invalid_snapshot_is_not_saved() {
-    let dir = oracle();
-    let (data, members) = cluster(&dir, 1);
-    let folder = data.path().join("a-folder");
+    let cluster = cluster_of(ServerKind::Etcd, 1, &[]);
+    let folder = cluster.scratch().join("a-folder");
     std::fs::create_dir(&folder).unwrap();
     let path = folder.to_str().unwrap();
     let args = [
         "--endpoints",
-        &members[0].endpoint,
+        cluster.member(0).address(),
         "snapshot",
         "save",
         path,
@@ -252,5 +248,5 @@ fn an_invalid_snapshot_is_not_saved() {
     let saved = run(&ferrite_etcdctl(), &[], &args, b"");
     one_line(&saved, 5, "could not rename");
     assert!(folder.is_dir(), "what was there stays");
-    assert!(!data.path().join("a-folder.part").exists());
+    assert!(!cluster.scratch().join("a-folder.part").exists());
 }

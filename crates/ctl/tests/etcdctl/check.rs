@@ -1,13 +1,15 @@
 //! `check …` and `downgrade`.
 
-use crate::common::{cluster, ferrite_etcdctl, oracle, run};
+use ferrite_testkit::ServerKind;
+
+use crate::common::{cluster_of, ferrite_etcdctl, oracle, run};
 
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn check_perf_and_datascale_report_a_result_and_delete_their_keys() {
     let dir = oracle();
-    let (_data, members) = cluster(&dir, 1);
-    let endpoint = members[0].endpoint.as_str();
+    let cluster = cluster_of(ServerKind::Etcd, 1, &[]);
+    let endpoint = cluster.member(0).address();
     let run_ferrite = |args: &[&str]| {
         let all = [&["--endpoints", endpoint][..], args].concat();
         run(&ferrite_etcdctl(), &[], &all, b"")
@@ -97,7 +99,7 @@ fn check_perf_and_datascale_report_a_result_and_delete_their_keys() {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn downgrade_commands_reach_the_server() {
     let dir = oracle();
-    let (_data, members) = cluster(&dir, 1);
+    let cluster = cluster_of(ServerKind::Etcd, 1, &[]);
     for words in [
         "validate",
         "enable a b",
@@ -108,7 +110,7 @@ fn downgrade_commands_reach_the_server() {
         "validate 3.6 -w fields",
         "enable 3.5",
     ] {
-        let mut args = vec!["--endpoints", &members[0].endpoint, "downgrade"];
+        let mut args = vec!["--endpoints", cluster.member(0).address(), "downgrade"];
         args.extend(words.split(' '));
         let [etcd, ferrite] = [dir.join("etcdctl"), ferrite_etcdctl()].map(|program| {
             let run = run(&program, &[], &args, b"");

@@ -3,11 +3,11 @@
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::rc::Rc;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::Ports;
+pub use ferrite_testkit::oracle;
+use ferrite_testkit::{Cluster, Ports, Process, ServerKind, launch};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
 /// The result of a program.
@@ -22,13 +22,7 @@ pub struct Run {
 
 /// Runs a program with only these `ETCDCTL_*` variables.
 pub fn run(program: &Path, env: &[(&str, &str)], args: &[&str], stdin: &[u8]) -> Run {
-    let mut command = Command::new(program);
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("ETCDCTL_") {
-            command.env_remove(name);
-        }
-    }
-    let mut child = command
+    let mut child = launch::command(program)
         .envs(env.iter().copied())
         .args(args)
         .stdin(Stdio::piped())
@@ -57,26 +51,14 @@ pub fn ferrite_etcdctl() -> PathBuf {
     env!("CARGO_BIN_EXE_etcdctl").into()
 }
 
-/// The directory of etcd's programs.
-pub fn oracle() -> PathBuf {
-    let dir = std::env::var_os("ETCD_ORACLE_DIR");
-    dir.expect("this test needs ETCD_ORACLE_DIR, the directory of etcd's programs")
-        .into()
-}
-
 /// The servers for a test: etcd's and Ferrite's.
-pub fn servers(oracle: &Path) -> Vec<PathBuf> {
-    vec![
-        oracle.join("etcd"),
-        ferrite_testkit::ferrite_program("etcd"),
-    ]
-}
+pub const SERVERS: [ServerKind; 2] = [ServerKind::Etcd, ServerKind::Ferrite];
 
-/// Runs a test on several servers at the same time, for tests that mostly wait.
-pub fn at_each(servers: &[PathBuf], test: impl Fn(&Path) + Sync) {
+/// Runs a test on both servers at the same time, for tests that mostly wait.
+pub fn at_each(test: fn(ServerKind)) {
     std::thread::scope(|scope| {
-        for server in servers {
-            scope.spawn(|| test(server));
+        for server in SERVERS {
+            scope.spawn(move || test(server));
         }
     });
 }
@@ -86,7 +68,7 @@ pub const LONG: Duration = Duration::from_secs(60);
 
 /// A running program whose output is read line by line; dropping this kills it.
 pub struct Running {
-    child: Child,
+    child: Process,
     lines: std::sync::mpsc::Receiver<String>,
 }
 
@@ -98,6 +80,7 @@ impl Running {
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
+            .map(Process)
             .unwrap();
         let stdout = BufReader::new(child.stdout.take().unwrap());
         let (sender, lines) = std::sync::mpsc::channel();
@@ -127,32 +110,15 @@ impl Running {
         writeln!(self.child.stdin.as_mut().unwrap(), "{line}").unwrap();
     }
 
-    pub fn signal(&self, signal: &str) {
-        let status = Command::new("kill")
-            .args([&format!("-{signal}"), &self.child.id().to_string()])
-            .status()
-            .unwrap();
-        assert!(status.success());
+    pub fn signal(&self, signal: i32) {
+        self.child.signal(signal).unwrap();
     }
 
     /// Waits until the program ends; returns the exit code.
     #[track_caller]
     pub fn end(&mut self) -> Option<i32> {
-        let start = Instant::now();
-        loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return status.code();
-            }
-            assert!(start.elapsed() < LONG, "it does not end");
-            std::thread::sleep(Duration::from_millis(10));
-        }
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let ended = self.child.end_within(LONG).unwrap();
+        ended.expect("it ends in time").code()
     }
 }
 
@@ -170,108 +136,21 @@ pub fn free_port() -> u16 {
     Ports::take_until_exit()
 }
 
-/// A member; dropping this kills it.
-pub struct Member {
-    child: Child,
-    command: Command,
-    /// Keeps the cluster's ports reserved while a member is down.
-    _ports: Rc<Ports>,
-    pub name: String,
-    pub endpoint: String,
-}
-
-impl Member {
-    pub fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
-    pub fn signal(&self, signal: &str) {
-        let status = Command::new("kill")
-            .args([&format!("-{signal}"), &self.child.id().to_string()])
-            .status()
-            .unwrap();
-        assert!(status.success());
-    }
-
-    /// Kills it.
-    pub fn kill(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-
-    /// Starts it again with the same data directory.
-    pub fn start(&mut self) {
-        self.child = self.command.spawn().unwrap();
-    }
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// Starts a cluster of etcd members.
-pub fn cluster(dir: &Path, size: usize) -> (tempfile::TempDir, Vec<Member>) {
-    cluster_with(dir, size, &[])
-}
-
-/// Starts a cluster of etcd members with additional flags.
-pub fn cluster_with(dir: &Path, size: usize, flags: &[&str]) -> (tempfile::TempDir, Vec<Member>) {
-    cluster_of(&dir.join("etcd"), size, flags)
-}
-
-/// Starts a cluster of members of this server.
-pub fn cluster_of(etcd: &Path, size: usize, flags: &[&str]) -> (tempfile::TempDir, Vec<Member>) {
-    let data = tempfile::tempdir().unwrap();
-    let mut held = Ports::default();
-    let ports: Vec<(u16, u16)> = (0..size).map(|_| (held.take(), held.take())).collect();
-    let held = Rc::new(held);
-    let initial: Vec<String> = ports
-        .iter()
-        .enumerate()
-        .map(|(i, (_, peer))| format!("m{i}=http://127.0.0.1:{peer}"))
-        .collect();
-    let members: Vec<Member> = ports
-        .iter()
-        .enumerate()
-        .map(|(i, (client, peer))| {
-            let url = |port: &u16| format!("http://127.0.0.1:{port}");
-            let mut command = Command::new(etcd);
-            command
-                .args(flags)
-                .arg(format!(
-                    "--data-dir={}",
-                    data.path().join(i.to_string()).display()
-                ))
-                .arg(format!("--name=m{i}"))
-                .arg(format!("--listen-client-urls={}", url(client)))
-                .arg(format!("--advertise-client-urls={}", url(client)))
-                .arg(format!("--listen-peer-urls={}", url(peer)))
-                .arg(format!("--initial-advertise-peer-urls={}", url(peer)))
-                .arg(format!("--initial-cluster={}", initial.join(",")))
-                .stdout(Stdio::null())
-                .stderr(Stdio::null());
-            Member {
-                child: command.spawn().unwrap(),
-                command,
-                _ports: Rc::clone(&held),
-                name: format!("m{i}"),
-                endpoint: format!("127.0.0.1:{client}"),
-            }
-        })
-        .collect();
-    for member in &members {
+/// Starts a cluster, and waits until `etcdctl` finds every member healthy.
+pub fn cluster_of(kind: ServerKind, size: usize, flags: &[&str]) -> Cluster {
+    let builder = Cluster::builder().kinds(&vec![kind; size]);
+    let cluster = builder.extra_args(flags).build();
+    cluster.members().iter().for_each(|member| member.start());
+    for member in cluster.members() {
         let start = Instant::now();
-        let args = ["--endpoints", &member.endpoint, "endpoint", "health"];
+        let args = ["--endpoints", member.address(), "endpoint", "health"];
         while run(&ferrite_etcdctl(), &[], &args, b"").code != Some(0) {
             if start.elapsed() > LONG {
                 ferrite_testkit::set_up_timed_out("a new member is healthy", LONG);
             }
         }
     }
-    (data, members)
+    cluster
 }
 
 /// A pseudo-terminal: accepts typed input and returns what is displayed.

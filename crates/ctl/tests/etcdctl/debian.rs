@@ -3,7 +3,9 @@
 
 use std::path::Path;
 
-use crate::common::{cluster_of, ferrite_etcdctl, oracle, run, servers};
+use ferrite_testkit::ServerKind;
+
+use crate::common::{SERVERS, cluster_of, ferrite_etcdctl, run};
 
 const FORMS: [&str; 5] = ["simple", "json", "fields", "protobuf", "table"];
 
@@ -13,15 +15,15 @@ fn output_matches_etcdctl_3_4() {
     let debian = ferrite_testkit::ServerKind::Etcd34
         .server()
         .with_file_name("etcdctl");
-    for etcd in servers(&oracle()) {
-        printed_alike(&etcd, &debian);
+    for etcd in SERVERS {
+        printed_alike(etcd, &debian);
     }
 }
 
-fn printed_alike(etcd: &Path, debian: &Path) {
-    let (_data, members) = cluster_of(etcd, 1, &["--bcrypt-cost=4"]);
+fn printed_alike(etcd: ServerKind, debian: &Path) {
+    let cluster = cluster_of(etcd, 1, &["--bcrypt-cost=4"]);
     let on = |program: &Path, args: &[&str]| {
-        let all = [&["--endpoints", &members[0].endpoint][..], args].concat();
+        let all = [&["--endpoints", cluster.member(0).address()][..], args].concat();
         // etcdctl 3.4 needs no `ETCDCTL_API`, because version 3 is its default.
         run(program, &[], &all, b"")
     };

@@ -1,10 +1,8 @@
 //! `--discovery-srv` finds the members through SRV records, here from the test's own DNS server.
 
-use std::path::Path;
+use ferrite_testkit::{NameServer, ServerKind};
 
-use ferrite_testkit::NameServer;
-
-use crate::common::{cluster_of, ferrite_etcdctl, free_port, oracle, run, servers, without_causes};
+use crate::common::{cluster_of, ferrite_etcdctl, free_port, run, without_causes};
 
 fn ctl(server: &NameServer, args: &[&str]) -> crate::common::Run {
     run(
@@ -18,14 +16,12 @@ fn ctl(server: &NameServer, args: &[&str]) -> crate::common::Run {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn members_are_found_by_srv_records() {
-    let dir = oracle();
-    let server = servers(&dir).pop().unwrap();
-    found_by(&server);
+    found_by(ServerKind::Ferrite);
 }
 
-fn found_by(etcd: &Path) {
-    let (_data, members) = cluster_of(etcd, 1, &[]);
-    let port = members[0].endpoint.rsplit(':').next().unwrap();
+fn found_by(etcd: ServerKind) {
+    let cluster = cluster_of(etcd, 1, &[]);
+    let port = cluster.member(0).address().rsplit(':').next().unwrap();
     let port: u16 = port.parse().unwrap();
     for cut in [false, true] {
         let server = NameServer::start(

@@ -6,9 +6,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::common::{
-    Member, Run, cluster_of, eventually, ferrite_etcdctl, free_port, run, without_causes,
-};
+use ferrite_testkit::{Cluster, Member, ServerKind};
+
+use crate::common::{Run, cluster_of, eventually, ferrite_etcdctl, free_port, run, without_causes};
 
 /// Kills the processes that a drill has started, which are not children of the test.
 struct Sweep(PathBuf);
@@ -27,26 +27,25 @@ impl Drop for Sweep {
 }
 
 /// A Ferrite cluster for a drill.
-fn scene(size: usize) -> (tempfile::TempDir, Sweep, Vec<Member>) {
-    let server = ferrite_testkit::ferrite_program("etcd");
-    let (data, members) = cluster_of(&server, size, &[]);
-    let sweep = Sweep(data.path().to_owned());
-    (data, sweep, members)
+fn scene(size: usize) -> (Cluster, Sweep) {
+    let cluster = cluster_of(ServerKind::Ferrite, size, &[]);
+    let sweep = Sweep(cluster.scratch().to_owned());
+    (cluster, sweep)
 }
 
-fn drill(members: &[Member], env: &[(&str, &str)], args: &[&str]) -> Run {
-    let endpoints: Vec<&str> = members.iter().map(|m| &m.endpoint[..]).collect();
+fn drill(cluster: &Cluster, env: &[(&str, &str)], args: &[&str]) -> Run {
+    let endpoints: Vec<&str> = cluster.members().iter().map(Member::address).collect();
     let endpoints = endpoints.join(",");
     let all = [&["--endpoints", &endpoints, "drill", "--yes"][..], args].concat();
     run(&ferrite_etcdctl(), env, &all, b"")
 }
 
 /// Asserts that all members run again and that the drill has deleted its keys.
-fn is_whole(members: &[Member]) {
+fn is_whole(cluster: &Cluster) {
     eventually("a whole cluster", || {
         let args = [
             "--endpoints",
-            &members[0].endpoint,
+            cluster.member(0).address(),
             "endpoint",
             "health",
             "--cluster",
@@ -54,13 +53,19 @@ fn is_whole(members: &[Member]) {
         let health = run(&ferrite_etcdctl(), &[], &args, b"");
         health.stdout.matches("is healthy").count() == 3
     });
-    let args = ["--endpoints", &members[0].endpoint, "get", "", "--prefix"];
+    let args = [
+        "--endpoints",
+        cluster.member(0).address(),
+        "get",
+        "",
+        "--prefix",
+    ];
     assert_eq!(run(&ferrite_etcdctl(), &[], &args, b"").stdout, "");
 }
 
 #[test]
 fn a_drill_stops_and_restarts_member_processes() {
-    let (_data, _sweep, members) = scene(3);
+    let (cluster, _sweep) = scene(3);
     // The members are found among all processes by name and URL.
     let args = [
         "--local",
@@ -69,7 +74,7 @@ fn a_drill_stops_and_restarts_member_processes() {
         "-w",
         "json",
     ];
-    let drilled = drill(&members, &[], &args);
+    let drilled = drill(&cluster, &[], &args);
     assert_eq!(drilled.code, Some(0), "{drilled:?}");
     let out = &drilled.stdout;
     assert!(
@@ -94,12 +99,12 @@ fn a_drill_stops_and_restarts_member_processes() {
     assert_eq!(text("ledBefore"), text("member"), "{out}");
     assert!(text("writesRefusedMs").parse::<u64>().unwrap() > 0, "{out}");
     assert!(out.matches("\"fromMs\":").count() >= 2, "{out}");
-    is_whole(&members);
+    is_whole(&cluster);
 
-    let pids = drilled_pids(&members);
+    let pids = drilled_pids(&cluster);
     let pids = format!("--pids={}", pids.join(","));
     let drilled = drill(
-        &members,
+        &cluster,
         &[],
         &[&pids, "--steps=follower-kill", "--away=0s"],
     );
@@ -109,14 +114,14 @@ fn a_drill_stops_and_restarts_member_processes() {
         drilled.stdout.contains("Nothing is lost: all "),
         "{drilled:?}"
     );
-    is_whole(&members);
+    is_whole(&cluster);
 }
 
 #[test]
 fn an_interrupted_drill_restarts_every_member() {
-    let (_data, _sweep, members) = scene(3);
+    let (cluster, _sweep) = scene(3);
     let mut drill = Command::new(ferrite_etcdctl())
-        .args(["--endpoints", &members[0].endpoint])
+        .args(["--endpoints", cluster.member(0).address()])
         .args([
             "drill",
             "--local",
@@ -145,7 +150,7 @@ fn an_interrupted_drill_restarts_every_member() {
     eventually("everybody back", || {
         let args = [
             "--endpoints",
-            &members[0].endpoint,
+            cluster.member(0).address(),
             "endpoint",
             "health",
             "--cluster",
@@ -162,15 +167,15 @@ fn lost_none(out: &str) -> bool {
 }
 
 /// The processes that listen on the members' client ports now.
-fn drilled_pids(members: &[Member]) -> Vec<String> {
+fn drilled_pids(cluster: &Cluster) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc").unwrap().flatten() {
         let words = fs::read(entry.path().join("cmdline")).unwrap_or_default();
         let words = String::from_utf8_lossy(&words).into_owned();
-        for member in members {
+        for member in cluster.members() {
             if words.contains(&format!(
                 "--listen-client-urls=http://{}\0",
-                member.endpoint
+                member.address()
             )) {
                 found.push(entry.file_name().into_string().unwrap());
             }
@@ -196,20 +201,20 @@ esac
 
 #[test]
 fn a_drill_stops_and_restarts_member_containers() {
-    let (data, _sweep, members) = scene(3);
-    let bin = data.path().join("bin");
+    let (cluster, _sweep) = scene(3);
+    let bin = cluster.scratch().join("bin");
     fs::create_dir(&bin).unwrap();
     let server = ferrite_testkit::ferrite_program("etcd");
     std::os::unix::fs::symlink(server, bin.join("etcd")).unwrap();
     fs::write(bin.join("docker"), DOCKER).unwrap();
     fs::set_permissions(bin.join("docker"), fs::Permissions::from_mode(0o755)).unwrap();
-    for member in &members {
-        let words = fs::read(format!("/proc/{}/cmdline", member.pid())).unwrap();
+    for member in cluster.members() {
+        let words = fs::read(format!("/proc/{}/cmdline", member.pid().unwrap())).unwrap();
         let words = String::from_utf8(words).unwrap();
         let words: Vec<&str> = words.trim_end_matches('\0').split('\0').skip(1).collect();
-        let file = |kind: &str| bin.join(format!("c-{}.{kind}", member.name));
+        let file = |kind: &str| bin.join(format!("c-{}.{kind}", member.name()));
         fs::write(file("args"), words.join("\n") + "\n").unwrap();
-        fs::write(file("pid"), member.pid().to_string()).unwrap();
+        fs::write(file("pid"), member.pid().unwrap().to_string()).unwrap();
     }
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
     let env = [("PATH", &path[..])];
@@ -218,16 +223,16 @@ fn a_drill_stops_and_restarts_member_containers() {
         "--steps=leader-stop",
         "--away=0s",
     ];
-    let drilled = drill(&members, &env, &args);
+    let drilled = drill(&cluster, &env, &args);
     assert_eq!(drilled.code, Some(0), "{drilled:?}");
     assert!(drilled.stderr.contains("(container c-m"), "{drilled:?}");
     assert!(
         drilled.stdout.contains("Nothing is lost: all "),
         "{drilled:?}"
     );
-    is_whole(&members);
+    is_whole(&cluster);
     // Containers that do not run the members are reported by name.
-    let wrong = drill(&members, &env, &["--containers=c-m0,c-m1,other"]);
+    let wrong = drill(&cluster, &env, &["--containers=c-m0,c-m1,other"]);
     assert_eq!(wrong.code, Some(1));
     assert!(
         wrong.stderr.contains("docker container inspect"),
@@ -238,8 +243,8 @@ fn a_drill_stops_and_restarts_member_containers() {
 
 #[test]
 fn an_impossible_drill_is_refused_before_any_member_is_stopped() {
-    let (_data, _sweep, members) = scene(1);
-    let endpoint = members[0].endpoint.as_str();
+    let (cluster, _sweep) = scene(1);
+    let endpoint = cluster.member(0).address();
     let dead = format!("--endpoints=127.0.0.1:{}", free_port());
     let local = ["--local", "--yes"];
     for (args, code, words) in [
@@ -288,5 +293,5 @@ fn an_impossible_drill_is_refused_before_any_member_is_stopped() {
         let lines = without_causes(&run.stderr).lines().count();
         assert_eq!(lines, 1, "{args:?} {run:?}");
     }
-    assert!(Path::new(&format!("/proc/{}", members[0].pid())).exists());
+    assert!(Path::new(&format!("/proc/{}", cluster.member(0).pid().unwrap())).exists());
 }

@@ -1,13 +1,15 @@
 //! `endpoint …` and `move-leader` compared with etcd's, and the advice about an unhealthy cluster.
 
-use crate::common::{cluster, ferrite_etcdctl, oracle, run, without_causes, without_forms};
+use ferrite_testkit::{Member, ServerKind};
+
+use crate::common::{cluster_of, ferrite_etcdctl, oracle, run, without_causes, without_forms};
 
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn endpoint_commands_print_etcds_fields_and_errors() {
     let dir = oracle();
-    let (_data, members) = cluster(&dir, 1);
-    let endpoint = members[0].endpoint.as_str();
+    let cluster = cluster_of(ServerKind::Etcd, 1, &[]);
+    let endpoint = cluster.member(0).address();
     let run_ferrite = |args: &[&str]| {
         let all = [&["--endpoints", endpoint][..], args].concat();
         run(&ferrite_etcdctl(), &[], &all, b"")
@@ -151,9 +153,8 @@ fn endpoint_commands_print_etcds_fields_and_errors() {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn an_unhealthy_cluster_gets_a_diagnosis() {
-    let dir = oracle();
-    let (_data, mut members) = cluster(&dir, 3);
-    let endpoint = members[0].endpoint.clone();
+    let cluster = cluster_of(ServerKind::Etcd, 3, &[]);
+    let endpoint = cluster.member(0).address().to_owned();
     let status = |flags: &[&str]| {
         let args = [
             "--endpoints",
@@ -166,7 +167,7 @@ fn an_unhealthy_cluster_gets_a_diagnosis() {
     };
     let well = status(&["--cluster"]);
     assert_eq!((well.code, well.stderr.as_str()), (Some(0), ""), "{well:?}");
-    members[2].kill();
+    cluster.member(2).kill9();
     // If the killed member was the leader, there is no member list until a new leader is elected.
     let mut two = status(&["--cluster"]);
     crate::common::eventually("a new leader", || {
@@ -190,8 +191,8 @@ fn an_unhealthy_cluster_gets_a_diagnosis() {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn move_leader_transfers_leadership() {
     let dir = oracle();
-    let (_data, members) = cluster(&dir, 3);
-    let endpoints: Vec<&str> = members.iter().map(|m| &m.endpoint[..]).collect();
+    let cluster = cluster_of(ServerKind::Etcd, 3, &[]);
+    let endpoints: Vec<&str> = cluster.members().iter().map(Member::address).collect();
     let endpoints = endpoints.join(",");
     let leader = || {
         let args = ["--endpoints", &endpoints, "endpoint", "status"];

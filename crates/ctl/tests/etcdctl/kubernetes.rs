@@ -1,12 +1,14 @@
 //! `get --kubernetes`. `testing/testkit` compares its output with that of a real API server.
 
+use ferrite_testkit::ServerKind;
+
 use crate::common::{cluster_of, ferrite_etcdctl, run};
 
 #[test]
 fn objects_and_other_values_become_yaml_documents() {
-    let (_data, members) = cluster_of(&ferrite_testkit::ferrite_program("etcd"), 1, &[]);
+    let cluster = cluster_of(ServerKind::Ferrite, 1, &[]);
     let etcdctl = |line: &str, stdin: &[u8]| {
-        let arguments = ["--endpoints", &members[0].endpoint]
+        let arguments = ["--endpoints", cluster.member(0).address()]
             .into_iter()
             .chain(line.split(' '));
         run(

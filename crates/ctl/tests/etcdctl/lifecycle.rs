@@ -3,7 +3,7 @@
 use ferrite_testkit::{CertParams, Cluster, Pki, ServerKind};
 use serde_json::{Value, json};
 
-use crate::common::{Run, cluster, eventually, ferrite_etcdctl, free_port, oracle, run};
+use crate::common::{Run, cluster_of, eventually, ferrite_etcdctl, free_port, run};
 
 fn etcdctl(env: &[(&str, &str)], endpoints: &str, line: &str) -> Run {
     let args: Vec<_> = ["--endpoints", endpoints]
@@ -114,8 +114,8 @@ fn orders_skip_etcd_need_the_role_root_and_are_audited() {
         format!("--audit-log={}", log.display()),
     ];
     start(&ferrite, 0, &flags);
-    let (_data, etcd) = cluster(&oracle(), 1);
-    let (etcd, own) = (&etcd[0].endpoint, ferrite.member(0).endpoint());
+    let etcd = cluster_of(ServerKind::Etcd, 1, &[]);
+    let (etcd, own) = (etcd.member(0).address(), ferrite.member(0).endpoint());
     fails(
         etcdctl(&[], etcd, "cluster init"),
         "does not know this command",

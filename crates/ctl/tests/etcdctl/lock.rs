@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::common::{
-    Running, cluster, cluster_of, eventually, ferrite_etcdctl, oracle, run, servers,
-};
+use ferrite_testkit::ServerKind;
+use ferrite_testkit::launch::{SIGINT, SIGTERM};
+
+use crate::common::{Running, SERVERS, cluster_of, eventually, ferrite_etcdctl, oracle, run};
 
 /// Removes the lease ID at the end of a lock's key, or of every path.
 fn without_lease(text: &str) -> String {
@@ -23,14 +24,14 @@ fn without_lease(text: &str) -> String {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn lock_runs_a_command_like_etcds_etcdctl() {
     let dir = oracle();
-    for etcd in servers(&dir) {
-        commands_run_under_the_lock(&dir, &etcd);
+    for etcd in SERVERS {
+        commands_run_under_the_lock(&dir, etcd);
     }
 }
 
-fn commands_run_under_the_lock(dir: &Path, etcd: &Path) {
-    let (_data, members) = cluster_of(etcd, 1, &[]);
-    let endpoint = members[0].endpoint.as_str();
+fn commands_run_under_the_lock(dir: &Path, etcd: ServerKind) {
+    let cluster = cluster_of(etcd, 1, &[]);
+    let endpoint = cluster.member(0).address();
     for args in [
         &["lock", "l", "--", "sh", "-c", "echo $ETCD_LOCK_KEY"][..],
         &["lock", "l", "--", "sh", "-c", "echo a; echo b >&2; exit 7"],
@@ -97,14 +98,14 @@ fn commands_run_under_the_lock(dir: &Path, etcd: &Path) {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn both_etcdctl_programs_share_one_lock_queue() {
     let dir = oracle();
-    for etcd in servers(&dir) {
-        they_stand_in_one_line(&dir, &etcd);
+    for etcd in SERVERS {
+        they_stand_in_one_line(&dir, etcd);
     }
 }
 
-fn they_stand_in_one_line(dir: &Path, etcd: &Path) {
-    let (_data, members) = cluster_of(etcd, 1, &[]);
-    let endpoint = members[0].endpoint.as_str();
+fn they_stand_in_one_line(dir: &Path, etcd: ServerKind) {
+    let cluster = cluster_of(etcd, 1, &[]);
+    let endpoint = cluster.member(0).address();
     let base = ["--endpoints", endpoint];
     let waiting = |count: usize| {
         let args = [&base[..], &["get", "l/", "--prefix", "--keys-only"]].concat();
@@ -124,18 +125,18 @@ fn they_stand_in_one_line(dir: &Path, etcd: &Path) {
     let mut fourth = lock(&ferrite);
     waiting(4);
     // A client that stops waiting leaves the queue.
-    fourth.signal("INT");
+    fourth.signal(SIGINT);
     assert_eq!(fourth.end(), Some(1));
     waiting(3);
     assert!(second.is_silent() && third.is_silent());
-    first.signal("INT");
+    first.signal(SIGINT);
     assert_eq!(first.end(), Some(0));
     assert!(second.line().starts_with("l/"));
     assert!(third.is_silent());
-    second.signal("TERM");
+    second.signal(SIGTERM);
     assert_eq!(second.end(), Some(0));
     assert!(third.line().starts_with("l/"));
-    third.signal("INT");
+    third.signal(SIGINT);
     assert_eq!(third.end(), Some(0));
     waiting(0);
 }
@@ -144,14 +145,14 @@ fn they_stand_in_one_line(dir: &Path, etcd: &Path) {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn both_etcdctl_programs_observe_one_election() {
     let dir = oracle();
-    for etcd in servers(&dir) {
-        both_see_the_elections(&dir, &etcd);
+    for etcd in SERVERS {
+        both_see_the_elections(&dir, etcd);
     }
 }
 
-fn both_see_the_elections(dir: &Path, etcd: &Path) {
-    let (_data, members) = cluster_of(etcd, 1, &[]);
-    let endpoint = members[0].endpoint.as_str();
+fn both_see_the_elections(dir: &Path, etcd: ServerKind) {
+    let cluster = cluster_of(etcd, 1, &[]);
+    let endpoint = cluster.member(0).address();
     let base = ["--endpoints", endpoint];
     let programs = [dir.join("etcdctl"), ferrite_etcdctl()];
     let start =
@@ -191,7 +192,7 @@ fn both_see_the_elections(dir: &Path, etcd: &Path) {
     let put = [&base[..], &["put", key, "changed", "--ignore-lease"]].concat();
     assert_eq!(run(&programs[1], &[], &put, b"").code, Some(0));
     led_by(&observers, "changed");
-    ferrite.signal("INT");
+    ferrite.signal(SIGINT);
     assert_eq!(ferrite.end(), Some(0));
     assert!(from_etcd.line().starts_with("e/"));
     led_by(&observers, "from_etcd");
@@ -200,17 +201,17 @@ fn both_see_the_elections(dir: &Path, etcd: &Path) {
         let keys = run(&programs[1], &[], &args, b"").stdout;
         keys.lines().filter(|l| !l.is_empty()).count() == 2
     });
-    from_etcd.signal("INT");
+    from_etcd.signal(SIGINT);
     assert_eq!(from_etcd.end(), Some(0));
     let fields: Vec<String> = (0..12).map(|_| next.line()).collect();
     assert_eq!(fields[8], "\"Value\" : \"next\"", "{fields:?}");
     assert_eq!(fields[10..], ["\"More\" : false", "\"Count\" : 1"]);
     led_by(&observers, "next");
     for observer in &mut observers {
-        observer.signal("INT");
+        observer.signal(SIGINT);
         assert_eq!(observer.end(), Some(0));
     }
-    next.signal("INT");
+    next.signal(SIGINT);
     assert_eq!(next.end(), Some(0));
 }
 
@@ -218,10 +219,8 @@ fn both_see_the_elections(dir: &Path, etcd: &Path) {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn a_lock_ends_when_its_only_member_is_gone() {
-    let dir = oracle();
-    let server = servers(&dir).pop().unwrap();
-    let (_data, mut members) = cluster_of(&server, 1, &[]);
-    let endpoint = members[0].endpoint.clone();
+    let cluster = cluster_of(ServerKind::Ferrite, 1, &[]);
+    let endpoint = cluster.member(0).address().to_owned();
     // Redirects standard error to standard output, to read both in order.
     let program = ferrite_etcdctl();
     let program = program.to_str().unwrap();
@@ -256,7 +255,7 @@ fn a_lock_ends_when_its_only_member_is_gone() {
         let keys = run(Path::new(program), &[], &queue, b"").stdout;
         keys.lines().filter(|line| !line.is_empty()).count() == 2
     });
-    members[0].kill();
+    cluster.member(0).kill9();
     until(&held, "Error: session expired");
     until(&waiting, "Error: mutex: session is expired");
     until(&busy, "Warning: the lock is lost");
@@ -271,9 +270,8 @@ fn a_lock_ends_when_its_only_member_is_gone() {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn candidates_give_up_when_their_leases_end() {
-    let dir = oracle();
-    let (_data, members) = cluster(&dir, 1);
-    let endpoint = members[0].endpoint.as_str();
+    let cluster = cluster_of(ServerKind::Etcd, 1, &[]);
+    let endpoint = cluster.member(0).address();
     let program = ferrite_etcdctl();
     let elect = |value: &str| {
         let merged = ["-c", "exec \"$0\" \"$@\" 2>&1", program.to_str().unwrap()];

@@ -3,26 +3,27 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use ferrite_testkit::{Member, Process, ServerKind};
+
 use crate::common::{
-    Member, Run, Running, Terminal, cluster, cluster_of, ferrite_etcdctl, free_port, oracle, run,
-    servers, without_causes,
+    Run, Running, SERVERS, Terminal, cluster_of, ferrite_etcdctl, free_port, oracle, run,
+    without_causes,
 };
 
 fn run_ferrite(member: &Member, args: &[&str]) -> Run {
-    let all = [&["--endpoints", &member.endpoint][..], args].concat();
+    let all = [&["--endpoints", member.address()][..], args].concat();
     run(&ferrite_etcdctl(), &[], &all, b"")
 }
 
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn snapshot_save_shows_progress_on_a_terminal() {
-    let dir = oracle();
-    let (data, members) = cluster(&dir, 1);
-    let file = data.path().join("snapshot.db");
+    let cluster = cluster_of(ServerKind::Etcd, 1, &[]);
+    let file = cluster.scratch().join("snapshot.db");
     let path = file.to_str().unwrap();
     let mut terminal = Terminal::open();
     let mut child = Command::new(ferrite_etcdctl())
-        .args(["--endpoints", &members[0].endpoint])
+        .args(["--endpoints", cluster.member(0).address()])
         .args(["snapshot", "save", path])
         .stdin(Stdio::null())
         .stdout(terminal.slave())
@@ -42,11 +43,11 @@ fn snapshot_save_shows_progress_on_a_terminal() {
 fn snapshot_save_prints_the_path_and_the_version() {
     let dir = oracle();
     let version = "Server version 3.7.0\n";
-    for etcd in &servers(&dir) {
-        let (data, members) = cluster_of(etcd, 1, &[]);
-        let member = &members[0];
+    for etcd in SERVERS {
+        let cluster = cluster_of(etcd, 1, &[]);
+        let member = cluster.member(0);
         run_ferrite(member, &["put", "k", "v"]);
-        let file = data.path().join("snapshot.db");
+        let file = cluster.scratch().join("snapshot.db");
         let path = file.to_str().unwrap();
         let saved = run_ferrite(member, &["snapshot", "save", path]);
         assert_eq!(
@@ -60,15 +61,15 @@ fn snapshot_save_prints_the_path_and_the_version() {
         assert!(file.is_file() && !Path::new(&part).exists());
 
         // Failures print etcd's message and leave no file behind.
-        let nowhere = data.path().join("no/such/folder/snapshot.db");
-        let two = format!("{0},{0}", member.endpoint);
+        let nowhere = cluster.scratch().join("no/such/folder/snapshot.db");
+        let two = format!("{0},{0}", member.address());
         for args in [
             &["snapshot", "save"][..],
             &["snapshot", "save", nowhere.to_str().unwrap()],
             &["--endpoints", &two, "snapshot", "save", path],
             &["--command-timeout=1ns", "snapshot", "save", &part],
         ] {
-            let all = [&["--endpoints", &member.endpoint][..], args].concat();
+            let all = [&["--endpoints", member.address()][..], args].concat();
             // A second `--endpoints` adds to the first, so here there is only one.
             let all = if args[0] == "--endpoints" { args } else { &all };
             let [from_etcd, ferrite] = [dir.join("etcdctl"), ferrite_etcdctl()]
@@ -92,9 +93,8 @@ fn snapshot_save_prints_the_path_and_the_version() {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn a_snapshot_can_go_into_a_pipe() {
     let dir = oracle();
-    let server = servers(&dir).pop().unwrap();
-    let (data, members) = cluster_of(&server, 1, &[]);
-    let path = |name: &str| data.path().join(name).to_str().unwrap().to_owned();
+    let cluster = cluster_of(ServerKind::Ferrite, 1, &[]);
+    let path = |name: &str| cluster.scratch().join(name).to_str().unwrap().to_owned();
     let (pipe, copy) = (path("pipe"), path("copy"));
     assert!(
         Command::new("mkfifo")
@@ -104,7 +104,7 @@ fn a_snapshot_can_go_into_a_pipe() {
             .success()
     );
     let mut reader = Command::new("cp").args([&pipe, &copy]).spawn().unwrap();
-    let saved = run_ferrite(&members[0], &["snapshot", "save", &pipe]);
+    let saved = run_ferrite(cluster.member(0), &["snapshot", "save", &pipe]);
     assert_eq!(saved.code, Some(0), "{saved:?}");
     assert!(
         saved
@@ -120,7 +120,7 @@ fn a_snapshot_can_go_into_a_pipe() {
             "-c",
             script,
             ferrite_etcdctl().to_str().unwrap(),
-            &members[0].endpoint,
+            cluster.member(0).address(),
             &direct,
         ])
         .status();
@@ -136,7 +136,7 @@ fn a_snapshot_can_go_into_a_pipe() {
 
 #[test]
 fn a_snapshot_replaces_a_longer_file_wherever_it_is() {
-    let (data, members) = cluster_of(&ferrite_testkit::ferrite_program("etcd"), 1, &[]);
+    let cluster = cluster_of(ServerKind::Ferrite, 1, &[]);
     // On Linux this directory holds regular files among the devices.
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
     let dir = dir.unwrap();
@@ -153,10 +153,10 @@ fn a_snapshot_replaces_a_longer_file_wherever_it_is() {
         }
         let mut command = Command::new("sh");
         command.args(["-c", &script(save)]).arg(ferrite_etcdctl());
-        let saved = command.arg(&members[0].endpoint).arg(&file).output();
+        let saved = command.arg(cluster.member(0).address()).arg(&file).output();
         let saved = saved.unwrap();
         assert!(saved.status.success(), "{save}: {saved:?}");
-        let restored = tempfile::tempdir_in(data.path()).unwrap();
+        let restored = tempfile::tempdir_in(cluster.scratch()).unwrap();
         let mut command = Command::new(ferrite_testkit::ferrite_program("etcdutl"));
         command.args(["snapshot", "restore", "--data-dir"]);
         let outcome = command
@@ -172,12 +172,10 @@ fn a_snapshot_replaces_a_longer_file_wherever_it_is() {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn commands_wait_for_a_member_that_restarts() {
-    let dir = oracle();
-    let server = servers(&dir).pop().unwrap();
-    let (data, mut members) = cluster_of(&server, 1, &[]);
-    members[0].kill();
-    let endpoint = members[0].endpoint.clone();
-    let file = data.path().join("snapshot.db");
+    let cluster = cluster_of(ServerKind::Ferrite, 1, &[]);
+    cluster.member(0).kill9();
+    let endpoint = cluster.member(0).address().to_owned();
+    let file = cluster.scratch().join("snapshot.db");
     let start = |args: &[&str]| {
         let args = [&["--endpoints", &endpoint, "--dial-timeout=0s"][..], args].concat();
         Running::start(&ferrite_etcdctl(), &args)
@@ -204,7 +202,7 @@ fn commands_wait_for_a_member_that_restarts() {
         "{limited:?}"
     );
 
-    members[0].start();
+    cluster.member(0).start();
     for command in &mut waiting {
         assert_eq!(command.end(), Some(0));
     }
@@ -236,85 +234,83 @@ fn a_defragmentation_that_fails_names_the_member() {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn a_downgrade_is_validated_enabled_and_cancelled() {
-    let dir = oracle();
-    for etcd in servers(&dir).into_iter().skip(1) {
-        let (_data, members) = cluster_of(&etcd, 1, &[]);
-        let out = |args: &[&str]| {
-            let run = run_ferrite(&members[0], &[&["downgrade"], args].concat());
-            assert_eq!((run.code, &run.stderr[..]), (Some(0), ""), "{run:?}");
-            run.stdout
-        };
-        let says = |step: &str| format!("Downgrade {step} success, cluster version 3.7\n");
-        crate::common::eventually("the cluster's version", || {
-            run_ferrite(&members[0], &["downgrade", "validate", "3.6"]).code == Some(0)
-        });
-        assert_eq!(out(&["validate", "3.6"]), says("validate"));
-        assert_eq!(out(&["enable", "3.6"]), says("enable"));
-        let status = run_ferrite(&members[0], &["endpoint", "status"]).stdout;
-        assert!(status.trim_end().ends_with(", 3.6.0, true"), "{status}");
-        let again = run_ferrite(&members[0], &["downgrade", "enable", "3.6"]);
-        assert_eq!(
-            (again.code, &again.stderr[..]),
-            (
-                Some(1),
-                "Error: etcdserver: cluster has a downgrade job in progress\n"
-            )
-        );
-        assert_eq!(out(&["cancel"]), says("cancel"));
-        let json = out(&["validate", "3.6", "-w", "json"]);
-        assert!(json.ends_with("},\"version\":\"3.7\"}\n"), "{json}");
-    }
+    let cluster = cluster_of(ServerKind::Ferrite, 1, &[]);
+    let out = |args: &[&str]| {
+        let run = run_ferrite(cluster.member(0), &[&["downgrade"], args].concat());
+        assert_eq!((run.code, &run.stderr[..]), (Some(0), ""), "{run:?}");
+        run.stdout
+    };
+    let says = |step: &str| format!("Downgrade {step} success, cluster version 3.7\n");
+    crate::common::eventually("the cluster's version", || {
+        run_ferrite(cluster.member(0), &["downgrade", "validate", "3.6"]).code == Some(0)
+    });
+    assert_eq!(out(&["validate", "3.6"]), says("validate"));
+    assert_eq!(out(&["enable", "3.6"]), says("enable"));
+    let status = run_ferrite(cluster.member(0), &["endpoint", "status"]).stdout;
+    assert!(status.trim_end().ends_with(", 3.6.0, true"), "{status}");
+    let again = run_ferrite(cluster.member(0), &["downgrade", "enable", "3.6"]);
+    assert_eq!(
+        (again.code, &again.stderr[..]),
+        (
+            Some(1),
+            "Error: etcdserver: cluster has a downgrade job in progress\n"
+        )
+    );
+    assert_eq!(out(&["cancel"]), says("cancel"));
+    let json = out(&["validate", "3.6", "-w", "json"]);
+    assert!(json.ends_with("},\"version\":\"3.7\"}\n"), "{json}");
 }
 
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn a_learner_is_added_and_promoted() {
-    let dir = oracle();
-    for etcd in servers(&dir).into_iter().skip(1) {
-        let (data, members) = cluster_of(&etcd, 1, &[]);
-        let (client, peer) = (free_port(), free_port());
-        let url = format!("http://127.0.0.1:{peer}");
-        let urls = format!("--peer-urls={url}");
-        let added = run_ferrite(&members[0], &["member", "add", "two", "--learner", &urls]);
-        assert_eq!(added.code, Some(0), "{added:?}");
-        let setting = |name: &str| {
-            let line = added.stdout.lines().find_map(|l| l.strip_prefix(name));
-            line.unwrap().trim_matches('"').to_owned()
-        };
-        // The new member is started with exactly the printed settings.
-        let mut child = std::process::Command::new(&etcd)
-            .arg(format!("--data-dir={}", data.path().join("two").display()))
-            .arg(format!("--listen-client-urls=http://127.0.0.1:{client}"))
-            .arg(format!("--advertise-client-urls=http://127.0.0.1:{client}"))
-            .arg(format!("--listen-peer-urls={url}"))
-            .env("ETCD_NAME", setting("ETCD_NAME="))
-            .env("ETCD_INITIAL_CLUSTER", setting("ETCD_INITIAL_CLUSTER="))
-            .env("ETCD_INITIAL_ADVERTISE_PEER_URLS", url)
-            .env("ETCD_INITIAL_CLUSTER_STATE", "existing")
-            .stdout(std::process::Stdio::null())
-            .stderr(std::process::Stdio::null())
-            .spawn()
-            .unwrap();
-        let id = added.stdout.split_whitespace().nth(1).unwrap();
-        let mut promoted = run_ferrite(&members[0], &["member", "promote", id]);
-        crate::common::eventually("the learner in step", || {
-            if promoted.code == Some(0) {
-                return true;
-            }
-            assert!(
-                promoted.stderr.contains("in sync with leader"),
-                "{promoted:?}"
-            );
-            promoted = run_ferrite(&members[0], &["member", "promote", id]);
-            false
-        });
-        let list = run_ferrite(&members[0], &["member", "list"]).stdout;
-        // Killed here, so that no failed assertion leaves it running.
-        let _ = child.kill();
-        let _ = child.wait();
-        let start = format!("Member {id:>16} promoted in cluster ");
-        assert!(promoted.stdout.starts_with(&start), "{promoted:?}");
-        let line = list.lines().find(|l| l.starts_with(id)).unwrap();
-        assert!(line.contains(", started, two, ") && line.ends_with(", false"));
-    }
+    let cluster = cluster_of(ServerKind::Ferrite, 1, &[]);
+    let (client, peer) = (free_port(), free_port());
+    let url = format!("http://127.0.0.1:{peer}");
+    let urls = format!("--peer-urls={url}");
+    let added = run_ferrite(
+        cluster.member(0),
+        &["member", "add", "two", "--learner", &urls],
+    );
+    assert_eq!(added.code, Some(0), "{added:?}");
+    let setting = |name: &str| {
+        let line = added.stdout.lines().find_map(|l| l.strip_prefix(name));
+        line.unwrap().trim_matches('"').to_owned()
+    };
+    // The new member is started with exactly the printed settings.
+    let _learner = std::process::Command::new(ServerKind::Ferrite.server())
+        .arg(format!(
+            "--data-dir={}",
+            cluster.scratch().join("two").display()
+        ))
+        .arg(format!("--listen-client-urls=http://127.0.0.1:{client}"))
+        .arg(format!("--advertise-client-urls=http://127.0.0.1:{client}"))
+        .arg(format!("--listen-peer-urls={url}"))
+        .env("ETCD_NAME", setting("ETCD_NAME="))
+        .env("ETCD_INITIAL_CLUSTER", setting("ETCD_INITIAL_CLUSTER="))
+        .env("ETCD_INITIAL_ADVERTISE_PEER_URLS", url)
+        .env("ETCD_INITIAL_CLUSTER_STATE", "existing")
+        .stdout(std::process::Stdio::null())
+        .stderr(std::process::Stdio::null())
+        .spawn()
+        .map(Process)
+        .unwrap();
+    let id = added.stdout.split_whitespace().nth(1).unwrap();
+    let mut promoted = run_ferrite(cluster.member(0), &["member", "promote", id]);
+    crate::common::eventually("the learner in step", || {
+        if promoted.code == Some(0) {
+            return true;
+        }
+        assert!(
+            promoted.stderr.contains("in sync with leader"),
+            "{promoted:?}"
+        );
+        promoted = run_ferrite(cluster.member(0), &["member", "promote", id]);
+        false
+    });
+    let list = run_ferrite(cluster.member(0), &["member", "list"]).stdout;
+    let start = format!("Member {id:>16} promoted in cluster ");
+    assert!(promoted.stdout.starts_with(&start), "{promoted:?}");
+    let line = list.lines().find(|l| l.starts_with(id)).unwrap();
+    assert!(line.contains(", started, two, ") && line.ends_with(", false"));
 }

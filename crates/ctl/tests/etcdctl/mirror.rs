@@ -1,12 +1,8 @@
 //! `make-mirror` between two etcd clusters.
 
-use std::path::Path;
-
 use ferrite_testkit::{CertParams, Cluster, Pki, ServerKind};
 
-use crate::common::{
-    Running, at_each, cluster, cluster_of, eventually, ferrite_etcdctl, oracle, run, servers,
-};
+use crate::common::{Running, at_each, cluster_of, eventually, ferrite_etcdctl, oracle, run};
 
 fn keys(endpoint: &str) -> String {
     let args = ["--endpoints", endpoint, "get", "", "--prefix"];
@@ -23,15 +19,14 @@ fn put(endpoint: &str, args: &[&str]) {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn keys_and_changes_are_mirrored_to_the_destination_prefix() {
-    let dir = oracle();
-    at_each(&servers(&dir), a_mirror_of_each);
+    at_each(a_mirror_of_each);
 }
 
-fn a_mirror_of_each(etcd: &Path) {
-    let (_a, source) = cluster_of(etcd, 1, &[]);
-    let (_b, mut target) = cluster_of(etcd, 1, &[]);
-    let from = source[0].endpoint.as_str();
-    let to = target[0].endpoint.clone();
+fn a_mirror_of_each(etcd: ServerKind) {
+    let source = cluster_of(etcd, 1, &[]);
+    let target = cluster_of(etcd, 1, &[]);
+    let from = source.member(0).address();
+    let to = target.member(0).address().to_owned();
     let mirror = |args: &[&str]| {
         let all = [&["--endpoints", from, "make-mirror"][..], args, &[&to]].concat();
         Running::start(&ferrite_etcdctl(), &all)
@@ -48,9 +43,9 @@ fn a_mirror_of_each(etcd: &Path) {
     put(from, &["put", "b", "nor this"]);
     arrives("a/2\ntwo\na/3\nthree\n");
     // The destination stops and starts again.
-    target[0].kill();
+    target.member(0).kill9();
     put(from, &["put", "a/4", "four"]);
-    target[0].start();
+    target.member(0).start();
     put(from, &["put", "a/5", "five"]);
     arrives("a/2\ntwo\na/3\nthree\na/4\nfour\na/5\nfive\n");
     drop(running);
@@ -95,8 +90,8 @@ fn a_mirror_of_each(etcd: &Path) {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn errors_equal_those_of_etcds_make_mirror() {
     let dir = oracle();
-    let (_data, members) = cluster(&dir, 1);
-    let endpoint = members[0].endpoint.as_str();
+    let cluster = cluster_of(ServerKind::Etcd, 1, &[]);
+    let endpoint = cluster.member(0).address();
     for args in [
         &["make-mirror"][..],
         &["make-mirror", "a", "b"],
@@ -121,7 +116,6 @@ fn errors_equal_those_of_etcds_make_mirror() {
 #[tokio::test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_destination_with_tls_and_users_is_written_to() {
-    let dir = oracle();
     let papers = tempfile::tempdir().unwrap();
     let pki = Pki::new(papers.path(), "ca");
     let server = pki.issue("server", &CertParams::hosts(&["127.0.0.1"]));
@@ -160,8 +154,8 @@ async fn a_destination_with_tls_and_users_is_written_to() {
         let done = there(args);
         assert_eq!(done.code, Some(0), "{args:?} {done:?}");
     }
-    let (_a, source) = cluster(&dir, 1);
-    let from = source[0].endpoint.as_str();
+    let source = cluster_of(ServerKind::Etcd, 1, &[]);
+    let from = source.member(0).address();
     put(from, &["put", "a", "one"]);
 
     let dest = [

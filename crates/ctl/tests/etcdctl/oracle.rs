@@ -3,9 +3,9 @@
 
 use std::path::Path;
 
-use crate::common::{
-    Run, cluster, cluster_of, ferrite_etcdctl, oracle, run, servers, without_forms,
-};
+use ferrite_testkit::ServerKind;
+
+use crate::common::{Run, SERVERS, cluster_of, ferrite_etcdctl, oracle, run, without_forms};
 
 /// Runs one command with both programs.
 fn both(dir: &Path, endpoint: &str, args: &[&str], stdin: &[u8]) -> (Run, Run) {
@@ -52,8 +52,8 @@ fn without_revisions(text: &str) -> String {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn output_matches_etcds_etcdctl() {
     let dir = oracle();
-    let (_data, members) = cluster(&dir, 1);
-    let endpoint = &members[0].endpoint;
+    let cluster = cluster_of(ServerKind::Etcd, 1, &[]);
+    let endpoint = cluster.member(0).address();
     let run_ferrite = |args: &[&str], stdin: &[u8]| {
         let mut all = vec!["--endpoints", endpoint];
         all.extend(args);
@@ -202,8 +202,8 @@ fn output_matches_etcds_etcdctl() {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn errors_equal_those_of_etcdctl() {
     let dir = oracle();
-    let (_data, members) = cluster(&dir, 1);
-    let endpoint = &members[0].endpoint;
+    let cluster = cluster_of(ServerKind::Etcd, 1, &[]);
+    let endpoint = cluster.member(0).address();
     let mistakes: &[&[&str]] = &[
         &["get"],
         &["get", "a", "b", "--prefix"],
@@ -297,8 +297,8 @@ fn errors_equal_those_of_etcdctl() {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn txn_input_is_parsed_as_by_etcds_etcdctl() {
     let dir = oracle();
-    let (_data, members) = cluster(&dir, 1);
-    let endpoint = &members[0].endpoint;
+    let cluster = cluster_of(ServerKind::Etcd, 1, &[]);
+    let endpoint = cluster.member(0).address();
     let inputs = [
         "\n\n\n",
         "x\n",
@@ -345,8 +345,8 @@ fn txn_input_is_parsed_as_by_etcds_etcdctl() {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn status_and_hashes_are_printed_as_by_etcdctl() {
     let dir = oracle();
-    let (_data, members) = cluster(&dir, 1);
-    let endpoint = members[0].endpoint.as_str();
+    let cluster = cluster_of(ServerKind::Etcd, 1, &[]);
+    let endpoint = cluster.member(0).address();
     let run_ferrite = |args: &[&str]| {
         let mut all = vec!["--endpoints", endpoint];
         all.extend(args);
@@ -453,14 +453,14 @@ fn run_status(dir: &Path, file: &Path) -> String {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn member_commands_match_etcds_etcdctl() {
     let dir = oracle();
-    for etcd in servers(&dir) {
-        come_and_go(&dir, &etcd);
+    for etcd in SERVERS {
+        come_and_go(&dir, etcd);
     }
 }
 
-fn come_and_go(dir: &Path, etcd: &Path) {
-    let (_data, members) = cluster_of(etcd, 1, &[]);
-    let endpoint = members[0].endpoint.as_str();
+fn come_and_go(dir: &Path, etcd: ServerKind) {
+    let cluster = cluster_of(etcd, 1, &[]);
+    let endpoint = cluster.member(0).address();
     let run_ferrite = |args: &[&str]| {
         changes_have_settled(dir, endpoint);
         let mut all = vec!["--endpoints", endpoint];

@@ -7,12 +7,12 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::PathBuf;
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{ChildStdin, Command, Stdio};
 use std::rc::Rc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::Ports;
+use ferrite_testkit::{Ports, Process};
 
 use crate::common::{Terminal, eventually, ferrite_etcdctl, run};
 
@@ -25,7 +25,7 @@ while :; do sleep 0.1; done
 "#;
 
 struct Playground {
-    child: Child,
+    child: Process,
     keys: Option<ChildStdin>,
     lines: Receiver<String>,
     dir: Rc<tempfile::TempDir>,
@@ -61,6 +61,7 @@ impl Playground {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
+            .map(Process)
             .expect("etcdctl starts");
         let keys = child.stdin.take();
         let output = BufReader::new(child.stdout.take().expect("its output"));
@@ -115,23 +116,15 @@ impl Playground {
     }
 
     fn await_end(&mut self) -> std::process::ExitStatus {
-        let mut status = None;
-        eventually("the playground ends", || {
-            status = self.child.try_wait().expect("its status");
-            status.is_some()
-        });
-        status.expect("it has ended")
+        let ended = self
+            .child
+            .end_within(crate::common::LONG)
+            .expect("its status");
+        ended.expect("the playground ends")
     }
 
     fn data_dir(&self, name: &str) -> PathBuf {
         self.dir.path().join("data").join(name)
-    }
-}
-
-impl Drop for Playground {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

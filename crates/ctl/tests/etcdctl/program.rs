@@ -5,7 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::common::{cluster_of, ferrite_etcdctl, free_port, oracle, run, servers, without_causes};
+use ferrite_testkit::ServerKind;
+
+use crate::common::{cluster_of, ferrite_etcdctl, free_port, oracle, run, without_causes};
 
 #[test]
 fn version_prints_the_etcd_version_and_ferrites() {
@@ -426,35 +428,32 @@ fn shells_complete_commands_and_flags() {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn a_streamed_range_prints_like_a_plain_range() {
-    let dir = oracle();
     // Only Ferrite's server can stream ranges.
-    for etcd in servers(&dir).into_iter().skip(1) {
-        let (_data, members) = cluster_of(&etcd, 1, &[]);
-        let run_ferrite = |args: &[&str]| {
-            let all = [&["--endpoints", &members[0].endpoint][..], args].concat();
-            run(&ferrite_etcdctl(), &[], &all, b"")
-        };
-        for n in 0..20 {
-            let key = format!("k{n}");
-            assert_eq!(run_ferrite(&["put", &key, &key.repeat(100)]).code, Some(0));
-        }
-        for args in [
-            &["k", "--prefix"][..],
-            &["k1"],
-            &["none"],
-            &["k", "--prefix", "--limit=3"],
-            &["k", "--prefix", "--keys-only", "--rev=9"],
-            &["k", "--prefix", "--count-only"],
-            &["k", "--rev=1000"],
-        ] {
-            for form in ["simple", "json", "fields"] {
-                let get = [&["get", "-w", form][..], args].concat();
-                assert_eq!(
-                    run_ferrite(&[&get[..], &["--stream"]].concat()),
-                    run_ferrite(&get),
-                    "{get:?}"
-                );
-            }
+    let cluster = cluster_of(ServerKind::Ferrite, 1, &[]);
+    let run_ferrite = |args: &[&str]| {
+        let all = [&["--endpoints", cluster.member(0).address()][..], args].concat();
+        run(&ferrite_etcdctl(), &[], &all, b"")
+    };
+    for n in 0..20 {
+        let key = format!("k{n}");
+        assert_eq!(run_ferrite(&["put", &key, &key.repeat(100)]).code, Some(0));
+    }
+    for args in [
+        &["k", "--prefix"][..],
+        &["k1"],
+        &["none"],
+        &["k", "--prefix", "--limit=3"],
+        &["k", "--prefix", "--keys-only", "--rev=9"],
+        &["k", "--prefix", "--count-only"],
+        &["k", "--rev=1000"],
+    ] {
+        for form in ["simple", "json", "fields"] {
+            let get = [&["get", "-w", form][..], args].concat();
+            assert_eq!(
+                run_ferrite(&[&get[..], &["--stream"]].concat()),
+                run_ferrite(&get),
+                "{get:?}"
+            );
         }
     }
 }
@@ -589,10 +588,8 @@ fn debug_logs_every_step_of_a_connection() {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn common_endpoint_spellings_are_accepted() {
-    let dir = oracle();
-    let server = servers(&dir).pop().unwrap();
-    let (_data, members) = cluster_of(&server, 1, &[]);
-    let address = &members[0].endpoint;
+    let cluster = cluster_of(ServerKind::Ferrite, 1, &[]);
+    let address = cluster.member(0).address();
     for written in [
         format!("\"{address}\""),
         format!("'http://{address}'"),

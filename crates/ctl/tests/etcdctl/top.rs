@@ -3,17 +3,16 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
+use ferrite_testkit::{Member, ServerKind};
 use rustix::termios::{Winsize, tcsetwinsize};
 
-use crate::common::{Terminal, cluster_of, eventually, ferrite_etcdctl, oracle, run, servers};
+use crate::common::{Terminal, cluster_of, eventually, ferrite_etcdctl, run};
 
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn top_shows_every_member_of_a_cluster() {
-    let dir = oracle();
-    let server = servers(&dir).pop().unwrap();
-    let (_data, mut members) = cluster_of(&server, 3, &[]);
-    let endpoints: Vec<&str> = members.iter().map(|m| &m.endpoint[..]).collect();
+    let cluster = cluster_of(ServerKind::Ferrite, 3, &[]);
+    let endpoints: Vec<&str> = cluster.members().iter().map(Member::address).collect();
     let endpoints = endpoints.join(",");
     let top = |more: &[&str]| {
         let args = ["--endpoints", &endpoints, "top", "--interval=100ms"];
@@ -43,7 +42,7 @@ fn top_shows_every_member_of_a_cluster() {
     assert!(text.stdout.contains("\nCLIENT "), "{text:?}");
     assert!(!top(&["--once", "--rows=0"]).stdout.contains("CLIENT"));
 
-    members[2].kill();
+    cluster.member(2).kill9();
     // If the killed member was the leader, another must be elected first.
     eventually("what is left of the cluster", || {
         let json = top(&["--once", "-w", "json"]);
@@ -65,16 +64,14 @@ fn top_shows_every_member_of_a_cluster() {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn top_restores_the_terminal_on_exit() {
-    let dir = oracle();
-    let server = servers(&dir).pop().unwrap();
-    let (_data, members) = cluster_of(&server, 1, &[]);
+    let cluster = cluster_of(ServerKind::Ferrite, 1, &[]);
     let mut terminal = Terminal::open();
     let before = rustix::termios::tcgetattr(terminal.slave()).unwrap();
     for key in [b"q", b"\x03"] {
         let mut child = Command::new(ferrite_etcdctl())
             .args([
                 "--endpoints",
-                &members[0].endpoint,
+                cluster.member(0).address(),
                 "top",
                 "--interval=100ms",
             ])
@@ -123,12 +120,10 @@ fn top_restores_the_terminal_on_exit() {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn tables_fit_the_terminal() {
-    let dir = oracle();
-    let server = servers(&dir).pop().unwrap();
-    let (_data, members) = cluster_of(&server, 1, &[]);
+    let cluster = cluster_of(ServerKind::Ferrite, 1, &[]);
     let status = [
         "--endpoints",
-        &members[0].endpoint,
+        cluster.member(0).address(),
         "endpoint",
         "status",
         "-w",

@@ -1,9 +1,9 @@
 //! `ETCDCTL_API=2 etcdctl member list` and `cluster-health` while members stop and start, and the command lines that
 //! run as version 3 in spite of the variable.
 
-use ferrite_testkit::{CertParams, Cluster, Pki};
+use ferrite_testkit::{CertParams, Cluster, Pki, ServerKind};
 
-use crate::common::{Member, Run, cluster, eventually, ferrite_etcdctl, oracle, run};
+use crate::common::{Run, cluster_of, eventually, ferrite_etcdctl, run};
 
 fn v2(endpoints: &str, args: &[&str]) -> Run {
     let mut all = vec!["--endpoints", endpoints];
@@ -42,16 +42,16 @@ fn leader(run: &Run, members: usize) -> Option<String> {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn v2_commands_show_the_leader_and_do_not_wait_for_a_stopped_member() {
-    let dir = oracle();
-    let (_data, mut members) = cluster(&dir, 3);
-    let first = leader(&v2(&members[0].endpoint, &["member", "list"]), 3).unwrap();
-    for member in &members {
+    let cluster = cluster_of(ServerKind::Etcd, 3, &[]);
+    let mut running = Vec::from_iter(cluster.members());
+    let first = leader(&v2(running[0].address(), &["member", "list"]), 3).unwrap();
+    for member in &running {
         assert_eq!(
-            leader(&v2(&member.endpoint, &["member", "list"]), 3),
+            leader(&v2(member.address(), &["member", "list"]), 3),
             Some(first.clone())
         );
     }
-    let health = v2(&members[0].endpoint, &["cluster-health"]);
+    let health = v2(running[0].address(), &["cluster-health"]);
     assert_eq!(health.code, Some(0));
     assert!(
         health.stdout.ends_with("\ncluster is healthy\n"),
@@ -59,10 +59,10 @@ fn v2_commands_show_the_leader_and_do_not_wait_for_a_stopped_member() {
     );
 
     // The first member of the list hangs.
-    let position = members.iter().position(|m| m.name != first).unwrap();
-    let hanging: Member = members.remove(position);
-    hanging.signal("STOP");
-    let both = format!("{},{}", hanging.endpoint, members[0].endpoint);
+    let position = running.iter().position(|m| m.name() != first).unwrap();
+    let hanging = running.remove(position);
+    hanging.pause();
+    let both = format!("{},{}", hanging.address(), running[0].address());
     // A command that waited for this member would reach its total timeout.
     let list = ["--timeout=1h", "--total-timeout=20s", "member", "list"];
     assert_eq!(leader(&v2(&both, &list), 3), Some(first.clone()));
@@ -76,28 +76,28 @@ fn v2_commands_show_the_leader_and_do_not_wait_for_a_stopped_member() {
         health.stdout.ends_with("\ncluster is degraded\n"),
         "{health:?}"
     );
-    hanging.signal("CONT");
-    members.push(hanging);
+    hanging.resume();
+    running.push(hanging);
     eventually("the cluster is healthy", || {
-        v2(&members[0].endpoint, &["cluster-health"]).code == Some(0)
+        v2(running[0].address(), &["cluster-health"]).code == Some(0)
     });
 
     // After the leader has died, the list waits for the new one.
-    let first = leader(&v2(&members[0].endpoint, &["member", "list"]), 3).unwrap();
-    let position = members.iter().position(|m| m.name == first).unwrap();
-    drop(members.remove(position));
-    let second = leader(&v2(&members[0].endpoint, &["member", "list"]), 3).unwrap();
+    let first = leader(&v2(running[0].address(), &["member", "list"]), 3).unwrap();
+    let position = running.iter().position(|m| m.name() == first).unwrap();
+    running.remove(position).kill9();
+    let second = leader(&v2(running[0].address(), &["member", "list"]), 3).unwrap();
     assert_ne!(second, first);
 
     // Without a quorum, the list shows what the last member knows, and no leader.
-    let position = members.iter().position(|m| m.name == second).unwrap();
-    drop(members.remove(position));
+    let position = running.iter().position(|m| m.name() == second).unwrap();
+    running.remove(position).kill9();
     let args = ["--total-timeout=3s", "member", "list"];
-    let alone = v2(&members[0].endpoint, &args);
+    let alone = v2(running[0].address(), &args);
     assert_eq!(leader(&alone, 3), None, "{alone:?}");
 
     let health = v2(
-        &members[0].endpoint,
+        running[0].address(),
         &["--total-timeout=1s", "cluster-health"],
     );
     assert_eq!(health.code, Some(5), "{health:?}");
@@ -110,9 +110,9 @@ fn v2_commands_show_the_leader_and_do_not_wait_for_a_stopped_member() {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn v2_member_changes_have_etcds_v2_output() {
-    let dir = oracle();
-    let (_data, members) = cluster(&dir, 1);
-    let ask = |args: &[&str]| v2(&members[0].endpoint, &[&["member"][..], args].concat());
+    let cluster = cluster_of(ServerKind::Etcd, 1, &[]);
+    let endpoint = cluster.member(0).address();
+    let ask = |args: &[&str]| v2(endpoint, &[&["member"][..], args].concat());
     let first = ask(&["list"]).stdout;
     let first_id = first.split(':').next().unwrap().to_owned();
     let peer = first.split("peerURLs=").nth(1).unwrap();
@@ -136,7 +136,7 @@ fn v2_member_changes_have_etcds_v2_output() {
     );
     // A cluster of two whose second member never started has no quorum, so it cannot be changed.
     let alone = ["--total-timeout=1s", "member", "list"];
-    let list = v2(&members[0].endpoint, &alone).stdout;
+    let list = v2(endpoint, &alone).stdout;
     assert!(
         list.contains(&format!("{id}[unstarted]: peerURLs=http://127.0.0.1:1\n")),
         "{list}"
@@ -146,9 +146,9 @@ fn v2_member_changes_have_etcds_v2_output() {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn v2_member_remove_and_update_have_etcds_v2_output() {
-    let dir = oracle();
-    let (_data, members) = cluster(&dir, 3);
-    let ask = |args: &[&str]| v2(&members[0].endpoint, &[&["member"][..], args].concat());
+    let cluster = cluster_of(ServerKind::Etcd, 3, &[]);
+    let endpoint = cluster.member(0).address();
+    let ask = |args: &[&str]| v2(endpoint, &[&["member"][..], args].concat());
     let list = ask(&["list"]).stdout;
     let id_of = |name: &str| {
         let line = list.lines().find(|l| l.contains(&format!("name={name} ")));

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use crate::common::{
-    Run, Running, cluster, cluster_of, eventually, ferrite_etcdctl, oracle, run, servers,
-};
+use ferrite_testkit::ServerKind;
+
+use crate::common::{Run, Running, SERVERS, cluster_of, eventually, ferrite_etcdctl, oracle, run};
 
 /// Converts the output of etcdctl 3.5.1 to that of 3.7.
 fn in_3_7(mut etcd: Run, form: &str) -> Run {
@@ -27,14 +27,14 @@ fn in_3_7(mut etcd: Run, form: &str) -> Run {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn watch_history_and_errors_match_etcds_etcdctl() {
     let dir = oracle();
-    for etcd in servers(&dir) {
-        both_print_the_same(&dir, &etcd);
+    for etcd in SERVERS {
+        both_print_the_same(&dir, etcd);
     }
 }
 
-fn both_print_the_same(dir: &Path, etcd: &Path) {
-    let (_data, members) = cluster_of(etcd, 1, &[]);
-    let endpoint = &members[0].endpoint;
+fn both_print_the_same(dir: &Path, etcd: ServerKind) {
+    let cluster = cluster_of(etcd, 1, &[]);
+    let endpoint = cluster.member(0).address();
     let with = |program: &Path, env: &[(&str, &str)], args: &[&str], stdin: &str| {
         let mut all = vec!["--endpoints", endpoint, "watch"];
         all.extend(args);
@@ -152,15 +152,14 @@ fn both_print_the_same(dir: &Path, etcd: &Path) {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn nothing_is_missed_or_seen_twice_when_the_member_restarts() {
-    let dir = oracle();
-    for etcd in servers(&dir) {
-        a_watch_survives_a_restart(&etcd);
+    for etcd in SERVERS {
+        a_watch_survives_a_restart(etcd);
     }
 }
 
-fn a_watch_survives_a_restart(etcd: &Path) {
-    let (_data, mut members) = cluster_of(etcd, 1, &[]);
-    let endpoint = members[0].endpoint.clone();
+fn a_watch_survives_a_restart(etcd: ServerKind) {
+    let cluster = cluster_of(etcd, 1, &[]);
+    let endpoint = cluster.member(0).address().to_owned();
     let put = |value: &str| {
         let args = ["--endpoints", &endpoint, "put", "k", value];
         run(&ferrite_etcdctl(), &[], &args, b"").code == Some(0)
@@ -181,8 +180,8 @@ fn a_watch_survives_a_restart(etcd: &Path) {
         assert_eq!(lines, ["PUT", "k", value]);
     };
     event("one");
-    members[0].kill();
-    members[0].start();
+    cluster.member(0).kill9();
+    cluster.member(0).start();
     eventually("a write after the restart", || put("two"));
     // A put that was answered after its timeout may have been applied more than once.
     let args = ["--endpoints", &endpoint, "get", "k", "-w", "fields"];
@@ -201,8 +200,8 @@ fn a_watch_survives_a_restart(etcd: &Path) {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn a_member_without_a_leader_ends_the_watch() {
     let dir = oracle();
-    let (_data, mut members) = cluster(&dir, 3);
-    let endpoint = members[0].endpoint.clone();
+    let cluster = cluster_of(ServerKind::Etcd, 3, &[]);
+    let endpoint = cluster.member(0).address().to_owned();
     let args = ["--endpoints", &endpoint, "watch", "-i"];
     let mut watch = Running::start(&ferrite_etcdctl(), &args);
     watch.write("watch k");
@@ -217,8 +216,8 @@ fn a_member_without_a_leader_ends_the_watch() {
             run(&program, &[], &args, b"")
         })
     });
-    members[1].kill();
-    members[2].kill();
+    cluster.member(1).kill9();
+    cluster.member(2).kill9();
     let [etcd, ferrite] = pair.map(|thread| thread.join().unwrap());
     assert_eq!(
         (ferrite.code, &ferrite.stdout, &ferrite.stderr),

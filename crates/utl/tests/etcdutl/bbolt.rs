@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::common::{Server, free_port, make_database, oracle, pairs, s, utl};
+use crate::common::{Server, free_url, make_database, oracle, pairs, s, utl};
 
 /// Returns the number after a heading of `bbolt stats`.
 fn figure(stats: &str, heading: &str) -> u64 {
@@ -170,7 +170,7 @@ fn bbolt_commands_inspect_etcds_databases() {
     let oracle = oracle();
     let folder = tempfile::tempdir().expect("a folder");
     let data = folder.path().join("data");
-    let peer = format!("http://127.0.0.1:{}", free_port());
+    let peer = free_url();
     let server = Server::start(&oracle.join("etcd"), &oracle, &data, &peer);
     // This is the first write, so that it has reached the database file by the end of the test.
     server.ctl(&["put", "large", &"v".repeat(9000)]);

@@ -1,14 +1,15 @@
 //! Runs programs and makes database files.
 
 use std::io::Write;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use ferrite_bolt::{Db, Options};
 use ferrite_mvcc::schema::{BucketKey, Revision};
 use ferrite_proto::mvccpb::KeyValue;
+use ferrite_testkit::Ports;
+use ferrite_testkit::launch::{self, MemberSpec, Process};
+pub use ferrite_testkit::oracle;
 use prost::Message;
 use sha2::{Digest, Sha256};
 
@@ -43,16 +44,11 @@ impl Outcome {
 
 /// Runs a program until it ends.
 pub fn run(program: &Path, arguments: &[&str]) -> Outcome {
-    let output = Command::new(program)
-        .args(arguments)
-        .env_remove("ETCDCTL_API")
-        .stdin(Stdio::null())
-        .output()
-        .unwrap_or_else(|error| panic!("{}: {error}", program.display()));
+    let ended = ferrite_testkit::run(program, arguments, PATIENCE);
     Outcome {
-        code: output.status.code(),
-        out: String::from_utf8_lossy(&output.stdout).into_owned(),
-        err: String::from_utf8_lossy(&output.stderr).into_owned(),
+        code: ended.code(),
+        out: ended.stdout,
+        err: ended.stderr,
     }
 }
 
@@ -66,29 +62,9 @@ pub fn s(path: &Path) -> &str {
     path.to_str().expect("test paths are text")
 }
 
-/// The directory of etcd's programs.
-pub fn oracle() -> PathBuf {
-    let dir = std::env::var_os("ETCD_ORACLE_DIR");
-    dir.expect("this test needs ETCD_ORACLE_DIR, the directory of etcd's programs")
-        .into()
-}
-
-/// Returns the path of Ferrite's server.
-pub fn ferrite_server() -> PathBuf {
-    let test = std::env::current_exe().expect("a test knows its path");
-    let path = test
-        .ancestors()
-        .nth(2)
-        .expect("target/<profile>")
-        .join("etcd");
-    assert!(path.is_file(), "build {} first", path.display());
-    path
-}
-
-/// Returns a port on which no server listens.
-pub fn free_port() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    listener.local_addr().expect("its address").port()
+/// Returns a URL on which no server listens.
+pub fn free_url() -> String {
+    launch::loopback_url(Ports::take_until_exit(), false)
 }
 
 /// The data of a server: keys with revisions, leases with their keys, users and roles.
@@ -101,7 +77,7 @@ pub struct Contents {
 
 /// A running server with one member. It is killed when this is dropped.
 pub struct Server {
-    child: Child,
+    child: Process,
     client: String,
     etcdctl: PathBuf,
     log: PathBuf,
@@ -110,43 +86,39 @@ pub struct Server {
 impl Server {
     /// Starts `etcd` on a data directory, as the member `default` with this peer URL.
     pub fn start(etcd: &Path, oracle: &Path, data: &Path, peer: &str) -> Self {
-        let client = format!("http://127.0.0.1:{}", free_port());
-        let log = data.with_extension("log");
-        let file = std::fs::File::create(&log).expect("a log file");
-        let child = Command::new(etcd)
-            .args(["--name", "default", "--data-dir", s(data)])
-            .args(["--listen-client-urls", &client])
-            .args(["--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", peer])
-            .args(["--initial-advertise-peer-urls", peer])
-            .args(["--initial-cluster", &format!("default={peer}")])
-            .arg("--bcrypt-cost=4")
-            .stdin(Stdio::null())
-            .stdout(file.try_clone().expect("the log file"))
-            .stderr(file)
-            .spawn()
-            .unwrap_or_else(|error| panic!("{}: {error}", etcd.display()));
+        let spec = MemberSpec {
+            name: "default".to_owned(),
+            client_url: free_url(),
+            peer_url: peer.to_owned(),
+        };
+        let (mut command, log) = (launch::command(etcd), data.with_extension("log"));
+        std::fs::write(&log, "")
+            .and_then(|()| launch::log_to(&mut command, &log))
+            .expect("an empty log file");
+        command.args(spec.flags(data)).arg("--bcrypt-cost=4");
+        command.args(launch::bootstrap_flags([&spec], "etcd-cluster"));
         let mut server = Self {
-            child,
-            client,
+            child: Process(command.spawn().expect("the server starts")),
+            client: spec.client_url,
             etcdctl: oracle.join("etcdctl"),
             log,
         };
         let started = Instant::now();
-        while server.ctl_outcome(&["endpoint", "health"]).code != Some(0) {
+        while server.ctl_may_fail(&["endpoint", "health"]).code != Some(0) {
             let ended = server.child.try_wait().expect("its state");
             assert!(
                 ended.is_none() && started.elapsed() < PATIENCE,
                 "{} does not serve ({ended:?}): {}",
                 etcd.display(),
-                std::fs::read_to_string(&server.log).unwrap_or_default()
+                launch::read_log(&server.log)
             );
             std::thread::sleep(Duration::from_millis(50));
         }
         server
     }
 
-    fn ctl_outcome(&self, arguments: &[&str]) -> Outcome {
+    /// Like [`Server::ctl`], for commands that may fail.
+    pub fn ctl_may_fail(&self, arguments: &[&str]) -> Outcome {
         let all = [&["--endpoints", &self.client][..], arguments].concat();
         run(&self.etcdctl, &all)
     }
@@ -154,19 +126,14 @@ impl Server {
     /// Runs etcd's `etcdctl` on this server.
     #[track_caller]
     pub fn ctl(&self, arguments: &[&str]) -> String {
-        let outcome = self.ctl_outcome(arguments);
+        let outcome = self.ctl_may_fail(arguments);
         assert_eq!(
             outcome.code,
             Some(0),
             "{arguments:?}: {outcome:?}\n{}",
-            std::fs::read_to_string(&self.log).unwrap_or_default()
+            launch::read_log(&self.log)
         );
         outcome.out
-    }
-
-    /// Like [`Server::ctl`], for commands that may fail.
-    pub fn ctl_may_fail(&self, arguments: &[&str]) -> Outcome {
-        self.ctl_outcome(arguments)
     }
 
     /// Returns the data that a restore must preserve.
@@ -212,14 +179,7 @@ impl Server {
 
     /// Returns the server's log.
     pub fn log(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap_or_default()
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        launch::read_log(&self.log)
     }
 }
 

@@ -5,12 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ferrite_proto::{raftpb, walpb};
+use ferrite_testkit::ferrite_program;
 use ferrite_wal::{Wal, snap};
 use prost::Message;
 
-use crate::common::{
-    Contents, Server, ferrite_server, free_port, number_after, oracle, pairs, run, s, utl,
-};
+use crate::common::{Contents, Server, free_url, number_after, oracle, pairs, run, s, utl};
 
 /// A snapshot from etcd 3.5.1, and the data of its server at that time.
 struct Saved {
@@ -33,7 +32,7 @@ impl Saved {
     fn by(etcd: &Path, oracle: PathBuf) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let data = folder.path().join("first");
-        let server = Server::start(etcd, &oracle, &data, &peer());
+        let server = Server::start(etcd, &oracle, &data, &free_url());
         for n in 0..80 {
             let value = format!("value {n}").repeat(1 + n % 20);
             server.ctl(&["put", &format!("key{}", n % 30), &value]);
@@ -146,10 +145,6 @@ impl Saved {
     }
 }
 
-fn peer() -> String {
-    format!("http://127.0.0.1:{}", free_port())
-}
-
 fn ferrite_etcdutl() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_etcdutl"))
 }
@@ -260,7 +255,7 @@ fn restored_directories_equal_those_of_etcds_etcdutl() {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn etcd_starts_on_a_restored_directory() {
     let saved = Saved::make();
-    let peer = peer();
+    let peer = free_url();
     let data = saved.restore(ferrite_etcdutl(), &saved.snapshot, "restored", &peer, &[]);
     saved.serves(&saved.oracle.join("etcd"), &data, &peer);
     // Defragment and start again. The key that was written before must still exist.
@@ -273,7 +268,7 @@ fn etcd_starts_on_a_restored_directory() {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn a_bumped_revision_is_compacted_in_etcd() {
     let saved = Saved::make();
-    let peer = peer();
+    let peer = free_url();
     let bump = ["--bump-revision", "100000", "--mark-compacted"];
     let data = saved.restore(ferrite_etcdutl(), &saved.snapshot, "bumped", &peer, &bump);
     let server = Server::start(&saved.oracle.join("etcd"), &saved.oracle, &data, &peer);
@@ -287,11 +282,11 @@ fn a_bumped_revision_is_compacted_in_etcd() {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn ferrite_starts_on_a_restored_directory() {
     let saved = Saved::make();
-    let etcd = ferrite_server();
-    let peer = peer();
+    let etcd = ferrite_program("etcd");
+    let peer = free_url();
     let data = saved.restore(ferrite_etcdutl(), &saved.snapshot, "restored", &peer, &[]);
     saved.serves(&etcd, &data, &peer);
-    let peer = self::peer();
+    let peer = free_url();
     let bump = ["--bump-revision", "1000", "--mark-compacted"];
     let data = saved.restore(ferrite_etcdutl(), &saved.snapshot, "bumped", &peer, &bump);
     let server = Server::start(&etcd, &saved.oracle, &data, &peer);
@@ -303,11 +298,11 @@ fn ferrite_starts_on_a_restored_directory() {
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn etcds_etcdutl_restores_a_ferrite_database() {
     let oracle = oracle();
-    let etcd = ferrite_server();
+    let etcd = ferrite_program("etcd");
     let saved = Saved::by(&etcd, oracle);
     let etcdutl = saved.oracle.join("etcdutl");
     // Both tools must accept a snapshot from Ferrite's server, including its hash.
-    let peer_a = peer();
+    let peer_a = free_url();
     let data = saved.restore(&etcdutl, &saved.snapshot, "streamed", &peer_a, &[]);
     drop(Server::start(&etcd, &saved.oracle, &data, &peer_a));
     let from_etcd = run(
@@ -329,6 +324,6 @@ fn etcds_etcdutl_restores_a_ferrite_database() {
         .args([&saved.data.join("member/snap/db"), &copy])
         .status();
     assert!(copied.expect("cp").success());
-    let peer_b = peer();
+    let peer_b = free_url();
     saved.restore(&etcdutl, &copy, "copied", &peer_b, &["--skip-hash-check"]);
 }

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use ferrite_launch::Process;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
@@ -16,7 +17,7 @@ use crate::closed_loop::Outcome;
 use crate::error::{Error, Result};
 use crate::fixed_rate;
 use crate::kubernetes::{KINDS, Size};
-use crate::servers::{Conditions, Process, READY_MAX, Surroundings, free_ports};
+use crate::servers::{Conditions, READY_MAX, Surroundings, free_ports};
 
 /// The callers that wait, by the number of their request, and the next number.
 type Waiting = Arc<Mutex<(HashMap<u64, oneshot::Sender<()>>, u64)>>;
@@ -89,7 +90,7 @@ impl Floor {
 
     /// Process IDs.
     pub(crate) fn pids(&self) -> Vec<u32> {
-        self.members.iter().map(|member| member.0.id()).collect()
+        self.members.iter().map(|member| member.id()).collect()
     }
 
     /// Sends the requests of a cluster of this size for `duration`. Returns the outcomes in the order of [`KINDS`], then that of reads.

@@ -4,13 +4,13 @@
 //! process is found by its data directory. The members write their logs to files, so that no process holds a pipe to
 //! this program.
 
-use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use ferrite_cli::launch::{MemberSpec, bootstrap_flags, log_to};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::names::NAMES;
@@ -45,8 +45,7 @@ fn delete_dir(dir: &Path) -> io::Result<()> {
 struct Member {
     data_dir: PathBuf,
     ports: (u16, u16),
-    client_url: String,
-    peer_url: String,
+    spec: MemberSpec,
     child: Option<Child>,
     /// A process of this member that another program has started.
     foreign: Option<Pid>,
@@ -55,12 +54,11 @@ struct Member {
 }
 
 impl Member {
-    fn new(data_dir: PathBuf, ports: (u16, u16)) -> Self {
+    fn new(dir: &Path, name: &str, ports: (u16, u16)) -> Self {
         Member {
-            data_dir,
+            data_dir: dir.join(name),
             ports,
-            client_url: format!("http://127.0.0.1:{}", ports.0),
-            peer_url: format!("http://127.0.0.1:{}", ports.1),
+            spec: MemberSpec::loopback(name, ports.0, ports.1),
             child: None,
             foreign: None,
             searched: Instant::now(),
@@ -95,7 +93,7 @@ impl Members {
         let members = NAMES
             .iter()
             .zip(ports)
-            .map(|(name, ports)| Member::new(dir.join(name), *ports));
+            .map(|(name, ports)| Member::new(dir, name, *ports));
         Ok(Self {
             program,
             witness,
@@ -120,8 +118,8 @@ impl Members {
         let next = ports::next(&self.first_ports, &all).ok_or(io::ErrorKind::AddrInUse)?;
         all.push(next);
         ports::store_members(&all, &self.dir)?;
-        let data_dir = self.dir.join(NAMES[self.count()]);
-        self.members.push(Member::new(data_dir, next));
+        let name = NAMES[self.count()];
+        self.members.push(Member::new(&self.dir, name, next));
         Ok(())
     }
 
@@ -147,7 +145,7 @@ impl Members {
 
     /// The flags by which a member finds the others.
     fn cluster_flags(&self) -> Vec<String> {
-        let urls: Vec<_> = self.members.iter().map(|m| &m.peer_url[..]).collect();
+        let urls: Vec<_> = self.members.iter().map(|m| &m.spec.peer_url[..]).collect();
         if self.program.has_join {
             let mut flags = vec![
                 format!("--join={}", urls.join(",")),
@@ -164,21 +162,12 @@ impl Members {
             }
             return flags;
         }
-        let all: Vec<_> = NAMES
-            .iter()
-            .zip(urls)
-            .map(|(name, url)| format!("{name}={url}"))
-            .collect();
-        vec![
-            format!("--initial-cluster={}", all.join(",")),
-            format!("--initial-cluster-token={TOKEN}"),
-            "--initial-cluster-state=new".to_owned(),
-        ]
+        bootstrap_flags(self.members.iter().map(|m| &m.spec), TOKEN)
     }
 
     /// The peer URL of a member.
     pub fn peer_url(&self, index: usize) -> &str {
-        &self.members[index].peer_url
+        &self.members[index].spec.peer_url
     }
 
     /// The name of a member.
@@ -188,14 +177,17 @@ impl Members {
 
     /// The client URLs, in order.
     pub fn endpoints(&self) -> Vec<String> {
-        self.members.iter().map(|m| m.client_url.clone()).collect()
+        self.members
+            .iter()
+            .map(|m| m.spec.client_url.clone())
+            .collect()
     }
 
     /// The client URLs of the members with data among the first `count`.
     pub fn serving_endpoints(&self, count: usize) -> Vec<String> {
         let with_data = (0..count).filter(|index| self.witness != Some(*index));
         with_data
-            .map(|index| self.members[index].client_url.clone())
+            .map(|index| self.members[index].spec.client_url.clone())
             .collect()
     }
 
@@ -223,32 +215,17 @@ impl Members {
     /// # Errors
     /// The program or the log file cannot be opened.
     pub fn start(&mut self, index: usize) -> io::Result<u32> {
-        let cluster_flags = self.cluster_flags();
-        let log = File::options()
-            .append(true)
-            .create(true)
-            .open(&self.logs()[index])?;
-        let member = &mut self.members[index];
-        let is_witness = self.witness == Some(index);
-        let advertised = format!("--advertise-client-urls={}", member.client_url);
-        let child = self
-            .program
-            .command()
-            .args(is_witness.then_some("witness"))
-            .args([
-                format!("--name={}", NAMES[index]),
-                data_dir_flag(&member.data_dir),
-                format!("--listen-peer-urls={}", member.peer_url),
-                format!("--initial-advertise-peer-urls={}", member.peer_url),
-                format!("--listen-client-urls={}", member.client_url),
-            ])
-            .args((!is_witness).then_some(advertised))
-            .args(cluster_flags)
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()?;
+        let mut command = self.program.command();
+        log_to(&mut command, &self.logs()[index])?;
+        let member = &self.members[index];
+        let mut flags = member.spec.flags(&member.data_dir);
+        if self.witness == Some(index) {
+            command.arg("witness");
+            flags.retain(|flag| !flag.starts_with("--advertise-client-urls="));
+        }
+        let child = command.args(flags).args(self.cluster_flags()).spawn()?;
         let id = child.id();
-        member.child = Some(child);
+        self.members[index].child = Some(child);
         self.update_watchdog();
         Ok(id)
     }
@@ -337,13 +314,9 @@ fn describe(status: std::process::ExitStatus) -> String {
     }
 }
 
-fn data_dir_flag(data_dir: &Path) -> String {
-    format!("--data-dir={}", data_dir.display())
-}
-
 /// Finds a running process with this data directory on its command line.
 fn find(data_dir: &Path) -> Option<Pid> {
-    ferrite_os::find_process(&data_dir_flag(data_dir)).and_then(pid)
+    ferrite_os::find_process(&format!("--data-dir={}", data_dir.display())).and_then(pid)
 }
 
 /// A shell that kills the members when its standard input is closed. This happens whenever this program ends, even

@@ -3,6 +3,8 @@
 use std::net::TcpListener;
 use std::path::Path;
 
+use ferrite_cli::launch::free_ports;
+
 use super::names::{MEMBERS, NAMES};
 
 /// Client and peer port of each of the first three members.
@@ -131,16 +133,9 @@ fn is_free(port: u16) -> bool {
     TcpListener::bind(("127.0.0.1", port)).is_ok()
 }
 
-/// Returns six free ports, chosen by the operating system. All are bound at the same time, so that they differ.
 fn free() -> Option<Ports> {
-    let bound: Vec<TcpListener> = (0..2 * MEMBERS)
-        .map(|_| TcpListener::bind("127.0.0.1:0").ok())
-        .collect::<Option<_>>()?;
-    let text: Vec<String> = bound
-        .iter()
-        .map(|listener| Some(listener.local_addr().ok()?.port().to_string()))
-        .collect::<Option<_>>()?;
-    parse(&text.join(" "))
+    let ports = free_ports(2 * MEMBERS).ok()?;
+    Some(std::array::from_fn(|at| (ports[2 * at], ports[2 * at + 1])))
 }
 
 #[cfg(test)]

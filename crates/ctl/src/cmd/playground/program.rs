@@ -3,9 +3,10 @@
 use std::io::Read as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
+use ferrite_cli::launch::command_without;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// Time limit for `--help`. A script in the place of the server may ignore the flag.
@@ -38,14 +39,9 @@ impl Program {
 
     /// Returns a command that runs the program without the user's `ETCD_*` variables.
     pub fn command(&self) -> Command {
-        let mut command = Command::new(&self.path);
-        for (name, _) in std::env::vars_os() {
-            if name.as_encoded_bytes().starts_with(b"ETCD_") {
-                command.env_remove(name);
-            }
-        }
+        let mut command = command_without("ETCD_", &self.path);
         // A process group of its own, so that Ctrl-C reaches only this program, which then stops the members.
-        command.stdin(Stdio::null()).process_group(0);
+        command.process_group(0);
         command
     }
 
