@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ferrite_bolt::ReadTx;
-use ferrite_client::{Client, Status, pb};
+use ferrite_client::{Client, ServerError, Status, pb};
 use ferrite_mvcc::schema::Bucket;
 use ferrite_proto::authpb::{Role, User};
 use tokio::time::Instant;
@@ -25,8 +25,6 @@ const LEASE_MAX: Duration = Duration::from_secs(10);
 const SAVE_MARGIN: Duration = Duration::from_secs(10);
 /// Number of listings in an interval while a save is awaited.
 const LISTINGS: u32 = 5;
-/// The answer to a request for a compacted revision.
-const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 /// The role that has all permissions, whatever is stored for it.
 const ROOT: &str = "root";
 
@@ -58,7 +56,7 @@ pub async fn compare(
     // Request the hash first: the cluster may compact the revision while the backup is restored.
     let mut cluster = match hash_kv(client, chosen.revision).await {
         // etcd 3.4 also refuses the revision of the compaction itself.
-        Err(status) if status.message() == COMPACTED => latest_hash(client, &chosen).await?,
+        Err(status) if ServerError::Compacted.is(&status) => latest_hash(client, &chosen).await?,
         answer => answer?,
     };
     let replayed = assemble::replay(history, &chosen, progress).await?;

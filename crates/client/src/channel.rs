@@ -34,7 +34,7 @@ use crate::config::{Config, RetryPolicy};
 use crate::connect_error::{ConnectCause, ConnectError};
 use crate::dial;
 use crate::endpoint::Endpoint;
-use crate::error::{ConfigError, describe, is_local_deadline, local_deadline};
+use crate::error::{ConfigError, ServerError, describe, is_local_deadline, local_deadline};
 use crate::method::{self, Flow, Method, RepeatEffect};
 use crate::observer::ClientEvent;
 use subchannel::Subchannel;
@@ -637,17 +637,13 @@ impl Shared {
         }
         let again = match code {
             // A member without a leader has not proposed the write.
-            Code::Unavailable => {
-                self.may_repeat(method) || status.message() == "etcdserver: no leader"
-            }
+            Code::Unavailable => self.may_repeat(method) || ServerError::NoLeader.is(&status),
             // The server had a deadline of its own. The client's has not expired yet.
             Code::DeadlineExceeded | Code::Cancelled => {
                 self.may_repeat(method) && self.config.retry_policy == RetryPolicy::GoClient
             }
             // This member is a learner, but another endpoint may be a voter.
-            Code::FailedPrecondition => {
-                members > 1 && status.message() == "etcdserver: rpc not supported for learner"
-            }
+            Code::FailedPrecondition => members > 1 && ServerError::NotForLearner.is(&status),
             _ => false,
         };
         again.then(|| Attempt::Retry(status.message().to_owned()))

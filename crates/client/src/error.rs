@@ -73,6 +73,54 @@ pub fn last_failure(status: &Status) -> Option<String> {
         .clone()
 }
 
+/// The errors of a server by which callers decide. On the wire, only the message identifies one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServerError {
+    /// Authentication is disabled.
+    AuthNotEnabled,
+    /// The revision is compacted.
+    Compacted,
+    /// The token is unknown or has expired.
+    InvalidToken,
+    /// No member has the ID.
+    MemberNotFound,
+    /// The member knows no leader.
+    NoLeader,
+    /// The user root lacks the role root.
+    NoRootRole,
+    /// The request has no user, while authentication is enabled.
+    NoUser,
+    /// A learner does not serve the call.
+    NotForLearner,
+    /// Users or roles have changed since the token was issued.
+    OldAuthRevision,
+    /// Another member has one of the peer URLs.
+    PeerUrlsExist,
+    /// The user lacks a permission.
+    PermissionDenied,
+}
+
+impl ServerError {
+    /// Whether a call failed with this error.
+    #[must_use]
+    pub fn is(self, status: &Status) -> bool {
+        let message = match self {
+            Self::AuthNotEnabled => "etcdserver: authentication is not enabled",
+            Self::Compacted => "etcdserver: mvcc: required revision has been compacted",
+            Self::InvalidToken => "etcdserver: invalid auth token",
+            Self::MemberNotFound => "etcdserver: member not found",
+            Self::NoLeader => "etcdserver: no leader",
+            Self::NoRootRole => "etcdserver: root user does not have root role",
+            Self::NoUser => "etcdserver: user name is empty",
+            Self::NotForLearner => "etcdserver: rpc not supported for learner",
+            Self::OldAuthRevision => "etcdserver: revision of auth store is old",
+            Self::PeerUrlsExist => "etcdserver: Peer URLs already exists",
+            Self::PermissionDenied => "etcdserver: permission denied",
+        };
+        status.message() == message
+    }
+}
+
 /// Errors that etcd's clients print without their code.
 const KNOWN_ERRORS: &[&str] = &[
     "etcdserver: key is not provided",

@@ -27,6 +27,7 @@ mod observer;
 mod prefix;
 mod probe;
 mod socket;
+pub mod status;
 mod urls;
 mod watcher;
 
@@ -35,8 +36,8 @@ pub use config::{Config, RetryPolicy};
 pub use connect_error::{ConnectCause, ConnectError};
 pub use endpoint::Endpoint;
 pub use error::{
-    ConfigError, code_name, connect_errors, describe, is_known_error, is_local_deadline,
-    is_misconfigured, last_failure,
+    ConfigError, ServerError, code_name, connect_errors, describe, is_known_error,
+    is_local_deadline, is_misconfigured, last_failure,
 };
 pub use ferrite_net::srv;
 pub use ferrite_proto::etcdserverpb as pb;

@@ -15,6 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status, Streaming};
 
+use crate::error::ServerError;
 use crate::{Client, connect_errors, describe, is_misconfigured};
 
 /// First delay before a new stream is opened. It grows up to `PAUSE_MAX`.
@@ -86,7 +87,7 @@ fn is_final(status: &Status) -> bool {
     // A status with a source is a transport error, not a server's response.
     let broken = std::error::Error::source(status).is_some();
     let passing = matches!(status.code(), Code::Unavailable | Code::Internal);
-    let hopeless = status.message() == "etcdserver: no leader" || is_misconfigured(status);
+    let hopeless = ServerError::NoLeader.is(status) || is_misconfigured(status);
     hopeless || !(broken || passing)
 }
 

@@ -5,6 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ferrite_client::status::{is_witness, member_id};
 use ferrite_client::{Client, Status, metrics, pb};
 use futures_util::future::join_all;
 use http_body_util::{BodyExt, Limited};
@@ -68,7 +69,7 @@ impl Members {
     /// No member responds with the list of members.
     pub async fn all(&self) -> Result<Vec<(String, Result<Member, Status>)>, Status> {
         let mut list = self.list().await?;
-        list.retain(|member| !ferrite_proto::is_witness(&member.name, &member.client_urls));
+        list.retain(|member| !is_witness(member));
         list.sort_by(|a, b| a.name.cmp(&b.name));
         let members = list.into_iter().map(async |member| {
             let name = match member.name.as_str() {
@@ -85,11 +86,7 @@ impl Members {
     /// # Errors
     /// No member responds with it.
     pub async fn list(&self) -> Result<Vec<pb::Member>, Status> {
-        let request = pb::MemberListRequest {
-            linearizable: false,
-        };
-        let list = self.client.cluster().member_list(request).await?;
-        Ok(list.into_inner().members)
+        self.client.known_members().await
     }
 
     async fn connect(&self, member: pb::Member) -> Result<Member, Status> {
@@ -119,14 +116,9 @@ impl Members {
             probes.spawn(async move {
                 let mut request = tonic::Request::new(pb::StatusRequest {});
                 request.set_timeout(PROBE_TIMEOUT);
-                let header = client
-                    .maintenance()
-                    .status(request)
-                    .await?
-                    .into_inner()
-                    .header;
-                let found = (header.map(|h| h.member_id) == Some(id))
-                    .then_some((order, Member { client, endpoint }));
+                let status = client.maintenance().status(request).await?.into_inner();
+                let is_wanted = member_id(&status) == id;
+                let found = is_wanted.then_some((order, Member { client, endpoint }));
                 Ok::<_, Status>(found)
             });
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use ferrite_client::pb;
+use ferrite_client::status::leads;
 
 use crate::go_text;
 use crate::output::EndpointResponse;
@@ -62,7 +63,7 @@ fn has_one_copy(
         .peekable();
     let leads_alone = asked > answers.iter().filter(|a| a.response.leader != 0).count()
         && voters.peek().is_some()
-        && voters.all(|r| r.header.is_some_and(|h| h.member_id == r.leader));
+        && voters.all(leads);
     let mut voting = witnesses.iter().filter(|w| !w.is_learner);
     voting.any(|w| w.has_one_copy || (leads_alone && !w.is_away()))
 }

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_client::tls::{ClientTls, TlsInfo};
-use ferrite_client::{Client, Config, describe, pb, srv};
+use ferrite_client::{Client, Config, ServerError, describe, pb, srv};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cmd::{self, endpoint::is_denied};
+use crate::cmd;
 use crate::commands::ETCDCTL;
 use crate::console;
 use crate::exit::{self, Failure};
@@ -275,7 +275,7 @@ async fn log_in(options: &Options, client: &Client) -> Result<(), Failure> {
     };
     match client.authenticate(name, password).await {
         Ok(()) => Ok(()),
-        Err(status) if status.message() == "etcdserver: authentication is not enabled" => Ok(()),
+        Err(status) if ServerError::AuthNotEnabled.is(&status) => Ok(()),
         Err(status) => Err(Failure::new(exit::BAD_CONNECTION, describe(&status))),
     }
 }
@@ -292,9 +292,7 @@ async fn members(options: &Options, client: &Client) -> Result<Members, Failure>
     let give_up = Instant::now() + options.total_timeout;
     let through_quorum = async {
         loop {
-            let request = pb::MemberListRequest { linearizable: true };
-            let list = client.cluster().member_list(request).await;
-            let list = list.ok()?.into_inner().members;
+            let list = client.members().await.ok()?;
             let leader = leader(client).await.unwrap_or(0);
             if list.iter().any(|m| m.id == leader) {
                 return Some(Members { list, leader });
@@ -305,12 +303,8 @@ async fn members(options: &Options, client: &Client) -> Result<Members, Failure>
     let found = match tokio::time::timeout_at(give_up, through_quorum).await {
         Ok(Some(members)) => members,
         Ok(None) | Err(_) => {
-            let request = pb::MemberListRequest {
-                linearizable: false,
-            };
-            let list = timeout(options.timeout, client.cluster().member_list(request)).await;
-            let list = match list {
-                Ok(Ok(list)) => list.into_inner().members,
+            let list = match timeout(options.timeout, client.known_members()).await {
+                Ok(Ok(list)) => list,
                 Ok(Err(status)) => return Err(Failure::new(exit::ERROR, describe(&status))),
                 Err(_) => return Err(Failure::new(exit::ERROR, "context deadline exceeded")),
             };
@@ -327,8 +321,7 @@ async fn members(options: &Options, client: &Client) -> Result<Members, Failure>
 }
 
 async fn leader(client: &Client) -> Option<u64> {
-    let status = client.maintenance().status(pb::StatusRequest {}).await;
-    Some(status.ok()?.into_inner().leader)
+    Some(client.status().await.ok()?.leader)
 }
 
 async fn member_list(options: &Options) -> Result<(), Failure> {
@@ -486,21 +479,10 @@ async fn check(
             // If the login fails, the read is denied. This still proves that there is a quorum.
             let _ = client.authenticate(name, password).await;
         }
-        let request = pb::RangeRequest {
-            key: "health".into(),
-            ..Default::default()
-        };
-        let read = client.kv().range(request).await;
-        let mut maintenance = client.maintenance();
-        let alarms = maintenance.alarm(pb::AlarmRequest::default());
-        let served = match read {
-            Ok(_) => true,
-            Err(status) => {
-                is_denied(&status) || status.message() == "etcdserver: user name is empty"
-            }
-        };
-        let quiet = match timeout(limit, alarms).await {
-            Ok(Ok(response)) => response.get_ref().alarms.is_empty(),
+        let refusal = client.read_health().await.err();
+        let served = refusal.is_none_or(|status| ServerError::NoUser.is(&status));
+        let quiet = match timeout(limit, client.alarms()).await {
+            Ok(Ok(response)) => response.alarms.is_empty(),
             // The user may not be allowed to list alarms. The read alone then decides.
             Ok(Err(_)) | Err(_) => true,
         };

@@ -4,25 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_client::pb;
+use ferrite_client::status::is_witness;
 use ferrite_client::tls::ClientTls;
-use ferrite_proto::WITNESS_SUFFIX;
 use tokio::task::JoinSet;
 
 use crate::metrics;
 
 /// Time limit for a member's metrics.
 const PAGE_LIMIT: Duration = Duration::from_secs(1);
-
-/// Whether this entry of the member list is a witness.
-pub fn is_witness(member: &pb::Member) -> bool {
-    ferrite_proto::is_witness(&member.name, &member.client_urls)
-}
-
-/// The member's `--name`.
-pub fn plain_name(member: &pb::Member) -> &str {
-    let plain = member.name.strip_suffix(WITNESS_SUFFIX);
-    plain.filter(|_| is_witness(member)).unwrap_or(&member.name)
-}
 
 /// What the metrics of a member or of a witness tell about witnesses.
 #[derive(Clone, Debug)]

@@ -417,10 +417,8 @@ impl Cluster {
         let mut statuses = Vec::new();
         for member in self.members.iter().filter(|member| member.serving()) {
             let asked = self.client(member.index);
-            let mut maintenance = asked.maintenance();
-            let call = maintenance.status(pb::StatusRequest {});
-            if let Ok(Ok(status)) = tokio::time::timeout(STATUS_TIMEOUT, call).await {
-                statuses.push((member.index, status.into_inner()));
+            if let Ok(Ok(status)) = tokio::time::timeout(STATUS_TIMEOUT, asked.status()).await {
+                statuses.push((member.index, status));
             }
         }
         statuses
@@ -515,9 +513,7 @@ impl Cluster {
     /// If the member `from` does not answer.
     pub async fn link(&self, from: usize, to: usize) -> Link {
         let from_id = eventually("the member tells its ID", WAIT_TIMEOUT, async || {
-            let mut maintenance = self.client(from).maintenance();
-            let status = maintenance.status(pb::StatusRequest {}).await.ok()?;
-            status.into_inner().header.map(|header| header.member_id)
+            Some(self.client(from).status().await.ok()?.header?.member_id)
         })
         .await;
         Link { from_id, to }

@@ -1,14 +1,11 @@
 //! Asks the cluster at each interval for what the watch does not deliver: its latest revision, and whether users, roles
 //! or the auth switch have changed.
 
-use ferrite_client::{Client, Code, Status, pb};
+use ferrite_client::{Client, Code, ServerError, Status, pb};
 use tokio::time::Instant;
 
 use super::follow;
 use crate::database::Auth;
-
-/// The answer to a request without a user, while authentication is enabled.
-const NO_USER: &str = "etcdserver: user name is empty";
 
 /// The state of the cluster.
 pub struct Probe {
@@ -42,5 +39,5 @@ pub async fn auth(client: &Client) -> Result<Option<Auth>, Status> {
 
 /// Whether only a cluster with authentication answers like this.
 pub fn is_refusal(status: &Status) -> bool {
-    status.code() == Code::PermissionDenied || status.message() == NO_USER
+    status.code() == Code::PermissionDenied || ServerError::NoUser.is(status)
 }

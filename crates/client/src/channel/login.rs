@@ -8,16 +8,12 @@ use ferrite_proto::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient};
 use tonic::Status;
 
 use super::{Channel, Shared};
+use crate::error::ServerError;
 
 /// Maximum number of tokens fetched for one call. A server that rejects more new tokens is broken.
 pub(super) const LOGINS_MAX: usize = 100;
 /// Path of the call that fetches a token. It needs none itself.
 pub(super) const PATH: &str = "/etcdserverpb.Auth/Authenticate";
-
-const NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
-const NO_USER: &str = "etcdserver: user name is empty";
-const BAD_TOKEN: &str = "etcdserver: invalid auth token";
-const OLD_REVISION: &str = "etcdserver: revision of auth store is old";
 
 /// User name and password.
 #[derive(Clone)]
@@ -74,7 +70,7 @@ impl Shared {
             let request = AuthenticateRequest { name, password };
             match AuthClient::new(channel.clone()).authenticate(request).await {
                 Ok(response) => channel.set_token(Some(response.into_inner().token)),
-                Err(status) if status.message() == NOT_ENABLED => channel.set_token(None),
+                Err(status) if ServerError::AuthNotEnabled.is(&status) => channel.set_token(None),
                 Err(status) => return Err(status),
             }
             Ok(())
@@ -86,10 +82,8 @@ impl Shared {
         if self.config.token.is_some() {
             return false;
         }
-        match status.message() {
-            NO_USER => self.credentials().is_some(),
-            BAD_TOKEN | OLD_REVISION => true,
-            _ => false,
-        }
+        (ServerError::NoUser.is(status) && self.credentials().is_some())
+            || ServerError::InvalidToken.is(status)
+            || ServerError::OldAuthRevision.is(status)
     }
 }

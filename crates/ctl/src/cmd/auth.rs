@@ -1,14 +1,13 @@
 //! `auth …`.
 
 use ferrite_cli::program::Invocation;
-use ferrite_client::pb;
+use ferrite_client::{ServerError, pb};
 
 use super::no_words;
 use crate::console;
 use crate::exit::Failure;
 use crate::session::Session;
 
-const NO_ROOT_ROLE: &str = "etcdserver: root user does not have root role";
 const ROOT: &str = "root";
 
 /// `auth enable`. Grants the root role to the root user first if it is missing.
@@ -21,7 +20,7 @@ pub async fn enable(call: &Invocation) -> Result<(), Failure> {
     let client = session.client().await?;
     let enable = async || client.auth().auth_enable(pb::AuthEnableRequest {}).await;
     if let Err(status) = enable().await {
-        if status.message() != NO_ROOT_ROLE {
+        if !ServerError::NoRootRole.is(&status) {
             return Err(status.into());
         }
         let role = pb::AuthRoleAddRequest {

@@ -3,10 +3,9 @@
 use ferrite_cli::program::Invocation;
 use ferrite_cli::progress::{Progress, Unit};
 use ferrite_cli::usage::{self, Report};
-use ferrite_client::insight;
+use ferrite_client::{ServerError, insight};
 use prost::Message as _;
 
-use super::endpoint::is_denied;
 use crate::console;
 use crate::exit::Failure;
 use crate::output::OutputFormat;
@@ -25,7 +24,7 @@ pub async fn run(call: &Invocation) -> Result<(), Failure> {
     let mut progress = Progress::new("reading keys", Unit::Count, None);
     let found = insight::usage(&client, request, |keys| progress.set(keys)).await;
     drop(progress);
-    let found = found.map_err(|status| match is_denied(&status) {
+    let found = found.map_err(|status| match ServerError::PermissionDenied.is(&status) {
         true => Failure {
             hint: Some("du shows keys, and needs the role root.".to_owned()),
             ..status.into()

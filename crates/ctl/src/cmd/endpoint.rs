@@ -29,19 +29,13 @@ async fn endpoints_and_witnesses(
         return Ok((session.endpoints.clone(), Vec::new()));
     }
     let client = session.client().await?;
-    let request = pb::MemberListRequest { linearizable: true };
-    let response = client
-        .cluster()
-        .member_list(request)
-        .await
-        .map_err(|status| {
-            let text = format!(
-                "failed to fetch endpoints from etcd cluster member list: {}",
-                describe(&status)
-            );
-            Failure::of_call(exit::ERROR, text, &status)
-        })?;
-    let members = response.into_inner().members;
+    let members = client.members().await.map_err(|status| {
+        let text = format!(
+            "failed to fetch endpoints from etcd cluster member list: {}",
+            describe(&status)
+        );
+        Failure::of_call(exit::ERROR, text, &status)
+    })?;
     let witnesses = Witness::all_in(&members);
     Ok((
         members.into_iter().flat_map(|m| m.client_urls).collect(),
@@ -108,25 +102,16 @@ pub fn print_cause(status: &Status) {
 /// Does a linearizable read and then checks for alarms, both within one timeout.
 async fn check(endpoint: String, client: &Client, timeout: Duration) -> Health {
     let start = Instant::now();
-    let request = pb::RangeRequest {
-        key: "health".into(),
-        ..Default::default()
-    };
-    let read = client.kv().range(request).await;
+    let read = client.read_health().await;
     let took = go_text::duration(start.elapsed());
-    let mut error = match read {
-        Ok(_) => String::new(),
-        Err(status) if is_denied(&status) => String::new(),
-        Err(status) => describe(&status),
-    };
+    let mut error = read.err().as_ref().map(describe).unwrap_or_default();
     if error.is_empty() {
-        let request = pb::AlarmRequest::default();
         let left = timeout.saturating_sub(start.elapsed());
-        match tokio::time::timeout(left, client.maintenance().alarm(request)).await {
-            Ok(Ok(response)) if response.get_ref().alarms.is_empty() => {}
+        match tokio::time::timeout(left, client.alarms()).await {
+            Ok(Ok(response)) if response.alarms.is_empty() => {}
             Ok(Ok(response)) => {
                 error.push_str("Active Alarm(s): ");
-                for alarm in &response.get_ref().alarms {
+                for alarm in &response.alarms {
                     error.push_str(match alarm.alarm() {
                         pb::AlarmType::Nospace => "NOSPACE ",
                         pb::AlarmType::Corrupt => "CORRUPT ",
@@ -145,11 +130,6 @@ async fn check(endpoint: String, client: &Client, timeout: Duration) -> Health {
     }
 }
 
-/// Whether the read was denied. This also proves health, because a denial needs a quorum too.
-pub fn is_denied(status: &Status) -> bool {
-    status.message() == "etcdserver: permission denied"
-}
-
 /// `endpoint status`.
 pub async fn status(call: &Invocation) -> Result<(), Failure> {
     let session = &Session::open(call)?;
@@ -159,11 +139,8 @@ pub async fn status(call: &Invocation) -> Result<(), Failure> {
     let asked = endpoints.len();
     for endpoint in endpoints {
         let client = session.client_at(&endpoint).await?;
-        match client.maintenance().status(pb::StatusRequest {}).await {
-            Ok(response) => list.push(EndpointResponse {
-                endpoint,
-                response: response.into_inner(),
-            }),
+        match client.status().await {
+            Ok(response) => list.push(EndpointResponse { endpoint, response }),
             Err(status) => {
                 failed = true;
                 print_cause(&status);

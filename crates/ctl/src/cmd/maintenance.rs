@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use ferrite_cli::program::Invocation;
 use ferrite_cli::progress::{Progress, Unit};
 use ferrite_client::pb::alarm_request::AlarmAction;
-use ferrite_client::{Client, describe, pb};
+use ferrite_client::status::member_id;
+use ferrite_client::{describe, pb};
 
 use super::{endpoint, no_words, text};
 use crate::console;
@@ -26,12 +27,8 @@ pub async fn move_leader(call: &Invocation) -> Result<(), Failure> {
     let endpoints = session.members().await?;
     for endpoint in &endpoints {
         let client = session.client_at(endpoint).await?;
-        let status = client
-            .maintenance()
-            .status(pb::StatusRequest {})
-            .await?
-            .into_inner();
-        let member = status.header.as_ref().map_or(0, |h| h.member_id);
+        let status = client.status().await?;
+        let member = member_id(&status);
         if status.leader == member {
             let request = pb::MoveLeaderRequest { target_id: target };
             let response = client.maintenance().move_leader(request).await?;
@@ -46,17 +43,12 @@ pub async fn move_leader(call: &Invocation) -> Result<(), Failure> {
     )))
 }
 
-async fn alarms(client: &Client) -> Result<pb::AlarmResponse, Failure> {
-    let request = pb::AlarmRequest::default();
-    Ok(client.maintenance().alarm(request).await?.into_inner())
-}
-
 /// `alarm list`.
 pub async fn alarm_list(call: &Invocation) -> Result<(), Failure> {
     no_words(&call.words, "alarm list command accepts no arguments")?;
     let session = &Session::open(call)?;
     let client = session.client().await?;
-    session.printer.alarms(&alarms(&client).await?)
+    session.printer.alarms(&client.alarms().await?)
 }
 
 /// `alarm disarm`: disarms every active alarm.
@@ -65,7 +57,7 @@ pub async fn alarm_disarm(call: &Invocation) -> Result<(), Failure> {
     let session = &Session::open(call)?;
     let client = session.client().await?;
     let mut all = pb::AlarmResponse::default();
-    for alarm in alarms(&client).await?.alarms {
+    for alarm in client.alarms().await?.alarms {
         let request = pb::AlarmRequest {
             action: AlarmAction::Deactivate.into(),
             member_id: alarm.member_id,

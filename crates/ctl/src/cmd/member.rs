@@ -1,6 +1,7 @@
 //! `member …`.
 
 use ferrite_cli::program::Invocation;
+use ferrite_client::status::plain_name;
 use ferrite_client::{check_peer_urls, pb};
 
 use super::{Words, serializable, text};
@@ -9,7 +10,6 @@ use crate::exit::{self, Failure};
 use crate::go_text::{parse_uint, quote};
 use crate::output::OutputFormat;
 use crate::session::Session;
-use crate::witness::plain_name;
 use ferrite_cli::flags::ParsedFlags;
 
 fn id(words: &Words) -> Result<u64, Failure> {

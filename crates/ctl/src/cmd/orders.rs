@@ -5,7 +5,7 @@ use std::time::Duration;
 use ferrite_cli::program::Invocation;
 use ferrite_client::ferritepb::{AdmitRequest, LeaveRequest, OrderResponse, ResizeRequest};
 use ferrite_client::{
-    Client, Code, ConnectCause, Status, connect_errors, is_local_deadline, last_failure, pb,
+    Client, Code, ConnectCause, Status, connect_errors, is_local_deadline, last_failure,
 };
 use serde_json::json;
 
@@ -115,9 +115,8 @@ async fn run(call: &Invocation, order: Order) -> Result<(), Failure> {
 
 /// A member that comes back gets a new ID, so a listed ID has never left.
 async fn is_member(client: &Client, id: u64) -> bool {
-    let request = pb::MemberListRequest { linearizable: true };
-    let list = client.cluster().member_list(request).await;
-    list.is_ok_and(|list| list.get_ref().members.iter().any(|m| m.id == id))
+    let list = client.members().await;
+    list.is_ok_and(|list| list.iter().any(|m| m.id == id))
 }
 
 /// Says what follows from the number of voters and the size. A size of 0 is none.

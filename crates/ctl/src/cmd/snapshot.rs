@@ -218,8 +218,8 @@ async fn receive(client: &Client, endpoint: &str, target: &Target<'_>) -> Result
     let mut progress = Progress::new("saving", Unit::Bytes, None);
     if progress.is_terminal() {
         // Used only for the progress bar: the snapshot may be slightly larger or smaller.
-        let status = client.maintenance().status(pb::StatusRequest {}).await;
-        let size = status.ok().map(|s| s.into_inner().db_size);
+        let status = client.status().await;
+        let size = status.ok().map(|s| s.db_size);
         let size = size.and_then(|size| u64::try_from(size).ok());
         progress = Progress::new("saving", Unit::Bytes, size);
     }

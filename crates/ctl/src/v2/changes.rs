@@ -1,6 +1,7 @@
 //! `member add`, `member remove` and `member update` with the output of version 2.
 
-use ferrite_client::{Client, check_peer_urls, describe, pb};
+use ferrite_client::status::plain_name;
+use ferrite_client::{Client, ServerError, check_peer_urls, describe, pb};
 
 use super::{Options, connect, members};
 use crate::console;
@@ -16,9 +17,9 @@ fn bare(message: impl Into<String>) -> Failure {
 }
 
 fn refused(status: &ferrite_client::Status) -> Failure {
-    bare(match status.message() {
-        "etcdserver: Peer URLs already exists" => "membership: peerURL exists".to_owned(),
-        _ => describe(status),
+    bare(match ServerError::PeerUrlsExist.is(status) {
+        true => "membership: peerURL exists".to_owned(),
+        false => describe(status),
     })
 }
 
@@ -47,7 +48,7 @@ pub async fn add(options: &Options, arguments: &[&str]) -> Result<(), Failure> {
             let name = if member.id == id {
                 name
             } else {
-                crate::witness::plain_name(member)
+                plain_name(member)
             };
             let urls = member.peer_urls.iter();
             urls.map(move |url| format!("{name}={url}"))
@@ -111,9 +112,9 @@ pub async fn update(options: &Options, arguments: &[&str]) -> Result<(), Failure
     };
     check_peer_urls(&request.peer_urls).map_err(bare)?;
     let response = client.cluster().member_update(request).await;
-    response.map_err(|status| match status.message() {
-        "etcdserver: member not found" => unknown(),
-        _ => refused(&status),
+    response.map_err(|status| match ServerError::MemberNotFound.is(&status) {
+        true => unknown(),
+        false => refused(&status),
     })?;
     console::line(&format!("Updated member with ID {given} in cluster"));
     Ok(())

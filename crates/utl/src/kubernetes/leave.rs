@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ferrite_client::ferritepb::LeaveRequest;
-use ferrite_client::pb::{MemberListRequest, MemberRemoveRequest};
+use ferrite_client::pb::MemberRemoveRequest;
 use ferrite_client::{Client, Code};
 use ferrite_membership::Member;
 
@@ -46,12 +46,8 @@ pub async fn run(release: &Release) -> Result<()> {
 async fn remove_surplus(release: &Release, staying: usize) -> Result<()> {
     // The own member closes its client port when it leaves.
     let client = release.client().await?;
-    let listed = client
-        .cluster()
-        .member_list(MemberListRequest { linearizable: true })
-        .await?;
     let mut outcome = Ok(());
-    for listed in listed.into_inner().members {
+    for listed in client.members().await? {
         let member = Member {
             peer_urls: listed.peer_urls,
             ..Member::default()

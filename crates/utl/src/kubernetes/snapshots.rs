@@ -4,7 +4,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use ferrite_cli::flags::ParsedFlags;
-use ferrite_client::pb::StatusRequest;
 
 use super::error::{ChartError, Result};
 use crate::backup::connect::client_at;
@@ -51,14 +50,8 @@ pub fn find(dir: &Path, wanted: &str) -> Result<PathBuf> {
 /// `kubernetes prune`: deletes the oldest snapshots until another one fits.
 pub async fn prune(values: &ParsedFlags) -> Result<()> {
     let dir = PathBuf::from(values.text("dir"));
-    let size = client_at(None)
-        .await?
-        .maintenance()
-        .status(StatusRequest {})
-        .await?
-        .into_inner()
-        .db_size
-        .unsigned_abs();
+    let status = client_at(None).await?.status().await?;
+    let size = status.db_size.unsigned_abs();
     let volume = rustix::fs::statvfs(&dir).map_err(|it| Error::io("stat", &dir)(it.into()))?;
     // The database grows meanwhile, and another member may send it.
     let (least, wanted) = (size, size.saturating_add(size / 4));

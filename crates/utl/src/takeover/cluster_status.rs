@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_cli::flags::ParsedFlags;
+use ferrite_client::status::{is_witness, member_id, plain_name};
 use ferrite_client::{Client, Config, describe, pb};
 use ferrite_membership::Version;
-use ferrite_proto::{WITNESS_SUFFIX, is_witness};
 
 use super::blocker::Blocker;
 use super::peers::{AdvertisedVersions, PeerClient, PeerPortError, client_tls};
@@ -60,7 +60,7 @@ impl WitnessStatus {
 
     fn is_called(&self, text: &str) -> bool {
         let pb::Member { name, id, .. } = &self.listed;
-        name == text || name.strip_suffix(WITNESS_SUFFIX) == Some(text) || format!("{id:x}") == text
+        name == text || plain_name(&self.listed) == text || format!("{id:x}") == text
     }
 }
 
@@ -195,10 +195,7 @@ impl Cluster {
     /// Why the endpoint does not respond.
     pub async fn status(&self, endpoint: &str) -> Result<pb::StatusResponse, String> {
         let client = self.client(&[endpoint.to_owned()]).await?;
-        let answer = client.maintenance().status(pb::StatusRequest {}).await;
-        answer
-            .map(tonic::Response::into_inner)
-            .map_err(|status| describe(&status))
+        client.status().await.map_err(|status| describe(&status))
     }
 
     /// Queries all members.
@@ -215,7 +212,7 @@ impl Cluster {
         for endpoint in &self.endpoints {
             match self.status(endpoint).await {
                 Ok(status) => {
-                    let id = status.header.as_ref().map_or(0, |header| header.member_id);
+                    let id = member_id(&status);
                     if !list.iter().any(|member| member.id == id) {
                         observed
                             .foreign_endpoints
@@ -228,7 +225,7 @@ impl Cluster {
             }
         }
         for member in list {
-            if is_witness(&member.name, &member.client_urls) {
+            if is_witness(&member) {
                 let error = self.peers.versions(&member.peer_urls, ANSWER).await.err();
                 observed.witnesses.push(WitnessStatus {
                     links: match error {
@@ -282,21 +279,16 @@ impl Cluster {
     /// No endpoint returns the list.
     pub async fn list(&self) -> Result<Vec<pb::Member>, String> {
         let client = self.client(&self.endpoints).await?;
-        let request = pb::MemberListRequest { linearizable: true };
-        let list = client.cluster().member_list(request).await;
-        let list = list.map_err(|status| format!("the list of members: {}", describe(&status)))?;
-        let mut members = list.into_inner().members;
+        let list = client.members().await;
+        let mut members =
+            list.map_err(|status| format!("the list of members: {}", describe(&status)))?;
         members.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(members)
     }
 
     async fn alarms(&self) -> Result<Vec<String>, String> {
         let client = self.client(&self.endpoints).await?;
-        let request = pb::AlarmRequest {
-            action: pb::alarm_request::AlarmAction::Get.into(),
-            ..Default::default()
-        };
-        let alarms = client.maintenance().alarm(request).await;
+        let alarms = client.alarms().await;
         let alarms = alarms.map_err(|status| format!("the alarms: {}", describe(&status)))?;
         let name = |alarm: &pb::AlarmMember| {
             format!(
@@ -305,7 +297,7 @@ impl Cluster {
                 alarm.member_id
             )
         };
-        Ok(alarms.into_inner().alarms.iter().map(name).collect())
+        Ok(alarms.alarms.iter().map(name).collect())
     }
 
     /// Returns the hash that all members have at one revision. Retries if a compaction interferes.

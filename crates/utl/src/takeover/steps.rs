@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use ferrite_cli::removed_flags;
+use ferrite_client::status::member_id;
 use ferrite_client::{describe, pb};
 use ferrite_membership::Version;
 
@@ -215,7 +216,7 @@ impl Step<'_> {
         loop {
             let why = match self.cluster.status(&self.member.endpoint).await {
                 Ok(status) => {
-                    let id = status.header.as_ref().map_or(0, |header| header.member_id);
+                    let id = member_id(&status);
                     if id != self.member.id {
                         return Err(NotServing::Other(refuse(format!(
                             "member {id:x} answers at {}, not {title}: look at the command given by --start",
@@ -372,7 +373,7 @@ pub async fn replace(
     loop {
         let why = match cluster.status(&new.endpoint).await {
             Ok(status) => {
-                let id = status.header.as_ref().map_or(0, |header| header.member_id);
+                let id = member_id(&status);
                 if id != added {
                     return Err(refuse(format!(
                         "member {id:x} answers at {}, not {added:x}: look at the command given by --start. {undo}",

@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use ferrite_cli::program::Invocation;
+use ferrite_client::status::{is_witness, member_id};
 use ferrite_client::{Client, describe, pb, prefix_end};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -25,7 +26,7 @@ use crate::go_text::parse_uint;
 use crate::output::OutputFormat;
 use crate::prompt;
 use crate::session::Session;
-use crate::witness::{self, Witness, is_witness};
+use crate::witness::{self, Witness};
 use ferrite_cli::flags::ParsedFlags;
 use load::Load;
 use outcome::{Outcome, StepOutcome};
@@ -232,34 +233,29 @@ impl<'a> Drill<'a> {
             }
         }
         let client = session.client_for(endpoints.clone(), ATTEMPT_LIMIT).await?;
-        let request = pb::MemberListRequest { linearizable: true };
-        let list = client.cluster().member_list(request).await?.into_inner();
-        let voters = list.members.iter().filter(|m| !m.is_learner).count();
+        let list = client.members().await?;
+        let voters = list.iter().filter(|m| !m.is_learner).count();
         if voters < 3 {
             return Err(failed(format!(
                 "a drill needs three members with a vote: of {voters}, one that is away stops all writes"
             )));
         }
-        let listed: Vec<String> = list
-            .members
-            .iter()
-            .flat_map(|m| m.client_urls.clone())
-            .collect();
+        let listed: Vec<String> = list.iter().flat_map(|m| m.client_urls.clone()).collect();
         let mut found = BTreeMap::new();
         for endpoint in endpoints.iter().chain(&listed) {
             let client = session
                 .client_for(vec![endpoint.clone()], ATTEMPT_LIMIT)
                 .await?;
-            if let Ok(status) = client.maintenance().status(pb::StatusRequest {}).await {
-                let id = status.get_ref().header.as_ref().map_or(0, |h| h.member_id);
+            if let Ok(status) = client.status().await {
+                let id = member_id(&status);
                 found.entry(id).or_insert((endpoint.clone(), client));
             }
         }
         let mut homes = homes;
         let mut members = Vec::new();
-        let witnesses = Witness::all_in(&list.members);
+        let witnesses = Witness::all_in(&list);
         let has_part = |m: &pb::Member| !m.is_learner && !is_witness(m);
-        for member in list.members.into_iter().filter(has_part) {
+        for member in list.into_iter().filter(has_part) {
             let Some((endpoint, client)) = found.remove(&member.id) else {
                 return Err(failed(format!(
                     "member {} ({:x}) does not answer at {}: a drill begins with a whole cluster; if it has other addresses from here, give --endpoints",
@@ -373,12 +369,8 @@ impl<'a> Drill<'a> {
         let begun = Instant::now();
         loop {
             for member in &self.members {
-                let status = member
-                    .client
-                    .maintenance()
-                    .status(pb::StatusRequest {})
-                    .await;
-                let leader = status.map_or(0, |s| s.into_inner().leader);
+                let status = member.client.status().await;
+                let leader = status.map_or(0, |s| s.leader);
                 if let Some(at) = self.members.iter().position(|m| m.id == leader) {
                     return Ok(at);
                 }
@@ -636,8 +628,7 @@ impl LeaderMonitor {
             let (client, seen) = (member.client.clone(), Arc::clone(&seen));
             tasks.spawn(async move {
                 loop {
-                    if let Ok(status) = client.maintenance().status(pb::StatusRequest {}).await {
-                        let status = status.into_inner();
+                    if let Ok(status) = client.status().await {
                         note(&seen, begun.elapsed(), status.leader, status.raft_term);
                     }
                     tokio::time::sleep(WATCH_EVERY).await;

@@ -6,7 +6,7 @@ use ferrite_client::{Client, Code, Config, RetryPolicy, Status, pb};
 
 use super::members::Members;
 use crate::cmd::orders::{self, Order};
-use crate::witness::plain_name;
+use ferrite_client::status::plain_name;
 
 /// Time that a new member has to join, also behind another newcomer.
 const JOIN_LIMIT: Duration = Duration::from_secs(10);
@@ -64,9 +64,7 @@ async fn has_member(
     client: &Client,
     is_wanted: impl Fn(&pb::Member) -> bool,
 ) -> Result<bool, Status> {
-    let request = pb::MemberListRequest { linearizable: true };
-    let list = client.cluster().member_list(request).await?.into_inner();
-    Ok(list.members.iter().any(is_wanted))
+    Ok(client.members().await?.iter().any(is_wanted))
 }
 
 fn connect(endpoints: &[String]) -> Result<Client, Status> {

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use ferrite_client::{Client, Config, pb};
+use ferrite_client::status::leads;
+use ferrite_client::{Client, Config};
 use tokio::sync::mpsc;
 
 use crate::witness::Report;
@@ -79,17 +80,15 @@ async fn fetch_witness(endpoint: String) -> Option<MemberStatus> {
 }
 
 async fn fetch_status(client: Option<Client>) -> Option<MemberStatus> {
-    let mut maintenance = client?.maintenance();
-    let asked = maintenance.status(pb::StatusRequest {});
+    let client = client?;
     // Limits the whole call, including the response body.
-    let answer = tokio::time::timeout(LIMIT, asked).await.ok()?.ok()?;
-    let status = answer.into_inner();
-    let header = status.header.unwrap_or_default();
+    let answer = tokio::time::timeout(LIMIT, client.status()).await;
+    let status = answer.ok()?.ok()?;
     Some(MemberStatus {
-        leads: status.leader != 0 && status.leader == header.member_id,
+        leads: leads(&status),
         is_learner: status.is_learner,
         has_leader: status.leader != 0,
-        revision: header.revision,
+        revision: status.header.unwrap_or_default().revision,
         size: u64::try_from(status.db_size).unwrap_or_default(),
         ..MemberStatus::default()
     })

@@ -7,21 +7,21 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ferrite_client::ferritepb::{LoadRequest, LoadResponse};
 use ferrite_client::insight::{ClusterLoad, merge_loads};
+use ferrite_client::status::is_witness;
 use ferrite_client::tls::ClientTls;
-use ferrite_client::{Client, Code, Status, describe, pb};
+use ferrite_client::{Client, Code, ServerError, Status, describe, pb};
 use tokio::task::JoinSet;
 
 use super::database::Database;
 use super::outside::Outside;
 use super::waits::Wait;
 use super::witnesses::Witnesses;
-use crate::cmd::endpoint::is_denied;
 use crate::cmd::printable;
 use crate::connect_advice::explain;
 use crate::exit::Failure;
 use crate::metrics;
 use crate::session::Session;
-use crate::witness::{Report, Witness, is_witness};
+use crate::witness::{Report, Witness};
 
 /// Time limit for a sample.
 const LIMIT: Duration = Duration::from_secs(2);
@@ -246,8 +246,7 @@ impl<'a> Sampler<'a> {
     async fn cluster_id_at(&self, endpoint: &str) -> Option<u64> {
         let only = vec![endpoint.to_owned()];
         let client = self.session.client_for(only, CALL_LIMIT).await.ok()?;
-        let status = client.maintenance().status(pb::StatusRequest {}).await;
-        Some(status.ok()?.into_inner().header?.cluster_id)
+        Some(client.status().await.ok()?.header?.cluster_id)
     }
 
     /// Returns name, ID and endpoint of the members to query. If the member list is unavailable, returns the last
@@ -257,23 +256,18 @@ impl<'a> Sampler<'a> {
         if self.cluster
             && !has_only_witnesses
             && let Some(client) = self.connect(given.clone()).await?
+            && let Ok(list) = client.known_members().await
         {
-            let request = pb::MemberListRequest {
-                linearizable: false,
-            };
-            if let Ok(list) = client.cluster().member_list(request).await {
-                let list = list.into_inner().members;
-                self.witnesses.listed = Witness::all_in(&list);
-                self.known = list
-                    .into_iter()
-                    .filter(|m| !is_witness(m))
-                    .map(|m| {
-                        let endpoint = m.client_urls.into_iter().next().unwrap_or_default();
-                        (m.name, m.id, endpoint)
-                    })
-                    .collect();
-                self.known.sort();
-            }
+            self.witnesses.listed = Witness::all_in(&list);
+            self.known = list
+                .into_iter()
+                .filter(|m| !is_witness(m))
+                .map(|m| {
+                    let endpoint = m.client_urls.into_iter().next().unwrap_or_default();
+                    (m.name, m.id, endpoint)
+                })
+                .collect();
+            self.known.sort();
         }
         if self.known.iter().all(|(_, id, _)| *id == 0) {
             self.known = given
@@ -441,7 +435,9 @@ async fn fetch_load(
             .map(tonic::Response::into_inner)
             .map_err(|status| match status.code() {
                 Code::Unimplemented => "etcd, proxies and Ferrite 0.1 do not tell it".to_owned(),
-                _ if is_denied(&status) => "it needs the role root".to_owned(),
+                _ if ServerError::PermissionDenied.is(&status) => {
+                    "it needs the role root".to_owned()
+                }
                 _ => reason(&status),
             }),
     )
@@ -452,25 +448,17 @@ async fn fetch_status(
     endpoint: &str,
     tls: Option<&ClientTls>,
 ) -> Result<Answer, String> {
-    let status = client.maintenance().status(pb::StatusRequest {}).await;
-    let status = status.map_err(|s| reason(&s))?.into_inner();
-    let request = pb::RangeRequest {
-        key: "health".into(),
-        ..Default::default()
-    };
+    let status = client.status().await.map_err(|s| reason(&s))?;
     let begun = Instant::now();
     // Without a quorum the read times out. The member's status is still valid.
-    let mut kv = client.kv();
-    let read = tokio::time::timeout(LIMIT * 2 / 3, kv.range(request)).await;
+    let read = tokio::time::timeout(LIMIT * 2 / 3, client.read_health()).await;
     let took = begun.elapsed();
     let mut revision = status.header.as_ref().map_or(0, |h| h.revision);
     let read = match read {
-        Ok(Ok(response)) => {
-            let header = response.into_inner().header;
-            revision = header.map_or(revision, |h| h.revision);
+        Ok(Ok(newer)) => {
+            revision = newer.unwrap_or(revision);
             Ok(took)
         }
-        Ok(Err(status)) if is_denied(&status) => Ok(took),
         Ok(Err(status)) => Err(describe(&status)),
         Err(_) => Err("no quorum".to_owned()),
     };
