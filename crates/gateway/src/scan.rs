@@ -1,5 +1,8 @@
 //! Splits a stream of bytes into JSON values like Go's `encoding/json`, with its error messages. It only checks the
 //! syntax; `decode` interprets the values.
+//!
+//! With `serde_json`, clients would lose etcd's error messages (`invalid_json_gets_gos_error_messages`, `json_responses_match_etcds`).
+//! It also cannot continue within a value, and would parse a request again for each piece that arrives.
 
 /// Why JSON cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -208,17 +211,7 @@ fn unexpected(byte: u8, context: &str) -> JsonError {
     let shown = match byte {
         b'\'' => r"'\''".to_owned(),
         b'"' => "'\"'".to_owned(),
-        b'\\' => r"'\\'".to_owned(),
-        7 => r"'\a'".to_owned(),
-        8 => r"'\b'".to_owned(),
-        11 => r"'\v'".to_owned(),
-        12 => r"'\f'".to_owned(),
-        b'\n' => r"'\n'".to_owned(),
-        b'\r' => r"'\r'".to_owned(),
-        b'\t' => r"'\t'".to_owned(),
-        ..0x20 | 0x7f => format!("'\\x{byte:02x}'"),
-        0x80..=0xa0 | 0xad => format!("'\\u{byte:04x}'"),
-        _ => format!("'{}'", char::from(byte)),
+        _ => ferrite_go_text::quote(char::from(byte).to_string().as_bytes()).replace('"', "'"),
     };
     JsonError::Invalid(format!("invalid character {shown} {context}"))
 }

@@ -1,7 +1,7 @@
 //! The server side of WebSocket frames (RFC 6455).
 //!
 //! With `tungstenite`, a client that sends invalid UTF-8 would lose the gateway's error message: the crate ends the
-//! connection instead.
+//! connection instead. The test `a_text_message_with_invalid_utf8_gets_the_gateways_error` shows that message.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

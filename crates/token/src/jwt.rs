@@ -80,7 +80,7 @@ impl Jwt {
         let header = format!(r#"{{"alg":"{}","typ":"JWT"}}"#, self.method.name);
         let claims = format!(
             r#"{{"exp":{until},"revision":{revision},"username":{}}}"#,
-            go_string(username)
+            ferrite_go_text::json_string(username)
         );
         let mut token = format!(
             "{}.{}",
@@ -146,32 +146,4 @@ fn numeric_date(claims: &Map<String, Value>, name: &str) -> Option<Option<i128>>
     #[allow(clippy::cast_possible_truncation)]
     let whole = seconds.floor() as i128;
     Some((seconds != 0.0).then_some(whole))
-}
-
-/// Formats a JSON string like Go, which escapes characters that are special in HTML.
-fn go_string(text: &str) -> String {
-    let quoted = Value::from(text).to_string();
-    let mut written = String::with_capacity(quoted.len());
-    for c in quoted.chars() {
-        match c {
-            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
-                written.push_str(&format!("\\u{:04x}", u32::from(c)));
-            }
-            c => written.push(c),
-        }
-    }
-    written
-}
-
-#[cfg(test)]
-mod tests {
-    use super::go_string;
-
-    #[test]
-    fn strings_are_written_as_go_writes_them() {
-        assert_eq!(
-            go_string("a<b>&\u{2028}\"\\\n\u{1}é"),
-            "\"a\\u003cb\\u003e\\u0026\\u2028\\\"\\\\\\n\\u0001é\""
-        );
-    }
 }

@@ -1,19 +1,20 @@
 //! Reads key files in the PEM formats that etcd's library supports for each signature method.
 
-use ed25519_dalek as ed;
-use rsa::pkcs8::{DecodePrivateKey as _, ObjectIdentifier, SubjectPublicKeyInfoRef};
+use aws_lc_rs::signature::{self as aws_lc, EcdsaKeyPair, Ed25519KeyPair};
+use rsa::pkcs8::{ObjectIdentifier, PrivateKeyInfo, SubjectPublicKeyInfoRef};
 use rsa::{BigUint, RsaPrivateKey, RsaPublicKey};
+use sec1::EcPrivateKey;
 use sec1::der::{Decode as _, Encode as _};
 
 use crate::error::Error;
-use crate::method::{Family, Signer, Verifier};
+use crate::method::{Curve, Family, Signer, Verifier};
 use crate::rsa_signer::RsaSigner;
 
 const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
 const EC: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
-const P256: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.3.1.7");
+pub(crate) const P256: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.3.1.7");
 const P384: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.132.0.34");
-const P521: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.132.0.35");
+pub(crate) const P521: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.132.0.35");
 const ED25519: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.101.112");
 
 /// Maximum length of an RSA key, in bits. Verifying signatures of longer keys takes too long.
@@ -32,6 +33,21 @@ fn key_error(text: &str) -> Error {
     Error::Key(text.into())
 }
 
+/// Returns a function that describes why this kind of key is not valid DER.
+fn malformed(kind: &str) -> impl Fn(sec1::der::Error) -> Error + Copy {
+    move |error| Error::Key(format!("x509: failed to parse {kind} key: {error}"))
+}
+
+pub(crate) fn curve(name: ObjectIdentifier) -> Option<Curve> {
+    let (method, algorithm) = match name {
+        P256 => ("ES256", &aws_lc::ECDSA_P256_SHA256_FIXED_SIGNING),
+        P384 => ("ES384", &aws_lc::ECDSA_P384_SHA384_FIXED_SIGNING),
+        P521 => ("ES512", &aws_lc::ECDSA_P521_SHA512_FIXED_SIGNING),
+        _ => return None,
+    };
+    Some(Curve { method, algorithm })
+}
+
 /// Returns the content of the first PEM block, regardless of its label.
 fn block(file: &[u8]) -> Result<Vec<u8>, Error> {
     pem::parse(file)
@@ -41,65 +57,34 @@ fn block(file: &[u8]) -> Result<Vec<u8>, Error> {
 
 impl Keys {
     pub(crate) fn new(family: Family, private: &[u8], public: &[u8]) -> Result<Self, Error> {
-        if family == Family::Hmac {
-            if private.is_empty() {
-                return Err(Error::MissingKey);
-            }
-            return Ok(Keys {
-                signer: Some(Signer::Hmac(private.to_vec())),
-                verifier: Verifier::Hmac(private.to_vec()),
-            });
-        }
-        let signer = match private {
-            [] => None,
-            file => Some(match family {
-                Family::Ec => ec_private(&block(file)?)?,
-                Family::Ed => ed_private(&block(file)?)?,
-                _ => rsa_private(&block(file)?)?,
-            }),
+        let signer = match family {
+            _ if private.is_empty() => None,
+            Family::Rsa | Family::Pss => Some(rsa_private(&block(private)?)?),
+            Family::Ec => Some(ec_private(&block(private)?)?),
+            Family::Ed => Some(ed_private(&block(private)?)?),
+            Family::Hmac => Some(Signer::Hmac(private.to_vec())),
         };
-        let given = match public {
-            [] => None,
-            file => Some(public_key(family, &block(file)?)?),
+        let given = match public.is_empty() || family == Family::Hmac {
+            true => None,
+            false => Some(public_key(family, &block(public)?)?),
         };
-        match (signer, given) {
-            (None, None) => Err(Error::MissingKey),
-            (None, Some(verifier)) => Ok(Keys {
-                signer: None,
-                verifier,
-            }),
-            (Some(signer), given) => {
-                let verifier = signer.verifier();
-                if given.is_some_and(|given| !given.same(&verifier)) {
-                    return Err(Error::KeyMismatch);
-                }
-                Ok(Keys {
-                    signer: Some(signer),
-                    verifier,
-                })
-            }
-        }
+        let verifier = match (signer.as_ref().map(Signer::verifier).transpose()?, given) {
+            (Some(derived), Some(given)) if !given.same(&derived) => Err(Error::KeyMismatch),
+            (derived, given) => derived.or(given).ok_or(Error::MissingKey),
+        }?;
+        Ok(Keys { signer, verifier })
     }
 }
 
 /// Parses a private RSA key in PKCS #1 or PKCS #8 format.
 fn rsa_private(der: &[u8]) -> Result<Signer, Error> {
-    let pkcs1 = rsa::pkcs1::RsaPrivateKey::from_der(der).ok();
-    let inner = match (&pkcs1, rsa::pkcs8::PrivateKeyInfo::from_der(der)) {
-        (Some(_), _) => None,
-        (None, Ok(info)) if info.algorithm.oid == RSA => Some(info.private_key),
-        (None, Ok(_)) => return Err(key_error("key is not a valid RSA private key")),
-        (None, Err(error)) => {
-            return Err(Error::Key(format!(
-                "x509: failed to parse private key: {error}"
-            )));
+    let key = rsa::pkcs1::RsaPrivateKey::from_der(der).or_else(|_| {
+        let info = PrivateKeyInfo::from_der(der).map_err(malformed("private"))?;
+        if info.algorithm.oid != RSA {
+            return Err(key_error("key is not a valid RSA private key"));
         }
-    };
-    let key = match (pkcs1, inner) {
-        (Some(key), _) => key,
-        (None, inner) => rsa::pkcs1::RsaPrivateKey::from_der(inner.unwrap_or_default())
-            .map_err(|error| Error::Key(format!("x509: failed to parse private key: {error}")))?,
-    };
+        rsa::pkcs1::RsaPrivateKey::from_der(info.private_key).map_err(malformed("private"))
+    })?;
     let number = |digits: rsa::pkcs1::UintRef<'_>| BigUint::from_bytes_be(digits.as_bytes());
     if key.modulus.as_bytes().len() * 8 > RSA_BITS_MAX {
         return Err(Error::Key(format!(
@@ -118,68 +103,52 @@ fn rsa_private(der: &[u8]) -> Result<Signer, Error> {
 
 /// Parses a private ECDSA key in SEC 1 or PKCS #8 format.
 fn ec_private(der: &[u8]) -> Result<Signer, Error> {
-    let (curve, secret) = if let Ok(key) = sec1::EcPrivateKey::from_der(der) {
-        (
-            key.parameters
-                .and_then(|parameters| parameters.named_curve()),
-            key.private_key.to_vec(),
-        )
+    let malformed = malformed("EC private");
+    let (name, mut key) = if let Ok(key) = EcPrivateKey::from_der(der) {
+        (key.parameters.and_then(|it| it.named_curve()), key)
     } else {
-        let info = rsa::pkcs8::PrivateKeyInfo::from_der(der).map_err(|error| {
-            Error::Key(format!("x509: failed to parse EC private key: {error}"))
-        })?;
+        let info = PrivateKeyInfo::from_der(der).map_err(malformed)?;
         if info.algorithm.oid != EC {
             return Err(key_error("key is not a valid ECDSA private key"));
         }
-        let key = sec1::EcPrivateKey::from_der(info.private_key).map_err(|error| {
-            Error::Key(format!("x509: failed to parse EC private key: {error}"))
-        })?;
-        (
-            info.algorithm.parameters_oid().ok(),
-            key.private_key.to_vec(),
-        )
+        let key = EcPrivateKey::from_der(info.private_key).map_err(malformed)?;
+        (info.algorithm.parameters_oid().ok(), key)
     };
-    let refused = |_| key_error("x509: invalid elliptic curve private key value");
-    match curve {
-        Some(P256) => p256::ecdsa::SigningKey::from_slice(&secret)
-            .map(Signer::P256)
-            .map_err(refused),
-        Some(P384) => p384::ecdsa::SigningKey::from_slice(&secret)
-            .map(Signer::P384)
-            .map_err(refused),
-        Some(P521) => p521::ecdsa::SigningKey::from_slice(&secret)
-            .map(Signer::P521)
-            .map_err(refused),
-        _ => Err(key_error("x509: unknown elliptic curve")),
-    }
+    let curve = name
+        .and_then(curve)
+        .ok_or_else(|| key_error("x509: unknown elliptic curve"))?;
+    // Go reads only the secret number. AWS-LC would reject a key whose other fields contradict it.
+    (key.parameters, key.public_key) = (None, None);
+    EcdsaKeyPair::from_private_key_der(curve.algorithm, &key.to_der().map_err(malformed)?)
+        .map(|key| Signer::Ec(curve, key))
+        .map_err(|_| key_error("x509: invalid elliptic curve private key value"))
 }
 
 /// Parses a private Ed25519 key in PKCS #8 format.
 fn ed_private(der: &[u8]) -> Result<Signer, Error> {
-    let info = rsa::pkcs8::PrivateKeyInfo::from_der(der)
-        .map_err(|error| Error::Key(format!("x509: failed to parse private key: {error}")))?;
+    let info = PrivateKeyInfo::from_der(der).map_err(malformed("private"))?;
     if info.algorithm.oid != ED25519 {
         return Err(key_error("key is not a valid Ed25519 private key"));
     }
-    ed::SigningKey::from_pkcs8_der(der)
-        .map(Signer::Ed)
-        .map_err(|_| key_error("x509: invalid Ed25519 private key"))
+    // The seed is an OCTET STRING of 32 bytes.
+    let key = match (info.private_key, info.public_key) {
+        ([4, 32, seed @ ..], None) => Ed25519KeyPair::from_seed_unchecked(seed).ok(),
+        ([4, 32, seed @ ..], Some(public)) => {
+            Ed25519KeyPair::from_seed_and_public_key(seed, public).ok()
+        }
+        _ => None,
+    };
+    key.map(Signer::Ed)
+        .ok_or_else(|| key_error("x509: invalid Ed25519 private key"))
 }
 
 /// Parses a public key, or takes it from a certificate.
 fn public_key(family: Family, der: &[u8]) -> Result<Verifier, Error> {
-    let certified = x509_cert::Certificate::from_der(der)
-        .ok()
-        .and_then(|certificate| {
-            certificate
-                .tbs_certificate
-                .subject_public_key_info
-                .to_der()
-                .ok()
-        });
-    let der = match (&certified, family) {
+    let der = match x509_parser::parse_x509_certificate(der) {
         // etcd does not accept certificates for Ed25519.
-        (Some(inner), Family::Rsa | Family::Pss | Family::Ec) => inner.as_slice(),
+        Ok(([], certificate)) if family != Family::Ed => {
+            certificate.tbs_certificate.subject_pki.raw
+        }
         _ => der,
     };
     let wrong_type = match family {
@@ -192,37 +161,22 @@ fn public_key(family: Family, der: &[u8]) -> Result<Verifier, Error> {
         Err(error) => {
             return match (family, rsa::pkcs1::RsaPublicKey::from_der(der)) {
                 (Family::Rsa | Family::Pss, Ok(key)) => rsa_public(&key),
-                _ => Err(Error::Key(format!(
-                    "x509: failed to parse public key: {error}"
-                ))),
+                _ => Err(malformed("public")(error)),
             };
         }
     };
     let bits = info.subject_public_key.raw_bytes();
-    let refused = |_| key_error("x509: failed to unmarshal elliptic curve point");
     match (family, info.algorithm.oid) {
         (Family::Rsa | Family::Pss, RSA) => {
             let key = rsa::pkcs1::RsaPublicKey::from_der(bits)
                 .map_err(|error| Error::Key(format!("x509: invalid RSA public key: {error}")))?;
             rsa_public(&key)
         }
-        (Family::Ec, EC) => match info.algorithm.parameters_oid() {
-            Ok(P256) => p256::ecdsa::VerifyingKey::from_sec1_bytes(bits)
-                .map(Verifier::P256)
-                .map_err(refused),
-            Ok(P384) => p384::ecdsa::VerifyingKey::from_sec1_bytes(bits)
-                .map(Verifier::P384)
-                .map_err(refused),
-            Ok(P521) => p521::ecdsa::VerifyingKey::from_sec1_bytes(bits)
-                .map(Verifier::P521)
-                .map_err(refused),
-            _ => Err(key_error("x509: unsupported elliptic curve")),
+        (Family::Ec, EC) => match info.algorithm.parameters_oid().ok().and_then(curve) {
+            Some(curve) => Verifier::ec(curve, bits),
+            None => Err(key_error("x509: unsupported elliptic curve")),
         },
-        (Family::Ed, ED25519) => <[u8; 32]>::try_from(bits)
-            .ok()
-            .and_then(|bytes| ed::VerifyingKey::from_bytes(&bytes).ok())
-            .map(Verifier::Ed)
-            .ok_or_else(|| key_error("x509: wrong Ed25519 public key size")),
+        (Family::Ed, ED25519) => Verifier::ed(bits),
         _ => Err(key_error(wrong_type)),
     }
 }

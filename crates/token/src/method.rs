@@ -2,15 +2,16 @@
 //!
 //! The configuration selects the method and its key type. A token never does.
 
+use aws_lc_rs::encoding::AsDer as _;
 use aws_lc_rs::rand::SystemRandom;
-use aws_lc_rs::signature::{self as aws_lc, RsaEncoding};
-use ed25519_dalek as ed;
-use hmac::{Hmac, Mac};
-use rand_core::OsRng;
-use rsa::signature::{RandomizedSigner as _, Signer as _, Verifier as _};
+use aws_lc_rs::signature::{
+    self as aws_lc, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, ParsedPublicKey, RsaEncoding,
+};
+use aws_lc_rs::{digest, hmac};
+use rsa::rand_core::OsRng;
+use rsa::sha2::{Sha256, Sha384, Sha512};
 use rsa::traits::{PublicKeyParts, SignatureScheme};
 use rsa::{Pkcs1v15Sign, Pss, RsaPublicKey};
-use sha2::{Digest, Sha256, Sha384, Sha512};
 
 use crate::error::Error;
 use crate::rsa_signer::{PrivateKey, RsaSigner};
@@ -69,79 +70,84 @@ pub(crate) enum ParsedMethod {
     Unknown,
 }
 
+/// A curve of ECDSA.
+#[derive(Clone, Copy)]
+pub(crate) struct Curve {
+    /// The name of the only method that uses it.
+    pub method: &'static str,
+    pub algorithm: &'static aws_lc::EcdsaSigningAlgorithm,
+}
+
 /// A private key or shared secret.
 pub(crate) enum Signer {
     Rsa(RsaSigner),
-    P256(p256::ecdsa::SigningKey),
-    P384(p384::ecdsa::SigningKey),
-    P521(p521::ecdsa::SigningKey),
-    Ed(ed::SigningKey),
+    Ec(Curve, EcdsaKeyPair),
+    Ed(Ed25519KeyPair),
     Hmac(Vec<u8>),
 }
 
 /// A public key or shared secret.
 pub(crate) enum Verifier {
     Rsa(RsaPublicKey),
-    P256(p256::ecdsa::VerifyingKey),
-    P384(p384::ecdsa::VerifyingKey),
-    P521(p521::ecdsa::VerifyingKey),
-    Ed(ed::VerifyingKey),
+    /// A key of ECDSA or EdDSA, after the name of the only method that uses its curve.
+    Point(&'static str, ParsedPublicKey),
     Hmac(Vec<u8>),
 }
 
 impl Signer {
     /// Returns the key that verifies this key's signatures.
-    pub(crate) fn verifier(&self) -> Verifier {
+    pub(crate) fn verifier(&self) -> Result<Verifier, Error> {
         match self {
-            Signer::Rsa(key) => Verifier::Rsa(key.public_key().clone()),
-            Signer::P256(key) => Verifier::P256(*key.verifying_key()),
-            Signer::P384(key) => Verifier::P384(*key.verifying_key()),
-            Signer::P521(key) => Verifier::P521(p521::ecdsa::VerifyingKey::from(key)),
-            Signer::Ed(key) => Verifier::Ed(key.verifying_key()),
-            Signer::Hmac(secret) => Verifier::Hmac(secret.clone()),
+            Signer::Rsa(key) => Ok(Verifier::Rsa(key.public.clone())),
+            Signer::Ec(curve, key) => Verifier::ec(*curve, key.public_key().as_ref()),
+            Signer::Ed(key) => Verifier::ed(key.public_key().as_ref()),
+            Signer::Hmac(secret) => Ok(Verifier::Hmac(secret.clone())),
         }
     }
 }
 
 impl Verifier {
-    /// Whether both keys are equal.
+    pub(crate) fn ec(curve: Curve, point: &[u8]) -> Result<Self, Error> {
+        ParsedPublicKey::new(&**curve.algorithm, point)
+            .map(|key| Verifier::Point(curve.method, key))
+            .map_err(|_| Error::Key("x509: failed to unmarshal elliptic curve point".into()))
+    }
+
+    pub(crate) fn ed(point: &[u8]) -> Result<Self, Error> {
+        ParsedPublicKey::new(&aws_lc::ED25519, point)
+            .map(|key| Verifier::Point("EdDSA", key))
+            .map_err(|_| Error::Key("x509: wrong Ed25519 public key size".into()))
+    }
+
+    /// Whether both are the same public key.
     pub(crate) fn same(&self, other: &Verifier) -> bool {
         match (self, other) {
             (Verifier::Rsa(a), Verifier::Rsa(b)) => a == b,
-            (Verifier::P256(a), Verifier::P256(b)) => a == b,
-            (Verifier::P384(a), Verifier::P384(b)) => a == b,
-            (Verifier::P521(a), Verifier::P521(b)) => {
-                a.to_encoded_point(false) == b.to_encoded_point(false)
+            // Encode both again, because a file may have the point in compressed form.
+            (Verifier::Point(_, a), Verifier::Point(_, b)) => {
+                matches!((a.as_der(), b.as_der()), (Ok(a), Ok(b)) if a.as_ref() == b.as_ref())
             }
-            (Verifier::Ed(a), Verifier::Ed(b)) => a == b,
-            (Verifier::Hmac(a), Verifier::Hmac(b)) => a == b,
             _ => false,
         }
     }
 }
 
-fn mac<M: Mac + hmac::digest::KeyInit>(secret: &[u8], input: &[u8]) -> Option<M> {
-    // Cannot fail: HMAC accepts keys of any length.
-    let mut mac = <M as Mac>::new_from_slice(secret).ok()?;
-    mac.update(input);
-    Some(mac)
-}
-
 impl Hash {
-    fn of(self, input: &[u8]) -> Vec<u8> {
+    fn hmac(self) -> hmac::Algorithm {
         match self {
-            Hash::Sha256 => Sha256::digest(input).to_vec(),
-            Hash::Sha384 => Sha384::digest(input).to_vec(),
-            Hash::Sha512 => Sha512::digest(input).to_vec(),
+            Hash::Sha256 => hmac::HMAC_SHA256,
+            Hash::Sha384 => hmac::HMAC_SHA384,
+            Hash::Sha512 => hmac::HMAC_SHA512,
         }
     }
 
+    fn of(self, input: &[u8]) -> Vec<u8> {
+        let algorithm = self.hmac().digest_algorithm();
+        digest::digest(algorithm, input).as_ref().to_vec()
+    }
+
     fn bytes(self) -> usize {
-        match self {
-            Hash::Sha256 => 32,
-            Hash::Sha384 => 48,
-            Hash::Sha512 => 64,
-        }
+        self.hmac().digest_algorithm().output_len()
     }
 
     fn pkcs1(self) -> Pkcs1v15Sign {
@@ -173,47 +179,26 @@ impl Method {
 
     /// Signs `input`.
     pub(crate) fn sign(self, key: &Signer, input: &[u8]) -> Result<Vec<u8>, Error> {
-        let failed = |error: &dyn std::fmt::Display| Error::Sign(error.to_string());
-        // etcd's message for a key with another curve.
-        let wrong = || Error::Sign("key is invalid".into());
-        match (self.family, self.hash, key) {
-            (Family::Rsa | Family::Pss, _, Signer::Rsa(key)) => self.sign_rsa(key, input),
-            (Family::Ec, Hash::Sha256, Signer::P256(key)) => {
-                let made: p256::ecdsa::Signature =
-                    key.try_sign(input).map_err(|error| failed(&error))?;
-                Ok(made.to_bytes().to_vec())
+        let signature = match (self.family, key) {
+            (Family::Rsa | Family::Pss, Signer::Rsa(key)) => return self.sign_rsa(key, input),
+            (Family::Hmac, Signer::Hmac(secret)) => {
+                let key = hmac::Key::new(self.hash.hmac(), secret);
+                return Ok(hmac::sign(&key, input).as_ref().to_vec());
             }
-            (Family::Ec, Hash::Sha384, Signer::P384(key)) => {
-                let made: p384::ecdsa::Signature =
-                    key.try_sign(input).map_err(|error| failed(&error))?;
-                Ok(made.to_bytes().to_vec())
+            (Family::Ec, Signer::Ec(curve, key)) if curve.method == self.name => {
+                key.sign(&SystemRandom::new(), input)
             }
-            (Family::Ec, Hash::Sha512, Signer::P521(key)) => {
-                let made: p521::ecdsa::Signature = key
-                    .try_sign_with_rng(&mut OsRng, input)
-                    .map_err(|error| failed(&error))?;
-                Ok(made.to_bytes().to_vec())
-            }
-            (Family::Ed, _, Signer::Ed(key)) => key
-                .try_sign(input)
-                .map(|made| made.to_bytes().to_vec())
-                .map_err(|error| failed(&error)),
-            (Family::Hmac, hash, Signer::Hmac(secret)) => match hash {
-                Hash::Sha256 => mac::<Hmac<Sha256>>(secret, input)
-                    .map(|mac| mac.finalize().into_bytes().to_vec()),
-                Hash::Sha384 => mac::<Hmac<Sha384>>(secret, input)
-                    .map(|mac| mac.finalize().into_bytes().to_vec()),
-                Hash::Sha512 => mac::<Hmac<Sha512>>(secret, input)
-                    .map(|mac| mac.finalize().into_bytes().to_vec()),
-            }
-            .ok_or_else(wrong),
-            _ => Err(wrong()),
-        }
+            (Family::Ed, Signer::Ed(key)) => key.try_sign(input),
+            // etcd's message for a key with another curve.
+            _ => return Err(Error::Sign("key is invalid".into())),
+        };
+        let signature = signature.map_err(|_| Error::Sign("signature error".into()))?;
+        Ok(signature.as_ref().to_vec())
     }
 
     fn sign_rsa(self, key: &RsaSigner, input: &[u8]) -> Result<Vec<u8>, Error> {
         let Method { family, hash, .. } = self;
-        match key.private_key() {
+        match &key.private {
             PrivateKey::AwsLc(key) => {
                 let encoding: &'static dyn RsaEncoding = match (family, hash) {
                     (Family::Pss, Hash::Sha256) => &aws_lc::RSA_PSS_SHA256,
@@ -255,29 +240,13 @@ impl Method {
                     .into_iter()
                     .any(|salt| hash.pss(salt).verify(key, &hashed, signature).is_ok())
             }
-            (Family::Ec, Hash::Sha256, Verifier::P256(key)) => {
-                p256::ecdsa::Signature::from_slice(signature)
-                    .is_ok_and(|signature| key.verify(input, &signature).is_ok())
+            (_, _, Verifier::Point(method, key)) => {
+                *method == self.name && key.verify_sig(input, signature).is_ok()
             }
-            (Family::Ec, Hash::Sha384, Verifier::P384(key)) => {
-                p384::ecdsa::Signature::from_slice(signature)
-                    .is_ok_and(|signature| key.verify(input, &signature).is_ok())
-            }
-            (Family::Ec, Hash::Sha512, Verifier::P521(key)) => {
-                p521::ecdsa::Signature::from_slice(signature)
-                    .is_ok_and(|signature| key.verify(input, &signature).is_ok())
-            }
-            (Family::Ed, _, Verifier::Ed(key)) => ed::Signature::from_slice(signature)
-                .is_ok_and(|signature| key.verify(input, &signature).is_ok()),
             // The comparison takes constant time.
-            (Family::Hmac, hash, Verifier::Hmac(secret)) => match hash {
-                Hash::Sha256 => mac::<Hmac<Sha256>>(secret, input)
-                    .is_some_and(|mac| mac.verify_slice(signature).is_ok()),
-                Hash::Sha384 => mac::<Hmac<Sha384>>(secret, input)
-                    .is_some_and(|mac| mac.verify_slice(signature).is_ok()),
-                Hash::Sha512 => mac::<Hmac<Sha512>>(secret, input)
-                    .is_some_and(|mac| mac.verify_slice(signature).is_ok()),
-            },
+            (Family::Hmac, hash, Verifier::Hmac(secret)) => {
+                hmac::verify(&hmac::Key::new(hash.hmac(), secret), input, signature).is_ok()
+            }
             _ => false,
         }
     }
@@ -286,6 +255,7 @@ impl Method {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::keys::{P256, P521, curve};
     use base64::Engine as _;
     use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 
@@ -293,8 +263,13 @@ mod tests {
         BASE64.decode(text).expect("a literal of this test")
     }
 
-    fn point(x: &str, y: &str) -> Vec<u8> {
-        [vec![4], bytes(x), bytes(y)].concat()
+    fn point(name: rsa::pkcs8::ObjectIdentifier, x: &str, y: &str) -> Verifier {
+        let point = [vec![4], bytes(x), bytes(y)].concat();
+        Verifier::ec(curve(name).expect("a curve"), &point).expect("a point of the curve")
+    }
+
+    fn public(key: &Signer) -> Verifier {
+        key.verifier().expect("a valid key")
     }
 
     fn method(name: &str) -> Method {
@@ -329,14 +304,14 @@ mod tests {
     /// RFC 7515, A.3.
     #[test]
     fn the_es256_example_of_rfc_7515_is_accepted() {
-        let key = p256::ecdsa::VerifyingKey::from_sec1_bytes(&point(
+        let key = point(
+            P256,
             "f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU",
             "x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0",
-        ))
-        .expect("a point of the curve");
+        );
         accepts(
             "ES256",
-            &Verifier::P256(key),
+            &key,
             "eyJhbGciOiJFUzI1NiJ9.eyJpc3MiOiJqb2UiLA0KICJleHAiOjEzMDA4MTkzODAsDQogImh0dHA6Ly9leGFtcGxlLmNvbS9pc19yb290Ijp0cnVlfQ.DtEhU3ljbEg8L38VWAfUAqOyKAM6-Xx-F4GawxaepmXFCgfTjDxw5djxLa8ISlSApmWQxfKTUJqPP3-Kg6NU1Q",
         );
     }
@@ -344,14 +319,14 @@ mod tests {
     /// RFC 7515, A.4.
     #[test]
     fn the_es512_example_of_rfc_7515_is_accepted() {
-        let key = p521::ecdsa::VerifyingKey::from_sec1_bytes(&point(
+        let key = point(
+            P521,
             "AekpBQ8ST8a8VcfVOTNl353vSrDCLLJXmPk06wTjxrrjcBpXp5EOnYG_NjFZ6OvLFV1jSfS9tsz4qUxcWceqwQGk",
             "ADSmRA43Z1DSNx_RvcLI87cdL07l6jQyyBXMoxVg_l2Th-x3S1WDhjDly79ajL4Kkd0AZMaZmh9ubmf63e3kyMj2",
-        ))
-        .expect("a point of the curve");
+        );
         accepts(
             "ES512",
-            &Verifier::P521(key),
+            &key,
             "eyJhbGciOiJFUzUxMiJ9.UGF5bG9hZA.AdwMgeerwtHoh-l192l60hp9wAHZFVJbLfD_UxMi70cwnZOYaRI1bKPWROc-mZZqwqT2SI-KGDKB34XO0aw_7XdtAG8GaSwFKdCAPZgoXD2YBJZCPEX3xKpRwcdOO8KpEHwJjyqOgzDO7iKvU8vcnwNrmxYbSW9ERBXukOXolLzeO_Jn",
         );
     }
@@ -359,12 +334,10 @@ mod tests {
     /// RFC 8037, A.4.
     #[test]
     fn the_eddsa_example_of_rfc_8037_is_accepted_and_reproduced() {
-        let secret: [u8; 32] = bytes("nWGxne_9WmC6hEr0kuwsxERJxWl7MmkZcDusAxyuf2A")
-            .try_into()
-            .expect("32 bytes");
-        let key = Signer::Ed(ed::SigningKey::from_bytes(&secret));
+        let secret = bytes("nWGxne_9WmC6hEr0kuwsxERJxWl7MmkZcDusAxyuf2A");
+        let key = Signer::Ed(Ed25519KeyPair::from_seed_unchecked(&secret).expect("32 bytes"));
         let token = "eyJhbGciOiJFZERTQSJ9.RXhhbXBsZSBvZiBFZDI1NTE5IHNpZ25pbmc.hgyY0il_MGCjP0JzlnLWG1PPOt7-09PGcvMg3AIbQR6dWbhijcNR4ki4iylGjg5BhVsPt9g7sVvpAr_MuM0KAg";
-        accepts("EdDSA", &key.verifier(), token);
+        accepts("EdDSA", &public(&key), token);
         let (input, signature) = token.rsplit_once('.').expect("three parts");
         let signed = method("EdDSA")
             .sign(&key, input.as_bytes())
@@ -377,11 +350,11 @@ mod tests {
         for name in ["RS256", "RS384", "RS512", "PS256", "PS384"] {
             let signature = method(name).sign(key, b"x").expect(name);
             assert!(
-                method(name).verify(&key.verifier(), b"x", &signature),
+                method(name).verify(&public(key), b"x", &signature),
                 "{name}"
             );
         }
-        matches!(key, Signer::Rsa(key) if matches!(key.private_key(), PrivateKey::AwsLc(_)))
+        matches!(key, Signer::Rsa(key) if matches!(&key.private, PrivateKey::AwsLc(_)))
     }
 
     #[test]
@@ -403,13 +376,22 @@ mod tests {
     }
 
     #[test]
+    fn a_pss_signature_with_the_longest_salt_is_accepted() {
+        let key = rsa::RsaPrivateKey::new(&mut OsRng, 1024).expect("a new key");
+        let hash = Hash::Sha256;
+        let signature = key.sign_with_rng(&mut OsRng, hash.pss(128 - 32 - 2), &hash.of(b"x"));
+        let public = Verifier::Rsa(key.to_public_key());
+        assert!(method("PS256").verify(&public, b"x", &signature.expect("it signs")));
+    }
+
+    #[test]
     fn a_key_of_another_kind_signs_and_verifies_nothing() {
         let secret = Signer::Hmac(b"secret".to_vec());
         for method in METHODS {
             let fits = method.family == Family::Hmac;
             assert_eq!(method.sign(&secret, b"x").is_ok(), fits, "{}", method.name);
             let signature = method.sign(&secret, b"x").unwrap_or_default();
-            assert_eq!(method.verify(&secret.verifier(), b"x", &signature), fits);
+            assert_eq!(method.verify(&public(&secret), b"x", &signature), fits);
         }
     }
 }

@@ -1,7 +1,9 @@
 //! Chooses the library that signs with a private RSA key.
 //!
 //! AWS-LC signs in constant time, but accepts only keys of 2048 to 8192 bits. etcd accepts shorter and longer keys too. The
-//! crate `rsa` signs with those, and its timing depends on the key (RUSTSEC-2023-0071).
+//! crate `rsa` signs with those, and its timing depends on the key (RUSTSEC-2023-0071). It also verifies, because AWS-LC
+//! rejects the long salts of etcd's older tokens. The tests `an_rsa_key_that_is_too_short_for_aws_lc_signs_too` and
+//! `a_pss_signature_with_the_longest_salt_is_accepted` need it.
 
 use aws_lc_rs::signature::RsaKeyPair;
 use rsa::pkcs1::EncodeRsaPrivateKey as _;
@@ -9,8 +11,8 @@ use rsa::{RsaPrivateKey, RsaPublicKey};
 
 /// An RSA key pair.
 pub(crate) struct RsaSigner {
-    private: PrivateKey,
-    public: RsaPublicKey,
+    pub private: PrivateKey,
+    pub public: RsaPublicKey,
 }
 
 /// A private key, in the form of the library that signs with it.
@@ -29,13 +31,5 @@ impl RsaSigner {
             None => PrivateKey::Fallback(Box::new(key)),
         };
         Self { private, public }
-    }
-
-    pub(crate) fn private_key(&self) -> &PrivateKey {
-        &self.private
-    }
-
-    pub(crate) fn public_key(&self) -> &RsaPublicKey {
-        &self.public
     }
 }

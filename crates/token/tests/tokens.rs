@@ -188,13 +188,12 @@ fn a_token_cannot_choose_its_algorithm() {
 
 /// Verifies a token with these claims, signed with the shared secret.
 fn with_claims(claims: &str) -> Option<(String, u64)> {
-    use hmac::Mac as _;
+    use aws_lc_rs::hmac;
     let header = BASE64.encode(r#"{"alg":"HS256"}"#);
     let input = format!("{header}.{}", BASE64.encode(claims));
     let secret = std::fs::read(key("hmac.key")).expect("the key is there");
-    let mut mac = hmac::Hmac::<sha2::Sha256>::new_from_slice(&secret).expect("any length");
-    mac.update(input.as_bytes());
-    let signature = BASE64.encode(mac.finalize().into_bytes());
+    let secret = hmac::Key::new(hmac::HMAC_SHA256, &secret);
+    let signature = BASE64.encode(hmac::sign(&secret, input.as_bytes()));
     both("HS256").verify(&format!("{input}.{signature}"), NOW)
 }
 
@@ -269,6 +268,15 @@ fn every_form_of_a_key_file_is_read() {
         let token = jwt.sign("ann", 1, NOW).expect("it signs");
         assert!(both(method).verify(&token, NOW).is_some(), "{method}");
     }
+}
+
+#[test]
+fn a_compressed_point_belongs_to_its_private_key() {
+    let (private, public) = (key("ec256.pem"), key("ec256.compressed.pub.pem"));
+    let verifier = format!("pub-key={public},sign-method=ES256");
+    let token = jwt(&format!("priv-key={private},{verifier}")).sign("ann", 1, NOW);
+    let token = token.expect("it signs");
+    assert!(jwt(&verifier).verify(&token, NOW).is_some());
 }
 
 #[test]

@@ -244,3 +244,15 @@ async fn a_large_response_is_one_message_of_several_frames() {
         "aw=="
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_text_message_with_invalid_utf8_gets_the_gateways_error() {
+    let _turn = beside_others().await;
+    let cluster = one(ServerKind::Ferrite, &[]).await;
+    let (mut socket, _) = Socket::open(cluster.member(0).endpoint(), "/v3/kv/range", "").await;
+    socket.say(TEXT, b"{\"key\":\"\xff\"}").await;
+    assert_eq!(
+        socket.json().await["message"],
+        "proto: syntax error (line 1:8): invalid UTF-8 in string"
+    );
+}
