@@ -9,7 +9,7 @@ use ferrite_proto::etcdserverpb::{
 };
 
 use super::RequestError;
-use super::range::{has_revision_filters, is_default_ordering};
+use super::plan::Plan;
 
 /// Checks a range.
 ///
@@ -33,10 +33,11 @@ pub fn check_range(range: &RangeRequest) -> Result<(), RequestError> {
 /// The same as for [`check_range`], and for sort orders and filters that a stream does not support.
 pub fn check_range_stream(range: &RangeRequest) -> Result<(), RequestError> {
     check_range(range)?;
-    if !is_default_ordering(range) {
+    let plan = Plan::of(range);
+    if !plan.has_default_order {
         return Err(RequestError::StreamSort);
     }
-    if has_revision_filters(range) {
+    if plan.is_filtered() {
         return Err(RequestError::StreamFilter);
     }
     Ok(())

@@ -8,6 +8,7 @@ mod apply;
 mod check;
 mod cost;
 mod deferred;
+mod plan;
 mod range;
 mod selection;
 mod value_order;
@@ -21,9 +22,7 @@ pub use apply::{
 pub use check::{check_delete, check_put, check_range, check_range_stream, check_txn};
 pub use cost::{LEASE_GRANT_COST, put_cost, txn_cost};
 pub use deferred::{Deferred, INLINE_BYTES};
-pub use range::{
-    count, has_revision_filters, is_default_ordering, range, range_chunk, range_if_short,
-};
+pub use range::{count, range, range_chunk, range_if_short};
 pub use selection::Selection;
 
 use crate::error::Error as StoreError;

@@ -1,15 +1,14 @@
 //! Selects the pairs of a long range from the index, in steps, without reading their values.
 
-use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ferrite_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use ferrite_proto::etcdserverpb::range_request::SortTarget;
 use ferrite_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use prost::Message as _;
 
-use super::range::{filter_of, has_revision_filters, is_default_ordering};
+use super::plan::Plan;
 use super::value_order::sort_by_value;
 use super::{INLINE_BYTES, RequestError, header};
 use crate::error::Error;
@@ -27,20 +26,16 @@ use crate::write::stored_length;
 /// A range whose pairs are being selected. It pins their versions, so a compaction does not end it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Selection {
-    request: RangeRequest,
+    plan: Plan,
     pin: Arc<Pin>,
     /// The revision for the header of the response.
     current: i64,
     walk: Walk,
-    /// Whether the response has another order than the index.
-    is_sorted: bool,
     /// Whether the pairs are collected in `list`. Otherwise they are only measured, and found by a second walk.
     needs_list: bool,
     list: Vec<Entry>,
     /// Most memory of a list that is kept for the response. A longer one is made again when its pairs are sent.
     kept_bytes_max: usize,
-    /// Most pairs that are taken from the index. Of these, the sort and the limit choose.
-    candidates_max: usize,
     /// Number of keys in the range.
     total: usize,
     /// Number of keys that have passed the filter.
@@ -82,46 +77,33 @@ impl Selection {
         // A slice of the request would keep all its bytes in memory.
         let [key, range_end] =
             [&request.key, &request.range_end].map(|it| Bytes::copy_from_slice(it));
+        let plan = Plan::of(request);
         let need = Need {
             replaced_after: revision.min(state.current),
             replaced_by: i64::MAX,
             written_by: revision,
             keys: (key.clone(), range_end.clone()),
-            reads_pairs: !request.keys_only || has_leases_only(request),
+            reads_pairs: plan.reads_pairs(),
         };
-        let is_sorted = request.sort_target != SortTarget::Key as i32
-            || request.sort_order == SortOrder::Descend as i32;
-        // Without a sort order, etcd takes one pair more than the limit and sorts only those.
-        let takes_first =
-            !is_sorted || (is_default_ordering(request) && !has_revision_filters(request));
         let total = state.index.count(KeyRange::new(&key, &range_end), revision);
         Ok(Selection {
             pin: Arc::new(store.pins.pin(&state, need)?),
             current,
             walk: Walk {
-                key: key.clone(),
-                range_end: range_end.clone(),
+                key,
+                range_end,
                 end,
-                filter: filter_of(request),
+                filter: plan.filter,
                 resume: None,
             },
-            is_sorted,
+            plan,
             // The size of a response depends on the order only if the limit chooses among the pairs.
-            needs_list: is_sorted && (total > limit_of(request) || has_leases_only(request)),
+            needs_list: plan.is_sorted() && (total > plan.limit || plan.has_leases_only()),
             list: Vec::new(),
             kept_bytes_max: INLINE_BYTES,
-            candidates_max: match takes_first {
-                true => limit_of(request).saturating_add(1),
-                false => usize::MAX,
-            },
             total,
             passed: 0,
             bytes: 0,
-            request: RangeRequest {
-                key,
-                range_end,
-                ..*request
-            },
         })
     }
 
@@ -143,8 +125,8 @@ impl Selection {
     /// # Errors
     /// The member has ended this reader, or the file is damaged.
     pub fn step(&mut self, store: &Store) -> Result<bool, Error> {
-        let (filter, limit) = (self.walk.filter, limit_of(&self.request));
-
+        let (filter, limit) = (self.plan.filter, self.plan.limit);
+        let candidates_max = self.plan.candidates_max();
         let has_more = self.walk.step(store, &self.pin, |key, version| {
             if !filter.passes(version.main, version.created) {
                 return true;
@@ -153,20 +135,20 @@ impl Selection {
             if self.needs_list {
                 self.list.push((key.clone(), *version));
             } else if self.passed <= limit {
-                self.bytes += size_in_response(key, version, self.request.keys_only);
+                self.bytes += size_in_response(key, version, self.plan.keys_only);
             }
-            self.passed < self.candidates_max
+            self.passed < candidates_max
         })?;
 
         if self.list.len() > self.unsorted_max() {
             self.sort(store)?;
         }
-        Ok(has_more && self.passed < self.candidates_max)
+        Ok(has_more && self.passed < candidates_max)
     }
 
     /// Length from which the list is sorted and cut at the limit.
     fn unsorted_max(&self) -> usize {
-        (limit_of(&self.request).saturating_mul(2)).saturating_add(SLICE_KEYS)
+        (self.plan.limit.saturating_mul(2)).saturating_add(SLICE_KEYS)
     }
 
     /// Ends the selection after the last step. Returns the response without its pairs, and the pairs.
@@ -174,7 +156,7 @@ impl Selection {
     /// # Errors
     /// As for [`Selection::step`].
     pub fn finish(mut self, store: &Store) -> Result<(RangeResponse, Pairs), Error> {
-        let limit = limit_of(&self.request);
+        let limit = self.plan.limit;
         let response = RangeResponse {
             header: header(self.current),
             kvs: Vec::new(),
@@ -191,11 +173,11 @@ impl Selection {
         let mut pairs = Pairs {
             pin: Arc::clone(&self.pin),
             source,
-            keys_only: self.request.keys_only,
+            keys_only: self.plan.keys_only,
             count: self.passed.min(limit),
             bytes: self.bytes,
         };
-        if self.is_sorted && (!self.needs_list || pairs.memory() > self.kept_bytes_max) {
+        if self.plan.is_sorted() && (!self.needs_list || pairs.memory() > self.kept_bytes_max) {
             pairs.source = Source::Unsorted(Box::new(self));
         }
         Ok((response, pairs))
@@ -204,13 +186,13 @@ impl Selection {
     /// Sorts the list after the last step, and measures it.
     fn take_list(&mut self, store: &Store) -> Result<Source, Error> {
         self.sort(store)?;
-        if has_leases_only(&self.request) {
+        if self.plan.has_leases_only() {
             let encoded = self.encode_without_values(store)?;
             self.list = Vec::new();
             self.bytes = encoded.iter().map(|pair| field_bytes(pair.len())).sum();
             return Ok(Source::Encoded(encoded));
         }
-        let size = |(key, version): &Entry| size_in_response(key, version, self.request.keys_only);
+        let size = |(key, version): &Entry| size_in_response(key, version, self.plan.keys_only);
         self.bytes = self.list.iter().map(size).sum();
         self.list.shrink_to_fit();
         Ok(Source::List(std::mem::take(&mut self.list).into()))
@@ -223,7 +205,7 @@ impl Selection {
 
     /// The memory that [`Selection::sorted`] takes at most: the list, and as much again for the sort.
     pub(crate) fn sort_memory(&self) -> usize {
-        let encoded = if has_leases_only(&self.request) {
+        let encoded = if self.plan.has_leases_only() {
             self.bytes
         } else {
             0
@@ -254,26 +236,16 @@ impl Selection {
 
     /// Sorts the list, and cuts it at the limit.
     fn sort(&mut self, store: &Store) -> Result<(), Error> {
-        let is_descending = self.request.sort_order == SortOrder::Descend as i32;
-        let order = |order: Ordering| {
-            if is_descending {
-                order.reverse()
-            } else {
-                order
-            }
-        };
-        let list = &mut self.list;
-        match SortTarget::try_from(self.request.sort_target).unwrap_or_default() {
-            SortTarget::Key => list.sort_by(|a, b| order(a.0.cmp(&b.0))),
-            SortTarget::Version => list.sort_by(|a, b| order(a.1.version.cmp(&b.1.version))),
-            SortTarget::Create => list.sort_by(|a, b| order(a.1.created.cmp(&b.1.created))),
-            SortTarget::Mod => list.sort_by(|a, b| order(a.1.main.cmp(&b.1.main))),
-            SortTarget::Value => {
-                let value_of = |entry: &Entry| Ok(read_one(store, &self.pin, entry)?.value);
-                *list = sort_by_value(std::mem::take(list), order, value_of)?;
-            }
+        let (plan, list) = (&self.plan, &mut self.list);
+        if plan.target == SortTarget::Value {
+            let value_of = |entry: &Entry| Ok(read_one(store, &self.pin, entry)?.value);
+            *list = sort_by_value(std::mem::take(list), |it| plan.order(it), value_of)?;
+        } else {
+            plan.sort(list, |(key, it)| {
+                (key, &[], [it.version, it.created, it.main])
+            });
         }
-        list.truncate(limit_of(&self.request));
+        list.truncate(self.plan.limit);
         Ok(())
     }
 
@@ -285,16 +257,6 @@ impl Selection {
         };
         self.list.iter().map(encode).collect()
     }
-}
-
-/// As in etcd, keys that are sorted by value come with their leases, which the index does not know.
-fn has_leases_only(request: &RangeRequest) -> bool {
-    request.keys_only && request.sort_target == SortTarget::Value as i32
-}
-
-fn limit_of(request: &RangeRequest) -> usize {
-    let limit = usize::try_from(request.limit).ok();
-    limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX)
 }
 
 /// The size of a pair in the response, in bytes.
