@@ -4,7 +4,8 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use http::Uri;
+use ferrite_net::url::UrlParts;
+use http::uri::Authority;
 use parking_lot::Mutex;
 
 /// One parsed peer URL.
@@ -48,43 +49,32 @@ impl PeerUrl {
     /// A message with the URL and the reason.
     pub fn parse(text: &str) -> Result<PeerUrl, String> {
         let text = text.trim();
-        if let Some(path) = text.strip_prefix("unix://") {
-            return PeerUrl::of_socket(text, false, path);
-        }
-        if let Some(path) = text.strip_prefix("unixs://") {
-            return PeerUrl::of_socket(text, true, path);
-        }
-        let uri: Uri = text
-            .parse()
-            .map_err(|e| format!("peer URL {text:?} cannot be parsed: {e}"))?;
-        let tls = match uri.scheme_str() {
-            Some("http") => false,
-            Some("https") => true,
+        let (scheme, rest) = text.split_once("://").unwrap_or_default();
+        let tls = match scheme {
+            "unix" | "unixs" => return PeerUrl::of_socket(text, scheme == "unixs", rest),
+            _ if scheme.eq_ignore_ascii_case("http") => false,
+            _ if scheme.eq_ignore_ascii_case("https") => true,
             _ => {
                 return Err(format!(
                     "peer URL {text:?} must begin with http://, https://, unix:// or unixs://"
                 ));
             }
         };
-        let authority = uri
-            .authority()
-            .ok_or_else(|| format!("peer URL {text:?} has no host"))?
-            .as_str();
-        let host = uri.host().unwrap_or_default();
-        let host = host
-            .strip_prefix('[')
-            .and_then(|h| h.strip_suffix(']'))
-            .unwrap_or(host);
+        let url = UrlParts::after_scheme(rest);
+        // It must be valid in the `Host` header.
+        let authority = Authority::try_from([url.user, url.host].concat())
+            .map_err(|e| format!("peer URL {text:?} cannot be parsed: {e}"))?;
+        let host = authority.host().trim_matches(['[', ']']);
         if host.is_empty() {
             return Err(format!("peer URL {text:?} has no host"));
         }
-        let port = uri.port_u16().unwrap_or(if tls { 443 } else { 80 });
+        let port = authority.port_u16().unwrap_or(if tls { 443 } else { 80 });
         Ok(PeerUrl {
             text: text.to_owned(),
             tls,
             host: host.to_owned(),
             port,
-            authority: authority.to_owned(),
+            authority: authority.to_string(),
             socket: None,
             address: None,
         })

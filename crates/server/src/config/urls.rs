@@ -39,8 +39,7 @@ impl Url {
         if self.is_socket() {
             return None;
         }
-        let (host, port) = self.address.rsplit_once(':')?;
-        Some((host.trim_start_matches('[').trim_end_matches(']'), port))
+        ferrite_net::split_host_port(&self.address)
     }
 
     /// Returns host and port; `None` for Unix sockets, and if the port is invalid.

@@ -256,10 +256,7 @@ fn is_below(domain: &str, constraint: &str, excluded: bool) -> bool {
 /// Returns the host of a URI; `None` if it has none or if it is an IP address.
 fn uri_host(uri: &str) -> Option<String> {
     let (_, rest) = uri.split_once("://")?;
-    let authority = rest.split(['/', '?', '#']).next()?;
-    let host = authority
-        .rsplit_once('@')
-        .map_or(authority, |(_, host)| host);
+    let host = ferrite_net::url::UrlParts::after_scheme(rest).host;
     if host.starts_with('[') {
         return None;
     }
