@@ -149,7 +149,7 @@ async fn watch_once(client: &Client, sender: &watch::Sender<Option<bool>>) -> Wa
             }
             Ok(Some(_)) => {}
             Ok(None) => break false,
-            Err(status) => break status.message() == no_leader().message(),
+            Err(status) => break ferrite_client::ServerError::NoLeader.is(&status),
         }
     };
     match (created, leaderless) {

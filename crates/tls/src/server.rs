@@ -63,20 +63,16 @@ pub struct Rejected {
     pub server_name: String,
     /// IP addresses and hostnames in the client certificate, if there was one.
     pub names: Option<(Vec<String>, Vec<String>)>,
+    /// Whether the client disconnected without sending anything, which is only logged at debug level.
+    pub is_silent: bool,
 }
 
 impl Rejected {
-    /// Whether the client disconnected without sending anything, which is only logged at debug level.
-    #[must_use]
-    pub fn is_silent(&self) -> bool {
-        self.error == "EOF"
-    }
-
     fn because(server_name: &str, error: impl Into<String>) -> Self {
         Rejected {
             error: error.into(),
             server_name: server_name.to_owned(),
-            names: None,
+            ..Rejected::default()
         }
     }
 
@@ -248,7 +244,10 @@ impl ServerTls {
         IO: AsyncRead + AsyncWrite + Unpin,
     {
         let failed = |name: &str, error: &io::Error| {
-            Err(Rejected::because(name, go_errors::handshake(error)))
+            Err(Rejected {
+                is_silent: error.kind() == io::ErrorKind::UnexpectedEof,
+                ..Rejected::because(name, go_errors::handshake(error))
+            })
         };
         let start = match LazyConfigAcceptor::new(rustls::server::Acceptor::default(), io).await {
             Ok(start) => start,

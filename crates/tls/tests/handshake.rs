@@ -450,7 +450,7 @@ async fn invalid_handshakes_are_reported() {
         client_end.shutdown().await.expect("closed");
         let rejected = server.accept(server_end).await.expect_err("no handshake");
         assert_eq!(
-            (rejected.error.as_str(), rejected.is_silent()),
+            (rejected.error.as_str(), rejected.is_silent),
             (wanted, silent)
         );
     }

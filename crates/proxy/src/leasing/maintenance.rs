@@ -246,7 +246,7 @@ async fn watch(
 pub(super) fn ends_session(status: &Status) -> bool {
     match status.code() {
         Code::PermissionDenied | Code::Unauthenticated => true,
-        Code::InvalidArgument => status.message() == "etcdserver: user name is empty",
+        Code::InvalidArgument => ferrite_client::ServerError::NoUser.is(status),
         Code::NotFound => status.message() == "etcdserver: requested lease not found",
         _ => false,
     }

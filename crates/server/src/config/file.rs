@@ -209,7 +209,7 @@ pub enum FileError {
 /// # Errors
 /// Returns a [`FileError`] with etcd's message.
 pub fn read(path: &str) -> Result<Vec<(&'static str, String)>, FileError> {
-    read_all(path).map(|contents| contents.settings)
+    Ok(parse(read_bytes(path).map_err(FileError::Logged)?)?.settings)
 }
 
 /// The contents of a file.
@@ -225,28 +225,23 @@ pub struct Contents {
     pub(super) lines: KeyLines,
 }
 
-/// Like [`read`], but also returns the keys that need a notice.
-///
-/// # Errors
-/// Returns a [`FileError`] with etcd's message.
-pub fn read_all(path: &str) -> Result<Contents, FileError> {
-    let failed = |error: std::io::Error| {
-        FileError::Logged(format!("open {path}: {}", go_text::system(&error)))
-    };
+/// Reads the bytes of a file. The message of an error names the file.
+pub(super) fn read_bytes(path: &str) -> Result<Vec<u8>, String> {
+    let failed = |error: std::io::Error| format!("open {path}: {}", go_text::system(&error));
     let size = std::fs::metadata(path).map_err(failed)?;
     if size.is_file() && size.len() > BYTES_MAX {
-        return Err(FileError::Logged(format!(
+        return Err(format!(
             "{path} has {} bytes, a configuration file may have {BYTES_MAX}: is it the right file?",
             size.len()
-        )));
+        ));
     }
     if size.is_dir() {
-        return Err(FileError::Logged(format!("read {path}: is a directory")));
+        return Err(format!("read {path}: is a directory"));
     }
-    parse(std::fs::read(path).map_err(failed)?)
+    std::fs::read(path).map_err(failed)
 }
 
-/// Like [`read_all`], but takes the file's bytes.
+/// Like [`read`], but takes the file's bytes, and also returns the keys that need a notice.
 ///
 /// # Errors
 /// Returns a [`FileError`] with etcd's message.
@@ -763,7 +758,7 @@ enable-v2: false
             let units = "\u{feff}".encode_utf16().chain(text.encode_utf16());
             let bytes: Vec<u8> = units.flat_map(bytes).collect();
             std::fs::write(path, bytes).expect("it is written");
-            read_all(path).expect("valid")
+            parse(read_bytes(path).expect("a file")).expect("valid")
         };
         for contents in [written(&u16::to_le_bytes), written(&u16::to_be_bytes)] {
             let set: Vec<(&str, &str)> = (contents.settings.iter())
@@ -786,7 +781,7 @@ enable-v2: false
             assert_eq!(contents.unknown, [("enable-v2".to_owned(), None)]);
         }
         std::fs::write(path, b"\xff\xfea\0b").expect("it is written");
-        let error = read_all(path).expect_err("half a character");
+        let error = read(path).expect_err("half a character");
         assert_eq!(
             error,
             invalid_yaml("incomplete UTF-16 character; line 1: save the file as UTF-8".into())

@@ -270,12 +270,10 @@ impl Values {
 
     /// Reads all settings from a file.
     fn from_file(path: &str) -> Result<Self, FlagError> {
+        let bytes = file::read_bytes(path).map_err(FlagError::Invalid)?;
         // etcd's messages do not name the file.
-        let placed = |why: String| match why.contains(path) {
-            true => why,
-            false => format!("{why} (in {path})"),
-        };
-        let contents = file::read_all(path).map_err(|error| match error {
+        let placed = |why: String| format!("{why} (in {path})");
+        let contents = file::parse(bytes).map_err(|error| match error {
             FileError::Logged(why) => FlagError::Invalid(placed(why)),
             FileError::Unlogged(why) => FlagError::Unlogged(placed(why)),
         })?;

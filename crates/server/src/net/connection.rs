@@ -300,7 +300,7 @@ impl<S: AsyncRead + Unpin> Rewind<S> {
 fn log_rejected(remote: &str, why: &Rejected) {
     let (server_name, error) = (why.server_name.as_str(), why.error.as_str());
     match &why.names {
-        _ if why.is_silent() => tracing::debug!(
+        _ if why.is_silent => tracing::debug!(
             "remote-addr" = remote,
             "server-name" = server_name,
             error,

@@ -158,7 +158,7 @@ impl Acceptor for TlsAcceptor {
             match accepted {
                 Ok(accepted) => Ok(Box::new(MemberStream::from(accepted)) as BoxedIo),
                 Err(why) => Err(RejectedConnection {
-                    log_at_debug: why.is_silent(),
+                    log_at_debug: why.is_silent,
                     error: why.error,
                     server_name: why.server_name,
                     names: why.names,

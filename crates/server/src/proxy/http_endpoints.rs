@@ -141,7 +141,9 @@ async fn read_error(
     let error = match tokio::time::timeout(READ_TIMEOUT, read).await {
         Ok(Ok(_)) => return None,
         // A member that denies permission is healthy.
-        Ok(Err(status)) if status.message() == "etcdserver: permission denied" => return None,
+        Ok(Err(status)) if ferrite_client::ServerError::PermissionDenied.is(&status) => {
+            return None;
+        }
         Ok(Err(status)) => describe(&status),
         Err(_) => "context deadline exceeded".to_owned(),
     };
