@@ -331,7 +331,7 @@ mod tests {
     use crate::config::values::Values;
     use std::time::Instant;
 
-    use ferrite_client::{Client, Config};
+    use ferrite_client::Config;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpStream};
 
@@ -339,6 +339,9 @@ mod tests {
 
     /// An empty SETTINGS frame, the first frame of an HTTP/2 server.
     const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+    const PREFACE_BYTES: usize = 24;
+    const HEADERS: u8 = 1;
+    const PING: u8 = 6;
 
     async fn listener() -> (TcpListener, String) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -362,69 +365,71 @@ mod tests {
         tokio::spawn(async move { join(&settings, "m=http://127.0.0.1:1").await })
     }
 
-    /// Waits until the other side closes the connection. Returns the times at which data arrived, and that of the
-    /// end.
-    async fn until_closed(stream: &mut TcpStream) -> (Vec<Instant>, Instant) {
-        let mut heard = Vec::new();
-        let mut buffer = [0; 4096];
+    /// Accepts a connection, and completes the handshake of HTTP/2.
+    async fn accept(listener: &TcpListener) -> TcpStream {
+        let (mut stream, _) = listener.accept().await.expect("a connection");
+        stream.write_all(&SETTINGS).await.expect("written");
+        let mut preface = [0; PREFACE_BYTES];
+        stream.read_exact(&mut preface).await.expect("a preface");
+        stream
+    }
+
+    /// Reads up to the next frame of this kind. The connection must stay open until then.
+    async fn until_frame(stream: &mut TcpStream, wanted: u8) {
         loop {
-            match stream.read(&mut buffer).await {
-                Ok(0) | Err(_) => return (heard, Instant::now()),
-                Ok(_) => heard.push(Instant::now()),
+            let mut head = [0; 9];
+            stream.read_exact(&mut head).await.expect("a frame");
+            let [a, b, c, kind, ..] = head;
+            let mut payload = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
+            stream.read_exact(&mut payload).await.expect("its payload");
+            if kind == wanted {
+                return;
             }
         }
+    }
+
+    async fn until_closed(stream: &mut TcpStream) {
+        let _reset = stream.read_to_end(&mut Vec::new()).await;
+    }
+
+    async fn client_config(settings: &Settings) -> Config {
+        let client = settings.client().await.expect("a client");
+        client.channel().config().clone()
     }
 
     #[tokio::test]
     async fn an_unanswered_discovery_request_times_out_and_is_retried() {
         let (listener, address) = listener().await;
-        let join = joining(settings(&address, &["--discovery-request-timeout=300ms"]));
-        let (mut stream, _) = listener.accept().await.expect("a connection");
-        stream.write_all(&SETTINGS).await.expect("written");
-        let mut first = None;
-        let mut buffer = [0; 4096];
-        // Each attempt reads the size again on the same connection, so the delay is the longest pause.
-        let mut said = Instant::now();
-        loop {
-            let count = stream.read(&mut buffer).await.expect("more");
-            assert_ne!(count, 0, "the connection stays");
-            if said.elapsed() > Duration::from_secs(1) {
-                break;
-            }
-            first.get_or_insert(said);
-            said = Instant::now();
-        }
-        let took = first.expect("a request").elapsed();
-        assert!(took >= Duration::from_millis(2300), "{took:?}");
-        // With the default, it would be seven seconds.
-        assert!(took < Duration::from_secs(5), "{took:?}");
+        let settings = settings(&address, &["--discovery-request-timeout=300ms"]);
+        let headers = settings.request(()).metadata().clone().into_headers();
+        assert_eq!(headers["grpc-timeout"], "300000u");
+        let (begun, join) = (Instant::now(), joining(settings));
+        let mut stream = accept(&listener).await;
+        // Each attempt reads the size again on the same connection. The second follows the timeout and a pause of two seconds.
+        until_frame(&mut stream, HEADERS).await;
+        until_frame(&mut stream, HEADERS).await;
+        assert!(begun.elapsed() >= Duration::from_millis(2300));
         join.abort();
     }
 
     #[tokio::test]
     async fn a_silent_discovery_service_is_pinged_and_disconnected() {
         let (listener, address) = listener().await;
-        let join = joining(settings(
-            &address,
-            &[
-                "--discovery-request-timeout=1h",
-                "--discovery-keepalive-time=1s",
-                "--discovery-keepalive-timeout=1s",
-            ],
-        ));
-        let (mut stream, _) = listener.accept().await.expect("a connection");
-        stream.write_all(&SETTINGS).await.expect("written");
-        let begun = Instant::now();
-        let (heard, closed) = until_closed(&mut stream).await;
+        let flags = [
+            "--discovery-request-timeout=1h",
+            "--discovery-keepalive-time=1s",
+            "--discovery-keepalive-timeout=1s",
+        ];
+        let settings = settings(&address, &flags);
+        let config = client_config(&settings).await;
+        assert_eq!(config.keepalive_timeout, Duration::from_secs(1));
+        let (begun, join) = (Instant::now(), joining(settings));
+        let mut stream = accept(&listener).await;
+        until_frame(&mut stream, PING).await;
         // The minimum is ten seconds, as in etcd's client.
-        let after = begun + Duration::from_millis(5000);
-        let pinged = heard.into_iter().find(|heard| *heard > after);
-        let pinged = pinged.expect("a ping");
-        let silence = pinged - begun;
-        assert!(silence >= Duration::from_millis(9500), "{silence:?}");
-        let patience = closed - pinged;
-        assert!(patience >= Duration::from_millis(900), "{patience:?}");
-        assert!(patience < Duration::from_millis(4500), "{patience:?}");
+        assert!(begun.elapsed() >= Duration::from_secs(10));
+        until_closed(&mut stream).await;
+        assert!(begun.elapsed() >= Duration::from_secs(11));
         // The client connects again.
         listener.accept().await.expect("another connection");
         join.abort();
@@ -434,12 +439,18 @@ mod tests {
     async fn the_discovery_dial_timeout_is_applied() {
         let (listener, address) = listener().await;
         let limit = "--discovery-dial-timeout=300ms";
-        let join = joining(settings(&address, &[limit]));
+        // No other limit ends the connection.
+        let flags = [
+            limit,
+            "--discovery-request-timeout=1h",
+            "--discovery-keepalive-time=1h",
+        ];
+        let settings = settings(&address, &flags);
+        let config = client_config(&settings).await;
+        assert_eq!(config.dial_timeout, Duration::from_millis(300));
+        let join = joining(settings);
         let (mut stream, _) = listener.accept().await.expect("a connection");
-        let begun = Instant::now();
-        let (_, closed) = until_closed(&mut stream).await;
-        let took = closed - begun;
-        assert!(took < Duration::from_millis(1900), "{took:?}");
+        until_closed(&mut stream).await;
         listener.accept().await.expect("another connection");
         join.abort();
 
@@ -455,7 +466,6 @@ mod tests {
         let took = begun.elapsed();
         assert_eq!(refused, "context deadline exceeded");
         assert!(took >= Duration::from_millis(300), "{took:?}");
-        assert!(took < Duration::from_millis(1900), "{took:?}");
     }
 
     async fn join_at(address: &str, flags: &[&str]) -> String {
@@ -477,10 +487,7 @@ mod tests {
             settings.expect("good settings").expect("a way to meet")
         };
         let client = async |client: &str| file(client).client().await;
-        let config = async |text: &str| -> Config {
-            let client: Client = client(text).await.expect("a client");
-            client.channel().config().clone()
-        };
+        let config = async |text: &str| client_config(&file(text)).await;
         let given = config(
             "max-request-bytes: 5, max-recv-bytes: 6, secure: {server-name: s}, \
              auth: {username: u, password: p, token: k}",

@@ -418,11 +418,10 @@ mod tests {
             })
         };
         let long = "x".repeat(1_000);
-        let started = Instant::now();
+        // Nothing reads yet, so this loop would never end if a push waited.
         for _ in 0..20_000 {
             queue.push(&line(Severity::Info, format!("{long}\n")));
         }
-        assert!(started.elapsed() < Duration::from_secs(5));
         let dropped = queue.dropped.load(Ordering::Relaxed);
         let waiting = lock(&queue.pending).bytes;
         assert!(waiting <= QUEUE_BYTES_MAX + 2_000, "{waiting} bytes wait");
