@@ -1,15 +1,14 @@
-//! Measures what the load summary adds to a request: `cargo run --release -p ferrite-server --example load_cost`.
+//! Measures what its record adds to a request: `cargo run --release -p ferrite-server --example load_cost`.
 //!
 //! Each round does what the router, the services and the bodies do with the record of a `Put`.
 
 use std::hint::black_box;
 use std::io::Write as _;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ferrite_metrics::grpc::CallType;
-use ferrite_server::telemetry::call_record::{CallRecord, Sender, Stage};
+use ferrite_server::telemetry::call_record::{CallRecord, Observers, Sender, Stage};
 use ferrite_server::telemetry::load::LoadSummary;
 use http::header::USER_AGENT;
 use http::{Extensions, HeaderMap, HeaderValue};
@@ -33,7 +32,11 @@ fn measure(keys: usize, connections: usize) -> u128 {
     drop(keys.clone());
     let agent = HeaderValue::from_bytes(b"grpc-go/1.70.0").into_iter();
     let headers: HeaderMap = agent.map(|agent| (USER_AGENT, agent)).collect();
-    let load = LoadSummary::new(Instant::now()).add_thread();
+    let observers = Arc::new(Observers {
+        metrics: Arc::default(),
+        load: Some(LoadSummary::new(Instant::now()).add_thread()),
+        warn_unary: Duration::MAX,
+    });
     let mut extensions = Extensions::new();
     let mut requests = keys.iter().cycle().zip(addresses.iter().cycle());
     let mut runs = [0; RUNS].map(|_| {
@@ -44,7 +47,8 @@ fn measure(keys: usize, connections: usize) -> u128 {
                 user_agent: headers.get(USER_AGENT).cloned(),
                 certificate: extensions.get().cloned(),
             };
-            let record = CallRecord::begin(&load, black_box("Put"), CallType::Unary, sender);
+            let record =
+                CallRecord::begin(&observers, black_box("/etcdserverpb.KV/Put"), None, sender);
             extensions.insert(record.clone());
             record.clone().received(300);
             let caller: CallRecord = extensions.get().cloned().unwrap_or_default();
@@ -54,7 +58,7 @@ fn measure(keys: usize, connections: usize) -> u128 {
             caller.enter_at(Stage::Apply, started);
             caller.enter(Stage::Respond);
             extensions.clear();
-            record.end(0, 30);
+            record.end(tonic::Code::Ok, 30);
         }
         started.elapsed().as_nanos() / ROUNDS as u128
     });

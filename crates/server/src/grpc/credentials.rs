@@ -30,14 +30,14 @@ const HASH_QUEUE_MAX: usize = 1_024;
 pub struct Caller {
     token: Option<HeaderValue>,
     certificate: Option<CertificateName>,
-    deadline: Option<Deadline>,
+    deadline: Option<Instant>,
     connection: ConnectionId,
     record: CallRecord,
 }
 
-/// The caller's deadline, passed as an extension of the request.
+/// An extension of a request that the deadline of its call does not apply to.
 #[derive(Debug, Clone, Copy)]
-pub struct Deadline(pub Instant);
+pub struct NoDeadline;
 
 /// Returns the connection of a request with these extensions.
 pub fn connection_of(extensions: &http::Extensions) -> ConnectionId {
@@ -55,9 +55,10 @@ impl Caller {
     /// Like [`Caller::of`], for a request that is not decoded yet.
     pub fn of_headers(headers: &HeaderMap, extensions: &http::Extensions) -> Self {
         let mut caller = Self::from_parts(headers, extensions.get::<CertificateName>());
-        caller.deadline = extensions.get::<Deadline>().copied();
         caller.connection = connection_of(extensions);
         caller.record = extensions.get().cloned().unwrap_or_default();
+        let deadline = caller.record.deadline();
+        caller.deadline = deadline.filter(|_| extensions.get::<NoDeadline>().is_none());
         caller
     }
 
@@ -73,7 +74,7 @@ impl Caller {
 
     /// Returns the time until which the caller waits for a response.
     pub fn deadline(&self) -> Option<Instant> {
-        self.deadline.map(|deadline| deadline.0)
+        self.deadline
     }
 
     /// A token takes precedence over a certificate. The JSON gateway calls with the server's own certificate, which

@@ -18,11 +18,9 @@ use crate::grpc::status;
 /// Maximum number of digits in the `grpc-timeout` header, as gRPC specifies.
 const DIGITS_MAX: usize = 8;
 
-/// Returns the deadline of a call that starts now; `None` if the client sets none.
-pub fn from_headers(headers: &HeaderMap) -> Option<Instant> {
-    let text = headers.get(&GRPC_TIMEOUT)?.to_str().ok()?;
-    // A timeout too large for `Instant` means none.
-    Instant::now().checked_add(parse(text)?)
+/// Returns the time that the client gives a call; `None` if it sets no limit.
+pub fn timeout(headers: &HeaderMap) -> Option<Duration> {
+    parse(headers.get(&GRPC_TIMEOUT)?.to_str().ok()?)
 }
 
 fn parse(text: &str) -> Option<Duration> {
@@ -42,11 +40,15 @@ fn parse(text: &str) -> Option<Duration> {
     })
 }
 
-/// Ends a call at its deadline, including its response stream.
+/// Ends a call at its deadline, including its response stream. The caller pins the call, because this function would hold two
+/// copies of a future that it takes by value.
 pub async fn enforce(
-    deadline: Instant,
-    call: impl Future<Output = Response<Body>>,
+    deadline: Option<std::time::Instant>,
+    call: Pin<&mut impl Future<Output = Response<Body>>>,
 ) -> Response<Body> {
+    let Some(deadline) = deadline.map(Instant::from_std) else {
+        return call.await;
+    };
     match tokio::time::timeout_at(deadline, call).await {
         Ok(answer) => answer.map(|body| {
             if body.is_end_stream() {
@@ -130,6 +132,7 @@ mod tests {
             ("S", None),
             ("1", None),
             ("+1S", None),
+            ("-1S", None),
             ("123456789S", None),
             ("1x", None),
             ("1é", None),

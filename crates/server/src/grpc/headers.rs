@@ -2,7 +2,7 @@
 
 use http::HeaderName;
 
-pub use crate::telemetry::metrics::calls::{GRPC_STATUS, GRPC_TIMEOUT};
+pub use crate::telemetry::call::{GRPC_MESSAGE, GRPC_STATUS};
 
 /// A user's token.
 pub static TOKEN: HeaderName = HeaderName::from_static("token");
@@ -16,5 +16,7 @@ pub static GATEWAY_ACCEPT: HeaderName = HeaderName::from_static("grpcgateway-acc
 pub static GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 /// Compressions that the client accepts.
 pub static GRPC_ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
-/// The error message of the response.
-pub static GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+/// The time that the client gives the call.
+pub static GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+/// The user agent of a client of the JSON gateway.
+pub static GATEWAY_USER_AGENT: HeaderName = HeaderName::from_static("grpcgateway-user-agent");

@@ -5,7 +5,7 @@ pub mod deadline;
 pub mod headers;
 pub mod limits;
 pub mod own_body;
-mod recording;
+pub(crate) mod protocol;
 pub mod request_body;
 pub mod request_message;
 pub mod router;

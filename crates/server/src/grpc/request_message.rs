@@ -26,11 +26,6 @@ pub struct Resumed<B> {
 }
 
 impl<B> Resumed<B> {
-    /// The wrapped body.
-    pub fn inner(&self) -> &B {
-        &self.rest
-    }
-
     /// The size of the received message in bytes.
     pub fn received_bytes(&self) -> usize {
         let data = self

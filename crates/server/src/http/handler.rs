@@ -9,13 +9,13 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use tonic::body::Body;
 
-use crate::grpc::router::{content_type, reject_non_grpc};
+use crate::grpc::protocol::{content_type, reject_non_grpc};
 use crate::http::router::{self, Routed};
 use crate::http::{Handler, endpoints, gateway};
 use crate::net::client_listener::RequestHandler;
 use crate::net::connection::TlsConnectInfo;
 use crate::net::listeners::Traffic;
-use crate::telemetry::metrics::calls::CountedResponseBody;
+use crate::telemetry::call::CountedResponseBody;
 use crate::telemetry::slow_requests::RemoteAddr;
 
 impl RequestHandler for Handler {
@@ -24,7 +24,7 @@ impl RequestHandler for Handler {
         request: Request<Incoming>,
         traffic: Traffic,
         remote: &RemoteAddr,
-    ) -> Response<CountedResponseBody<Body>> {
+    ) -> Response<CountedResponseBody> {
         if is_plain_http(&request, traffic, self.http.gateway.is_some()) {
             let response = handle_http(self, request, traffic, remote).await;
             return response.map(CountedResponseBody::uncounted);

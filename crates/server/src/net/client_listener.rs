@@ -19,7 +19,6 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::sync::{mpsc, watch};
-use tonic::body::Body;
 
 use crate::config::listeners::GrpcLimits;
 use crate::config::processors;
@@ -31,7 +30,7 @@ use crate::net::keepalive::{CallGuard, KeepaliveStream};
 use crate::net::listeners::{BoundListener, Traffic, TransportSecurity};
 use crate::net::memory::{CallMemory, ClientMemory};
 use crate::net::small_frames::SmallFrames;
-use crate::telemetry::metrics::calls::CountedResponseBody;
+use crate::telemetry::call::CountedResponseBody;
 use crate::telemetry::slow_requests::RemoteAddr;
 
 /// Time limit for receiving the headers of a request, also while the connection is idle; the same as etcd's.
@@ -49,7 +48,7 @@ pub trait RequestHandler: Send + Sync + 'static {
         request: Request<Incoming>,
         traffic: Traffic,
         remote: &RemoteAddr,
-    ) -> impl Future<Output = Response<CountedResponseBody<Body>>> + Send;
+    ) -> impl Future<Output = Response<CountedResponseBody>> + Send;
 
     /// Runs on each serving thread for as long as the thread does.
     fn background(&self) -> impl Future<Output = ()> + Send + 'static;
@@ -517,7 +516,7 @@ async fn run_to_end<C, E>(
 
 /// A response body. It keeps the call open until the body is sent.
 struct TrackedBody {
-    body: CountedResponseBody<Body>,
+    body: CountedResponseBody,
     _call: CallGuard,
     _counted: CountGuard,
     memory: Arc<CallMemory>,

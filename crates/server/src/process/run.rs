@@ -19,7 +19,7 @@ use crate::config::feature_gates::Feature;
 use crate::config::listeners::GrpcLimits;
 use crate::grpc::credentials::Authenticator;
 use crate::grpc::limits::Limiter;
-use crate::grpc::router::{ServiceParts, Services, peer_body};
+use crate::grpc::router::{ServiceParts, Services};
 use crate::grpc::services::leader::LeaderLost;
 use crate::grpc::services::{HealthStatus, LocalMember};
 use crate::http::Handler;
@@ -577,7 +577,9 @@ fn peer_routes(node: &Node) -> ferrite_peer::Fallback {
             }
             match crate::http::rejoin::serves(request.uri().path()) {
                 true => crate::http::rejoin::serve(&node, request).await,
-                false => endpoints::serve_peer(&node, request).await.map(peer_body),
+                false => endpoints::serve_peer(&node, request)
+                    .await
+                    .map(ferrite_peer::full_body),
             }
         })
     })

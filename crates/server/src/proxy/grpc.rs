@@ -25,6 +25,7 @@ use crate::net::client_listener::ThreadLoads;
 use crate::net::listeners::Traffic;
 use crate::process::sd_notify;
 use crate::process::signals::{self, SignalTargets, Signals};
+use crate::telemetry::call_record::Observers;
 
 /// Time limit for connecting to a member or to the proxy itself; the same as etcd's.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -175,7 +176,11 @@ async fn serve(
         },
         services,
         calls: grpc_limits(values),
-        metrics,
+        observers: Arc::new(Observers {
+            metrics,
+            load: None,
+            warn_unary: Duration::MAX,
+        }),
         log_calls: values.bool("experimental-enable-grpc-logging"),
         load: loads.add("proxy"),
     });

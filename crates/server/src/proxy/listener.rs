@@ -2,17 +2,17 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use ::http::{HeaderValue, Request, Response};
+use ::http::{Request, Response};
 use bytes::Bytes;
-use ferrite_metrics::Metrics;
 use ferrite_net::{Socket, http1};
 use ferrite_proxy::services::{RECEIVE_MAX, Services};
 use ferrite_tls::ServerTls;
-use http_body_util::Full;
+use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -24,9 +24,8 @@ use super::http_endpoints::HttpEndpoints;
 use crate::config::listeners::GrpcLimits;
 use crate::config::processors;
 use crate::grpc::deadline;
-use crate::grpc::router::{
-    negotiate_compression, reject_non_grpc, response_content_type, unimplemented,
-    use_grpc_go_errors,
+use crate::grpc::protocol::{
+    MethodPath, negotiate_compression, reject_non_grpc, response_content_type,
 };
 use crate::net::authority_rewrite::AuthorityRewrite;
 use crate::net::client_listener::{CountGuard, HEADER_TIMEOUT, ThreadLoad};
@@ -35,8 +34,8 @@ use crate::net::http2;
 use crate::net::keepalive::{Activity, KeepaliveStream};
 use crate::net::listeners::{Traffic, TransportSecurity};
 use crate::net::small_frames::SmallFrames;
-use crate::telemetry::call_record::CallRecord;
-use crate::telemetry::metrics::calls::{self, CountedRequestBody, CountedResponseBody};
+use crate::telemetry::call::{CountedRequestBody, CountedResponseBody, ObservedCall};
+use crate::telemetry::call_record::{CallRecord, Observers, Sender};
 
 /// Delay after a failed accept. The process is probably out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
@@ -80,7 +79,7 @@ pub(super) struct Server {
     pub services: Services,
     pub pages: HttpEndpoints,
     pub calls: GrpcLimits,
-    pub metrics: Arc<Metrics>,
+    pub observers: Arc<Observers>,
     /// Logs every call.
     pub log_calls: bool,
     pub load: Arc<ThreadLoad>,
@@ -129,7 +128,7 @@ async fn connection(
 ) {
     let _counted = CountGuard::new(&server.load, |load| &load.connections);
     let socket = Socket::Tcp(stream);
-    let remote = remote.to_string();
+    let remote: Arc<str> = remote.to_string().into();
     let established = establish(socket, &security, traffic, &remote, HEADER_TIMEOUT).await;
     let Some(Established {
         stream,
@@ -159,12 +158,16 @@ async fn connection(
             let stream = SmallFrames::new(stream);
             let builder = http2::builder(server.calls, TokioExecutor::new());
             let service = service_fn(move |request: Request<Incoming>| {
-                let (server, remote) = (Arc::clone(&server), remote.clone());
+                let (server, remote) = (Arc::clone(&server), Arc::clone(&remote));
                 let call = activity.begin(Instant::now());
                 async move {
-                    let answer = server.call(request, traffic, encrypted, &remote).await?;
-                    // The call is open until its response is sent.
-                    Ok::<_, Infallible>(answer.map(|body| Body::new(GuardedBody(body, call))))
+                    let answer = server.call(request, traffic, encrypted, &remote).await;
+                    // The body owns the guard, because the call is open until its response is sent.
+                    let keep_open = move |error| {
+                        let _open = &call;
+                        error
+                    };
+                    Ok::<_, Infallible>(answer.map(|body| body.map_err(keep_open)))
                 }
             });
             builder
@@ -172,33 +175,6 @@ async fn connection(
                 .await
         }
     };
-}
-
-/// A body that keeps a guard until it is sent.
-struct GuardedBody<B, T>(B, T);
-
-impl<B, T> http_body::Body for GuardedBody<B, T>
-where
-    B: http_body::Body<Data = Bytes> + Unpin,
-    T: Unpin,
-{
-    type Data = Bytes;
-    type Error = B::Error;
-
-    fn poll_frame(
-        self: std::pin::Pin<&mut Self>,
-        cx: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<Option<Result<http_body::Frame<Bytes>, B::Error>>> {
-        std::pin::Pin::new(&mut self.get_mut().0).poll_frame(cx)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.0.is_end_stream()
-    }
-
-    fn size_hint(&self) -> http_body::SizeHint {
-        self.0.size_hint()
-    }
 }
 
 impl Server {
@@ -214,59 +190,57 @@ impl Server {
         request: Request<Incoming>,
         traffic: Traffic,
         encrypted: bool,
-        remote: &str,
-    ) -> Result<Response<CountedResponseBody<Body>>, Infallible> {
+        remote: &Arc<str>,
+    ) -> Response<CountedResponseBody> {
         if traffic == Traffic::Metrics {
             let answer = self.page(&request, encrypted).await;
-            return Ok(answer.map(|body| CountedResponseBody::uncounted(Body::new(body))));
+            return answer.map(|body| CountedResponseBody::uncounted(Body::new(body)));
         }
         if let Some(refused) = reject_non_grpc(&request) {
-            return Ok(refused.map(CountedResponseBody::uncounted));
+            return refused.map(CountedResponseBody::uncounted);
         }
-        let counted = CountGuard::new(&self.load, |load| &load.calls);
-        let (request, ongoing) = calls::begin(&self.metrics, request, |_, _| CallRecord::default());
-        let answer = self.handle_call(request, remote).await?;
-        drop(counted);
-        Ok(ongoing.wrap_response(answer))
+        let _counted = CountGuard::new(&self.load, |load| &load.calls);
+        let sender = Sender {
+            address: Arc::clone(remote),
+            user_agent: None,
+            certificate: None,
+        };
+        let timeout = deadline::timeout(request.headers());
+        let record = CallRecord::begin(&self.observers, request.uri().path(), timeout, sender);
+        let deadline = record.deadline();
+        let (call, request) = ObservedCall::begin(record, None, request);
+        call.wrap_response(self.handle_call(request, deadline, remote).await)
     }
 
     async fn handle_call(
         &self,
         mut request: Request<CountedRequestBody<Incoming>>,
+        deadline: Option<Instant>,
         remote: &str,
-    ) -> Result<Response<Body>, Infallible> {
-        let started = Instant::now();
+    ) -> Response<Body> {
+        let started = self.log_calls.then(Instant::now);
         let path = request.uri().path().to_owned();
         let kind = response_content_type(&request);
-        let Some((service, method)) = path.strip_prefix('/').unwrap_or(&path).rsplit_once('/')
-        else {
-            return Ok(unimplemented(&format!("malformed method name: {path:?}")));
+        let path @ MethodPath { service, method } = match MethodPath::parse(&path) {
+            Ok(path) => path,
+            Err(status) => return status.into_http(),
         };
         if let Some(refused) = negotiate_compression(request.headers_mut()) {
-            return Ok(refused);
+            return refused;
         }
-        let deadline = deadline::from_headers(request.headers());
         let request = request.map(Body::new);
-        let call = async {
+        let call = pin!(async {
             let Ok(answer) = self.services.call(service, method, request).await;
-            answer.unwrap_or_else(|| unimplemented(&format!("unknown service {service}")))
-        };
-        let mut answer = match deadline {
-            None => call.await,
-            Some(deadline) => deadline::enforce(deadline, call).await,
-        };
-        let headers = answer.headers();
-        let code = headers.get("grpc-status").map(HeaderValue::as_bytes);
-        if code == Some(b"12") && !headers.contains_key("grpc-message") {
-            answer = unimplemented(&format!("unknown method {method} for service {service}"));
-        }
-        answer = use_grpc_go_errors(answer, RECEIVE_MAX);
+            answer.unwrap_or_else(|| path.unknown_service())
+        });
+        let answer = deadline::enforce(deadline, call).await;
+        let mut answer = path.use_grpc_go_errors(answer, RECEIVE_MAX);
         if let Some(kind) = kind {
             answer
                 .headers_mut()
                 .insert(::http::header::CONTENT_TYPE, kind);
         }
-        if self.log_calls {
+        if let Some(started) = started {
             let code = answer.headers().get("grpc-status");
             let code = code.and_then(|code| code.to_str().ok()).unwrap_or("0");
             tracing::info!(
@@ -278,6 +252,6 @@ impl Server {
                 "answered a call"
             );
         }
-        Ok(answer)
+        answer
     }
 }

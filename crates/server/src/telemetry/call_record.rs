@@ -1,13 +1,16 @@
 //! The record of one gRPC call: who makes it, for which key, and where its time goes.
 //!
-//! The router begins it, the services fill it in, and the bodies count its bytes. It ends in the load summary and in the
-//! audit log. Every request pays for this module: `examples/load_cost.rs` measures it.
+//! The router begins it, the services fill it in, and the bodies count its bytes. The metrics, the log of slow requests, the
+//! load summary and the audit log all take their times from it. Every request pays for this module:
+//! `examples/load_cost.rs` measures it.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use ferrite_metrics::grpc::{CallType, code_name};
+use ferrite_metrics::Metrics;
+use ferrite_metrics::grpc::{CallType, Method, code_name};
 use ferrite_proto::ferritepb::{self, Client, Load, SlowRequest};
 use http::HeaderValue;
 use parking_lot::Mutex;
@@ -15,6 +18,17 @@ use tonic::{Code, Status};
 
 use super::audit::{self, Entry, Origin};
 use super::load::{ClientName, Rows, Subject, ThreadLoad, cut};
+use super::slow_requests::{RequestStats, log_request_stats};
+
+/// Where the records of calls end. Each serving thread of a member has its own, so that calls share no reference count.
+pub struct Observers {
+    /// Counts calls, messages and bytes.
+    pub metrics: Arc<Metrics>,
+    /// The thread's part of the load summary. The proxy has none.
+    pub load: Option<Arc<ThreadLoad>>,
+    /// Duration from which unary calls are logged as slow.
+    pub warn_unary: Duration,
+}
 
 /// What a call does or waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,11 +92,14 @@ impl State {
 }
 
 struct Record {
-    load: Arc<ThreadLoad>,
+    observers: Arc<Observers>,
+    /// The index of the method in the metrics. A call of an unknown method has none, and is not counted.
+    index: Option<usize>,
     method: &'static str,
     call_type: CallType,
     sender: Sender,
     started: Instant,
+    deadline: Option<Instant>,
     state: Mutex<State>,
 }
 
@@ -123,7 +140,7 @@ impl Record {
         }
     }
 
-    fn describe_slow(&self, state: &State, load: &Load, code: usize) -> SlowRequest {
+    fn describe_slow(&self, state: &State, load: &Load, code: Code) -> SlowRequest {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
         let started = since_epoch
             .unwrap_or_default()
@@ -140,7 +157,10 @@ impl Record {
             client: Some(self.named_client(state).to_proto()),
             key: Bytes::copy_from_slice(cut(&state.key)),
             range_end: Bytes::copy_from_slice(cut(&state.range_end)),
-            error: if code == 0 { "" } else { code_name(code) }.to_owned(),
+            error: match code {
+                Code::Ok => String::new(),
+                code => code_name(code as usize).to_owned(),
+            },
             bytes_in: load.bytes_in,
             bytes_out: load.bytes_out,
             stages: stages.filter(|(_, nanos)| *nanos > 0).map(stage).collect(),
@@ -183,14 +203,20 @@ impl std::fmt::Debug for CallRecord {
 }
 
 impl CallRecord {
-    /// Begins the record of a call.
+    /// Begins the record of a call to this gRPC path, for which the client waits at most `timeout`.
     pub fn begin(
-        load: &Arc<ThreadLoad>,
-        method: &'static str,
-        call_type: CallType,
+        observers: &Arc<Observers>,
+        path: &str,
+        timeout: Option<Duration>,
         sender: Sender,
     ) -> Self {
-        let started = Instant::now();
+        let (started, calls) = (Instant::now(), &observers.metrics.calls);
+        let index = calls.find(path);
+        let known = index.and_then(|index| calls.get(index));
+        if let Some(method) = known {
+            method.started();
+        }
+        let (method, call_type) = known.map_or(("", CallType::Unary), |it| (it.name, it.call));
         let is_for_keys = matches!(
             method,
             "Range" | "Put" | "Txn" | "DeleteRange" | "RangeStream"
@@ -210,14 +236,17 @@ impl CallRecord {
                 requests: u64::from(call_type != CallType::BidiStream),
                 ..Load::default()
             },
-            entry: audit::log().map(|_| Box::default()),
+            entry: known.and(audit::log()).map(|_| Box::default()),
         };
         CallRecord(Some(Arc::new(Record {
-            load: Arc::clone(load),
+            observers: Arc::clone(observers),
+            index,
             method,
             call_type,
             sender,
             started,
+            // A timeout too large for `Instant` means none.
+            deadline: timeout.and_then(|timeout| started.checked_add(timeout)),
             state: Mutex::new(state),
         })))
     }
@@ -233,6 +262,38 @@ impl CallRecord {
         record.map_or_else(T::default, |record| {
             change(record, &mut record.state.lock())
         })
+    }
+
+    /// Like `with`, if the call counts in a load summary.
+    #[inline]
+    fn with_summary(&self, count: impl FnOnce(&Record, &mut State, &ThreadLoad)) {
+        if let Some(record) = self.0.as_deref()
+            && let Some(summary) = &record.observers.load
+        {
+            count(record, &mut record.state.lock(), summary);
+        }
+    }
+
+    /// Returns the metrics of all calls and of this call's method, if the server has that method.
+    fn metrics(&self) -> Option<(&Metrics, &Method)> {
+        let record = self.0.as_deref()?;
+        let metrics = &*record.observers.metrics;
+        Some((metrics, metrics.calls.get(record.index?)?))
+    }
+
+    /// Returns the method of the call, if the server has it.
+    pub fn method(&self) -> Option<&Method> {
+        self.metrics().map(|(_, method)| method)
+    }
+
+    /// Whether the response is a stream.
+    pub fn is_streaming(&self) -> bool {
+        self.method().is_some_and(|it| it.call != CallType::Unary)
+    }
+
+    /// Returns the time until which the client waits.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.0.as_ref()?.deadline
     }
 
     /// Returns the client, as the load summary names it.
@@ -273,20 +334,40 @@ impl CallRecord {
 
     /// Counts a message from the client. In a stream of requests, each is one.
     pub fn received(&self, bytes: u64) {
-        self.with(|record, state| {
+        let Some((metrics, method)) = self.metrics() else {
+            return;
+        };
+        metrics.received_bytes.add(bytes);
+        method.received();
+        self.with_summary(|_, state, _| {
             state.uncounted.bytes_in += bytes;
-            state.uncounted.requests += u64::from(record.call_type == CallType::BidiStream);
+            state.uncounted.requests += u64::from(method.call == CallType::BidiStream);
         });
+    }
+
+    /// Counts the end of a stream of requests as a received message too.
+    pub fn received_all(&self) {
+        if let Some(method) = self.method().filter(|it| it.call == CallType::BidiStream) {
+            method.received();
+        }
+    }
+
+    /// Counts a message to the client in the metrics. That of a unary call is counted at the end, except for its bytes.
+    pub fn sent(&self, bytes: u64) {
+        if let Some((metrics, method)) = self.metrics() {
+            metrics.sent_bytes.add(bytes);
+            if method.call != CallType::Unary {
+                method.sent();
+            }
+        }
     }
 
     /// Counts `load` and what was received so far, without waiting for the end of a stream.
     pub fn count(&self, load: Load) {
-        self.with(|record, state| {
+        self.with_summary(|record, state, summary| {
             let mut all = std::mem::take(&mut state.uncounted);
             all.add(&load);
-            record
-                .load
-                .count(Instant::now(), record.subject(state), &all);
+            summary.count(Instant::now(), record.subject(state), &all);
         });
     }
 
@@ -298,7 +379,7 @@ impl CallRecord {
         };
         match self.0.as_deref() {
             // A watch stream carries many prefixes, for which its service counts.
-            Some(record) if record.method == "Watch" => {
+            Some(record) if record.method == "Watch" && record.observers.load.is_some() => {
                 self.count_for(b"", Rows::All, &load, Instant::now())
             }
             _ => self.count(load),
@@ -307,29 +388,46 @@ impl CallRecord {
 
     /// Counts a load for another key than that of the call.
     pub fn count_for(&self, key: &[u8], rows: Rows, load: &Load, now: Instant) {
-        self.with(|record, state| {
+        self.with_summary(|record, state, summary| {
             let client = record.named_client(state);
-            record.load.count(now, Subject { client, key, rows }, load);
+            summary.count(now, Subject { client, key, rows }, load);
         });
     }
 
-    /// Counts the end of the call with its gRPC status code, and the bytes of a unary response.
-    pub fn end(&self, code: usize, bytes_out: u64) {
-        self.with(|record, state| {
-            let (now, is_timed) = (Instant::now(), record.is_timed());
+    /// Logs a unary call whose service has answered, if it was slow. Its time includes every wait since its headers arrived.
+    pub fn log_stats(&self, path: &str, stats: impl FnOnce() -> RequestStats) {
+        if let Some(record) = &self.0 {
+            let (took, limit) = (record.started.elapsed(), record.observers.warn_unary);
+            log_request_stats(path, &record.sender.address, took, limit, stats);
+        }
+    }
+
+    /// Counts the end of the call with its status code, and the bytes of a unary response.
+    pub fn end(&self, code: Code, bytes_out: u64) {
+        let (Some(record), Some((metrics, method))) = (&self.0, self.metrics()) else {
+            return;
+        };
+        if method.call == CallType::Unary {
+            // An error counts as a sent message.
+            method.sent();
+        }
+        // Reading the clock costs more than all counting in the metrics.
+        let now = LazyCell::new(Instant::now);
+        let took = metrics.calls.timed().then(|| *now - record.started);
+        method.handled(code as usize, took);
+        self.with_summary(|record, state, summary| {
+            let (now, is_timed) = (*now, record.is_timed());
             let mut load = std::mem::take(&mut state.uncounted);
             load.bytes_out += bytes_out;
             // Cancelling is how a client ends a watch.
-            load.errors += u64::from(code != 0 && (is_timed || code != Code::Cancelled as usize));
+            load.errors += u64::from(code != Code::Ok && (is_timed || code != Code::Cancelled));
             if is_timed {
                 state.enter(Stage::Respond, now);
                 load.waited_micros = micros(now - record.started);
                 let describe = || record.describe_slow(state, &load, code);
-                record
-                    .load
-                    .count_timed(now, record.subject(state), &load, describe);
+                summary.count_timed(now, record.subject(state), &load, describe);
             } else if load != Load::default() {
-                record.load.count(now, record.subject(state), &load);
+                summary.count(now, record.subject(state), &load);
             }
         });
     }

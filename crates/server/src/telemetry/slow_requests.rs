@@ -2,7 +2,7 @@
 //! keys and sizes, but never values.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use ferrite_cli::go_text;
 use ferrite_proto::etcdserverpb::{
@@ -11,7 +11,6 @@ use ferrite_proto::etcdserverpb::{
 };
 use ferrite_proto::loggable;
 use prost::Message;
-use tonic::Request;
 
 use crate::config::log::Severity;
 use crate::telemetry::log;
@@ -41,37 +40,26 @@ impl RequestStats {
         content: String::new(),
     };
 
-    fn of<A: Message>(
+    /// `answer` is the response with the number of its keys.
+    fn of(
         request_count: i64,
         request: &impl Message,
         content: String,
-    ) -> PartialStats<A> {
-        PartialStats {
-            stats: RequestStats {
-                request_count,
-                request_size: length(request),
-                response_count: 0,
-                response_size: 0,
-                content,
-            },
-            answer: std::marker::PhantomData,
+        answer: Option<(&impl Message, i64)>,
+    ) -> Self {
+        RequestStats {
+            request_count,
+            request_size: length(request),
+            response_count: answer.map_or(0, |(_, count)| count),
+            response_size: answer.map_or(0, |(answer, _)| length(answer)),
+            content,
         }
     }
-}
 
-/// Statistics of a request, to be completed with its response.
-struct PartialStats<A> {
-    stats: RequestStats,
-    answer: std::marker::PhantomData<A>,
-}
-
-impl<A: Message> PartialStats<A> {
-    fn answered(mut self, answer: Option<&A>, count: impl FnOnce(&A) -> i64) -> RequestStats {
-        if let Some(answer) = answer {
-            self.stats.response_count = count(answer);
-            self.stats.response_size = length(answer);
-        }
-        self.stats
+    /// Adds the bytes of a response that are not in its message.
+    pub fn with_deferred(mut self, bytes: usize) -> Self {
+        self.response_size += i64::try_from(bytes).unwrap_or(0);
+        self
     }
 }
 
@@ -94,7 +82,8 @@ impl LoggedRequest for RangeRequest {
     const METHOD: &str = "/etcdserverpb.KV/Range";
 
     fn stats(&self, answer: Option<&RangeResponse>) -> RequestStats {
-        RequestStats::of(0, self, loggable::range(self)).answered(answer, |answer| answer.count)
+        let answer = answer.map(|answer| (answer, answer.count));
+        RequestStats::of(0, self, loggable::range(self), answer)
     }
 }
 
@@ -103,7 +92,7 @@ impl LoggedRequest for PutRequest {
     const METHOD: &str = "/etcdserverpb.KV/Put";
 
     fn stats(&self, answer: Option<&PutResponse>) -> RequestStats {
-        RequestStats::of(1, self, loggable::put(self)).answered(answer, |_| 0)
+        RequestStats::of(1, self, loggable::put(self), answer.map(|it| (it, 0)))
     }
 }
 
@@ -112,8 +101,8 @@ impl LoggedRequest for DeleteRangeRequest {
     const METHOD: &str = "/etcdserverpb.KV/DeleteRange";
 
     fn stats(&self, answer: Option<&DeleteRangeResponse>) -> RequestStats {
-        RequestStats::of(0, self, loggable::delete_range(self))
-            .answered(answer, |answer| answer.deleted)
+        let answer = answer.map(|answer| (answer, answer.deleted));
+        RequestStats::of(0, self, loggable::delete_range(self), answer)
     }
 }
 
@@ -138,51 +127,8 @@ impl LoggedRequest for TxnRequest {
     }
 }
 
-/// Methods that log their own statistics.
-pub const SELF_LOGGED_METHODS: &[&str] = &[
-    RangeRequest::METHOD,
-    PutRequest::METHOD,
-    DeleteRangeRequest::METHOD,
-    TxnRequest::METHOD,
-];
-
-/// An open call, which is logged when it ends.
-pub struct LoggedCall<M> {
-    asked: Option<(M, RemoteAddr)>,
-    started: Instant,
-    limit: Duration,
-}
-
-impl<M: LoggedRequest> LoggedCall<M> {
-    /// Records the start of a call. Calls from within this member have no remote address and are not logged.
-    pub fn begin(limit: Duration, request: &Request<M>) -> Self {
-        let remote = request.extensions().get::<RemoteAddr>();
-        LoggedCall {
-            // The copy is cheap: keys and values are shared.
-            asked: remote.map(|remote| (request.get_ref().clone(), remote.clone())),
-            started: Instant::now(),
-            limit,
-        }
-    }
-
-    /// Records the end of the call and logs it if necessary. `encoded_bytes` of the response are not in the message `answer`.
-    pub fn end(self, answer: Option<&M::Answer>, encoded_bytes: usize) {
-        let Some((message, RemoteAddr(remote))) = self.asked else {
-            return;
-        };
-        let took = self.started.elapsed();
-        log_request_stats(M::METHOD, &remote, took, self.limit, || {
-            let mut stats = message.stats(answer);
-            if answer.is_some() {
-                stats.response_size += i64::try_from(encoded_bytes).unwrap_or(0);
-            }
-            stats
-        });
-    }
-}
-
 /// Logs a call if it was slow, or if every call is logged.
-pub fn log_request_stats(
+pub(super) fn log_request_stats(
     method: &str,
     remote: &str,
     took: Duration,

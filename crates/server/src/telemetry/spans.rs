@@ -6,20 +6,20 @@
 mod collector;
 mod export;
 mod queue;
-mod response_span;
 
 use std::cell::RefCell;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use ferrite_proto::opentelemetry_proto_collector_trace_v1 as otlp;
+use futures_util::future::Either;
 use http::HeaderMap;
 use otlp::any_value::Value;
 
 use crate::config::spans::{CallAttributes, Settings};
 use export::ExportThread;
-pub use response_span::SpanBody;
 
 /// Span kind of a request that this server received.
 const KIND_SERVER: i32 = 2;
@@ -191,7 +191,7 @@ impl Span {
     }
 
     /// Records the gRPC status code of the call.
-    fn status(&mut self, code: i64, message: &str) {
+    pub(super) fn status(&mut self, code: i64, message: &str) {
         let Some(data) = &mut self.data else { return };
         if self.context.tracer.call_attributes != CallAttributes::Current {
             data.attributes.push(number("rpc.grpc.status_code", code));
@@ -212,23 +212,37 @@ impl Span {
     pub fn discard(mut self) {
         self.data = None;
     }
+}
 
-    /// Runs a future in this span, which ends with the future. Calls to [`event`] within the future are recorded in
-    /// the span.
-    pub async fn instrument<T>(
-        self,
-        future: impl Future<Output = Result<T, tonic::Status>>,
-    ) -> Result<T, tonic::Status> {
-        CURRENT
-            .scope(RefCell::new(self), async {
-                let result = future.await;
-                if let Err(status) = &result {
-                    CURRENT.with(|span| span.borrow_mut().record_error(status.message()));
-                }
-                result
-            })
-            .await
+/// Starts a span for a step of a call, if the call is traced.
+#[inline]
+pub fn child_of<T>(
+    request: &tonic::Request<T>,
+    name: &str,
+    attributes: impl FnOnce(&T) -> Vec<otlp::KeyValue>,
+) -> Option<Span> {
+    if !ENABLED.load(Ordering::Relaxed) {
+        return None;
     }
+    let parent = request.extensions().get::<SpanContext>()?;
+    parent.child(name, attributes(request.get_ref()))
+}
+
+/// Runs a call in its span, if it has one. The span ends with the call, and records its [`event`]s and its error.
+///
+/// The caller pins the call and the span is boxed, so that the future of an untraced call is neither copied nor larger.
+pub fn within<T, F>(span: Option<Span>, call: Pin<&mut F>) -> impl Future<Output = F::Output>
+where
+    F: Future<Output = Result<T, tonic::Status>>,
+{
+    let Some(span) = span else {
+        return Either::Left(call);
+    };
+    Either::Right(Box::pin(CURRENT.scope(RefCell::new(span), async {
+        call.await.inspect_err(|status| {
+            CURRENT.with(|span| span.borrow_mut().record_error(status.message()));
+        })
+    })))
 }
 
 impl Drop for Span {

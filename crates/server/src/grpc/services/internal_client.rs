@@ -24,9 +24,10 @@ use super::kv::KvService;
 use super::lease::LeaseService;
 use super::partial_response::{PartialResponse, Segmented};
 use super::watch_budget::{self, Taken, WatchBudget};
-use crate::grpc::credentials::{Caller, Deadline};
+use crate::grpc::credentials::{Caller, NoDeadline};
 use crate::grpc::status;
 use crate::telemetry::call_record::{CallRecord, Stage};
+use crate::telemetry::spans::SpanContext;
 
 /// TTL in seconds of a lease that is created for a client that names none.
 const SESSION_TTL_SECONDS: i64 = 60;
@@ -49,7 +50,9 @@ impl InternalClient {
         metadata.remove("hasleader");
         let mut extensions = request.extensions().clone();
         // The deadline ends the outer call, and must not end the calls that clean up after it.
-        extensions.remove::<Deadline>();
+        extensions.insert(NoDeadline);
+        // Only the outer call has a span.
+        extensions.remove::<SpanContext>();
         InternalClient {
             kv: kv.clone(),
             lease: lease.clone(),

@@ -1,5 +1,6 @@
 //! `etcdserverpb.KV`.
 
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -24,7 +25,9 @@ use super::access::ReadPermission;
 use super::leader::LeaderLost;
 use super::partial_response::{PartialResponse, Segmented};
 use super::range_stream::RangeChunks;
-use super::{CallBudget, LocalMember, is_compressed, reads, requires_leader, unexpected_response};
+use super::{
+    CallBudget, LocalMember, is_compressed, reads, requires_leader, traced, unexpected_response,
+};
 use crate::grpc::credentials::Caller;
 use crate::grpc::limits::Demand;
 use crate::grpc::own_body::{NoMessages, Outgoing, stream_response};
@@ -32,13 +35,13 @@ use crate::grpc::status;
 use crate::telemetry::audit::Access;
 use crate::telemetry::call_record::{CallRecord, Stage};
 use crate::telemetry::metrics::ReadTimer;
-use crate::telemetry::slow_requests::{LoggedCall, LoggedRequest};
+use crate::telemetry::slow_requests::LoggedRequest;
+use crate::telemetry::spans::within;
 
 /// Implements `etcdserverpb.KV`.
 #[derive(Clone)]
 pub struct KvService {
     pub(crate) member: LocalMember,
-    pub(crate) warn_unary: Duration,
     pub(crate) leader_lost: LeaderLost,
 }
 
@@ -122,7 +125,7 @@ impl KvService {
     }
 
     /// Checks a request for a stream of chunks, and returns the stream.
-    pub(super) async fn open_range_stream(
+    async fn open_range_stream(
         &self,
         request: Request<RangeRequest>,
     ) -> Result<RangeChunks, Status> {
@@ -293,6 +296,29 @@ impl KvService {
         Ok(response)
     }
 
+    async fn answer_compact(
+        &self,
+        request: Request<CompactionRequest>,
+    ) -> Result<Response<CompactionResponse>, Status> {
+        self.member.require_capability()?;
+        self.member.admit(request.metadata(), false)?;
+        let caller = Caller::of(&request);
+        caller
+            .record()
+            .audit(|entry| entry.literal("compactRevision", request.get_ref().revision));
+        self.member.require_admin(&caller).await?;
+        let request = InternalRaftRequest {
+            compaction: Some(request.into_inner()),
+            ..InternalRaftRequest::default()
+        };
+        let applied = self.member.propose(&caller, request).await?;
+        let Applied::Compaction(mut response, _) = applied else {
+            return Err(unexpected_response());
+        };
+        response.header = self.member.complete_header(response.header);
+        Ok(Response::new(response))
+    }
+
     /// Runs a call whose response can have many pairs, and logs it if it is slow.
     async fn with_pairs<M, F>(
         &self,
@@ -303,12 +329,15 @@ impl KvService {
         M: LoggedRequest<Answer: Segmented>,
         F: Future<Output = Result<PartialResponse<M::Answer>, Status>>,
     {
-        let call = LoggedCall::begin(self.warn_unary, &request);
+        // The copy is cheap: keys and values are shared.
+        let (record, asked) = (CallRecord::of(&request), request.get_ref().clone());
         let (budget, compressed) = (CallBudget::of(&request), is_compressed(request.metadata()));
         let answer = answer(request).await;
         let found = answer.as_ref().ok();
-        let deferred_bytes = found.map_or(0, |found| found.deferred.bytes());
-        call.end(found.map(|found| &found.message), deferred_bytes);
+        record.log_stats(M::METHOD, move || {
+            let stats = asked.stats(found.map(|found| &found.message));
+            stats.with_deferred(found.map_or(0, |found| found.deferred.bytes()))
+        });
         answer?
             .into_response(self.member.node.store(), budget, compressed)
             .await
@@ -367,8 +396,9 @@ impl Kv for KvService {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
-        self.with_pairs(request, |request| self.answer_range(request))
-            .await
+        let span = traced::range(&request);
+        let call = pin!(self.with_pairs(request, |request| self.answer_range(request)));
+        within(span, call).await
     }
 
     type RangeStreamStream = NoMessages<RangeStreamResponse>;
@@ -378,49 +408,44 @@ impl Kv for KvService {
         request: Request<RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         let compressed = is_compressed(request.metadata());
+        let mut span = traced::range_stream(&request);
         let chunks = self.open_range_stream(request).await?;
-        let messages = chunks.map(|chunk| chunk.map(Outgoing::Message));
+        // The span ends with the stream.
+        let messages = chunks.map(move |chunk| {
+            if let (Some(span), Err(status)) = (&mut span, &chunk) {
+                span.record_error(status.message());
+            }
+            chunk.map(Outgoing::Message)
+        });
         Ok(stream_response(messages, compressed))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        self.with_pairs(request, |request| self.answer_put(request))
-            .await
+        let span = traced::put(&request);
+        let call = pin!(self.with_pairs(request, |request| self.answer_put(request)));
+        within(span, call).await
     }
 
     async fn delete_range(
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        self.with_pairs(request, |request| self.answer_delete_range(request))
-            .await
+        let span = traced::delete_range(&request);
+        let call = pin!(self.with_pairs(request, |request| self.answer_delete_range(request)));
+        within(span, call).await
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        self.with_pairs(request, |request| self.answer_txn(request))
-            .await
+        let span = traced::txn(&request);
+        let call = pin!(self.with_pairs(request, |request| self.answer_txn(request)));
+        within(span, call).await
     }
 
     async fn compact(
         &self,
         request: Request<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
-        self.member.require_capability()?;
-        self.member.admit(request.metadata(), false)?;
-        let caller = Caller::of(&request);
-        caller
-            .record()
-            .audit(|entry| entry.literal("compactRevision", request.get_ref().revision));
-        self.member.require_admin(&caller).await?;
-        let request = InternalRaftRequest {
-            compaction: Some(request.into_inner()),
-            ..InternalRaftRequest::default()
-        };
-        let applied = self.member.propose(&caller, request).await?;
-        let Applied::Compaction(mut response, _) = applied else {
-            return Err(unexpected_response());
-        };
-        response.header = self.member.complete_header(response.header);
-        Ok(Response::new(response))
+        let span = traced::compact(&request);
+        within(span, pin!(self.answer_compact(request))).await
     }
 }

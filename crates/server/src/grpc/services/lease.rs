@@ -21,10 +21,10 @@ use tonic::{Request, Response, Status, Streaming};
 use super::access::LeaseChecker;
 use super::leader::LeaderLost;
 use super::response_stream::{ResponseSender, ResponseStream};
-use super::{CallBudget, LocalMember, is_failure, requires_leader, unexpected_response};
+use super::{CallBudget, LocalMember, is_failure, requires_leader, traced, unexpected_response};
 use crate::grpc::credentials::Caller;
 use crate::grpc::status;
-use crate::telemetry::spans::{SpanContext, number};
+use crate::telemetry::spans::{SpanContext, number, within};
 
 /// Most groups of one stream that are being renewed; further requests stay unread. Full groups carry 100,000 renewals a second
 /// over a round trip of 80 ms.
@@ -45,9 +45,54 @@ pub struct LeaseService {
 }
 
 impl LeaseService {
-    /// Returns a new lease ID.
-    pub fn new_id(&self) -> i64 {
-        chosen_id(|| self.member.node.next_id())
+    async fn grant(
+        &self,
+        request: Request<LeaseGrantRequest>,
+    ) -> Result<Response<LeaseGrantResponse>, Status> {
+        self.member.require_capability()?;
+        self.member.admit(request.metadata(), false)?;
+        self.member.check_quota(LEASE_GRANT_COST)?;
+        let caller = Caller::of(&request);
+        self.member.require_user(&caller).await?;
+        let request = request.into_inner();
+        caller.record().audit(|entry| {
+            entry.id("lease", request.id.cast_unsigned());
+            entry.literal("ttl", request.ttl);
+        });
+        let request = InternalRaftRequest {
+            lease_grant: Some(request),
+            ..InternalRaftRequest::default()
+        };
+        let applied = self.member.propose(&caller, request).await?;
+        let Applied::LeaseGrant(mut response) = applied else {
+            return Err(unexpected_response());
+        };
+        response.header = self.member.complete_header(response.header);
+        Ok(Response::new(response))
+    }
+
+    async fn revoke(
+        &self,
+        request: Request<LeaseRevokeRequest>,
+    ) -> Result<Response<LeaseRevokeResponse>, Status> {
+        self.member.require_capability()?;
+        self.member.admit(request.metadata(), false)?;
+        let caller = Caller::of(&request);
+        let (id, leases) = (request.get_ref().id, self.member.node.leases());
+        caller
+            .record()
+            .audit(|entry| entry.revocation(id, leases.keys(id).unwrap_or_default()));
+        self.member.require_user(&caller).await?;
+        let request = InternalRaftRequest {
+            lease_revoke: Some(request.into_inner()),
+            ..InternalRaftRequest::default()
+        };
+        let applied = self.member.propose(&caller, request).await?;
+        let Applied::LeaseRevoke(mut response, _) = applied else {
+            return Err(unexpected_response());
+        };
+        response.header = self.member.complete_header(response.header);
+        Ok(Response::new(response))
     }
 
     /// Checks permission on this member, because a renewal forwarded to the leader carries no user.
@@ -173,55 +218,20 @@ fn chosen_id(mut next: impl FnMut() -> u64) -> i64 {
 impl Lease for LeaseService {
     async fn lease_grant(
         &self,
-        request: Request<LeaseGrantRequest>,
+        mut request: Request<LeaseGrantRequest>,
     ) -> Result<Response<LeaseGrantResponse>, Status> {
-        self.member.require_capability()?;
-        self.member.admit(request.metadata(), false)?;
-        self.member.check_quota(LEASE_GRANT_COST)?;
-        let caller = Caller::of(&request);
-        self.member.require_user(&caller).await?;
-        let mut request = request.into_inner();
-        if request.id == 0 {
-            request.id = self.new_id();
+        // Choose the ID first, because the span contains it.
+        if request.get_ref().id == 0 {
+            request.get_mut().id = chosen_id(|| self.member.node.next_id());
         }
-        caller.record().audit(|entry| {
-            entry.id("lease", request.id.cast_unsigned());
-            entry.literal("ttl", request.ttl);
-        });
-        let request = InternalRaftRequest {
-            lease_grant: Some(request),
-            ..InternalRaftRequest::default()
-        };
-        let applied = self.member.propose(&caller, request).await?;
-        let Applied::LeaseGrant(mut response) = applied else {
-            return Err(unexpected_response());
-        };
-        response.header = self.member.complete_header(response.header);
-        Ok(Response::new(response))
+        within(traced::lease_grant(&request), pin!(self.grant(request))).await
     }
 
     async fn lease_revoke(
         &self,
         request: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
-        self.member.require_capability()?;
-        self.member.admit(request.metadata(), false)?;
-        let caller = Caller::of(&request);
-        let (id, leases) = (request.get_ref().id, self.member.node.leases());
-        caller
-            .record()
-            .audit(|entry| entry.revocation(id, leases.keys(id).unwrap_or_default()));
-        self.member.require_user(&caller).await?;
-        let request = InternalRaftRequest {
-            lease_revoke: Some(request.into_inner()),
-            ..InternalRaftRequest::default()
-        };
-        let applied = self.member.propose(&caller, request).await?;
-        let Applied::LeaseRevoke(mut response, _) = applied else {
-            return Err(unexpected_response());
-        };
-        response.header = self.member.complete_header(response.header);
-        Ok(Response::new(response))
+        within(traced::lease_revoke(&request), pin!(self.revoke(request))).await
     }
 
     type LeaseKeepAliveStream = ResponseStream<LeaseKeepAliveResponse>;

@@ -23,7 +23,7 @@ mod pieces;
 pub mod range_stream;
 pub mod reads;
 pub mod response_stream;
-pub mod traced;
+mod traced;
 pub mod watch;
 mod watch_budget;
 mod watch_load;

@@ -1,79 +1,17 @@
-//! Wraps the services to create a span for each traced call, with etcd's names and attributes. Untraced calls bypass
-//! this module.
-
-use std::pin::Pin;
-use std::task::{Context, Poll};
+//! The spans of the services, with etcd's names and attributes. Each function starts the span of the call with its name, if that call
+//! is traced.
 
 use ferrite_mvcc::kv::is_txn_readonly;
-use ferrite_proto::etcdserverpb::kv_server::Kv;
-use ferrite_proto::etcdserverpb::lease_server::Lease;
 use ferrite_proto::etcdserverpb::request_op::Request as Op;
 use ferrite_proto::etcdserverpb::watch_request::RequestUnion;
 use ferrite_proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseLeasesRequest,
-    LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
-    TxnRequest, TxnResponse, WatchRequest, WatchResponse,
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+    RangeRequest, RequestOp, TxnRequest, WatchRequest, WatchResponse,
 };
 use ferrite_proto::opentelemetry_proto_collector_trace_v1::KeyValue;
-use tokio_stream::{Stream, StreamExt as _};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::Request;
 
-use super::is_compressed;
-use super::kv::KvService;
-use super::lease::LeaseService;
-use super::range_stream::RangeChunks;
-use crate::grpc::own_body::{Outgoing, stream_response};
-use crate::telemetry::spans::{Span, SpanContext, bytes, flag, length, number, text};
-
-/// A service that creates spans.
-#[derive(Clone)]
-pub struct Traced<S>(pub S);
-
-fn child_span<T>(
-    request: &Request<T>,
-    name: &str,
-    attributes: impl FnOnce(&T) -> Vec<KeyValue>,
-) -> Option<Span> {
-    let parent = request.extensions().get::<SpanContext>()?;
-    parent.child(name, attributes(request.get_ref()))
-}
-
-/// Runs the call, in its span if there is one.
-async fn run_in_span<T>(
-    span: Option<Span>,
-    call: impl Future<Output = Result<T, Status>>,
-) -> Result<T, Status> {
-    match span {
-        Some(span) => span.instrument(call).await,
-        None => call.await,
-    }
-}
-
-/// The messages of a range stream. The span ends with the stream.
-struct TracedRangeChunks {
-    pieces: RangeChunks,
-    span: Option<Span>,
-}
-
-impl Stream for TracedRangeChunks {
-    type Item = <RangeChunks as Stream>::Item;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let piece = Pin::new(&mut self.pieces).poll_next(cx);
-        match &piece {
-            Poll::Ready(None) => self.span = None,
-            Poll::Ready(Some(Err(status))) => {
-                if let Some(span) = &mut self.span {
-                    span.record_error(status.message());
-                }
-            }
-            Poll::Ready(Some(Ok(_))) | Poll::Pending => {}
-        }
-        piece
-    }
-}
+use crate::telemetry::spans::{Span, SpanContext, bytes, child_of, flag, length, number, text};
 
 fn range_attributes(request: &RangeRequest) -> Vec<KeyValue> {
     vec![
@@ -104,8 +42,9 @@ fn kind_of(operation: &RequestOp) -> Option<&'static str> {
 }
 
 fn txn_attributes(request: &TxnRequest) -> Vec<KeyValue> {
-    let compared = request.compare.iter().map(|compare| &compare.key[..]);
-    let touched = request.success.iter().map(key_of);
+    let mut compared = request.compare.iter().map(|compare| &compare.key[..]);
+    let compared = compared.find(|key| !key.is_empty());
+    let touched = request.success.iter().map(key_of).find(|it| !it.is_empty());
     let lease = request
         .success
         .iter()
@@ -113,14 +52,9 @@ fn txn_attributes(request: &TxnRequest) -> Vec<KeyValue> {
             Some(Op::RequestPut(put)) => Some(put.lease),
             _ => None,
         });
-    let first = |mut keys: Box<dyn Iterator<Item = &[u8]> + '_>| {
-        keys.find(|key| !key.is_empty())
-            .map(<[u8]>::to_vec)
-            .unwrap_or_default()
-    };
     vec![
-        bytes("compare_first_key", &first(Box::new(compared))),
-        bytes("success_first_key", &first(Box::new(touched))),
+        bytes("compare_first_key", compared.unwrap_or_default()),
+        bytes("success_first_key", touched.unwrap_or_default()),
         text(
             "success_first_type",
             request.success.iter().find_map(kind_of).unwrap_or_default(),
@@ -133,121 +67,54 @@ fn txn_attributes(request: &TxnRequest) -> Vec<KeyValue> {
     ]
 }
 
-#[tonic::async_trait]
-impl Kv for Traced<KvService> {
-    async fn range(
-        &self,
-        request: Request<RangeRequest>,
-    ) -> Result<Response<RangeResponse>, Status> {
-        let span = child_span(&request, "range", |request| {
-            let mut attributes = range_attributes(request);
-            attributes.push(flag("keys_only", request.keys_only));
-            attributes
-        });
-        run_in_span(span, self.0.range(request)).await
-    }
-
-    type RangeStreamStream = <KvService as Kv>::RangeStreamStream;
-
-    async fn range_stream(
-        &self,
-        request: Request<RangeRequest>,
-    ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let span = child_span(&request, "range_streaming", range_attributes);
-        let compressed = is_compressed(request.metadata());
-        let pieces = self.0.open_range_stream(request).await?;
-        let chunks = TracedRangeChunks { pieces, span };
-        let messages = chunks.map(|chunk| chunk.map(Outgoing::Message));
-        Ok(stream_response(messages, compressed))
-    }
-
-    async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        let span = child_span(&request, "put", |request| vec![bytes("key", &request.key)]);
-        run_in_span(span, self.0.put(request)).await
-    }
-
-    async fn delete_range(
-        &self,
-        request: Request<DeleteRangeRequest>,
-    ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let span = child_span(&request, "delete_range", |request| {
-            vec![
-                bytes("range_begin", &request.key),
-                bytes("range_end", &request.range_end),
-            ]
-        });
-        run_in_span(span, self.0.delete_range(request)).await
-    }
-
-    async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        let span = child_span(&request, "txn", txn_attributes);
-        run_in_span(span, self.0.txn(request)).await
-    }
-
-    async fn compact(
-        &self,
-        request: Request<CompactionRequest>,
-    ) -> Result<Response<CompactionResponse>, Status> {
-        let span = child_span(&request, "compact", |request| {
-            vec![
-                flag("is_physical", request.physical),
-                number("rev", request.revision),
-            ]
-        });
-        run_in_span(span, self.0.compact(request)).await
-    }
+pub fn range(request: &Request<RangeRequest>) -> Option<Span> {
+    child_of(request, "range", |request| {
+        let mut attributes = range_attributes(request);
+        attributes.push(flag("keys_only", request.keys_only));
+        attributes
+    })
 }
 
-#[tonic::async_trait]
-impl Lease for Traced<LeaseService> {
-    async fn lease_grant(
-        &self,
-        mut request: Request<LeaseGrantRequest>,
-    ) -> Result<Response<LeaseGrantResponse>, Status> {
-        // Choose the ID here, because the span contains it.
-        let id = &mut request.get_mut().id;
-        if *id == 0 {
-            *id = self.0.new_id();
-        }
-        let span = child_span(&request, "lease_grant", |request| {
-            vec![number("id", request.id), number("ttl", request.ttl)]
-        });
-        run_in_span(span, self.0.lease_grant(request)).await
-    }
+pub fn range_stream(request: &Request<RangeRequest>) -> Option<Span> {
+    child_of(request, "range_streaming", range_attributes)
+}
 
-    async fn lease_revoke(
-        &self,
-        request: Request<LeaseRevokeRequest>,
-    ) -> Result<Response<LeaseRevokeResponse>, Status> {
-        let span = child_span(&request, "lease_revoke", |request| {
-            vec![number("id", request.id)]
-        });
-        run_in_span(span, self.0.lease_revoke(request)).await
-    }
+pub fn put(request: &Request<PutRequest>) -> Option<Span> {
+    child_of(request, "put", |request| vec![bytes("key", &request.key)])
+}
 
-    type LeaseKeepAliveStream = <LeaseService as Lease>::LeaseKeepAliveStream;
+pub fn delete_range(request: &Request<DeleteRangeRequest>) -> Option<Span> {
+    child_of(request, "delete_range", |request| {
+        vec![
+            bytes("range_begin", &request.key),
+            bytes("range_end", &request.range_end),
+        ]
+    })
+}
 
-    async fn lease_keep_alive(
-        &self,
-        request: Request<Streaming<LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        // Each renewal creates its own span.
-        self.0.lease_keep_alive(request).await
-    }
+pub fn txn(request: &Request<TxnRequest>) -> Option<Span> {
+    child_of(request, "txn", txn_attributes)
+}
 
-    async fn lease_time_to_live(
-        &self,
-        request: Request<LeaseTimeToLiveRequest>,
-    ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
-        self.0.lease_time_to_live(request).await
-    }
+pub fn compact(request: &Request<CompactionRequest>) -> Option<Span> {
+    child_of(request, "compact", |request| {
+        vec![
+            flag("is_physical", request.physical),
+            number("rev", request.revision),
+        ]
+    })
+}
 
-    async fn lease_leases(
-        &self,
-        request: Request<LeaseLeasesRequest>,
-    ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        self.0.lease_leases(request).await
-    }
+pub fn lease_grant(request: &Request<LeaseGrantRequest>) -> Option<Span> {
+    child_of(request, "lease_grant", |request| {
+        vec![number("id", request.id), number("ttl", request.ttl)]
+    })
+}
+
+pub fn lease_revoke(request: &Request<LeaseRevokeRequest>) -> Option<Span> {
+    child_of(request, "lease_revoke", |request| {
+        vec![number("id", request.id)]
+    })
 }
 
 /// The spans of one call's watchers. Each lasts as long as its watcher.

@@ -14,7 +14,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::grpc::services::response_stream::{ResponseSender, ResponseStream};
-use crate::telemetry::metrics::calls::CountedResponseBody;
+use crate::telemetry::call::CountedResponseBody;
 
 /// Length of gRPC's message prefix: a compression flag, which is never set here, and the message length.
 const PREFIX: usize = 5;
@@ -22,7 +22,7 @@ const PREFIX: usize = 5;
 /// The response messages of a call.
 pub struct ResponseMessages {
     /// `None` after the end.
-    body: Option<CountedResponseBody<Body>>,
+    body: Option<CountedResponseBody>,
     /// The error of a response that consists of headers only.
     refused: Option<Status>,
     pieces: BytesMut,
@@ -34,7 +34,7 @@ pub struct ResponseMessages {
 impl ResponseMessages {
     /// Reads the messages of `response`. `permit` is the call's slot, which is released when this value is dropped.
     pub fn new(
-        response: Response<CountedResponseBody<Body>>,
+        response: Response<CountedResponseBody>,
         gone: Option<oneshot::Receiver<()>>,
         permit: Option<OwnedSemaphorePermit>,
     ) -> Self {

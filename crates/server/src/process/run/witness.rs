@@ -10,7 +10,6 @@ use super::early_probes::Probes;
 use super::restart::Program;
 use super::{Outcome, Ports, RunError, serve_peers};
 use crate::config::http::HttpSettings;
-use crate::grpc::router::peer_body;
 use crate::process::sd_notify;
 
 /// Returns when the witness is removed. It has nothing to flush, so a signal may end it at any moment.
@@ -34,7 +33,7 @@ pub(super) async fn run(
         Box::pin(async move {
             crate::http::witness::serve_peer(&witness, request)
                 .await
-                .map(peer_body)
+                .map(ferrite_peer::full_body)
         })
     });
     let _peers = serve_peers(&witness.transport, &fallback, ports.peer)?;

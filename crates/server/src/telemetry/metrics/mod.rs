@@ -3,7 +3,6 @@
 //! Events are counted where they happen ([`ferrite_metrics`]); this module only reads the counters. It holds no lock
 //! that requests need while it writes the response.
 
-pub mod calls;
 mod gather;
 mod process;
 mod respond;

@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use crate::beside_others;
 use crate::security::auth::add_user;
+use crate::support::wire::{DATA, END_HEADERS, END_STREAM, HEADERS, Wire, call, frame, message};
 
 /// The message and fields of a line, without the fields that every line has.
 async fn line(cluster: &Cluster, message: &str, about: &str) -> BTreeMap<String, Value> {
@@ -281,4 +282,25 @@ async fn fast_calls_are_logged_at_debug_level_only() {
             assert!(!cluster.member(0).log_contains("request stats"));
         }
     }
+}
+
+/// A write waits for its message and then for its turn, both before its service is called. A client can only control the first wait.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_logged_time_of_a_write_includes_the_waits_before_its_service() {
+    const PUT: &str = "/etcdserverpb.KV/Put";
+    const LOCK: &str = "/v3lockpb.Lock/Lock";
+    let _turn = beside_others().await;
+    let flags = ["--warning-unary-request-duration=500ms"];
+    let cluster = Cluster::builder().extra_args(&flags).start().await;
+    let mut wire = Wire::open(cluster.member(0).endpoint()).await;
+    wire.send(&frame(HEADERS, END_HEADERS, 1, &call(PUT, &[])))
+        .await;
+    // A later call without a message ends at its deadline. By then the write is slow on the member's own clock.
+    let later = call(LOCK, &[("grpc-timeout", "600m")]);
+    wire.send(&frame(HEADERS, END_HEADERS, 3, &later)).await;
+    assert_eq!(wire.answer(3).await.0["grpc-status"], "4");
+    let put = message(false, &put_of("k").encode_to_vec());
+    wire.send(&frame(DATA, END_STREAM, 1, &put)).await;
+    assert_eq!(wire.answer(1).await.0["grpc-status"], "0");
+    assert_eq!(line(&cluster, "request stats", PUT).await["level"], "warn");
 }
