@@ -128,7 +128,7 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         what: "what a leader decided in one term counts in the next",
         file: "crates/node/src/stage/raft/mod.rs",
         from: "self.raw.is_leader() && self.raw.basic_status().hard_state.term == term;",
-        to: "self.raw.is_leader() && term > 0;",
+        to: "self.raw.is_leader() && term.0 > 0;",
         package: "ferrite-node",
         test: (
             "raft_stage",
@@ -229,8 +229,8 @@ const INJECTED_BUGS: &[InjectedBug] = &[
         row: "KB-20",
         what: "the answer to a watch from now on names a later revision",
         file: "crates/server/src/grpc/services/watch.rs",
-        from: "            header: Some(self.member.header(revision)),\n            watch_id,\n            created: true,",
-        to: "            header: Some(self.member.header(revision + 1)),\n            watch_id,\n            created: true,",
+        from: "            header: Some(self.member.header(revision.0)),\n            watch_id,\n            created: true,",
+        to: "            header: Some(self.member.header(revision.0 + 1)),\n            watch_id,\n            created: true,",
         package: WITH_PROCESSES,
         test: (
             "processes",

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use ferrite_mvcc::schema::Bucket;
 use ferrite_mvcc::{Backend, ReadError};
+use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, alarm_request::AlarmAction,
 };
@@ -15,13 +16,13 @@ pub struct MemberAlarm {
     /// The number of the alarm type.
     pub kind: i32,
     /// ID of the member.
-    pub member: u64,
+    pub member: MemberId,
 }
 
 impl MemberAlarm {
     fn to_proto(self) -> AlarmMember {
         AlarmMember {
-            member_id: self.member,
+            member_id: self.member.0,
             alarm: self.kind,
         }
     }
@@ -46,7 +47,7 @@ impl Alarms {
                 if let Ok(alarm) = AlarmMember::decode(key) {
                     raised.insert(MemberAlarm {
                         kind: alarm.alarm,
-                        member: alarm.member_id,
+                        member: MemberId(alarm.member_id),
                     });
                 }
                 std::ops::ControlFlow::Continue(())
@@ -72,7 +73,7 @@ impl Alarms {
     pub fn apply(&mut self, request: &AlarmRequest, backend: &Backend) -> Vec<AlarmMember> {
         let alarm = MemberAlarm {
             kind: request.alarm,
-            member: request.member_id,
+            member: MemberId(request.member_id),
         };
         match request.action() {
             AlarmAction::Get => self.list(request.alarm()),

@@ -14,6 +14,7 @@ use ferrite_mvcc::{Backend, Changes, FileView, ReadError, RequestError, Store, k
 use ferrite_proto::etcdserverpb::{self as pb, AlarmType, InternalRaftRequest};
 use ferrite_proto::membershippb;
 use ferrite_proto::raftpb::{ConfChange, ConfState, Entry, EntryType};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use prost::Message;
 
 use crate::alarms::Alarms;
@@ -25,7 +26,7 @@ use crate::response::Response;
 #[derive(Debug, Clone)]
 pub struct Config {
     /// ID of this member.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// Quota of the database file in bytes; `None` for no limit.
     pub quota_bytes: Option<u64>,
     /// Shorter lease TTLs are raised to this many seconds.
@@ -38,9 +39,9 @@ pub struct Config {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct AppliedPosition {
     /// Index of the last applied entry.
-    pub index: u64,
+    pub index: LogIndex,
     /// Its term.
-    pub term: u64,
+    pub term: Term,
 }
 
 /// Changes to the simple tokens. Each member has its own tokens; they are not replicated.
@@ -53,7 +54,7 @@ pub enum TokenChange {
         /// The random part of the token.
         prefix: String,
         /// The index that completes the token.
-        index: u64,
+        index: LogIndex,
     },
     /// All tokens of this user are invalid.
     DroppedUser(String),
@@ -115,7 +116,7 @@ pub enum StateError {
     )]
     BadEntry {
         /// Index of the entry.
-        index: u64,
+        index: LogIndex,
         /// The reason.
         reason: String,
     },
@@ -207,7 +208,7 @@ impl Applier {
     }
 
     /// The ID of this member.
-    pub fn member_id(&self) -> u64 {
+    pub fn member_id(&self) -> MemberId {
         self.config.member_id
     }
 
@@ -257,12 +258,12 @@ impl Applier {
         self.backend.put(
             Bucket::Meta,
             schema::CONSISTENT_INDEX.as_bytes(),
-            &self.progress.index.to_be_bytes(),
+            &self.progress.index.0.to_be_bytes(),
         );
         self.backend.put(
             Bucket::Meta,
             schema::TERM.as_bytes(),
-            &self.progress.term.to_be_bytes(),
+            &self.progress.term.0.to_be_bytes(),
         );
         self.backend.put(
             Bucket::Meta,
@@ -397,7 +398,7 @@ impl Applier {
     fn dispatch(
         &mut self,
         request: &InternalRaftRequest,
-        index: u64,
+        index: LogIndex,
         skip_ranges: bool,
     ) -> Result<(Result<Response, ApplyError>, Vec<Effect>), StateError> {
         if let Some(set) = &request.cluster_version_set {
@@ -453,7 +454,7 @@ impl Applier {
         }
         let corrupt = self.alarms.is_raised(AlarmType::Corrupt);
         let capped = self.alarms.is_raised(AlarmType::Nospace)
-            && !(injected_bug!("alarm-differs") && self.config.member_id.is_multiple_of(3));
+            && !(injected_bug!("alarm-differs") && self.config.member_id.0.is_multiple_of(3));
         let mut effects = Vec::new();
         // Check in etcd's order: corruption, space, permission, then the request itself.
         let outcome = if let Some(put) = &request.put {
@@ -561,7 +562,7 @@ impl Applier {
         let mut deferred = kv::Deferred::default();
         let mut put = || kv::apply_put(&self.store, request, &mut self.lessor, &mut deferred);
         let (mut response, mut changes) = put()?;
-        if injected_bug!("apply-twice") && self.progress.index.is_multiple_of(64) {
+        if injected_bug!("apply-twice") && self.progress.index.0.is_multiple_of(64) {
             (response, changes) = put()?;
         }
         self.changes = changes;
@@ -635,7 +636,7 @@ impl Applier {
     fn set_cluster_version(
         &mut self,
         set: &membershippb::ClusterVersionSetRequest,
-        index: u64,
+        index: LogIndex,
     ) -> Result<(Result<Response, ApplyError>, Vec<Effect>), StateError> {
         let Ok(version) = set.ver.parse::<Version>() else {
             return Err(StateError::BadEntry {
@@ -658,7 +659,7 @@ impl Applier {
         if let Err(refusal) = self.cluster.validate_conf_change(&change) {
             // Report the refused change to raft too, because raft holds back the next change until then.
             let empty = ConfChange {
-                node_id: 0,
+                node_id: MemberId::NONE,
                 ..change
             };
             return Ok(Applied {
@@ -669,7 +670,7 @@ impl Applier {
                 operation: None,
             });
         }
-        let with_successor: Vec<u64> = self.cluster.successors.keys().copied().collect();
+        let with_successor: Vec<MemberId> = self.cluster.successors.keys().copied().collect();
         let done =
             self.cluster
                 .apply_conf_change(&change)
@@ -705,7 +706,12 @@ impl Applier {
         })
     }
 
-    fn set_attributes(&mut self, id: u64, name: String, client_urls: Vec<String>) -> Vec<Effect> {
+    fn set_attributes(
+        &mut self,
+        id: MemberId,
+        name: String,
+        client_urls: Vec<String>,
+    ) -> Vec<Effect> {
         match self.cluster.set_attributes(id, name, client_urls) {
             Ok(()) => {
                 self.persist_member(id);
@@ -728,13 +734,13 @@ impl Applier {
         self.persist_cluster();
     }
 
-    fn persist_removed(&self, id: u64) {
+    fn persist_removed(&self, id: MemberId) {
         let value = bucket::removed_value(self.cluster.successors.get(&id));
         self.backend
             .put(Bucket::MembersRemoved, &bucket::member_key(id), &value);
     }
 
-    fn persist_member(&self, id: u64) {
+    fn persist_member(&self, id: MemberId) {
         if let Some(member) = self.cluster.member(id) {
             self.backend.put(
                 Bucket::Members,
@@ -766,7 +772,7 @@ impl Applier {
 /// Converts a member for the client API.
 fn to_proto(member: &ferrite_membership::Member) -> pb::Member {
     pb::Member {
-        id: member.id,
+        id: member.id.0,
         name: member.name.clone(),
         peer_urls: member.peer_urls.clone(),
         client_urls: member.client_urls.clone(),
@@ -814,9 +820,9 @@ fn has_content(request: &InternalRaftRequest) -> bool {
 
 /// Encodes the ConfState as the JSON that etcd stores in the `meta` bucket.
 fn conf_state_json(state: &ConfState) -> String {
-    fn list(out: &mut String, name: &str, ids: &[u64]) {
+    fn list(out: &mut String, name: &str, ids: &[MemberId]) {
         if !ids.is_empty() {
-            let ids: Vec<String> = ids.iter().map(u64::to_string).collect();
+            let ids: Vec<String> = ids.iter().map(MemberId::to_string).collect();
             out.push_str(&format!("\"{name}\":[{}],", ids.join(",")));
         }
     }
@@ -836,7 +842,7 @@ mod tests {
     #[test]
     fn conf_state_is_written_as_etcd_writes_it() {
         let state = ConfState {
-            voters: vec![7_383_792_418_829_112_008],
+            voters: vec![MemberId(7_383_792_418_829_112_008)],
             ..ConfState::default()
         };
         assert_eq!(

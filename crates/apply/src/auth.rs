@@ -3,6 +3,7 @@
 use ferrite_auth::{AuthInfo, AuthResponse, Checker, Error, State};
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::Version;
+use ferrite_proto::LogIndex;
 use ferrite_proto::etcdserverpb::InternalRaftRequest;
 
 use crate::applier::{Applier, Effect, TokenChange};
@@ -48,7 +49,8 @@ impl Applier {
         check: impl FnOnce(&State, &AuthInfo) -> Result<(), Error>,
     ) -> Result<(), ApplyError> {
         let view = self.auth.view();
-        let lets_through = injected_bug!("auth-differs") && self.config.member_id.is_multiple_of(3);
+        let lets_through =
+            injected_bug!("auth-differs") && self.config.member_id.0.is_multiple_of(3);
         if !view.enabled() || lets_through {
             return Ok(());
         }
@@ -71,7 +73,7 @@ impl Applier {
     pub(crate) fn auth_request(
         &mut self,
         request: &InternalRaftRequest,
-        index: u64,
+        index: LogIndex,
         effects: &mut Vec<Effect>,
     ) -> Option<Result<Response, ApplyError>> {
         let auth_info = caller(request);
@@ -97,7 +99,7 @@ impl Applier {
         } else if request.auth_status.is_some() {
             Ok(store.status())
         } else if let Some(asked) = &request.authenticate {
-            let answer = store.authenticate(asked, token_index);
+            let answer = store.authenticate(asked, token_index.0);
             if let Ok(AuthResponse::Authenticated {
                 user,
                 prefix,
@@ -108,12 +110,12 @@ impl Applier {
                 tokens(TokenChange::Assigned {
                     user: user.clone(),
                     prefix: prefix.clone(),
-                    index: *index,
+                    index: LogIndex(*index),
                 });
             }
             answer
         } else if let Some(asked) = &request.auth_user_add {
-            store.user_add(asked, index, backend).map(done)
+            store.user_add(asked, index.0, backend).map(done)
         } else if let Some(asked) = &request.auth_user_delete {
             let outcome = store.user_delete(&asked.name, backend);
             if outcome.is_ok() {
@@ -121,7 +123,7 @@ impl Applier {
             }
             outcome.map(done)
         } else if let Some(asked) = &request.auth_user_change_password {
-            let outcome = store.user_change_password(asked, index, backend);
+            let outcome = store.user_change_password(asked, index.0, backend);
             if outcome.is_ok() {
                 tokens(TokenChange::DroppedUser(asked.name.clone()));
             }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ferrite_lifecycle::answer::{Answer, Running};
 use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::Member;
+use ferrite_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
 /// An operator's order to recover.
@@ -63,7 +64,7 @@ pub struct Pod {
     /// The statement at its peer port.
     pub answer: Option<Answer>,
     /// The ID of the member, or 0.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// The member knows a leader.
     pub has_leader: bool,
     /// The member leads.
@@ -71,7 +72,7 @@ pub struct Pod {
     /// The member has served a linearizable read in this round.
     pub serves: bool,
     /// The members to which it is connected.
-    pub links: BTreeSet<u64>,
+    pub links: BTreeSet<MemberId>,
     /// What the member or Kubernetes gives as the reason for a wait.
     pub reason: String,
 }

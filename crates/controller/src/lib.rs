@@ -21,6 +21,8 @@ mod size;
 
 use std::time::Duration;
 
+use ferrite_proto::MemberId;
+
 pub use facts::{Facts, Pod, RecoveryOrder, Settings, Stage, ordinal};
 pub use record::{Permit, Phase, Record, Recovery, StatedLog};
 
@@ -43,11 +45,11 @@ pub enum Step {
     /// `cluster resize`.
     Resize(usize),
     /// `member leave` for this ID.
-    Leave(u64),
+    Leave(MemberId),
     /// `member admit` for this name or ID.
     Admit(String),
     /// `move-leader` at this pod, to the member with this ID.
-    MoveLeader(usize, u64),
+    MoveLeader(usize, MemberId),
 }
 
 /// The result of a round.

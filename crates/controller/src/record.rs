@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ferrite_proto::{LogIndex, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::facts::{Facts, RecoveryOrder};
@@ -34,7 +35,7 @@ pub struct StatedLog {
     /// The UID of the claim.
     pub claim: String,
     /// The term and the index of its end.
-    pub end: (u64, u64),
+    pub end: (Term, LogIndex),
 }
 
 /// The permit to bootstrap or to restore.

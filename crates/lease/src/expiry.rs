@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ferrite_injected_bugs::injected_bug;
+use ferrite_proto::Term;
 
 /// Most checkpoints in one log entry.
 pub const CHECKPOINTS_MAX: usize = 1_000;
@@ -41,7 +42,7 @@ struct Timer {
 
 #[derive(Debug)]
 struct Primary {
-    term: u64,
+    term: Term,
     /// A renewal counts from this time at the earliest.
     renewals_from: Duration,
     timers: BTreeMap<i64, Timer>,
@@ -107,13 +108,13 @@ impl Expiry {
     }
 
     /// The term for which this member tracks deadlines; `None` if it does not.
-    pub fn term(&self) -> Option<u64> {
+    pub fn term(&self) -> Option<Term> {
         self.primary.as_ref().map(|primary| primary.term)
     }
 
     /// Starts to track deadlines as the leader of `term`. Each lease is given with its TTL in seconds and gets a new
     /// deadline, extended by `extend`. If many deadlines coincide, they are spread.
-    pub fn promote(&mut self, term: u64, now: Duration, extend: Duration, leases: &[(i64, i64)]) {
+    pub fn promote(&mut self, term: Term, now: Duration, extend: Duration, leases: &[(i64, i64)]) {
         let mut deadlines: Vec<(Duration, i64)> = leases
             .iter()
             .map(|(id, live)| {
@@ -155,7 +156,7 @@ impl Expiry {
     /// such a renewal would, even if this member renews it too.
     pub fn promote_early(
         &mut self,
-        term: u64,
+        term: Term,
         now: Duration,
         overlap: Duration,
         leases: &[(i64, i64)],

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use ferrite_lease::{Expiry, Renewal};
+use ferrite_proto::Term;
 
 fn s(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -11,7 +12,7 @@ fn s(seconds: u64) -> Duration {
 #[test]
 fn only_long_leases_are_checkpointed_once_per_interval() {
     let mut expiry = Expiry::with_checkpoints(s(300));
-    expiry.promote(1, s(0), s(0), &[(1, 1_000), (2, 300)]);
+    expiry.promote(Term(1), s(0), s(0), &[(1, 1_000), (2, 300)]);
     assert_eq!(expiry.next_checkpoint(), Some(s(300)));
     expiry.granted(3, 2_000, s(10));
     expiry.granted(4, 60, s(10));
@@ -33,7 +34,7 @@ fn only_long_leases_are_checkpointed_once_per_interval() {
 fn checkpoints_round_seconds_up_and_batches_are_limited() {
     let mut expiry = Expiry::with_checkpoints(s(300));
     let leases: Vec<(i64, i64)> = (1..=5).map(|id| (id, 400)).collect();
-    expiry.promote(1, s(0), s(1), &leases);
+    expiry.promote(Term(1), s(0), s(1), &leases);
     let now = s(300) + Duration::from_millis(1);
     assert_eq!(
         expiry.take_checkpoints(now, 3),
@@ -47,10 +48,10 @@ fn followers_and_leaders_without_the_gate_make_no_checkpoints() {
     let mut expiry = Expiry::with_checkpoints(s(300));
     expiry.granted(1, 1_000, s(0));
     assert_eq!(expiry.next_checkpoint(), None);
-    expiry.promote(1, s(0), s(0), &[(1, 1_000)]);
+    expiry.promote(Term(1), s(0), s(0), &[(1, 1_000)]);
     expiry.demote();
     assert_eq!(expiry.take_checkpoints(s(500), 10), []);
     let mut off = Expiry::default();
-    off.promote(1, s(0), s(0), &[(1, 1_000)]);
+    off.promote(Term(1), s(0), s(0), &[(1, 1_000)]);
     assert_eq!(off.take_checkpoints(s(500), 10), []);
 }

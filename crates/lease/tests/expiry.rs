@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ferrite_lease::{Expiry, Renewal, SPREAD_FROM, SPREAD_PER_SECOND};
+use ferrite_proto::Term;
 use proptest::prelude::*;
 
 fn s(seconds: u64) -> Duration {
@@ -17,8 +18,8 @@ fn a_follower_expires_no_lease() {
     assert_eq!(expiry.renew(1, 5, s(1)), Renewal::NotPrimary);
     assert_eq!(expiry.remaining_seconds(1, s(1)), None);
     assert_eq!(expiry.next_due(), None);
-    expiry.promote(3, s(10), s(1), &[(1, 5)]);
-    assert_eq!(expiry.term(), Some(3));
+    expiry.promote(Term(3), s(10), s(1), &[(1, 5)]);
+    assert_eq!(expiry.term(), Some(Term(3)));
     assert_eq!(expiry.remaining_seconds(1, s(10)), Some(6));
     expiry.demote();
     assert_eq!(expiry.term(), None);
@@ -28,12 +29,12 @@ fn a_follower_expires_no_lease() {
 #[test]
 fn a_new_leader_extends_every_lease_by_an_election_timeout() {
     let mut expiry = Expiry::default();
-    expiry.promote(1, s(100), s(1), &[(7, 10), (8, 3)]);
+    expiry.promote(Term(1), s(100), s(1), &[(7, 10), (8, 3)]);
     assert_eq!(expiry.by_deadline(), [8, 7]);
     assert_eq!(expiry.take_expired(s(103), 10, s(110)), []);
     assert_eq!(expiry.take_expired(s(104), 10, s(110)), [8]);
     // A new term starts with the full TTL, regardless of the remaining one.
-    expiry.promote(2, s(105), s(1), &[(7, 10), (8, 3)]);
+    expiry.promote(Term(2), s(105), s(1), &[(7, 10), (8, 3)]);
     assert_eq!(expiry.remaining_seconds(7, s(105)), Some(11));
     assert_eq!(expiry.renew(8, 3, s(106)), Renewal::Renewed);
     assert_eq!(expiry.remaining_seconds(8, s(106)), Some(3));
@@ -42,7 +43,7 @@ fn a_new_leader_extends_every_lease_by_an_election_timeout() {
 #[test]
 fn an_expired_lease_is_not_renewed_and_its_revocation_is_retried() {
     let mut expiry = Expiry::default();
-    expiry.promote(1, s(0), s(0), &[]);
+    expiry.promote(Term(1), s(0), s(0), &[]);
     assert!(expiry.granted(1, 2, s(0)));
     assert!(!expiry.granted(2, 4, s(0)));
     assert!(expiry.granted(3, 1, s(0)));
@@ -66,7 +67,7 @@ fn an_expired_lease_is_not_renewed_and_its_revocation_is_retried() {
 #[test]
 fn oldest_expirations_go_first_and_a_pass_is_limited() {
     let mut expiry = Expiry::default();
-    expiry.promote(1, s(0), s(0), &[]);
+    expiry.promote(Term(1), s(0), s(0), &[]);
     for id in 0..20 {
         expiry.granted(id, 20 - id, s(0));
     }
@@ -83,7 +84,7 @@ fn oldest_expirations_go_first_and_a_pass_is_limited() {
 #[test]
 fn a_retry_in_the_past_does_not_hold_up_a_pass() {
     let mut expiry = Expiry::default();
-    expiry.promote(1, s(0), s(0), &[(1, 1)]);
+    expiry.promote(Term(1), s(0), s(0), &[(1, 1)]);
     assert_eq!(expiry.take_expired(s(5), 100, s(0)), [1]);
 }
 
@@ -92,7 +93,7 @@ fn simultaneous_expirations_are_spread_and_none_ends_early() {
     for count in [SPREAD_FROM - 1, SPREAD_FROM, 5_000] {
         let leases: Vec<(i64, i64)> = (0..count as i64).map(|id| (id, 10 + id % 2)).collect();
         let mut expiry = Expiry::default();
-        expiry.promote(1, s(0), s(1), &leases);
+        expiry.promote(Term(1), s(0), s(1), &leases);
         let mut ends = Vec::new();
         let mut now = s(0);
         while ends.len() < count {
@@ -131,7 +132,12 @@ fn simultaneous_expirations_are_spread_and_none_ends_early() {
 #[test]
 fn the_maximum_ttl_does_not_overflow() {
     let mut expiry = Expiry::default();
-    expiry.promote(1, Duration::MAX - s(1), s(1), &[(1, i64::MAX), (2, -5)]);
+    expiry.promote(
+        Term(1),
+        Duration::MAX - s(1),
+        s(1),
+        &[(1, i64::MAX), (2, -5)],
+    );
     assert!(expiry.remaining_seconds(1, s(0)).is_some());
     expiry.granted(3, 9_000_000_000, s(1));
     assert_eq!(expiry.remaining_seconds(3, s(1)), Some(9_000_000_000));
@@ -170,7 +176,7 @@ proptest! {
         let mut granted: BTreeMap<i64, i64> = BTreeMap::new();
         let mut timers: Option<BTreeMap<i64, (Duration, Duration)>> = None;
         let mut now = s(1);
-        let mut term = 0;
+        let mut term = Term::ZERO;
         for step in steps {
             match step {
                 Step::Wait(ms) => now += Duration::from_millis(ms),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ferrite_membership::{Cluster, DowngradeInfo, Member, Version};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::directory::Identity;
@@ -144,13 +145,13 @@ pub struct Request {
     pub peer_urls: Vec<String>,
     /// The ID whose log is lost; 0 if no member has these URLs.
     #[serde(rename = "lostID")]
-    pub lost_id: u64,
+    pub lost_id: MemberId,
     /// It has `--join`, and takes any place in the cluster.
     #[serde(default)]
     pub joins: bool,
     /// With `--join`: the ID that its data directory records, or 0.
     #[serde(default, rename = "formerID")]
-    pub former_id: u64,
+    pub former_id: MemberId,
     /// It runs as a witness.
     #[serde(default, rename = "isWitness")]
     pub is_witness: bool,
@@ -184,7 +185,7 @@ impl Running {
     }
 
     /// Whether it may be the member with these IDs.
-    pub(crate) fn is_member(&self, cluster_id: u64, id: u64) -> bool {
+    pub(crate) fn is_member(&self, cluster_id: u64, id: MemberId) -> bool {
         self.cluster.id == cluster_id && self.role().is_none_or(|role| role.id == id)
     }
 
@@ -218,17 +219,17 @@ pub enum Program {
 #[serde(rename_all = "camelCase", default)]
 pub struct Role {
     /// The ID of the member.
-    pub id: u64,
+    pub id: MemberId,
     /// Its term.
-    pub term: u64,
+    pub term: Term,
     /// Its applied index.
-    pub applied: u64,
+    pub applied: LogIndex,
     /// The term and the index of its last entry. They rank the survivors of a lost quorum, as they rank candidates in raft.
-    pub log_end: (u64, u64),
+    pub log_end: (Term, LogIndex),
     /// Its leader, once it has applied an entry of this term. So it has applied all that earlier leaders have committed.
-    pub leader: Option<u64>,
+    pub leader: Option<MemberId>,
     /// For a leader: the members that have acknowledged an entry.
-    pub acknowledged: BTreeSet<u64>,
+    pub acknowledged: BTreeSet<MemberId>,
     /// The digest of its `--initial-cluster-token`, if its flags name one.
     pub token: Option<u64>,
 }
@@ -238,9 +239,9 @@ pub struct Role {
 #[serde(remote = "Cluster")]
 struct Membership {
     id: u64,
-    members: BTreeMap<u64, Member>,
-    removed: BTreeSet<u64>,
-    successors: BTreeMap<u64, Member>,
+    members: BTreeMap<MemberId, Member>,
+    removed: BTreeSet<MemberId>,
+    successors: BTreeMap<MemberId, Member>,
     #[serde(skip)]
     version: Option<Version>,
     #[serde(skip)]

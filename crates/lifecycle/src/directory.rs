@@ -1,6 +1,7 @@
 //! What a start decides from its data directory alone.
 
 use ferrite_injected_bugs::injected_bug;
+use ferrite_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
 use crate::history::History;
@@ -13,7 +14,7 @@ pub struct Identity {
     /// The ID of the cluster.
     pub cluster_id: u64,
     /// The ID of the member.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// Its history.
     pub history: History,
 }

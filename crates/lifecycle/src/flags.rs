@@ -1,6 +1,7 @@
 //! What the flags of a member say about its cluster.
 
 use ferrite_membership::{Cluster, Member, member_id};
+use ferrite_proto::MemberId;
 
 use crate::history::has_published;
 
@@ -66,7 +67,7 @@ impl Flags {
 
 /// The digest of a token, if the flags name one. The flags that `etcdctl member add` prints do not.
 pub fn token_digest(token: &str, is_new: bool) -> Option<u64> {
-    (is_new || token != DEFAULT_TOKEN).then(|| member_id(&[], token, None))
+    (is_new || token != DEFAULT_TOKEN).then(|| member_id(&[], token, None).0)
 }
 
 /// Why an empty data directory must not take an ID.
@@ -82,7 +83,7 @@ pub enum Taken {
 ///
 /// # Errors
 /// [`Taken`].
-pub fn check_unused(running: &Cluster, id: u64) -> Result<(), Taken> {
+pub fn check_unused(running: &Cluster, id: MemberId) -> Result<(), Taken> {
     match running.member(id) {
         Some(member) if has_published(member) => Err(Taken::Used),
         // A member publishes itself only when its log has all bootstrap members.

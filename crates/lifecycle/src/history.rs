@@ -7,6 +7,7 @@
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, Member};
+use ferrite_proto::MemberId;
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
@@ -83,7 +84,7 @@ pub fn has_begun(cluster: &Cluster) -> bool {
 /// Returns the mark if the entry with `data`, which has changed the membership from `before` to `after`, defines it.
 ///
 /// A member that was added later takes the mark from the others, because they may have agreed on [`History::UNSEEN`].
-pub fn mark_of(own_id: u64, before: &Cluster, after: &Cluster, data: &[u8]) -> Option<u64> {
+pub fn mark_of(own_id: MemberId, before: &Cluster, after: &Cluster, data: &[u8]) -> Option<u64> {
     (!has_begun(before) && has_begun(after) && before.member(own_id).is_some()).then(|| {
         let digest = Sha1::digest(data);
         let first = digest.iter().take(size_of::<u64>());
@@ -121,7 +122,12 @@ pub enum Verdict {
 }
 
 /// Judges a request of the member `sender`. `own` is the introduction that this member would send back.
-pub fn judge(own: Introduction, cluster: &Cluster, sender: u64, other: Introduction) -> Verdict {
+pub fn judge(
+    own: Introduction,
+    cluster: &Cluster,
+    sender: MemberId,
+    other: Introduction,
+) -> Verdict {
     // Such a log has no mark. It is newer than any history in which its member has published itself.
     let is_newer = |one: Introduction, other: Introduction| {
         one.is_untouched && other.knows_receiver && !injected_bug!("new-log-is-admitted")

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use ferrite_proto::{LogIndex, MemberId};
 use serde::{Deserialize, Serialize};
 
 /// The sizes of a cluster. More voters only make each write slower.
@@ -23,7 +24,7 @@ pub enum Order {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Done {
     /// The ID that the order has named, or 0.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// The number of voters.
     pub voters: usize,
     /// The number of voters that are admitted, if the member has `--join`.
@@ -34,7 +35,7 @@ pub struct Done {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Size {
     /// An index that was committed when the order was given.
-    pub index: u64,
+    pub index: LogIndex,
     /// Orders it among those with the same index.
     pub sequence: u64,
     /// The number of voters that are admitted.
@@ -48,7 +49,7 @@ pub struct Orders {
     /// The newest size.
     pub size: Option<Size>,
     /// The removed IDs whose members may return.
-    pub admitted: BTreeSet<u64>,
+    pub admitted: BTreeSet<MemberId>,
     /// The IDs of the clusters that `etcdutl recover` has replaced by this one.
     pub recovered_from: BTreeSet<u64>,
 }
@@ -62,7 +63,7 @@ impl Orders {
     }
 
     /// Sets a size that outranks the known one. `index` is committed.
-    pub fn resize(&mut self, voters: usize, index: u64) {
+    pub fn resize(&mut self, voters: usize, index: LogIndex) {
         let last = self.size.unwrap_or_default();
         self.size = Some(Size {
             index: index.max(last.index),
@@ -74,7 +75,10 @@ impl Orders {
     /// The orders of the cluster that replaces the one with this ID. Its log begins again.
     #[must_use]
     pub fn after_recovery(mut self, cluster_id: u64) -> Orders {
-        self.size = self.size.map(|size| Size { index: 0, ..size });
+        self.size = self.size.map(|size| Size {
+            index: LogIndex::ZERO,
+            ..size
+        });
         self.admitted.clear();
         self.recovered_from.insert(cluster_id);
         self

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, ConfChangeContext, Member};
+use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
 
 use crate::answer::{Answer, Answers, Request, Running, running_at};
@@ -39,15 +40,15 @@ pub enum Link {
 #[derive(Debug)]
 pub struct Facts<'a> {
     /// The ID of this member.
-    pub id: u64,
+    pub id: MemberId,
     /// Its leader; see [`Role::leader`](crate::answer::Role::leader).
-    pub leader: Option<u64>,
+    pub leader: Option<MemberId>,
     /// The membership that it has applied.
     pub cluster: &'a Cluster,
     /// The members that are connected.
-    pub links: &'a BTreeMap<u64, Link>,
+    pub links: &'a BTreeMap<MemberId, Link>,
     /// The members that are known to lack entries which were committed before this round began.
-    pub behind: &'a BTreeSet<u64>,
+    pub behind: &'a BTreeSet<MemberId>,
     /// The `CORRUPT` alarm is raised.
     pub is_corrupt: bool,
     /// The answers at the URLs from [`urls_to_ask`].
@@ -58,13 +59,13 @@ pub struct Facts<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     /// Give a member these peer URLs.
-    Move(u64, Vec<String>),
+    Move(MemberId, Vec<String>),
     /// Add this learner.
     Add(Member),
     /// Remove a member, and name its successor if no other entry keeps its place.
-    Remove(u64, Option<Member>),
+    Remove(MemberId, Option<Member>),
     /// Promote a learner.
-    Promote(u64),
+    Promote(MemberId),
 }
 
 impl Change {
@@ -131,7 +132,7 @@ pub enum Refusal {
     NotLeader,
     /// Only one member rejoins at a time.
     #[error("member {0:x} is rejoining, and must be a voter first")]
-    Busy(u64),
+    Busy(MemberId),
     /// The successor would exceed the limit.
     #[error("the cluster has as many learners as it allows")]
     TooManyLearners,
@@ -140,7 +141,7 @@ pub enum Refusal {
     SecondWitness(String),
     /// The old ID is still in use.
     #[error("member {0:x} is still connected to the leader")]
-    Connected(u64),
+    Connected(MemberId),
     /// The successor might copy wrong data.
     #[error("the CORRUPT alarm is raised")]
     Corrupt,
@@ -175,7 +176,7 @@ pub fn is_under_way(cluster: &Cluster) -> bool {
 /// Returns the URLs whose answers a decision needs. A request cannot add a URL that the membership does not record.
 pub fn urls_to_ask(
     cluster: &Cluster,
-    other_leader: Option<u64>,
+    other_leader: Option<MemberId>,
     request: Option<&Request>,
 ) -> Vec<String> {
     let leader = other_leader.and_then(|id| cluster.member(id));
@@ -308,7 +309,7 @@ pub(crate) fn check_learner_limit(cluster: &Cluster) -> Result<(), Refusal> {
         .ok_or(Refusal::TooManyLearners)
 }
 
-pub(crate) fn learner(id: u64, urls: &[String]) -> Member {
+pub(crate) fn learner(id: MemberId, urls: &[String]) -> Member {
     Member {
         id,
         peer_urls: urls.to_vec(),
@@ -386,12 +387,12 @@ impl Facts<'_> {
         self.leader == Some(self.id)
     }
 
-    fn is_current(&self, id: u64) -> bool {
+    fn is_current(&self, id: MemberId) -> bool {
         self.links.contains_key(&id) && !self.behind.contains(&id)
     }
 
     /// The statement of another member, if it runs at the URLs that the membership lists.
-    pub fn statement_of(&self, id: u64) -> Option<&Running> {
+    pub fn statement_of(&self, id: MemberId) -> Option<&Running> {
         let urls = real_urls(self.cluster.member(id)?);
         let running =
             running_at(self.answers, &urls).filter(|it| it.is_member(self.cluster.id, id));
@@ -403,11 +404,11 @@ impl Facts<'_> {
     }
 
     /// Whether a member is current and has just answered. A stopped process stays connected for some seconds.
-    pub(crate) fn is_healthy(&self, id: u64) -> bool {
+    pub(crate) fn is_healthy(&self, id: MemberId) -> bool {
         self.is_current(id) && (id == self.id || self.statement_of(id).is_some())
     }
 
-    pub(crate) fn check_quorum(&self, counts: impl Fn(u64) -> bool) -> Result<(), Refusal> {
+    pub(crate) fn check_quorum(&self, counts: impl Fn(MemberId) -> bool) -> Result<(), Refusal> {
         let healthy = self.cluster.voters().filter(|m| counts(m.id)).count();
         let needed = self.cluster.voters().count() / 2 + 1;
         match healthy >= needed {

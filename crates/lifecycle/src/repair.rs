@@ -18,6 +18,8 @@
 
 use std::time::Duration;
 
+use ferrite_proto::{LogIndex, MemberId};
+
 use crate::{Backoff, Wait};
 
 /// Longest pause between two attempts. Each reads the index file and the branches of the database.
@@ -134,7 +136,7 @@ pub struct Offer {
     /// Whether a `CORRUPT` alarm names it.
     pub is_alarmed: bool,
     /// Its applied index. Ferrite 0.2.0 does not state it, and refuses the transfer if it is behind.
-    pub index: Option<u64>,
+    pub index: Option<LogIndex>,
     /// The size of the transfer in bytes.
     pub bytes: u64,
 }
@@ -170,10 +172,10 @@ impl Offer {
     ///
     /// # Errors
     /// [`Unfit`].
-    pub fn check(self, needed_index: u64) -> Result<Offer, Unfit> {
+    pub fn check(self, needed_index: LogIndex) -> Result<Offer, Unfit> {
         match self.index {
             _ if self.is_alarmed => Err(Unfit::Alarmed),
-            Some(0) => Err(Unfit::Empty),
+            Some(LogIndex::ZERO) => Err(Unfit::Empty),
             _ if self.is_damaged => Err(Unfit::Damaged),
             Some(index) if index < needed_index => Err(Unfit::Behind),
             _ => Ok(self),
@@ -182,8 +184,10 @@ impl Offer {
 }
 
 /// Whether `CORRUPT` alarms with these member IDs name a member. ID 0 names all: the check has found no majority.
-pub fn is_alarmed(alarms: impl IntoIterator<Item = u64>, member_id: u64) -> bool {
-    alarms.into_iter().any(|id| id == member_id || id == 0)
+pub fn is_alarmed(alarms: impl IntoIterator<Item = MemberId>, member_id: MemberId) -> bool {
+    alarms
+        .into_iter()
+        .any(|id| id == member_id || id == MemberId::NONE)
 }
 
 /// Why no database is fetched.
@@ -201,7 +205,7 @@ pub struct NoSource {
 /// [`NoSource`].
 pub fn choose_sources(
     answers: Vec<(String, Result<Offer, Unfit>)>,
-    needed_index: u64,
+    needed_index: LogIndex,
     space_bytes: u64,
 ) -> Result<Vec<String>, NoSource> {
     let (mut fit, mut reasons, mut is_final) = (Vec::new(), Vec::new(), true);

@@ -2,6 +2,7 @@
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, Member, member_id};
+use ferrite_proto::MemberId;
 
 use crate::answer::{Answer, Answers, Program, Request, Running, running_at};
 use crate::directory::Identity;
@@ -89,7 +90,7 @@ pub enum Obstacle {
     SecondWitness(String),
     /// The operator decides whether the log is lost for good.
     #[error("the log of the member {0:x} at this peer URL is lost, and --auto-rejoin is false")]
-    LostLog(u64),
+    LostLog(MemberId),
     /// The cluster is full.
     #[error("{0}")]
     Spare(String),
@@ -289,7 +290,7 @@ pub(crate) fn enter(
         request: Request {
             name: flags.name.clone(),
             peer_urls: own_urls.to_vec(),
-            lost_id: holder.map_or(0, |holder| holder.id),
+            lost_id: holder.map_or(MemberId::NONE, |holder| holder.id),
             is_witness: flags.is_witness,
             ..Request::default()
         },
@@ -341,7 +342,7 @@ impl<'a> Survey<'a> {
     }
 
     /// Whether any member knows that an ID has been in use.
-    fn has_used(&self, id: u64) -> bool {
+    fn has_used(&self, id: MemberId) -> bool {
         self.members.iter().any(|(_, it)| {
             it.cluster.is_removed(id)
                 || it.cluster.member(id).is_some_and(has_published)

@@ -6,6 +6,7 @@
 use std::iter::successors;
 
 use ferrite_membership::{Cluster, Member, member_id};
+use ferrite_proto::MemberId;
 
 /// A placeholder is a URL at which no member listens. Connecting to it resolves no name and sends nothing.
 const PLACEHOLDER: (&str, &str) = ("unix://vacated-", ":0");
@@ -52,7 +53,7 @@ pub fn same_urls(one: &[String], other: &[String]) -> bool {
 }
 
 /// The ID that follows a lost one. It tells whether the member is to vote.
-fn successor(lost_id: u64, votes: bool) -> u64 {
+fn successor(lost_id: MemberId, votes: bool) -> MemberId {
     let role = match votes {
         true => "rejoined voter",
         false => "rejoined learner",
@@ -61,7 +62,7 @@ fn successor(lost_id: u64, votes: bool) -> u64 {
 }
 
 /// The first ID after `lost_id` that the cluster has never had.
-pub(crate) fn unused_successor(cluster: &Cluster, lost_id: u64, votes: bool) -> u64 {
+pub(crate) fn unused_successor(cluster: &Cluster, lost_id: MemberId, votes: bool) -> MemberId {
     let mut id = successor(lost_id, votes);
     while cluster.is_removed(id) || cluster.member(id).is_some() {
         id = successor(id, votes);
@@ -70,7 +71,7 @@ pub(crate) fn unused_successor(cluster: &Cluster, lost_id: u64, votes: bool) -> 
 }
 
 /// Whether rejoins lead from one of the two IDs to the other. An ID from `member add` is related to no earlier one.
-pub fn are_related(one: u64, other: u64) -> bool {
+pub fn are_related(one: MemberId, other: MemberId) -> bool {
     let line = |first, votes| successors(Some(first), move |id| Some(successor(*id, votes)));
     // An operator can promote a learner, and a voter never becomes a learner.
     let descendants = |first| {
@@ -86,13 +87,13 @@ pub fn returning_voter(cluster: &Cluster) -> Option<&Member> {
 }
 
 /// Whether a rejoin has derived this ID for a member that is to vote.
-pub(crate) fn succeeds_voter(cluster: &Cluster, id: u64) -> bool {
+pub(crate) fn succeeds_voter(cluster: &Cluster, id: MemberId) -> bool {
     let mut lost_ids = cluster.removed.iter().chain(cluster.members.keys());
     lost_ids.any(|lost| successor(*lost, true) == id)
 }
 
 /// Whether a learner must not be promoted, because its predecessor still counts as a voter.
-pub fn awaits_removal(cluster: &Cluster, id: u64) -> bool {
+pub fn awaits_removal(cluster: &Cluster, id: MemberId) -> bool {
     (cluster.voters()).any(|voter| is_vacated(voter) && voter.id != id && are_related(voter.id, id))
 }
 
@@ -157,9 +158,9 @@ mod tests {
 
     #[test]
     fn only_rejoins_relate_ids() {
-        let promoted = successor(successor(7, false), false);
+        let promoted = successor(successor(MemberId(7), false), false);
         let last = successor(successor(promoted, true), true);
-        assert!(are_related(7, last) && are_related(last, 7));
-        assert!(!are_related(8, last));
+        assert!(are_related(MemberId(7), last) && are_related(last, MemberId(7)));
+        assert!(!are_related(MemberId(8), last));
     }
 }

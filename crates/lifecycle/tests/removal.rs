@@ -5,10 +5,11 @@ use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::history::History;
 use ferrite_lifecycle::start::{Removal, after_removal};
 use ferrite_membership::{Cluster, Member};
+use ferrite_proto::MemberId;
 
 #[test]
 fn the_answer_of_etcd_is_final_only_if_no_other_voter_could_know_a_successor() {
-    let url = |id: u64| format!("http://m{id}:2380");
+    let url = |id: MemberId| format!("http://m{id}:2380");
     let voter = |id| Member {
         id,
         peer_urls: vec![url(id)],
@@ -18,7 +19,7 @@ fn the_answer_of_etcd_is_final_only_if_no_other_voter_could_know_a_successor() {
         joiner: None,
         cluster: Cluster {
             id: 7,
-            members: [1, 2].map(|id| (id, voter(id))).into(),
+            members: [1, 2].map(MemberId).map(|id| (id, voter(id))).into(),
             ..Cluster::default()
         },
         history: History::default(),
@@ -27,14 +28,14 @@ fn the_answer_of_etcd_is_final_only_if_no_other_voter_could_know_a_successor() {
     }));
     let own = Identity {
         cluster_id: 7,
-        member_id: 3,
+        member_id: MemberId(3),
         history: History::default(),
     };
     for (second, expected) in [
         (Answer::Silent("refused".into()), None),
         (etcd.clone(), Some(Removal::Final)),
     ] {
-        let answers = Answers::from([(url(1), etcd.clone()), (url(2), second)]);
-        assert_eq!(after_removal(own, &[url(3)], &answers), expected);
+        let answers = Answers::from([(url(MemberId(1)), etcd.clone()), (url(MemberId(2)), second)]);
+        assert_eq!(after_removal(own, &[url(MemberId(3))], &answers), expected);
     }
 }

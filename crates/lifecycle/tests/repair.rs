@@ -5,8 +5,9 @@ use std::time::Duration;
 use ferrite_lifecycle::repair::{
     Facts, Handover, Offer, Schedule, Step, Unfit, choose_sources, is_alarmed, next_step,
 };
+use ferrite_proto::{LogIndex, MemberId};
 
-fn offer(index: u64) -> Offer {
+fn offer(index: LogIndex) -> Offer {
     Offer {
         index: Some(index),
         bytes: 100,
@@ -20,7 +21,7 @@ fn a_start_gives_up_only_without_another_member_of_ferrite() {
         (
             Ok(Offer {
                 is_alarmed: true,
-                ..offer(9)
+                ..offer(LogIndex(9))
             }),
             "CORRUPT",
             false,
@@ -28,7 +29,7 @@ fn a_start_gives_up_only_without_another_member_of_ferrite() {
         (
             Ok(Offer {
                 is_damaged: true,
-                ..offer(9)
+                ..offer(LogIndex(9))
             }),
             "damaged too",
             false,
@@ -36,17 +37,17 @@ fn a_start_gives_up_only_without_another_member_of_ferrite() {
         (
             Ok(Offer {
                 bytes: 101,
-                ..offer(9)
+                ..offer(LogIndex(9))
             }),
             "no space",
             false,
         ),
-        (Ok(offer(0)), "no data", false),
-        (Ok(offer(4)), "behind", false),
+        (Ok(offer(LogIndex::ZERO)), "no data", false),
+        (Ok(offer(LogIndex(4))), "behind", false),
         (Err(Unfit::Silent("refused".into())), "refused", false),
         (Err(Unfit::OtherProgram), "offers no database", true),
     ] {
-        let none = choose_sources(vec![("a".into(), answer)], 5, 100).expect_err(reason);
+        let none = choose_sources(vec![("a".into(), answer)], LogIndex(5), 100).expect_err(reason);
         assert!(
             none.wait.reason.contains(reason) && none.is_final == is_final,
             "{none:?}"
@@ -58,12 +59,12 @@ fn a_start_gives_up_only_without_another_member_of_ferrite() {
 fn the_most_current_source_comes_first_and_one_of_0_2_last() {
     let answers = [
         ("old", Offer::default()),
-        ("five", offer(5)),
-        ("six", offer(6)),
+        ("five", offer(LogIndex(5))),
+        ("six", offer(LogIndex(6))),
     ];
     let answers = answers.map(|(name, offer)| (name.to_owned(), Ok(offer)));
     assert_eq!(
-        choose_sources(answers.into(), 5, 100).expect("sources"),
+        choose_sources(answers.into(), LogIndex(5), 100).expect("sources"),
         ["six", "five", "old"]
     );
 }
@@ -71,7 +72,7 @@ fn the_most_current_source_comes_first_and_one_of_0_2_last() {
 #[test]
 fn an_alarm_without_a_member_names_all() {
     assert_eq!(
-        [0, 1, 2].map(|named| is_alarmed([named], 1)),
+        [0, 1, 2].map(|named| is_alarmed([MemberId(named)], MemberId(1))),
         [true, true, false]
     );
 }

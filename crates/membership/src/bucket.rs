@@ -1,5 +1,7 @@
 //! Keys and values of the database buckets `members`, `members_removed` and `cluster`.
 
+use ferrite_proto::MemberId;
+
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::gojson;
@@ -21,7 +23,7 @@ pub const DOWNGRADE_KEY: &str = "downgrade";
 const REMOVED_VALUE: &str = "removed";
 
 /// Key of a member, in `members` and in `members_removed`.
-pub fn member_key(id: u64) -> Vec<u8> {
+pub fn member_key(id: MemberId) -> Vec<u8> {
     format!("{id:x}").into_bytes()
 }
 
@@ -45,7 +47,7 @@ pub fn downgrade_value(downgrade: &DowngradeInfo) -> Vec<u8> {
     gojson::to_string(downgrade).into_bytes()
 }
 
-fn key_id(bucket: &'static str, key: &[u8]) -> Result<u64, Error> {
+fn key_id(bucket: &'static str, key: &[u8]) -> Result<MemberId, Error> {
     std::str::from_utf8(key)
         .ok()
         .and_then(parse_id)
@@ -67,7 +69,7 @@ pub fn decode_member(key: &[u8], value: &[u8]) -> Result<Member, Error> {
     let id = key_id(MEMBERS, key)?;
     let member = Member::from_json(value).map_err(|error| malformed(MEMBERS, key, &error))?;
     // The key takes precedence. The IDs differ only in a damaged file.
-    if member.id != id && member.id != 0 {
+    if member.id != id && member.id != MemberId::NONE {
         return Err(malformed(
             MEMBERS,
             key,
@@ -78,7 +80,7 @@ pub fn decode_member(key: &[u8], value: &[u8]) -> Result<Member, Error> {
 }
 
 /// Decodes a key of `members_removed`.
-pub fn decode_removed(key: &[u8]) -> Result<u64, Error> {
+pub fn decode_removed(key: &[u8]) -> Result<MemberId, Error> {
     key_id(MEMBERS_REMOVED, key)
 }
 
@@ -136,12 +138,12 @@ mod tests {
     #[test]
     fn membership_buckets_have_etcds_bytes_and_round_trip() {
         let member = Member {
-            id: 0xabc,
+            id: MemberId(0xabc),
             peer_urls: vec!["http://a:1".into()],
             name: "a".into(),
             ..Member::default()
         };
-        assert_eq!(member_key(0xabc), b"abc");
+        assert_eq!(member_key(MemberId(0xabc)), b"abc");
         let downgrade = DowngradeInfo {
             target_version: "3.6.0".into(),
             enabled: true,
@@ -165,8 +167,8 @@ mod tests {
         )
         .expect("loads");
         assert_eq!(cluster.id, 9);
-        assert_eq!(cluster.member(0xabc), Some(&member));
-        assert!(cluster.is_removed(0xdef));
+        assert_eq!(cluster.member(MemberId(0xabc)), Some(&member));
+        assert!(cluster.is_removed(MemberId(0xdef)));
         assert_eq!(cluster.version, Some(Version::new(3, 7, 0)));
         assert_eq!(cluster.downgrade, Some(downgrade));
     }
@@ -174,15 +176,15 @@ mod tests {
     #[test]
     fn a_removed_id_is_loaded_with_its_successor() {
         let successor = Member {
-            id: 0xabc,
+            id: MemberId(0xabc),
             ..Member::default()
         };
         let values = [None, Some(&successor)].map(removed_value);
         let mut cluster = Cluster::default();
         let removed = [(&b"1"[..], &values[0][..]), (b"2", &values[1])];
         load(&mut cluster, [], removed, []).expect("loads");
-        assert_eq!(cluster.removed, [1, 2].into());
-        assert_eq!(cluster.successors, [(2, successor)].into());
+        assert_eq!(cluster.removed, [1, 2].map(MemberId).into());
+        assert_eq!(cluster.successors, [(MemberId(2), successor)].into());
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, ConfState};
 
 use crate::error::Error;
@@ -19,11 +20,11 @@ pub struct Cluster {
     /// ID of the cluster. It is set at bootstrap and never changes.
     pub id: u64,
     /// Members by ID.
-    pub members: BTreeMap<u64, Member>,
+    pub members: BTreeMap<MemberId, Member>,
     /// IDs of removed members. They can never be used again.
-    pub removed: BTreeSet<u64>,
+    pub removed: BTreeSet<MemberId>,
     /// By removed ID: the successor that its removal has named, until a member has its peer URLs. A rejoin uses it.
-    pub successors: BTreeMap<u64, Member>,
+    pub successors: BTreeMap<MemberId, Member>,
     /// The cluster version, which all members support; `None` until the first leader has set it.
     pub version: Option<Version>,
     /// The last downgrade that was enabled or cancelled.
@@ -52,9 +53,9 @@ pub enum Change {
     /// A voter or learner was added.
     Added(Member),
     /// A learner became a voter.
-    Promoted(u64),
+    Promoted(MemberId),
     /// A member was removed.
-    Removed(u64),
+    Removed(MemberId),
     /// A member's peer URLs were changed.
     Updated(Member),
 }
@@ -66,7 +67,7 @@ impl Cluster {
         let mut cluster = Cluster::default();
         for (name, peer_urls) in initial::group(pairs)? {
             let id = member_id(&peer_urls, token, None);
-            if id == 0 {
+            if id == MemberId::NONE {
                 return Err(Error::ZeroId);
             }
             let member = Member {
@@ -156,7 +157,7 @@ impl Cluster {
     }
 
     /// Returns a member by ID.
-    pub fn member(&self, id: u64) -> Option<&Member> {
+    pub fn member(&self, id: MemberId) -> Option<&Member> {
         self.members.get(&id)
     }
 
@@ -168,7 +169,7 @@ impl Cluster {
     }
 
     /// All member IDs in ascending order.
-    pub fn member_ids(&self) -> Vec<u64> {
+    pub fn member_ids(&self) -> Vec<MemberId> {
         self.members.keys().copied().collect()
     }
 
@@ -188,7 +189,7 @@ impl Cluster {
     }
 
     /// Whether a member with this ID was removed.
-    pub fn is_removed(&self, id: u64) -> bool {
+    pub fn is_removed(&self, id: MemberId) -> bool {
         self.removed.contains(&id)
     }
 
@@ -209,7 +210,7 @@ impl Cluster {
     }
 
     /// Whether the started voters would still be a quorum after this one is removed.
-    pub fn is_ready_to_remove_voter(&self, id: u64) -> bool {
+    pub fn is_ready_to_remove_voter(&self, id: MemberId) -> bool {
         let (voters, started) = self.count_voters(Some(id));
         started > voters / 2
     }
@@ -221,7 +222,7 @@ impl Cluster {
     }
 
     /// Number of voters, excluding `without`, and how many of them have started.
-    fn count_voters(&self, without: Option<u64>) -> (usize, usize) {
+    fn count_voters(&self, without: Option<MemberId>) -> (usize, usize) {
         let counted = || self.voters().filter(|member| Some(member.id) != without);
         (
             counted().count(),
@@ -319,7 +320,7 @@ impl Cluster {
         }
     }
 
-    fn check_urls(&self, id: u64, urls: &[String]) -> Result<(), Error> {
+    fn check_urls(&self, id: MemberId, urls: &[String]) -> Result<(), Error> {
         let taken = self
             .members
             .values()
@@ -336,7 +337,7 @@ impl Cluster {
     /// never was a member returns `IdNotFound`.
     pub fn set_attributes(
         &mut self,
-        id: u64,
+        id: MemberId,
         name: String,
         client_urls: Vec<String>,
     ) -> Result<(), Error> {

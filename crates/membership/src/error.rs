@@ -1,5 +1,7 @@
 //! Why a membership change was refused or stored membership is invalid.
 
+use ferrite_proto::MemberId;
+
 /// A membership error. The server maps etcd's own errors to their status for the client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -26,7 +28,7 @@ pub enum Error {
     TooManyLearners,
     /// Two members would get the same ID.
     #[error("member exists with identical ID {0:x}: give the members different peer URLs")]
-    IdenticalId(u64),
+    IdenticalId(MemberId),
     /// The computed member ID is 0, which means "no member".
     #[error("cannot use 0 as member id: change the member's peer URLs or the cluster token")]
     ZeroId,
@@ -38,7 +40,7 @@ pub enum Error {
         /// Number of the change's type.
         kind: i32,
         /// The member that the change concerns.
-        id: u64,
+        id: MemberId,
         /// The decoder's error.
         detail: String,
     },
@@ -48,9 +50,9 @@ pub enum Error {
     )]
     DifferentId {
         /// The member that the change concerns.
-        id: u64,
+        id: MemberId,
         /// The member in its context.
-        other: u64,
+        other: MemberId,
     },
     /// The membership change has a type that etcd does not have.
     #[error("unknown ConfChange type {0}: a newer version proposed it; upgrade this member")]
@@ -68,7 +70,7 @@ pub enum Error {
     #[error("PeerURLs: no match found for existing member ({id:x}, [{}]), last resolver error ({detail})", peer_urls.join(" "))]
     NoMatch {
         /// The existing member.
-        id: u64,
+        id: MemberId,
         /// Its peer URLs.
         peer_urls: Vec<String>,
         /// Why the last comparison failed.

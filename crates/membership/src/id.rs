@@ -1,10 +1,11 @@
 //! Member and cluster IDs: the first eight bytes of a SHA-1 hash, as in etcd.
 
+use ferrite_proto::MemberId;
 use sha1::{Digest, Sha1};
 
 /// Computes a member's ID from its peer URLs and the cluster token. For a member that is added to a running cluster,
 /// the token is empty and the current time in seconds since 1970 is included.
-pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<i64>) -> u64 {
+pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<i64>) -> MemberId {
     let mut sorted: Vec<&String> = peer_urls.iter().collect();
     sorted.sort_unstable();
     let mut hash = Sha1::new();
@@ -15,16 +16,16 @@ pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<i64>) -
     if let Some(seconds) = unix_seconds {
         hash.update(seconds.to_string().as_bytes());
     }
-    first_eight(hash)
+    MemberId(first_eight(hash))
 }
 
 /// Computes a cluster's ID from those of its initial members, in any order.
-pub fn cluster_id(ids: &[u64]) -> u64 {
+pub fn cluster_id(ids: &[MemberId]) -> u64 {
     let mut sorted = ids.to_vec();
     sorted.sort_unstable();
     let mut hash = Sha1::new();
     for id in sorted {
-        hash.update(id.to_be_bytes());
+        hash.update(id.0.to_be_bytes());
     }
     first_eight(hash)
 }
@@ -37,11 +38,11 @@ fn first_eight(hash: Sha1) -> u64 {
 }
 
 /// Parses a hexadecimal ID.
-pub fn parse_id(text: &str) -> Option<u64> {
+pub fn parse_id(text: &str) -> Option<MemberId> {
     if text.is_empty() || !text.bytes().all(|b| b.is_ascii_hexdigit()) {
         return None;
     }
-    u64::from_str_radix(text, 16).ok()
+    u64::from_str_radix(text, 16).ok().map(MemberId)
 }
 
 #[cfg(test)]
@@ -50,15 +51,15 @@ mod tests {
 
     #[test]
     fn member_ids_equal_those_of_the_walkthrough() {
-        let ids: Vec<u64> = (0..3)
+        let ids: Vec<MemberId> = (0..3)
             .map(|n| member_id(&[format!("http://etcd-0{n}:2380")], "etcd-cluster-1", None))
             .collect();
         assert_eq!(
             ids,
             [
-                0xf9bb_7dc3_2e44_29fd,
-                0xdc68_56a2_9b28_5c1c,
-                0x9772_fa93_5aee_2fcb
+                MemberId(0xf9bb_7dc3_2e44_29fd),
+                MemberId(0xdc68_56a2_9b28_5c1c),
+                MemberId(0x9772_fa93_5aee_2fcb)
             ]
         );
     }
@@ -79,8 +80,11 @@ mod tests {
 
     #[test]
     fn ids_parse_strictly() {
-        assert_eq!(parse_id("9772fa935aee2fcb"), Some(0x9772_fa93_5aee_2fcb));
-        assert_eq!(parse_id("0"), Some(0));
+        assert_eq!(
+            parse_id("9772fa935aee2fcb"),
+            Some(MemberId(0x9772_fa93_5aee_2fcb))
+        );
+        assert_eq!(parse_id("0"), Some(MemberId::NONE));
         for bad in ["", "+1", "0x1", "g", "11111111111111111"] {
             assert_eq!(parse_id(bad), None, "{bad}");
         }

@@ -1,5 +1,6 @@
 //! A member, and its JSON form in buckets, log entries and `/members`.
 
+use ferrite_proto::MemberId;
 use ferrite_proto::{WITNESS_SUFFIX, is_witness};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -10,7 +11,7 @@ use crate::gojson;
 pub struct Member {
     /// The member's ID.
     #[serde(default)]
-    pub id: u64,
+    pub id: MemberId,
     /// Its peer URLs.
     #[serde(
         rename = "peerURLs",
@@ -102,10 +103,10 @@ impl ConfChangeContext {
     }
 
     /// The context of a promotion.
-    pub fn for_promotion(id: u64) -> String {
+    pub fn for_promotion(id: MemberId) -> String {
         #[derive(Serialize)]
         struct Promotion {
-            id: u64,
+            id: MemberId,
             #[serde(rename = "peerURLs")]
             peer_urls: (),
             #[serde(rename = "isPromote")]
@@ -159,7 +160,7 @@ mod tests {
     #[test]
     fn member_json_has_etcds_bytes() {
         let mut member = Member {
-            id: 7_383_792_418_829_112_008,
+            id: MemberId(7_383_792_418_829_112_008),
             peer_urls: vec!["http://10.0.0.1:2380".into()],
             ..Member::default()
         };
@@ -182,13 +183,15 @@ mod tests {
     #[test]
     fn conf_change_contexts_have_etcds_bytes() {
         assert_eq!(
-            ConfChangeContext::for_promotion(5),
+            ConfChangeContext::for_promotion(MemberId(5)),
             r#"{"id":5,"peerURLs":null,"isPromote":true}"#
         );
         let context = ConfChangeContext::from_json(br#"{"id":5,"peerURLs":null,"isPromote":true}"#)
             .expect("decodes");
         assert!(
-            context.is_promote && context.member.id == 5 && context.member.peer_urls.is_empty()
+            context.is_promote
+                && context.member.id == MemberId(5)
+                && context.member.peer_urls.is_empty()
         );
         let context = ConfChangeContext::from_json(
             br#"{"id":6,"peerURLs":["http://a:1"],"isLearner":true,"new":1}"#,

@@ -1,6 +1,7 @@
 //! Log entries of the version-2 API, which logs of etcd up to 3.5 contain: either a bare request or one inside an
 //! `InternalRaftRequest`. Two kinds of them change the cluster state; all others are ignored.
 
+use ferrite_proto::MemberId;
 use prost::Message;
 use serde::Deserialize;
 
@@ -14,7 +15,7 @@ pub enum V2Request {
     /// A member published its name and client URLs.
     SetAttributes {
         /// ID of the member.
-        id: u64,
+        id: MemberId,
         /// Its name.
         name: String,
         /// Its client URLs.

@@ -5,6 +5,7 @@ use ferrite_membership::{
     decode_v2_request, parse_initial_cluster, v2store,
 };
 use ferrite_proto::raftpb::ConfChange;
+use ferrite_proto::{LogIndex, MemberId, Term};
 use prost::Message;
 
 const SNAP_351: &[u8] = include_bytes!("fixtures/etcd-3.5.1.v2store.json");
@@ -12,7 +13,7 @@ const SNAP_3423: &[u8] = include_bytes!("fixtures/etcd-3.4.23.v2store.json");
 
 fn one_member(version: Version) -> Cluster {
     let member = Member {
-        id: 0x9e73_7feb_b6b9_9eee,
+        id: MemberId(0x9e73_7feb_b6b9_9eee),
         peer_urls: vec!["http://127.0.0.1:22380".into()],
         name: "n1".into(),
         client_urls: vec!["http://127.0.0.1:22379".into()],
@@ -49,11 +50,11 @@ fn the_v2_document_has_etcds_bytes() {
 fn write_counts_equal_those_in_the_v2_document() {
     let mut cluster = one_member(Version::new(3, 7, 0));
     let silent = Member {
-        id: 5,
+        id: MemberId(5),
         ..Member::default()
     };
-    cluster.members.insert(5, silent);
-    cluster.removed.extend([6, 7]);
+    cluster.members.insert(MemberId(5), silent);
+    cluster.removed.extend([6, 7].map(MemberId));
     for cluster in [one_member(Version::new(3, 5, 0)), cluster] {
         let v2store::Writes { created, set } = v2store::writes(&cluster);
         let text = String::from_utf8(v2store::encode(&cluster)).expect("text");
@@ -76,16 +77,16 @@ fn any_v2_document_round_trips() {
             format!("https://[::1]:{id}"),
         ];
         cluster.members.insert(
-            id,
+            MemberId(id),
             Member {
-                id,
+                id: MemberId(id),
                 peer_urls,
                 is_learner: id == 2,
                 ..Member::default()
             },
         );
     }
-    cluster.removed.extend([u64::MAX, 77]);
+    cluster.removed.extend([MemberId::MAX, MemberId(77)]);
     assert_eq!(
         v2store::decode(&v2store::encode(&cluster)).expect("reads back"),
         cluster
@@ -95,7 +96,7 @@ fn any_v2_document_round_trips() {
         Cluster::default()
     );
     // More events than the history has slots, so it wraps around.
-    cluster.removed.extend(1000..2200);
+    cluster.removed.extend((1000..2200).map(MemberId));
     assert_eq!(
         v2store::decode(&v2store::encode(&cluster)).expect("reads back"),
         cluster
@@ -145,7 +146,7 @@ fn bootstrap_entries_have_etcds_bytes() {
     for (number, (entry, bytes)) in entries.iter().zip(captured).enumerate() {
         assert_eq!(
             (entry.entry_type, entry.term, entry.index),
-            (1, 1, number as u64 + 1)
+            (1, Term(1), LogIndex(number as u64 + 1))
         );
         assert_eq!(entry.data, bytes, "entry {}", number + 1);
     }
@@ -165,7 +166,7 @@ fn bootstrap_entries_have_etcds_bytes() {
 #[test]
 fn an_added_learner_has_etcds_context() {
     let learner = Member {
-        id: 1_258_847_281_873_409_004,
+        id: MemberId(1_258_847_281_873_409_004),
         peer_urls: vec!["http://127.0.0.1:22999".into()],
         is_learner: true,
         ..Member::default()
@@ -182,7 +183,7 @@ const VERSION: &[u8] = b"\x08\x84\x98\xba\xa8\xc0\xc0\xa8\xf7\x9e\x01\x12\x03PUT
 #[test]
 fn v2_requests_are_decoded_bare_and_wrapped() {
     let attributes = V2Request::SetAttributes {
-        id: 0x9e73_7feb_b6b9_9eee,
+        id: MemberId(0x9e73_7feb_b6b9_9eee),
         name: "n1".into(),
         client_urls: vec!["http://127.0.0.1:22379".into()],
     };

@@ -4,9 +4,10 @@ use ferrite_membership::{
     Change, Cluster, ConfChangeContext, DowngradeInfo, Error, Member, Version, initial,
     parse_initial_cluster,
 };
+use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
 
-fn member(id: u64) -> Member {
+fn member(id: MemberId) -> Member {
     Member {
         id,
         peer_urls: vec![format!("http://m{id}:2380")],
@@ -16,10 +17,10 @@ fn member(id: u64) -> Member {
 }
 
 fn three() -> Cluster {
-    Cluster::from_members(9, (1..=3).map(member))
+    Cluster::from_members(9, (1..=3).map(MemberId).map(member))
 }
 
-fn change(kind: ConfChangeType, id: u64, context: &str) -> ConfChange {
+fn change(kind: ConfChangeType, id: MemberId, context: &str) -> ConfChange {
     ConfChange {
         id: 5,
         change_type: kind as i32,
@@ -37,11 +38,11 @@ fn add(member: &Member) -> ConfChange {
     change(kind, member.id, &member.to_json())
 }
 
-fn remove(id: u64) -> ConfChange {
+fn remove(id: MemberId) -> ConfChange {
     change(ConfChangeType::ConfChangeRemoveNode, id, "")
 }
 
-fn promote(id: u64) -> ConfChange {
+fn promote(id: MemberId) -> ConfChange {
     change(
         ConfChangeType::ConfChangeAddNode,
         id,
@@ -63,7 +64,7 @@ fn conf_changes_add_promote_update_and_remove_a_member() {
     let learner = Member {
         is_learner: true,
         name: String::new(),
-        ..member(4)
+        ..member(MemberId(4))
     };
     assert_eq!(
         cluster.apply_conf_change(&add(&learner)),
@@ -71,26 +72,32 @@ fn conf_changes_add_promote_update_and_remove_a_member() {
     );
     assert_eq!(
         (cluster.conf_state().voters, cluster.conf_state().learners),
-        (vec![1, 2, 3], vec![4])
+        (
+            vec![MemberId(1), MemberId(2), MemberId(3)],
+            vec![MemberId(4)]
+        )
     );
     assert_eq!(
-        cluster.apply_conf_change(&promote(4)),
-        Ok(Change::Promoted(4))
+        cluster.apply_conf_change(&promote(MemberId(4))),
+        Ok(Change::Promoted(MemberId(4)))
     );
-    assert_eq!(cluster.conf_state().voters, [1, 2, 3, 4]);
+    assert_eq!(
+        cluster.conf_state().voters,
+        [MemberId(1), MemberId(2), MemberId(3), MemberId(4)]
+    );
     cluster
-        .set_attributes(4, "four".into(), vec!["http://m4:2379".into()])
+        .set_attributes(MemberId(4), "four".into(), vec!["http://m4:2379".into()])
         .expect("a member");
     let moved = Member {
         peer_urls: vec!["http://elsewhere:1".into()],
         is_learner: true,
         name: "x".into(),
-        ..member(4)
+        ..member(MemberId(4))
     };
     let updated = cluster.apply_conf_change(&update(&moved)).expect("updates");
     // Only the URLs change. Name and role stay the same.
     let expected = Member {
-        id: 4,
+        id: MemberId(4),
         peer_urls: vec!["http://elsewhere:1".into()],
         is_learner: false,
         name: "four".into(),
@@ -98,19 +105,25 @@ fn conf_changes_add_promote_update_and_remove_a_member() {
     };
     assert_eq!(updated, Change::Updated(expected));
     assert_eq!(
-        cluster.apply_conf_change(&remove(4)),
-        Ok(Change::Removed(4))
+        cluster.apply_conf_change(&remove(MemberId(4))),
+        Ok(Change::Removed(MemberId(4)))
     );
-    assert!(cluster.is_removed(4));
+    assert!(cluster.is_removed(MemberId(4)));
     assert_eq!(
-        cluster.apply_conf_change(&add(&member(4))),
+        cluster.apply_conf_change(&add(&member(MemberId(4)))),
         Err(Error::IdRemoved)
     );
-    assert_eq!(cluster.apply_conf_change(&remove(4)), Err(Error::IdRemoved));
-    // Late attributes of a removed member are ignored; those of an unknown member are an error.
-    assert_eq!(cluster.set_attributes(4, "late".into(), vec![]), Ok(()));
     assert_eq!(
-        cluster.set_attributes(5, "who".into(), vec![]),
+        cluster.apply_conf_change(&remove(MemberId(4))),
+        Err(Error::IdRemoved)
+    );
+    // Late attributes of a removed member are ignored; those of an unknown member are an error.
+    assert_eq!(
+        cluster.set_attributes(MemberId(4), "late".into(), vec![]),
+        Ok(())
+    );
+    assert_eq!(
+        cluster.set_attributes(MemberId(5), "who".into(), vec![]),
         Err(Error::IdNotFound)
     );
 }
@@ -123,30 +136,40 @@ fn refused_conf_changes_change_nothing() {
         ..member(id)
     };
     cluster
-        .apply_conf_change(&add(&learner(4)))
+        .apply_conf_change(&add(&learner(MemberId(4))))
         .expect("the first learner");
     let taken = |id| Member {
         peer_urls: vec!["http://new:1".into(), "http://m2:2380".into()],
         ..member(id)
     };
     let before = cluster.clone();
-    let damaged = change(ConfChangeType::ConfChangeAddNode, 9, "{");
-    let other = change(ConfChangeType::ConfChangeAddNode, 9, &member(8).to_json());
+    let damaged = change(ConfChangeType::ConfChangeAddNode, MemberId(9), "{");
+    let other = change(
+        ConfChangeType::ConfChangeAddNode,
+        MemberId(9),
+        &member(MemberId(8)).to_json(),
+    );
     let unknown = ConfChange {
         change_type: 7,
-        node_id: 1,
+        node_id: MemberId(1),
         ..ConfChange::default()
     };
     for (change, refusal) in [
-        (add(&member(1)), Error::IdExists),
-        (add(&taken(9)), Error::PeerUrlExists),
-        (update(&taken(1)), Error::PeerUrlExists),
-        (add(&learner(5)), Error::TooManyLearners),
-        (promote(1), Error::MemberNotLearner),
-        (promote(9), Error::IdNotFound),
-        (remove(9), Error::IdNotFound),
-        (update(&member(9)), Error::IdNotFound),
-        (other, Error::DifferentId { id: 9, other: 8 }),
+        (add(&member(MemberId(1))), Error::IdExists),
+        (add(&taken(MemberId(9))), Error::PeerUrlExists),
+        (update(&taken(MemberId(1))), Error::PeerUrlExists),
+        (add(&learner(MemberId(5))), Error::TooManyLearners),
+        (promote(MemberId(1)), Error::MemberNotLearner),
+        (promote(MemberId(9)), Error::IdNotFound),
+        (remove(MemberId(9)), Error::IdNotFound),
+        (update(&member(MemberId(9))), Error::IdNotFound),
+        (
+            other,
+            Error::DifferentId {
+                id: MemberId(9),
+                other: MemberId(8),
+            },
+        ),
         (unknown, Error::UnknownChange(7)),
     ] {
         assert_eq!(cluster.validate_conf_change(&change), Err(refusal.clone()));
@@ -158,19 +181,27 @@ fn refused_conf_changes_change_nothing() {
     ));
     assert_eq!(cluster, before);
     // A member may keep its own URLs.
-    assert!(cluster.validate_conf_change(&update(&member(2))).is_ok());
+    assert!(
+        cluster
+            .validate_conf_change(&update(&member(MemberId(2))))
+            .is_ok()
+    );
     cluster.max_learners = 2;
-    assert!(cluster.apply_conf_change(&add(&learner(5))).is_ok());
+    assert!(
+        cluster
+            .apply_conf_change(&add(&learner(MemberId(5))))
+            .is_ok()
+    );
 }
 
 #[test]
 fn strict_checks_count_started_voters() {
     let cluster = |started: &[bool]| {
         let members = (1..).zip(started).map(|(id, started)| match started {
-            true => member(id),
+            true => member(MemberId(id)),
             false => Member {
                 name: String::new(),
-                ..member(id)
+                ..member(MemberId(id))
             },
         });
         Cluster::from_members(1, members)
@@ -181,9 +212,9 @@ fn strict_checks_count_started_voters() {
     assert!(cluster(&[true, true]).is_ready_to_add_voter());
     assert!(!cluster(&[true, true, false, false]).is_ready_to_add_voter());
     assert!(cluster(&[true, true, true, false]).is_ready_to_add_voter());
-    assert!(!cluster(&[true]).is_ready_to_remove_voter(1));
-    assert!(cluster(&[true, false]).is_ready_to_remove_voter(2));
-    assert!(!cluster(&[true, false]).is_ready_to_remove_voter(1));
+    assert!(!cluster(&[true]).is_ready_to_remove_voter(MemberId(1)));
+    assert!(cluster(&[true, false]).is_ready_to_remove_voter(MemberId(2)));
+    assert!(!cluster(&[true, false]).is_ready_to_remove_voter(MemberId(1)));
     assert!(cluster(&[true]).is_ready_to_promote());
     assert!(!cluster(&[true, false, false]).is_ready_to_promote());
     assert!(cluster(&[true, true, false]).is_ready_to_promote());
@@ -262,10 +293,10 @@ fn a_joining_member_adopts_the_ids_of_the_running_cluster() {
     local
         .validate_and_assign_ids(&running, &mut initial::same_urls)
         .expect("matches");
-    assert_eq!(local.member_ids(), [1, 2, 3]);
-    assert_eq!(local.member_by_name("y").map(|m| m.id), Some(1));
+    assert_eq!(local.member_ids(), [MemberId(1), MemberId(2), MemberId(3)]);
+    assert_eq!(local.member_by_name("y").map(|m| m.id), Some(MemberId(1)));
     assert_eq!(local.id, 9);
-    let mut small = Cluster::from_members(0, [member(1)]);
+    let mut small = Cluster::from_members(0, [member(MemberId(1))]);
     let refusal = small
         .validate_and_assign_ids(&running, &mut initial::same_urls)
         .expect_err("three are not one")
@@ -277,7 +308,14 @@ fn a_joining_member_adopts_the_ids_of_the_running_cluster() {
     for member in running.members.values() {
         assert!(refusal.contains(&member.peer_urls[0]), "{refusal}");
     }
-    let mut wrong = Cluster::from_members(0, [member(1), member(2), member(7)]);
+    let mut wrong = Cluster::from_members(
+        0,
+        [
+            member(MemberId(1)),
+            member(MemberId(2)),
+            member(MemberId(7)),
+        ],
+    );
     let refusal = wrong
         .validate_and_assign_ids(&running, &mut initial::same_urls)
         .expect_err("no match")
@@ -305,7 +343,7 @@ fn cluster_version_and_downgrade_state_are_stored() {
 #[test]
 fn the_last_voter_cannot_be_removed() {
     let mut cluster = three();
-    let ids: Vec<u64> = cluster.members.keys().copied().collect();
+    let ids: Vec<MemberId> = cluster.members.keys().copied().collect();
     for id in &ids[..2] {
         cluster.apply_conf_change(&remove(*id)).expect("removed");
     }

@@ -4,6 +4,7 @@ use ferrite_membership::{
     Cluster, ConfChangeContext, Member, Version, bucket, decode_v2_request, parse_initial_cluster,
     v2store,
 };
+use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::ConfChange;
 use proptest::prelude::*;
 
@@ -18,8 +19,8 @@ proptest! {
         let _ = Member::from_json(&bytes);
         let _ = bucket::decode_member(&bytes, &bytes);
         let _ = bucket::decode_removed(&bytes);
-        let mut cluster = Cluster::from_members(1, [Member { id: 1, ..Member::default() }]);
-        let change = ConfChange { id: 0, change_type: kind, node_id: id, context: bytes.into() };
+        let mut cluster = Cluster::from_members(1, [Member { id: MemberId(1), ..Member::default() }]);
+        let change = ConfChange { id: 0, change_type: kind, node_id: MemberId(id), context: bytes.into() };
         let before = cluster.clone();
         if cluster.apply_conf_change(&change).is_err() {
             prop_assert_eq!(cluster, before);
@@ -37,7 +38,7 @@ proptest! {
     #[test]
     fn random_members_round_trip(id in any::<u64>(), peer_urls in proptest::collection::vec(".{0,12}", 0..3),
                          is_learner in any::<bool>(), name in ".{0,12}", client_urls in proptest::collection::vec(".{0,12}", 0..3)) {
-        let member = Member { id, peer_urls, is_learner, name, client_urls };
+        let member = Member { id: MemberId(id), peer_urls, is_learner, name, client_urls };
         let json = member.to_json();
         prop_assert_eq!(Member::from_json(json.as_bytes()).expect("reads"), member.clone());
         let context = ConfChangeContext::from_json(json.as_bytes()).expect("reads");

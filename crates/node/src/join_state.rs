@@ -8,6 +8,7 @@ use ferrite_lifecycle::join::health::Health;
 use ferrite_lifecycle::join::moves::Routes;
 use ferrite_lifecycle::join::replacement::Replacement;
 use ferrite_lifecycle::orders::Orders;
+use ferrite_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
 /// The state of one process. Its lock is never held during I/O.
@@ -61,7 +62,7 @@ pub struct Record {
     /// The orders of operators.
     pub orders: Orders,
     /// The other members that had `--join` when they last answered.
-    pub joiners: BTreeSet<u64>,
+    pub joiners: BTreeSet<MemberId>,
     /// The URL at which this member, while it had no leader, has seen the cluster that replaces its own.
     pub replaced_at: Option<String>,
 }

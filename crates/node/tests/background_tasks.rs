@@ -10,6 +10,7 @@ use ferrite_membership::version_policy;
 use ferrite_node::background::{tasks, versions};
 use ferrite_node::recovery::recover;
 use ferrite_node::{Config, MaintenanceConfig, Node, OnFatal};
+use ferrite_proto::LogIndex;
 use ferrite_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest};
 use ferrite_proto::membershippb::DowngradeInfoSetRequest;
 
@@ -255,7 +256,7 @@ async fn a_snapshot_is_taken_after_snapshot_count_entries() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let mut id = 0;
-    let mut grow_to = async |index: u64| {
+    let mut grow_to = async |index: LogIndex| {
         while node.status().committed() < index {
             id += 1;
             let request = InternalRaftRequest {
@@ -266,11 +267,11 @@ async fn a_snapshot_is_taken_after_snapshot_count_entries() {
         }
         assert_eq!(node.status().committed(), index, "nobody else writes");
     };
-    grow_to(COUNT).await;
+    grow_to(LogIndex(COUNT)).await;
     // Wait much longer than two commits of the database take.
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert_eq!(taken(), [""; 0]);
-    grow_to(COUNT + 1).await;
+    grow_to(LogIndex(COUNT + 1)).await;
     let names = loop {
         match taken() {
             names if !names.is_empty() => break names,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use ferrite_node::Config;
 use ferrite_node::database::disk::Disk;
 use ferrite_node::recovery::recover;
+use ferrite_proto::LogIndex;
 use ferrite_raft::Storage as _;
 use ferrite_wal::Wal;
 use ferrite_wal::fs::Fs as _;
@@ -61,8 +62,12 @@ fn discovered_members_are_in_the_log_from_its_creation() {
             };
             let again = recover::recover_on(&disk, &config(flags), None);
             let again = again.unwrap_or_else(|error| panic!("{seed} {operations}: {error}"));
-            assert_eq!(again.storage.last_index(), 3, "{seed} {operations}");
-            assert_eq!(again.hard_state.commit, 3, "{seed} {operations}");
+            assert_eq!(
+                again.storage.last_index(),
+                LogIndex(3),
+                "{seed} {operations}"
+            );
+            assert_eq!(again.hard_state.commit, LogIndex(3), "{seed} {operations}");
             assert_eq!(again.restarted, logged);
             match logged {
                 true => with += 1,

@@ -12,6 +12,7 @@ use ferrite_node::database::fault_marker::Marker;
 use ferrite_node::recovery::recover::{Recovered, check_first_start, recover_on};
 use ferrite_node::{Config, RemoteCluster, StartError};
 use ferrite_proto::raftpb::{Entry, HardState};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_wal::fs::Fs as _;
 use ferrite_wal::memfs::MemFs;
 
@@ -47,9 +48,9 @@ fn a_commit_index_beyond_the_last_entry_refuses_the_start() {
     let disk = disk();
     let mut first = recover_on(&disk, &config(), None).expect("a new member");
     let hard_state = HardState {
-        term: 1,
-        vote: 0,
-        commit: 9,
+        term: Term(1),
+        vote: MemberId::NONE,
+        commit: LogIndex(9),
     };
     first
         .wal
@@ -61,7 +62,7 @@ fn a_commit_index_beyond_the_last_entry_refuses_the_start() {
         let StartError::CommitBeyondLog { commit, last } = error else {
             panic!("{error}");
         };
-        assert_eq!((commit, last), (9, 1));
+        assert_eq!((commit, last), (LogIndex(9), LogIndex(1)));
     }
 }
 
@@ -103,8 +104,8 @@ fn a_member_joins_with_an_empty_directory_only_if_it_has_not_been_started() {
         cluster: Cluster::from_members(
             7,
             [
-                member(10, 2, client_urls),
-                member(11, 3, &["http://127.0.0.1:4"]),
+                member(MemberId(10), 2, client_urls),
+                member(MemberId(11), 3, &["http://127.0.0.1:4"]),
             ],
         ),
     };
@@ -114,7 +115,13 @@ fn a_member_joins_with_an_empty_directory_only_if_it_has_not_been_started() {
         Some(&remote(&["http://127.0.0.1:1"]).cluster),
     );
     assert!(
-        matches!(error, Err(StartError::StartedBefore { id: 10, .. })),
+        matches!(
+            error,
+            Err(StartError::StartedBefore {
+                id: MemberId(10),
+                ..
+            })
+        ),
         "{error:?}"
     );
     check_first_start(&Disk::real(), &joining, Some(&remote(&[]).cluster))
@@ -135,7 +142,7 @@ fn v2_requests_are_accepted_and_unreadable_entries_refuse_the_start() {
     let mut apply = |data: &'static [u8]| {
         let entry = Entry {
             index: next,
-            term: 1,
+            term: Term(1),
             data: data.into(),
             ..Entry::default()
         };

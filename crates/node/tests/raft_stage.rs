@@ -3,17 +3,18 @@
 use bytes::Bytes;
 use ferrite_node::stage::raft::{Effects, Input, Params, Persisted, Proposal, RaftStage};
 use ferrite_proto::raftpb::{ConfState, HardState, Message, MessageType};
+use ferrite_proto::{MemberId, Term};
 use ferrite_raft::{Config, MemStorage, RawNode};
 
 type Stage = RaftStage<()>;
 
-fn stage(voters: Vec<u64>) -> Stage {
+fn stage(voters: Vec<MemberId>) -> Stage {
     let storage = MemStorage::with_conf_state(ConfState {
         voters,
         ..ConfState::default()
     });
     let config = Config {
-        id: 1,
+        id: MemberId(1),
         async_storage_writes: true,
         check_quorum: true,
         pre_vote: true,
@@ -23,7 +24,7 @@ fn stage(voters: Vec<u64>) -> Stage {
     };
     let core = RawNode::new(config, storage).unwrap();
     let params = Params {
-        id: 1,
+        id: MemberId(1),
         election_ticks: 10,
         read_retry_ticks: 5,
         hold_ticks: 70,
@@ -64,7 +65,7 @@ fn settle(stage: &mut Stage, input: Input<()>) -> Effects<()> {
     all
 }
 
-fn propose(term: u64, id: u64) -> Input<()> {
+fn propose(term: Term, id: u64) -> Input<()> {
     let data = Bytes::from(format!("request {id}"));
     let proposal = Proposal { id, data };
     Input::ProposeInTerm { term, proposal }
@@ -77,8 +78,8 @@ fn applied(effects: &Effects<()>) -> Vec<Bytes> {
 
 #[test]
 fn a_leader_accepts_a_term_bound_proposal_only_in_that_term() {
-    let mut stage = stage(vec![1]);
-    let early = settle(&mut stage, propose(0, 1));
+    let mut stage = stage(vec![MemberId(1)]);
+    let early = settle(&mut stage, propose(Term::ZERO, 1));
     assert_eq!(early.dropped, [1], "nobody leads");
     for _ in 0..100 {
         settle(
@@ -102,17 +103,17 @@ fn a_leader_accepts_a_term_bound_proposal_only_in_that_term() {
 
 #[test]
 fn a_term_bound_proposal_is_dropped_without_a_leader() {
-    let mut stage = stage(vec![1, 2, 3]);
-    let effects = settle(&mut stage, propose(0, 1));
+    let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+    let effects = settle(&mut stage, propose(Term::ZERO, 1));
     assert_eq!(effects.dropped, [1]);
     assert!(effects.send.is_empty());
 }
 
-fn message(kind: MessageType, from: u64, term: u64) -> Input<()> {
+fn message(kind: MessageType, from: MemberId, term: Term) -> Input<()> {
     Input::Peer(Message {
         msg_type: kind as i32,
         from,
-        to: 1,
+        to: MemberId(1),
         term,
         ..Message::default()
     })
@@ -121,19 +122,34 @@ fn message(kind: MessageType, from: u64, term: u64) -> Input<()> {
 /// The leader extends the leases when it applies its first entry, so it must know of the early election until then.
 #[test]
 fn an_election_stays_early_while_its_first_commit_is_late() {
-    let mut stage = stage(vec![1, 2, 3]);
+    let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
     let tick = || Input::Tick {
         disk_stalled: false,
     };
-    settle(&mut stage, message(MessageType::MsgHeartbeat, 3, 1));
-    settle(&mut stage, Input::Stopped(3));
-    settle(&mut stage, message(MessageType::MsgPreVoteResp, 2, 2));
-    settle(&mut stage, message(MessageType::MsgVoteResp, 2, 2));
+    settle(
+        &mut stage,
+        message(MessageType::MsgHeartbeat, MemberId(3), Term(1)),
+    );
+    settle(&mut stage, Input::Stopped(MemberId(3)));
+    settle(
+        &mut stage,
+        message(MessageType::MsgPreVoteResp, MemberId(2), Term(2)),
+    );
+    settle(
+        &mut stage,
+        message(MessageType::MsgVoteResp, MemberId(2), Term(2)),
+    );
     for _ in 0..30 {
         settle(&mut stage, tick());
-        settle(&mut stage, message(MessageType::MsgHeartbeatResp, 2, 2));
+        settle(
+            &mut stage,
+            message(MessageType::MsgHeartbeatResp, MemberId(2), Term(2)),
+        );
     }
     assert!(stage.leadership().is_leader && stage.leadership().is_early);
-    settle(&mut stage, message(MessageType::MsgHeartbeat, 2, 3));
+    settle(
+        &mut stage,
+        message(MessageType::MsgHeartbeat, MemberId(2), Term(3)),
+    );
     assert!(!stage.leadership().is_early);
 }

@@ -22,15 +22,16 @@ use ferrite_proto::raftpb::{
     ConfState, Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata,
 };
 use ferrite_proto::walpb;
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_wal::fs::{Fs as _, OpenMode};
 use ferrite_wal::memfs::MemFs;
 use ferrite_wal::snap::snap_db_name;
 use ferrite_wal::{Recovered, Wal};
 
 const SEGMENT_BYTES: u64 = 4 << 10;
-const TERM: u64 = 2;
+const TERM: Term = Term(2);
 /// Index of the snapshot.
-const INDEX: u64 = 10;
+const INDEX: LogIndex = LogIndex(10);
 /// Maximum number of disk operations for saving the snapshot.
 const OPERATIONS_MAX: u64 = 100;
 
@@ -54,7 +55,7 @@ fn disk(seed: u64) -> (MemFs, Disk) {
 
 fn conf_state() -> ConfState {
     ConfState {
-        voters: vec![1, 2],
+        voters: vec![MemberId(1), MemberId(2)],
         ..ConfState::default()
     }
 }
@@ -73,7 +74,7 @@ fn snapshot() -> Snapshot {
 fn committed() -> HardState {
     HardState {
         term: TERM,
-        vote: 0,
+        vote: MemberId::NONE,
         commit: INDEX,
     }
 }
@@ -91,8 +92,8 @@ fn job() -> PersistJob {
         snapshot: Some(snapshot()),
         responses: vec![Message {
             msg_type: MessageType::MsgAppResp as i32,
-            from: 1,
-            to: 2,
+            from: MemberId(1),
+            to: MemberId(2),
             term: TERM,
             index: INDEX + 1,
             ..Message::default()
@@ -138,7 +139,7 @@ fn a_snapshot_is_durable_before_its_record_and_both_before_it_is_acknowledged() 
         for operations in 0..OPERATIONS_MAX {
             let (fs, disk) = disk(seed * 1000 + operations);
             let metadata = Metadata {
-                node_id: 1,
+                node_id: MemberId(1),
                 cluster_id: 7,
             };
             let wal = Wal::create(
@@ -147,7 +148,13 @@ fn a_snapshot_is_durable_before_its_record_and_both_before_it_is_acknowledged() 
                 disk.wal_options(&config(), std::time::Duration::ZERO),
             );
             let snaps = disk.snap_dir(&config().snap_dir());
-            let mut stage = LogStage::new(wal.expect("a log"), snaps.clone(), 1, 0, 0);
+            let mut stage = LogStage::new(
+                wal.expect("a log"),
+                snaps.clone(),
+                MemberId(1),
+                0,
+                LogIndex::ZERO,
+            );
             fs.fail_after(Some(operations));
             let stepped = stage.step(&mut VecDeque::from([Input::Persist(job())]));
             drop(stage);
@@ -176,7 +183,7 @@ fn a_snapshot_is_durable_before_its_record_and_both_before_it_is_acknowledged() 
 }
 
 /// Creates a database that has applied all entries up to `index`.
-fn database(disk: &Disk, path: &Path, index: u64) -> ferrite_node::database::engine::Engine {
+fn database(disk: &Disk, path: &Path, index: LogIndex) -> ferrite_node::database::engine::Engine {
     let engine = disk
         .open_database(
             path,
@@ -185,7 +192,7 @@ fn database(disk: &Disk, path: &Path, index: u64) -> ferrite_node::database::eng
         )
         .expect("a database");
     let backend = Backend::new(engine.view().expect("a view"));
-    for (name, number) in [(schema::CONSISTENT_INDEX, index), (schema::TERM, TERM)] {
+    for (name, number) in [(schema::CONSISTENT_INDEX, index.0), (schema::TERM, TERM.0)] {
         backend.put(Bucket::Meta, name.as_bytes(), &number.to_be_bytes());
     }
     engine

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use ferrite_proto::raftpb::{Entry, Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
@@ -55,7 +56,9 @@ pub enum DecodeError {
 
 /// Whether the message is a link heartbeat, which only keeps a stream alive. Such a message must never reach raft.
 pub fn is_link_heartbeat(msg: &Message) -> bool {
-    msg.msg_type == MessageType::MsgHeartbeat as i32 && msg.from == 0 && msg.to == 0
+    msg.msg_type == MessageType::MsgHeartbeat as i32
+        && msg.from == MemberId::NONE
+        && msg.to == MemberId::NONE
 }
 
 /// Creates a link heartbeat.
@@ -109,7 +112,10 @@ fn encode_entry_in_parts(entry: &Entry, parts: &mut VecDeque<Bytes>, out: &mut B
 pub fn decode_body(bytes: Bytes) -> Result<Message, prost::DecodeError> {
     let mut msg = Message::decode(bytes)?;
     if let Some(snapshot) = &msg.snapshot {
-        let empty = snapshot.metadata.as_ref().is_none_or(|m| m.index == 0);
+        let empty = snapshot
+            .metadata
+            .as_ref()
+            .is_none_or(|m| m.index == LogIndex::ZERO);
         if empty && msg.msg_type != MessageType::MsgSnap as i32 {
             msg.snapshot = None;
         }
@@ -120,8 +126,8 @@ pub fn decode_body(bytes: Bytes) -> Result<Message, prost::DecodeError> {
 /// The log position that the short form of a msgapp stream continues.
 #[derive(Clone, Copy, Debug, Default)]
 struct Position {
-    term: u64,
-    index: u64,
+    term: Term,
+    index: LogIndex,
 }
 
 impl Position {
@@ -176,7 +182,7 @@ impl MsgAppEncoder {
                 }
             }
             self.at.index += msg.entries.len() as u64;
-            out.put_u64(msg.commit);
+            out.put_u64(msg.commit.0);
         } else {
             out.put_u8(TYPE_MESSAGE);
             encode_message(msg, out);
@@ -275,13 +281,13 @@ enum Step {
 /// Decoder of one msgapp stream.
 #[derive(Debug)]
 pub struct MsgAppDecoder {
-    local: u64,
-    remote: u64,
+    local: MemberId,
+    remote: MemberId,
     input: Input,
     at: Position,
     step: Step,
     // State of the short form in progress: its first index, the entries left, and its memory so far.
-    first_index: u64,
+    first_index: LogIndex,
     left: u64,
     cost: u64,
     entries: Vec<Entry>,
@@ -289,14 +295,14 @@ pub struct MsgAppDecoder {
 
 impl MsgAppDecoder {
     /// Creates a decoder for messages from `remote` to `local`.
-    pub fn new(local: u64, remote: u64) -> MsgAppDecoder {
+    pub fn new(local: MemberId, remote: MemberId) -> MsgAppDecoder {
         MsgAppDecoder {
             local,
             remote,
             input: Input::default(),
             at: Position::default(),
             step: Step::Type,
-            first_index: 0,
+            first_index: LogIndex::ZERO,
             left: 0,
             cost: 0,
             entries: Vec::new(),
@@ -322,7 +328,7 @@ impl MsgAppDecoder {
                     match self.input.buf.get_u8() {
                         TYPE_HEARTBEAT => return Ok(Some(link_heartbeat())),
                         // Raft would treat a message of term 0 as a local one.
-                        TYPE_ENTRIES if self.at.term == 0 => {
+                        TYPE_ENTRIES if self.at.term == Term::ZERO => {
                             return Err(DecodeError::NothingToContinue);
                         }
                         TYPE_ENTRIES => self.step = Step::Count,
@@ -357,7 +363,7 @@ impl MsgAppDecoder {
                         return Ok(None);
                     };
                     self.entries.push(Entry::decode(bytes)?);
-                    self.at.index = self.at.index.wrapping_add(1);
+                    self.at.index = LogIndex(self.at.index.0.wrapping_add(1));
                     self.left -= 1;
                     self.step = if self.left == 0 {
                         Step::Commit
@@ -378,7 +384,7 @@ impl MsgAppDecoder {
                         log_term: self.at.term,
                         index: self.first_index,
                         entries: std::mem::take(&mut self.entries),
-                        commit,
+                        commit: LogIndex(commit),
                         ..Default::default()
                     }));
                 }

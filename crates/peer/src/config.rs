@@ -4,13 +4,14 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::Message;
 
 /// Fixed settings of a [`Transport`](crate::Transport).
 #[derive(Clone, Debug)]
 pub struct Config {
     /// ID of this member.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// ID of the cluster; every request between members must carry it.
     pub cluster_id: u64,
     /// Peer URLs this member advertises (header `X-PeerURLs`).
@@ -69,21 +70,21 @@ pub trait Handler: Send + Sync + 'static {
     /// [`ReceiveError`] if the queue is full or the node has stopped.
     fn receive(&self, msg: Message) -> Result<(), ReceiveError>;
     /// Whether the member with this ID has been removed from the cluster.
-    fn is_removed(&self, id: u64) -> bool;
+    fn is_removed(&self, id: MemberId) -> bool;
     /// The text that accompanies each request to this member.
-    fn introduction(&self, _to: u64) -> Option<String> {
+    fn introduction(&self, _to: MemberId) -> Option<String> {
         None
     }
     /// Whether a request with this introduction is served. That of etcd is empty.
-    fn admits(&self, _from: u64, _introduction: &str) -> bool {
+    fn admits(&self, _from: MemberId, _introduction: &str) -> bool {
         true
     }
     /// Whether a request is served whose sender names these comma-separated peer URLs.
-    fn admits_address(&self, _from: u64, _introduction: &str, _urls: &str) -> bool {
+    fn admits_address(&self, _from: MemberId, _introduction: &str, _urls: &str) -> bool {
         true
     }
     /// Whether requests to this member must be refused unless it knows the rules for members at a new URL.
-    fn has_moved_for(&self, _to: u64) -> bool {
+    fn has_moved_for(&self, _to: MemberId) -> bool {
         false
     }
     /// Whether this member knows those rules.
@@ -91,22 +92,22 @@ pub trait Handler: Send + Sync + 'static {
         false
     }
     /// Whether no message may pass to or from a member whose streams were admitted earlier.
-    fn is_foreign(&self, _id: u64) -> bool {
+    fn is_foreign(&self, _id: MemberId) -> bool {
         false
     }
     /// Whether a member with this ID may have had this member's URLs, or may get them. Requests for it are expected.
-    fn shares_urls_with(&self, _id: u64) -> bool {
+    fn shares_urls_with(&self, _id: MemberId) -> bool {
         false
     }
     /// Reports that a message to the member was lost.
-    fn report_unreachable(&self, id: u64);
+    fn report_unreachable(&self, id: MemberId);
     /// Takes back a `MsgProp` of which no byte has left this process. The transport keeps no copy.
     fn return_unsent(&self, _msg: Message) {}
     /// Reports that the member's process seems to have ended; see [`Contact`](crate::Contact). Repeated with every attempt
     /// to connect until the member is back.
-    fn report_stopped(&self, _id: u64) {}
+    fn report_stopped(&self, _id: MemberId) {}
     /// Reports that a snapshot transfer to the member has ended, and whether it succeeded.
-    fn report_snapshot(&self, id: u64, ok: bool);
+    fn report_snapshot(&self, id: MemberId, ok: bool);
     /// Called when a peer reports that this member was removed from the cluster. The server must stop.
     fn removed_by_cluster(&self);
     /// Reports how long saving a received database took, and how much of that the sync took.

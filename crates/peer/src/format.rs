@@ -2,19 +2,20 @@
 
 use std::time::SystemTime;
 
+use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::MessageType;
 
 /// A member ID: lower-case hex without padding.
-pub(crate) fn hex(id: u64) -> String {
+pub(crate) fn hex(id: impl std::fmt::LowerHex) -> String {
     format!("{id:x}")
 }
 
 /// Parses an ID in a path or header as Go does: hexadecimal digits only.
-pub(crate) fn parse_hex(text: &str) -> Option<u64> {
+pub(crate) fn parse_hex(text: &str) -> Option<MemberId> {
     if text.is_empty() || !text.bytes().all(|b| b.is_ascii_hexdigit()) {
         return None;
     }
-    u64::from_str_radix(text, 16).ok()
+    u64::from_str_radix(text, 16).ok().map(MemberId)
 }
 
 /// The name of a message type.
@@ -44,7 +45,7 @@ mod tests {
     fn values_are_formatted_as_in_go() {
         let t = UNIX_EPOCH + Duration::new(1_709_210_096, 120_000_000);
         assert_eq!(rfc3339(t), "2024-02-29T12:34:56.12Z");
-        assert_eq!(parse_hex("8e9E05"), Some(0x8e9e05));
+        assert_eq!(parse_hex("8e9E05"), Some(MemberId(0x8e9e05)));
         assert_eq!(parse_hex("+1"), None);
         assert_eq!(parse_hex(""), None);
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
+use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::{Message, MessageType};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -44,7 +45,7 @@ impl TransportContext {
 pub(crate) struct Peer {
     /// Runs the connections that this member opens to the peer.
     pub(crate) runtime: Handle,
-    pub(crate) id: u64,
+    pub(crate) id: MemberId,
     pub(crate) core: Arc<TransportContext>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) picker: UrlPicker,
@@ -134,7 +135,7 @@ impl Peer {
 
     pub(crate) fn new(
         core: Arc<TransportContext>,
-        id: u64,
+        id: MemberId,
         urls: Vec<Arc<PeerUrl>>,
         counters: Arc<Counters>,
         is_remote: bool,

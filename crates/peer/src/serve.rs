@@ -10,6 +10,7 @@ use bytes::{Bytes, BytesMut};
 use ferrite_go_text as go_text;
 use ferrite_net::{Listener, Remote, Socket, http1};
 use ferrite_proto::raftpb::MessageType;
+use ferrite_proto::{LogIndex, MemberId};
 use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::BodyExt;
@@ -377,7 +378,7 @@ impl Server {
         }
     }
 
-    fn remember(&self, id: u64, headers: &HeaderMap) {
+    fn remember(&self, id: MemberId, headers: &HeaderMap) {
         let urls = headers::text(headers, PEER_URLS);
         if !urls.is_empty() {
             let urls: Vec<String> = urls.split(',').map(str::to_owned).collect();
@@ -546,7 +547,7 @@ impl Server {
         tracing::info!(
             "local-member-id" = self.local(),
             "remote-snapshot-sender-id" = from,
-            "incoming-snapshot-index" = index,
+            "incoming-snapshot-index" = index.0,
             "incoming-snapshot-message-size-bytes" = message_size,
             "incoming-snapshot-message-size" = go_text::size(message_size),
             "receiving database snapshot"
@@ -558,7 +559,7 @@ impl Server {
                 tracing::warn!(
                     "local-member-id" = self.local(),
                     "remote-snapshot-sender-id" = from,
-                    "incoming-snapshot-index" = index,
+                    "incoming-snapshot-index" = index.0,
                     error,
                     "failed to save incoming database snapshot"
                 );
@@ -572,7 +573,7 @@ impl Server {
         tracing::info!(
             "local-member-id" = self.local(),
             "remote-snapshot-sender-id" = from,
-            "incoming-snapshot-index" = index,
+            "incoming-snapshot-index" = index.0,
             "incoming-snapshot-size-bytes" = size,
             "incoming-snapshot-size" = go_text::size(size),
             "download-took" = go_text::duration(begun.elapsed()),
@@ -602,7 +603,7 @@ impl Server {
         &self,
         body: &mut Incoming,
         first: Bytes,
-        (index, msg): (u64, &ferrite_proto::raftpb::Message),
+        (index, msg): (LogIndex, &ferrite_proto::raftpb::Message),
         limit: Duration,
     ) -> Result<u64, String> {
         let core = &self.transport.shared.core;

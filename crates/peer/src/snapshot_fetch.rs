@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use ferrite_proto::raftpb::Message;
+use ferrite_proto::{LogIndex, MemberId};
 use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 
@@ -39,7 +40,7 @@ pub struct SnapshotOffer {
     #[serde(default)]
     pub alarmed: bool,
     /// Its applied index. Ferrite 0.2.0 does not state it.
-    pub index: Option<u64>,
+    pub index: Option<LogIndex>,
 }
 
 /// Asks for a database.
@@ -49,9 +50,9 @@ pub struct SnapshotRequest {
     /// The ID of the cluster.
     pub cluster_id: u64,
     /// The member that asks.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// The lowest applied index that the database may have.
-    pub index: u64,
+    pub index: LogIndex,
 }
 
 /// Asks for the stored pairs of revisions.
@@ -61,7 +62,7 @@ pub struct RevisionsRequest {
     /// The ID of the cluster.
     pub cluster_id: u64,
     /// The member that asks.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// The main revision and the sub-revision of each put.
     pub revisions: Vec<(i64, i64)>,
     /// The largest response that the member accepts, in bytes. It is not sent.

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use ferrite_proto::LogIndex;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::SnapshotCheck;
@@ -20,7 +21,7 @@ const SYNC_BYTES: u64 = 32 << 20;
 static TEMPORARY: AtomicU64 = AtomicU64::new(0);
 
 /// Name of the database received for a raft snapshot at `index`.
-pub(crate) fn file_name(index: u64) -> String {
+pub(crate) fn file_name(index: LogIndex) -> String {
     format!("{index:016x}.snap.db")
 }
 
@@ -107,7 +108,7 @@ pub(crate) struct Saver {
 
 impl Saver {
     /// Starts the thread.
-    pub(crate) fn start(dir: PathBuf, index: u64, check: Box<dyn SnapshotCheck>) -> Saver {
+    pub(crate) fn start(dir: PathBuf, index: LogIndex, check: Box<dyn SnapshotCheck>) -> Saver {
         let (chunks, rx) = mpsc::channel(CHUNKS);
         let (tx, done) = oneshot::channel();
         tokio::task::spawn_blocking(move || {
@@ -198,11 +199,11 @@ mod tests {
     #[test]
     fn the_directory_is_synced_after_the_rename_and_also_when_the_file_was_there() {
         let dir = tempfile::tempdir().expect("a folder");
-        let target = dir.path().join(file_name(7));
+        let target = dir.path().join(file_name(LogIndex(7)));
         for round in ["renamed", "there already"] {
             let temporary = Temporary::create(dir.path()).expect("a file");
             let mut synced = false;
-            let kept = temporary.keep_as(dir.path(), &file_name(7), |synced_dir| {
+            let kept = temporary.keep_as(dir.path(), &file_name(LogIndex(7)), |synced_dir| {
                 synced = synced_dir == dir.path() && target.exists();
                 Ok(())
             });
@@ -210,7 +211,7 @@ mod tests {
             assert!(synced, "{round}");
             let failed = Temporary::create(dir.path()).expect("a file").keep_as(
                 dir.path(),
-                &file_name(7),
+                &file_name(LogIndex(7)),
                 |_| Err(io::Error::other("no")),
             );
             assert!(failed.is_err(), "{round}");

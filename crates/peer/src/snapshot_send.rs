@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use ferrite_go_text as go_text;
+use ferrite_proto::LogIndex;
 use ferrite_proto::raftpb::Message;
 use http::Method;
 use http_body_util::BodyExt;
@@ -105,7 +106,7 @@ async fn run(mut transfer: Transfer, msg: Message) {
     let size = source.size;
     let index = snapshot_index(&source.message);
     tracing::info!(
-        "snapshot-index" = index,
+        "snapshot-index" = index.0,
         "remote-peer-id" = hex(peer.id),
         bytes = size,
         size = go_text::size(size),
@@ -122,7 +123,7 @@ async fn run(mut transfer: Transfer, msg: Message) {
             add(&peer.counters.snapshot_send_success, 1);
             peer.counters.snapshot_send_seconds.observe(begun.elapsed());
             tracing::info!(
-                "snapshot-index" = index,
+                "snapshot-index" = index.0,
                 "remote-peer-id" = hex(peer.id),
                 bytes = size,
                 size = go_text::size(size),
@@ -137,17 +138,17 @@ async fn run(mut transfer: Transfer, msg: Message) {
     }
 }
 
-pub(crate) fn snapshot_index(msg: &Message) -> u64 {
+pub(crate) fn snapshot_index(msg: &Message) -> LogIndex {
     msg.snapshot
         .as_ref()
         .and_then(|s| s.metadata.as_ref())
-        .map_or(0, |m| m.index)
+        .map_or(LogIndex::ZERO, |m| m.index)
 }
 
-fn failed(transfer: &mut Transfer, index: u64, size: u64, error: &str) {
+fn failed(transfer: &mut Transfer, index: LogIndex, size: u64, error: &str) {
     let peer = transfer.peer.clone();
     tracing::warn!(
-        "snapshot-index" = index,
+        "snapshot-index" = index.0,
         "remote-peer-id" = hex(peer.id),
         bytes = size,
         size = go_text::size(size),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use ferrite_proto::MemberId;
 use parking_lot::Mutex;
 
 /// A histogram whose bucket bounds double.
@@ -137,7 +138,7 @@ pub(crate) fn add(counter: &AtomicU64, n: u64) {
 #[derive(Clone, Debug, Default)]
 pub struct PeerStats {
     /// The member's ID.
-    pub id: u64,
+    pub id: MemberId,
     /// Whether it is a peer, and not a removed member or a remote that is not a member yet.
     pub is_peer: bool,
     /// Whether the member is reachable (`etcd_network_active_peers`).
@@ -179,7 +180,7 @@ pub struct PeerStats {
 }
 
 impl PeerStats {
-    pub(crate) fn from_counters(id: u64, c: &Counters) -> PeerStats {
+    pub(crate) fn from_counters(id: MemberId, c: &Counters) -> PeerStats {
         let get = |a: &AtomicU64| a.load(Ordering::Relaxed);
         PeerStats {
             id,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use ferrite_proto::MemberId;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -13,7 +14,7 @@ use crate::stats::Counters;
 /// Connection state of one member. Each change is logged once and wakes the probers and the stream readers. So a lost
 /// peer is logged, and a recovered one used, without waiting for a timer.
 pub(crate) struct PeerStatus {
-    id: u64,
+    id: MemberId,
     since: Mutex<Option<Instant>>,
     /// The last error, while the member is unreachable.
     error: Mutex<Option<String>>,
@@ -23,7 +24,7 @@ pub(crate) struct PeerStatus {
 }
 
 impl PeerStatus {
-    pub(crate) fn new(id: u64, counters: Arc<Counters>) -> PeerStatus {
+    pub(crate) fn new(id: MemberId, counters: Arc<Counters>) -> PeerStatus {
         PeerStatus {
             id,
             since: Mutex::new(None),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::{Message, MessageType};
 use parking_lot::{Mutex, RwLock};
 
@@ -33,21 +34,21 @@ const MAX_COUNTERS: usize = 4096;
 
 #[derive(Default)]
 struct Members {
-    peers: BTreeMap<u64, Arc<Peer>>,
-    remotes: BTreeMap<u64, Arc<Peer>>,
+    peers: BTreeMap<MemberId, Arc<Peer>>,
+    remotes: BTreeMap<MemberId, Arc<Peer>>,
     /// The URLs of the peers in the membership.
-    listed: BTreeMap<u64, Vec<String>>,
+    listed: BTreeMap<MemberId, Vec<String>>,
     /// The URLs that are used instead.
-    routes: BTreeMap<u64, Vec<String>>,
+    routes: BTreeMap<MemberId, Vec<String>>,
     stopped: bool,
 }
 
 impl Members {
-    fn urls_of(&self, id: u64) -> Option<&Vec<String>> {
+    fn urls_of(&self, id: MemberId) -> Option<&Vec<String>> {
         self.routes.get(&id).or(self.listed.get(&id))
     }
 
-    fn parsed_urls_of(&self, id: u64) -> Vec<Arc<PeerUrl>> {
+    fn parsed_urls_of(&self, id: MemberId) -> Vec<Arc<PeerUrl>> {
         url::parse_all(self.urls_of(id).map_or(&[], Vec::as_slice))
     }
 }
@@ -55,7 +56,7 @@ impl Members {
 pub(crate) struct Shared {
     pub(crate) core: Arc<TransportContext>,
     members: RwLock<Members>,
-    counters: Mutex<BTreeMap<u64, Arc<Counters>>>,
+    counters: Mutex<BTreeMap<MemberId, Arc<Counters>>>,
     pub(crate) unknown_failures: AtomicU64,
     pub(crate) unknown_snapshot_failures: AtomicU64,
     /// Held while a received database is saved and installed, so that only one is processed at a time.
@@ -71,7 +72,7 @@ pub struct Transport {
 /// Creates a peer and starts its tasks.
 fn start_peer(
     core: Arc<TransportContext>,
-    id: u64,
+    id: MemberId,
     urls: Vec<Arc<PeerUrl>>,
     counters: Arc<Counters>,
     is_remote: bool,
@@ -138,9 +139,9 @@ impl Transport {
         let mut writers = Vec::new();
         let entries = msgs.iter().flat_map(|msg| &msg.entries);
         let is_small = entries.map(|entry| entry.data.len()).sum::<usize>() <= WRITTEN_HERE_BYTES;
-        let mut unreachable: Vec<u64> = Vec::new();
+        let mut unreachable: Vec<MemberId> = Vec::new();
         let mut snapshots: Vec<(Option<Arc<Peer>>, Message)> = Vec::new();
-        let mut last_resp: Vec<(u64, usize)> = Vec::new();
+        let mut last_resp: Vec<(MemberId, usize)> = Vec::new();
         for (i, msg) in msgs.iter().enumerate() {
             if msg.msg_type == MessageType::MsgAppResp as i32 {
                 match last_resp.iter_mut().find(|(to, _)| *to == msg.to) {
@@ -153,7 +154,7 @@ impl Transport {
             let members = self.shared.members.read();
             for (i, msg) in msgs.into_iter().enumerate() {
                 let to = msg.to;
-                if to == 0 || handler.is_removed(to) || handler.is_foreign(to) {
+                if to == MemberId::NONE || handler.is_removed(to) || handler.is_foreign(to) {
                     continue;
                 }
                 if msg.msg_type == MessageType::MsgAppResp as i32
@@ -206,7 +207,7 @@ impl Transport {
     ///
     /// # Errors
     /// The member is unknown, unreachable or does not respond in time, or the response is too long.
-    pub async fn forward(&self, to: u64, request: Forward) -> Result<HttpReply, FetchError> {
+    pub async fn forward(&self, to: MemberId, request: Forward) -> Result<HttpReply, FetchError> {
         match self.peer(to) {
             Some(peer) => forward::send(peer, request).await,
             None => Err(FetchError::Url(format!("member {to:x} is unknown"))),
@@ -214,7 +215,7 @@ impl Transport {
     }
 
     /// Starts communicating with a member. Does nothing if the member is known or after [`Transport::stop`].
-    pub fn add_peer(&self, id: u64, urls: &[String]) {
+    pub fn add_peer(&self, id: MemberId, urls: &[String]) {
         let core = &self.shared.core;
         if id == core.config.member_id {
             return;
@@ -244,13 +245,13 @@ impl Transport {
     }
 
     /// Records the URLs of a sender that is not a known member yet. It gets responses through the pipeline only.
-    pub fn add_remote(&self, id: u64, urls: &[String]) {
+    pub fn add_remote(&self, id: MemberId, urls: &[String]) {
         let core = &self.shared.core;
         {
             // Requests from known peers are the usual case and must not take the write lock.
             let members = self.shared.members.read();
             if members.stopped
-                || id == 0
+                || id == MemberId::NONE
                 || id == core.config.member_id
                 || members.peers.contains_key(&id)
             {
@@ -293,7 +294,7 @@ impl Transport {
     }
 
     /// Stops communicating with a member. Its streams end in both directions.
-    pub fn remove_peer(&self, id: u64) {
+    pub fn remove_peer(&self, id: MemberId) {
         let (peer, remote) = {
             let mut members = self.shared.members.write();
             members.listed.remove(&id);
@@ -321,7 +322,7 @@ impl Transport {
     }
 
     /// Replaces the URLs of a known member.
-    pub fn update_peer(&self, id: u64, urls: &[String]) {
+    pub fn update_peer(&self, id: MemberId, urls: &[String]) {
         let Some(peer) = self.peer(id) else { return };
         {
             let mut members = self.shared.members.write();
@@ -345,7 +346,7 @@ impl Transport {
 
     /// Sets the URLs that are used instead of those in the membership. The streams of a member whose URLs change end, because they
     /// may lead to another process with its ID.
-    pub fn set_routes(&self, routes: BTreeMap<u64, Vec<String>>) {
+    pub fn set_routes(&self, routes: BTreeMap<MemberId, Vec<String>>) {
         let mut members = self.shared.members.write();
         let has_changed = |id| routes.get(&id).or(members.listed.get(&id)) != members.urls_of(id);
         let changed: Vec<Arc<Peer>> = members
@@ -371,17 +372,17 @@ impl Transport {
     }
 
     /// IDs of the known members, in ascending order.
-    pub fn peer_ids(&self) -> Vec<u64> {
+    pub fn peer_ids(&self) -> Vec<MemberId> {
         self.shared.members.read().peers.keys().copied().collect()
     }
 
     /// Since when the member has been reachable; `None` if it is unreachable or unknown.
-    pub fn active_since(&self, id: u64) -> Option<Instant> {
+    pub fn active_since(&self, id: MemberId) -> Option<Instant> {
         self.peer(id)?.status.active_since()
     }
 
     /// The last connection error of a member; `None` if it is reachable or no attempt was made.
-    pub fn last_error(&self, id: u64) -> Option<String> {
+    pub fn last_error(&self, id: MemberId) -> Option<String> {
         self.peer(id)?.status.last_error()
     }
 
@@ -437,12 +438,12 @@ impl Transport {
         }
     }
 
-    pub(crate) fn peer(&self, id: u64) -> Option<Arc<Peer>> {
+    pub(crate) fn peer(&self, id: MemberId) -> Option<Arc<Peer>> {
         self.shared.members.read().peers.get(&id).cloned()
     }
 
     /// The counters of a member. Beyond the limit on distinct IDs, they are not recorded.
-    pub(crate) fn counters(&self, id: u64) -> Arc<Counters> {
+    pub(crate) fn counters(&self, id: MemberId) -> Arc<Counters> {
         let mut all = self.shared.counters.lock();
         if let Some(found) = all.get(&id) {
             return found.clone();

@@ -8,6 +8,7 @@ use ferrite_peer::codec::{
     encode_message, encode_message_in_parts, is_link_heartbeat, link_heartbeat,
 };
 use ferrite_proto::raftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 fn hex(text: &str) -> Vec<u8> {
     let digits: Vec<u8> = text
@@ -21,18 +22,24 @@ fn hex(text: &str) -> Vec<u8> {
         .collect()
 }
 
-fn append(term: u64, log_term: u64, index: u64, data: &[&[u8]], commit: u64) -> Message {
+fn append(
+    term: Term,
+    log_term: Term,
+    index: LogIndex,
+    data: &[&[u8]],
+    commit: LogIndex,
+) -> Message {
     Message {
         msg_type: MessageType::MsgApp as i32,
-        from: 2,
-        to: 1,
+        from: MemberId(2),
+        to: MemberId(1),
         term,
         log_term,
         index,
         commit,
         entries: data
             .iter()
-            .zip(index + 1..)
+            .zip((index.0 + 1..).map(LogIndex))
             .map(|(data, index)| Entry {
                 term,
                 index,
@@ -45,7 +52,7 @@ fn append(term: u64, log_term: u64, index: u64, data: &[&[u8]], commit: u64) -> 
 }
 
 fn decode_app(bytes: &[u8]) -> Vec<Message> {
-    let mut decoder = MsgAppDecoder::new(1, 2);
+    let mut decoder = MsgAppDecoder::new(MemberId(1), MemberId(2));
     decoder.feed(bytes);
     let mut out = Vec::new();
     while let Some(msg) = decoder.next_message().expect("a sound stream") {
@@ -80,26 +87,35 @@ fn an_empty_snapshot_field_is_none() {
         .expect("a message")
         .snapshot
         .expect("kept");
-    assert_eq!(snapshot.metadata.expect("metadata").index, 9);
+    assert_eq!(snapshot.metadata.expect("metadata").index, LogIndex(9));
 }
 
 #[test]
 fn msgapp_frames_have_etcds_full_and_short_encodings() {
     let mut encoder = MsgAppEncoder::default();
     let mut out = BytesMut::new();
-    encoder.encode(&append(5, 4, 7, &[b"ab"], 6), &mut out);
+    encoder.encode(
+        &append(Term(5), Term(4), LogIndex(7), &[b"ab"], LogIndex(6)),
+        &mut out,
+    );
     let full =
         hex("02 00000000 00000018 0803 1001 1802 2005 2804 3007 3a08 1005 1808 2202 6162 4006");
     assert_eq!(&out[..], full);
 
     out.clear();
-    encoder.encode(&append(5, 5, 8, &[b"c", b""], 8), &mut out);
+    encoder.encode(
+        &append(Term(5), Term(5), LogIndex(8), &[b"c", b""], LogIndex(8)),
+        &mut out,
+    );
     let short = hex("01 00000000 00000002 00000000 00000007 1005 1809 2201 63 \
          00000000 00000004 1005 180a 00000000 00000008");
     assert_eq!(&out[..], short);
 
     out.clear();
-    encoder.encode(&append(5, 5, 10, &[], 10), &mut out);
+    encoder.encode(
+        &append(Term(5), Term(5), LogIndex(10), &[], LogIndex(10)),
+        &mut out,
+    );
     assert_eq!(
         &out[..],
         hex("01 00000000 00000000 00000000 0000000a"),
@@ -110,8 +126,8 @@ fn msgapp_frames_have_etcds_full_and_short_encodings() {
     assert_eq!(
         got,
         [
-            append(5, 4, 7, &[b"ab"], 6),
-            append(5, 5, 8, &[b"c", b""], 8)
+            append(Term(5), Term(4), LogIndex(7), &[b"ab"], LogIndex(6)),
+            append(Term(5), Term(5), LogIndex(8), &[b"c", b""], LogIndex(8))
         ]
     );
 }
@@ -120,9 +136,15 @@ fn msgapp_frames_have_etcds_full_and_short_encodings() {
 fn large_entries_are_sent_without_a_copy() {
     let large = vec![7; 1 << 20];
     let msgs = [
-        append(5, 5, 7, &[b"a"], 7),
-        append(5, 5, 8, &[b"b", &large, b"c", &large], 8),
-        append(5, 5, 12, &[b"d"], 12),
+        append(Term(5), Term(5), LogIndex(7), &[b"a"], LogIndex(7)),
+        append(
+            Term(5),
+            Term(5),
+            LogIndex(8),
+            &[b"b", &large, b"c", &large],
+            LogIndex(8),
+        ),
+        append(Term(5), Term(5), LogIndex(12), &[b"d"], LogIndex(12)),
     ];
     let (mut encoder, mut whole) = (MsgAppEncoder::default(), BytesMut::new());
     let (mut in_parts, mut parts, mut rest) =
@@ -141,9 +163,9 @@ fn large_entries_are_sent_without_a_copy() {
 #[test]
 fn a_stream_of_only_full_msgapp_frames_is_decoded() {
     let msgs = [
-        append(3, 3, 1, &[b"x"], 1),
-        append(3, 3, 2, &[b"y"], 2),
-        append(3, 3, 3, &[], 3),
+        append(Term(3), Term(3), LogIndex(1), &[b"x"], LogIndex(1)),
+        append(Term(3), Term(3), LogIndex(2), &[b"y"], LogIndex(2)),
+        append(Term(3), Term(3), LogIndex(3), &[], LogIndex(3)),
     ];
     let mut out = BytesMut::new();
     for msg in &msgs {
@@ -154,10 +176,16 @@ fn a_stream_of_only_full_msgapp_frames_is_decoded() {
     short.encode(&msgs[0], &mut BytesMut::new());
     short.encode(&msgs[1], &mut BytesMut::new());
     short.encode(&msgs[2], &mut BytesMut::new());
-    short.encode(&append(3, 3, 3, &[b"z"], 3), &mut out);
+    short.encode(
+        &append(Term(3), Term(3), LogIndex(3), &[b"z"], LogIndex(3)),
+        &mut out,
+    );
     let got = decode_app(&out);
     assert_eq!(&got[..3], msgs);
-    assert_eq!(got[3], append(3, 3, 3, &[b"z"], 3));
+    assert_eq!(
+        got[3],
+        append(Term(3), Term(3), LogIndex(3), &[b"z"], LogIndex(3))
+    );
 }
 
 /// A small seeded generator, so that a failure can be repeated.
@@ -192,7 +220,13 @@ fn random_messages(rng: &mut Rng) -> Vec<Message> {
                 .map(|_| vec![rng.next() as u8; rng.below(300) as usize])
                 .collect();
             let refs: Vec<&[u8]> = data.iter().map(Vec::as_slice).collect();
-            let msg = append(term, log_term, index, &refs, rng.below(100));
+            let msg = append(
+                Term(term),
+                Term(log_term),
+                LogIndex(index),
+                &refs,
+                LogIndex(rng.below(100)),
+            );
             index += refs.len() as u64;
             msg
         })
@@ -210,7 +244,7 @@ fn messages_round_trip_at_any_chunk_boundary() {
             encoder.encode(msg, &mut app);
             encode_message(msg, &mut whole);
         }
-        let mut app_decoder = MsgAppDecoder::new(1, 2);
+        let mut app_decoder = MsgAppDecoder::new(MemberId(1), MemberId(2));
         let mut decoder = MessageDecoder::new(MESSAGE_LIMIT);
         let (mut got_app, mut got) = (Vec::new(), Vec::new());
         while !app.is_empty() || !whole.is_empty() {
@@ -250,7 +284,7 @@ fn damaged_streams_end_in_errors_without_panic() {
                 };
             }
         }
-        let mut decoder = MsgAppDecoder::new(1, 2);
+        let mut decoder = MsgAppDecoder::new(MemberId(1), MemberId(2));
         decoder.feed(&app);
         while let Ok(Some(_)) = decoder.next_message() {}
         let mut decoder = MessageDecoder::new(MESSAGE_LIMIT);
@@ -280,8 +314,11 @@ fn announced_lengths_are_limited_and_reserve_nothing() {
     assert_eq!(decoder.into_rest(), &b"abc"[..]);
 
     let mut bytes = BytesMut::new();
-    MsgAppEncoder::default().encode(&append(1, 1, 1, &[], 1), &mut bytes);
-    let mut decoder = MsgAppDecoder::new(1, 2);
+    MsgAppEncoder::default().encode(
+        &append(Term(1), Term(1), LogIndex(1), &[], LogIndex(1)),
+        &mut bytes,
+    );
+    let mut decoder = MsgAppDecoder::new(MemberId(1), MemberId(2));
     decoder.feed(&bytes);
     decoder.next_message().expect("sound").expect("whole");
     decoder.feed(&[1]);
@@ -298,13 +335,13 @@ fn announced_lengths_are_limited_and_reserve_nothing() {
         Err(DecodeError::TooLarge { .. })
     ));
 
-    let mut decoder = MsgAppDecoder::new(1, 2);
+    let mut decoder = MsgAppDecoder::new(MemberId(1), MemberId(2));
     decoder.feed(&[1]);
     assert!(matches!(
         decoder.next_message(),
         Err(DecodeError::NothingToContinue)
     ));
-    let mut decoder = MsgAppDecoder::new(1, 2);
+    let mut decoder = MsgAppDecoder::new(MemberId(1), MemberId(2));
     decoder.feed(&[3]);
     assert!(matches!(
         decoder.next_message(),
@@ -319,8 +356,8 @@ fn decoding_a_snapshot_header_does_not_consume_the_database() {
         snapshot: Some(Snapshot {
             data: Bytes::from_static(b"{}"),
             metadata: Some(SnapshotMetadata {
-                index: 5,
-                term: 2,
+                index: LogIndex(5),
+                term: Term(2),
                 conf_state: None,
             }),
         }),
@@ -339,8 +376,14 @@ fn decoding_a_snapshot_header_does_not_consume_the_database() {
 fn a_message_in_parts_arrives_whole_and_shares_its_large_data() {
     let large = vec![7; 1 << 20];
     let sent = [
-        append(3, 2, 9, &[b"small", &large, b"", &large], 8),
-        append(3, 3, 13, &[b"small"], 9),
+        append(
+            Term(3),
+            Term(2),
+            LogIndex(9),
+            &[b"small", &large, b"", &large],
+            LogIndex(8),
+        ),
+        append(Term(3), Term(3), LogIndex(13), &[b"small"], LogIndex(9)),
     ];
     let (mut parts, mut out) = (VecDeque::new(), BytesMut::new());
     for message in &sent {

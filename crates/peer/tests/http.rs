@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use common::*;
 use ferrite_proto::raftpb::{Message, MessageType};
+use ferrite_proto::{MemberId, Term};
 use prost::Message as _;
 
 const PEER_HEADERS: &str =
@@ -60,8 +61,8 @@ fn framed(msg: &Message) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
-    let a = Member::start(0xab).await;
-    a.node.removed.lock().push(0xdead);
+    let a = Member::start(MemberId(0xab)).await;
+    a.node.removed.lock().push(MemberId(0xdead));
     let refused = ["incompatible version\n", "cluster ID mismatch\n"];
     for path in ["/raft", "/raft/snapshot"] {
         check(
@@ -84,7 +85,7 @@ async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
         msg_type: MessageType::MsgHeartbeat as i32,
         from,
         to,
-        term: 1,
+        term: Term(1),
         ..Default::default()
     };
     let post = |bytes: Vec<u8>| ("POST", "/raft", PEER_HEADERS, bytes);
@@ -94,20 +95,23 @@ async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
             (400, "error unmarshalling raft message\n"),
         ),
         (
-            post(msg(0xdead, 0xab).encode_to_vec()),
+            post(msg(MemberId(0xdead), MemberId(0xab)).encode_to_vec()),
             (
                 403,
                 r#"{"message":"cannot process message from removed member"}"#,
             ),
         ),
         (
-            post(msg(1, 2).encode_to_vec()),
+            post(msg(MemberId(1), MemberId(2)).encode_to_vec()),
             (
                 403,
                 r#"{"message":"cannot process message to mismatch member"}"#,
             ),
         ),
-        (post(msg(1, 0xab).encode_to_vec()), (204, "")),
+        (
+            post(msg(MemberId(1), MemberId(0xab)).encode_to_vec()),
+            (204, ""),
+        ),
     ];
     for ((method, path, headers, body), (status, text)) in cases {
         check(&a, (method, path, headers, &body), (status, text, true)).await;
@@ -116,7 +120,7 @@ async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
     a.node
         .full
         .store(true, std::sync::atomic::Ordering::Relaxed);
-    let body = msg(1, 0xab).encode_to_vec();
+    let body = msg(MemberId(1), MemberId(0xab)).encode_to_vec();
     check(
         &a,
         ("POST", "/raft", PEER_HEADERS, &body),
@@ -127,7 +131,7 @@ async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
         .full
         .store(false, std::sync::atomic::Ordering::Relaxed);
 
-    let wrong_type = framed(&msg(1, 0xab));
+    let wrong_type = framed(&msg(MemberId(1), MemberId(0xab)));
     check(
         &a,
         ("POST", "/raft/snapshot", PEER_HEADERS, &wrong_type),
@@ -203,7 +207,7 @@ async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
     )
     .await;
     a.transport
-        .add_peer(0x78, &["http://127.0.0.1:1".to_owned()]);
+        .add_peer(MemberId(0x78), &["http://127.0.0.1:1".to_owned()]);
     let path = format!("{stream}78");
     check(
         &a,
@@ -249,9 +253,9 @@ async fn a_stream_sends_headers_and_heartbeats_and_is_replaced_by_a_newer_one() 
         read_timeout: Duration::from_millis(600),
         ..Options::default()
     };
-    let a = Member::start_with(0xab, options).await;
+    let a = Member::start_with(MemberId(0xab), options).await;
     a.transport
-        .add_peer(0x78, &["http://127.0.0.1:1".to_owned()]);
+        .add_peer(MemberId(0x78), &["http://127.0.0.1:1".to_owned()]);
     let request = format!(
         "GET /raft/stream/message/78 HTTP/1.1\r\nHost: x\r\n{PEER_HEADERS}X-Raft-To: ab\r\n\r\n"
     );
@@ -304,7 +308,7 @@ async fn idle_and_slow_connections_are_closed() {
         read_timeout: Duration::from_millis(300),
         ..Options::default()
     };
-    let a = Member::start_with(0xab, options).await;
+    let a = Member::start_with(MemberId(0xab), options).await;
     let mut idle = tokio::net::TcpStream::connect(a.addr)
         .await
         .expect("connect");
@@ -356,9 +360,9 @@ async fn a_stalled_reader_loses_its_stream() {
         read_timeout: Duration::from_millis(500),
         ..Options::default()
     };
-    let a = Member::start_with(0xab, options).await;
+    let a = Member::start_with(MemberId(0xab), options).await;
     a.transport
-        .add_peer(0x79, &["http://127.0.0.1:1".to_owned()]);
+        .add_peer(MemberId(0x79), &["http://127.0.0.1:1".to_owned()]);
     let request = format!(
         "GET /raft/stream/msgapp/79 HTTP/1.1\r\nHost: x\r\n{PEER_HEADERS}X-Raft-To: ab\r\n\r\n"
     );
@@ -374,13 +378,19 @@ async fn a_stalled_reader_loses_its_stream() {
         log_count(&writer, "established TCP streaming") == 1
     })
     .await;
-    let before = a.node.unreachable.lock().get(&0x79).copied().unwrap_or(0);
+    let before = a
+        .node
+        .unreachable
+        .lock()
+        .get(&MemberId(0x79))
+        .copied()
+        .unwrap_or(0);
     let append = Message {
         entries: vec![ferrite_proto::raftpb::Entry {
             data: vec![1; 1 << 20].into(),
             ..Default::default()
         }],
-        ..a.message(MessageType::MsgApp, 0x79)
+        ..a.message(MessageType::MsgApp, MemberId(0x79))
     };
     a.transport.send(vec![append; 40]);
     assert!(a.transport.stats().members[0].queued > 0);
@@ -391,7 +401,7 @@ async fn a_stalled_reader_loses_its_stream() {
     let line = &log_lines(&writer, "lost TCP streaming")[0];
     assert!(line.fields["error"].contains("i/o timeout"), "{line:?}");
     assert!(
-        a.node.unreachable.lock()[&0x79] > before,
+        a.node.unreachable.lock()[&MemberId(0x79)] > before,
         "what waited is reported"
     );
     assert_eq!(a.transport.stats().members[0].queued, 0, "and dropped");

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use common::*;
 use ferrite_peer::{Dialer, FetchError, get_json};
 use ferrite_proto::raftpb::{Entry, Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 fn multi() -> tokio::runtime::Runtime {
     record_logs();
@@ -17,12 +18,12 @@ fn multi() -> tokio::runtime::Runtime {
         .expect("a runtime")
 }
 
-fn append(from: &Member, to: u64, index: u64, size: usize) -> Message {
+fn append(from: &Member, to: MemberId, index: LogIndex, size: usize) -> Message {
     let mut msg = from.message(MessageType::MsgApp, to);
-    msg.log_term = 3;
+    msg.log_term = Term(3);
     msg.index = index;
     msg.entries = vec![Entry {
-        term: 3,
+        term: Term(3),
         index: index + 1,
         data: vec![7; size].into(),
         ..Default::default()
@@ -34,9 +35,9 @@ fn append(from: &Member, to: u64, index: u64, size: usize) -> Message {
 fn three_members_exchange_messages_over_streams() {
     multi().block_on(async {
         let (a, b, c) = (
-            Member::start(0xa1).await,
-            Member::start(0xa2).await,
-            Member::start(0xa3).await,
+            Member::start(MemberId(0xa1)).await,
+            Member::start(MemberId(0xa2)).await,
+            Member::start(MemberId(0xa3)).await,
         );
         for (x, y) in [(&a, &b), (&a, &c), (&b, &a), (&b, &c), (&c, &a), (&c, &b)] {
             x.knows(y);
@@ -44,24 +45,26 @@ fn three_members_exchange_messages_over_streams() {
         for (x, y) in [(&a, &b), (&a, &c), (&b, &a), (&b, &c), (&c, &a), (&c, &b)] {
             x.connected(y).await;
         }
-        assert_eq!(a.transport.peer_ids(), [0xa2, 0xa3]);
+        assert_eq!(a.transport.peer_ids(), [MemberId(0xa2), MemberId(0xa3)]);
         assert_eq!(a.transport.connected_count(), 2);
-        assert!(a.transport.active_since(0xa2).is_some());
-        assert!(a.transport.active_since(0xff).is_none());
+        assert!(a.transport.active_since(MemberId(0xa2)).is_some());
+        assert!(a.transport.active_since(MemberId(0xff)).is_none());
 
         let mut batch = Vec::new();
         for i in 0..500u64 {
-            batch.push(append(&a, 0xa2, i, 10));
-            batch.push(append(&a, 0xa3, i, 10));
-            let mut resp = a.message(MessageType::MsgAppResp, 0xa2);
-            resp.index = i;
+            batch.push(append(&a, MemberId(0xa2), LogIndex(i), 10));
+            batch.push(append(&a, MemberId(0xa3), LogIndex(i), 10));
+            let mut resp = a.message(MessageType::MsgAppResp, MemberId(0xa2));
+            resp.index = LogIndex(i);
             batch.push(resp);
         }
-        batch.push(a.message(MessageType::MsgPreVote, 0xa3));
-        batch.push(a.message(MessageType::MsgHeartbeat, 0xffff));
+        batch.push(a.message(MessageType::MsgPreVote, MemberId(0xa3)));
+        batch.push(a.message(MessageType::MsgHeartbeat, MemberId(0xffff)));
         // Send from a thread without a runtime, like the raft thread.
         let transport = a.transport.clone();
-        let expected: Vec<Message> = (0..500).map(|i| append(&a, 0xa2, i, 10)).collect();
+        let expected: Vec<Message> = (0..500)
+            .map(|i| append(&a, MemberId(0xa2), LogIndex(i), 10))
+            .collect();
         std::thread::spawn(move || transport.send(batch))
             .join()
             .expect("sent");
@@ -81,7 +84,7 @@ fn three_members_exchange_messages_over_streams() {
         let resps = b.node.of_type(MessageType::MsgAppResp);
         assert_eq!(
             resps.iter().map(|m| m.index).collect::<Vec<_>>(),
-            [499],
+            [LogIndex(499)],
             "only the last one"
         );
         assert!(
@@ -114,7 +117,10 @@ fn three_members_exchange_messages_over_streams() {
 #[test]
 fn a_lost_peer_is_logged_at_once_and_repeatedly_until_it_returns() {
     multi().block_on(async {
-        let (a, b) = (Member::start(0xb1).await, Member::start(0xb2).await);
+        let (a, b) = (
+            Member::start(MemberId(0xb1)).await,
+            Member::start(MemberId(0xb2)).await,
+        );
         a.knows(&b);
         b.knows(&a);
         a.connected(&b).await;
@@ -161,9 +167,9 @@ fn a_lost_peer_is_logged_at_once_and_repeatedly_until_it_returns() {
         assert_eq!(a.transport.connected_count(), 0);
 
         a.transport
-            .send(vec![a.message(MessageType::MsgHeartbeat, 0xb2)]);
+            .send(vec![a.message(MessageType::MsgHeartbeat, MemberId(0xb2))]);
         eventually("unreachable", || {
-            a.node.unreachable.lock().contains_key(&0xb2)
+            a.node.unreachable.lock().contains_key(&MemberId(0xb2))
         })
         .await;
 
@@ -184,12 +190,12 @@ fn a_lost_peer_is_logged_at_once_and_repeatedly_until_it_returns() {
 
         let active = || log_count(&[("peer-id", "b2")], "peer became active");
         let before = active();
-        let b = Member::start_at(0xb2, addr, Options::default()).await;
+        let b = Member::start_at(MemberId(0xb2), addr, Options::default()).await;
         b.knows(&a);
         eventually("back", || active() > before).await;
         eventually("a heartbeat gets through", || {
             a.transport
-                .send(vec![a.message(MessageType::MsgHeartbeat, 0xb2)]);
+                .send(vec![a.message(MessageType::MsgHeartbeat, MemberId(0xb2))]);
             !b.node.of_type(MessageType::MsgHeartbeat).is_empty()
         })
         .await;
@@ -202,13 +208,13 @@ fn a_lost_peer_is_logged_at_once_and_repeatedly_until_it_returns() {
 #[test]
 fn a_silent_peer_is_lost_within_the_read_timeout() {
     multi().block_on(async {
-        let a = Member::start(0xc1).await;
+        let a = Member::start(MemberId(0xc1)).await;
         // Accepts connections but never responds, like a suspended process.
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
             .await
             .expect("a port");
         let url = format!("http://{}", listener.local_addr().expect("address"));
-        a.transport.add_peer(0xc2, &[url]);
+        a.transport.add_peer(MemberId(0xc2), &[url]);
         eventually("a probe that gets no answer is unhealthy", || {
             log_count(
                 &[("remote-peer-id", "c2")],
@@ -226,7 +232,7 @@ fn a_stream_that_falls_silent_is_lost() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     multi().block_on(async {
         let options = Options { read_timeout: Duration::from_millis(500), ..Options::default() };
-        let a = Member::start_with(0xc3, options).await;
+        let a = Member::start_with(MemberId(0xc3), options).await;
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!("http://{}", listener.local_addr().expect("address"));
         tokio::spawn(async move {
@@ -239,7 +245,7 @@ fn a_stream_that_falls_silent_is_lost() {
                 open.push(stream);
             }
         });
-        a.transport.add_peer(0xc4, &[url]);
+        a.transport.add_peer(MemberId(0xc4), &[url]);
         let reader = [("remote-peer-id", "c4"), ("stream-reader-type", "stream Message")];
         eventually("established", || log_count(&reader, "established TCP streaming") > 0).await;
         eventually("lost", || log_count(&reader, "lost TCP streaming") > 0).await;
@@ -254,12 +260,17 @@ fn a_stream_that_falls_silent_is_lost() {
 #[test]
 fn big_appends_do_not_starve_heartbeats() {
     multi().block_on(async {
-        let (a, b) = (Member::start(0xd1).await, Member::start(0xd2).await);
+        let (a, b) = (
+            Member::start(MemberId(0xd1)).await,
+            Member::start(MemberId(0xd2)).await,
+        );
         a.knows(&b);
         b.knows(&a);
         a.connected(&b).await;
-        let mut batch: Vec<Message> = (0..100).map(|i| append(&a, 0xd2, i, 1 << 20)).collect();
-        batch.push(a.message(MessageType::MsgHeartbeat, 0xd2));
+        let mut batch: Vec<Message> = (0..100)
+            .map(|i| append(&a, MemberId(0xd2), LogIndex(i), 1 << 20))
+            .collect();
+        batch.push(a.message(MessageType::MsgHeartbeat, MemberId(0xd2)));
         a.transport.send(batch);
         eventually("the heartbeat", || {
             !b.node.of_type(MessageType::MsgHeartbeat).is_empty()
@@ -283,18 +294,18 @@ fn big_appends_do_not_starve_heartbeats() {
 #[test]
 fn a_full_queue_drops_messages_and_reports_the_peer_unreachable() {
     multi().block_on(async {
-        let a = Member::start(0xe1).await;
+        let a = Member::start(MemberId(0xe1)).await;
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
             .await
             .expect("a port");
         let url = format!("http://{}", listener.local_addr().expect("address"));
-        a.transport.add_peer(0xe2, &[url]);
+        a.transport.add_peer(MemberId(0xe2), &[url]);
         let batch: Vec<Message> = (0..300)
-            .map(|_| a.message(MessageType::MsgHeartbeat, 0xe2))
+            .map(|_| a.message(MessageType::MsgHeartbeat, MemberId(0xe2)))
             .collect();
         a.transport.send(batch);
         assert_eq!(
-            a.node.unreachable.lock().get(&0xe2),
+            a.node.unreachable.lock().get(&MemberId(0xe2)),
             Some(&1),
             "reported once for the batch"
         );
@@ -312,8 +323,11 @@ fn a_full_queue_drops_messages_and_reports_the_peer_unreachable() {
 #[test]
 fn a_removed_member_is_notified_and_its_messages_are_dropped() {
     multi().block_on(async {
-        let (a, b) = (Member::start(0xf1).await, Member::start(0xf2).await);
-        a.node.removed.lock().push(0xf2);
+        let (a, b) = (
+            Member::start(MemberId(0xf1)).await,
+            Member::start(MemberId(0xf2)).await,
+        );
+        a.node.removed.lock().push(MemberId(0xf2));
         b.knows(&a);
         eventually("410 reaches the removed member", || {
             b.node
@@ -323,13 +337,13 @@ fn a_removed_member_is_notified_and_its_messages_are_dropped() {
         .await;
         a.knows(&b);
         a.transport
-            .send(vec![a.message(MessageType::MsgHeartbeat, 0xf2)]);
+            .send(vec![a.message(MessageType::MsgHeartbeat, MemberId(0xf2))]);
         b.transport
-            .send(vec![b.message(MessageType::MsgHeartbeat, 0xf1)]);
+            .send(vec![b.message(MessageType::MsgHeartbeat, MemberId(0xf1))]);
         tokio::time::sleep(Duration::from_millis(300)).await;
         assert!(a.node.received.lock().is_empty());
         assert!(b.node.received.lock().is_empty());
-        a.transport.remove_peer(0xf2);
+        a.transport.remove_peer(MemberId(0xf2));
         assert!(a.transport.peer_ids().is_empty());
         a.stop().await;
         b.stop().await;
@@ -340,12 +354,15 @@ fn a_removed_member_is_notified_and_its_messages_are_dropped() {
 #[test]
 fn a_member_that_reaches_the_wrong_peer_is_not_treated_as_removed() {
     multi().block_on(async {
-        let (a, b) = (Member::start(0xf3).await, Member::start(0xf4).await);
+        let (a, b) = (
+            Member::start(MemberId(0xf3)).await,
+            Member::start(MemberId(0xf4)).await,
+        );
         let told = |member: &Member| {
             let told = &member.node.told_removed;
             told.load(std::sync::atomic::Ordering::Relaxed)
         };
-        let unreachable = |id: u64| {
+        let unreachable = |id: MemberId| {
             let counts = a.node.unreachable.lock();
             counts.get(&id).copied().unwrap_or_default()
         };
@@ -353,20 +370,20 @@ fn a_member_that_reaches_the_wrong_peer_is_not_treated_as_removed() {
         let mismatch = answering(r#"{"message":"cannot process message to mismatch member"}"#);
         let removed = answering(r#"{"message":"cannot process message from removed member"}"#);
         for (id, url) in [(0xf5, b.url()), (0xf6, mismatch.await)] {
-            a.transport.add_peer(id, &[url]);
+            a.transport.add_peer(MemberId(id), &[url]);
             eventually("the message is refused", || {
                 a.transport
-                    .send(vec![a.message(MessageType::MsgHeartbeat, id)]);
-                unreachable(id) > 0
+                    .send(vec![a.message(MessageType::MsgHeartbeat, MemberId(id))]);
+                unreachable(MemberId(id)) > 0
             })
             .await;
             assert!(!told(&a), "{id:x}");
         }
         assert!(b.node.received.lock().is_empty());
-        a.transport.add_peer(0xf7, &[removed.await]);
+        a.transport.add_peer(MemberId(0xf7), &[removed.await]);
         eventually("the removed member is told", || {
             a.transport
-                .send(vec![a.message(MessageType::MsgHeartbeat, 0xf7)]);
+                .send(vec![a.message(MessageType::MsgHeartbeat, MemberId(0xf7))]);
             told(&a)
         })
         .await;
@@ -401,14 +418,17 @@ async fn answering(body: &'static str) -> String {
 #[test]
 fn the_second_url_is_used_when_the_first_is_dead() {
     multi().block_on(async {
-        let (a, b) = (Member::start(0x101).await, Member::start(0x102).await);
+        let (a, b) = (
+            Member::start(MemberId(0x101)).await,
+            Member::start(MemberId(0x102)).await,
+        );
         b.knows(&a);
         a.transport
-            .add_peer(0x102, &["http://127.0.0.1:1".to_owned(), b.url()]);
+            .add_peer(MemberId(0x102), &["http://127.0.0.1:1".to_owned(), b.url()]);
         a.connected(&b).await;
-        a.transport.update_peer(0x102, &[b.url()]);
+        a.transport.update_peer(MemberId(0x102), &[b.url()]);
         a.transport
-            .send(vec![a.message(MessageType::MsgVote, 0x102)]);
+            .send(vec![a.message(MessageType::MsgVote, MemberId(0x102))]);
         eventually("the vote", || {
             b.node.of_type(MessageType::MsgVote).len() == 1
         })
@@ -421,18 +441,21 @@ fn the_second_url_is_used_when_the_first_is_dead() {
 #[test]
 fn an_unknown_sender_is_answered_as_a_remote() {
     multi().block_on(async {
-        let (a, b) = (Member::start(0x111).await, Member::start(0x112).await);
+        let (a, b) = (
+            Member::start(MemberId(0x111)).await,
+            Member::start(MemberId(0x112)).await,
+        );
         // b does not know a, and learns its URLs from the headers of a's pipeline requests.
         a.knows(&b);
         eventually("a vote by POST", || {
             a.transport
-                .send(vec![a.message(MessageType::MsgVote, 0x112)]);
+                .send(vec![a.message(MessageType::MsgVote, MemberId(0x112))]);
             !b.node.of_type(MessageType::MsgVote).is_empty()
         })
         .await;
         assert!(b.transport.peer_ids().is_empty());
         b.transport
-            .send(vec![b.message(MessageType::MsgVoteResp, 0x111)]);
+            .send(vec![b.message(MessageType::MsgVoteResp, MemberId(0x111))]);
         eventually("the answer", || {
             !a.node.of_type(MessageType::MsgVoteResp).is_empty()
         })
@@ -445,7 +468,7 @@ fn an_unknown_sender_is_answered_as_a_remote() {
 #[test]
 fn json_is_fetched_from_the_first_url_that_answers() {
     multi().block_on(async {
-        let a = Member::start(0x121).await;
+        let a = Member::start(MemberId(0x121)).await;
         let urls = ["http://127.0.0.1:1".to_owned(), a.url()];
         let limit = Duration::from_secs(5);
         let (value, _) =
@@ -465,7 +488,10 @@ fn json_is_fetched_from_the_first_url_that_answers() {
 #[test]
 fn a_member_that_answers_is_probed_every_four_seconds() {
     multi().block_on(async {
-        let (a, b) = (Member::start(0xa11).await, Member::start(0xb22).await);
+        let (a, b) = (
+            Member::start(MemberId(0xa11)).await,
+            Member::start(MemberId(0xb22)).await,
+        );
         a.knows(&b);
         b.knows(&a);
         a.connected(&b).await;

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use common::*;
 use ferrite_proto::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use sha1::{Digest, Sha1};
 use tokio::net::TcpListener;
 
@@ -42,7 +43,7 @@ struct Pair {
     args: Vec<String>,
     client: String,
     ferrite: Member,
-    etcd_id: u64,
+    etcd_id: MemberId,
 }
 
 impl Pair {
@@ -60,10 +61,10 @@ impl Pair {
             cluster_id,
             ..Options::default()
         };
-        let ferrite = Member::on(ferrite_id, listener, options).await;
+        let ferrite = Member::on(MemberId(ferrite_id), listener, options).await;
         ferrite
             .transport
-            .add_peer(etcd_id, std::slice::from_ref(&peer));
+            .add_peer(MemberId(etcd_id), std::slice::from_ref(&peer));
 
         let data = tempfile::tempdir().expect("a directory");
         let cluster = format!("m1={peer},m2={ferrite_url}");
@@ -90,7 +91,7 @@ impl Pair {
             args,
             client,
             ferrite,
-            etcd_id,
+            etcd_id: MemberId(etcd_id),
         }
     }
 
@@ -137,7 +138,7 @@ async fn free_url() -> String {
 }
 
 /// Returns the responses of a follower that are necessary for the other member to lead and commit.
-fn follower(me: u64) -> impl Fn(&Message) -> Vec<Message> {
+fn follower(me: MemberId) -> impl Fn(&Message) -> Vec<Message> {
     move |msg| {
         let kind = match MessageType::try_from(msg.msg_type) {
             Ok(MessageType::MsgPreVote) => MessageType::MsgPreVoteResp,
@@ -289,7 +290,7 @@ async fn snapshots_are_exchanged_with_etcd_in_both_directions() {
             Ok(MessageType::MsgSnap) => {
                 state.store(false, Ordering::SeqCst);
                 let metadata = msg.snapshot.as_ref().and_then(|s| s.metadata.as_ref());
-                vec![resp(metadata.map_or(0, |m| m.index), false)]
+                vec![resp(metadata.map_or(LogIndex::ZERO, |m| m.index), false)]
             }
             Ok(MessageType::MsgApp) if state.load(Ordering::SeqCst) => vec![resp(msg.index, true)],
             _ => answers,
@@ -344,11 +345,11 @@ async fn snapshots_are_exchanged_with_etcd_in_both_directions() {
         msg_type: MessageType::MsgSnap as i32,
         from: ferrite_id,
         to: pair.etcd_id,
-        term: 1,
+        term: Term(1),
         snapshot: Some(Snapshot {
             metadata: Some(SnapshotMetadata {
-                index: 1,
-                term: 1,
+                index: LogIndex(1),
+                term: Term(1),
                 conf_state: None,
             }),
             ..Default::default()

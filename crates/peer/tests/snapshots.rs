@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use common::*;
 use ferrite_proto::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use prost::Message as _;
 
-fn snapshot(from: &Member, to: u64, index: u64) -> Message {
+fn snapshot(from: &Member, to: MemberId, index: LogIndex) -> Message {
     let mut msg = from.message(MessageType::MsgSnap, to);
     msg.snapshot = Some(Snapshot {
         metadata: Some(SnapshotMetadata {
             index,
-            term: 3,
+            term: Term(3),
             conf_state: None,
         }),
         ..Default::default()
@@ -57,13 +58,17 @@ fn read(member: &Member, name: &str) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_snapshots_are_transferred_in_both_directions() {
-    let (a, b) = (Member::start(1).await, Member::start(2).await);
+    let (a, b) = (
+        Member::start(MemberId(1)).await,
+        Member::start(MemberId(2)).await,
+    );
     a.knows(&b);
     b.knows(&a);
     let db = database(7_654_321);
     for (from, to) in [(&a, &b), (&b, &a)] {
         *from.node.source.lock() = Some((db.clone(), db.len() as u64));
-        from.transport.send(vec![snapshot(from, to.id, 0x1234)]);
+        from.transport
+            .send(vec![snapshot(from, to.id, LogIndex(0x1234))]);
         eventually("the report", || !from.node.snapshots.lock().is_empty()).await;
         assert_eq!(*from.node.snapshots.lock(), [(to.id, true)]);
         assert_eq!(files(to), ["0000000000001234.snap.db"]);
@@ -94,9 +99,10 @@ async fn large_snapshots_are_transferred_in_both_directions() {
 
     // A second database for the same index: the existing file is kept, and the transfer succeeds.
     *a.node.source.lock() = Some((database(10), 10));
-    a.transport.send(vec![snapshot(&a, 2, 0x1234)]);
+    a.transport
+        .send(vec![snapshot(&a, MemberId(2), LogIndex(0x1234))]);
     eventually("the second report", || a.node.snapshots.lock().len() == 2).await;
-    assert_eq!(a.node.snapshots.lock()[1], (2, true));
+    assert_eq!(a.node.snapshots.lock()[1], (MemberId(2), true));
     assert_eq!(files(&b), ["0000000000001234.snap.db"]);
     assert_eq!(read(&b, "0000000000001234.snap.db").len(), db.len());
     a.stop().await;
@@ -106,10 +112,10 @@ async fn large_snapshots_are_transferred_in_both_directions() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_truncated_or_refused_snapshot_is_reported_and_leaves_no_file() {
     record_logs();
-    let a = Member::start(1).await;
-    let b = Member::start(2).await;
+    let a = Member::start(MemberId(1)).await;
+    let b = Member::start(MemberId(2)).await;
     let other_cluster = Member::start_with(
-        3,
+        MemberId(3),
         Options {
             cluster_id: 0xbad,
             ..Options::default()
@@ -121,7 +127,7 @@ async fn a_truncated_or_refused_snapshot_is_reported_and_leaves_no_file() {
         min_version: "4.0.0".into(),
         ..Options::default()
     };
-    let newer = Member::start_with(4, newer).await;
+    let newer = Member::start_with(MemberId(4), newer).await;
     for to in [&b, &other_cluster, &newer] {
         a.knows(to);
     }
@@ -129,14 +135,16 @@ async fn a_truncated_or_refused_snapshot_is_reported_and_leaves_no_file() {
 
     // The file is shorter than announced.
     *a.node.source.lock() = Some((database(3_000_000), 5_000_000));
-    a.transport.send(vec![snapshot(&a, 2, 9)]);
-    expected.push((2, false));
+    a.transport
+        .send(vec![snapshot(&a, MemberId(2), LogIndex(9))]);
+    expected.push((MemberId(2), false));
     eventually("half a body", || *a.node.snapshots.lock() == expected).await;
 
     *a.node.source.lock() = Some((database(3_000_000), 3_000_000));
     for to in [3, 4] {
-        a.transport.send(vec![snapshot(&a, to, 9)]);
-        expected.push((to, false));
+        a.transport
+            .send(vec![snapshot(&a, MemberId(to), LogIndex(9))]);
+        expected.push((MemberId(to), false));
         eventually("a refusal", || *a.node.snapshots.lock() == expected).await;
     }
     for (to, reason) in [("3", "cluster ID mismatch"), ("4", "incompatible version")] {
@@ -151,8 +159,9 @@ async fn a_truncated_or_refused_snapshot_is_reported_and_leaves_no_file() {
     b.node
         .full
         .store(true, std::sync::atomic::Ordering::Relaxed);
-    a.transport.send(vec![snapshot(&a, 2, 10)]);
-    expected.push((2, false));
+    a.transport
+        .send(vec![snapshot(&a, MemberId(2), LogIndex(10))]);
+    expected.push((MemberId(2), false));
     eventually("a full queue", || *a.node.snapshots.lock() == expected).await;
     b.node
         .full
@@ -160,8 +169,9 @@ async fn a_truncated_or_refused_snapshot_is_reported_and_leaves_no_file() {
     // There is no database to send, or the member is unknown.
     *a.node.source.lock() = None;
     for to in [77, 2] {
-        a.transport.send(vec![snapshot(&a, to, 11)]);
-        expected.push((to, false));
+        a.transport
+            .send(vec![snapshot(&a, MemberId(to), LogIndex(11))]);
+        expected.push((MemberId(to), false));
         eventually("nothing to send", || *a.node.snapshots.lock() == expected).await;
     }
 
@@ -178,10 +188,11 @@ async fn a_truncated_or_refused_snapshot_is_reported_and_leaves_no_file() {
     );
 
     // A member that knows the sender as removed refuses before the database is sent. The sender then stops.
-    b.node.removed.lock().push(1);
+    b.node.removed.lock().push(MemberId(1));
     *a.node.source.lock() = Some((database(3_000_000), 3_000_000));
-    a.transport.send(vec![snapshot(&a, 2, 12)]);
-    expected.push((2, false));
+    a.transport
+        .send(vec![snapshot(&a, MemberId(2), LogIndex(12))]);
+    expected.push((MemberId(2), false));
     eventually("403", || *a.node.snapshots.lock() == expected).await;
     assert!(
         a.node
@@ -192,7 +203,10 @@ async fn a_truncated_or_refused_snapshot_is_reported_and_leaves_no_file() {
     // Both sides count each failure. The receiver counts it for the sender if it knows the sender's ID.
     let sent = a.transport.stats().members;
     for (id, failures) in [(2, 4), (3, 1), (4, 1)] {
-        let to = sent.iter().find(|member| member.id == id).expect("known");
+        let to = sent
+            .iter()
+            .find(|member| member.id == MemberId(id))
+            .expect("known");
         assert_eq!(to.snapshot_send_failures, failures, "to {id}");
         assert!(to.sent_failures >= failures, "to {id}: {to:?}");
         assert_eq!(
@@ -202,7 +216,10 @@ async fn a_truncated_or_refused_snapshot_is_reported_and_leaves_no_file() {
         assert_eq!(to.snapshot_send_seconds.count, 0, "to {id}");
     }
     let received = b.transport.stats();
-    let from = received.members.iter().find(|member| member.id == 1);
+    let from = received
+        .members
+        .iter()
+        .find(|member| member.id == MemberId(1));
     let from = from.expect("it has been heard of");
     // The receiver counts the incomplete file, the full queue and the removed sender.
     assert_eq!(
@@ -231,9 +248,9 @@ async fn a_dead_or_stalled_sender_leaves_no_file() {
         read_timeout: Duration::from_millis(500),
         ..Options::default()
     };
-    let b = Member::start_with(2, options).await;
-    let a = Member::start(1).await;
-    let msg = snapshot(&a, 2, 5);
+    let b = Member::start_with(MemberId(2), options).await;
+    let a = Member::start(MemberId(1)).await;
+    let msg = snapshot(&a, MemberId(2), LogIndex(5));
     let mut request = b"POST /raft/snapshot HTTP/1.1\r\nHost: x\r\nX-Server-Version: 3.5.1\r\n\
         X-Min-Cluster-Version: 3.0.0\r\nX-Etcd-Cluster-ID: cafe\r\nContent-Length: 1000000\r\n\r\n"
         .to_vec();
@@ -272,8 +289,12 @@ async fn a_dead_or_stalled_sender_leaves_no_file() {
     // The next transfer is accepted.
     a.knows(&b);
     *a.node.source.lock() = Some((database(5000), 5000));
-    a.transport.send(vec![snapshot(&a, 2, 5)]);
-    eventually("the next one", || *a.node.snapshots.lock() == [(2, true)]).await;
+    a.transport
+        .send(vec![snapshot(&a, MemberId(2), LogIndex(5))]);
+    eventually("the next one", || {
+        *a.node.snapshots.lock() == [(MemberId(2), true)]
+    })
+    .await;
     a.stop().await;
     b.stop().await;
 }
@@ -282,9 +303,9 @@ async fn a_dead_or_stalled_sender_leaves_no_file() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_snapshots_are_delivered_one_at_a_time() {
     let (a, c, b) = (
-        Member::start(1).await,
-        Member::start(3).await,
-        Member::start(2).await,
+        Member::start(MemberId(1)).await,
+        Member::start(MemberId(3)).await,
+        Member::start(MemberId(2)).await,
     );
     // The check takes long enough for the second database to arrive, if it were accepted meanwhile.
     *b.node.look.lock() = Duration::from_secs(1);
@@ -292,7 +313,9 @@ async fn concurrent_snapshots_are_delivered_one_at_a_time() {
         sender.knows(&b);
         let db = database(2_000_000 + index as usize);
         *sender.node.source.lock() = Some((db.clone(), db.len() as u64));
-        sender.transport.send(vec![snapshot(sender, 2, index)]);
+        sender
+            .transport
+            .send(vec![snapshot(sender, MemberId(2), LogIndex(index))]);
     }
     eventually("both", || b.node.of_type(MessageType::MsgSnap).len() == 2).await;
     assert_eq!(
@@ -312,12 +335,15 @@ async fn concurrent_snapshots_are_delivered_one_at_a_time() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_request_does_not_leave_a_connected_member_inactive() {
     record_logs();
-    let (a, b) = (Member::start(0xf1).await, Member::start(0xf2).await);
+    let (a, b) = (
+        Member::start(MemberId(0xf1)).await,
+        Member::start(MemberId(0xf2)).await,
+    );
     a.knows(&b);
     b.knows(&a);
     a.connected(&b).await;
     *a.node.source.lock() = Some((database(1_000), 5_000));
-    a.transport.send(vec![snapshot(&a, b.id, 9)]);
+    a.transport.send(vec![snapshot(&a, b.id, LogIndex(9))]);
     eventually("a failure", || !a.node.snapshots.lock().is_empty()).await;
     eventually("the link", || a.transport.active_since(b.id).is_some()).await;
 }

@@ -39,8 +39,8 @@ mod tests {
         for (term, index, bytes) in [(0, 0, 1), (3, 500, 70_000), (u64::MAX, 1, 127)] {
             let entry = Entry {
                 entry_type: i32::from(term == 3),
-                term,
-                index,
+                term: crate::Term(term),
+                index: crate::LogIndex(index),
                 data: vec![7; bytes].into(),
             };
             let mut parts = Vec::new();

@@ -10,9 +10,12 @@
 mod entry;
 mod load;
 pub mod loggable;
+mod numbers;
+pub mod typed_fields;
 pub mod usage;
 mod witness;
 
+pub use numbers::{LogIndex, MemberId, Revision, Term};
 pub use witness::{WITNESS_SUFFIX, is_witness};
 
 /// Users, roles and permissions.

@@ -1,5 +1,7 @@
 //! The configuration of a member. It is checked at start and never changes.
 
+use ferrite_proto::{LogIndex, MemberId};
+
 use crate::error::Error;
 use crate::message::{NONE, is_local_target};
 
@@ -21,14 +23,14 @@ pub enum ReadOnlyOption {
 #[derive(Clone, Debug)]
 pub struct Config {
     /// ID of the member. Neither 0 nor the ID of a local thread.
-    pub id: u64,
+    pub id: MemberId,
     /// A follower may campaign after this many ticks without a message from a leader. The actual timeout is random in
     /// `[election_tick, 2 * election_tick)`. Must be greater than `heartbeat_tick`, usually ten times as much.
     pub election_tick: usize,
     /// Ticks between two heartbeats of the leader.
     pub heartbeat_tick: usize,
     /// The last index that the application has applied, so that it is not returned again. 0 at the first start.
-    pub applied: u64,
+    pub applied: LogIndex,
     /// Send storage work as messages to [`crate::LOCAL_APPEND_THREAD`] and [`crate::LOCAL_APPLY_THREAD`]. The caller
     /// delivers the `responses` of these messages when the work is done, and does not call `advance()`.
     pub async_storage_writes: bool,
@@ -75,7 +77,7 @@ impl Default for Config {
             id: NONE,
             election_tick: 10,
             heartbeat_tick: 1,
-            applied: 0,
+            applied: LogIndex::ZERO,
             async_storage_writes: false,
             max_size_per_msg: NO_LIMIT,
             max_committed_size_per_ready: NO_LIMIT,

@@ -1,5 +1,7 @@
 //! Errors of the consensus core.
 
+use ferrite_proto::{LogIndex, MemberId};
+
 use crate::storage::StorageError;
 
 /// Why an input was refused.
@@ -24,7 +26,7 @@ pub enum Error {
         /// Name of the message type, or its number if it is unknown.
         kind: String,
         /// The sender according to the message.
-        from: u64,
+        from: MemberId,
         /// The reason.
         reason: &'static str,
     },
@@ -36,9 +38,9 @@ pub enum Error {
     )]
     CommitOutOfRange {
         /// The leader's commit index.
-        commit: u64,
+        commit: LogIndex,
         /// The last index of the local log.
-        last_index: u64,
+        last_index: LogIndex,
     },
     /// A leader sent an entry that differs from a committed one. So a quorum has lost entries that it had
     /// acknowledged.
@@ -47,19 +49,19 @@ pub enum Error {
     )]
     CommittedConflict {
         /// The first index that differs.
-        index: u64,
+        index: LogIndex,
         /// The local commit index.
-        committed: u64,
+        committed: LogIndex,
     },
     /// The reported applied index is impossible.
     #[error("applied index {index} is outside [{applied}, {committed}]")]
     AppliedOutOfRange {
         /// The reported index.
-        index: u64,
+        index: LogIndex,
         /// The applied index before the report.
-        applied: u64,
+        applied: LogIndex,
         /// The local commit index.
-        committed: u64,
+        committed: LogIndex,
     },
     /// The membership change is invalid or cannot be decoded.
     #[error("conf change refused: {0}")]

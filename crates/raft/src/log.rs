@@ -2,6 +2,7 @@
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::raftpb::{Entry, Snapshot};
+use ferrite_proto::{LogIndex, Term};
 
 use crate::error::Error;
 use crate::sizes;
@@ -16,11 +17,11 @@ pub(crate) struct RaftLog<S> {
     pub(crate) storage: S,
     pub(crate) unstable: Unstable,
     /// Entries up to this index are durable on a quorum.
-    pub(crate) committed: u64,
+    pub(crate) committed: LogIndex,
     /// Entries up to this index were returned for applying.
-    pub(crate) applying: u64,
+    pub(crate) applying: LogIndex,
     /// Entries up to this index were reported as applied.
-    pub(crate) applied: u64,
+    pub(crate) applied: LogIndex,
     max_applying_size: u64,
     applying_size: u64,
     /// No more entries are returned until some are reported as applied.
@@ -31,7 +32,7 @@ impl<S: Storage> RaftLog<S> {
     /// Opens the stored log. Entries up to the last compaction count as committed and applied.
     pub(crate) fn new(storage: S, max_applying_size: u64) -> Result<Self, Error> {
         let (first, last) = (storage.first_index(), storage.last_index());
-        if first == 0 || last.saturating_add(1) < first || last >= u64::MAX - 1 {
+        if first == LogIndex::ZERO || last.saturating_add(1) < first || last >= LogIndex::MAX - 1 {
             let reason = format!("the stored log's range [{first}, {last}] is impossible");
             return Err(Error::InvalidConfig(reason));
         }
@@ -47,18 +48,18 @@ impl<S: Storage> RaftLog<S> {
         })
     }
 
-    pub(crate) fn first_index(&self) -> u64 {
+    pub(crate) fn first_index(&self) -> LogIndex {
         let unstable = self.unstable.first_index();
         unstable.unwrap_or_else(|| self.storage.first_index())
     }
 
-    pub(crate) fn last_index(&self) -> u64 {
+    pub(crate) fn last_index(&self) -> LogIndex {
         let unstable = self.unstable.last_index();
         unstable.unwrap_or_else(|| self.storage.last_index())
     }
 
     /// The term of an entry. Also known for the index just before the first entry.
-    pub(crate) fn term(&self, index: u64) -> Result<u64, StorageError> {
+    pub(crate) fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
         // Check the unstable part first: most lookups are for it, and it needs no storage access.
         if let Some(term) = self.unstable.term(index) {
             return Ok(term);
@@ -98,8 +99,8 @@ impl<S: Storage> RaftLog<S> {
         &mut self,
         prev: EntryId,
         mut entries: Vec<Entry>,
-        commit: u64,
-    ) -> Result<Option<u64>, Error> {
+        commit: LogIndex,
+    ) -> Result<Option<LogIndex>, Error> {
         let unchecked =
             injected_bug!("append-without-term-check") && prev.index <= self.last_index();
         if !self.matches(prev) && !unchecked {
@@ -142,7 +143,7 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// Appends entries and replaces existing ones from their first index on. Returns the new last index.
-    pub(crate) fn append(&mut self, entries: Vec<Entry>) -> u64 {
+    pub(crate) fn append(&mut self, entries: Vec<Entry>) -> LogIndex {
         if let Some(first) = entries.first() {
             assert!(
                 first.index > self.committed,
@@ -169,19 +170,23 @@ impl<S: Storage> RaftLog<S> {
     /// The highest index up to `index` at which this log may match a log with `term` at `index`. That is the last
     /// entry whose term is not greater, because terms never decrease along a log. Also returns the entry's term, or 0
     /// if it is unknown.
-    pub(crate) fn find_conflict_by_term(&self, mut index: u64, term: u64) -> (u64, u64) {
-        while index > 0 {
+    pub(crate) fn find_conflict_by_term(
+        &self,
+        mut index: LogIndex,
+        term: Term,
+    ) -> (LogIndex, Term) {
+        while index > LogIndex::ZERO {
             match self.term(index) {
-                Err(_) => return (index, 0),
+                Err(_) => return (index, Term::ZERO),
                 Ok(found) if found <= term => return (index, found),
                 Ok(_) => index -= 1,
             }
         }
-        (0, 0)
+        (LogIndex::ZERO, Term::ZERO)
     }
 
     /// Raises the commit index. Never lowers it.
-    pub(crate) fn commit_to(&mut self, commit: u64) -> Result<(), Error> {
+    pub(crate) fn commit_to(&mut self, commit: LogIndex) -> Result<(), Error> {
         if commit <= self.committed {
             return Ok(());
         }
@@ -197,14 +202,14 @@ impl<S: Storage> RaftLog<S> {
     /// only together with one of the leader's own term.
     pub(crate) fn maybe_commit(&mut self, at: EntryId) -> bool {
         let any_term = injected_bug!("commit-old-term") && at.index <= self.last_index();
-        if at.term == 0 || at.index <= self.committed || !(self.matches(at) || any_term) {
+        if at.term == Term::ZERO || at.index <= self.committed || !(self.matches(at) || any_term) {
             return false;
         }
         self.committed = at.index; // the match proves that the log contains the entry
         true
     }
 
-    pub(crate) fn restore(&mut self, snapshot: Snapshot, index: u64) {
+    pub(crate) fn restore(&mut self, snapshot: Snapshot, index: LogIndex) {
         self.committed = index;
         self.unstable.restore(snapshot);
     }
@@ -222,7 +227,7 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// The last index that may be applied. With `allow_unstable`, entries need not be durable on this member.
-    fn max_appliable(&self, allow_unstable: bool) -> u64 {
+    fn max_appliable(&self, allow_unstable: bool) -> LogIndex {
         if allow_unstable {
             return self.committed;
         }
@@ -252,7 +257,7 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// Records that entries up to `index`, with `size` encoded bytes, were returned for applying.
-    pub(crate) fn accept_applying(&mut self, index: u64, size: u64, allow_unstable: bool) {
+    pub(crate) fn accept_applying(&mut self, index: LogIndex, size: u64, allow_unstable: bool) {
         assert!(
             index <= self.committed,
             "entry {index} handed out before it was committed ({})",
@@ -266,7 +271,7 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// Records that entries up to `index`, with `size` encoded bytes, are applied.
-    pub(crate) fn applied_to(&mut self, index: u64, size: u64) -> Result<(), Error> {
+    pub(crate) fn applied_to(&mut self, index: LogIndex, size: u64) -> Result<(), Error> {
         if index > self.committed || index < self.applied {
             return Err(Error::AppliedOutOfRange {
                 index,
@@ -282,7 +287,7 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// The entries from `lo` to the end, limited to `max_size` encoded bytes.
-    pub(crate) fn entries(&self, lo: u64, max_size: u64) -> Result<Vec<Entry>, StorageError> {
+    pub(crate) fn entries(&self, lo: LogIndex, max_size: u64) -> Result<Vec<Entry>, StorageError> {
         let last = self.last_index();
         if lo > last {
             return Ok(Vec::new());
@@ -293,8 +298,8 @@ impl<S: Storage> RaftLog<S> {
     /// The entries in `[lo, hi)`, limited to `max_size` encoded bytes but at least one.
     pub(crate) fn slice(
         &self,
-        lo: u64,
-        hi: u64,
+        lo: LogIndex,
+        hi: LogIndex,
         max_size: u64,
     ) -> Result<Vec<Entry>, StorageError> {
         if lo < self.first_index() {
@@ -331,8 +336,8 @@ impl<S: Storage> RaftLog<S> {
     /// Whether an entry in `[lo, hi)` satisfies the predicate. Reads the entries in pages.
     pub(crate) fn any(
         &self,
-        mut lo: u64,
-        hi: u64,
+        mut lo: LogIndex,
+        hi: LogIndex,
         predicate: impl Fn(&Entry) -> bool,
     ) -> Result<bool, StorageError> {
         while lo < hi {

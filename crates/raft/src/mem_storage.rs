@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use ferrite_proto::raftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
+use ferrite_proto::{LogIndex, Term};
 
 use crate::sizes;
 use crate::storage::{Storage, StorageError};
@@ -13,7 +14,7 @@ pub struct MemStorage {
     hard_state: HardState,
     snapshot: Snapshot,
     /// Index and term of the last compacted entry.
-    compacted: (u64, u64),
+    compacted: (LogIndex, Term),
     /// `entries[i]` has index `compacted.0 + 1 + i`.
     entries: Vec<Entry>,
     /// Payload bytes of `entries`.
@@ -34,8 +35,8 @@ impl MemStorage {
         let mut storage = Self::default();
         storage.snapshot.metadata = Some(SnapshotMetadata {
             conf_state: Some(conf_state),
-            index: 0,
-            term: 0,
+            index: LogIndex::ZERO,
+            term: Term::ZERO,
         });
         storage
     }
@@ -75,7 +76,7 @@ impl MemStorage {
         if last.index < first {
             return Ok(());
         }
-        let skip = first.saturating_sub(entries[0].index) as usize;
+        let skip = first.since(entries[0].index) as usize;
         let entries = entries.get(skip..).unwrap_or_default();
         let Some(head) = entries.first() else {
             return Ok(());
@@ -102,7 +103,7 @@ impl MemStorage {
         let (index, term) = index_and_term(&snapshot);
         let held = index_and_term(&self.snapshot).0;
         // After a bootstrap the snapshot may contain only a configuration, at index 0.
-        if held != 0 && held >= index {
+        if held != LogIndex::ZERO && held >= index {
             return Err(StorageError::SnapshotOutOfDate);
         }
         self.snapshot = snapshot;
@@ -119,7 +120,7 @@ impl MemStorage {
     /// log; `Compacted` if it is before the start.
     pub fn create_snapshot(
         &mut self,
-        index: u64,
+        index: LogIndex,
         conf_state: Option<ConfState>,
         data: Bytes,
     ) -> Result<Snapshot, StorageError> {
@@ -143,7 +144,7 @@ impl MemStorage {
     ///
     /// # Errors
     /// `Compacted` if they are already dropped; `Unavailable` if `index` is beyond the end of the log.
-    pub fn compact(&mut self, index: u64) -> Result<(), StorageError> {
+    pub fn compact(&mut self, index: LogIndex) -> Result<(), StorageError> {
         if index <= self.compacted.0 {
             return Err(StorageError::Compacted);
         }
@@ -163,17 +164,22 @@ impl Storage for MemStorage {
         Ok((self.hard_state, conf_state))
     }
 
-    fn entries(&self, lo: u64, hi: u64, max_size: u64) -> Result<Vec<Entry>, StorageError> {
+    fn entries(
+        &self,
+        lo: LogIndex,
+        hi: LogIndex,
+        max_size: u64,
+    ) -> Result<Vec<Entry>, StorageError> {
         if lo <= self.compacted.0 {
             return Err(StorageError::Compacted);
         }
         let first = self.first_index();
-        let range = (lo - first) as usize..hi.saturating_sub(first) as usize;
+        let range = (lo - first) as usize..hi.since(first) as usize;
         let entries = self.entries.get(range).ok_or(StorageError::Unavailable)?;
         Ok(sizes::limit_size(entries, max_size).to_vec())
     }
 
-    fn term(&self, index: u64) -> Result<u64, StorageError> {
+    fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
         if index < self.compacted.0 {
             return Err(StorageError::Compacted);
         }
@@ -184,11 +190,11 @@ impl Storage for MemStorage {
         entry.map(|e| e.term).ok_or(StorageError::Unavailable)
     }
 
-    fn first_index(&self) -> u64 {
+    fn first_index(&self) -> LogIndex {
         self.compacted.0 + 1
     }
 
-    fn last_index(&self) -> u64 {
+    fn last_index(&self) -> LogIndex {
         self.compacted.0 + self.entries.len() as u64
     }
 
@@ -198,16 +204,18 @@ impl Storage for MemStorage {
 }
 
 /// Index and term of a snapshot; zeros if it has no metadata.
-pub(crate) fn index_and_term(snapshot: &Snapshot) -> (u64, u64) {
+pub(crate) fn index_and_term(snapshot: &Snapshot) -> (LogIndex, Term) {
     let meta = snapshot.metadata.as_ref();
-    meta.map_or((0, 0), |m| (m.index, m.term))
+    meta.map_or((LogIndex::ZERO, Term::ZERO), |m| (m.index, m.term))
 }
 
 #[cfg(test)]
 mod tests {
+    use ferrite_proto::MemberId;
+
     use super::*;
 
-    fn entry(index: u64, term: u64) -> Entry {
+    fn entry(index: LogIndex, term: Term) -> Entry {
         Entry {
             index,
             term,
@@ -218,63 +226,84 @@ mod tests {
 
     fn storage() -> MemStorage {
         let mut s = MemStorage::new();
-        s.append(&[1, 2, 3, 4, 5].map(|i| entry(i, i))).unwrap();
-        s.compact(2).unwrap();
+        s.append(&[1, 2, 3, 4, 5].map(|i| entry(LogIndex(i), Term(i))))
+            .unwrap();
+        s.compact(LogIndex(2)).unwrap();
         s
     }
 
     #[test]
     fn index_range_and_terms_stay_known_after_a_compaction() {
         let s = storage();
-        assert_eq!((s.first_index(), s.last_index(), s.bytes()), (3, 5, 15));
-        assert_eq!(s.term(1), Err(StorageError::Compacted));
-        assert_eq!(s.term(2), Ok(2));
-        assert_eq!(s.term(5), Ok(5));
-        assert_eq!(s.term(6), Err(StorageError::Unavailable));
-        assert_eq!(s.entries(2, 4, u64::MAX), Err(StorageError::Compacted));
-        assert_eq!(s.entries(3, 7, u64::MAX), Err(StorageError::Unavailable));
-        assert_eq!(s.entries(3, 6, 0).unwrap().len(), 1);
-        let two = sizes::encoded_size(&[entry(3, 3), entry(4, 4)]);
-        assert_eq!(s.entries(3, 6, two).unwrap().len(), 2);
-        assert_eq!(s.entries(3, 6, u64::MAX).unwrap().len(), 3);
+        assert_eq!(
+            (s.first_index(), s.last_index(), s.bytes()),
+            (LogIndex(3), LogIndex(5), 15)
+        );
+        assert_eq!(s.term(LogIndex(1)), Err(StorageError::Compacted));
+        assert_eq!(s.term(LogIndex(2)), Ok(Term(2)));
+        assert_eq!(s.term(LogIndex(5)), Ok(Term(5)));
+        assert_eq!(s.term(LogIndex(6)), Err(StorageError::Unavailable));
+        assert_eq!(
+            s.entries(LogIndex(2), LogIndex(4), u64::MAX),
+            Err(StorageError::Compacted)
+        );
+        assert_eq!(
+            s.entries(LogIndex(3), LogIndex(7), u64::MAX),
+            Err(StorageError::Unavailable)
+        );
+        assert_eq!(s.entries(LogIndex(3), LogIndex(6), 0).unwrap().len(), 1);
+        let two = sizes::encoded_size(&[entry(LogIndex(3), Term(3)), entry(LogIndex(4), Term(4))]);
+        assert_eq!(s.entries(LogIndex(3), LogIndex(6), two).unwrap().len(), 2);
+        assert_eq!(
+            s.entries(LogIndex(3), LogIndex(6), u64::MAX).unwrap().len(),
+            3
+        );
     }
 
     #[test]
     fn append_replaces_the_tail_and_refuses_a_gap() {
         let mut s = storage();
-        s.append(&[entry(1, 1), entry(2, 2)]).unwrap();
-        assert_eq!(s.last_index(), 5);
-        s.append(&[entry(2, 2), entry(3, 6)]).unwrap();
-        assert_eq!((s.last_index(), s.term(3), s.bytes()), (3, Ok(6), 5));
+        s.append(&[entry(LogIndex(1), Term(1)), entry(LogIndex(2), Term(2))])
+            .unwrap();
+        assert_eq!(s.last_index(), LogIndex(5));
+        s.append(&[entry(LogIndex(2), Term(2)), entry(LogIndex(3), Term(6))])
+            .unwrap();
+        assert_eq!(
+            (s.last_index(), s.term(LogIndex(3)), s.bytes()),
+            (LogIndex(3), Ok(Term(6)), 5)
+        );
         let gap = StorageError::Gap {
-            last_index: 3,
-            index: 5,
+            last_index: LogIndex(3),
+            index: LogIndex(5),
         };
-        assert_eq!(s.append(&[entry(5, 6)]), Err(gap));
+        assert_eq!(s.append(&[entry(LogIndex(5), Term(6))]), Err(gap));
     }
 
     #[test]
     fn snapshots_only_move_forward() {
         let mut s = storage();
         let cs = ConfState {
-            voters: vec![1, 2],
+            voters: vec![MemberId(1), MemberId(2)],
             ..ConfState::default()
         };
         let snap = s
-            .create_snapshot(4, Some(cs.clone()), Bytes::from_static(b"x"))
+            .create_snapshot(LogIndex(4), Some(cs.clone()), Bytes::from_static(b"x"))
             .unwrap();
-        assert_eq!(index_and_term(&snap), (4, 4));
+        assert_eq!(index_and_term(&snap), (LogIndex(4), Term(4)));
         assert_eq!(
-            s.create_snapshot(4, None, Bytes::new()),
+            s.create_snapshot(LogIndex(4), None, Bytes::new()),
             Err(StorageError::SnapshotOutOfDate)
         );
         assert_eq!(
-            s.create_snapshot(9, None, Bytes::new()),
+            s.create_snapshot(LogIndex(9), None, Bytes::new()),
             Err(StorageError::Unavailable)
         );
         let mut other = MemStorage::new();
         other.apply_snapshot(snap.clone()).unwrap();
-        assert_eq!((other.first_index(), other.last_index()), (5, 4));
+        assert_eq!(
+            (other.first_index(), other.last_index()),
+            (LogIndex(5), LogIndex(4))
+        );
         assert_eq!(other.initial_state().unwrap().1, cs);
         assert_eq!(
             other.apply_snapshot(snap),

@@ -1,15 +1,16 @@
 //! Message types, their permitted senders, and the validation of received messages.
 
 use ferrite_proto::raftpb::{Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 use crate::error::Error;
 
 /// The ID that stands for no member.
-pub const NONE: u64 = 0;
+pub const NONE: MemberId = MemberId::NONE;
 /// Recipient of log writes, if asynchronous storage writes are enabled.
-pub const LOCAL_APPEND_THREAD: u64 = u64::MAX;
+pub const LOCAL_APPEND_THREAD: MemberId = MemberId::MAX;
 /// Recipient of entries to apply, if asynchronous storage writes are enabled.
-pub const LOCAL_APPLY_THREAD: u64 = u64::MAX - 1;
+pub const LOCAL_APPLY_THREAD: MemberId = MemberId(u64::MAX - 1);
 
 /// Context of a vote request from a leadership transfer. It overrides leader leases.
 pub(crate) const CAMPAIGN_TRANSFER: &[u8] = b"CampaignTransfer";
@@ -51,12 +52,12 @@ pub fn is_response_msg(kind: MessageType) -> bool {
 
 /// Whether this is the ID of a local thread.
 #[must_use]
-pub fn is_local_target(id: u64) -> bool {
+pub fn is_local_target(id: MemberId) -> bool {
     id == LOCAL_APPEND_THREAD || id == LOCAL_APPLY_THREAD
 }
 
 /// Creates a message of this type with all other fields empty.
-pub(crate) fn new_message(kind: MessageType, to: u64) -> Message {
+pub(crate) fn new_message(kind: MessageType, to: MemberId) -> Message {
     Message {
         msg_type: kind as i32,
         to,
@@ -83,7 +84,7 @@ pub(crate) fn invalid(m: &Message, reason: &'static str) -> Error {
 
 /// Validates a message independently of the receiver's state. `own_id` is the receiver. Later code relies on these
 /// checks and does not repeat them.
-pub(crate) fn check(m: &Message, own_id: u64) -> Result<MessageType, Error> {
+pub(crate) fn check(m: &Message, own_id: MemberId) -> Result<MessageType, Error> {
     use MessageType::*;
     let Ok(kind) = MessageType::try_from(m.msg_type) else {
         return Err(invalid(m, "its type is unknown to this version"));
@@ -92,7 +93,7 @@ pub(crate) fn check(m: &Message, own_id: u64) -> Result<MessageType, Error> {
     if is_local_target(m.from) && !from_local {
         return Err(invalid(m, "it names no member as its sender"));
     }
-    if m.term > MAX_COUNTER {
+    if m.term > Term(MAX_COUNTER) {
         return Err(invalid(m, "its term is impossibly high"));
     }
     match kind {
@@ -122,7 +123,7 @@ pub(crate) fn check(m: &Message, own_id: u64) -> Result<MessageType, Error> {
 
 /// Messages between members must name their sender and its term.
 fn check_sender(m: &Message) -> Result<(), Error> {
-    if m.term == 0 {
+    if m.term == Term::ZERO {
         return Err(invalid(m, "it carries no term"));
     }
     if m.from == NONE {
@@ -137,8 +138,8 @@ fn check_entries(m: &Message) -> Result<(), Error> {
     let (mut index, mut term) = (m.index, m.log_term);
     for e in &m.entries {
         // The highest index is never used, so that a next index always exists.
-        index = match index.checked_add(1) {
-            Some(next) if next < u64::MAX => next,
+        index = match index.0.checked_add(1).map(LogIndex) {
+            Some(next) if next < LogIndex::MAX => next,
             _ => return Err(invalid(m, "its indexes overflow")),
         };
         if e.index != index {
@@ -159,7 +160,7 @@ fn check_snapshot(m: &Message) -> Result<(), Error> {
     let Some(meta) = m.snapshot.as_ref().and_then(|s| s.metadata.as_ref()) else {
         return Ok(()); // an empty snapshot, which the receiver ignores
     };
-    if meta.index > MAX_COUNTER {
+    if meta.index > LogIndex(MAX_COUNTER) {
         return Err(invalid(m, "its snapshot's index is impossibly high"));
     }
     if meta.term > m.term {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use ferrite_injected_bugs::injected_bug;
+use ferrite_proto::MemberId;
 
 /// The state of a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,25 +19,31 @@ pub enum VoteResult {
 
 /// A set of voters that decides by majority.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MajorityConfig(pub BTreeSet<u64>);
+pub struct MajorityConfig(pub BTreeSet<MemberId>);
 
 impl MajorityConfig {
     /// The highest index that a majority has acknowledged. `acked` returns the index of each voter, or `None` for
-    /// zero. Returns `u64::MAX` for an empty set, so that the empty half of a joint configuration does not limit the
+    /// zero. Returns the maximum for an empty set, so that the empty half of a joint configuration does not limit the
     /// other.
-    pub fn committed_index(&self, acked: impl Fn(u64) -> Option<u64>) -> u64 {
+    pub fn committed_index<P: Copy + Ord + From<u64>>(
+        &self,
+        acked: impl Fn(MemberId) -> Option<P>,
+    ) -> P {
         if self.0.is_empty() {
-            return u64::MAX;
+            return P::from(u64::MAX);
         }
         let majority = self.0.len() / 2 + 1 - usize::from(injected_bug!("commit-by-minority"));
         // There are few voters: counting the voters that reach each index costs less than sorting a copy.
-        let mut committed = 0;
+        let mut committed = P::from(0);
         for &candidate in &self.0 {
-            let index = acked(candidate).unwrap_or(0);
+            let index = acked(candidate).unwrap_or(P::from(0));
             if index <= committed {
                 continue;
             }
-            let reached = self.0.iter().filter(|&&id| acked(id).unwrap_or(0) >= index);
+            let reached = self
+                .0
+                .iter()
+                .filter(|&&id| acked(id).unwrap_or(P::from(0)) >= index);
             if reached.count() >= majority {
                 committed = index;
             }
@@ -46,7 +53,7 @@ impl MajorityConfig {
 
     /// The state of the vote. An empty set has won, so that the other half decides.
     #[must_use]
-    pub fn vote_result(&self, votes: &BTreeMap<u64, bool>) -> VoteResult {
+    pub fn vote_result(&self, votes: &BTreeMap<MemberId, bool>) -> VoteResult {
         if self.0.is_empty() {
             return VoteResult::Won;
         }
@@ -84,30 +91,38 @@ impl fmt::Display for MajorityConfig {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unconfirmed {
     /// Their IDs.
-    pub ids: BTreeSet<u64>,
+    pub ids: BTreeSet<MemberId>,
     /// All voters together are a quorum nevertheless.
     pub do_all_suffice: bool,
 }
 
 impl Unconfirmed {
     /// Like [`JointConfig::committed_index`].
-    pub fn committed_index(&self, voters: &JointConfig, acked: impl Fn(u64) -> Option<u64>) -> u64 {
+    pub fn committed_index<P: Copy + Ord + From<u64>>(
+        &self,
+        voters: &JointConfig,
+        acked: impl Fn(MemberId) -> Option<P>,
+    ) -> P {
         if self.ids.is_empty() {
             return voters.committed_index(acked);
         }
         let by_all = voters
             .ids()
             .into_iter()
-            .map(|id| acked(id).unwrap_or(0))
+            .map(|id| acked(id).unwrap_or(P::from(0)))
             .min();
         let by_majority =
             voters.committed_index(|id| acked(id).filter(|_| !self.ids.contains(&id)));
-        by_majority.max(by_all.filter(|_| self.do_all_suffice).unwrap_or(0))
+        by_majority.max(by_all.filter(|_| self.do_all_suffice).unwrap_or(P::from(0)))
     }
 
     /// Like [`JointConfig::vote_result`].
     #[must_use]
-    pub fn vote_result(&self, voters: &JointConfig, votes: &BTreeMap<u64, bool>) -> VoteResult {
+    pub fn vote_result(
+        &self,
+        voters: &JointConfig,
+        votes: &BTreeMap<MemberId, bool>,
+    ) -> VoteResult {
         let wins = |missing: bool| {
             self.committed_index(voters, |id| {
                 Some(u64::from(*votes.get(&id).unwrap_or(&missing)))
@@ -143,25 +158,28 @@ impl JointConfig {
 
     /// Whether the member is a voter in either half.
     #[must_use]
-    pub fn contains(&self, id: u64) -> bool {
+    pub fn contains(&self, id: MemberId) -> bool {
         self.incoming.0.contains(&id) || self.outgoing.0.contains(&id)
     }
 
     /// The voters of both halves, in ascending order.
     #[must_use]
-    pub fn ids(&self) -> BTreeSet<u64> {
+    pub fn ids(&self) -> BTreeSet<MemberId> {
         self.incoming.0.union(&self.outgoing.0).copied().collect()
     }
 
     /// The highest index that is committed in both halves.
-    pub fn committed_index(&self, acked: impl Fn(u64) -> Option<u64>) -> u64 {
+    pub fn committed_index<P: Copy + Ord + From<u64>>(
+        &self,
+        acked: impl Fn(MemberId) -> Option<P>,
+    ) -> P {
         let incoming = self.incoming.committed_index(&acked);
         incoming.min(self.outgoing.committed_index(&acked))
     }
 
     /// The state of the vote: won if both halves are won, lost if either is lost.
     #[must_use]
-    pub fn vote_result(&self, votes: &BTreeMap<u64, bool>) -> VoteResult {
+    pub fn vote_result(&self, votes: &BTreeMap<MemberId, bool>) -> VoteResult {
         match (
             self.incoming.vote_result(votes),
             self.outgoing.vote_result(votes),
@@ -185,13 +203,15 @@ impl fmt::Display for JointConfig {
 
 #[cfg(test)]
 mod tests {
+    use ferrite_proto::LogIndex;
+
     use super::*;
 
-    fn majority(ids: &[u64]) -> MajorityConfig {
+    fn majority(ids: &[MemberId]) -> MajorityConfig {
         MajorityConfig(ids.iter().copied().collect())
     }
 
-    fn joint(incoming: &[u64], outgoing: &[u64]) -> JointConfig {
+    fn joint(incoming: &[MemberId], outgoing: &[MemberId]) -> JointConfig {
         JointConfig {
             incoming: majority(incoming),
             outgoing: majority(outgoing),
@@ -199,12 +219,12 @@ mod tests {
     }
 
     /// Takes acknowledgements as `(voter, index)`. Other voters have not reported.
-    fn committed(c: &JointConfig, acks: &[(u64, u64)]) -> u64 {
-        let acks: BTreeMap<u64, u64> = acks.iter().copied().collect();
+    fn committed(c: &JointConfig, acks: &[(MemberId, LogIndex)]) -> LogIndex {
+        let acks: BTreeMap<MemberId, LogIndex> = acks.iter().copied().collect();
         c.committed_index(|id| acks.get(&id).copied())
     }
 
-    fn vote(c: &JointConfig, yes: &[u64], no: &[u64]) -> VoteResult {
+    fn vote(c: &JointConfig, yes: &[MemberId], no: &[MemberId]) -> VoteResult {
         let yes = yes.iter().map(|&id| (id, true));
         let votes = yes.chain(no.iter().map(|&id| (id, false))).collect();
         c.vote_result(&votes)
@@ -212,37 +232,125 @@ mod tests {
 
     #[test]
     fn majority_commits_the_index_most_voters_reach() {
-        assert_eq!(committed(&joint(&[], &[]), &[]), u64::MAX);
-        assert_eq!(committed(&joint(&[1], &[]), &[(1, 12)]), 12);
-        assert_eq!(committed(&joint(&[1, 2], &[]), &[(1, 12), (2, 5)]), 5);
-        assert_eq!(committed(&joint(&[1, 2, 3], &[]), &[(1, 12)]), 0);
-        assert_eq!(committed(&joint(&[1, 2, 3], &[]), &[(1, 12), (2, 5)]), 5);
-        let four = joint(&[1, 2, 3, 4], &[]);
-        assert_eq!(committed(&four, &[(1, 9), (2, 9), (3, 7), (4, 8)]), 8);
-        let five = joint(&[1, 2, 3, 4, 5], &[]);
+        assert_eq!(committed(&joint(&[], &[]), &[]), LogIndex::MAX);
         assert_eq!(
-            committed(&five, &[(1, 9), (2, 9), (3, 7), (4, 7), (9, 99)]),
-            7
+            committed(&joint(&[MemberId(1)], &[]), &[(MemberId(1), LogIndex(12))]),
+            LogIndex(12)
+        );
+        assert_eq!(
+            committed(
+                &joint(&[MemberId(1), MemberId(2)], &[]),
+                &[(MemberId(1), LogIndex(12)), (MemberId(2), LogIndex(5))]
+            ),
+            LogIndex(5)
+        );
+        assert_eq!(
+            committed(
+                &joint(&[MemberId(1), MemberId(2), MemberId(3)], &[]),
+                &[(MemberId(1), LogIndex(12))]
+            ),
+            LogIndex::ZERO
+        );
+        assert_eq!(
+            committed(
+                &joint(&[MemberId(1), MemberId(2), MemberId(3)], &[]),
+                &[(MemberId(1), LogIndex(12)), (MemberId(2), LogIndex(5))]
+            ),
+            LogIndex(5)
+        );
+        let four = joint(&[MemberId(1), MemberId(2), MemberId(3), MemberId(4)], &[]);
+        assert_eq!(
+            committed(
+                &four,
+                &[
+                    (MemberId(1), LogIndex(9)),
+                    (MemberId(2), LogIndex(9)),
+                    (MemberId(3), LogIndex(7)),
+                    (MemberId(4), LogIndex(8))
+                ]
+            ),
+            LogIndex(8)
+        );
+        let five = joint(
+            &[
+                MemberId(1),
+                MemberId(2),
+                MemberId(3),
+                MemberId(4),
+                MemberId(5),
+            ],
+            &[],
+        );
+        assert_eq!(
+            committed(
+                &five,
+                &[
+                    (MemberId(1), LogIndex(9)),
+                    (MemberId(2), LogIndex(9)),
+                    (MemberId(3), LogIndex(7)),
+                    (MemberId(4), LogIndex(7)),
+                    (MemberId(9), LogIndex(99))
+                ]
+            ),
+            LogIndex(7)
         );
     }
 
     #[test]
     fn joint_commits_the_lower_of_both_halves() {
-        let c = joint(&[1, 2, 3], &[3, 4, 5]);
+        let c = joint(
+            &[MemberId(1), MemberId(2), MemberId(3)],
+            &[MemberId(3), MemberId(4), MemberId(5)],
+        );
         let acks = [(1, 10), (2, 10), (3, 2), (4, 3), (5, 4)];
-        assert_eq!(committed(&c, &acks), 3);
-        assert_eq!(committed(&c, &[(1, 10), (2, 10)]), 0);
+        assert_eq!(
+            committed(&c, &acks.map(|(id, index)| (MemberId(id), LogIndex(index)))),
+            LogIndex(3)
+        );
+        assert_eq!(
+            committed(
+                &c,
+                &[(MemberId(1), LogIndex(10)), (MemberId(2), LogIndex(10))]
+            ),
+            LogIndex::ZERO
+        );
     }
 
     #[test]
     fn joint_vote_needs_both_halves() {
-        let c = joint(&[1, 2, 3], &[3, 4, 5]);
-        assert_eq!(vote(&c, &[1, 2], &[]), VoteResult::Pending);
-        assert_eq!(vote(&c, &[1, 2, 4, 5], &[]), VoteResult::Won);
-        assert_eq!(vote(&c, &[1, 3, 4], &[]), VoteResult::Won);
-        assert_eq!(vote(&c, &[1, 2], &[4, 5]), VoteResult::Lost);
-        assert_eq!(vote(&c, &[], &[1, 2]), VoteResult::Lost);
+        let c = joint(
+            &[MemberId(1), MemberId(2), MemberId(3)],
+            &[MemberId(3), MemberId(4), MemberId(5)],
+        );
+        assert_eq!(
+            vote(&c, &[MemberId(1), MemberId(2)], &[]),
+            VoteResult::Pending
+        );
+        assert_eq!(
+            vote(
+                &c,
+                &[MemberId(1), MemberId(2), MemberId(4), MemberId(5)],
+                &[]
+            ),
+            VoteResult::Won
+        );
+        assert_eq!(
+            vote(&c, &[MemberId(1), MemberId(3), MemberId(4)], &[]),
+            VoteResult::Won
+        );
+        assert_eq!(
+            vote(&c, &[MemberId(1), MemberId(2)], &[MemberId(4), MemberId(5)]),
+            VoteResult::Lost
+        );
+        assert_eq!(vote(&c, &[], &[MemberId(1), MemberId(2)]), VoteResult::Lost);
         assert_eq!(vote(&joint(&[], &[]), &[], &[]), VoteResult::Won);
-        assert_eq!(vote(&joint(&[1, 2], &[]), &[1], &[2]), VoteResult::Lost);
+        assert_eq!(
+            vote(
+                &joint(&[MemberId(1), MemberId(2)], &[]),
+                &[MemberId(1)],
+                &[MemberId(2)]
+            ),
+            VoteResult::Lost
+        );
     }
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use ferrite_proto::raftpb::{ConfState, Entry, HardState, Message, MessageType, Snapshot};
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 use crate::confchange::codec::ConfChangeLike;
 use crate::config::Config;
@@ -238,21 +239,21 @@ impl<S: Storage> RawNode<S> {
     }
 
     /// Requests a leadership transfer to a member. It is abandoned after an election timeout.
-    pub fn transfer_leader(&mut self, to: u64) {
+    pub fn transfer_leader(&mut self, to: MemberId) {
         let mut m = new_message(MessageType::MsgTransferLeader, NONE);
         m.from = to;
         let _ = self.raft.step(m);
     }
 
     /// Reports that messages do not reach a member.
-    pub fn report_unreachable(&mut self, id: u64) {
+    pub fn report_unreachable(&mut self, id: MemberId) {
         let mut m = new_message(MessageType::MsgUnreachable, NONE);
         m.from = id;
         let _ = self.raft.step(m);
     }
 
     /// Reports the result of a snapshot transfer. Required for every `MsgSnap` that was returned.
-    pub fn report_snapshot(&mut self, id: u64, status: SnapshotStatus) {
+    pub fn report_snapshot(&mut self, id: MemberId, status: SnapshotStatus) {
         let mut m = new_message(MessageType::MsgSnapStatus, NONE);
         m.from = id;
         m.reject = status == SnapshotStatus::Failure;
@@ -275,12 +276,15 @@ impl<S: Storage> RawNode<S> {
     }
 
     /// Sends these members no entry after `index`, as a slow network would. A new term begins with the index 0.
-    pub fn limit_appends(&mut self, ids: &std::collections::BTreeSet<u64>, index: u64) {
+    pub fn limit_appends(&mut self, ids: &std::collections::BTreeSet<MemberId>, index: LogIndex) {
         self.raft.limit_appends(ids, index);
     }
 
     /// The highest position that a quorum has reached, if each member has this one.
-    pub fn reached_by_quorum(&self, position: impl Fn(u64) -> Option<u64>) -> u64 {
+    pub fn reached_by_quorum<P: Copy + Ord + From<u64>>(
+        &self,
+        position: impl Fn(MemberId) -> Option<P>,
+    ) -> P {
         self.raft.trk.reached_by_quorum(position)
     }
 
@@ -295,7 +299,7 @@ impl<S: Storage> RawNode<S> {
     }
 
     /// Forgets the vote and the acknowledgements of another member, because a different process has taken its ID.
-    pub fn forget_member(&mut self, id: u64) {
+    pub fn forget_member(&mut self, id: MemberId) {
         self.raft.forget_member(id);
     }
 
@@ -335,19 +339,19 @@ impl<S: Storage> RawNode<S> {
 
     /// The member's ID.
     #[must_use]
-    pub fn id(&self) -> u64 {
+    pub fn id(&self) -> MemberId {
         self.raft.id
     }
 
     /// The current term.
     #[must_use]
-    pub fn term(&self) -> u64 {
+    pub fn term(&self) -> Term {
         self.raft.term
     }
 
     /// The leader's ID, 0 if none is known.
     #[must_use]
-    pub fn leader(&self) -> u64 {
+    pub fn leader(&self) -> MemberId {
         self.raft.lead
     }
 
@@ -359,12 +363,12 @@ impl<S: Storage> RawNode<S> {
 
     /// The last index of the log, durable or not.
     #[must_use]
-    pub fn last_index(&self) -> u64 {
+    pub fn last_index(&self) -> LogIndex {
         self.raft.log.last_index()
     }
 
     /// For a leader: an index after which its log has no membership change.
-    pub fn pending_conf_index(&self) -> u64 {
+    pub fn pending_conf_index(&self) -> LogIndex {
         self.raft.pending_conf_index
     }
 
@@ -372,7 +376,7 @@ impl<S: Storage> RawNode<S> {
     ///
     /// # Errors
     /// `Compacted` or `Unavailable` if the log does not contain the entry.
-    pub fn entry_term(&self, index: u64) -> Result<u64, StorageError> {
+    pub fn entry_term(&self, index: LogIndex) -> Result<Term, StorageError> {
         self.raft.log.term(index)
     }
 
@@ -383,7 +387,7 @@ impl<S: Storage> RawNode<S> {
     }
 
     /// The progress of each member, sorted by ID. Only meaningful while this member leads. Nothing is copied.
-    pub fn progress(&self) -> impl Iterator<Item = (u64, &Progress)> {
+    pub fn progress(&self) -> impl Iterator<Item = (MemberId, &Progress)> {
         self.raft.trk.progress.iter().map(|(&id, pr)| (id, pr))
     }
 

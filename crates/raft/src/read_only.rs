@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use ferrite_proto::raftpb::Message;
+use ferrite_proto::{LogIndex, MemberId};
 
 use crate::config::ReadOnlyOption;
 use crate::quorum::{JointConfig, Unconfirmed};
@@ -16,13 +17,13 @@ use crate::quorum::{JointConfig, Unconfirmed};
 #[derive(Debug)]
 pub(crate) struct WaitingRead {
     pub(crate) request: Message,
-    pub(crate) index: u64,
+    pub(crate) index: LogIndex,
 }
 
 #[derive(Debug)]
 pub(crate) struct ReadOnly {
     pub(crate) option: ReadOnlyOption,
-    acks: BTreeMap<u64, u64>,
+    acks: BTreeMap<MemberId, u64>,
     waiting: VecDeque<WaitingRead>,
     /// Number of confirmed reads, which is the position just before the head of the queue.
     confirmed: u64,
@@ -49,12 +50,12 @@ impl ReadOnly {
         self.confirmed + self.waiting.len() as u64
     }
 
-    pub(crate) fn add(&mut self, index: u64, request: Message) {
+    pub(crate) fn add(&mut self, index: LogIndex, request: Message) {
         self.waiting.push_back(WaitingRead { request, index });
     }
 
     /// Handles a heartbeat response. Contexts that no heartbeat of this term carried are ignored.
-    pub(crate) fn receive_ack(&mut self, from: u64, context: &[u8]) {
+    pub(crate) fn receive_ack(&mut self, from: MemberId, context: &[u8]) {
         let Some(position) = context.first_chunk::<8>() else {
             return;
         };
@@ -65,7 +66,7 @@ impl ReadOnly {
         }
     }
 
-    pub(crate) fn forget_ack(&mut self, from: u64) {
+    pub(crate) fn forget_ack(&mut self, from: MemberId) {
         self.acks.remove(&from);
     }
 
@@ -100,7 +101,7 @@ mod tests {
 
     fn three() -> JointConfig {
         JointConfig {
-            incoming: MajorityConfig([1, 2, 3].into()),
+            incoming: MajorityConfig([1, 2, 3].map(MemberId).into()),
             outgoing: MajorityConfig::default(),
         }
     }
@@ -109,27 +110,27 @@ mod tests {
     fn one_round_confirms_every_read_before_it() {
         let mut reads = ReadOnly::new(ReadOnlyOption::Safe);
         assert!(reads.heartbeat_context().is_empty());
-        reads.add(7, Message::default());
+        reads.add(LogIndex(7), Message::default());
         let first = reads.heartbeat_context();
-        reads.add(8, Message::default());
-        reads.add(9, Message::default());
+        reads.add(LogIndex(8), Message::default());
+        reads.add(LogIndex(9), Message::default());
         let second = reads.heartbeat_context();
-        reads.receive_ack(1, &second);
+        reads.receive_ack(MemberId(1), &second);
         assert!(
             reads
                 .take_confirmed(&three(), &Unconfirmed::default())
                 .is_empty()
         );
-        reads.receive_ack(2, &first);
+        reads.receive_ack(MemberId(2), &first);
         let index = |reads: Vec<WaitingRead>| reads.iter().map(|r| r.index).collect::<Vec<_>>();
         assert_eq!(
             index(reads.take_confirmed(&three(), &Unconfirmed::default())),
-            [7]
+            [LogIndex(7)]
         );
-        reads.receive_ack(3, &second);
+        reads.receive_ack(MemberId(3), &second);
         assert_eq!(
             index(reads.take_confirmed(&three(), &Unconfirmed::default())),
-            [8, 9]
+            [LogIndex(8), LogIndex(9)]
         );
         assert!(reads.heartbeat_context().is_empty());
     }
@@ -137,10 +138,10 @@ mod tests {
     #[test]
     fn unknown_read_contexts_confirm_nothing() {
         let mut reads = ReadOnly::new(ReadOnlyOption::Safe);
-        reads.add(7, Message::default());
-        reads.receive_ack(1, &[1, 0, 0]);
-        reads.receive_ack(2, &u64::MAX.to_le_bytes());
-        reads.receive_ack(3, b"anything at all");
+        reads.add(LogIndex(7), Message::default());
+        reads.receive_ack(MemberId(1), &[1, 0, 0]);
+        reads.receive_ack(MemberId(2), &u64::MAX.to_le_bytes());
+        reads.receive_ack(MemberId(3), b"anything at all");
         assert!(
             reads
                 .take_confirmed(&three(), &Unconfirmed::default())

@@ -4,6 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use ferrite_proto::raftpb::{Entry, HardState, Message, Snapshot};
+use ferrite_proto::{LogIndex, MemberId};
 
 /// A member's role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,7 +35,7 @@ impl fmt::Display for StateRole {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SoftState {
     /// The leader's ID, 0 if none is known.
-    pub leader: u64,
+    pub leader: MemberId,
     /// This member's role.
     pub state: StateRole,
 }
@@ -43,7 +44,7 @@ pub struct SoftState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadState {
     /// The commit index when the leader received the read, or a later one.
-    pub index: u64,
+    pub index: LogIndex,
     /// The context of the request.
     pub request_ctx: Bytes,
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ferrite_proto::raftpb::HardState;
+use ferrite_proto::{LogIndex, MemberId};
 
 use crate::ready::SoftState;
 use crate::tracker::{Config, Progress};
@@ -11,17 +12,17 @@ use crate::tracker::{Config, Progress};
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct BasicStatus {
     /// The member's ID.
-    pub id: u64,
+    pub id: MemberId,
     /// Term, vote and commit index.
     pub hard_state: HardState,
     /// Leader and role.
     pub soft_state: SoftState,
     /// The last index reported as applied.
-    pub applied: u64,
+    pub applied: LogIndex,
     /// The last index of the log, durable or not.
-    pub last_index: u64,
+    pub last_index: LogIndex,
     /// The target of a leadership transfer, 0 if there is none.
-    pub lead_transferee: u64,
+    pub lead_transferee: MemberId,
 }
 
 /// The whole status.
@@ -32,5 +33,5 @@ pub struct Status {
     /// The active configuration.
     pub config: Config,
     /// The progress of each member. Empty unless this member leads.
-    pub progress: BTreeMap<u64, Progress>,
+    pub progress: BTreeMap<MemberId, Progress>,
 }

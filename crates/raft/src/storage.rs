@@ -1,6 +1,7 @@
 //! The interface through which the core reads the stored log.
 
 use ferrite_proto::raftpb::{ConfState, Entry, HardState, Snapshot};
+use ferrite_proto::{LogIndex, Term};
 
 /// Why the storage could not return the data.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -21,9 +22,9 @@ pub enum StorageError {
     #[error("missing log entries: the log ends at {last_index}, cannot append at {index}")]
     Gap {
         /// The last index of the log.
-        last_index: u64,
+        last_index: LogIndex,
         /// The index of the first entry.
-        index: u64,
+        index: LogIndex,
     },
     /// Any other error, with the storage's message.
     #[error("storage failed: {0}")]
@@ -41,20 +42,25 @@ pub trait Storage {
     ///
     /// # Errors
     /// `Compacted` if `lo` is compacted; `Unavailable` if the range exceeds the end of the log.
-    fn entries(&self, lo: u64, hi: u64, max_size: u64) -> Result<Vec<Entry>, StorageError>;
+    fn entries(
+        &self,
+        lo: LogIndex,
+        hi: LogIndex,
+        max_size: u64,
+    ) -> Result<Vec<Entry>, StorageError>;
 
     /// The term of the entry at `index`, in `[first_index - 1, last_index]`. The term before the first entry is kept
     /// to match appends.
     ///
     /// # Errors
     /// `Compacted` or `Unavailable` outside that range.
-    fn term(&self, index: u64) -> Result<u64, StorageError>;
+    fn term(&self, index: LogIndex) -> Result<Term, StorageError>;
 
     /// The index of the first entry, or of the next one if the log is empty.
-    fn first_index(&self) -> u64;
+    fn first_index(&self) -> LogIndex;
 
     /// The index of the last entry, or of the snapshot if there are no entries.
-    fn last_index(&self) -> u64;
+    fn last_index(&self) -> LogIndex;
 
     /// The snapshot to send to a follower that is too far behind.
     ///

@@ -4,14 +4,15 @@
 //! because the storage may not contain them before that.
 
 use ferrite_proto::raftpb::{Entry, Snapshot};
+use ferrite_proto::{LogIndex, Term};
 
 use crate::mem_storage::index_and_term;
 
 /// Identifies an entry: two entries with the same term and index are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EntryId {
-    pub(crate) term: u64,
-    pub(crate) index: u64,
+    pub(crate) term: Term,
+    pub(crate) index: LogIndex,
 }
 
 #[derive(Debug)]
@@ -22,13 +23,13 @@ pub(crate) struct Unstable {
     /// `entries[i]` has index `offset + i`. The entries may overlap the stored log; the next write then truncates it
     /// first.
     pub(crate) entries: Vec<Entry>,
-    pub(crate) offset: u64,
+    pub(crate) offset: LogIndex,
     /// Entries before this index are being written.
-    pub(crate) offset_in_progress: u64,
+    pub(crate) offset_in_progress: LogIndex,
 }
 
 impl Unstable {
-    pub(crate) fn new(offset: u64) -> Self {
+    pub(crate) fn new(offset: LogIndex) -> Self {
         Self {
             snapshot: None,
             snapshot_in_progress: false,
@@ -38,19 +39,19 @@ impl Unstable {
         }
     }
 
-    pub(crate) fn first_index(&self) -> Option<u64> {
+    pub(crate) fn first_index(&self) -> Option<LogIndex> {
         self.snapshot.as_ref().map(|s| index_and_term(s).0 + 1)
     }
 
-    pub(crate) fn last_index(&self) -> Option<u64> {
+    pub(crate) fn last_index(&self) -> Option<LogIndex> {
         if self.entries.is_empty() {
             return self.snapshot.as_ref().map(|s| index_and_term(s).0);
         }
         Some(self.offset + self.entries.len() as u64 - 1)
     }
 
-    pub(crate) fn term(&self, index: u64) -> Option<u64> {
-        if let Some(at) = index.checked_sub(self.offset) {
+    pub(crate) fn term(&self, index: LogIndex) -> Option<Term> {
+        if let Some(at) = index.0.checked_sub(self.offset.0) {
             return self.entries.get(usize::try_from(at).ok()?).map(|e| e.term);
         }
         let (snapshot_index, term) = index_and_term(self.snapshot.as_ref()?);
@@ -92,7 +93,7 @@ impl Unstable {
         self.offset_in_progress = self.offset_in_progress.max(self.offset);
     }
 
-    pub(crate) fn stable_snapshot_to(&mut self, index: u64) {
+    pub(crate) fn stable_snapshot_to(&mut self, index: LogIndex) {
         if self
             .snapshot
             .as_ref()
@@ -135,7 +136,7 @@ impl Unstable {
     }
 
     /// The entries in `[lo, hi)`, which must all be here.
-    pub(crate) fn slice(&self, lo: u64, hi: u64) -> &[Entry] {
+    pub(crate) fn slice(&self, lo: LogIndex, hi: LogIndex) -> &[Entry] {
         &self.entries[(lo - self.offset) as usize..(hi - self.offset) as usize]
     }
 }
@@ -144,18 +145,18 @@ impl Unstable {
 mod tests {
     use super::*;
 
-    fn entries(range: std::ops::Range<u64>, term: u64) -> Vec<Entry> {
+    fn entries(range: std::ops::Range<u64>, term: Term) -> Vec<Entry> {
         let entry = |index| Entry {
             index,
             term,
             ..Entry::default()
         };
-        range.map(entry).collect()
+        range.map(LogIndex).map(entry).collect()
     }
 
     fn unstable() -> Unstable {
-        let mut u = Unstable::new(5);
-        u.truncate_and_append(entries(5..8, 1));
+        let mut u = Unstable::new(LogIndex(5));
+        u.truncate_and_append(entries(5..8, Term(1)));
         u
     }
 
@@ -165,35 +166,47 @@ mod tests {
         assert_eq!(u.next_entries().len(), 3);
         u.accept_in_progress();
         assert_eq!(u.next_entries().len(), 0);
-        u.truncate_and_append(entries(8..9, 1));
-        assert_eq!(u.next_entries(), entries(8..9, 1));
+        u.truncate_and_append(entries(8..9, Term(1)));
+        assert_eq!(u.next_entries(), entries(8..9, Term(1)));
         // Replacing entries that are being written returns the new ones for writing again.
-        u.truncate_and_append(entries(6..8, 2));
-        assert_eq!(u.next_entries(), entries(6..8, 2));
-        assert_eq!(u.term(5), Some(1));
-        assert_eq!(u.term(8), None);
+        u.truncate_and_append(entries(6..8, Term(2)));
+        assert_eq!(u.next_entries(), entries(6..8, Term(2)));
+        assert_eq!(u.term(LogIndex(5)), Some(Term(1)));
+        assert_eq!(u.term(LogIndex(8)), None);
     }
 
     #[test]
     fn a_superseded_write_does_not_mark_entries_stable() {
         let mut u = unstable();
         u.accept_in_progress();
-        u.truncate_and_append(entries(6..8, 2));
-        u.stable_to(EntryId { term: 1, index: 7 });
+        u.truncate_and_append(entries(6..8, Term(2)));
+        u.stable_to(EntryId {
+            term: Term(1),
+            index: LogIndex(7),
+        });
         assert_eq!(u.entries.len(), 3, "entry 7 of term 1 is gone");
-        u.stable_to(EntryId { term: 1, index: 5 });
-        assert_eq!((u.offset, u.entries.len()), (6, 2));
-        u.stable_to(EntryId { term: 2, index: 9 });
-        u.stable_to(EntryId { term: 1, index: 3 });
-        assert_eq!((u.offset, u.entries.len()), (6, 2));
+        u.stable_to(EntryId {
+            term: Term(1),
+            index: LogIndex(5),
+        });
+        assert_eq!((u.offset, u.entries.len()), (LogIndex(6), 2));
+        u.stable_to(EntryId {
+            term: Term(2),
+            index: LogIndex(9),
+        });
+        u.stable_to(EntryId {
+            term: Term(1),
+            index: LogIndex(3),
+        });
+        assert_eq!((u.offset, u.entries.len()), (LogIndex(6), 2));
     }
 
     #[test]
     fn replacing_entries_before_the_offset_moves_the_offset() {
         let mut u = unstable();
         u.accept_in_progress();
-        u.truncate_and_append(entries(3..5, 2));
-        assert_eq!((u.offset, u.last_index()), (3, Some(4)));
+        u.truncate_and_append(entries(3..5, Term(2)));
+        assert_eq!((u.offset, u.last_index()), (LogIndex(3), Some(LogIndex(4))));
         assert_eq!(u.next_entries().len(), 2);
     }
 }

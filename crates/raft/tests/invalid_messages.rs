@@ -4,11 +4,12 @@ use bytes::Bytes;
 use ferrite_proto::raftpb::{
     ConfState, Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata,
 };
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::{
     Config, Error, LOCAL_APPEND_THREAD, MemStorage, RawNode, Storage, decode_conf_change,
 };
 
-fn conf(voters: &[u64]) -> ConfState {
+fn conf(voters: &[MemberId]) -> ConfState {
     ConfState {
         voters: voters.to_vec(),
         ..ConfState::default()
@@ -17,19 +18,30 @@ fn conf(voters: &[u64]) -> ConfState {
 
 /// Returns member 1 of a cluster of 1, 2 and 3. Its log has the entries 1 to 5 of term 1, of which 3 are committed.
 fn member(config: Config) -> RawNode<MemStorage> {
-    let mut storage = MemStorage::with_conf_state(conf(&[1, 2, 3]));
+    let mut storage = MemStorage::with_conf_state(conf(&[MemberId(1), MemberId(2), MemberId(3)]));
     storage
-        .append(&(1..=5).map(|i| entry(i, 1)).collect::<Vec<_>>())
+        .append(
+            &(1..=5)
+                .map(|i| entry(LogIndex(i), Term(1)))
+                .collect::<Vec<_>>(),
+        )
         .unwrap();
     storage.set_hard_state(HardState {
-        term: 1,
-        vote: 0,
-        commit: 3,
+        term: Term(1),
+        vote: MemberId::NONE,
+        commit: LogIndex(3),
     });
-    RawNode::new(Config { id: 1, ..config }, storage).unwrap()
+    RawNode::new(
+        Config {
+            id: MemberId(1),
+            ..config
+        },
+        storage,
+    )
+    .unwrap()
 }
 
-fn entry(index: u64, term: u64) -> Entry {
+fn entry(index: LogIndex, term: Term) -> Entry {
     Entry {
         index,
         term,
@@ -37,11 +49,11 @@ fn entry(index: u64, term: u64) -> Entry {
     }
 }
 
-fn message(kind: MessageType, term: u64) -> Message {
+fn message(kind: MessageType, term: Term) -> Message {
     Message {
         msg_type: kind as i32,
-        to: 1,
-        from: 2,
+        to: MemberId(1),
+        from: MemberId(2),
         term,
         ..Message::default()
     }
@@ -74,7 +86,8 @@ fn work(raw: &mut RawNode<MemStorage>) -> Vec<Message> {
 fn elect(raw: &mut RawNode<MemStorage>) {
     raw.campaign();
     work(raw);
-    raw.step(message(MessageType::MsgVoteResp, 2)).unwrap();
+    raw.step(message(MessageType::MsgVoteResp, Term(2)))
+        .unwrap();
     work(raw);
     assert!(raw.is_leader());
 }
@@ -89,11 +102,12 @@ fn is_silent(raw: &mut RawNode<MemStorage>) {
     for _ in 0..50 {
         raw.tick();
     }
-    let mut vote = message(MessageType::MsgVote, 9);
-    (vote.index, vote.log_term) = (99, 9);
-    let mut append = message(MessageType::MsgApp, 9);
-    (append.index, append.log_term, append.entries) = (5, 1, vec![entry(6, 9)]);
-    for m in [vote, append, message(MessageType::MsgHeartbeat, 9)] {
+    let mut vote = message(MessageType::MsgVote, Term(9));
+    (vote.index, vote.log_term) = (LogIndex(99), Term(9));
+    let mut append = message(MessageType::MsgApp, Term(9));
+    (append.index, append.log_term, append.entries) =
+        (LogIndex(5), Term(1), vec![entry(LogIndex(6), Term(9))]);
+    for m in [vote, append, message(MessageType::MsgHeartbeat, Term(9))] {
         raw.step(m).unwrap();
     }
     assert_eq!(
@@ -109,18 +123,18 @@ fn a_member_that_lost_acknowledged_entries_stops_responding() {
     let mut raw = member(Config::default());
     work(&mut raw);
     // A vote response that waits for its write is withheld too.
-    let mut vote = message(MessageType::MsgVote, 2);
-    (vote.from, vote.index, vote.log_term) = (3, 9, 1);
+    let mut vote = message(MessageType::MsgVote, Term(2));
+    (vote.from, vote.index, vote.log_term) = (MemberId(3), LogIndex(9), Term(1));
     raw.step(vote).unwrap();
-    let mut m = message(MessageType::MsgHeartbeat, 2);
-    m.commit = 9;
+    let mut m = message(MessageType::MsgHeartbeat, Term(2));
+    m.commit = LogIndex(9);
     let error = Error::CommitOutOfRange {
-        commit: 9,
-        last_index: 5,
+        commit: LogIndex(9),
+        last_index: LogIndex(5),
     };
     assert_eq!(raw.step(m), Err(error.clone()));
     assert_eq!(raw.log_fault(), Some(&error));
-    assert_eq!(raw.basic_status().hard_state.commit, 3);
+    assert_eq!(raw.basic_status().hard_state.commit, LogIndex(3));
     is_silent(&mut raw);
 }
 
@@ -128,68 +142,84 @@ fn a_member_that_lost_acknowledged_entries_stops_responding() {
 fn a_member_whose_committed_entries_conflict_with_the_leader_stops_responding() {
     let mut raw = member(Config::default());
     work(&mut raw);
-    let mut m = message(MessageType::MsgApp, 4);
-    (m.index, m.log_term, m.entries) = (3, 1, vec![entry(4, 4), entry(5, 4)]);
-    m.commit = 5;
+    let mut m = message(MessageType::MsgApp, Term(4));
+    (m.index, m.log_term, m.entries) = (
+        LogIndex(3),
+        Term(1),
+        vec![entry(LogIndex(4), Term(4)), entry(LogIndex(5), Term(4))],
+    );
+    m.commit = LogIndex(5);
     raw.step(m.clone()).unwrap();
     work(&mut raw);
-    assert_eq!(raw.basic_status().hard_state.commit, 5);
+    assert_eq!(raw.basic_status().hard_state.commit, LogIndex(5));
     // An outdated append is answered with the commit index.
     raw.step(m.clone()).unwrap();
     let sent = work(&mut raw);
-    assert_eq!(sent.last().map(|m| (m.index, m.reject)), Some((5, false)));
+    assert_eq!(
+        sent.last().map(|m| (m.index, m.reject)),
+        Some((LogIndex(5), false))
+    );
     // A later leader has another entry at a committed index, so a quorum has lost the committed one.
-    (m.term, m.entries) = (5, vec![entry(4, 5)]);
+    (m.term, m.entries) = (Term(5), vec![entry(LogIndex(4), Term(5))]);
     let error = Error::CommittedConflict {
-        index: 4,
-        committed: 5,
+        index: LogIndex(4),
+        committed: LogIndex(5),
     };
     assert_eq!(raw.step(m), Err(error.clone()));
     assert_eq!(raw.log_fault(), Some(&error));
-    assert_eq!(raw.entry_term(5), Ok(4));
+    assert_eq!(raw.entry_term(LogIndex(5)), Ok(Term(4)));
     is_silent(&mut raw);
 }
 
 #[test]
 fn malformed_appends_are_refused() {
     let append = |entries: Vec<Entry>| {
-        let mut m = message(MessageType::MsgApp, 3);
-        (m.index, m.log_term, m.entries) = (5, 1, entries);
+        let mut m = message(MessageType::MsgApp, Term(3));
+        (m.index, m.log_term, m.entries) = (LogIndex(5), Term(1), entries);
         m
     };
     let mut raw = member(Config::default());
-    assert!(refused(raw.step(append(vec![entry(7, 2)]))), "a gap");
     assert!(
-        refused(raw.step(append(vec![entry(6, 2), entry(6, 2)]))),
+        refused(raw.step(append(vec![entry(LogIndex(7), Term(2))]))),
+        "a gap"
+    );
+    assert!(
+        refused(raw.step(append(vec![
+            entry(LogIndex(6), Term(2)),
+            entry(LogIndex(6), Term(2))
+        ]))),
         "twice"
     );
     assert!(
-        refused(raw.step(append(vec![entry(6, 3), entry(7, 2)]))),
+        refused(raw.step(append(vec![
+            entry(LogIndex(6), Term(3)),
+            entry(LogIndex(7), Term(2))
+        ]))),
         "falling terms"
     );
     assert!(
-        refused(raw.step(append(vec![entry(6, 4)]))),
+        refused(raw.step(append(vec![entry(LogIndex(6), Term(4))]))),
         "newer than its sender"
     );
-    let mut m = append(vec![entry(0, 2)]);
-    m.index = u64::MAX;
+    let mut m = append(vec![entry(LogIndex::ZERO, Term(2))]);
+    m.index = LogIndex::MAX;
     assert!(refused(raw.step(m)), "overflow");
     let mut m = append(vec![]);
-    m.term = 0;
+    m.term = Term::ZERO;
     assert!(refused(raw.step(m)), "no term");
     let mut m = append(vec![]);
-    m.from = 1;
+    m.from = MemberId(1);
     assert!(refused(raw.step(m)), "from itself");
     let mut m = append(vec![]);
     m.from = LOCAL_APPEND_THREAD;
     assert!(refused(raw.step(m)), "from a thread");
-    assert_eq!(raw.term(), 1, "none of them was listened to");
+    assert_eq!(raw.term(), Term(1), "none of them was listened to");
 }
 
 #[test]
 fn invalid_snapshots_are_refused_or_ignored() {
     let snap = |index, term, conf_state| {
-        let mut m = message(MessageType::MsgSnap, 2);
+        let mut m = message(MessageType::MsgSnap, Term(2));
         m.snapshot = Some(Snapshot {
             data: Bytes::new(),
             metadata: Some(SnapshotMetadata {
@@ -201,43 +231,72 @@ fn invalid_snapshots_are_refused_or_ignored() {
         m
     };
     let mut raw = member(Config::default());
-    raw.step(message(MessageType::MsgSnap, 2)).unwrap();
-    raw.step(snap(9, 2, None)).unwrap();
-    raw.step(snap(9, 2, Some(conf(&[2, 3])))).unwrap();
+    raw.step(message(MessageType::MsgSnap, Term(2))).unwrap();
+    raw.step(snap(LogIndex(9), Term(2), None)).unwrap();
+    raw.step(snap(
+        LogIndex(9),
+        Term(2),
+        Some(conf(&[MemberId(2), MemberId(3)])),
+    ))
+    .unwrap();
     let sent = work(&mut raw);
     assert!(
-        sent.iter().all(|m| m.index == 3),
+        sent.iter().all(|m| m.index == LogIndex(3)),
         "answered with what is committed"
     );
-    assert!(refused(raw.step(snap(u64::MAX, 2, Some(conf(&[1, 2, 3]))))));
-    assert!(refused(raw.step(snap(9, 3, Some(conf(&[1, 2, 3]))))));
-    assert!(refused(raw.step(snap(9, 2, Some(conf(&[1, 1]))))));
-    let mut learner_and_voter = conf(&[1, 2]);
-    learner_and_voter.learners = vec![1];
-    assert!(refused(raw.step(snap(9, 2, Some(learner_and_voter)))));
-    assert_eq!(raw.last_index(), 5);
-    raw.step(snap(9, 2, Some(conf(&[1, 2, 3])))).unwrap();
+    assert!(refused(raw.step(snap(
+        LogIndex::MAX,
+        Term(2),
+        Some(conf(&[MemberId(1), MemberId(2), MemberId(3)]))
+    ))));
+    assert!(refused(raw.step(snap(
+        LogIndex(9),
+        Term(3),
+        Some(conf(&[MemberId(1), MemberId(2), MemberId(3)]))
+    ))));
+    assert!(refused(raw.step(snap(
+        LogIndex(9),
+        Term(2),
+        Some(conf(&[MemberId(1), MemberId(1)]))
+    ))));
+    let mut learner_and_voter = conf(&[MemberId(1), MemberId(2)]);
+    learner_and_voter.learners = vec![MemberId(1)];
+    assert!(refused(raw.step(snap(
+        LogIndex(9),
+        Term(2),
+        Some(learner_and_voter)
+    ))));
+    assert_eq!(raw.last_index(), LogIndex(5));
+    raw.step(snap(
+        LogIndex(9),
+        Term(2),
+        Some(conf(&[MemberId(1), MemberId(2), MemberId(3)])),
+    ))
+    .unwrap();
     work(&mut raw);
-    assert_eq!((raw.last_index(), raw.storage().last_index()), (9, 9));
+    assert_eq!(
+        (raw.last_index(), raw.storage().last_index()),
+        (LogIndex(9), LogIndex(9))
+    );
 }
 
 #[test]
 fn a_leader_ignores_invalid_responses() {
     let mut raw = member(Config::default());
     elect(&mut raw);
-    let mut m = message(MessageType::MsgAppResp, 2);
-    m.index = 99;
+    let mut m = message(MessageType::MsgAppResp, Term(2));
+    m.index = LogIndex(99);
     assert!(refused(raw.step(m.clone())), "never sent");
-    (m.reject, m.reject_hint, m.log_term) = (true, u64::MAX, u64::MAX);
+    (m.reject, m.reject_hint, m.log_term) = (true, LogIndex::MAX, Term::MAX);
     raw.step(m).unwrap();
     raw.read_index(Bytes::from_static(b"read"));
-    let mut m = message(MessageType::MsgHeartbeatResp, 2);
+    let mut m = message(MessageType::MsgHeartbeatResp, Term(2));
     for context in [&[1u8, 2][..], &[255; 8], &[255; 40]] {
         m.context = Bytes::copy_from_slice(context);
         raw.step(m.clone()).unwrap();
     }
     let before = raw.basic_status().hard_state.commit;
-    assert_eq!(before, 3);
+    assert_eq!(before, LogIndex(3));
     let rd = raw.ready();
     assert!(rd.read_states.is_empty(), "made-up answers confirm no read");
 }
@@ -248,7 +307,7 @@ fn undecodable_conf_changes_are_not_appended() {
     elect(&mut raw);
     let last = raw.last_index();
     for kind in [1, 2] {
-        let mut m = message(MessageType::MsgProp, 0);
+        let mut m = message(MessageType::MsgProp, Term::ZERO);
         m.entries = vec![Entry {
             entry_type: kind,
             data: Bytes::from_static(&[255, 255, 255]),
@@ -257,11 +316,11 @@ fn undecodable_conf_changes_are_not_appended() {
         assert!(matches!(raw.step(m), Err(Error::ConfChange(_))));
     }
     assert!(
-        refused(raw.step(message(MessageType::MsgProp, 0))),
+        refused(raw.step(message(MessageType::MsgProp, Term::ZERO))),
         "nothing proposed"
     );
     assert!(
-        refused(raw.step(message(MessageType::MsgReadIndex, 0))),
+        refused(raw.step(message(MessageType::MsgReadIndex, Term::ZERO))),
         "nothing asked"
     );
     assert_eq!(raw.last_index(), last);
@@ -278,25 +337,28 @@ fn local_and_unknown_message_types_from_peers_are_refused() {
         MessageType::MsgStorageAppendResp,
         MessageType::MsgStorageApplyResp,
     ] {
-        assert_eq!(raw.step(message(kind, 1)), Err(Error::StepLocalMsg));
+        assert_eq!(raw.step(message(kind, Term(1))), Err(Error::StepLocalMsg));
     }
-    let mut m = message(MessageType::MsgAppResp, 1);
-    m.from = 9;
+    let mut m = message(MessageType::MsgAppResp, Term(1));
+    m.from = MemberId(9);
     assert_eq!(raw.step(m.clone()), Err(Error::StepPeerNotFound));
     m.msg_type = 77;
     assert!(refused(raw.step(m)));
-    let mut m = message(MessageType::MsgVote, u64::MAX);
-    m.index = u64::MAX;
+    let mut m = message(MessageType::MsgVote, Term::MAX);
+    m.index = LogIndex::MAX;
     assert!(refused(raw.step(m)), "a term that leaves no next one");
 }
 
 #[test]
 fn inconsistent_stored_state_is_an_error() {
     let start = |change: fn(&mut Config, &mut MemStorage)| {
-        let mut storage = MemStorage::with_conf_state(conf(&[1, 2, 3]));
-        storage.append(&[entry(1, 1), entry(2, 1)]).unwrap();
+        let mut storage =
+            MemStorage::with_conf_state(conf(&[MemberId(1), MemberId(2), MemberId(3)]));
+        storage
+            .append(&[entry(LogIndex(1), Term(1)), entry(LogIndex(2), Term(1))])
+            .unwrap();
         let mut config = Config {
-            id: 1,
+            id: MemberId(1),
             ..Config::default()
         };
         change(&mut config, &mut storage);
@@ -305,9 +367,9 @@ fn inconsistent_stored_state_is_an_error() {
     assert_eq!(start(|_, _| {}), None);
     let commit = start(|_, s| {
         s.set_hard_state(HardState {
-            term: 1,
-            vote: 0,
-            commit: 3,
+            term: Term(1),
+            vote: MemberId::NONE,
+            commit: LogIndex(3),
         });
     });
     assert!(
@@ -316,17 +378,19 @@ fn inconsistent_stored_state_is_an_error() {
             .contains("stored commit index 3 is outside [0, 2]")
     );
     assert!(
-        start(|c, _| c.applied = 1)
+        start(|c, _| c.applied = LogIndex(1))
             .unwrap()
             .contains("applied index 1 is outside [0, 0]")
     );
     assert!(
-        start(|c, _| c.id = 0)
+        start(|c, _| c.id = MemberId::NONE)
             .unwrap()
             .contains("cannot use none as id")
     );
     assert!(start(|c, _| c.election_tick = 1).is_some());
-    assert!(start(|_, s| *s = MemStorage::with_conf_state(conf(&[1, 1]))).is_some());
+    assert!(
+        start(|_, s| *s = MemStorage::with_conf_state(conf(&[MemberId(1), MemberId(1)]))).is_some()
+    );
 }
 
 /// Messages with random fields, to members in any role, never cause a panic.
@@ -357,14 +421,14 @@ fn random_messages_never_panic() {
             };
             let mut m = Message {
                 msg_type: 0,
-                to: 1,
-                from: number(),
-                term: number().min(raw_term_bound(&raw)),
-                log_term: number(),
-                index: number(),
-                commit: number(),
-                reject_hint: number(),
-                vote: number(),
+                to: MemberId(1),
+                from: MemberId(number()),
+                term: Term(number()).min(raw_term_bound(&raw)),
+                log_term: Term(number()),
+                index: LogIndex(number()),
+                commit: LogIndex(number()),
+                reject_hint: LogIndex(number()),
+                vote: MemberId(number()),
                 ..Message::default()
             };
             let (first, snapshot) = (m.index, (number(), number()));
@@ -374,11 +438,11 @@ fn random_messages_never_panic() {
             m.entries = (0..next(4))
                 .map(|i| Entry {
                     entry_type: next(4) as i32,
-                    term: next(9),
+                    term: Term(next(9)),
                     index: if next(3) == 0 {
-                        next(9)
+                        LogIndex(next(9))
                     } else {
-                        first.wrapping_add(i + 1)
+                        LogIndex(first.0.wrapping_add(i + 1))
                     },
                     data: Bytes::from(vec![next(20) as u8; next(4) as usize]),
                 })
@@ -388,19 +452,19 @@ fn random_messages_never_panic() {
                     data: Bytes::new(),
                     metadata: (next(3) > 0).then(|| SnapshotMetadata {
                         conf_state: (next(3) > 0).then(|| ConfState {
-                            voters: (0..next(4)).map(|_| next(5)).collect(),
-                            learners: (0..next(2)).map(|_| next(5)).collect(),
-                            voters_outgoing: (0..next(3)).map(|_| next(5)).collect(),
-                            learners_next: (0..next(2)).map(|_| next(5)).collect(),
+                            voters: (0..next(4)).map(|_| MemberId(next(5))).collect(),
+                            learners: (0..next(2)).map(|_| MemberId(next(5))).collect(),
+                            voters_outgoing: (0..next(3)).map(|_| MemberId(next(5))).collect(),
+                            learners_next: (0..next(2)).map(|_| MemberId(next(5))).collect(),
                             auto_leave: next(2) == 0,
                         }),
-                        index: snapshot.0,
-                        term: snapshot.1,
+                        index: LogIndex(snapshot.0),
+                        term: Term(snapshot.1),
                     }),
                 });
             }
             // Only the process itself sends messages from its local threads. The transport refuses others.
-            if m.from < u64::MAX - 1 {
+            if m.from < MemberId(u64::MAX - 1) {
                 let _ = raw.step(m);
             }
             raw.tick();
@@ -415,6 +479,6 @@ fn random_messages_never_panic() {
 }
 
 /// Returns the highest term for most messages. With random terms, nearly all would be refused.
-fn raw_term_bound(raw: &RawNode<MemStorage>) -> u64 {
+fn raw_term_bound(raw: &RawNode<MemStorage>) -> Term {
     raw.term().saturating_add(1)
 }

@@ -12,6 +12,7 @@ use ferrite_proto::raftpb::{
     ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeV2, ConfState, Entry, EntryType,
     HardState, Message, MessageType, Snapshot, SnapshotMetadata,
 };
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::{
     Config, MemStorage, RawNode, SnapshotStatus, Storage, StorageError, decode_conf_change,
     is_local_target,
@@ -21,7 +22,7 @@ const STEPS_A_RUN: u64 = 20_000;
 const STEPS_DEFAULT: u64 = 250 * STEPS_A_RUN;
 /// Members have the IDs 1 to MEMBERS. The first few form the initial group.
 const MEMBERS: u64 = 6;
-const START_INDEX: u64 = 2;
+const START_INDEX: LogIndex = LogIndex(2);
 
 struct Rng(u64);
 
@@ -49,7 +50,7 @@ impl Rng {
 struct Disk {
     log: MemStorage,
     /// All entries up to this index are applied to the state machine, which has the configuration `conf`.
-    applied: u64,
+    applied: LogIndex,
     conf: ConfState,
     /// A snapshot is still being created.
     snapshot_busy: bool,
@@ -64,16 +65,21 @@ impl Storage for Disk {
         }
         Ok((hs, self.conf.clone()))
     }
-    fn entries(&self, lo: u64, hi: u64, max_size: u64) -> Result<Vec<Entry>, StorageError> {
+    fn entries(
+        &self,
+        lo: LogIndex,
+        hi: LogIndex,
+        max_size: u64,
+    ) -> Result<Vec<Entry>, StorageError> {
         self.log.entries(lo, hi, max_size)
     }
-    fn term(&self, index: u64) -> Result<u64, StorageError> {
+    fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
         self.log.term(index)
     }
-    fn first_index(&self) -> u64 {
+    fn first_index(&self) -> LogIndex {
         self.log.first_index()
     }
-    fn last_index(&self) -> u64 {
+    fn last_index(&self) -> LogIndex {
         self.log.last_index()
     }
     fn snapshot(&self) -> Result<Snapshot, StorageError> {
@@ -100,34 +106,34 @@ struct Member {
     apply_work: VecDeque<Message>,
     /// Responses to the member's own storage work.
     local: VecDeque<Message>,
-    seen_commit: u64,
-    seen_term: u64,
+    seen_commit: LogIndex,
+    seen_term: Term,
 }
 
 /// A committed entry. It must never change.
 struct Committed {
-    term: u64,
+    term: Term,
     /// The term of the leader that committed it.
-    by: u64,
+    by: Term,
 }
 
 struct Sim {
     rng: Rng,
-    members: BTreeMap<u64, Member>,
+    members: BTreeMap<MemberId, Member>,
     network: Vec<Message>,
     /// Members in different partitions do not receive each other's messages.
-    cells: BTreeMap<u64, u64>,
+    cells: BTreeMap<MemberId, u64>,
     faulty: bool,
     /// Start elections all the time.
     churn: bool,
-    leaders: BTreeMap<u64, u64>,
-    committed: BTreeMap<u64, Committed>,
+    leaders: BTreeMap<Term, MemberId>,
+    committed: BTreeMap<LogIndex, Committed>,
     /// Every entry ever written: (index, term) → term of the entry before it, type and content.
-    written: BTreeMap<(u64, u64), (u64, i32, Bytes)>,
+    written: BTreeMap<(LogIndex, Term), (Term, i32, Bytes)>,
     /// The configuration from each index on.
-    confs: BTreeMap<u64, ConfState>,
+    confs: BTreeMap<LogIndex, ConfState>,
     /// For each read, the lowest index that it may return.
-    reads: Vec<u64>,
+    reads: Vec<LogIndex>,
     reads_answered: u64,
     proposals: u64,
     snapshots_installed: u64,
@@ -139,7 +145,7 @@ impl Sim {
         let mut rng = Rng(seed);
         let size = 3 + rng.below(3);
         let conf = ConfState {
-            voters: (1..=size).collect(),
+            voters: (1..=size).map(MemberId).collect(),
             ..ConfState::default()
         };
         let start = Snapshot {
@@ -147,7 +153,7 @@ impl Sim {
             metadata: Some(SnapshotMetadata {
                 conf_state: Some(conf.clone()),
                 index: START_INDEX,
-                term: 1,
+                term: Term(1),
             }),
         };
         let config = Config {
@@ -185,19 +191,19 @@ impl Sim {
             snapshots_installed: 0,
             stuck: false,
         };
-        for id in 1..=MEMBERS {
+        for id in (1..=MEMBERS).map(MemberId) {
             let mut disk = Disk {
                 log: MemStorage::new(),
-                applied: 0,
+                applied: LogIndex::ZERO,
                 conf: ConfState::default(),
                 snapshot_busy: false,
             };
-            if id <= size {
+            if id <= MemberId(size) {
                 disk.log.apply_snapshot(start.clone()).unwrap();
                 (disk.applied, disk.conf) = (START_INDEX, conf.clone());
                 disk.log.set_hard_state(HardState {
-                    term: 1,
-                    vote: 0,
+                    term: Term(1),
+                    vote: MemberId::NONE,
                     commit: START_INDEX,
                 });
             }
@@ -213,8 +219,8 @@ impl Sim {
                     append_work: VecDeque::new(),
                     apply_work: VecDeque::new(),
                     local: VecDeque::new(),
-                    seen_commit: 0,
-                    seen_term: 0,
+                    seen_commit: LogIndex::ZERO,
+                    seen_term: Term::ZERO,
                 },
             );
             sim.restart(id);
@@ -222,24 +228,24 @@ impl Sim {
         sim
     }
 
-    fn conf_at(&self, index: u64) -> ConfState {
+    fn conf_at(&self, index: LogIndex) -> ConfState {
         let at = self.confs.range(..=index).next_back();
         at.map_or_else(ConfState::default, |(_, conf)| conf.clone())
     }
 
-    fn member(&mut self, id: u64) -> &mut Member {
+    fn member(&mut self, id: MemberId) -> &mut Member {
         self.members.get_mut(&id).expect("a member")
     }
 
-    fn raw(&mut self, id: u64) -> Option<&mut RawNode<Disk>> {
+    fn raw(&mut self, id: MemberId) -> Option<&mut RawNode<Disk>> {
         self.members.get_mut(&id)?.raw.as_mut()
     }
 
-    fn restart(&mut self, id: u64) {
+    fn restart(&mut self, id: MemberId) {
         let member = self.members.get_mut(&id).expect("a member");
         if let Some(disk) = member.disk.take() {
             let applied = disk.applied;
-            (member.seen_commit, member.seen_term) = (0, 0);
+            (member.seen_commit, member.seen_term) = (LogIndex::ZERO, Term::ZERO);
             let config = Config {
                 applied,
                 ..member.config.clone()
@@ -250,7 +256,7 @@ impl Sim {
 
     /// Stops a member's process. Its pending writes reached the disk in order, up to a random one. The state
     /// machine has a random earlier state from which the log can continue.
-    fn crash(&mut self, id: u64) {
+    fn crash(&mut self, id: MemberId) {
         let writes = self.member(id).append_work.len() as u64;
         for _ in 0..self.rng.below(writes + 1) {
             self.write_one(id);
@@ -271,7 +277,7 @@ impl Sim {
     }
 
     fn step(&mut self) {
-        let id = 1 + self.rng.below(MEMBERS);
+        let id = MemberId(1 + self.rng.below(MEMBERS));
         if self.churn && self.rng.one_in(80) {
             let crash = self.rng.one_in(3);
             if crash {
@@ -309,7 +315,7 @@ impl Sim {
             956..958 => self.crash(id),
             958..971 => self.restart(id),
             971..972 => {
-                for id in 1..=MEMBERS {
+                for id in (1..=MEMBERS).map(MemberId) {
                     let cell = self.rng.below(2);
                     self.cells.insert(id, cell);
                 }
@@ -317,13 +323,13 @@ impl Sim {
             972..980 => self.cells.clear(),
             980..985 => self.compact(id),
             985..988 => {
-                let to = 1 + self.rng.below(MEMBERS);
+                let to = MemberId(1 + self.rng.below(MEMBERS));
                 if let Some(raw) = self.raw(id) {
                     raw.transfer_leader(to);
                 }
             }
             988..990 => {
-                let peer = 1 + self.rng.below(MEMBERS);
+                let peer = MemberId(1 + self.rng.below(MEMBERS));
                 if let Some(raw) = self.raw(id) {
                     raw.report_unreachable(peer);
                 }
@@ -414,7 +420,7 @@ impl Sim {
         self.check(id);
     }
 
-    fn handle_ready(&mut self, id: u64) {
+    fn handle_ready(&mut self, id: MemberId) {
         let Some(raw) = self.raw(id) else {
             return;
         };
@@ -464,7 +470,13 @@ impl Sim {
         }
     }
 
-    fn write(&mut self, id: u64, hs: Option<HardState>, entries: &[Entry], snap: Option<Snapshot>) {
+    fn write(
+        &mut self,
+        id: MemberId,
+        hs: Option<HardState>,
+        entries: &[Entry],
+        snap: Option<Snapshot>,
+    ) {
         let Some(raw) = self.raw(id) else {
             return;
         };
@@ -475,7 +487,7 @@ impl Sim {
                 "a term was taken back"
             );
             let old = *disk.log.hard_state();
-            let revoted = old.term == hs.term && old.vote != 0 && old.vote != hs.vote;
+            let revoted = old.term == hs.term && old.vote != MemberId::NONE && old.vote != hs.vote;
             assert!(!revoted, "voted twice in term {}", hs.term);
             disk.log.set_hard_state(hs);
         }
@@ -494,7 +506,7 @@ impl Sim {
         self.snapshots_installed += u64::from(installed);
     }
 
-    fn write_one(&mut self, id: u64) -> Option<Vec<Message>> {
+    fn write_one(&mut self, id: MemberId) -> Option<Vec<Message>> {
         let mut m = self.member(id).append_work.pop_front()?;
         let hs = HardState {
             term: m.term,
@@ -506,7 +518,7 @@ impl Sim {
         Some(m.responses)
     }
 
-    fn respond(&mut self, id: u64, responses: Vec<Message>) {
+    fn respond(&mut self, id: MemberId, responses: Vec<Message>) {
         for m in responses {
             if m.to == id {
                 self.member(id).local.push_back(m);
@@ -516,14 +528,14 @@ impl Sim {
         }
     }
 
-    fn apply_one(&mut self, id: u64) {
+    fn apply_one(&mut self, id: MemberId) {
         if let Some(m) = self.member(id).apply_work.pop_front() {
             self.apply(id, &m.entries);
             self.respond(id, m.responses);
         }
     }
 
-    fn apply(&mut self, id: u64, entries: &[Entry]) {
+    fn apply(&mut self, id: MemberId, entries: &[Entry]) {
         for e in entries {
             let known = self.committed.get(&e.index).map(|c| c.term);
             assert_eq!(
@@ -567,7 +579,7 @@ impl Sim {
         }
     }
 
-    fn propose(&mut self, id: u64) {
+    fn propose(&mut self, id: MemberId) {
         self.proposals += 1;
         let data = Bytes::from(format!("{}", self.proposals));
         let batch = self.rng.one_in(5);
@@ -580,7 +592,7 @@ impl Sim {
         }
     }
 
-    fn read(&mut self, id: u64) {
+    fn read(&mut self, id: MemberId) {
         let needed = self
             .committed
             .keys()
@@ -594,10 +606,10 @@ impl Sim {
         }
     }
 
-    fn propose_conf_change(&mut self, id: u64) {
+    fn propose_conf_change(&mut self, id: MemberId) {
         let mut single = || ConfChangeSingle {
             change_type: self.rng.pick(&[0, 0, 1, 2, 3]),
-            node_id: 1 + self.rng.below(MEMBERS),
+            node_id: MemberId(1 + self.rng.below(MEMBERS)),
         };
         let (a, b, c) = (single(), single(), single());
         let transition = self.rng.pick(&[
@@ -630,7 +642,7 @@ impl Sim {
         };
     }
 
-    fn compact(&mut self, id: u64) {
+    fn compact(&mut self, id: MemberId) {
         let pick = self.rng.next();
         if let Some(raw) = self.raw(id) {
             let disk = raw.storage_mut();
@@ -645,12 +657,12 @@ impl Sim {
     }
 
     fn check_all(&mut self) {
-        for id in 1..=MEMBERS {
+        for id in (1..=MEMBERS).map(MemberId) {
             self.check(id);
         }
     }
 
-    fn check(&mut self, id: u64) {
+    fn check(&mut self, id: MemberId) {
         let member = self.members.get_mut(&id).expect("a member");
         let Some(raw) = &member.raw else {
             return;
@@ -674,7 +686,7 @@ impl Sim {
         let commit = raw.basic_status().hard_state.commit;
         assert!(commit >= member.seen_commit, "the commit index went back");
         assert!(commit <= raw.last_index(), "committed past the log");
-        for index in member.seen_commit.max(START_INDEX) + 1..=commit {
+        for index in (member.seen_commit.max(START_INDEX).0 + 1..=commit.0).map(LogIndex) {
             let Ok(entry_term) = raw.entry_term(index) else {
                 continue; // came with a snapshot
             };
@@ -695,7 +707,7 @@ impl Sim {
     fn converge(&mut self) {
         self.faulty = false;
         self.cells.clear();
-        for id in 1..=MEMBERS {
+        for id in (1..=MEMBERS).map(MemberId) {
             self.restart(id);
             if let Some(raw) = self.raw(id) {
                 raw.set_campaign_allowed(true);
@@ -730,7 +742,7 @@ impl Sim {
                     return;
                 }
             }
-            for id in 1..=MEMBERS {
+            for id in (1..=MEMBERS).map(MemberId) {
                 if round % 3 == 0 {
                     self.raw(id).unwrap().tick();
                 }
@@ -763,12 +775,13 @@ impl Sim {
             return;
         }
         let states: Vec<_> = (1..=MEMBERS)
+            .map(MemberId)
             .filter_map(|id| self.raw(id).map(|r| r.status()))
             .collect();
         panic!("no progress with all faults mended: {states:#?}");
     }
 
-    fn leader(&self) -> Option<u64> {
+    fn leader(&self) -> Option<MemberId> {
         let leads = self.members.iter().filter_map(|(&id, m)| {
             let raw = m.raw.as_ref()?;
             raw.is_leader().then_some((raw.term(), id))

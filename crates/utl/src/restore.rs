@@ -22,6 +22,7 @@ use ferrite_mvcc::schema::{self, Bucket, BucketKey, Revision};
 use ferrite_proto::etcdserverpb::Metadata;
 use ferrite_proto::raftpb::{ConfState, HardState, Snapshot, SnapshotMetadata};
 use ferrite_proto::walpb;
+use ferrite_proto::{LogIndex, MemberId};
 use ferrite_wal::{FileUpkeep, Options as WalOptions, Wal, snap};
 use rustix::fs::{AtFlags, CWD, linkat};
 use sha2::{Digest, Sha256};
@@ -272,7 +273,7 @@ impl Restore {
         let hard_state = HardState {
             term: BOOTSTRAP_TERM,
             vote: cluster.member_ids().first().copied().unwrap_or_default(),
-            commit: entries.len() as u64,
+            commit: LogIndex(entries.len() as u64),
         };
         self.rewrite_metadata(&db, database, cluster, &hard_state, &conf_state)?;
         drop(db);
@@ -281,7 +282,9 @@ impl Restore {
         if let Some(parent) = site.wal.parent().filter(|p| !p.as_os_str().is_empty()) {
             make_dir(parent)?;
         }
-        let own = cluster.member_by_name(&self.name).map_or(0, |m| m.id);
+        let own = cluster
+            .member_by_name(&self.name)
+            .map_or(MemberId::NONE, |m| m.id);
         let metadata = Metadata {
             node_id: own,
             cluster_id: cluster.id,
@@ -510,9 +513,9 @@ impl Restore {
         let mut meta = tx.bucket_mut(Bucket::Meta.name().as_bytes())?;
         meta.put(
             schema::CONSISTENT_INDEX.as_bytes(),
-            &hard_state.commit.to_be_bytes(),
+            &hard_state.commit.0.to_be_bytes(),
         )?;
-        meta.put(schema::TERM.as_bytes(), &hard_state.term.to_be_bytes())?;
+        meta.put(schema::TERM.as_bytes(), &hard_state.term.0.to_be_bytes())?;
         // etcd keeps the old cluster's ConfState here, but never reads it. Ferrite writes the new cluster's.
         meta.put(
             schema::CONF_STATE.as_bytes(),
@@ -560,7 +563,7 @@ fn latest_revision(db: &Db, path: &Path) -> Result<i64, Error> {
 
 /// Encodes a ConfState that has only voters, in etcd's JSON format.
 fn conf_state_json(state: &ConfState) -> String {
-    let voters: Vec<String> = state.voters.iter().map(u64::to_string).collect();
+    let voters: Vec<String> = state.voters.iter().map(MemberId::to_string).collect();
     format!("{{\"voters\":[{}],\"auto_leave\":false}}", voters.join(","))
 }
 

@@ -12,6 +12,7 @@ use ferrite_node::database::disk::Disk;
 use ferrite_node::database::engine::DatabaseView;
 use ferrite_node::database::metadata::DatabaseMetadata;
 use ferrite_node::files::DatabaseFiles;
+use ferrite_proto::LogIndex;
 use ferrite_wal::fs::{OpenMode, RealFs};
 
 use crate::error::{ERROR, Error, Failure};
@@ -57,7 +58,7 @@ impl Verification {
                 .wal_dir
                 .clone()
                 .unwrap_or_else(|| self.path.join("member/wal"));
-            let segments = ferrite_wal::verify(&RealFs, &dir, applied, &mut || {})
+            let segments = ferrite_wal::verify(&RealFs, &dir, LogIndex(applied), &mut || {})
                 .map_err(|error| Failure::new(ERROR, error.to_string()))?;
             let errors: Vec<String> = segments
                 .iter()
@@ -170,6 +171,6 @@ fn verify_database(
         .and_then(|view| DatabaseMetadata::read(&view).ok());
     Ok((
         damage,
-        metadata.map_or(0, |metadata| metadata.progress.index),
+        metadata.map_or(0, |metadata| metadata.progress.index.0),
     ))
 }

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
+use ferrite_proto::{LogIndex, Term};
+
 /// Why an operation on the log failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -38,7 +40,7 @@ pub enum Error {
         /// The log's directory.
         dir: PathBuf,
         /// The requested snapshot index.
-        index: u64,
+        index: LogIndex,
     },
     /// A segment in the middle is missing.
     #[error("wal: file sequence numbers do not increase continuously: {found} follows sequence {before:#x} in {}; \
@@ -146,11 +148,11 @@ pub enum Error {
         /// Offset of the record's frame.
         offset: u64,
         /// The snapshot's index.
-        index: u64,
+        index: LogIndex,
         /// The requested term.
-        wanted: u64,
+        wanted: Term,
         /// The term in the log.
-        found: u64,
+        found: Term,
     },
     /// The log has no record of the snapshot from which it was opened.
     #[error("wal: snapshot not found in {}: no record of index {index}, term {term}; open from a snapshot the log knows", dir.display())]
@@ -158,9 +160,9 @@ pub enum Error {
         /// The log's directory.
         dir: PathBuf,
         /// The requested index.
-        index: u64,
+        index: LogIndex,
         /// The requested term.
-        term: u64,
+        term: Term,
     },
     /// An entry does not continue the previous entries.
     #[error("wal: slice bounds out of range in {} at offset {offset}: entry {index} follows {last}; \
@@ -171,9 +173,9 @@ pub enum Error {
         /// Offset of the record's frame.
         offset: u64,
         /// Index of the entry.
-        index: u64,
+        index: LogIndex,
         /// Index of the previous entry.
-        last: u64,
+        last: LogIndex,
     },
     /// Another process has locked this log.
     #[error("wal: {} is locked by another process; stop the other member that uses this data directory", file.display())]
@@ -187,7 +189,7 @@ pub enum Error {
     )]
     ConfStateMissing {
         /// The snapshot's index.
-        index: u64,
+        index: LogIndex,
     },
     /// An earlier write or fsync failed, so the contents of the disk are unknown.
     #[error(
@@ -208,6 +210,22 @@ pub enum Error {
 }
 
 impl Error {
+    /// The position of the damage in its file.
+    pub(crate) fn offset(&self) -> Option<u64> {
+        match self {
+            Error::UnexpectedEof { offset, .. }
+            | Error::CrcMismatch { offset, .. }
+            | Error::Unreadable { offset, .. }
+            | Error::OversizeRecord { offset, .. }
+            | Error::Malformed { offset, .. }
+            | Error::UnknownRecordType { offset, .. }
+            | Error::MetadataConflict { offset, .. }
+            | Error::SnapshotMismatch { offset, .. }
+            | Error::SliceOutOfRange { offset, .. } => Some(*offset),
+            _ => None,
+        }
+    }
+
     /// Whether the files of the log have lost data.
     pub fn is_damage(&self) -> bool {
         use Error::{BrokenSnap, ConfStateMissing, Exists, Io, Locked, Poisoned};

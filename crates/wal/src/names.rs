@@ -1,5 +1,7 @@
 //! File names of the log and of the snapshot files. Only parses and formats names.
 
+use ferrite_proto::{LogIndex, Term};
+
 /// Suffix of a segment.
 pub const WAL_SUFFIX: &str = ".wal";
 /// Suffix of a raft snapshot file.
@@ -8,22 +10,22 @@ pub const SNAP_SUFFIX: &str = ".snap";
 pub const SNAP_DB_SUFFIX: &str = ".snap.db";
 
 /// Name of segment `seq`, whose first entry has index `index`.
-pub fn wal_name(seq: u64, index: u64) -> String {
+pub fn wal_name(seq: u64, index: LogIndex) -> String {
     format!("{seq:016x}-{index:016x}{WAL_SUFFIX}")
 }
 
 /// Sequence number and first index from a segment's name; `None` if it is not a segment.
-pub fn parse_wal_name(name: &str) -> Option<(u64, u64)> {
-    parse_pair(name.strip_suffix(WAL_SUFFIX)?)
+pub fn parse_wal_name(name: &str) -> Option<(u64, LogIndex)> {
+    parse_pair(name.strip_suffix(WAL_SUFFIX)?).map(|(seq, index)| (seq, LogIndex(index)))
 }
 
 /// Name of the `.snap` file for a term and index.
-pub fn snap_name(term: u64, index: u64) -> String {
+pub fn snap_name(term: Term, index: LogIndex) -> String {
     format!("{term:016x}-{index:016x}{SNAP_SUFFIX}")
 }
 
 /// Name of a database received for a raft snapshot at this index.
-pub fn snap_db_name(index: u64) -> String {
+pub fn snap_db_name(index: LogIndex) -> String {
     format!("{index:016x}{SNAP_DB_SUFFIX}")
 }
 
@@ -49,10 +51,19 @@ mod tests {
 
     #[test]
     fn file_names_match_etcds_and_foreign_files_are_ignored() {
-        assert_eq!(wal_name(1, 0x2a), "0000000000000001-000000000000002a.wal");
-        assert_eq!(parse_wal_name(&wal_name(7, u64::MAX)), Some((7, u64::MAX)));
-        assert_eq!(snap_name(2, 255), "0000000000000002-00000000000000ff.snap");
-        assert_eq!(snap_db_name(16), "0000000000000010.snap.db");
+        assert_eq!(
+            wal_name(1, LogIndex(0x2a)),
+            "0000000000000001-000000000000002a.wal"
+        );
+        assert_eq!(
+            parse_wal_name(&wal_name(7, LogIndex::MAX)),
+            Some((7, LogIndex::MAX))
+        );
+        assert_eq!(
+            snap_name(Term(2), LogIndex(255)),
+            "0000000000000002-00000000000000ff.snap"
+        );
+        assert_eq!(snap_db_name(LogIndex(16)), "0000000000000010.snap.db");
         for foreign in [
             "0.tmp",
             "x.wal",

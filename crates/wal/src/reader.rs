@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ferrite_injected_bugs::injected_bug;
+use ferrite_proto::{LogIndex, Term};
 use ferrite_proto::{etcdserverpb, raftpb, walpb};
 use prost::Message;
 
@@ -39,14 +40,14 @@ pub(crate) struct Tail {
     /// The metadata record, as encoded in the log.
     pub metadata: Vec<u8>,
     /// Index of the last entry, or of the snapshot that the log was opened from if that is larger.
-    pub last_index: u64,
+    pub last_index: LogIndex,
 }
 
 /// A segment of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentName {
     pub seq: u64,
-    pub index: u64,
+    pub index: LogIndex,
     pub name: String,
 }
 
@@ -82,7 +83,7 @@ pub(crate) fn segments(fs: &dyn Fs, dir: &Path) -> Result<Vec<SegmentName>, Erro
 pub(crate) fn segments_from(
     fs: &dyn Fs,
     dir: &Path,
-    index: u64,
+    index: LogIndex,
 ) -> Result<Vec<SegmentName>, Error> {
     let mut all = segments(fs, dir)?;
     match all.iter().rposition(|segment| segment.index <= index) {
@@ -106,7 +107,7 @@ impl Item<'_> {
     /// an entry without data whose term is the vote: 0, or the ID of a member.
     pub(crate) fn entry(&self, before: &raftpb::HardState) -> Result<raftpb::Entry, Error> {
         let entry: raftpb::Entry = self.message("entry")?;
-        let is_vote = entry.term == 0 || entry.term.saturating_sub(before.term) > u32::MAX.into();
+        let is_vote = entry.term == Term::ZERO || entry.term.since(before.term) > u32::MAX.into();
         match entry.data.is_empty() && entry.entry_type != 0 && is_vote {
             true => Err(self.malformed("entry", format!("it has the term {}", entry.term))),
             false => Ok(entry),
@@ -119,7 +120,7 @@ impl Item<'_> {
         before: &raftpb::HardState,
     ) -> Result<raftpb::HardState, Error> {
         let state: raftpb::HardState = self.message("hard state")?;
-        match state.term < before.term.min(ENTRY_TYPES) {
+        match state.term < before.term.min(Term(ENTRY_TYPES)) {
             true => Err(self.malformed(
                 "hard state",
                 format!("term {} follows term {}", state.term, before.term),
@@ -439,7 +440,7 @@ pub(crate) fn read_all(
             record::ENTRY => {
                 let entry = item.entry(&hard_state)?;
                 last_index = entry.index.max(from.index);
-                let Some(position) = entry.index.checked_sub(from.index + 1) else {
+                let Some(position) = entry.index.0.checked_sub(from.index.0 + 1) else {
                     continue;
                 };
                 let Some(position) = usize::try_from(position)
@@ -556,7 +557,7 @@ fn valid_snapshots_in(
 ) -> Result<Vec<walpb::Snapshot>, Error> {
     let mut reader = LogReader::open(fs, dir, segments)?;
     let mut snapshots: Vec<walpb::Snapshot> = Vec::new();
-    let mut commit = 0;
+    let mut commit = LogIndex::ZERO;
     loop {
         match reader.next() {
             Ok(Some(item)) => match item.record.kind {

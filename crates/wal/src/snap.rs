@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ferrite_metrics::Metrics;
+use ferrite_proto::{LogIndex, Term};
 use ferrite_proto::{raftpb, snappb, walpb};
 use prost::Message;
 
@@ -55,7 +56,7 @@ impl SnapDir {
     /// saved.
     pub fn save(&self, snapshot: &raftpb::Snapshot) -> Result<Option<PathBuf>, Error> {
         let (term, index) = position(snapshot);
-        if index == 0 {
+        if index == LogIndex::ZERO {
             return Ok(None);
         }
         let started = Instant::now();
@@ -181,11 +182,13 @@ impl SnapDir {
 }
 
 /// The term and the index of a snapshot.
-fn position(snapshot: &raftpb::Snapshot) -> (u64, u64) {
+fn position(snapshot: &raftpb::Snapshot) -> (Term, LogIndex) {
     snapshot
         .metadata
         .as_ref()
-        .map_or((0, 0), |metadata| (metadata.term, metadata.index))
+        .map_or((Term::ZERO, LogIndex::ZERO), |metadata| {
+            (metadata.term, metadata.index)
+        })
 }
 
 /// Decodes the content of a `.snap` file.

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use ferrite_proto::LogIndex;
 use ferrite_proto::{raftpb, walpb};
 
 use crate::error::Error;
@@ -21,6 +22,14 @@ pub struct DamagedSegment {
     pub error: Error,
 }
 
+impl DamagedSegment {
+    /// Whether two readings have found the same kind of damage at the same place.
+    pub fn is_same_damage(&self, other: &Self) -> bool {
+        let key = |it: &Self| (it.seq, std::mem::discriminant(&it.error), it.error.offset());
+        key(self) == key(other)
+    }
+}
+
 /// Returns the damaged segments, oldest first. The log may be in use. It must reach `durable_index`: after that index, an
 /// incomplete record is an append in progress.
 ///
@@ -29,7 +38,7 @@ pub struct DamagedSegment {
 pub fn verify(
     fs: &dyn Fs,
     dir: &Path,
-    durable_index: u64,
+    durable_index: LogIndex,
     pause: &mut dyn FnMut(),
 ) -> Result<Vec<DamagedSegment>, Error> {
     let segments = reader::segments(fs, dir)?;
@@ -55,7 +64,7 @@ fn verify_segment(
     fs: &dyn Fs,
     dir: &Path,
     segments: &[SegmentName],
-    durable_index: u64,
+    durable_index: LogIndex,
     pause: &mut dyn FnMut(),
 ) -> Result<(), Error> {
     let path = dir.join(&segments[0].name);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ferrite_injected_bugs::injected_bug;
+use ferrite_proto::LogIndex;
 use ferrite_proto::{etcdserverpb, raftpb, walpb};
 use prost::Message;
 
@@ -39,7 +40,7 @@ pub fn must_sync(before: &raftpb::HardState, after: &raftpb::HardState, entries:
 
 /// A segment whose lock this log holds.
 struct LockedSegment {
-    index: u64,
+    index: LogIndex,
     name: String,
     /// Holds the lock while it is open.
     _file: Box<dyn LogFile>,
@@ -52,7 +53,7 @@ pub struct Wal {
     metadata: Vec<u8>,
     hard_state: raftpb::HardState,
     /// Index of the last saved entry, or of the last snapshot if that is larger.
-    last_index: u64,
+    last_index: LogIndex,
     crc: u32,
     seq: u64,
     /// Locked segments, oldest first. The last one is the tail.
@@ -142,7 +143,7 @@ impl Wal {
             Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {}
             synced => synced.map_err(io("sync", parent))?,
         }
-        let name = wal_name(0, 0);
+        let name = wal_name(0, LogIndex::ZERO);
         let path = dir.join(FIRST_SEGMENT);
         let tail = fs
             .open(&path, OpenMode::Create)
@@ -154,7 +155,7 @@ impl Wal {
         let crc = record::append(&mut bytes, record::METADATA, &metadata, 0);
         let empty = walpb::Snapshot::default().encode_to_vec();
         let mut crc = record::append(&mut bytes, record::SNAPSHOT, &empty, crc);
-        let mut last_index = 0;
+        let mut last_index = LogIndex::ZERO;
         for entry in entries {
             if entry.index != last_index + 1 {
                 return Err(Error::SliceOutOfRange {
@@ -191,7 +192,7 @@ impl Wal {
         }
 
         let held = LockedSegment {
-            index: 0,
+            index: LogIndex::ZERO,
             name: name.clone(),
             _file: tail,
         };
@@ -353,7 +354,7 @@ impl Wal {
         self.check()?;
         let mut last = self.last_index;
         for entry in entries {
-            if entry.index == 0 || entry.index > last.saturating_add(1) {
+            if entry.index == LogIndex::ZERO || entry.index > last.saturating_add(1) {
                 return Err(Error::SliceOutOfRange {
                     file: self.tail_path.clone(),
                     offset: self.position + self.buffer.len() as u64,
@@ -383,7 +384,7 @@ impl Wal {
     /// before the call: a record must never exist without its file.
     pub fn save_snapshot(&mut self, snapshot: &walpb::Snapshot) -> Result<(), Error> {
         self.check()?;
-        if snapshot.index > 0 && snapshot.conf_state.is_none() {
+        if snapshot.index > LogIndex::ZERO && snapshot.conf_state.is_none() {
             return Err(Error::ConfStateMissing {
                 index: snapshot.index,
             });
@@ -408,7 +409,7 @@ impl Wal {
 
     /// Unlocks the segments that contain only entries before `index`, except the last of them, so that [`Wal::purge`]
     /// can remove them.
-    pub fn release_to(&mut self, index: u64) {
+    pub fn release_to(&mut self, index: LogIndex) {
         let newer = self
             .held
             .iter()
@@ -449,7 +450,7 @@ impl Wal {
     /// Removes the unlocked segments up to the one with this sequence number.
     pub fn discard_through(&mut self, seq: u64) -> Result<(), Error> {
         if ferrite_injected_bugs::injected_bug!("scrub-removes-needed-segment") {
-            self.release_to(u64::MAX);
+            self.release_to(LogIndex::MAX);
         }
         let kept = self.seq.saturating_sub(seq).max(1);
         self.purge(usize::try_from(kept).unwrap_or(usize::MAX))?;
@@ -466,7 +467,7 @@ impl Wal {
     }
 
     /// Index of the last saved entry, or of the last snapshot record if that is larger.
-    pub fn last_index(&self) -> u64 {
+    pub fn last_index(&self) -> LogIndex {
         self.last_index
     }
 

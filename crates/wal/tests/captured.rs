@@ -4,6 +4,7 @@ mod common;
 
 use common::{fixture, frames, start};
 use ferrite_proto::raftpb;
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_wal::fs::RealFs;
 use ferrite_wal::{Error, Wal, record, snap};
 use prost::Message;
@@ -11,7 +12,8 @@ use prost::Message;
 fn in_a_directory(name: &str) -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a temporary directory");
     std::fs::write(
-        dir.path().join(ferrite_wal::names::wal_name(0, 0)),
+        dir.path()
+            .join(ferrite_wal::names::wal_name(0, LogIndex::ZERO)),
         fixture(name),
     )
     .expect("written");
@@ -36,14 +38,18 @@ fn logs_of_both_versions_are_read() {
     ] {
         let dir = in_a_directory(name);
         let read = Wal::read(dir.path(), &start()).expect(name);
-        assert_eq!(read.metadata.node_id, 0x9e73_7feb_b6b9_9eee, "{name}");
+        assert_eq!(
+            read.metadata.node_id,
+            MemberId(0x9e73_7feb_b6b9_9eee),
+            "{name}"
+        );
         assert_eq!(read.metadata.cluster_id, 0xc873_0d66_636f_f140, "{name}");
         assert_eq!(
             read.hard_state,
             raftpb::HardState {
-                term: 2,
-                vote: 0x9e73_7feb_b6b9_9eee,
-                commit
+                term: Term(2),
+                vote: MemberId(0x9e73_7feb_b6b9_9eee),
+                commit: LogIndex(commit)
             },
             "{name}"
         );
@@ -51,20 +57,24 @@ fn logs_of_both_versions_are_read() {
         assert!(
             (1..)
                 .zip(&read.entries)
-                .all(|(index, entry)| entry.index == index),
+                .all(|(index, entry)| entry.index == LogIndex(index)),
             "{name}"
         );
         let last = read.entries.last().expect("entries");
         let change = raftpb::ConfChange::decode(&*last.data).expect("a conf change");
         assert_eq!(
             (last.entry_type, change.change_type, change.node_id),
-            (1, 3, learner),
+            (1, 3, MemberId(learner)),
             "{name}"
         );
 
         let snapshots = Wal::valid_snapshots_on(&RealFs, dir.path()).expect(name);
-        let found: Vec<(u64, u64)> = snapshots.iter().map(|s| (s.index, s.term)).collect();
-        assert_eq!(found, [(0, 0), (11, 2)], "{name}");
+        let found: Vec<(LogIndex, Term)> = snapshots.iter().map(|s| (s.index, s.term)).collect();
+        assert_eq!(
+            found,
+            [(LogIndex::ZERO, Term::ZERO), (LogIndex(11), Term(2))],
+            "{name}"
+        );
         let later = Wal::read(dir.path(), &snapshots[1]).expect(name);
         assert_eq!(later.entries, read.entries[11..], "{name}");
     }
@@ -74,14 +84,14 @@ fn logs_of_both_versions_are_read() {
 fn the_bootstrap_log_of_three_members_is_read() {
     let dir = in_a_directory("etcd-3.4.23-three-members.wal");
     let read = Wal::read(dir.path(), &start()).expect("reads");
-    assert_eq!(read.metadata.node_id, 0xf9bb_7dc3_2e44_29fd);
-    assert_eq!(read.hard_state.commit, 3);
+    assert_eq!(read.metadata.node_id, MemberId(0xf9bb_7dc3_2e44_29fd));
+    assert_eq!(read.hard_state.commit, LogIndex(3));
     assert_eq!(
         read.entries
             .iter()
             .map(|e| (e.entry_type, e.term))
             .collect::<Vec<_>>(),
-        [(1, 1); 3]
+        [(1, Term(1)); 3]
     );
 }
 
@@ -110,7 +120,7 @@ fn a_new_log_starts_with_etcds_bytes() {
     let dir = parent.path().join("wal");
     let etcd = fixture("etcd-3.5.1-one-member.wal");
     let metadata = ferrite_proto::etcdserverpb::Metadata {
-        node_id: 0x9e73_7feb_b6b9_9eee,
+        node_id: MemberId(0x9e73_7feb_b6b9_9eee),
         cluster_id: 0xc873_0d66_636f_f140,
     };
     let mut wal = Wal::create(&dir, &metadata, ferrite_wal::Options::default()).expect("creates");
@@ -118,9 +128,9 @@ fn a_new_log_starts_with_etcds_bytes() {
     let first =
         Wal::read(in_a_directory("etcd-3.5.1-one-member.wal").path(), &start()).expect("reads");
     let state = raftpb::HardState {
-        term: 1,
-        vote: 0,
-        commit: 1,
+        term: Term(1),
+        vote: MemberId::NONE,
+        commit: LogIndex(1),
     };
     wal.save(Some(&state), &first.entries[..1], true)
         .expect("saves");
@@ -136,10 +146,14 @@ fn snap_files_of_both_versions_are_read_and_written() {
         let bytes = fixture(name);
         let snapshot = snap::decode(name.as_ref(), &bytes).expect(name);
         let metadata = snapshot.metadata.clone().expect("metadata");
-        assert_eq!((metadata.index, metadata.term), (11, 2), "{name}");
+        assert_eq!(
+            (metadata.index, metadata.term),
+            (LogIndex(11), Term(2)),
+            "{name}"
+        );
         assert_eq!(
             metadata.conf_state.expect("conf state").voters,
-            [0x9e73_7feb_b6b9_9eee],
+            [MemberId(0x9e73_7feb_b6b9_9eee)],
             "{name}"
         );
         assert!(snapshot.data.starts_with(b"{\"Root\""), "{name}");

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use common::{DIR, disk, entry, metadata, options, start, state};
 use ferrite_proto::raftpb::{Entry, HardState};
+use ferrite_proto::{LogIndex, MemberId};
 use ferrite_wal::{Error, Wal};
 
 struct Random(u64);
@@ -101,16 +102,17 @@ fn write(wal: &mut Wal, model: &mut Model, random: &mut Random) {
             .map(|n| {
                 let size = [3, 40, 700, 2000][random.below(4) as usize];
                 entry(
-                    last - back + 1 + n,
+                    LogIndex(last - back + 1 + n),
                     term,
                     &vec![random.below(255) as u8 + 1; size],
                 )
             })
             .collect();
-        let new_state = (random.below(3) > 0).then(|| state(term, 11, random.below(last + 1)));
+        let new_state = (random.below(3) > 0)
+            .then(|| state(term, MemberId(11), LogIndex(random.below(last + 1))));
         for entry in &batch {
             model.record(|(entries, _)| {
-                entries.truncate(entry.index as usize - 1);
+                entries.truncate(entry.index.0 as usize - 1);
                 entries.push(entry.clone());
             });
         }

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_proto::{etcdserverpb, raftpb, walpb};
 use ferrite_wal::memfs::MemFs;
 use ferrite_wal::{FileUpkeep, Options, Wal, names};
@@ -17,29 +18,29 @@ fn no_flipped_bit_shortens_or_changes_a_log_unnoticed() {
         ..Options::default()
     };
     let metadata = etcdserverpb::Metadata {
-        node_id: 0x8e9e_05c5_2164_694d,
+        node_id: MemberId(0x8e9e_05c5_2164_694d),
         cluster_id: 7,
     };
     let mut wal = Wal::create(dir, &metadata, options).expect("a log");
     for index in 1..=6 {
         let data = vec![b'x'; index as usize * 3].into();
         let entry = raftpb::Entry {
-            term: 2,
-            index,
+            term: Term(2),
+            index: LogIndex(index),
             data,
             ..Default::default()
         };
         let state = raftpb::HardState {
-            term: 2,
+            term: Term(2),
             vote: metadata.node_id,
-            commit: index - 1,
+            commit: LogIndex(index - 1),
         };
         wal.save(Some(&state), &[entry], true).expect("an append");
     }
     drop(wal);
     let read = || Wal::read_on(&fs, dir, &walpb::Snapshot::default());
     let (path, sound) = (
-        dir.join(names::wal_name(0, 0)),
+        dir.join(names::wal_name(0, LogIndex::ZERO)),
         read().expect("a sound log"),
     );
     let content = fs.content(&path).expect("a segment");
@@ -49,7 +50,7 @@ fn no_flipped_bit_shortens_or_changes_a_log_unnoticed() {
         .expect("records") as u64;
     for (offset, bit) in (0..=end).flat_map(|offset| (0..8).map(move |bit| (offset, bit))) {
         fs.flip_bit(&path, offset, bit);
-        let found = ferrite_wal::verify(&fs, dir, 6, &mut || {}).expect("a readable log");
+        let found = ferrite_wal::verify(&fs, dir, LogIndex(6), &mut || {}).expect("a readable log");
         match read() {
             Ok(log) => assert_eq!(log, sound, "bit {bit} of byte {offset}"),
             Err(error) => assert!(!found.is_empty(), "bit {bit} of byte {offset}: {error}"),

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use common::{DIR, disk, entry, frames, metadata, options, snapshot, start, state};
 use ferrite_proto::raftpb::{Entry, HardState};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_wal::fs::{Fs, OpenMode};
 use ferrite_wal::memfs::MemFs;
 use ferrite_wal::names::wal_name;
@@ -14,12 +15,12 @@ use ferrite_wal::{Error, Options, Wal, must_sync, record};
 use prost::Message as _;
 
 fn first() -> PathBuf {
-    Path::new(DIR).join(wal_name(0, 0))
+    Path::new(DIR).join(wal_name(0, LogIndex::ZERO))
 }
 
 fn entries(range: std::ops::RangeInclusive<u64>, size: usize) -> Vec<Entry> {
     range
-        .map(|index| entry(index, 1, &vec![index as u8 | 1; size]))
+        .map(|index| entry(LogIndex(index), Term(1), &vec![index as u8 | 1; size]))
         .collect()
 }
 
@@ -44,12 +45,12 @@ fn written(groups: &[(Vec<Entry>, HardState)]) -> MemFs {
 fn large_entries_have_the_same_records() {
     for size in [(64 << 10) - 1, 64 << 10, 100_001, 100_006] {
         let saved = [
-            entry(1, 1, b"small"),
-            entry(2, 1, &vec![9; size]),
-            entry(3, 1, &vec![8; size]),
-            entry(4, 1, b"last"),
+            entry(LogIndex(1), Term(1), b"small"),
+            entry(LogIndex(2), Term(1), &vec![9; size]),
+            entry(LogIndex(3), Term(1), &vec![8; size]),
+            entry(LogIndex(4), Term(1), b"last"),
         ];
-        let fs = written(&[(saved.to_vec(), state(1, 11, 2))]);
+        let fs = written(&[(saved.to_vec(), state(Term(1), MemberId(11), LogIndex(2)))]);
         let file = fs.open(&first(), OpenMode::Read).expect("opens");
         let mut bytes = vec![0; usize::try_from(file.len().expect("a length")).expect("fits")];
         file.read_at(0, &mut bytes).expect("reads");
@@ -69,16 +70,31 @@ fn large_entries_have_the_same_records() {
 
 #[test]
 fn a_reopened_log_returns_its_entries_and_accepts_appends() {
-    let fs = written(&[(entries(1..=3, 10), state(1, 11, 2))]);
+    let fs = written(&[(
+        entries(1..=3, 10),
+        state(Term(1), MemberId(11), LogIndex(2)),
+    )]);
     let (mut wal, read, hard_state) = open(&fs).expect("opens");
-    assert_eq!((read, hard_state), (entries(1..=3, 10), state(1, 11, 2)));
-    assert_eq!((wal.last_index(), *wal.hard_state()), (3, state(1, 11, 2)));
+    assert_eq!(
+        (read, hard_state),
+        (
+            entries(1..=3, 10),
+            state(Term(1), MemberId(11), LogIndex(2))
+        )
+    );
+    assert_eq!(
+        (wal.last_index(), *wal.hard_state()),
+        (LogIndex(3), state(Term(1), MemberId(11), LogIndex(2)))
+    );
     // Several groups and one sync form a group commit. An entry replaces the existing ones from its index on.
-    wal.save(None, &[entry(4, 1, b"four")], false)
+    wal.save(None, &[entry(LogIndex(4), Term(1), b"four")], false)
         .expect("saves");
     wal.save(
-        Some(&state(2, 11, 3)),
-        &[entry(3, 2, b"three"), entry(4, 2, b"")],
+        Some(&state(Term(2), MemberId(11), LogIndex(3))),
+        &[
+            entry(LogIndex(3), Term(2), b"three"),
+            entry(LogIndex(4), Term(2), b""),
+        ],
         false,
     )
     .expect("saves");
@@ -87,8 +103,14 @@ fn a_reopened_log_returns_its_entries_and_accepts_appends() {
     fs.crash();
     let (_, read, hard_state) = open(&fs).expect("opens");
     let mut expected = entries(1..=2, 10);
-    expected.extend([entry(3, 2, b"three"), entry(4, 2, b"")]);
-    assert_eq!((read, hard_state), (expected, state(2, 11, 3)));
+    expected.extend([
+        entry(LogIndex(3), Term(2), b"three"),
+        entry(LogIndex(4), Term(2), b""),
+    ]);
+    assert_eq!(
+        (read, hard_state),
+        (expected, state(Term(2), MemberId(11), LogIndex(3)))
+    );
 }
 
 #[test]
@@ -127,7 +149,7 @@ fn segments_are_cut_named_and_chained_as_etcds() {
     let all = entries(1..=40, 100);
     for entry in &all {
         wal.save(
-            Some(&state(1, 11, entry.index)),
+            Some(&state(Term(1), MemberId(11), entry.index)),
             std::slice::from_ref(entry),
             true,
         )
@@ -181,7 +203,10 @@ fn segments_are_cut_named_and_chained_as_etcds() {
             .crc;
     }
     let (_, read) = Wal::open(Path::new(DIR), &start(), options(&fs, limit)).expect("opens");
-    assert_eq!((read.entries, read.hard_state), (all, state(1, 11, 40)));
+    assert_eq!(
+        (read.entries, read.hard_state),
+        (all, state(Term(1), MemberId(11), LogIndex(40)))
+    );
 }
 
 #[test]
@@ -189,83 +214,109 @@ fn released_segments_are_purged_and_the_log_opens_from_the_snapshot() {
     let fs = disk(1);
     let mut wal = Wal::create(Path::new(DIR), &metadata(), options(&fs, 1000)).expect("creates");
     for entry in entries(1..=30, 100) {
-        wal.save(Some(&state(1, 11, entry.index)), &[entry], true)
-            .expect("saves");
+        wal.save(
+            Some(&state(Term(1), MemberId(11), entry.index)),
+            &[entry],
+            true,
+        )
+        .expect("saves");
     }
-    wal.save_snapshot(&snapshot(30, 1)).expect("saves");
+    wal.save_snapshot(&snapshot(LogIndex(30), Term(1)))
+        .expect("saves");
     let before = wal.segment() + 1;
     assert_eq!(
         wal.purge(1).expect("purges"),
         Vec::<String>::new(),
         "all segments are held"
     );
-    wal.release_to(30);
+    wal.release_to(LogIndex(30));
     assert_eq!(wal.purge(0).expect("keeps all"), Vec::<String>::new());
     let removed = wal.purge(1).expect("purges");
     assert!(!removed.is_empty() && (removed.len() as u64) < before);
-    assert_eq!(removed[0], wal_name(0, 0));
-    wal.save(Some(&state(1, 11, 31)), &entries(31..=31, 5), true)
-        .expect("saves");
+    assert_eq!(removed[0], wal_name(0, LogIndex::ZERO));
+    wal.save(
+        Some(&state(Term(1), MemberId(11), LogIndex(31))),
+        &entries(31..=31, 5),
+        true,
+    )
+    .expect("saves");
     drop(wal);
 
     let opened =
         |from| Wal::open(Path::new(DIR), &from, options(&fs, 1000)).map(|(_, read)| read.entries);
-    assert_eq!(opened(snapshot(30, 1)).expect("opens"), entries(31..=31, 5));
+    assert_eq!(
+        opened(snapshot(LogIndex(30), Term(1))).expect("opens"),
+        entries(31..=31, 5)
+    );
     assert!(matches!(
         opened(start()),
         Err(Error::NoSegmentForIndex { .. })
     ));
     assert!(matches!(
-        opened(snapshot(30, 2)),
+        opened(snapshot(LogIndex(30), Term(2))),
         Err(Error::SnapshotMismatch {
-            wanted: 2,
-            found: 1,
+            wanted: Term(2),
+            found: Term(1),
             ..
         })
     ));
     assert!(matches!(
-        opened(snapshot(31, 1)),
-        Err(Error::SnapshotNotFound { index: 31, .. })
+        opened(snapshot(LogIndex(31), Term(1))),
+        Err(Error::SnapshotNotFound {
+            index: LogIndex(31),
+            ..
+        })
     ));
-    let valid: Vec<u64> = Wal::valid_snapshots_on(&fs, Path::new(DIR))
+    let valid: Vec<LogIndex> = Wal::valid_snapshots_on(&fs, Path::new(DIR))
         .expect("reads")
         .iter()
         .map(|s| s.index)
         .collect();
-    assert_eq!(valid, [30]);
+    assert_eq!(valid, [LogIndex(30)]);
     let newest = || Wal::newest_valid_snapshot_on(&fs, Path::new(DIR)).expect("reads");
-    assert_eq!(newest().map(|s| s.index), Some(30));
+    assert_eq!(newest().map(|s| s.index), Some(LogIndex(30)));
     // The record is several segments away from the end of the log.
-    let (mut wal, _) =
-        Wal::open(Path::new(DIR), &snapshot(30, 1), options(&fs, 1000)).expect("opens");
+    let (mut wal, _) = Wal::open(
+        Path::new(DIR),
+        &snapshot(LogIndex(30), Term(1)),
+        options(&fs, 1000),
+    )
+    .expect("opens");
     let segment = wal.segment();
     for entry in entries(32..=90, 100) {
-        wal.save(Some(&state(1, 11, entry.index)), &[entry], true)
-            .expect("saves");
+        wal.save(
+            Some(&state(Term(1), MemberId(11), entry.index)),
+            &[entry],
+            true,
+        )
+        .expect("saves");
     }
     assert!(wal.segment() > segment + 4);
     drop(wal);
-    assert_eq!(newest().map(|s| s.index), Some(30));
+    assert_eq!(newest().map(|s| s.index), Some(LogIndex(30)));
 }
 
 #[test]
 fn an_uncommitted_snapshot_is_not_a_starting_point() {
-    let fs = written(&[(entries(1..=3, 1), state(1, 11, 2))]);
+    let fs = written(&[(entries(1..=3, 1), state(Term(1), MemberId(11), LogIndex(2)))]);
     let (mut wal, ..) = open(&fs).expect("opens");
-    wal.save_snapshot(&snapshot(9, 1)).expect("saves");
+    wal.save_snapshot(&snapshot(LogIndex(9), Term(1)))
+        .expect("saves");
     assert!(matches!(
         wal.save_snapshot(&ferrite_proto::walpb::Snapshot {
             conf_state: None,
-            ..snapshot(10, 1)
+            ..snapshot(LogIndex(10), Term(1))
         }),
-        Err(Error::ConfStateMissing { index: 10 })
+        Err(Error::ConfStateMissing {
+            index: LogIndex(10)
+        })
     ));
     // Entries continue after the index of an installed snapshot.
     assert!(matches!(
         wal.save(None, &entries(11..=11, 1), true),
         Err(Error::SliceOutOfRange {
-            index: 11,
-            last: 9,
+            index: LogIndex(11),
+            last: LogIndex(9),
             ..
         })
     ));
@@ -276,14 +327,15 @@ fn an_uncommitted_snapshot_is_not_a_starting_point() {
             .len()
     };
     assert_eq!(valid(), 1);
-    wal.save(Some(&state(1, 11, 9)), &[], true).expect("saves");
+    wal.save(Some(&state(Term(1), MemberId(11), LogIndex(9))), &[], true)
+        .expect("saves");
     assert_eq!(valid(), 2);
 }
 
 #[test]
 fn a_tail_torn_at_any_byte_loses_only_the_torn_records() {
     let kept = entries(1..=2, 30);
-    let whole = written(&[(kept.clone(), state(1, 11, 2))])
+    let whole = written(&[(kept.clone(), state(Term(1), MemberId(11), LogIndex(2)))])
         .content(&first())
         .expect("a file");
     let safe: usize = frames(&whole)
@@ -294,8 +346,8 @@ fn a_tail_torn_at_any_byte_loses_only_the_torn_records() {
     let mut batch = entries(3..=3, 1200);
     batch.extend(entries(4..=5, 20));
     let full = written(&[
-        (kept.clone(), state(1, 11, 2)),
-        (batch.clone(), state(1, 11, 5)),
+        (kept.clone(), state(Term(1), MemberId(11), LogIndex(2))),
+        (batch.clone(), state(Term(1), MemberId(11), LogIndex(5))),
     ]);
     let bytes = full.content(&first()).expect("a file");
     let end: usize = frames(&bytes)
@@ -330,7 +382,7 @@ fn a_tail_torn_at_any_byte_loses_only_the_torn_records() {
                     assert!(batch.starts_with(&read[2..]), "cut at {cut}");
                     assert_eq!(read_only.expect("reads").entries, read, "cut at {cut}");
                     // New records are read again, whatever the file contained there before.
-                    let next = entry(read.len() as u64 + 1, 2, b"next");
+                    let next = entry(LogIndex(read.len() as u64 + 1), Term(2), b"next");
                     wal.save(None, std::slice::from_ref(&next), true)
                         .expect("saves");
                     drop(wal);
@@ -356,8 +408,11 @@ fn a_tail_torn_at_any_byte_loses_only_the_torn_records() {
 fn records_after_a_hole_are_never_read_again() {
     // The end of the batch reached the disk, but its middle did not.
     let fs = written(&[
-        (entries(1..=1, 8), state(1, 11, 1)),
-        (entries(2..=9, 600), state(1, 11, 9)),
+        (entries(1..=1, 8), state(Term(1), MemberId(11), LogIndex(1))),
+        (
+            entries(2..=9, 600),
+            state(Term(1), MemberId(11), LogIndex(9)),
+        ),
     ]);
     let mut bytes = fs.content(&first()).expect("a file");
     let second = frames(&bytes)[5].0;
@@ -365,21 +420,35 @@ fn records_after_a_hole_are_never_read_again() {
     fs.put(&first(), &bytes);
     let (mut wal, read, _) = open(&fs).expect("opens");
     assert_eq!(read, entries(1..=1, 8));
-    wal.save(Some(&state(2, 11, 1)), &[entry(2, 2, &[7; 40])], true)
-        .expect("saves");
+    wal.save(
+        Some(&state(Term(2), MemberId(11), LogIndex(1))),
+        &[entry(LogIndex(2), Term(2), &[7; 40])],
+        true,
+    )
+    .expect("saves");
     drop(wal);
     let (_, read, _) = open(&fs).expect("opens");
     assert_eq!(
         read,
-        [entries(1..=1, 8), vec![entry(2, 2, &[7; 40])]].concat()
+        [
+            entries(1..=1, 8),
+            vec![entry(LogIndex(2), Term(2), &[7; 40])]
+        ]
+        .concat()
     );
 }
 
 #[test]
 fn a_flipped_bit_is_never_read_as_data() {
     let fs = written(&[
-        (entries(1..=3, 20), state(1, 11, 2)),
-        (entries(4..=4, 700), state(1, 11, 4)),
+        (
+            entries(1..=3, 20),
+            state(Term(1), MemberId(11), LogIndex(2)),
+        ),
+        (
+            entries(4..=4, 700),
+            state(Term(1), MemberId(11), LogIndex(4)),
+        ),
     ]);
     let bytes = fs.content(&first()).expect("a file");
     let original = open(&fs).map(|(_, read, _)| read).expect("opens");
@@ -419,11 +488,11 @@ fn damaged_segments_are_reported() {
         let bytes = fs.content(&first()).expect("a file");
         let both = disk(1);
         for (seq, index) in names {
-            both.put(&Path::new(DIR).join(wal_name(seq, index)), &bytes);
+            both.put(&Path::new(DIR).join(wal_name(seq, LogIndex(index))), &bytes);
         }
         open(&both).map(|(_, read, _)| read).expect_err("refused")
     };
-    let fs = written(&[(entries(1..=1, 9), state(1, 11, 1))]);
+    let fs = written(&[(entries(1..=1, 9), state(Term(1), MemberId(11), LogIndex(1)))]);
     assert!(matches!(
         two([(0, 0), (2, 2)], &fs),
         Error::SequenceGap { before: 0, .. }
@@ -456,8 +525,8 @@ fn damaged_segments_are_reported() {
     assert!(matches!(
         append(record::ENTRY, b"\x18\x07"),
         Error::SliceOutOfRange {
-            index: 7,
-            last: 1,
+            index: LogIndex(7),
+            last: LogIndex(1),
             ..
         }
     ));
@@ -478,7 +547,7 @@ fn damaged_segments_are_reported() {
     short.truncate(at + whole - 1);
     let closed = disk(1);
     closed.put(&first(), &short);
-    closed.put(&Path::new(DIR).join(wal_name(1, 2)), &[]);
+    closed.put(&Path::new(DIR).join(wal_name(1, LogIndex(2))), &[]);
     let error = open(&closed).map(|(_, read, _)| read).expect_err("refused");
     assert!(
         matches!(error, Error::OversizeRecord { .. }) && !error.is_repairable(),
@@ -503,7 +572,7 @@ fn after_a_failure_every_call_is_refused() {
         Err(Error::Poisoned { .. })
     ));
     assert!(matches!(
-        wal.save_snapshot(&snapshot(1, 1)),
+        wal.save_snapshot(&snapshot(LogIndex(1), Term(1))),
         Err(Error::Poisoned { .. })
     ));
     assert!(matches!(wal.purge(1), Err(Error::Poisoned { .. })));
@@ -512,11 +581,27 @@ fn after_a_failure_every_call_is_refused() {
 
 #[test]
 fn only_entries_terms_and_votes_need_a_sync() {
-    let before = state(1, 2, 3);
-    assert!(!must_sync(&before, &state(1, 2, 4), 0));
-    assert!(must_sync(&before, &state(1, 2, 3), 1));
-    assert!(must_sync(&before, &state(2, 2, 3), 0));
-    assert!(must_sync(&before, &state(1, 1, 3), 0));
+    let before = state(Term(1), MemberId(2), LogIndex(3));
+    assert!(!must_sync(
+        &before,
+        &state(Term(1), MemberId(2), LogIndex(4)),
+        0
+    ));
+    assert!(must_sync(
+        &before,
+        &state(Term(1), MemberId(2), LogIndex(3)),
+        1
+    ));
+    assert!(must_sync(
+        &before,
+        &state(Term(2), MemberId(2), LogIndex(3)),
+        0
+    ));
+    assert!(must_sync(
+        &before,
+        &state(Term(1), MemberId(1), LogIndex(3)),
+        0
+    ));
 }
 
 #[test]
@@ -536,7 +621,7 @@ fn segments_are_preallocated_on_a_real_disk() {
             .mode()
             & 0o777
     };
-    let path = dir.join(wal_name(0, 0));
+    let path = dir.join(wal_name(0, LogIndex::ZERO));
     assert_eq!((mode(&dir), mode(&path)), (0o700, 0o600));
     let until = |what: &str, done: &dyn Fn() -> bool| {
         let deadline = Instant::now() + Duration::from_secs(20);
@@ -550,8 +635,12 @@ fn segments_are_preallocated_on_a_real_disk() {
     // After half of the segment is written, the next one is created under its temporary name.
     let all = entries(1..=60, 10_000);
     for entry in &all {
-        wal.save(Some(&state(1, 11, 1)), std::slice::from_ref(entry), true)
-            .expect("saves");
+        wal.save(
+            Some(&state(Term(1), MemberId(11), LogIndex(1))),
+            std::slice::from_ref(entry),
+            true,
+        )
+        .expect("saves");
     }
     until("the next segment", &|| len(&dir.join("0.tmp")) == 1 << 20);
     assert!(matches!(
@@ -560,8 +649,12 @@ fn segments_are_preallocated_on_a_real_disk() {
     ));
     let more = entries(61..=400, 10_000);
     for batch in more.chunks(7) {
-        wal.save(Some(&state(1, 11, 1)), batch, true)
-            .expect("saves");
+        wal.save(
+            Some(&state(Term(1), MemberId(11), LogIndex(1))),
+            batch,
+            true,
+        )
+        .expect("saves");
     }
     assert!(wal.segment() >= 3);
     wal.close().expect("closes");
@@ -579,7 +672,12 @@ fn a_log_whose_last_record_is_not_padded_is_named_and_not_appended_to() {
     let crc = record::append(&mut bytes, 4, &[], 0);
     let crc = record::append(&mut bytes, 1, &metadata().encode_to_vec(), crc);
     let crc = record::append(&mut bytes, 5, &start().encode_to_vec(), crc);
-    record::append(&mut bytes, 2, &entry(1, 1, b"odd").encode_to_vec(), crc);
+    record::append(
+        &mut bytes,
+        2,
+        &entry(LogIndex(1), Term(1), b"odd").encode_to_vec(),
+        crc,
+    );
     // The frame claims that there is no padding, and the file ends after the record.
     let (at, whole, _) = common::frames(&bytes).pop().expect("frames");
     let (len, padding) = record::decode_frame_size(u64::from_le_bytes(
@@ -588,7 +686,7 @@ fn a_log_whose_last_record_is_not_padded_is_named_and_not_appended_to() {
     assert!(padding > 0, "the record needs padding");
     bytes[at..at + 8].copy_from_slice(&len.to_le_bytes());
     bytes.truncate(at + whole - padding as usize);
-    fs.put(&Path::new(DIR).join(wal_name(0, 0)), &bytes);
+    fs.put(&Path::new(DIR).join(wal_name(0, LogIndex::ZERO)), &bytes);
     assert!(Wal::read_on(&fs, Path::new(DIR), &start()).is_ok());
     let error = Wal::open(Path::new(DIR), &start(), options(&fs, 5000)).err();
     let error = error.map(|error| error.to_string()).unwrap_or_default();

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use common::{entry, start};
+use ferrite_proto::LogIndex;
 use ferrite_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
 use ferrite_proto::raftpb::HardState;
 use ferrite_wal::fs::RealFs;
@@ -147,7 +148,7 @@ fn logs_are_interchangeable_with_etcd() {
     let newest = loaded.snapshot.expect("a snapshot");
     let from = snapshots.last().expect("records");
     assert_eq!(newest.metadata.as_ref().map(|m| m.index), Some(from.index));
-    assert!(from.index >= 20);
+    assert!(from.index >= LogIndex(20));
     let (mut wal, read) = Wal::open(&dir, from, Options::default()).expect("opens");
     let index = wal.last_index() + 1;
     assert!(
@@ -161,7 +162,7 @@ fn logs_are_interchangeable_with_etcd() {
             commit: index,
             ..*wal.hard_state()
         };
-        let entry = entry(index, state.term, &put(index, key, "from ferrite"));
+        let entry = entry(index, state.term, &put(index.0, key, "from ferrite"));
         wal.save(Some(&state), &[entry], true).expect("saves");
     };
     append(&mut wal, "ferrite");

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use common::{DIR, disk, entry, metadata, options, snapshot, state};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_wal::fs::{Fs, LogFile, OpenMode};
 use ferrite_wal::memfs::MemFs;
 use ferrite_wal::{FileUpkeep, Options, Wal};
@@ -111,16 +112,17 @@ fn appends_continue_while_removed_segments_are_freed() {
     };
     let mut wal = Wal::create(Path::new(DIR), &metadata(), slow).expect("creates");
     let append = |wal: &mut Wal, index| {
-        let entries = [entry(index, 1, &[7; 100])];
-        wal.save(Some(&state(1, 11, index)), &entries, true)
+        let entries = [entry(index, Term(1), &[7; 100])];
+        wal.save(Some(&state(Term(1), MemberId(11), index)), &entries, true)
             .expect("saves");
     };
-    (1..=30).for_each(|index| append(&mut wal, index));
-    wal.save_snapshot(&snapshot(30, 1)).expect("saves");
-    wal.release_to(30);
+    (1..=30).for_each(|index| append(&mut wal, LogIndex(index)));
+    wal.save_snapshot(&snapshot(LogIndex(30), Term(1)))
+        .expect("saves");
+    wal.release_to(LogIndex(30));
 
     let removed = wal.purge(1).expect("purges");
-    append(&mut wal, 31);
+    append(&mut wal, LogIndex(31));
 
     let left = disk.list(Path::new(DIR)).expect("lists");
     assert!(removed.len() > 1);

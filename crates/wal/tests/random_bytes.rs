@@ -5,13 +5,14 @@ mod common;
 use std::path::Path;
 
 use common::{DIR, disk, fixture, start};
+use ferrite_proto::LogIndex;
 use ferrite_wal::names::wal_name;
 use ferrite_wal::{Wal, snap};
 use proptest::prelude::*;
 
 fn read(bytes: &[u8]) {
     let fs = disk(1);
-    fs.put(&Path::new(DIR).join(wal_name(0, 0)), bytes);
+    fs.put(&Path::new(DIR).join(wal_name(0, LogIndex::ZERO)), bytes);
     // The results do not matter.
     let _ = Wal::read_on(&fs, Path::new(DIR), &start());
     let _ = Wal::valid_snapshots_on(&fs, Path::new(DIR));

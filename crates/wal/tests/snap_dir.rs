@@ -8,15 +8,16 @@ use std::sync::Arc;
 
 use common::{disk, snapshot};
 use ferrite_proto::raftpb::{ConfState, Snapshot, SnapshotMetadata};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_wal::fs::Fs;
 use ferrite_wal::memfs::MemFs;
 use ferrite_wal::snap::{SnapDir, snap_db_name, snap_name};
 
 const DIR: &str = "/data";
 
-fn raft_snapshot(term: u64, index: u64) -> Snapshot {
+fn raft_snapshot(term: Term, index: LogIndex) -> Snapshot {
     let conf_state = Some(ConfState {
-        voters: vec![11],
+        voters: vec![MemberId(11)],
         ..ConfState::default()
     });
     let metadata = Some(SnapshotMetadata {
@@ -43,40 +44,46 @@ fn the_newest_readable_snapshot_known_to_the_log_is_chosen() {
     let fs = disk(1);
     let snaps = dir(&fs);
     for (term, index) in [(1, 10), (2, 20), (2, 30), (3, 25)] {
-        snaps.save(&raft_snapshot(term, index)).expect("saves");
+        snaps
+            .save(&raft_snapshot(Term(term), LogIndex(index)))
+            .expect("saves");
     }
     assert_eq!(snaps.save(&Snapshot::default()).expect("no file"), None);
     assert_eq!(
         snaps.names().expect("lists")[0],
-        snap_name(3, 25),
+        snap_name(Term(3), LogIndex(25)),
         "newest first, term before index"
     );
     let mut damaged = fs
-        .content(&Path::new(DIR).join(snap_name(2, 30)))
+        .content(&Path::new(DIR).join(snap_name(Term(2), LogIndex(30))))
         .expect("a file");
     damaged[100] ^= 1;
-    put(&fs, &snap_name(2, 30), &damaged);
-    put(&fs, &snap_name(9, 9), b"");
+    put(&fs, &snap_name(Term(2), LogIndex(30)), &damaged);
+    put(&fs, &snap_name(Term(9), LogIndex(9)), b"");
 
-    let known = [snapshot(10, 1), snapshot(20, 2), snapshot(30, 2)];
+    let known = [
+        snapshot(LogIndex(10), Term(1)),
+        snapshot(LogIndex(20), Term(2)),
+        snapshot(LogIndex(30), Term(2)),
+    ];
     let loaded = snaps.load_newest_matching(&known).expect("searches");
-    assert_eq!(loaded.snapshot, Some(raft_snapshot(2, 20)));
+    assert_eq!(loaded.snapshot, Some(raft_snapshot(Term(2), LogIndex(20))));
     assert_eq!(loaded.broken.len(), 2);
     let names = fs.list(Path::new(DIR)).expect("lists");
     assert!(
-        names.contains(&format!("{}.broken", snap_name(2, 30))),
+        names.contains(&format!("{}.broken", snap_name(Term(2), LogIndex(30)))),
         "{names:?}"
     );
     assert!(
-        names.contains(&format!("{}.broken", snap_name(9, 9))),
+        names.contains(&format!("{}.broken", snap_name(Term(9), LogIndex(9)))),
         "{names:?}"
     );
     assert_eq!(
         snaps
-            .load_newest_matching(&[snapshot(25, 3)])
+            .load_newest_matching(&[snapshot(LogIndex(25), Term(3))])
             .expect("searches")
             .snapshot,
-        Some(raft_snapshot(3, 25))
+        Some(raft_snapshot(Term(3), LogIndex(25)))
     );
     assert_eq!(
         snaps.load_newest_matching(&[]).expect("searches").snapshot,
@@ -89,8 +96,10 @@ fn old_and_orphaned_snapshot_files_are_deleted() {
     let fs = disk(1);
     let snaps = dir(&fs);
     for index in 1..=7 {
-        snaps.save(&raft_snapshot(1, index)).expect("saves");
-        put(&fs, &snap_db_name(index), b"database");
+        snaps
+            .save(&raft_snapshot(Term(1), LogIndex(index)))
+            .expect("saves");
+        put(&fs, &snap_db_name(LogIndex(index)), b"database");
     }
     for name in ["db", "tmp12345", "db.tmp.99", "tmp.0.snap"] {
         put(&fs, name, b"x");
@@ -104,12 +113,12 @@ fn old_and_orphaned_snapshot_files_are_deleted() {
     assert_eq!(
         removed,
         [
-            snap_name(1, 1),
-            snap_name(1, 2),
-            snap_name(1, 3),
-            snap_db_name(1),
-            snap_db_name(2),
-            snap_db_name(3)
+            snap_name(Term(1), LogIndex(1)),
+            snap_name(Term(1), LogIndex(2)),
+            snap_name(Term(1), LogIndex(3)),
+            snap_db_name(LogIndex(1)),
+            snap_db_name(LogIndex(2)),
+            snap_db_name(LogIndex(3))
         ]
     );
     assert_eq!(snaps.names().expect("lists").len(), 4);
@@ -125,20 +134,28 @@ fn an_unreadable_snapshot_file_is_not_renamed() {
     let fs = disk(1);
     let snaps = dir(&fs);
     for index in [5, 6] {
-        snaps.save(&raft_snapshot(1, index)).expect("saves");
+        snaps
+            .save(&raft_snapshot(Term(1), LogIndex(index)))
+            .expect("saves");
     }
     // Listing the directory and opening the file succeed; a later read fails.
     for reads in 1..4 {
         fs.fail_reads(Some((reads, 1)));
         snaps
-            .load_newest_matching(&[snapshot(5, 1), snapshot(6, 1)])
+            .load_newest_matching(&[
+                snapshot(LogIndex(5), Term(1)),
+                snapshot(LogIndex(6), Term(1)),
+            ])
             .expect_err("it cannot be read");
     }
     let newest = snaps
-        .load_newest_matching(&[snapshot(5, 1), snapshot(6, 1)])
+        .load_newest_matching(&[
+            snapshot(LogIndex(5), Term(1)),
+            snapshot(LogIndex(6), Term(1)),
+        ])
         .expect("searches")
         .snapshot;
-    assert_eq!(newest, Some(raft_snapshot(1, 6)));
+    assert_eq!(newest, Some(raft_snapshot(Term(1), LogIndex(6))));
 }
 
 #[test]
@@ -148,10 +165,13 @@ fn a_crash_leaves_the_whole_file_or_none() {
         let fs = disk(seed);
         let snaps = dir(&fs);
         fs.fail_after(Some(seed % 7));
-        let saved = snaps.save(&raft_snapshot(1, 5)).is_ok();
+        let saved = snaps.save(&raft_snapshot(Term(1), LogIndex(5))).is_ok();
         fs.crash();
         let loaded = snaps
-            .load_newest_matching(&[snapshot(5, 1), snapshot(6, 1)])
+            .load_newest_matching(&[
+                snapshot(LogIndex(5), Term(1)),
+                snapshot(LogIndex(6), Term(1)),
+            ])
             .expect("searches");
         assert!(loaded.broken.is_empty(), "seed {seed}: {:?}", loaded.broken);
         assert!(

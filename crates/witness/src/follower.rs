@@ -7,6 +7,7 @@ use ferrite_membership::{Cluster, attributes, v2store, witness_name};
 use ferrite_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use ferrite_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use ferrite_proto::raftpb::{ConfChange, Entry, EntryType, HardState, Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use prost::Message as _;
 
 use crate::log::{Log, Position};
@@ -24,7 +25,7 @@ pub enum Fault {
     #[error(
         "this witness has acknowledged entries up to {0}, but its file ends at {1}: it is an older copy, or was lost"
     )]
-    Lost(u64, u64),
+    Lost(LogIndex, LogIndex),
     /// The leader contradicts its committed entries.
     #[error("the leader has another history than this witness, as after a restore")]
     OtherHistory,
@@ -43,31 +44,31 @@ pub struct Applied {
 
 /// What the witness knows in one term. None of it is on disk, and none decides a vote.
 #[derive(Debug, Clone)]
-struct Term {
-    leader: u64,
+struct TermState {
+    leader: MemberId,
     /// The stored log, with the appends that are held back.
     held: Log,
     /// Up to this index, `held` equals the leader's log.
-    matched: u64,
-    acknowledged: u64,
+    matched: LogIndex,
+    acknowledged: LogIndex,
     /// The highest index that the leader has sent. etcd would count a higher one for entries that it has still to write.
-    sent: u64,
+    sent: LogIndex,
     /// The leader's commit index.
-    committed: u64,
+    committed: LogIndex,
     /// The leader sends only what may be acknowledged.
     leader_decides: bool,
     timing: Timing,
 }
 
-impl Term {
-    fn begin(log: &Log, timing: Timing) -> Term {
+impl TermState {
+    fn begin(log: &Log, timing: Timing) -> TermState {
         let index = log.committed.index;
-        Term {
-            leader: 0,
+        TermState {
+            leader: MemberId::NONE,
             held: log.clone(),
             matched: index,
             acknowledged: index,
-            sent: 0,
+            sent: LogIndex::ZERO,
             committed: index,
             leader_decides: false,
             timing,
@@ -82,15 +83,15 @@ pub struct Witness {
     election_ticks: usize,
     record: Record,
     is_dirty: bool,
-    term: Term,
+    term: TermState,
     /// The ticks for which the last leader may rely on no other being elected.
     lease_ticks: usize,
     /// The process of that leader seems to have ended.
     has_leader_stopped: bool,
     /// The ticks until it may publish itself again.
     publish_ticks: usize,
-    connected: BTreeSet<u64>,
-    stale_candidate: Option<u64>,
+    connected: BTreeSet<MemberId>,
+    stale_candidate: Option<MemberId>,
     at_once: Vec<Message>,
     after_sync: Vec<Message>,
     applied: Vec<Applied>,
@@ -102,7 +103,7 @@ impl Witness {
         Witness {
             name: witness_name(name),
             election_ticks,
-            term: Term::begin(
+            term: TermState::begin(
                 &record.log,
                 Timing::new(election_ticks, record.has_one_copy),
             ),
@@ -134,16 +135,16 @@ impl Witness {
     }
 
     /// The leader that it hears, or 0.
-    pub fn leader(&self) -> u64 {
+    pub fn leader(&self) -> MemberId {
         if self.lease_ticks > 0 {
             self.term.leader
         } else {
-            0
+            MemberId::NONE
         }
     }
 
     /// A candidate that it has refused for its log since it last heard a leader.
-    pub fn stale_candidate(&self) -> Option<u64> {
+    pub fn stale_candidate(&self) -> Option<MemberId> {
         self.stale_candidate
     }
 
@@ -177,12 +178,12 @@ impl Witness {
     }
 
     /// Notes that the process of a member seems to have ended.
-    pub fn note_stopped(&mut self, id: u64) {
+    pub fn note_stopped(&mut self, id: MemberId) {
         self.has_leader_stopped |= id == self.term.leader;
     }
 
     /// Counts a tick, in which these other members are connected.
-    pub fn tick(&mut self, connected: BTreeSet<u64>) {
+    pub fn tick(&mut self, connected: BTreeSet<MemberId>) {
         let (term, cluster) = (&mut self.term, &self.record.cluster);
         let present = cluster
             .voters()
@@ -205,7 +206,7 @@ impl Witness {
         self.lease_ticks = self.lease_ticks.saturating_sub(1);
         self.publish_ticks = self.publish_ticks.saturating_sub(1);
         // A trial needs an entry, also in an idle cluster.
-        if self.leader() != 0 && (tries || is_unpublished) && self.publish_ticks == 0 {
+        if self.leader() != MemberId::NONE && (tries || is_unpublished) && self.publish_ticks == 0 {
             self.publish();
         }
     }
@@ -215,7 +216,7 @@ impl Witness {
         let request = InternalRaftRequest {
             // The first 16 bits keep the request IDs of members apart.
             header: Some(RequestHeader {
-                id: id << 48 | 1,
+                id: id.0 << 48 | 1,
                 ..RequestHeader::default()
             }),
             cluster_member_attr_set: Some(ClusterMemberAttrSetRequest {
@@ -232,14 +233,14 @@ impl Witness {
             ..Entry::default()
         }];
         self.at_once.push(Message {
-            term: 0,
+            term: Term::ZERO,
             entries,
             ..self.message(MessageType::MsgProp, self.term.leader)
         });
         self.publish_ticks = self.election_ticks;
     }
 
-    fn message(&self, kind: MessageType, to: u64) -> Message {
+    fn message(&self, kind: MessageType, to: MemberId) -> Message {
         Message {
             msg_type: kind as i32,
             from: self.record.id,
@@ -257,10 +258,10 @@ impl Witness {
         self.after_sync.push(response);
     }
 
-    fn enter_term(&mut self, term: u64) {
+    fn enter_term(&mut self, term: Term) {
         if term > self.record.term {
-            (self.record.term, self.record.vote, self.is_dirty) = (term, 0, true);
-            self.term = Term::begin(&self.record.log, Timing::new(self.election_ticks, false));
+            (self.record.term, self.record.vote, self.is_dirty) = (term, MemberId::NONE, true);
+            self.term = TermState::begin(&self.record.log, Timing::new(self.election_ticks, false));
         }
     }
 
@@ -302,7 +303,7 @@ impl Witness {
     }
 
     /// A leader of etcd has chosen the witness as its successor, and takes no write until that ends. Naming itself ends it too.
-    fn pass_transfer_on(&mut self, leader: u64) {
+    fn pass_transfer_on(&mut self, leader: MemberId) {
         let mut others = self
             .record
             .cluster
@@ -314,7 +315,7 @@ impl Witness {
             .unwrap_or(leader);
         self.at_once.push(Message {
             from,
-            commit: 0,
+            commit: LogIndex::ZERO,
             ..self.message(MessageType::MsgTransferLeader, leader)
         });
     }
@@ -332,7 +333,8 @@ impl Witness {
         let (record, last) = (&self.record, self.record.log.last());
         let is_free = request.term > record.term
             || (request.term == record.term
-                && (record.vote == request.from || (record.vote, self.term.leader) == (0, 0)));
+                && (record.vote == request.from
+                    || (record.vote, self.term.leader) == (MemberId::NONE, MemberId::NONE)));
         let is_current = Position {
             term: request.log_term,
             index: request.index,
@@ -397,14 +399,17 @@ impl Witness {
             .entries
             .iter()
             .zip(1..)
-            .all(|(entry, n)| append.index.checked_add(n) == Some(entry.index));
+            .all(|(entry, n)| append.index.0.checked_add(n) == Some(entry.index.0));
         if !is_sequence {
             return;
         }
         if append.index >= term.held.committed.index
             && term.held.term(append.index) != Some(append.log_term)
         {
-            let (reject_hint, log_term) = (term.matched, term.held.term(term.matched).unwrap_or(0));
+            let (reject_hint, log_term) = (
+                term.matched,
+                term.held.term(term.matched).unwrap_or(Term::ZERO),
+            );
             let response = self.message(MessageType::MsgAppResp, append.from);
             return self.respond(Message {
                 reject: true,
@@ -451,7 +456,7 @@ impl Witness {
     }
 
     /// Returns the index up to which the held entries are stored, after a message of the leader with this commit index.
-    fn limit(&mut self, committed: u64) -> u64 {
+    fn limit(&mut self, committed: LogIndex) -> LogIndex {
         let is_news = committed > self.term.committed.max(self.term.acknowledged);
         // The witness cannot have acknowledged an entry that it has not stored, in any run.
         let is_unstored = self.record.log.term(committed).is_none_or(|term| {
@@ -472,8 +477,10 @@ impl Witness {
         });
         let end =
             match helps || term.leader_decides || injected_bug!("witness-acknowledges-at-once") {
-                true => removals.next().map_or(u64::MAX, |entry| entry.index - 1),
-                false => 0,
+                true => removals
+                    .next()
+                    .map_or(LogIndex::MAX, |entry| entry.index - 1),
+                false => LogIndex::ZERO,
             };
         let limit = end
             .max(term.committed)
@@ -486,7 +493,7 @@ impl Witness {
     }
 
     /// Stores and acknowledges what may be. An append is always answered, because an earlier response may be lost.
-    fn release(&mut self, committed: u64, must_answer: bool) {
+    fn release(&mut self, committed: LogIndex, must_answer: bool) {
         let index = self.limit(committed);
         let stored = if injected_bug!("witness-stores-held") {
             self.term.matched

@@ -1,6 +1,7 @@
 //! Which entries a leader of Ferrite sends to its witness, which acknowledges them at once.
 
 use ferrite_injected_bugs::injected_bug;
+use ferrite_proto::LogIndex;
 
 use crate::timing::stall_ticks;
 
@@ -8,27 +9,27 @@ use crate::timing::stall_ticks;
 #[derive(Debug, Clone, Copy)]
 pub struct Indexes {
     /// Its last entry.
-    pub last: u64,
+    pub last: LogIndex,
     /// Its last entry on disk.
-    pub synced: u64,
+    pub synced: LogIndex,
     /// Its commit index.
-    pub committed: u64,
+    pub committed: LogIndex,
     /// The last entry that a quorum has without the witness.
-    pub copied: u64,
+    pub copied: LogIndex,
     /// An entry that removes the leader, and is not committed.
-    pub own_removal: Option<u64>,
+    pub own_removal: Option<LogIndex>,
 }
 
 /// The state of one term.
 #[derive(Debug, Clone, Default)]
 pub struct Gate {
     /// While the witness helps: the index with which the others count as caught up.
-    goal: Option<u64>,
+    goal: Option<LogIndex>,
     /// The ticks since the last commit, or since the goal was set.
     ticks: usize,
-    committed: u64,
+    committed: LogIndex,
     /// The last entry that was sent before it was committed.
-    helped: u64,
+    helped: LogIndex,
 }
 
 impl Gate {
@@ -46,7 +47,7 @@ impl Gate {
     }
 
     /// Returns the last index to send. With `is_alone`, too few others run for a commit, so there is no stall to wait for.
-    pub fn limit(&mut self, log: Indexes, is_alone: bool) -> u64 {
+    pub fn limit(&mut self, log: Indexes, is_alone: bool) -> LogIndex {
         if is_alone && log.synced > log.committed {
             self.goal.get_or_insert(log.synced);
         }

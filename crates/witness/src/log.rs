@@ -1,15 +1,17 @@
 //! A log without values: the terms of its indexes, and the entries about the membership.
 
 use ferrite_proto::raftpb::Entry;
+use ferrite_proto::{LogIndex, Term};
 use prost::Message;
 
 /// The term and the index of an entry, ordered as an election orders logs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
+#[prost(prost_path = "ferrite_proto::typed_fields::proto3")]
 pub(crate) struct Position {
-    #[prost(uint64, tag = "1")]
-    pub(crate) term: u64,
-    #[prost(uint64, tag = "2")]
-    pub(crate) index: u64,
+    #[prost(group, required, tag = "1")]
+    pub(crate) term: Term,
+    #[prost(group, required, tag = "2")]
+    pub(crate) index: LogIndex,
 }
 
 /// Its size depends only on the terms and the changes after the committed entry.
@@ -38,7 +40,7 @@ impl Log {
     }
 
     /// The term of the committed entry or a later one.
-    pub(crate) fn term(&self, index: u64) -> Option<u64> {
+    pub(crate) fn term(&self, index: LogIndex) -> Option<Term> {
         let end = [&self.committed]
             .into_iter()
             .chain(&self.ends)
@@ -48,7 +50,7 @@ impl Log {
     }
 
     /// Drops the entries after `index`.
-    pub(crate) fn truncate(&mut self, index: u64) {
+    pub(crate) fn truncate(&mut self, index: LogIndex) {
         if let Some(term) = self.term(index) {
             self.ends.retain(|end| end.index < index);
             self.ends
@@ -72,7 +74,7 @@ impl Log {
     }
 
     /// Commits up to `index`, and returns the changes before it.
-    pub(crate) fn commit(&mut self, index: u64) -> Vec<Entry> {
+    pub(crate) fn commit(&mut self, index: LogIndex) -> Vec<Entry> {
         let Some(term) = self.term(index) else {
             return Vec::new();
         };

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
 use ferrite_membership::{Cluster, DowngradeInfo, Member, Version};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use prost::Message as _;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -15,10 +16,10 @@ use crate::log::{Log, Position};
 #[serde(rename_all = "camelCase")]
 pub struct Record {
     /// The ID of the witness.
-    pub id: u64,
+    pub id: MemberId,
     /// Its term.
-    pub term: u64,
-    pub(crate) vote: u64,
+    pub term: Term,
+    pub(crate) vote: MemberId,
     /// It has acknowledged entries that only the leader is known to have.
     pub has_one_copy: bool,
     /// The membership after the committed entry.
@@ -30,26 +31,33 @@ pub struct Record {
 
 impl Record {
     /// The state of a witness that bootstraps `cluster`, or that joins it if it has no members.
-    pub fn new(id: u64, cluster: Cluster) -> Record {
+    pub fn new(id: MemberId, cluster: Cluster) -> Record {
         let index = cluster.members.len() as u64;
-        let term = if index == 0 { 0 } else { BOOTSTRAP_TERM };
+        let term = if index == 0 {
+            Term::ZERO
+        } else {
+            BOOTSTRAP_TERM
+        };
         Record {
             id,
             term,
-            vote: 0,
+            vote: MemberId::NONE,
             has_one_copy: false,
             cluster,
-            log: Log::after(Position { term, index }),
+            log: Log::after(Position {
+                term,
+                index: LogIndex(index),
+            }),
         }
     }
 
     /// The term and the index of the last committed entry.
-    pub fn committed(&self) -> (u64, u64) {
+    pub fn committed(&self) -> (Term, LogIndex) {
         (self.log.committed.term, self.log.committed.index)
     }
 
     /// The term and the index of the last entry.
-    pub fn last(&self) -> (u64, u64) {
+    pub fn last(&self) -> (Term, LogIndex) {
         (self.log.last().term, self.log.last().index)
     }
 }
@@ -58,9 +66,9 @@ impl Record {
 #[serde(remote = "Cluster")]
 struct Membership {
     id: u64,
-    members: BTreeMap<u64, Member>,
-    removed: BTreeSet<u64>,
-    successors: BTreeMap<u64, Member>,
+    members: BTreeMap<MemberId, Member>,
+    removed: BTreeSet<MemberId>,
+    successors: BTreeMap<MemberId, Member>,
     #[serde(serialize_with = "encode_version", deserialize_with = "decode_version")]
     version: Option<Version>,
     downgrade: Option<DowngradeInfo>,

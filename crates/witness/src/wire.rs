@@ -2,6 +2,7 @@
 
 use ferrite_membership::attributes;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use prost::Message as _;
 
 /// The context of a vote request in an early election.
@@ -9,9 +10,9 @@ pub const EARLY_CAMPAIGN: &[u8] = b"CampaignEarly";
 /// The context of a `MsgSnap` that no database follows.
 pub const WITHOUT_DATABASE: &[u8] = b"ferrite witness";
 /// The `commit` of each response of a witness.
-pub(crate) const FROM_WITNESS: u64 = u64::MAX;
+pub(crate) const FROM_WITNESS: LogIndex = LogIndex::MAX;
 /// The `logTerm` of a heartbeat whose sender decides for the witness.
-const FOR_WITNESS: u64 = u64::MAX;
+const FOR_WITNESS: Term = Term::MAX;
 
 /// Whether a message is the response of a witness.
 pub fn is_from_witness(message: &Message) -> bool {
@@ -22,7 +23,7 @@ pub fn is_from_witness(message: &Message) -> bool {
 pub fn address_to_witness(message: &mut Message, has_one_copy: bool) {
     match message.msg_type() {
         MessageType::MsgHeartbeat => {
-            (message.log_term, message.index) = (FOR_WITNESS, has_one_copy.into())
+            (message.log_term, message.index) = (FOR_WITNESS, LogIndex(has_one_copy.into()))
         }
         MessageType::MsgSnap => message.context = WITHOUT_DATABASE.into(),
         _ => drop_values(message),
@@ -31,7 +32,7 @@ pub fn address_to_witness(message: &mut Message, has_one_copy: bool) {
 
 /// Whether writes have one copy, if the sender of this heartbeat decides that.
 pub(crate) fn decision_in(heartbeat: &Message) -> Option<bool> {
-    (heartbeat.log_term == FOR_WITNESS).then_some(heartbeat.index != 0)
+    (heartbeat.log_term == FOR_WITNESS).then_some(heartbeat.index != LogIndex::ZERO)
 }
 
 /// Empties all entries but those about the membership. These are copied, so that they keep no larger buffer alive.
@@ -49,7 +50,7 @@ pub fn drop_values(message: &mut Message) {
 }
 
 /// Whether an entry removes this member.
-pub fn removes(entry: &Entry, id: u64) -> bool {
+pub fn removes(entry: &Entry, id: MemberId) -> bool {
     entry.entry_type == EntryType::EntryConfChange as i32
         && ConfChange::decode(entry.data.clone()).is_ok_and(|it| {
             (it.change_type, it.node_id) == (ConfChangeType::ConfChangeRemoveNode as i32, id)

@@ -9,6 +9,7 @@ use ferrite_mvcc::kv;
 use ferrite_node::handle::decision::internal_request_header;
 use ferrite_node::stage::raft::{Input, Proposal};
 use ferrite_node::{Error, ProposalResult};
+use ferrite_proto::Term;
 use ferrite_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use ferrite_proto::etcdserverpb::request_op::Request;
 use ferrite_proto::etcdserverpb::response_op::Response as OpResponse;
@@ -223,7 +224,7 @@ impl World {
         };
         let id = running.ids.next();
         let applied = running.stages.apply.applier().progress().index;
-        self.model.forget_applied_request(id, applied);
+        self.model.forget_applied_request(id, applied.0);
         if self.pending.contains_key(&id) {
             self.fail(format!(
                 "request {id:x} is waited for, and its number given out again"
@@ -309,7 +310,7 @@ impl World {
     pub(crate) fn propose_in_term(
         &mut self,
         member_index: usize,
-        term: u64,
+        term: Term,
         mut request: InternalRaftRequest,
     ) -> u64 {
         let id = self.request_id(member_index);

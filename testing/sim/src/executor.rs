@@ -11,6 +11,7 @@ use ferrite_node::stage::pacer::Work;
 use ferrite_node::stage::raft::{ApplyJob, Input, PersistJob, Persisted};
 use ferrite_node::stage::{apply, commit, log, raft};
 use ferrite_proto::raftpb::{Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 use crate::injected_bug::InjectedBug;
 use crate::member::{Running, Unfinished, name};
@@ -159,7 +160,7 @@ impl World {
             Input::Stopped(id) => Some(*id),
             _ => None,
         });
-        let stopped: Vec<u64> = stopped.collect();
+        let stopped: Vec<MemberId> = stopped.collect();
         let waiting = &running.waiting;
         let effects = (running.stages.raft).step_for_clients(inputs, |id| waiting.contains(&id));
         let seen = running.stages.raft.leadership();
@@ -216,7 +217,7 @@ impl World {
         self.push_log(member_index, log::Input::Fault { marker, reason });
     }
 
-    fn execute_raft(&mut self, member_index: usize, term: u64, effects: raft::Effects<u64>) {
+    fn execute_raft(&mut self, member_index: usize, term: Term, effects: raft::Effects<u64>) {
         if let Some(fault) = &effects.log_fault {
             self.log_fault(member_index, fault);
         }
@@ -243,7 +244,7 @@ impl World {
                 return;
             }
             for entry in &job.entries {
-                match self.model.commit(entry, term) {
+                match self.model.commit(entry, term.0) {
                     Ok(news) => self.handle_commit_events(&news),
                     Err(reason) => self.fail(format!("{}: {reason}", name(member_index))),
                 }
@@ -327,7 +328,7 @@ impl World {
         match self.mutation {
             Some(InjectedBug::ForgetVote) => {
                 if let Some(state) = &mut job.hard_state {
-                    state.vote = 0;
+                    state.vote = MemberId::NONE;
                 }
             }
             Some(InjectedBug::ApplyUncommitted)
@@ -645,7 +646,7 @@ impl World {
             ));
         }
         running.revision = revision;
-        if index % 8 != 0 {
+        if index.0 % 8 != 0 {
             return Ok(());
         }
         let hash = applier
@@ -740,12 +741,12 @@ impl World {
         }
     }
 
-    fn lose_index(&mut self, member_index: usize, index: u64) {
+    fn lose_index(&mut self, member_index: usize, index: LogIndex) {
         let Some(running) = self.running(member_index) else {
             return;
         };
         let engine = running.stages.commit.engine.lock().clone();
-        let behind = index.saturating_sub(3).to_be_bytes();
+        let behind = index.saturating_sub(3).0.to_be_bytes();
         if let Ok(mut tx) = engine.db().begin_write()
             && let Ok(mut meta) = tx.bucket_mut(b"meta")
             && meta
@@ -777,7 +778,7 @@ impl World {
         self.follow_commit(member_index, &effects);
         if effects
             .committed
-            .is_some_and(|index| index % REWRITE_EVERY == 0)
+            .is_some_and(|index| index.0 % REWRITE_EVERY == 0)
         {
             self.push_commit(member_index, commit::Input::Defragment { ticket: 0 });
         }

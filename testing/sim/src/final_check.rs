@@ -1,6 +1,8 @@
 //! The checks at the end of a simulation: every member has exactly the state that follows from the committed log,
 //! the clients' history is linearizable, and watchers have received all events.
 
+use ferrite_proto::{LogIndex, MemberId};
+
 use crate::member;
 use crate::world::World;
 
@@ -66,13 +68,13 @@ impl World {
                 crate::clients::same(key, found.as_ref(), model.at(key, revision))?;
             }
         }
-        let members: Vec<(u64, bool)> = applier
+        let members: Vec<(MemberId, bool)> = applier
             .cluster()
             .members
             .values()
             .map(|member| (member.id, member.is_learner))
             .collect();
-        let wanted: Vec<(u64, bool)> = model
+        let wanted: Vec<(MemberId, bool)> = model
             .members()
             .iter()
             .map(|(id, learner)| (*id, *learner))
@@ -107,11 +109,14 @@ impl World {
         let hash = store.hash_kv(0).map_err(|error| error.to_string())?;
         let (index, seen) = (model.last_index(), (hash.hash, hash.compact_revision));
         let digest = crate::digest::of(applier);
-        let first = *self.hashes.entry(index).or_insert(seen);
+        let first = *self.hashes.entry(LogIndex(index)).or_insert(seen);
         if first != seen {
             return Err(format!("has hash {seen:?}, another member {first:?}"));
         }
-        let first = self.digests.entry(index).or_insert_with(|| digest.clone());
+        let first = self
+            .digests
+            .entry(LogIndex(index))
+            .or_insert_with(|| digest.clone());
         if *first != digest {
             return Err(format!("has state {digest}, another member {first}"));
         }

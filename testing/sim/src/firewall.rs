@@ -5,6 +5,7 @@
 use ferrite_node::stage::raft::Input;
 use ferrite_node::state::status::Leadership;
 use ferrite_peer::Contact;
+use ferrite_proto::MemberId;
 
 use crate::member::name;
 use crate::world::{Event, World};
@@ -70,14 +71,17 @@ impl World {
         &mut self,
         member_index: usize,
         before: Leadership,
-        stopped: &[u64],
+        stopped: &[MemberId],
     ) {
         let Some(running) = &mut self.members[member_index].running else {
             return;
         };
         let heard = running.suspected_although_heard.take();
         let after = running.stages.raft.leadership();
-        if after.leader != 0 || after.term != before.term || !stopped.contains(&before.leader) {
+        if after.leader != MemberId::NONE
+            || after.term != before.term
+            || !stopped.contains(&before.leader)
+        {
             return;
         }
         running.gave_up_leader = Some((before.term, self.now));

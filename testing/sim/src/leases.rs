@@ -10,6 +10,7 @@ use ferrite_proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseGrantRequest,
     LeaseRevokeRequest, PutRequest,
 };
+use ferrite_proto::{MemberId, Term};
 
 use crate::member::{ELECTION_TICKS, TICK_US};
 use crate::world::{Asked, Event, ExpectedLease, InternalRead, Owner, World};
@@ -71,7 +72,7 @@ impl World {
         let leader = self.members[member_index]
             .running
             .as_ref()
-            .map_or(0, |running| running.status.leader());
+            .map_or(MemberId::NONE, |running| running.status.leader());
         if let Some(leader) = self.index_of(leader)
             && (leader == member_index || !self.cut[member_index][leader])
         {
@@ -224,7 +225,7 @@ impl World {
         }
     }
 
-    pub(crate) fn term_after_read(&self, member_index: usize, claim: Claim) -> Option<u64> {
+    pub(crate) fn term_after_read(&self, member_index: usize, claim: Claim) -> Option<Term> {
         claim.after_read(&self.members[member_index].running.as_ref()?.status)
     }
 
@@ -268,7 +269,7 @@ impl World {
         let term = self.members[member_index]
             .running
             .as_ref()
-            .map_or(0, |running| running.status.term());
+            .map_or(Term::ZERO, |running| running.status.term());
         if let Some(held) = self.book.held.get_mut(&lease) {
             held.by = Some((member_index, term));
         }
@@ -369,7 +370,7 @@ impl World {
     }
 
     /// A quorum has confirmed the leader. It revokes expired leases and checkpoints the remaining TTL of others.
-    pub(crate) fn confirmed(&mut self, member_index: usize, life: u64, term: u64) {
+    pub(crate) fn confirmed(&mut self, member_index: usize, life: u64, term: Term) {
         if !self.is_current_run(member_index, life) {
             return;
         }

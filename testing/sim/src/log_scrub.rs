@@ -1,6 +1,7 @@
 //! Runs the production code that replaces damaged log segments, and checks the log that it leaves.
 
 use ferrite_node::lifecycle::log_scrub::{self, Replacement, STEP_INTERVAL};
+use ferrite_proto::LogIndex;
 use ferrite_wal::{Error, Wal};
 
 use crate::member::name;
@@ -70,7 +71,7 @@ impl World {
         let (disk, dir) = (&member.disk, member.config.wal_dir());
         let read_faults = disk.fail_reads(None);
         let check = || -> Result<(), Error> {
-            match ferrite_wal::verify(disk, &dir, 0, &mut || {})?
+            match ferrite_wal::verify(disk, &dir, LogIndex::ZERO, &mut || {})?
                 .into_iter()
                 .next()
             {

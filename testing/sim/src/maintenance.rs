@@ -8,6 +8,7 @@ use std::sync::mpsc;
 use ferrite_mvcc::{Backend, NoLeases, RestoreOptions, Store};
 use ferrite_node::database::metadata::DatabaseMetadata;
 use ferrite_node::stage::{apply, commit};
+use ferrite_proto::LogIndex;
 
 use crate::member::{Call, Step, name};
 use crate::world::{Event, World};
@@ -86,7 +87,7 @@ impl World {
             self.stats.count("databases saved");
             // The checker's own reads must not fail.
             let failures = self.members[member_index].disk.fail_reads(None);
-            if let Err(reason) = self.check_saved(member_index, applied)
+            if let Err(reason) = self.check_saved(member_index, applied.0)
                 && !self.is_read_failure(member_index, &reason)
             {
                 self.fail(format!("a snapshot of {}: {reason}", name(member_index)));
@@ -103,7 +104,7 @@ impl World {
         let view = view.map_err(|error| error.to_string())?;
         let metadata = DatabaseMetadata::read(&*view).map_err(|error| error.to_string())?;
         let index = metadata.progress.index;
-        if index < applied {
+        if index < LogIndex(applied) {
             return Err(format!("it holds index {index}, {applied} was applied"));
         }
         let Some(expected) = self.hashes.get(&index) else {

@@ -25,6 +25,7 @@ use ferrite_peer::SnapshotCheck as _;
 use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use ferrite_proto::raftpb::Message;
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_wal::fs::Fs;
 use ferrite_wal::memfs::{MemFs, VolumeCopy};
 use ferrite_watch::Limits as WatchLimits;
@@ -58,15 +59,15 @@ pub struct EarlierDisk {
     /// The contents of the disk.
     pub volume: VolumeCopy,
     /// Term and vote.
-    pub promised: (u64, u64),
+    pub promised: (Term, MemberId),
     /// Last index of the log.
-    pub last_index: u64,
+    pub last_index: LogIndex,
 }
 
 /// A member. It may be running or not.
 pub struct Member {
     /// Its ID.
-    pub id: u64,
+    pub id: MemberId,
     /// Its configuration.
     pub config: Config,
     /// Its disk.
@@ -128,9 +129,9 @@ pub struct Call {
     /// What it waits for.
     pub step: Step,
     /// The member's applied index at the call.
-    pub applied: u64,
+    pub applied: LogIndex,
     /// The member's commit index at the call. The call waits behind these entries.
-    pub committed: u64,
+    pub committed: LogIndex,
     /// Commits since the step could begin.
     pub commits: u64,
 }
@@ -165,7 +166,7 @@ pub struct Running {
     /// Its history.
     pub history: HistoryFilter,
     /// The commit index at the last round for rejoins.
-    pub rejoin_goal: std::cell::Cell<u64>,
+    pub rejoin_goal: std::cell::Cell<LogIndex>,
     /// Inputs of the raft stage.
     pub raft_in: Vec<raft::Input<u64>>,
     /// Inputs of the log stage.
@@ -198,13 +199,13 @@ pub struct Running {
     /// The log as the raft stage has last written it.
     pub shadow: Shadow,
     /// The highest durable index so far.
-    pub durable_max: u64,
+    pub durable_max: LogIndex,
     /// The highest revision so far.
     pub revision: i64,
     /// The term in which the member led at the last check; `None` if it did not lead.
-    pub led: Option<u64>,
+    pub led: Option<Term>,
     /// The members in the last database commit, which the next start would know.
-    pub durable_members: BTreeSet<u64>,
+    pub durable_members: BTreeSet<MemberId>,
     /// The published state of raft.
     pub status: Arc<Status>,
     /// The deadlines of leases.
@@ -217,19 +218,19 @@ pub struct Running {
     /// installed since, which may have removed it.
     pub tokens_seen: BTreeMap<String, (Instant, bool)>,
     /// The state up to this index came from a database, so the member does not know the tokens assigned before.
-    pub from_database: u64,
+    pub from_database: LogIndex,
     /// The compacted revision in that database. The member has a hash only for later compactions.
     pub compacted_in_database: i64,
     /// The index of the last database that the commit stage has installed.
-    pub installed_index: u64,
+    pub installed_index: LogIndex,
     /// Calls of `snapshot save` and `defrag` that have not ended.
     pub calls: Vec<Call>,
     /// The ticket of the last such defragmentation.
     pub last_ticket: u64,
     /// A member that the transport has just reported as stopped, although its messages arrive.
-    pub suspected_although_heard: Option<u64>,
+    pub suspected_although_heard: Option<MemberId>,
     /// The term and the time at which this member last gave up a leader that seemed to have ended.
-    pub gave_up_leader: Option<(u64, u64)>,
+    pub gave_up_leader: Option<(Term, u64)>,
 }
 
 /// Returns the name of the member at this position in `World::members`.
@@ -243,7 +244,7 @@ pub fn peer_url(member_index: usize) -> String {
 }
 
 /// Returns the request by which it publishes itself.
-pub fn publication(member_index: usize, id: u64) -> InternalRaftRequest {
+pub fn publication(member_index: usize, id: MemberId) -> InternalRaftRequest {
     InternalRaftRequest {
         cluster_member_attr_set: Some(ClusterMemberAttrSetRequest {
             member_id: id,
@@ -269,7 +270,7 @@ impl Member {
     pub fn new(
         member_index: usize,
         members: usize,
-        id: u64,
+        id: MemberId,
         plan: &Plan,
         seed: u64,
         mutation: Option<InjectedBug>,
@@ -385,7 +386,7 @@ impl Member {
             stages,
             repair: Default::default(),
             history,
-            rejoin_goal: u64::MAX.into(),
+            rejoin_goal: LogIndex::MAX.into(),
             raft_in: Vec::new(),
             log_in: VecDeque::new(),
             apply_in: VecDeque::new(),
@@ -412,7 +413,7 @@ impl Member {
             tokens_seen: BTreeMap::new(),
             from_database: applied,
             compacted_in_database,
-            installed_index: 0,
+            installed_index: LogIndex::ZERO,
             calls: Vec::new(),
             last_ticket: 0,
             suspected_although_heard: None,
@@ -448,7 +449,7 @@ impl Member {
     }
 
     /// Returns the path of the database received for a snapshot.
-    pub fn received(&self, index: u64) -> PathBuf {
+    pub fn received(&self, index: LogIndex) -> PathBuf {
         self.config
             .snap_dir()
             .join(ferrite_wal::snap::snap_db_name(index))
@@ -461,7 +462,7 @@ impl Member {
     /// The I/O error, or one of the kind `InvalidData` if the check refuses the database.
     pub fn receive(&self, message: &Message, database: &[u8]) -> std::io::Result<()> {
         let metadata = message.snapshot.as_ref().and_then(|s| s.metadata.as_ref());
-        let index = metadata.map_or(0, |metadata| metadata.index);
+        let index = metadata.map_or(LogIndex::ZERO, |metadata| metadata.index);
         let fs = self.faulty_disk.fs();
         let folder = self.config.snap_dir();
         let temporary = folder.join("tmp1");

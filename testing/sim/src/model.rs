@@ -13,6 +13,7 @@ use ferrite_proto::etcdserverpb::{
     compare::TargetUnion, request_op::Request,
 };
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType};
+use ferrite_proto::{LogIndex, MemberId};
 use prost::Message;
 
 pub use auth::Auth;
@@ -78,9 +79,9 @@ struct Committed {
 #[derive(Debug, Default)]
 pub struct CommitEvents {
     /// A member was added.
-    pub added: Option<u64>,
+    pub added: Option<MemberId>,
     /// A learner was promoted.
-    pub promoted: Option<u64>,
+    pub promoted: Option<MemberId>,
     /// A lease was revoked: its ID, and the ID of the request.
     pub revoked: Option<(i64, u64)>,
     /// A lease was granted: its ID and its TTL in seconds.
@@ -100,8 +101,8 @@ pub struct Model {
     alarms: BTreeSet<(i32, u64)>,
     auth: Auth,
     /// ID → whether it is a learner.
-    members: BTreeMap<u64, bool>,
-    removed: BTreeSet<u64>,
+    members: BTreeMap<MemberId, bool>,
+    removed: BTreeSet<MemberId>,
     version: Option<ClusterVersion>,
     downgrade: Option<String>,
 }
@@ -160,12 +161,12 @@ impl Model {
     }
 
     /// The members, and whether each is a learner.
-    pub fn members(&self) -> &BTreeMap<u64, bool> {
+    pub fn members(&self) -> &BTreeMap<MemberId, bool> {
         &self.members
     }
 
     /// Whether this member was removed.
-    pub fn is_removed(&self, id: u64) -> bool {
+    pub fn is_removed(&self, id: MemberId) -> bool {
         self.removed.contains(&id)
     }
 
@@ -246,9 +247,9 @@ impl Model {
     /// # Errors
     /// A violation: another entry was applied at this index before, or the same request twice.
     pub fn commit(&mut self, entry: &Entry, term: u64) -> Result<CommitEvents, String> {
-        if entry.index <= self.last_index() {
-            let known = &self.log[(entry.index.max(1) - 1) as usize];
-            if known.term != entry.term
+        if entry.index <= LogIndex(self.last_index()) {
+            let known = &self.log[(entry.index.0.max(1) - 1) as usize];
+            if known.term != entry.term.0
                 || known.entry_type != entry.entry_type
                 || known.data != entry.data
             {
@@ -259,7 +260,7 @@ impl Model {
             }
             return Ok(CommitEvents::default());
         }
-        if entry.index != self.last_index() + 1 {
+        if entry.index != LogIndex(self.last_index() + 1) {
             return Err(format!(
                 "entry {} is applied, the last known one is {}",
                 entry.index,
@@ -268,7 +269,7 @@ impl Model {
         }
         let before = self.log.last().map_or(0, |last| last.commit_term);
         self.log.push(Committed {
-            term: entry.term,
+            term: entry.term.0,
             entry_type: entry.entry_type,
             data: entry.data.clone(),
             commit_term: before.max(term),
@@ -349,7 +350,7 @@ impl Model {
             refused: refused.map(str::to_owned),
             ..self.done(false, 0)
         };
-        self.note(change.id, outcome, entry.index)?;
+        self.note(change.id, outcome, entry.index.0)?;
         Ok(news)
     }
 
@@ -370,7 +371,7 @@ impl Model {
             changed: self.revision > before,
             ..outcome
         };
-        self.note(header.id, outcome, entry.index)?;
+        self.note(header.id, outcome, entry.index.0)?;
         Ok(news)
     }
 

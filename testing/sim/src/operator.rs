@@ -13,6 +13,7 @@ use ferrite_proto::etcdserverpb::{
     self as pb, AlarmRequest, AlarmType, InternalRaftRequest, alarm_request::AlarmAction,
 };
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
+use ferrite_proto::{LogIndex, MemberId};
 
 use crate::member;
 use crate::world::{Event, MEMBERS_MAX, Owner, World};
@@ -78,7 +79,7 @@ impl World {
         let Some(running) = &self.members[member_index].running else {
             return;
         };
-        let voters: Vec<u64> = running
+        let voters: Vec<MemberId> = running
             .stages
             .apply
             .applier()
@@ -104,7 +105,7 @@ impl World {
         &mut self,
         member_index: usize,
         kind: ConfChangeType,
-        node_id: u64,
+        node_id: MemberId,
         context: String,
     ) {
         let id = self.expect(member_index, Owner::Operator, None, None);
@@ -189,7 +190,11 @@ impl World {
             self.stats.count("learners not ready");
             return;
         }
-        self.operator.promoting = Some((learner, learners.unwrap_or(0), own.unwrap_or(u64::MAX)));
+        self.operator.promoting = Some((
+            learner,
+            learners.unwrap_or(LogIndex::ZERO),
+            own.unwrap_or(LogIndex::MAX),
+        ));
         let context = ConfChangeContext::for_promotion(learner);
         self.change(
             member_index,
@@ -200,11 +205,11 @@ impl World {
     }
 
     /// A promotion was committed.
-    pub(crate) fn learner_promoted(&mut self, id: u64) {
+    pub(crate) fn learner_promoted(&mut self, id: MemberId) {
         self.stats.count("learners promoted");
         if let Some((learner, learners, leaders)) = self.operator.promoting
             && learner == id
-            && learners * 100 < leaders * 90
+            && learners.0 * 100 < leaders.0 * 90
         {
             self.fail(format!(
                 "learner {id:x} was promoted with {learners} entries of {leaders}"
@@ -239,7 +244,7 @@ impl World {
         self.remove(member_index, id);
     }
 
-    fn remove(&mut self, member_index: usize, id: u64) {
+    fn remove(&mut self, member_index: usize, id: MemberId) {
         self.stats.count("removals asked for");
         let kind = ConfChangeType::ConfChangeRemoveNode;
         self.change(member_index, kind, id, String::new());
@@ -253,7 +258,10 @@ impl World {
             return;
         };
         self.stats.count("alarms lifted");
-        self.asks(member_index, alarm(AlarmAction::Deactivate, member, kind));
+        self.asks(
+            member_index,
+            alarm(AlarmAction::Deactivate, MemberId(member), kind),
+        );
     }
 
     fn switch_off(&mut self) {
@@ -389,7 +397,7 @@ impl World {
         if cluster.member(id).is_some_and(has_published) {
             return;
         }
-        let may = running.status.leader() != 0
+        let may = running.status.leader() != MemberId::NONE
             && cluster.members.contains_key(&id)
             && !running.history.own().is_untouched();
         self.after(700_000, Event::Publish(member_index, life));
@@ -404,11 +412,11 @@ impl World {
     }
 }
 
-fn alarm(action: AlarmAction, member_id: u64, alarm: i32) -> InternalRaftRequest {
+fn alarm(action: AlarmAction, member_id: MemberId, alarm: i32) -> InternalRaftRequest {
     InternalRaftRequest {
         alarm: Some(AlarmRequest {
             action: action as i32,
-            member_id,
+            member_id: member_id.0,
             alarm,
         }),
         ..InternalRaftRequest::default()

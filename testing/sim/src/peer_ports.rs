@@ -18,6 +18,7 @@ use ferrite_node::lifecycle::questions::Denial;
 use ferrite_node::lifecycle::start::Members;
 use ferrite_node::stage::raft::Input;
 use ferrite_proto::etcdserverpb::AlarmType;
+use ferrite_proto::{LogIndex, MemberId};
 
 use crate::member::{Member, Running, TICK_US, peer_url};
 
@@ -159,7 +160,7 @@ impl<'a> PeerPorts<'a> {
     }
 
     /// Has the member `at` take one step. Returns whether none is left.
-    fn step(&self, at: usize, request: Option<&Request>, goal: u64) -> Result<bool, Refusal> {
+    fn step(&self, at: usize, request: Option<&Request>, goal: LogIndex) -> Result<bool, Refusal> {
         let seen = self.observe(at).ok_or(Refusal::NotLeader)?;
         let step = seen.decide(
             &self.ask_from(at, &seen.urls_to_ask(request)),
@@ -179,11 +180,11 @@ impl<'a> PeerPorts<'a> {
         *step == Step::Done
     }
 
-    fn goal(&self, at: usize) -> u64 {
+    fn goal(&self, at: usize) -> LogIndex {
         self.members[at]
             .running
             .as_ref()
-            .map_or(0, |it| it.rejoin_goal.get())
+            .map_or(LogIndex::ZERO, |it| it.rejoin_goal.get())
     }
 
     /// One round of a member with `--join`. Returns whether it has learned of its removal.
@@ -220,7 +221,7 @@ impl<'a> PeerPorts<'a> {
     }
 
     /// Has a leader take one step for a member that leaves.
-    pub(crate) fn leave(&self, id: u64) {
+    pub(crate) fn leave(&self, id: MemberId) {
         let Ok(round) = self.ask_connected(self.from, None) else {
             return;
         };

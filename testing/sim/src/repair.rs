@@ -16,6 +16,7 @@ use ferrite_node::database::snapshot::{prepare, source};
 use ferrite_node::lifecycle::repair::{Donors, Repairer, Running, Surroundings};
 use ferrite_node::stage::apply::{Input, Order};
 use ferrite_peer::{BoxError, RevisionsRequest, SnapshotOffer, SnapshotRequest};
+use ferrite_proto::Term;
 use ferrite_proto::etcdserverpb::AlarmType;
 use ferrite_proto::raftpb::Message;
 
@@ -79,7 +80,7 @@ pub(crate) struct Network<'a> {
 
 impl Network<'_> {
     /// Returns the state and the term of the member at a URL.
-    fn reach(&self, url: &str) -> Result<(Running, u64), BoxError> {
+    fn reach(&self, url: &str) -> Result<(Running, Term), BoxError> {
         let World {
             members, cut, now, ..
         } = self.world;

@@ -5,20 +5,21 @@ use std::collections::BTreeMap;
 
 use ferrite_node::stage::raft::PersistJob;
 use ferrite_proto::raftpb::{Entry, Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::{MemStorage, RawNode, Storage, StorageError};
 
 use crate::model::Model;
 
 /// The terms in a member's log by index, as it was last written.
-pub type Shadow = BTreeMap<u64, u64>;
+pub type Shadow = BTreeMap<LogIndex, Term>;
 
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub struct Safety {
-    leaders: BTreeMap<u64, u64>,
-    votes: BTreeMap<(u64, u64), u64>,
+    leaders: BTreeMap<Term, MemberId>,
+    votes: BTreeMap<(MemberId, Term), MemberId>,
     /// (index, term) → term of the entry before it, and checksum of the content.
-    entries: BTreeMap<(u64, u64), (Option<u64>, u32)>,
+    entries: BTreeMap<(LogIndex, Term), (Option<Term>, u32)>,
 }
 
 /// Returns the terms in a recovered log.
@@ -43,12 +44,12 @@ impl Safety {
         if first != id {
             return Err(format!("two leaders in term {term}: {first:x} and {id:x}"));
         }
-        let index = model.committed_by(term);
+        let index = model.committed_by(term.0);
         let Some(wanted) = model.term(index) else {
             return Ok(());
         };
-        match core.entry_term(index) {
-            Ok(found) if found == wanted => Ok(()),
+        match core.entry_term(LogIndex(index)) {
+            Ok(found) if found == Term(wanted) => Ok(()),
             Err(StorageError::Compacted) => Ok(()),
             Ok(found) => Err(format!(
                 "leader {id:x} of term {term} has entry {index} of term {found}, committed is one of term {wanted}"
@@ -92,7 +93,9 @@ impl Safety {
         for entry in &job.entries {
             let before = entry
                 .index
+                .0
                 .checked_sub(1)
+                .map(LogIndex)
                 .and_then(|index| shadow.get(&index).copied());
             self.matches(entry, before)?;
             shadow.insert(entry.index, entry.term);
@@ -100,7 +103,7 @@ impl Safety {
         Ok(())
     }
 
-    fn matches(&mut self, entry: &Entry, before: Option<u64>) -> Result<(), String> {
+    fn matches(&mut self, entry: &Entry, before: Option<Term>) -> Result<(), String> {
         let mut sum = entry.entry_type as u32;
         for byte in &entry.data {
             sum = sum.rotate_left(5) ^ u32::from(*byte).wrapping_mul(0x9e37_79b1);

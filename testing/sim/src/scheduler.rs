@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use ferrite_membership::{Cluster, parse_initial_cluster};
 use ferrite_node::stage::raft::Input;
+use ferrite_proto::{LogIndex, MemberId};
 
 use crate::Report;
 use crate::clock::Clock;
@@ -112,7 +113,7 @@ impl World {
     }
 
     /// Creates the next member, with its own disk and clock.
-    pub(crate) fn make(&mut self, id: u64) -> Result<Member, String> {
+    pub(crate) fn make(&mut self, id: MemberId) -> Result<Member, String> {
         let member_index = self.members.len();
         let seed = self.rng.draw();
         let mut member = Member::new(
@@ -201,7 +202,7 @@ impl World {
                     }
                     return;
                 }
-                self.note(message.index ^ message.term);
+                self.note(message.index.0 ^ message.term.0);
                 self.push_raft(to, Input::Peer(*message));
             }
             Event::Transfer {
@@ -419,7 +420,7 @@ impl World {
 
     /// Whether every member of the cluster runs, knows the same leader and has applied all entries.
     fn has_converged(&self) -> bool {
-        let last = self.model.last_index();
+        let last = LogIndex(self.model.last_index());
         let mut leader = None;
         self.answered_when_calm
             && self.pending.is_empty()
@@ -432,7 +433,8 @@ impl World {
                     .and_then(|member_index| self.members[member_index].running.as_ref());
                 running.is_some_and(|running| {
                     let seen = running.stages.raft.leadership();
-                    let one = seen.leader != 0 && *leader.get_or_insert(seen.leader) == seen.leader;
+                    let one = seen.leader != MemberId::NONE
+                        && *leader.get_or_insert(seen.leader) == seen.leader;
                     one && seen.committed == last
                         && seen.last_index == last
                         && running.calls.is_empty()
@@ -444,7 +446,7 @@ impl World {
     }
 
     fn describe(&self) -> String {
-        let last = self.model.last_index();
+        let last = LogIndex(self.model.last_index());
         let mut text = format!(
             "committed {last}, {} requests open, {} leases left, version {:?} settled {}, members {:x?}",
             self.pending.len(),

@@ -4,6 +4,7 @@
 use ferrite_apply::{AuthAnswer, Response};
 use ferrite_node::ProposalResult;
 use ferrite_node::state::tokens::{TokenContext, TokenLookup};
+use ferrite_proto::LogIndex;
 use ferrite_proto::etcdserverpb::{InternalAuthenticateRequest, InternalRaftRequest};
 
 use crate::member::name;
@@ -52,7 +53,7 @@ impl World {
         self.tokens.push(Token {
             user: user.clone(),
             prefix: prefix.clone(),
-            index: *index,
+            index: LogIndex(*index),
             entry,
         });
     }
@@ -127,12 +128,12 @@ impl World {
         let ended = self
             .model
             .auth()
-            .token_ended(&token.user, token.entry, applied);
+            .token_ended(&token.user, token.entry, applied.0);
         let seen = running.tokens_seen.get(&token.prefix).copied();
         let over = seen.is_none_or(|(last, _)| now.saturating_duration_since(last) >= ttl);
         let moved = match seen {
             Some((_, moved)) => moved,
-            None => token.entry <= running.from_database,
+            None => token.entry <= running.from_database.0,
         };
         let wrong = match found {
             Some(user) if user != token.user => Some(format!("is taken for one of {user}")),

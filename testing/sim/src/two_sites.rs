@@ -12,6 +12,7 @@ use ferrite_node::database::witness_file;
 use ferrite_node::lifecycle::start::{Attempt, Start};
 use ferrite_node::stage::raft::Input;
 use ferrite_node::witness::WitnessStage;
+use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::{Message, MessageType};
 
 use crate::Report;
@@ -113,7 +114,7 @@ pub(crate) fn run(seed: u64) -> Report {
 impl Sites {
     fn run(&mut self) -> Outcome {
         for at in 0..=WITNESS {
-            let mut member = Member::new(at, 3, 0, &self.plan, self.rng.draw(), None)?;
+            let mut member = Member::new(at, 3, MemberId::NONE, &self.plan, self.rng.draw(), None)?;
             (
                 member.config.is_witness,
                 member.config.maintenance.auto_rejoin,

@@ -8,6 +8,7 @@ use ferrite_node::background::versions::{
 };
 use ferrite_node::config::ETCD_VERSION;
 use ferrite_node::stage::apply;
+use ferrite_proto::{LogIndex, Term};
 
 use crate::member::name;
 use crate::world::{Event, World};
@@ -43,8 +44,10 @@ impl World {
         };
         let applier = running.stages.apply.applier();
         let cluster = applier.cluster().clone();
-        let stored =
-            detect_storage_version(applier.store().backend(), applier.progress().term != 0);
+        let stored = detect_storage_version(
+            applier.store().backend(),
+            applier.progress().term != Term::ZERO,
+        );
         if running.status.is_leader() {
             let decide = Event::DecideVersion {
                 member_index,
@@ -62,7 +65,7 @@ impl World {
         }
     }
 
-    pub(crate) fn decide_version(&mut self, member_index: usize, term: u64, log_end: u64) {
+    pub(crate) fn decide_version(&mut self, member_index: usize, term: Term, log_end: LogIndex) {
         let Some(running) = &self.members[member_index].running else {
             return;
         };

@@ -61,7 +61,7 @@ impl World {
         };
         let (created, current) = stream.create(&create);
         if state.next == 0 {
-            state.next = current + 1;
+            state.next = (current + 1).0;
         }
         state.stream = Some((member_index, life, stream));
         self.stats.count("watches");

@@ -11,6 +11,7 @@ use ferrite_node::state::leader_check::Claim;
 use ferrite_node::state::watch_hub::WatchStream;
 use ferrite_proto::etcdserverpb::RangeRequest;
 use ferrite_proto::raftpb::Message;
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 use crate::history::History;
 use crate::injected_bug::InjectedBug;
@@ -66,7 +67,7 @@ pub(crate) enum Event {
     TransferEnded {
         from: usize,
         life: u64,
-        id: u64,
+        id: MemberId,
         ok: bool,
     },
     /// A member learns, or wrongly assumes, that the process of another one has ended.
@@ -109,8 +110,8 @@ pub(crate) enum Event {
     DecideVersion {
         member_index: usize,
         life: u64,
-        term: u64,
-        log_end: u64,
+        term: Term,
+        log_end: LogIndex,
     },
     /// A member publishes its name, if it has not done so.
     Publish(usize, u64),
@@ -163,11 +164,11 @@ pub struct World {
     pub(crate) model: Model,
     pub(crate) safety: Safety,
     /// Applied index → hash of the store and its compacted revision.
-    pub(crate) hashes: BTreeMap<u64, (u32, i64)>,
+    pub(crate) hashes: BTreeMap<LogIndex, (u32, i64)>,
     /// Revision of a compaction → its hash and the revision of the compaction before it.
     pub(crate) compaction_hashes: BTreeMap<i64, (u32, i64)>,
     /// Applied index → digest of the rest of the state.
-    pub(crate) digests: BTreeMap<u64, String>,
+    pub(crate) digests: BTreeMap<LogIndex, String>,
     pub(crate) stats: Stats,
     pub(crate) violation: Option<String>,
     pub(crate) trace: u64,
@@ -250,7 +251,7 @@ pub(crate) struct ExpectedLease {
     /// When the lease last had its full TTL. `by` is the leader that renewed it, with its term; `None` for the
     /// grant.
     pub(crate) since_us: u64,
-    pub(crate) by: Option<(usize, u64)>,
+    pub(crate) by: Option<(usize, Term)>,
 }
 
 /// The state of the checker for leases.
@@ -260,9 +261,9 @@ pub(crate) struct LeaseChecker {
     pub(crate) next: i64,
     pub(crate) held: BTreeMap<i64, ExpectedLease>,
     /// Revocations in progress by request ID: the lease, the time of the decision, the member and its term.
-    pub(crate) expiring: BTreeMap<u64, (i64, u64, usize, u64)>,
+    pub(crate) expiring: BTreeMap<u64, (i64, u64, usize, Term)>,
     /// Terms of early elections, and when their winner gave up the leader before it.
-    pub(crate) early_terms: BTreeMap<u64, u64>,
+    pub(crate) early_terms: BTreeMap<Term, u64>,
     /// Requests without a response, and their indexes in the history.
     pub unanswered: Vec<(u64, usize)>,
 }
@@ -273,7 +274,7 @@ pub(crate) struct Operator {
     /// The request that it waits for.
     pub(crate) asked: Option<u64>,
     /// The promotion in progress: the learner, its matched index and that of the leader.
-    pub(crate) promoting: Option<(u64, u64, u64)>,
+    pub(crate) promoting: Option<(MemberId, LogIndex, LogIndex)>,
     pub(crate) step: usize,
 }
 
@@ -283,7 +284,7 @@ pub(crate) struct Token {
     pub(crate) user: String,
     pub(crate) prefix: String,
     /// The index in the token.
-    pub(crate) index: u64,
+    pub(crate) index: LogIndex,
     /// Index of the entry that assigned it.
     pub(crate) entry: u64,
 }
@@ -351,7 +352,7 @@ impl World {
         self.members[member_index].clock.until(at, self.now)
     }
 
-    pub(crate) fn index_of(&self, id: u64) -> Option<usize> {
+    pub(crate) fn index_of(&self, id: MemberId) -> Option<usize> {
         self.members.iter().position(|member| member.id == id)
     }
 
@@ -392,7 +393,7 @@ impl World {
     }
 
     /// Whether a member knows that another one was removed.
-    pub(crate) fn knows_as_removed(&self, member_index: usize, id: u64) -> bool {
+    pub(crate) fn knows_as_removed(&self, member_index: usize, id: MemberId) -> bool {
         self.members[member_index]
             .running
             .as_ref()
@@ -401,7 +402,7 @@ impl World {
 
     /// Whether a quorum of voters has the removal in its database. Learners do not count, because they do not vote,
     /// and a power failure may undo a removal that is applied but not committed to the database.
-    pub(crate) fn is_known_as_removed(&self, id: u64) -> bool {
+    pub(crate) fn is_known_as_removed(&self, id: MemberId) -> bool {
         let members = self.model.members();
         let voters = members.values().filter(|learner| !**learner).count();
         let knowing = (0..self.members.len()).filter(|member_index| {

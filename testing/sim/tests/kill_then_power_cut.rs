@@ -8,22 +8,23 @@ use bytes::Bytes;
 use ferrite_node::stage::log::Input;
 use ferrite_node::stage::raft::PersistJob;
 use ferrite_proto::raftpb::{Entry, HardState};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_sim::member::Member;
 use ferrite_sim::plan::Plan;
 use ferrite_sim::prng::Prng;
 
-fn job(index: u64) -> Input {
+fn job(index: LogIndex) -> Input {
     let entry = |index| Entry {
         index,
-        term: 2,
+        term: Term(2),
         data: Bytes::from(vec![0x11; 300]),
         ..Entry::default()
     };
     Input::Persist(PersistJob {
         hard_state: Some(HardState {
-            term: 2,
-            vote: 0,
-            commit: 1,
+            term: Term(2),
+            vote: MemberId::NONE,
+            commit: LogIndex(1),
         }),
         entries: vec![entry(index), entry(index + 1)],
         must_sync: true,
@@ -32,14 +33,13 @@ fn job(index: u64) -> Input {
 }
 
 /// Starts the member and returns the last index of its log.
-fn start(member: &mut Member, plan: &Plan) -> u64 {
+fn start(member: &mut Member, plan: &Plan) -> LogIndex {
     member
         .start(1, plan, Instant::now(), None)
         .expect("the member starts");
-    member
-        .running
-        .as_ref()
-        .map_or(0, |running| running.stages.raft.core().last_index())
+    member.running.as_ref().map_or(LogIndex::ZERO, |running| {
+        running.stages.raft.core().last_index()
+    })
 }
 
 #[test]
@@ -51,7 +51,8 @@ fn entries_read_at_a_restart_survive_a_later_power_failure() {
                 segment_bytes: 3_000,
                 ..Plan::draw(&mut Prng::new(seed))
             };
-            let mut member = Member::new(0, 1, 0, &plan, seed, None).expect("an empty disk");
+            let mut member =
+                Member::new(0, 1, MemberId::NONE, &plan, seed, None).expect("an empty disk");
             let first = start(&mut member, &plan);
             member.disk.fail_after(Some(operations));
             let mut next = first + 1;

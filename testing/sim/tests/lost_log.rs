@@ -11,6 +11,7 @@ use ferrite_node::database::fault_marker::Marker;
 use ferrite_node::recovery::recover::recover_on;
 use ferrite_node::stage::raft::{Effects, Input, Proposal};
 use ferrite_node::stage::{apply, log};
+use ferrite_proto::LogIndex;
 use ferrite_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
 use ferrite_proto::raftpb::Message;
 use ferrite_sim::member::{ELECTION_TICKS, Member, initial_cluster, name};
@@ -155,7 +156,7 @@ impl Group {
     }
 
     /// Writes an entry through the leader and waits until it is committed. Returns its index.
-    fn write(&mut self, bytes: usize) -> u64 {
+    fn write(&mut self, bytes: usize) -> LogIndex {
         let leader = self.leader().expect("somebody leads");
         self.requests += 1;
         let id = self.requests;
@@ -204,7 +205,7 @@ impl Group {
         }
     }
 
-    fn last_index(&self, member_index: usize) -> u64 {
+    fn last_index(&self, member_index: usize) -> LogIndex {
         let running = self.members[member_index]
             .running
             .as_ref()
@@ -214,7 +215,7 @@ impl Group {
 
     /// The leader stops, and the member that missed the write returns. No member without the write may become
     /// leader.
-    fn nobody_leads_without(&mut self, index: u64, leader: usize, absent: usize) {
+    fn nobody_leads_without(&mut self, index: LogIndex, leader: usize, absent: usize) {
         self.kill(leader);
         self.restart(absent).expect("its disk is whole");
         for _ in 0..20 * ELECTION_TICKS {
@@ -267,7 +268,7 @@ fn a_member_without_its_newest_segments_ends_or_does_not_start() {
         let [leader, absent, victim] = roles(&mut group);
         group.write(10);
         group.kill(absent);
-        let mut index = 0;
+        let mut index = LogIndex::ZERO;
         for _ in 0..12 {
             index = group.write(900);
         }

@@ -4,6 +4,7 @@
 //! two match. Messages and service stubs are in separate files, because the pure crates only use the messages.
 
 mod tables;
+mod typed_fields;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -109,7 +110,10 @@ pub fn generate(scratch: &Path) -> Result<BTreeMap<String, String>, Box<dyn std:
             {
                 continue;
             }
-            out.insert(format!("{}{suffix}.rs", stem.replace('.', "_")), text);
+            out.insert(
+                format!("{}{suffix}.rs", stem.replace('.', "_")),
+                typed_fields::rewrite(stem, &text),
+            );
         }
     }
     Ok(out)

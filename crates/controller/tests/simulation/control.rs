@@ -5,6 +5,7 @@ use std::time::Duration;
 use ferrite_controller::{Controller, Facts, Pod, Record, Settings, Step};
 use ferrite_lifecycle::answer::{Answer, Joiner, Program, Request, Role, Running, Starting};
 use ferrite_membership::{Cluster, Member};
+use ferrite_proto::{MemberId, Term};
 
 use crate::world::{LAG_TICKS, World};
 
@@ -98,7 +99,7 @@ impl World {
         }
         Pod {
             answer: Some(self.answer(at)),
-            member_id: self.voter(at).map_or(0, |it| it.id),
+            member_id: self.voter(at).map_or(MemberId::NONE, |it| it.id),
             has_leader: pod.leader.is_some(),
             is_leader: pod.leader == Some(at),
             serves: pod.leader.is_some(),
@@ -154,7 +155,7 @@ impl World {
             is_untouched: false,
             program: Program::Ferrite(Role {
                 id: data.id,
-                log_end: (1, data.cluster.log_end),
+                log_end: (Term(1), data.cluster.log_end),
                 ..Role::default()
             }),
             joiner,

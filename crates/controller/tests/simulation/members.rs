@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ferrite_controller::{RecoveryOrder, Stage};
 use ferrite_lifecycle::orders::Orders;
+use ferrite_proto::{LogIndex, MemberId};
 
 use crate::world::World;
 
@@ -11,11 +12,11 @@ use crate::world::World;
 #[derive(Clone, Default)]
 pub struct Cluster {
     pub id: u64,
-    pub log_end: u64,
+    pub log_end: LogIndex,
     /// The IDs of the voters, by ordinal.
-    pub voters: BTreeMap<usize, u64>,
+    pub voters: BTreeMap<usize, MemberId>,
     /// The IDs that have left, and need an admission.
-    pub left: BTreeSet<u64>,
+    pub left: BTreeSet<MemberId>,
     pub orders: Orders,
     pub last_leader: usize,
 }
@@ -23,7 +24,7 @@ pub struct Cluster {
 /// A data directory.
 #[derive(Clone)]
 pub struct Data {
-    pub id: u64,
+    pub id: MemberId,
     pub cluster: Cluster,
     /// The member has seen that a recovery has replaced its cluster.
     pub is_superseded: bool,
@@ -149,7 +150,7 @@ impl World {
         let waiting: Vec<usize> = running.iter().copied().filter(may_enter).collect();
         if waiting.len() > usize::from(cluster.voters.len() == 1 && size > 2) && !self.fails(30) {
             let (at, id) = (waiting[0], self.new_id());
-            cluster.voters.insert(at, id);
+            cluster.voters.insert(at, MemberId(id));
             self.write_volume(at, cluster);
             self.note(format!("etcd-{at} joins: {:?}", cluster.voters));
         }
@@ -166,7 +167,7 @@ impl World {
         );
     }
 
-    pub fn leave(&mut self, id: u64) {
+    pub fn leave(&mut self, id: MemberId) {
         let Some(mut cluster) = self.serving() else {
             return;
         };
@@ -189,7 +190,7 @@ impl World {
     pub fn begin(&mut self, way: &str, size: usize) {
         let cluster = Cluster {
             id: self.new_id(),
-            voters: (0..size).map(|at| (at, self.new_id())).collect(),
+            voters: (0..size).map(|at| (at, MemberId(self.new_id()))).collect(),
             ..Cluster::default()
         };
         self.note(format!("cluster {} begins by {way}", cluster.id));
@@ -202,7 +203,7 @@ impl World {
         let old = self.volumes[&at].cluster.clone();
         let cluster = Cluster {
             id: self.new_id(),
-            voters: [(at, self.new_id())].into(),
+            voters: [(at, MemberId(self.new_id()))].into(),
             orders: old.orders.after_recovery(old.id),
             ..Cluster::default()
         };

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, Member, member_id};
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, HardState, Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 use crate::succession::real_urls;
 
@@ -24,14 +25,14 @@ const NOBODY: u64 = 2;
 pub fn address_of(urls: &[String]) -> u64 {
     let mut urls = urls.to_vec();
     urls.sort_unstable();
-    member_id(&urls, "address", None) | 1
+    member_id(&urls, "address", None).0 | 1
 }
 
 /// An entry of the log that is not applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Pending {
     Move {
-        id: u64,
+        id: MemberId,
         address: u64,
     },
     NewVoter,
@@ -55,16 +56,16 @@ pub enum Receipt {
 /// What one member knows about the processes behind the IDs.
 #[derive(Debug, Clone)]
 pub struct Addresses {
-    id: u64,
+    id: MemberId,
     own: u64,
     /// The addresses in the applied membership.
-    listed: BTreeMap<u64, u64>,
+    listed: BTreeMap<MemberId, u64>,
     /// By index.
-    pending: BTreeMap<u64, Pending>,
+    pending: BTreeMap<LogIndex, Pending>,
     /// The address from which each ID has last responded.
-    heard: BTreeMap<u64, u64>,
+    heard: BTreeMap<MemberId, u64>,
     /// The term of the last vote, and the address of the candidate that has got it.
-    vote: (u64, u64),
+    vote: (Term, u64),
 }
 
 /// Whether the receiver counts this message for a quorum.
@@ -78,7 +79,7 @@ fn is_counted(kind: MessageType) -> bool {
 
 impl Addresses {
     /// Begins for a member with these peer URLs and this applied membership.
-    pub fn new(id: u64, own_urls: &[String], cluster: &Cluster) -> Addresses {
+    pub fn new(id: MemberId, own_urls: &[String], cluster: &Cluster) -> Addresses {
         let own = address_of(own_urls);
         let mut addresses = Addresses {
             id,
@@ -86,14 +87,14 @@ impl Addresses {
             listed: BTreeMap::new(),
             pending: BTreeMap::new(),
             heard: [(id, own)].into(),
-            vote: (0, NOBODY),
+            vote: (Term::ZERO, NOBODY),
         };
-        addresses.note_applied(0, cluster);
+        addresses.note_applied(LogIndex::ZERO, cluster);
         addresses
     }
 
     /// Notes the membership after the entry at `index`.
-    pub fn note_applied(&mut self, index: u64, cluster: &Cluster) {
+    pub fn note_applied(&mut self, index: LogIndex, cluster: &Cluster) {
         self.listed = cluster
             .members
             .values()
@@ -106,8 +107,8 @@ impl Addresses {
     /// Notes that the log is written from the index `first` on, with these changes. Returns whether that matters.
     pub fn note_append(
         &mut self,
-        first: u64,
-        changes: impl IntoIterator<Item = (u64, ConfChange)>,
+        first: LogIndex,
+        changes: impl IntoIterator<Item = (LogIndex, ConfChange)>,
     ) -> bool {
         let had_any = !self.pending.is_empty();
         self.pending.retain(|at, _| *at < first);
@@ -131,13 +132,13 @@ impl Addresses {
     }
 
     /// Notes that a snapshot replaces the log.
-    pub fn note_snapshot(&mut self, index: u64) {
+    pub fn note_snapshot(&mut self, index: LogIndex) {
         self.pending = [(index, Pending::Snapshot)].into();
     }
 
     /// The IDs that count in no majority.
-    pub fn unconfirmed(&self) -> BTreeSet<u64> {
-        let counts = |id: u64, heard: u64| {
+    pub fn unconfirmed(&self) -> BTreeSet<MemberId> {
+        let counts = |id: MemberId, heard: u64| {
             let keeps = |pending: &Pending| match *pending {
                 Pending::Move { id: moved, address } => moved != id || address == heard,
                 Pending::NewVoter => true,
@@ -163,7 +164,7 @@ impl Addresses {
     }
 
     /// Notes that this member has voted in `term` for the candidate whose request had this address.
-    pub fn note_vote(&mut self, term: u64, address: u64) {
+    pub fn note_vote(&mut self, term: Term, address: u64) {
         self.vote = (term, address);
     }
 
@@ -171,9 +172,9 @@ impl Addresses {
     pub fn stamp(&self, message: &mut Message) {
         let kind = message.msg_type();
         if message.from == self.id && (is_counted(kind) || kind == MessageType::MsgVote) {
-            message.vote = self.own;
+            message.vote = MemberId(self.own);
         }
-        message.reject_hint = match kind {
+        message.reject_hint.0 = match kind {
             MessageType::MsgHeartbeat => {
                 let heard = self.heard.get(&message.to).filter(|it| **it != UNSTATED);
                 heard
@@ -183,7 +184,7 @@ impl Addresses {
             }
             MessageType::MsgVoteResp if message.term == self.vote.0 => self.vote.1,
             MessageType::MsgVoteResp => NOBODY,
-            _ => message.reject_hint,
+            _ => message.reject_hint.0,
         };
     }
 
@@ -194,19 +195,19 @@ impl Addresses {
         state: HardState,
         is_tracked: bool,
     ) -> Receipt {
-        let is_for_other = ![UNSTATED, self.own].contains(&message.reject_hint);
+        let is_for_other = ![UNSTATED, self.own].contains(&message.reject_hint.0);
         match message.msg_type() {
             // The index is safe only for the log that the leader has compared with its own.
-            MessageType::MsgHeartbeat if is_for_other => message.commit = 0,
+            MessageType::MsgHeartbeat if is_for_other => message.commit = LogIndex::ZERO,
             MessageType::MsgVoteResp if is_for_other && !message.reject => return Receipt::Drop,
             // Raft repeats a vote for the same ID. A candidate asks once, so the second request may be that of a copy.
             MessageType::MsgVote if (message.term, message.from) == (state.term, state.vote) => {
                 return Receipt::Drop;
             }
             kind if is_counted(kind) && is_tracked && message.from != self.id => {
-                match self.heard.insert(message.from, message.vote) {
+                match self.heard.insert(message.from, message.vote.0) {
                     None => return Receipt::FirstOfSender,
-                    Some(earlier) if earlier != message.vote => return Receipt::OtherProcess,
+                    Some(earlier) if earlier != message.vote.0 => return Receipt::OtherProcess,
                     Some(_) => {}
                 }
             }
@@ -220,8 +221,8 @@ impl Addresses {
 mod tests {
     use super::*;
 
-    fn process(id: u64, url: &str) -> Addresses {
-        let member = |(id, url): (u64, &str)| Member {
+    fn process(id: MemberId, url: &str) -> Addresses {
+        let member = |(id, url): (MemberId, &str)| Member {
             id,
             peer_urls: vec![url.into()],
             ..Member::default()
@@ -229,7 +230,7 @@ mod tests {
         Addresses::new(
             id,
             &[url.into()],
-            &Cluster::from_members(9, [(1, "a"), (2, "b")].map(member)),
+            &Cluster::from_members(9, [(MemberId(1), "a"), (MemberId(2), "b")].map(member)),
         )
     }
 
@@ -237,9 +238,9 @@ mod tests {
         let mut message = Message {
             msg_type: kind as i32,
             from: by.id,
-            to: 3 - by.id,
-            term: 5,
-            commit: 7,
+            to: MemberId(3 - by.id.0),
+            term: Term(5),
+            commit: LogIndex(7),
             ..Message::default()
         };
         by.stamp(&mut message);
@@ -248,13 +249,17 @@ mod tests {
 
     #[test]
     fn a_copy_takes_neither_the_vote_nor_the_commit_index_of_its_original() {
-        let (original, copy, mut other) = (process(1, "a"), process(1, "copy"), process(2, "b"));
+        let (original, copy, mut other) = (
+            process(MemberId(1), "a"),
+            process(MemberId(1), "copy"),
+            process(MemberId(2), "b"),
+        );
         let voted = HardState {
-            term: 5,
-            vote: 1,
-            commit: 0,
+            term: Term(5),
+            vote: MemberId(1),
+            commit: LogIndex::ZERO,
         };
-        other.note_vote(5, sent(&original, MessageType::MsgVote).vote);
+        other.note_vote(Term(5), sent(&original, MessageType::MsgVote).vote.0);
         assert_eq!(
             other.receive(&mut sent(&copy, MessageType::MsgVote), voted, true),
             Receipt::Drop
@@ -269,7 +274,7 @@ mod tests {
             );
             let mut heartbeat = sent(&other, MessageType::MsgHeartbeat);
             receiver.receive(&mut heartbeat, voted, true);
-            assert_eq!(heartbeat.commit, commit);
+            assert_eq!(heartbeat.commit, LogIndex(commit));
         }
     }
 }

@@ -4,6 +4,7 @@
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, Member, member_id};
+use ferrite_proto::MemberId;
 
 use super::departure::{displace, needed_admission};
 use super::health::Health;
@@ -62,7 +63,7 @@ pub enum Refusal {
 }
 
 /// The ID of the newcomer that a cluster gets after it has had this many IDs.
-fn newcomer_id(cluster: &Cluster, count: usize) -> u64 {
+fn newcomer_id(cluster: &Cluster, count: usize) -> MemberId {
     member_id(&[format!("{:x} {count}", cluster.id)], "newcomer", None)
 }
 
@@ -119,7 +120,7 @@ impl Admission<'_> {
             .map_or(flags.fold(self.own.size, usize::min), |it| it.voters)
     }
 
-    fn is_dead(&self, id: u64) -> bool {
+    fn is_dead(&self, id: MemberId) -> bool {
         self.health.dead.contains(&id) && !self.facts.links.contains_key(&id)
     }
 
@@ -151,7 +152,7 @@ impl Admission<'_> {
 
     /// Returns the dead voter whose place a newcomer with this name takes, or none if it gets a free place. Only a witness
     /// replaces a witness, and nothing else: the two kinds of machines are at different sites.
-    fn place_for(&self, name: &str, is_witness: bool) -> Result<Option<u64>, Refusal> {
+    fn place_for(&self, name: &str, is_witness: bool) -> Result<Option<MemberId>, Refusal> {
         let (cluster, size) = (self.facts.cluster, self.size());
         let dead = cluster
             .voters()

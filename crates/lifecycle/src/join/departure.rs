@@ -11,6 +11,7 @@
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::id::parse_id;
 use ferrite_membership::{Cluster, Member};
+use ferrite_proto::MemberId;
 
 use crate::answer::Request;
 use crate::orders::Orders;
@@ -18,16 +19,16 @@ use crate::rejoin::{Change, Facts};
 use crate::succession::{are_related, awaits_removal, is_vacated};
 
 /// The removal of a member that may return by itself.
-pub(super) fn displace(id: u64) -> Change {
+pub(super) fn displace(id: MemberId) -> Change {
     Change::Remove(id, Some(Member::default()))
 }
 
 /// The IDs under which a member with this name has left.
-fn left_as<'a>(cluster: &'a Cluster, name: &'a str) -> impl Iterator<Item = u64> {
+fn left_as<'a>(cluster: &'a Cluster, name: &'a str) -> impl Iterator<Item = MemberId> {
     let records = cluster
         .successors
         .iter()
-        .filter(move |(_, it)| it.id == 0 && it.is_started() && it.name == name);
+        .filter(move |(_, it)| it.id == MemberId::NONE && it.is_started() && it.name == name);
     records.map(|(id, _)| *id)
 }
 
@@ -42,7 +43,7 @@ pub fn needed_admission(cluster: &Cluster, orders: &Orders, request: &Request) -
         let records = cluster
             .successors
             .iter()
-            .filter(|(_, it)| it.id != 0 || !it.is_started());
+            .filter(|(_, it)| it.id != MemberId::NONE || !it.is_started());
         records
             .chain(&cluster.members)
             .any(|(id, _)| are_related(*id, former))
@@ -88,12 +89,12 @@ pub enum Refusal {
 ///
 /// # Errors
 /// [`Refusal`].
-pub fn find(cluster: &Cluster, text: &str) -> Result<Vec<u64>, Refusal> {
+pub fn find(cluster: &Cluster, text: &str) -> Result<Vec<MemberId>, Refusal> {
     let named = cluster
         .members
         .values()
         .filter(|it| it.is_started() && [&*it.name, it.plain_name()].contains(&text));
-    let mut ids: Vec<u64> = named.map(|it| it.id).collect();
+    let mut ids: Vec<MemberId> = named.map(|it| it.id).collect();
     match ids.len() {
         0 => ids.extend(left_as(cluster, text)),
         1 => {}
@@ -115,9 +116,9 @@ pub fn check_barred(
     cluster: &Cluster,
     orders: &Orders,
     text: &str,
-    ids: &[u64],
+    ids: &[MemberId],
 ) -> Result<(), Refusal> {
-    let is_barred = |id: &u64| {
+    let is_barred = |id: &MemberId| {
         !cluster.is_removed(*id)
             || needed_admission(
                 cluster,
@@ -141,7 +142,7 @@ pub enum Step {
     /// It is no member.
     Done,
     /// It is the leader, and makes this voter the next one.
-    HandOver(u64),
+    HandOver(MemberId),
     /// Propose its removal, unless the term or the membership has changed.
     Propose(Change),
 }
@@ -150,18 +151,18 @@ pub enum Step {
 ///
 /// # Errors
 /// [`Refusal`].
-pub fn leave(facts: &Facts<'_>, id: u64) -> Result<Step, Refusal> {
+pub fn leave(facts: &Facts<'_>, id: MemberId) -> Result<Step, Refusal> {
     let Some(member) = facts.cluster.member(id) else {
         return Ok(Step::Done);
     };
-    let rest: Vec<u64> = facts
+    let rest: Vec<MemberId> = facts
         .cluster
         .voters()
         .map(|it| it.id)
         .filter(|it| *it != id)
         .collect();
     let healthy = || rest.iter().copied().filter(|id| facts.is_healthy(*id));
-    let has_data = |id: &u64| facts.cluster.member(*id).is_some_and(|it| !it.is_witness());
+    let has_data = |id: &MemberId| facts.cluster.member(*id).is_some_and(|it| !it.is_witness());
     match rest.len() {
         _ if awaits_removal(facts.cluster, id)
             || (is_vacated(member)

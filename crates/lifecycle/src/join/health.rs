@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ferrite_proto::MemberId;
+
 use super::moves::places_of;
 use crate::rejoin::Facts;
 
@@ -15,11 +17,11 @@ pub const DEAD_AFTER: u32 = 30;
 #[derive(Debug, Clone, Default)]
 pub struct Health {
     /// The members that have been healthy for [`STEADY_AFTER`].
-    pub steady: BTreeSet<u64>,
+    pub steady: BTreeSet<MemberId>,
     /// The members that have been absent for [`DEAD_AFTER`].
-    pub dead: BTreeSet<u64>,
-    healthy_since: BTreeMap<u64, Duration>,
-    absent_since: BTreeMap<u64, Duration>,
+    pub dead: BTreeSet<MemberId>,
+    healthy_since: BTreeMap<MemberId, Duration>,
+    absent_since: BTreeMap<MemberId, Duration>,
 }
 
 impl Health {
@@ -34,17 +36,18 @@ impl Health {
                 .copied()
                 .filter(|_| facts.leader.is_some())
         };
-        let lasting =
-            |since: &mut BTreeMap<u64, Duration>, holds: &dyn Fn(u64) -> bool, timeouts: u32| {
-                *since = ids()
-                    .filter(|id| holds(*id))
-                    .map(|id| (id, since.get(&id).copied().unwrap_or(now)))
-                    .collect();
-                let long = since.iter().filter(|(_, since)| {
-                    now.saturating_sub(**since) >= election_timeout * timeouts
-                });
-                long.map(|(id, _)| *id).collect()
-            };
+        let lasting = |since: &mut BTreeMap<MemberId, Duration>,
+                       holds: &dyn Fn(MemberId) -> bool,
+                       timeouts: u32| {
+            *since = ids()
+                .filter(|id| holds(*id))
+                .map(|id| (id, since.get(&id).copied().unwrap_or(now)))
+                .collect();
+            let long = since
+                .iter()
+                .filter(|(_, since)| now.saturating_sub(**since) >= election_timeout * timeouts);
+            long.map(|(id, _)| *id).collect()
+        };
         let is_absent =
             |id| !facts.links.contains_key(&id) && places_of(facts, id).next().is_none();
         self.steady = lasting(

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ferrite_membership::{Cluster, Member};
+use ferrite_proto::{LogIndex, MemberId};
 
 use super::search::joiners;
 use crate::answer::{Answer, running_at};
@@ -14,17 +15,17 @@ use crate::succession::{is_vacated, real_urls, returning_voter, same_urls};
 use crate::wait::Wait;
 
 /// By ID: the URLs to use instead of those in the membership. An empty list allows no connection.
-pub type Routes = BTreeMap<u64, Vec<String>>;
+pub type Routes = BTreeMap<MemberId, Vec<String>>;
 
 /// Whether `cluster` lists a member with other URLs than these.
-pub fn is_misplaced(cluster: &Cluster, id: u64, urls: &[String]) -> bool {
+pub fn is_misplaced(cluster: &Cluster, id: MemberId, urls: &[String]) -> bool {
     cluster
         .member(id)
         .is_some_and(|it| !same_urls(&real_urls(it), urls))
 }
 
 /// The routes of a member that has asked no other one.
-pub fn first_routes(cluster: &Cluster, id: u64, own_urls: &[String]) -> Routes {
+pub fn first_routes(cluster: &Cluster, id: MemberId, own_urls: &[String]) -> Routes {
     let others = cluster
         .members
         .keys()
@@ -38,7 +39,10 @@ pub fn closed_routes(cluster: &Cluster) -> Routes {
 }
 
 /// The URLs of each process with `--join` that has a log with this ID.
-pub(super) fn places_of<'a>(facts: &Facts<'a>, id: u64) -> impl Iterator<Item = &'a Vec<String>> {
+pub(super) fn places_of<'a>(
+    facts: &Facts<'a>,
+    id: MemberId,
+) -> impl Iterator<Item = &'a Vec<String>> {
     let ids = Some((facts.cluster.id, id));
     let found = joiners(facts.answers)
         .filter(move |(_, it)| it.identity.map(|it| (it.cluster_id, it.member_id)) == ids);
@@ -53,11 +57,11 @@ pub struct Moves<'a> {
     /// The peer URLs that it advertises.
     pub own_urls: &'a [String],
     /// Its applied index.
-    pub applied: u64,
+    pub applied: LogIndex,
     /// Its routes.
     pub routes: &'a Routes,
     /// The other members that had `--join` when they last answered.
-    pub joiners: &'a BTreeSet<u64>,
+    pub joiners: &'a BTreeSet<MemberId>,
 }
 
 impl Moves<'_> {
@@ -73,8 +77,8 @@ impl Moves<'_> {
     }
 
     /// The next value of [`Moves::joiners`].
-    pub fn next_joiners(&self) -> BTreeSet<u64> {
-        let has_flag = |id: &u64| match self.facts.statement_of(*id) {
+    pub fn next_joiners(&self) -> BTreeSet<MemberId> {
+        let has_flag = |id: &MemberId| match self.facts.statement_of(*id) {
             Some(it) => it.joiner.is_some(),
             None => self.joiners.contains(id) || places_of(self.facts, *id).next().is_some(),
         };

@@ -1,5 +1,7 @@
 //! What a member with `--join` and without a usable log decides when it cannot bootstrap.
 
+use ferrite_proto::MemberId;
+
 use super::admission::newcomer;
 use super::replacement::{recovered_at, rivals};
 use crate::answer::{Answer, Answers};
@@ -79,7 +81,7 @@ pub fn without_auto_rejoin(mut step: Step, is_damaged: bool, answers: &Answers) 
     }
     if is_damaged {
         // The removal is the way out of that wait, so it does not bar the directory.
-        request.former_id = 0;
+        request.former_id = MemberId::NONE;
     }
     step
 }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use ferrite_apply::ApplyError;
 use ferrite_mvcc::RequestError;
 use ferrite_peer::go_duration;
+use ferrite_proto::Revision;
 use ferrite_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 
 use crate::config::Retention;
@@ -24,24 +25,24 @@ const SAMPLES: u32 = 10;
 
 /// The target of compaction requests: the node, or a fake in tests.
 trait Compactable: Sync {
-    fn revision(&self) -> i64;
+    fn revision(&self) -> Revision;
     fn leads(&self) -> bool;
-    fn compact(&self, revision: i64) -> impl Future<Output = Result<(), Error>> + Send;
+    fn compact(&self, revision: Revision) -> impl Future<Output = Result<(), Error>> + Send;
 }
 
 impl Compactable for Node {
-    fn revision(&self) -> i64 {
-        self.store().current_revision()
+    fn revision(&self) -> Revision {
+        Revision(self.store().current_revision())
     }
 
     fn leads(&self) -> bool {
         self.status().is_leader()
     }
 
-    async fn compact(&self, revision: i64) -> Result<(), Error> {
+    async fn compact(&self, revision: Revision) -> Result<(), Error> {
         let request = InternalRaftRequest {
             compaction: Some(CompactionRequest {
-                revision,
+                revision: revision.0,
                 physical: false,
             }),
             ..InternalRaftRequest::default()
@@ -64,13 +65,13 @@ struct Window {
     period: Duration,
     /// Interval between two samples.
     step: Duration,
-    revisions: VecDeque<i64>,
+    revisions: VecDeque<Revision>,
     /// Number of samples that cover the whole period.
     samples_max: usize,
     /// Time from the last compaction to the next one.
     interval: Duration,
     last: Instant,
-    last_revision: i64,
+    last_revision: Revision,
 }
 
 impl Window {
@@ -87,11 +88,11 @@ impl Window {
             // The first compaction waits until one whole period has passed.
             interval: period,
             last: now,
-            last_revision: 0,
+            last_revision: Revision::ZERO,
         }
     }
 
-    fn note(&mut self, revision: i64) {
+    fn note(&mut self, revision: Revision) {
         self.revisions.push_back(revision);
         if self.revisions.len() > self.samples_max {
             self.revisions.pop_front();
@@ -99,7 +100,7 @@ impl Window {
     }
 
     /// The revision to compact at, if it is time.
-    fn due(&mut self, now: Instant) -> Option<i64> {
+    fn due(&mut self, now: Instant) -> Option<Revision> {
         let oldest = *self.revisions.front()?;
         if now.saturating_duration_since(self.last) < self.interval || oldest == self.last_revision
         {
@@ -109,7 +110,7 @@ impl Window {
         Some(oldest)
     }
 
-    fn compacted(&mut self, revision: i64, now: Instant) {
+    fn compacted(&mut self, revision: Revision, now: Instant) {
         self.last_revision = revision;
         self.last = now;
     }
@@ -129,14 +130,14 @@ async fn run_periodic(target: &impl Compactable, period: Duration) {
             continue;
         };
         tracing::info!(
-            revision,
+            revision = revision.0,
             "compact-period" = kept,
             "starting auto periodic compaction"
         );
         match compact(target, revision).await {
             Ok(()) => {
                 tracing::info!(
-                    revision,
+                    revision = revision.0,
                     "compact-period" = kept,
                     took = go_duration(start.elapsed()),
                     "completed auto periodic compaction"
@@ -145,7 +146,7 @@ async fn run_periodic(target: &impl Compactable, period: Duration) {
             }
             Err(Error::Stopped) => return,
             Err(error) => tracing::warn!(
-                revision,
+                revision = revision.0,
                 "compact-period" = kept,
                 "retry-interval" = go_duration(window.step),
                 error = %error,
@@ -156,19 +157,19 @@ async fn run_periodic(target: &impl Compactable, period: Duration) {
 }
 
 async fn run_by_revision(target: &impl Compactable, count: i64, interval: Duration) {
-    let mut last = 0;
+    let mut last = Revision::ZERO;
     loop {
         tokio::time::sleep(interval).await;
         if !target.leads() {
             continue;
         }
         let revision = target.revision().saturating_sub(count);
-        if revision <= 0 || revision == last {
+        if revision <= Revision::ZERO || revision == last {
             continue;
         }
         let start = Instant::now();
         tracing::info!(
-            revision,
+            revision = revision.0,
             "revision-compaction-retention" = count,
             "starting auto revision compaction"
         );
@@ -176,7 +177,7 @@ async fn run_by_revision(target: &impl Compactable, count: i64, interval: Durati
             Ok(()) => {
                 last = revision;
                 tracing::info!(
-                    revision,
+                    revision = revision.0,
                     "revision-compaction-retention" = count,
                     took = go_duration(start.elapsed()),
                     "completed auto revision compaction"
@@ -184,7 +185,7 @@ async fn run_by_revision(target: &impl Compactable, count: i64, interval: Durati
             }
             Err(Error::Stopped) => return,
             Err(error) => tracing::warn!(
-                revision,
+                revision = revision.0,
                 "revision-compaction-retention" = count,
                 "retry-interval" = go_duration(interval),
                 error = %error,
@@ -195,7 +196,7 @@ async fn run_by_revision(target: &impl Compactable, count: i64, interval: Durati
 }
 
 /// Compacts at `revision`. A revision that is already compacted counts as success.
-async fn compact(target: &impl Compactable, revision: i64) -> Result<(), Error> {
+async fn compact(target: &impl Compactable, revision: Revision) -> Result<(), Error> {
     match target.compact(revision).await {
         Err(Error::Apply(ApplyError::Request(RequestError::Compacted))) => Ok(()),
         outcome => outcome,
@@ -211,13 +212,13 @@ mod tests {
     use super::*;
 
     /// Runs a leader that writes `pace` revisions in each step, and returns when it compacts and at which revision.
-    fn compactions(period: Duration, pace: i64, whole: Duration) -> Vec<(Duration, i64)> {
+    fn compactions(period: Duration, pace: i64, whole: Duration) -> Vec<(Duration, Revision)> {
         let begin = Instant::now();
         let mut window = Window::new(period, begin);
         let (mut now, mut revision) = (begin, 1);
         let mut seen = Vec::new();
         while now - begin < whole {
-            window.note(revision);
+            window.note(Revision(revision));
             revision += pace;
             now += window.step;
             if let Some(due) = window.due(now) {
@@ -238,10 +239,10 @@ mod tests {
             // The first compaction only removes what existed at the start. The later ones keep an hour and six
             // minutes.
             [
-                (HOUR, 1),
-                (2 * HOUR, 901),
-                (3 * HOUR, 1_901),
-                (4 * HOUR, 2_901)
+                (HOUR, Revision(1)),
+                (2 * HOUR, Revision(901)),
+                (3 * HOUR, Revision(1_901)),
+                (4 * HOUR, Revision(2_901))
             ]
         );
     }
@@ -251,7 +252,7 @@ mod tests {
         let day = compactions(24 * HOUR, 1, 27 * HOUR);
         let hours: Vec<u64> = day.iter().map(|(at, _)| at.as_secs() / 3_600).collect();
         assert_eq!(hours, [24, 25, 26, 27]);
-        assert_eq!(day[0].1, 1);
+        assert_eq!(day[0].1, Revision(1));
         let ten = compactions(10 * MINUTE, 1, HOUR);
         let minutes: Vec<u64> = ten.iter().map(|(at, _)| at.as_secs() / 60).collect();
         assert_eq!(minutes, [10, 20, 30, 40, 50, 60]);
@@ -259,18 +260,22 @@ mod tests {
 
     #[test]
     fn a_revision_is_compacted_once_and_a_failure_is_retried() {
-        assert_eq!(compactions(HOUR, 0, 10 * HOUR), [(HOUR, 1)]);
+        assert_eq!(compactions(HOUR, 0, 10 * HOUR), [(HOUR, Revision(1))]);
         let begin = Instant::now();
         let mut window = Window::new(HOUR, begin);
         for look in 1..=10_u32 {
-            window.note(7);
+            window.note(Revision(7));
             let due = window.due(begin + window.step * look);
-            assert_eq!(due, (look == 10).then_some(7));
+            assert_eq!(due, (look == 10).then_some(Revision(7)));
         }
-        window.note(8);
-        assert_eq!(window.due(begin + window.step * 11), Some(7), "again");
-        window.compacted(7, begin + window.step * 11);
-        window.note(9);
+        window.note(Revision(8));
+        assert_eq!(
+            window.due(begin + window.step * 11),
+            Some(Revision(7)),
+            "again"
+        );
+        window.compacted(Revision(7), begin + window.step * 11);
+        window.note(Revision(9));
         assert_eq!(window.due(begin + window.step * 12), None, "an hour's rest");
     }
 
@@ -279,7 +284,7 @@ mod tests {
         let mut window = Window::new(24 * HOUR, Instant::now());
         assert_eq!((window.step, window.samples_max), (6 * MINUTE, 241));
         for revision in 0..1_000 {
-            window.note(revision);
+            window.note(Revision(revision));
         }
         assert_eq!(window.revisions.len(), 241);
     }
@@ -288,20 +293,20 @@ mod tests {
     struct Fake {
         revision: AtomicI64,
         leads: AtomicBool,
-        asked: Mutex<Vec<i64>>,
+        asked: Mutex<Vec<Revision>>,
         answers: Mutex<VecDeque<Error>>,
     }
 
     impl Compactable for Fake {
-        fn revision(&self) -> i64 {
-            self.revision.load(Ordering::Relaxed)
+        fn revision(&self) -> Revision {
+            Revision(self.revision.load(Ordering::Relaxed))
         }
 
         fn leads(&self) -> bool {
             self.leads.load(Ordering::Relaxed)
         }
 
-        async fn compact(&self, revision: i64) -> Result<(), Error> {
+        async fn compact(&self, revision: Revision) -> Result<(), Error> {
             self.asked.lock().push(revision);
             self.answers.lock().pop_front().map_or(Ok(()), Err)
         }
@@ -331,18 +336,18 @@ mod tests {
         tokio::time::sleep(Duration::from_millis(30)).await;
         fake.revision.store(1_100, Ordering::Relaxed);
         tokio::time::sleep(Duration::from_millis(30)).await;
-        assert_eq!(*fake.asked.lock(), [0_i64; 0], "it does not lead");
+        assert_eq!(*fake.asked.lock(), [], "it does not lead");
         fake.leads.store(true, Ordering::Relaxed);
         until("it tries again", || fake.asked.lock().len() == 2).await;
         tokio::time::sleep(Duration::from_millis(30)).await;
         assert_eq!(
             *fake.asked.lock(),
-            [100, 100],
+            [Revision(100), Revision(100)],
             "once more after a failure; what others have compacted is done"
         );
         fake.revision.store(1_101, Ordering::Relaxed);
         until("there is something new", || fake.asked.lock().len() == 3).await;
-        assert_eq!(fake.asked.lock()[2], 101);
+        assert_eq!(fake.asked.lock()[2], Revision(101));
         // The task ends when the member stops.
         fake.answers.lock().push_back(Error::Stopped);
         fake.revision.store(1_102, Ordering::Relaxed);
@@ -360,14 +365,14 @@ mod tests {
             tokio::spawn(async move { run_periodic(&*fake, Duration::from_millis(50)).await })
         };
         tokio::time::sleep(Duration::from_millis(200)).await;
-        assert_eq!(*fake.asked.lock(), [0_i64; 0], "it does not lead");
+        assert_eq!(*fake.asked.lock(), [], "it does not lead");
         fake.revision.store(6, Ordering::Relaxed);
         fake.leads.store(true, Ordering::Relaxed);
         until("what it noted as a follower counts", || {
-            fake.asked.lock().first() == Some(&5)
+            fake.asked.lock().first() == Some(&Revision(5))
         })
         .await;
         until("it ends with the member", || running.is_finished()).await;
-        assert_eq!(*fake.asked.lock(), [5, 6]);
+        assert_eq!(*fake.asked.lock(), [Revision(5), Revision(6)]);
     }
 }

@@ -11,6 +11,7 @@ use ferrite_membership::{Cluster, Member};
 use ferrite_mvcc::{Error as StoreError, HashKv, Store};
 use ferrite_peer::{Dialer, HttpClient};
 use ferrite_proto::etcdserverpb::AlarmType;
+use ferrite_proto::{MemberId, Revision};
 use futures_util::future::join_all;
 use http::{Method, StatusCode};
 
@@ -24,7 +25,7 @@ const ANSWER_BYTES_MAX: usize = 64 << 10;
 /// Requests hashes from the other members.
 pub struct PeerHashClient<'a> {
     /// This member.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// The cluster.
     pub cluster: &'a Cluster,
     /// Opens connections to the other members.
@@ -36,7 +37,7 @@ pub struct PeerHashClient<'a> {
 /// The hash of another member; `None` if it has no hash at the requested revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct PeerHash {
-    id: u64,
+    id: MemberId,
     hash: Option<HashKv>,
 }
 
@@ -60,7 +61,7 @@ struct HashKvReply {
 
 impl PeerHashClient<'_> {
     /// Requests the hash at a revision from all other members at the same time, so that their time limits do not add up.
-    async fn hashes_at(&self, revision: i64) -> Vec<PeerHash> {
+    async fn hashes_at(&self, revision: Revision) -> Vec<PeerHash> {
         let mut requests = Vec::new();
         for member in self.cluster.members.values() {
             if member.id != self.member_id && !member.is_witness() && !member.peer_urls.is_empty() {
@@ -70,7 +71,7 @@ impl PeerHashClient<'_> {
         join_all(requests).await
     }
 
-    async fn hash_of(&self, member: &Member, revision: i64) -> PeerHash {
+    async fn hash_of(&self, member: &Member, revision: Revision) -> PeerHash {
         let id = member.id;
         for url in &member.peer_urls {
             match self.hash_at(url, revision).await {
@@ -81,7 +82,7 @@ impl PeerHashClient<'_> {
                 Err(error) => tracing::warn!(
                     "local-member-id" = %hex(self.member_id),
                     "remote-peer-id" = %hex(id),
-                    "requested-revision" = revision,
+                    "requested-revision" = revision.0,
                     "remote-peer-endpoint" = url,
                     error,
                     "failed hash kv request"
@@ -91,7 +92,7 @@ impl PeerHashClient<'_> {
         PeerHash { id, hash: None }
     }
 
-    async fn hash_at(&self, url: &str, revision: i64) -> Result<HashKv, String> {
+    async fn hash_at(&self, url: &str, revision: Revision) -> Result<HashKv, String> {
         let client = HttpClient::new(self.dialer, self.timeout, ANSWER_BYTES_MAX);
         let cluster_id = hex(self.cluster.id);
         let headers = [
@@ -150,7 +151,7 @@ pub async fn check_at_start(asker: &PeerHashClient<'_>, store: &Arc<Store>) -> R
         .await
         .map_err(|error| format!("{own} failed to fetch hash ({error})"))?;
     let mut differs = false;
-    for peer in asker.hashes_at(hash.hash_revision).await {
+    for peer in asker.hashes_at(Revision(hash.hash_revision)).await {
         let Some(reported) = peer.hash.filter(|reported| reported.hash != hash.hash) else {
             continue;
         };
@@ -216,7 +217,7 @@ async fn check_newest(node: &Node) -> Result<(), String> {
         dialer: &node.config().dialer,
         timeout: node.config().request_timeout(),
     };
-    let peers = asker.hashes_at(before.hash_revision).await;
+    let peers = asker.hashes_at(Revision(before.hash_revision)).await;
     node.linearizable()
         .await
         .map_err(|error| error.to_string())?;
@@ -234,13 +235,13 @@ async fn check_newest(node: &Node) -> Result<(), String> {
 /// Finds the corrupt member from the other members' hashes and the leader's own hashes, taken before and after those
 /// were requested.
 fn find_corrupt_member(
-    leader: u64,
+    leader: MemberId,
     before: HashKv,
     after: HashKv,
     peers: &[PeerHash],
-) -> Option<u64> {
+) -> Option<MemberId> {
     let mut guilty = None;
-    let mut accuse = |id: u64, why: &'static str, reported: HashKv| {
+    let mut accuse = |id: MemberId, why: &'static str, reported: HashKv| {
         tracing::warn!(
             "leader-revision" = after.current_revision,
             "leader-compact-revision" = after.compact_revision,
@@ -286,7 +287,7 @@ pub async fn run_compaction_check(node: Node) {
     let Some(interval) = node.config().maintenance.compact_hash_check_time else {
         return;
     };
-    let mut checked = i64::MIN;
+    let mut checked = Revision(i64::MIN);
     loop {
         tokio::time::sleep(interval).await;
         if node.status().is_leader() {
@@ -296,7 +297,7 @@ pub async fn run_compaction_check(node: Node) {
 }
 
 /// Checks compactions from the newest to older ones, until one was compared on every member.
-async fn check_compactions(node: &Node, checked: &mut i64) {
+async fn check_compactions(node: &Node, checked: &mut Revision) {
     let cluster = node.published().cluster();
     let asker = PeerHashClient {
         member_id: node.member_id(),
@@ -311,17 +312,17 @@ async fn check_compactions(node: &Node, checked: &mut i64) {
     );
     let mut hashes = 0;
     for hash in node.store().compaction_hashes() {
-        if hash.hash_revision <= *checked {
+        if hash.hash_revision <= checked.0 {
             break;
         }
-        let peers = asker.hashes_at(hash.hash_revision).await;
+        let peers = asker.hashes_at(Revision(hash.hash_revision)).await;
         if peers.is_empty() {
             continue;
         }
         hashes += 1;
         match compare_compaction_hashes(node.member_id(), hash, &peers) {
             Verdict::Equal => {
-                *checked = hash.hash_revision;
+                *checked = Revision(hash.hash_revision);
                 tracing::info!(
                     "number-of-peers-checked" = peers.len(),
                     revision = hash.hash_revision,
@@ -343,7 +344,7 @@ async fn check_compactions(node: &Node, checked: &mut i64) {
                     "leader-compact-revision" = hash.compact_revision,
                     "leader-hash" = hash.hash,
                     "peer-ids" = ?guilty.iter().map(|id| hex(*id)).collect::<Vec<_>>(),
-                    "quorum-exist" = guilty != [0],
+                    "quorum-exist" = guilty != [MemberId::NONE],
                     "Detected compaction hash mismatch"
                 );
                 for id in guilty {
@@ -366,10 +367,10 @@ enum Verdict {
     /// Every member that has the hash agrees with the leader, but some members do not have it.
     Incomplete,
     /// These members differ from the majority. Without a majority the list holds 0, the whole cluster.
-    Differ(Vec<u64>),
+    Differ(Vec<MemberId>),
 }
 
-fn compare_compaction_hashes(leader: u64, hash: HashKv, peers: &[PeerHash]) -> Verdict {
+fn compare_compaction_hashes(leader: MemberId, hash: HashKv, peers: &[PeerHash]) -> Verdict {
     let mut by_hash = BTreeMap::from([(hash.hash, vec![leader])]);
     let mut compared = 0;
     for peer in peers {
@@ -391,7 +392,7 @@ fn compare_compaction_hashes(leader: u64, hash: HashKv, peers: &[PeerHash]) -> V
     let members = peers.len() + 1;
     let quorum = members / 2 + 1;
     if !by_hash.values().any(|members| members.len() >= quorum) {
-        return Verdict::Differ(vec![0]);
+        return Verdict::Differ(vec![MemberId::NONE]);
     }
     let guilty = by_hash
         .into_values()
@@ -418,7 +419,7 @@ mod tests {
         (2..)
             .zip(reported)
             .map(|(id, reported)| PeerHash {
-                id,
+                id: MemberId(id),
                 hash: *reported,
             })
             .collect()
@@ -427,18 +428,21 @@ mod tests {
     #[test]
     fn the_minority_with_a_different_hash_is_reported() {
         let compare = |reported: &[Option<HashKv>]| {
-            compare_compaction_hashes(1, hash(7, 4), &peers(reported))
+            compare_compaction_hashes(MemberId(1), hash(7, 4), &peers(reported))
         };
         let (same, other) = (Some(hash(7, 4)), Some(hash(8, 4)));
         assert_eq!(compare(&[same, same]), Verdict::Equal);
         assert_eq!(compare(&[same, None]), Verdict::Incomplete);
         assert_eq!(compare(&[same, Some(hash(8, 3))]), Verdict::Incomplete);
-        assert_eq!(compare(&[same, other]), Verdict::Differ(vec![3]));
-        assert_eq!(compare(&[other, other]), Verdict::Differ(vec![1]));
-        assert_eq!(compare(&[other, None]), Verdict::Differ(vec![0]));
+        assert_eq!(compare(&[same, other]), Verdict::Differ(vec![MemberId(3)]));
+        assert_eq!(compare(&[other, other]), Verdict::Differ(vec![MemberId(1)]));
+        assert_eq!(
+            compare(&[other, None]),
+            Verdict::Differ(vec![MemberId::NONE])
+        );
         assert_eq!(
             compare(&[other, Some(hash(9, 4))]),
-            Verdict::Differ(vec![0])
+            Verdict::Differ(vec![MemberId::NONE])
         );
     }
 
@@ -446,19 +450,28 @@ mod tests {
     fn the_first_member_that_differs_from_the_leader_is_reported() {
         let leader = hash(7, -1);
         let compare = |after, reported: &[Option<HashKv>]| {
-            find_corrupt_member(1, leader, after, &peers(reported))
+            find_corrupt_member(MemberId(1), leader, after, &peers(reported))
         };
         assert_eq!(compare(leader, &[Some(leader), None]), None);
-        assert_eq!(compare(leader, &[None, Some(hash(8, -1))]), Some(3));
-        assert_eq!(compare(leader, &[Some(hash(8, 2)), Some(leader)]), Some(2));
-        assert_eq!(compare(hash(8, -1), &[Some(hash(8, -1))]), Some(1));
+        assert_eq!(
+            compare(leader, &[None, Some(hash(8, -1))]),
+            Some(MemberId(3))
+        );
+        assert_eq!(
+            compare(leader, &[Some(hash(8, 2)), Some(leader)]),
+            Some(MemberId(2))
+        );
+        assert_eq!(
+            compare(hash(8, -1), &[Some(hash(8, -1))]),
+            Some(MemberId(1))
+        );
         // A revision that was compacted or written in the meantime is not a difference.
         assert_eq!(compare(hash(8, 3), &[Some(hash(9, 3))]), None);
         let ahead = HashKv {
             current_revision: 12,
             ..leader
         };
-        assert_eq!(compare(leader, &[Some(ahead)]), Some(2));
+        assert_eq!(compare(leader, &[Some(ahead)]), Some(MemberId(2)));
         assert_eq!(compare(ahead, &[Some(ahead)]), None);
     }
 }

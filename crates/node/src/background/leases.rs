@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ferrite_apply::{ApplyError, Response};
+use ferrite_proto::Term;
 use ferrite_proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpointRequest, LeaseRevokeRequest,
 };
@@ -95,7 +96,7 @@ async fn revoke_and_checkpoint(node: &Node, under_way: &mut JoinSet<()>) {
 }
 
 /// Proposes the remaining TTLs of long leases, so that the next leader does not restart them at their full TTL.
-async fn propose_checkpoints(node: &Node, term: u64) {
+async fn propose_checkpoints(node: &Node, term: Term) {
     let leases = node.leases();
     for _ in 0..CHECKPOINT_BATCHES_MAX {
         let (checkpoints, more) = leases.take_checkpoints(Instant::now());
@@ -123,7 +124,7 @@ pub fn revoke_request(id: i64) -> InternalRaftRequest {
     }
 }
 
-async fn revoke(node: &Node, term: u64, id: i64) {
+async fn revoke(node: &Node, term: Term, id: i64) {
     let observer = node.expiry_observer();
     match node.propose_in_term(term, revoke_request(id)).await {
         Ok(Response::LeaseRevoke(response, keys)) => {

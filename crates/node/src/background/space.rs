@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::{
     AlarmRequest, AlarmType, InternalRaftRequest, alarm_request::AlarmAction,
 };
@@ -96,7 +97,7 @@ async fn defragment(node: &Node, usage: Usage) -> bool {
 async fn end_own_alarm(node: &Node) {
     let id = node.member_id();
     let alarms = node.published().alarms(AlarmType::Nospace);
-    if !alarms.iter().any(|alarm| alarm.member_id == id) {
+    if !alarms.iter().any(|alarm| alarm.member_id == id.0) {
         return;
     }
     let size = node.store().backend().size();
@@ -116,9 +117,9 @@ async fn end_own_alarm(node: &Node) {
 /// A member that has left the cluster cannot end its alarm. If a remaining member lacks space too, it raises its own.
 async fn end_alarms_of_former_members(node: &Node) {
     for alarm in node.published().alarms(AlarmType::Nospace) {
-        let id = alarm.member_id;
+        let id = MemberId(alarm.member_id);
         // ID 0 stands for the whole cluster; only an operator raises such an alarm.
-        let is_former = id != 0 && node.published().cluster().member(id).is_none();
+        let is_former = id != MemberId::NONE && node.published().cluster().member(id).is_none();
         if is_former && deactivate(node, id).await {
             tracing::info!(
                 "removed-member-id" = %hex(id),
@@ -129,11 +130,11 @@ async fn end_alarms_of_former_members(node: &Node) {
 }
 
 /// Ends the NOSPACE alarm of a member. Returns `false` if that fails.
-async fn deactivate(node: &Node, member_id: u64) -> bool {
+async fn deactivate(node: &Node, member_id: MemberId) -> bool {
     let request = InternalRaftRequest {
         alarm: Some(AlarmRequest {
             action: AlarmAction::Deactivate as i32,
-            member_id,
+            member_id: member_id.0,
             alarm: AlarmType::Nospace as i32,
         }),
         ..InternalRaftRequest::default()

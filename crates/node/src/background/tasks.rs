@@ -5,6 +5,7 @@ use std::time::Duration;
 use ferrite_failpoints::failpoint;
 use ferrite_lifecycle::Wait;
 use ferrite_peer::go_duration;
+use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 
@@ -74,7 +75,7 @@ pub async fn publish(node: &Node) -> Result<(), Error> {
 pub async fn advance_first_election(node: &Node) {
     let ticks = node.config().election_ticks;
     let begin = tokio::time::Instant::now();
-    while begin.elapsed() < ADVANCE_TIMEOUT && node.status().leader() == 0 {
+    while begin.elapsed() < ADVANCE_TIMEOUT && node.status().leader() == MemberId::NONE {
         let (why, forward) = match node.published().cluster().members.len() {
             // A new member learns of the other bootstrap members when it applies its first entries.
             0 => (None, 0),
@@ -122,10 +123,10 @@ pub async fn log_missing_leader(node: Node) {
         let wait = match node.status().leader() {
             // A second recovery is no way out for such a member.
             _ if node.config().presence.join.lock().is_replaced() => None,
-            0 if node.status().core().leadership.is_behind_witness => {
+            MemberId::NONE if node.status().core().leadership.is_behind_witness => {
                 Some(Wait::behind_witness("this member"))
             }
-            0 if node.config().join.is_some() && now >= since + first => {
+            MemberId::NONE if node.config().join.is_some() && now >= since + first => {
                 VoterReachability::of(&node).wait()
             }
             _ => node
@@ -138,7 +139,7 @@ pub async fn log_missing_leader(node: Node) {
         let has_false_witness = node.status().core().leadership.has_false_witness;
         let wait = wait.or_else(|| has_false_witness.then(Wait::false_witness));
         node.config().presence.set_wait(Topic::Quorum, wait);
-        if node.status().leader() != 0 {
+        if node.status().leader() != MemberId::NONE {
             since = now;
             next = now + first;
         } else if now >= next {

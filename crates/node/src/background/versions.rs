@@ -12,6 +12,7 @@ use ferrite_membership::{Cluster, Member, Version};
 use ferrite_mvcc::Backend;
 use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_peer::{Dialer, HttpClient, get_json};
+use ferrite_proto::Term;
 use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::membershippb::{ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use futures_util::future::join_all;
@@ -358,7 +359,7 @@ impl Node {
 
     /// The storage version of the database. A database without one has version 3.5 if it has applied entries.
     pub fn storage_version(&self) -> Option<Version> {
-        let applied = self.published().position().term != 0;
+        let applied = self.published().position().term != Term::ZERO;
         detect_storage_version(self.store().backend(), applied)
     }
 

@@ -11,6 +11,7 @@ use ferrite_lifecycle::directory::{self, Identity};
 use ferrite_lifecycle::history::{History, mark_of};
 use ferrite_membership::Cluster;
 use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
+use ferrite_proto::Term;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -93,9 +94,9 @@ pub struct Found {
     /// Whether this start has created the log.
     pub is_new: bool,
     /// The term of the last entry; 0 for an empty log.
-    pub last_term: u64,
+    pub last_term: Term,
     /// The term of the last applied entry.
-    pub applied_term: u64,
+    pub applied_term: Term,
     /// The origin that the store would be at the beginning of a log.
     pub origin: i64,
 }
@@ -124,7 +125,7 @@ impl HistoryFile {
         let (saved, mut identity) = (read_record(disk, &path(config))?, found.identity);
         let earlier =
             saved.filter(|it| !found.is_new && it.identity.cluster_id == identity.cluster_id);
-        let has_joined = found.last_term == 0 || earlier.is_some_and(|it| it.has_joined);
+        let has_joined = found.last_term == Term::ZERO || earlier.is_some_and(|it| it.has_joined);
         let is_untouched = !has_joined && found.last_term == BOOTSTRAP_TERM;
         let sees_beginning = found.applied_term <= BOOTSTRAP_TERM;
         if let Some(earlier) = earlier.filter(|_| !is_untouched) {
@@ -178,7 +179,7 @@ impl HistoryFile {
     }
 
     /// Notes the term of the last applied entry.
-    pub fn note_applied(&self, term: u64) {
+    pub fn note_applied(&self, term: Term) {
         if self.sees_beginning && term > BOOTSTRAP_TERM && self.is_untouched() {
             self.is_untouched.send_replace(false);
         }

@@ -12,6 +12,7 @@ use ferrite_injected_bugs::injected_bug;
 use ferrite_mvcc::{Backend, NoLeases, RestoreOptions, Store};
 use ferrite_peer::SnapshotCheck;
 use ferrite_proto::raftpb::Message;
+use ferrite_proto::{LogIndex, MemberId};
 use ferrite_wal::fs::{LogFile, OpenMode};
 
 use super::disk::Disk;
@@ -26,9 +27,9 @@ use crate::state::progress::Progress;
 pub struct Incoming {
     disk: Disk,
     options: DatabaseOptions,
-    member_id: u64,
+    member_id: MemberId,
     /// The applied index that the raft message promises.
-    applied: u64,
+    applied: LogIndex,
     manifest: Option<Manifest>,
     index: Location,
     index_file: Option<Box<dyn LogFile>>,
@@ -44,7 +45,7 @@ fn damaged(reason: impl std::fmt::Display) -> String {
 
 impl Incoming {
     /// Begins to check what follows `message`.
-    pub fn new(disk: &Disk, config: &Config, member_id: u64, message: &Message) -> Self {
+    pub fn new(disk: &Disk, config: &Config, member_id: MemberId, message: &Message) -> Self {
         let metadata = message
             .snapshot
             .as_ref()
@@ -57,7 +58,7 @@ impl Incoming {
             disk: disk.clone(),
             options: config.database_options(),
             member_id,
-            applied: metadata.map_or(0, |metadata| metadata.index),
+            applied: metadata.map_or(LogIndex::ZERO, |metadata| metadata.index),
             manifest,
             index: disk.index_at(config.files().received_index()),
             index_file: None,

@@ -8,6 +8,7 @@ use ferrite_membership::version_policy::{ServerTooOld, UnsupportedStorage};
 use ferrite_membership::{Cluster, Version, bucket};
 use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_mvcc::{FileView, ReadError};
+use ferrite_proto::{LogIndex, Term};
 
 use crate::state::version::{check_program, check_storage};
 
@@ -91,8 +92,8 @@ impl DatabaseMetadata {
         Ok(DatabaseMetadata {
             storage_version,
             progress: AppliedPosition {
-                index: number(schema::CONSISTENT_INDEX)?,
-                term: number(schema::TERM)?,
+                index: LogIndex(number(schema::CONSISTENT_INDEX)?),
+                term: Term(number(schema::TERM)?),
             },
             cluster,
         })

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use ferrite_apply::{Applier, Lessor, StateError};
 use ferrite_membership::Cluster;
 use ferrite_mvcc::{Backend, ReadError, RestoreOptions, Store};
+use ferrite_proto::Revision;
 use ferrite_proto::raftpb::Entry;
 
 use super::engine::Engine;
@@ -19,7 +20,7 @@ pub struct Replay {
     /// Its membership.
     pub cluster: Arc<Cluster>,
     /// Its revision after the last entry.
-    pub revision: i64,
+    pub revision: Revision,
 }
 
 /// Why a fetched database cannot reach the member's state.
@@ -39,7 +40,7 @@ pub enum ReplayError {
     Entry(#[from] StateError),
     /// It has another history.
     #[error("the fetched database reaches revision {0} where this member has revision {1}")]
-    Diverged(i64, i64),
+    Diverged(Revision, Revision),
 }
 
 impl Replay {
@@ -73,7 +74,7 @@ impl Replay {
         for entry in &self.entries {
             applier.apply(entry, |_| false)?;
         }
-        let revision = applier.store().current_revision();
+        let revision = Revision(applier.store().current_revision());
         if revision != self.revision {
             return Err(ReplayError::Diverged(revision, self.revision));
         }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ferrite_membership::v2store;
 use ferrite_peer::SnapshotSource;
+use ferrite_proto::LogIndex;
 use ferrite_proto::raftpb::{Message, Snapshot, SnapshotMetadata};
 
 use super::engine::{DatabaseView, Engine};
@@ -96,7 +97,7 @@ pub fn prepare(
         .snapshot
         .as_ref()
         .and_then(|snapshot| snapshot.metadata.as_ref())
-        .map_or(0, |metadata| metadata.index);
+        .map_or(LogIndex::ZERO, |metadata| metadata.index);
     // The receiver would refuse every transfer that has a damaged index file.
     engine.drop_damaged_index(&mut || {});
     let view = engine.view().map_err(|error| error.to_string())?;

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use ferrite_apply::{AuthView, ROOT, operation};
+use ferrite_proto::Term;
 use ferrite_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use prost::Message as _;
 
@@ -34,7 +35,7 @@ pub fn internal_request_header(id: u64, auth: &AuthView) -> RequestHeader {
 impl Node {
     /// Waits until this leader has applied its whole log, which may contain earlier decisions, and returns its term. `None` if
     /// this member does not lead, or if that takes longer than a request may.
-    pub(crate) async fn deciding_term(&self) -> Option<u64> {
+    pub(crate) async fn deciding_term(&self) -> Option<Term> {
         let status = self.status();
         let (term, log_end) = (status.term(), status.last_index());
         if !status.is_leader() {
@@ -49,7 +50,7 @@ impl Node {
     /// Proposes a request that is dropped unless this member leads in `term` when the raft thread handles it.
     pub(crate) async fn propose_in_term(
         &self,
-        term: u64,
+        term: Term,
         mut request: InternalRaftRequest,
     ) -> ProposalResult {
         let id = self.next_id();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ferrite_peer::{Forward, HttpReply, Purpose};
+use ferrite_proto::MemberId;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::Node;
@@ -21,7 +22,7 @@ impl Node {
     /// Sends a request to the leader once, and returns its response, whatever the status. Logs why there is none.
     pub async fn forward(
         &self,
-        leader: u64,
+        leader: MemberId,
         purpose: Purpose,
         path: &str,
         body: Bytes,
@@ -40,7 +41,7 @@ impl Node {
     }
 
     /// Logs a response of the leader that does not answer the request.
-    pub(super) fn log_unusable_reply(&self, leader: u64, path: &str, reply: &HttpReply) {
+    pub(super) fn log_unusable_reply(&self, leader: MemberId, path: &str, reply: &HttpReply) {
         let text = String::from_utf8_lossy(&reply.body);
         let text: String = text.trim_end().chars().take(LOGGED_CHARS_MAX).collect();
         let error = format!(
@@ -50,7 +51,7 @@ impl Node {
         self.log_forward_failure(leader, path, error);
     }
 
-    fn log_forward_failure(&self, leader: u64, path: &str, error: impl Display) {
+    fn log_forward_failure(&self, leader: MemberId, path: &str, error: impl Display) {
         let left_out = (self.0.forward_failures.lock()).next(std::time::Instant::now());
         if let Some(left_out) = left_out {
             tracing::warn!(
@@ -66,7 +67,7 @@ impl Node {
     /// Runs `work` until another member leads or this one stops. A former leader may never answer.
     pub(super) async fn while_led_by<T>(
         &self,
-        leader: u64,
+        leader: MemberId,
         work: impl Future<Output = T>,
     ) -> Option<T> {
         let mut current = self.status().watch_leader();
@@ -108,7 +109,7 @@ impl<'a> Attempts<'a> {
     ///
     /// # Errors
     /// [`Error::NoLeader`], [`Error::Timeout`], [`Error::Stopped`].
-    pub(super) async fn next_leader(&mut self) -> Result<u64, Error> {
+    pub(super) async fn next_leader(&mut self) -> Result<MemberId, Error> {
         if !std::mem::take(&mut self.is_first) {
             sleep(RETRY_PAUSE).await;
         }
@@ -118,10 +119,10 @@ impl<'a> Attempts<'a> {
             biased;
             _ = stopping.wait_for(|stop| *stop) => return Err(Error::Stopped),
             () = sleep_until(self.deadline) => {}
-            id = leader.wait_for(|id| *id != 0) => return id.map(|id| *id).map_err(|_| Error::Stopped),
+            id = leader.wait_for(|id| *id != MemberId::NONE) => return id.map(|id| *id).map_err(|_| Error::Stopped),
         }
         match self.node.status().leader() {
-            0 => Err(Error::NoLeader),
+            MemberId::NONE => Err(Error::NoLeader),
             leader => {
                 (self.node).log_forward_failure(leader, self.path, Error::Timeout);
                 Err(Error::Timeout)
@@ -130,7 +131,11 @@ impl<'a> Attempts<'a> {
     }
 
     /// Runs one attempt. Returns `None` if the leader changes or the time is over.
-    pub(super) async fn run<T>(&self, leader: u64, attempt: impl Future<Output = T>) -> Option<T> {
+    pub(super) async fn run<T>(
+        &self,
+        leader: MemberId,
+        attempt: impl Future<Output = T>,
+    ) -> Option<T> {
         let attempt = self.node.while_led_by(leader, attempt);
         timeout_at(self.deadline, attempt).await.ok().flatten()
     }

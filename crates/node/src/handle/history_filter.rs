@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ferrite_lifecycle::history::{History, Introduction, Verdict, has_published, judge};
 use ferrite_membership::Cluster;
+use ferrite_proto::MemberId;
 use parking_lot::Mutex;
 
 use crate::database::history_file::HistoryFile;
@@ -17,8 +18,8 @@ pub struct HistoryFilter {
     own: Arc<HistoryFile>,
     /// The histories that senders have stated before this member had its mark, and whether it has refused them. Their streams may be
     /// open in either case, because a member with a mark admits one without.
-    early: Mutex<BTreeMap<u64, (History, bool)>>,
-    refused: Mutex<BTreeSet<u64>>,
+    early: Mutex<BTreeMap<MemberId, (History, bool)>>,
+    refused: Mutex<BTreeSet<MemberId>>,
 }
 
 impl HistoryFilter {
@@ -37,7 +38,7 @@ impl HistoryFilter {
     }
 
     /// What this member tells the member `to`.
-    pub fn introduction(&self, cluster: &Cluster, leads: bool, to: u64) -> Introduction {
+    pub fn introduction(&self, cluster: &Cluster, leads: bool, to: MemberId) -> Introduction {
         Introduction {
             history: self.own.identity().history,
             is_untouched: self.own.is_untouched(),
@@ -48,7 +49,7 @@ impl HistoryFilter {
     }
 
     /// Judges a request of the member `from`.
-    pub fn judge(&self, cluster: &Cluster, from: u64, other: Introduction) -> Verdict {
+    pub fn judge(&self, cluster: &Cluster, from: MemberId, other: Introduction) -> Verdict {
         let own = self.introduction(cluster, false, from);
         let mut early = self.early.lock();
         let lacks_mark = own.history.mark.is_none() && other.history.mark.is_some();
@@ -72,7 +73,7 @@ impl HistoryFilter {
     }
 
     /// Whether a member whose streams may be open has another history.
-    pub fn is_foreign(&self, id: u64) -> bool {
+    pub fn is_foreign(&self, id: MemberId) -> bool {
         let stated = self.early.lock().get(&id).copied();
         let differs = stated
             .is_some_and(|(its, refused)| refused || its.contradicts(self.own.identity().history));
@@ -82,7 +83,7 @@ impl HistoryFilter {
         differs
     }
 
-    fn note_refusal(&self, id: u64) {
+    fn note_refusal(&self, id: MemberId) {
         let mut refused = self.refused.lock();
         if refused.len() < SENDERS_MAX {
             refused.insert(id);
@@ -90,7 +91,7 @@ impl HistoryFilter {
     }
 
     /// Returns the members that were refused since the last call.
-    pub fn take_refused(&self) -> BTreeSet<u64> {
+    pub fn take_refused(&self) -> BTreeSet<MemberId> {
         std::mem::take(&mut self.refused.lock())
     }
 }

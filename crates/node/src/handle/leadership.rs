@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use ferrite_proto::MemberId;
+
 use super::Node;
 use crate::channel::failpoint::failpoint_in_call;
 use crate::error::Error;
@@ -38,7 +40,7 @@ impl Node {
     ///
     /// # Errors
     /// [`Error::NotLeader`], [`Error::BadTransferee`], [`Error::TransferTimeout`].
-    pub async fn move_leader(&self, to: u64, deadline: Option<Instant>) -> Result<(), Error> {
+    pub async fn move_leader(&self, to: MemberId, deadline: Option<Instant>) -> Result<(), Error> {
         if !self.0.links.status.is_leader() {
             return Err(Error::NotLeader);
         }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use ferrite_peer::Purpose;
 use ferrite_proto::etcdserverpb::LeaseTimeToLiveRequest;
 use ferrite_proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
+use ferrite_proto::{MemberId, Term};
 use http::StatusCode;
 use prost::Message;
 
@@ -45,7 +46,7 @@ impl Node {
     }
 
     /// Completes a check. Returns the term in which this member may act as the leader.
-    pub(crate) async fn confirmed_term(&self, check: LeaderCheck) -> Option<u64> {
+    pub(crate) async fn confirmed_term(&self, check: LeaderCheck) -> Option<Term> {
         let claim = match check {
             LeaderCheck::Refused => return None,
             LeaderCheck::Confirmed(term) => return Some(term),
@@ -84,7 +85,7 @@ impl Node {
     /// Asks the leader once. Returns `None` if it was not reached or cannot answer yet.
     async fn time_to_live_from(
         &self,
-        leader: u64,
+        leader: MemberId,
         request: LeaseTimeToLiveRequest,
     ) -> Option<Result<Option<TimeToLive>, Error>> {
         let LeaseTimeToLiveRequest { id, keys } = request;

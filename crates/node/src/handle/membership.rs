@@ -11,6 +11,7 @@ use ferrite_lifecycle::succession::awaits_removal;
 use ferrite_membership::{Cluster, ConfChangeContext, Member};
 use ferrite_proto::etcdserverpb as pb;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
+use ferrite_proto::{LogIndex, MemberId};
 
 use super::Node;
 use crate::error::Error;
@@ -51,7 +52,7 @@ impl Node {
     ///
     /// # Errors
     /// [`Error`].
-    pub async fn remove_member(&self, id: u64) -> Result<Vec<pb::Member>, Error> {
+    pub async fn remove_member(&self, id: MemberId) -> Result<Vec<pb::Member>, Error> {
         if self.config().strict_reconfig_check {
             self.may_remove(id)?;
         }
@@ -67,7 +68,7 @@ impl Node {
         }
     }
 
-    fn may_remove(&self, id: u64) -> Result<(), Error> {
+    fn may_remove(&self, id: MemberId) -> Result<(), Error> {
         let cluster = self.published().cluster();
         if cluster.member(id).is_some_and(|member| member.is_learner) {
             return Ok(());
@@ -89,7 +90,7 @@ impl Node {
     /// [`Error`].
     pub async fn update_member(
         &self,
-        id: u64,
+        id: MemberId,
         peer_urls: Vec<String>,
     ) -> Result<Vec<pb::Member>, Error> {
         // With `--join`, a voter counts in no majority from the moment at which its move is in the log.
@@ -118,7 +119,7 @@ impl Node {
     ///
     /// # Errors
     /// [`Error::NotLeader`] if this member is not the leader; otherwise [`Error`].
-    pub async fn promote_member(&self, id: u64) -> Result<Vec<pb::Member>, Error> {
+    pub async fn promote_member(&self, id: MemberId) -> Result<Vec<pb::Member>, Error> {
         let outcome = self.promote_locally(id).await;
         match &outcome {
             Ok(_) => self.metrics().promote_successes.inc(),
@@ -131,7 +132,7 @@ impl Node {
         outcome
     }
 
-    async fn promote_locally(&self, id: u64) -> Result<Vec<pb::Member>, Error> {
+    async fn promote_locally(&self, id: MemberId) -> Result<Vec<pb::Member>, Error> {
         if !self.status().is_leader() {
             return Err(Error::NotLeader);
         }
@@ -176,7 +177,7 @@ impl Node {
     async fn configure(
         &self,
         kind: ConfChangeType,
-        node_id: u64,
+        node_id: MemberId,
         context: String,
     ) -> Result<Vec<pb::Member>, Error> {
         let change = ConfChange {
@@ -237,10 +238,10 @@ impl Drop for ConfChangeGuard<'_> {
 
 /// Whether a learner has enough of the leader's log. An unknown position does not count as enough: the leader or the
 /// learner may be too new to have one.
-pub fn is_ready(learner: Option<&u64>, leader: Option<&u64>) -> bool {
+pub fn is_ready(learner: Option<&LogIndex>, leader: Option<&LogIndex>) -> bool {
     match (learner, leader) {
         (Some(learner), Some(leader)) => {
-            learner.saturating_mul(100) >= leader.saturating_mul(READY_PERCENT)
+            learner.0.saturating_mul(100) >= leader.0.saturating_mul(READY_PERCENT)
                 || injected_bug!("promote-lagging")
         }
         _ => injected_bug!("promote-lagging"),
@@ -257,10 +258,10 @@ mod tests {
 
     #[test]
     fn a_learner_without_progress_is_not_ready() {
-        assert!(is_ready(Some(&9), Some(&10)));
-        assert!(!is_ready(Some(&8), Some(&10)));
-        assert!(!is_ready(None, Some(&10)));
-        assert!(!is_ready(Some(&10), None));
+        assert!(is_ready(Some(&LogIndex(9)), Some(&LogIndex(10))));
+        assert!(!is_ready(Some(&LogIndex(8)), Some(&LogIndex(10))));
+        assert!(!is_ready(None, Some(&LogIndex(10))));
+        assert!(!is_ready(Some(&LogIndex(10)), None));
         assert!(!is_ready(None, None));
     }
 }

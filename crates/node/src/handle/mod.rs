@@ -30,6 +30,7 @@ use ferrite_apply::AuthView;
 use ferrite_metrics::Metrics;
 use ferrite_mvcc::Store;
 use ferrite_peer::Transport;
+use ferrite_proto::{LogIndex, MemberId};
 use parking_lot::Mutex;
 
 use crate::OnFatal;
@@ -75,7 +76,7 @@ struct Inner {
     disk: Disk,
     on_fatal: OnFatal,
     config: Config,
-    member_id: u64,
+    member_id: MemberId,
     cluster_id: u64,
     restarted: bool,
     store: Arc<Store>,
@@ -101,7 +102,7 @@ impl Node {
     }
 
     /// The ID of this member.
-    pub fn member_id(&self) -> u64 {
+    pub fn member_id(&self) -> MemberId {
         self.0.member_id
     }
 
@@ -183,7 +184,7 @@ impl Node {
     }
 
     /// Index of the last applied entry.
-    pub fn applied_index(&self) -> u64 {
+    pub fn applied_index(&self) -> LogIndex {
         self.0.links.applied.get()
     }
 

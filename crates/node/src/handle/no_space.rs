@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use ferrite_apply::ApplyError;
 use ferrite_go_text::{quote, size};
+use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::alarm_request::AlarmAction;
 use ferrite_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, InternalRaftRequest};
 use ferrite_proto::ferritepb::Usage;
@@ -19,11 +20,11 @@ impl Node {
     }
 
     /// Raises an alarm for a member; ID 0 means the whole cluster.
-    pub(crate) async fn raise_alarm(&self, member_id: u64, alarm: AlarmType) {
+    pub(crate) async fn raise_alarm(&self, member_id: MemberId, alarm: AlarmType) {
         let request = InternalRaftRequest {
             alarm: Some(AlarmRequest {
                 action: AlarmAction::Activate as i32,
-                member_id,
+                member_id: member_id.0,
                 alarm: alarm as i32,
             }),
             ..InternalRaftRequest::default()
@@ -45,7 +46,7 @@ impl NoSpaceAlarm {
     /// Answers a request that exceeded the quota, once the alarm is raised. ID 0 stands for a write that was refused before it
     /// was proposed, whose client does not wait.
     pub fn refuse(self: &Arc<Self>, node: &Node, request: u64) {
-        let own = |alarm: &AlarmMember| alarm.member_id == node.member_id();
+        let own = |alarm: &AlarmMember| alarm.member_id == node.member_id().0;
         if node.published().alarms(AlarmType::Nospace).iter().any(own) {
             return answer(node, request);
         }

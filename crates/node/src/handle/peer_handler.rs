@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ferrite_membership::v2store;
 use ferrite_peer::{Handler, ReceiveError, SnapshotCheck, SnapshotSource, ask_snapshot_offer};
+use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::Message;
 use ferrite_raft::{is_local_msg, is_local_target};
 use ferrite_witness::wire::WITHOUT_DATABASE;
@@ -27,7 +28,7 @@ use crate::threads::transfer::PacedReader;
 /// Handles the transport's callbacks.
 pub struct PeerHandler {
     /// The ID of this member.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// Its configuration.
     pub config: Config,
     /// Its disk.
@@ -58,26 +59,26 @@ impl Handler for PeerHandler {
         mailbox::submit(&self.links.raft, Input::Peer(msg)).map_err(|_| ReceiveError::Full)
     }
 
-    fn is_removed(&self, id: u64) -> bool {
+    fn is_removed(&self, id: MemberId) -> bool {
         self.links.published.cluster().is_removed(id)
     }
 
-    fn introduction(&self, to: u64) -> Option<String> {
+    fn introduction(&self, to: MemberId) -> Option<String> {
         self.check().introduction(self.links.status.is_leader(), to)
     }
 
-    fn admits(&self, from: u64, introduction: &str) -> bool {
+    fn admits(&self, from: MemberId, introduction: &str) -> bool {
         self.check().admits(from, introduction, |reason| {
             let marker = Marker::of_running(&self.disk, &self.config, self.history.own());
             self.links.wal.push(LogInput::Fault { marker, reason });
         })
     }
 
-    fn admits_address(&self, from: u64, introduction: &str, urls: &str) -> bool {
+    fn admits_address(&self, from: MemberId, introduction: &str, urls: &str) -> bool {
         self.check().admits_address(from, introduction, urls)
     }
 
-    fn has_moved_for(&self, to: u64) -> bool {
+    fn has_moved_for(&self, to: MemberId) -> bool {
         self.check().has_moved_for(to)
     }
 
@@ -85,15 +86,15 @@ impl Handler for PeerHandler {
         self.config.join.is_some()
     }
 
-    fn is_foreign(&self, id: u64) -> bool {
+    fn is_foreign(&self, id: MemberId) -> bool {
         self.history.is_foreign(id)
     }
 
-    fn shares_urls_with(&self, id: u64) -> bool {
+    fn shares_urls_with(&self, id: MemberId) -> bool {
         self.check().shares_urls_with(id)
     }
 
-    fn report_unreachable(&self, id: u64) {
+    fn report_unreachable(&self, id: MemberId) {
         self.links.raft.push(Input::Unreachable(id));
     }
 
@@ -101,11 +102,11 @@ impl Handler for PeerHandler {
         self.links.raft.push(Input::Unsent(msg));
     }
 
-    fn report_stopped(&self, id: u64) {
+    fn report_stopped(&self, id: MemberId) {
         self.links.raft.push(Input::Stopped(id));
     }
 
-    fn report_snapshot(&self, id: u64, ok: bool) {
+    fn report_snapshot(&self, id: MemberId, ok: bool) {
         self.links.raft.push(Input::SnapshotSent { id, ok });
     }
 

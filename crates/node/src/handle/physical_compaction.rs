@@ -4,6 +4,7 @@
 
 use std::time::Instant;
 
+use ferrite_proto::Revision;
 use tokio::time::{sleep, timeout_at};
 
 use super::Node;
@@ -15,7 +16,7 @@ impl Node {
     pub(crate) async fn compact_physically(
         &self,
         proposal: Proposal,
-        revision: i64,
+        revision: Revision,
         deadline: Option<Instant>,
     ) -> ProposalResult {
         let started = Instant::now();
@@ -24,7 +25,8 @@ impl Node {
         let timeout = self.config().request_timeout();
         let server_limit = async {
             sleep(timeout).await;
-            let is_applied = compacted_before < revision && revision <= store.compact_revision();
+            let is_applied =
+                compacted_before < revision.0 && revision <= Revision(store.compact_revision());
             if is_applied {
                 while store.compaction_pending() {
                     sleep(timeout).await;

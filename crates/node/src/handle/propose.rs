@@ -6,6 +6,7 @@ use bytes::Bytes;
 use ferrite_apply::operation;
 use ferrite_metrics::{Metrics, Operation};
 use ferrite_proto::etcdserverpb::InternalRaftRequest;
+use ferrite_proto::{MemberId, Revision};
 use prost::Message as _;
 
 use super::Node;
@@ -37,11 +38,7 @@ impl Node {
     }
 
     fn backlog(&self) -> u64 {
-        self.0
-            .links
-            .status
-            .committed()
-            .saturating_sub(self.applied_index())
+        self.0.links.status.committed().since(self.applied_index())
     }
 
     /// Proposes a request and waits until this member has applied it.
@@ -86,7 +83,7 @@ impl Node {
             let outcome = match (proposal, physical_revision) {
                 (Ok(proposal), Some(revision)) => {
                     // Boxed, so that the futures of all other requests stay small.
-                    Box::pin(self.compact_physically(proposal, revision, deadline)).await
+                    Box::pin(self.compact_physically(proposal, Revision(revision), deadline)).await
                 }
                 (Ok(proposal), None) => {
                     self.propose_in_turn(proposal, connection, asked.started, deadline, &observe)
@@ -212,7 +209,7 @@ impl Node {
                 .is_some_and(|since| since < started)
         };
         let leader = status.leader();
-        let up = if leader == 0 {
+        let up = if leader == MemberId::NONE {
             true
         } else if leader == self.0.member_id {
             // Learners count too, as in etcd.

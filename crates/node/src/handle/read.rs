@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use ferrite_proto::LogIndex;
+
 use super::Node;
 use crate::channel::mailbox;
 use crate::error::Error;
@@ -37,7 +39,7 @@ impl Node {
     ///
     /// # Errors
     /// [`Error::Stopped`].
-    pub async fn wait_applied_index(&self, index: u64) -> Result<(), Error> {
+    pub async fn wait_applied_index(&self, index: LogIndex) -> Result<(), Error> {
         let (reply, receiver) = mailbox::Reply::channel();
         match self.0.links.applied.wait(index, reply) {
             Some(_) => Ok(()),

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use ferrite_peer::Purpose;
+use ferrite_proto::{MemberId, Term};
 use http::StatusCode;
 use tokio::sync::oneshot;
 
@@ -26,7 +27,7 @@ pub(super) struct RenewalBatches {
     waiting: VecDeque<Waiting>,
     senders: usize,
     /// The term whose leader does not know the path of batches. Another program can lead only in another term.
-    refused_in_term: Option<u64>,
+    refused_in_term: Option<Term>,
 }
 
 struct Waiting {
@@ -112,7 +113,7 @@ impl Node {
 
     async fn send_batch(&self, ids: Bytes) -> Option<Vec<i64>> {
         let (term, leader) = (self.status().term(), self.status().leader());
-        if leader == 0 || leader == self.0.member_id {
+        if leader == MemberId::NONE || leader == self.0.member_id {
             return None;
         }
         let length = ids.len();

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use ferrite_apply::ApplyError;
 use ferrite_lease::CHECKPOINTS_MAX;
 use ferrite_peer::Purpose;
+use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseKeepAliveRequest,
     LeaseKeepAliveResponse,
@@ -121,7 +122,7 @@ impl Node {
     }
 
     /// Makes one attempt for each open renewal.
-    async fn renew_once(&self, leader: u64, renewals: &mut [Renewal]) -> Result<(), Error> {
+    async fn renew_once(&self, leader: MemberId, renewals: &mut [Renewal]) -> Result<(), Error> {
         if leader == self.0.member_id {
             // Boxed, so that the futures of forwarded renewals stay small.
             return match Box::pin(self.confirms_leadership()).await {
@@ -142,7 +143,7 @@ impl Node {
     }
 
     /// Sends a request for each open renewal, until one fails.
-    async fn renew_one_by_one(&self, leader: u64, renewals: &mut [Renewal]) {
+    async fn renew_one_by_one(&self, leader: MemberId, renewals: &mut [Renewal]) {
         for renewal in renewals {
             if renewal.is_open() {
                 renewal.ttl = self.forward_renewal(leader, renewal.id).await;
@@ -153,7 +154,7 @@ impl Node {
         }
     }
 
-    async fn forward_renewal(&self, leader: u64, id: i64) -> Option<i64> {
+    async fn forward_renewal(&self, leader: MemberId, id: i64) -> Option<i64> {
         let body = Bytes::from(LeaseKeepAliveRequest { id }.encode_to_vec());
         let reply = self
             .forward(leader, Purpose::Renewal, RENEW_PATH, body)

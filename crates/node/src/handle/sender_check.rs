@@ -7,6 +7,7 @@ use ferrite_lifecycle::join::moves::is_misplaced;
 use ferrite_lifecycle::succession::{are_related, real_urls, same_urls};
 use ferrite_membership::Cluster;
 use ferrite_membership::id::parse_id;
+use ferrite_proto::MemberId;
 
 use super::history_filter::HistoryFilter;
 use crate::config::Config;
@@ -20,17 +21,17 @@ pub(crate) struct SenderCheck<'a> {
 }
 
 /// Returns the ID that a request is meant for, and what its sender says.
-fn parse_introduction(text: &str) -> (Option<u64>, Introduction) {
+fn parse_introduction(text: &str) -> (Option<MemberId>, Introduction) {
     let (to, json) = text.split_once(' ').unwrap_or_default();
     (parse_id(to), serde_json::from_str(json).unwrap_or_default())
 }
 
 impl SenderCheck<'_> {
-    fn id(&self) -> u64 {
+    fn id(&self) -> MemberId {
         self.history.own().identity().member_id
     }
 
-    pub(crate) fn introduction(&self, leads: bool, to: u64) -> Option<String> {
+    pub(crate) fn introduction(&self, leads: bool, to: MemberId) -> Option<String> {
         let own = Introduction {
             joins: self.config.join.is_some(),
             ..self.history.introduction(&self.cluster, leads, to)
@@ -39,7 +40,12 @@ impl SenderCheck<'_> {
     }
 
     /// Whether a request is served. Calls `end` with the reason if the request shows that this member's log is lost.
-    pub(crate) fn admits(&self, from: u64, introduction: &str, end: impl FnOnce(String)) -> bool {
+    pub(crate) fn admits(
+        &self,
+        from: MemberId,
+        introduction: &str,
+        end: impl FnOnce(String),
+    ) -> bool {
         let (to, mut other) = parse_introduction(introduction);
         // An outdated address can lead a request for another member here.
         other.knows_receiver &= to.is_some_and(|to| are_related(self.id(), to));
@@ -55,7 +61,7 @@ impl SenderCheck<'_> {
 
     /// A copy of a disk would take the streams away from its original. It is served once a round has chosen it. A member of a replaced
     /// cluster refuses all peers.
-    pub(crate) fn admits_address(&self, from: u64, introduction: &str, urls: &str) -> bool {
+    pub(crate) fn admits_address(&self, from: MemberId, introduction: &str, urls: &str) -> bool {
         let state = self.config.presence.join.lock();
         if state.is_replaced() {
             return false;
@@ -78,7 +84,7 @@ impl SenderCheck<'_> {
     }
 
     /// Whether this member or the other one runs at a URL that is not listed. One without `--join` has no route.
-    pub(crate) fn has_moved_for(&self, to: u64) -> bool {
+    pub(crate) fn has_moved_for(&self, to: MemberId) -> bool {
         let route = self.config.presence.join.lock().routes.get(&to).cloned();
         route.is_some_and(|urls| {
             is_misplaced(&self.cluster, to, &urls)
@@ -86,12 +92,12 @@ impl SenderCheck<'_> {
         })
     }
 
-    pub(crate) fn shares_urls_with(&self, id: u64) -> bool {
+    pub(crate) fn shares_urls_with(&self, id: MemberId) -> bool {
         self.config.join.is_some() || are_related(self.id(), id)
     }
 
     /// The URLs at which this member reaches another one.
-    pub(crate) fn urls_of(&self, id: u64) -> Option<Vec<String>> {
+    pub(crate) fn urls_of(&self, id: MemberId) -> Option<Vec<String>> {
         let listed = real_urls(self.cluster.member(id)?);
         Some(
             self.config

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::{Cluster, Member};
 use ferrite_peer::{Handler, Transport};
+use ferrite_proto::MemberId;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -186,7 +187,7 @@ impl Node {
 /// Starts the transport, and connects to the known members.
 pub(crate) fn start_transport(
     config: &Config,
-    member_id: u64,
+    member_id: MemberId,
     cluster: &Cluster,
     handler: Arc<dyn Handler>,
     remotes: &[Member],
@@ -260,7 +261,7 @@ fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<JoinHandle<(
         .map_err(StartError::Thread)
 }
 
-fn peer_config(config: &Config, member_id: &u64, cluster_id: u64) -> ferrite_peer::Config {
+fn peer_config(config: &Config, member_id: &MemberId, cluster_id: u64) -> ferrite_peer::Config {
     ferrite_peer::Config {
         member_id: *member_id,
         cluster_id,
@@ -283,7 +284,7 @@ mod tests {
     #[test]
     fn the_peer_dial_timeout_is_a_second_plus_an_election_timeout() {
         let mut config = config::tests::alone(std::path::Path::new("/nonexistent"));
-        let limit = |config: &Config| peer_config(config, &1, 2).dial_timeout;
+        let limit = |config: &Config| peer_config(config, &MemberId(1), 2).dial_timeout;
         assert_eq!(limit(&config), Duration::from_secs(2));
         config.election_ticks = 50;
         assert_eq!(limit(&config), Duration::from_secs(6));

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use ferrite_lifecycle::history::History;
 use ferrite_lifecycle::succession::real_urls;
+use ferrite_proto::MemberId;
 use http::{HeaderMap, Method, StatusCode};
 
 use super::observation::Observation;
@@ -19,13 +20,13 @@ pub const CONFIRM_PATH: &str = "/ferrite/confirm";
 pub enum Unconfirmed {
     /// The ID is unknown.
     #[error("{0:x} is no member of this cluster")]
-    Unknown(u64),
+    Unknown(MemberId),
     /// The data would not match the caller's log.
     #[error("member {0:x} has another history")]
-    OtherHistory(u64),
+    OtherHistory(MemberId),
     /// The member is absent, or has not sent the request.
     #[error("member {0:x} has not confirmed the request at its peer URLs")]
-    NotSent(u64),
+    NotSent(MemberId),
 }
 
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
@@ -48,7 +49,7 @@ pub async fn confirm(
     config: &Config,
     seen: &Observation,
     headers: &HeaderMap,
-    member_id: u64,
+    member_id: MemberId,
 ) -> Result<(), Unconfirmed> {
     let urls = seen.cluster.member(member_id).map(real_urls);
     let history: History = serde_json::from_str(text(headers, HISTORY_HEADER)).unwrap_or_default();

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use ferrite_lifecycle::answer::adopted_history;
 use ferrite_lifecycle::succession::real_urls;
 use ferrite_lifecycle::{Backoff, Wait};
+use ferrite_proto::MemberId;
 
 use super::observation::Observation;
 use super::questions;
@@ -57,7 +58,7 @@ pub async fn report(node: Node, has_static_flags: bool) {
         let wait = refusals(node.history());
         let is_new_restore = node.history().own().identity().history.is_new_restore();
         let lacks_quorum = (is_new_restore
-            && node.status().leader() == 0
+            && node.status().leader() == MemberId::NONE
             && Instant::now() > election_ends)
             .then(|| Wait {
                 state: "history",

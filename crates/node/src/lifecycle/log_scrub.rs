@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ferrite_lifecycle::Wait;
 use ferrite_lifecycle::log_segments::{Removal, Step};
+use ferrite_proto::LogIndex;
 use ferrite_wal::names::parse_wal_name;
 use ferrite_wal::{DamagedSegment, Error};
 
@@ -24,7 +25,7 @@ pub const STEP_INTERVAL: Duration = Duration::from_millis(250);
 pub fn find_damage(
     disk: &Disk,
     config: &Config,
-    applied: u64,
+    applied: LogIndex,
     pause: &mut dyn FnMut(),
 ) -> Result<Vec<DamagedSegment>, Error> {
     let mut verify = || ferrite_wal::verify(&**disk.fs(), &config.wal_dir(), applied, pause);
@@ -32,11 +33,8 @@ pub fn find_damage(
     // A record that was read while it was appended is sound at the second reading. An unreadable one has been read many times.
     let is_certain = |segment: &DamagedSegment| matches!(segment.error, Error::Unreadable { .. });
     if !suspected.iter().all(is_certain) {
-        let again: Vec<_> = verify()?
-            .iter()
-            .map(|segment| segment.error.to_string())
-            .collect();
-        suspected.retain(|segment| again.contains(&segment.error.to_string()));
+        let again = verify()?;
+        suspected.retain(|segment| again.iter().any(|it| it.is_same_damage(segment)));
     }
     Ok(suspected)
 }

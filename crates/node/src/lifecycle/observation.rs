@@ -10,6 +10,7 @@ use ferrite_lifecycle::rejoin::{self, Change, Facts, Link, Refusal, Step};
 use ferrite_membership::Cluster;
 use ferrite_proto::etcdserverpb::AlarmType;
 use ferrite_proto::raftpb::ConfChange;
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 use crate::database::history_file::HistoryFile;
 use crate::handle::membership::HEALTHY_AFTER;
@@ -25,17 +26,17 @@ pub struct Observation {
     /// Its membership, which is not older than `applied`.
     pub cluster: Arc<Cluster>,
     /// Its leader, or 0.
-    pub leader: u64,
+    pub leader: MemberId,
     /// Its term, which is not older than `leader`.
-    pub term: u64,
+    pub term: Term,
     /// The end of its log.
-    pub last_index: u64,
+    pub last_index: LogIndex,
     /// The term of its last entry.
-    pub last_term: u64,
+    pub last_term: Term,
     /// For a leader: the index up to which each member has its log.
-    pub matched: BTreeMap<u64, u64>,
+    pub matched: BTreeMap<MemberId, LogIndex>,
     /// The connected members, and this one.
-    pub links: BTreeMap<u64, Link>,
+    pub links: BTreeMap<MemberId, Link>,
     /// The `CORRUPT` alarm is raised.
     pub is_corrupt: bool,
 }
@@ -64,18 +65,19 @@ impl Observation {
     }
 
     /// The ID of the member.
-    pub fn id(&self) -> u64 {
+    pub fn id(&self) -> MemberId {
         self.own.identity().member_id
     }
 
-    fn settled_leader(&self) -> Option<u64> {
-        (self.leader != 0 && self.applied.term == self.term).then_some(self.leader)
+    fn settled_leader(&self) -> Option<MemberId> {
+        (self.leader != MemberId::NONE && self.applied.term == self.term).then_some(self.leader)
     }
 
     /// What the member says about itself.
     pub fn statement(&self, config: &Config) -> Running {
-        let has_entries =
-            |(id, matched): (&u64, &u64)| (self.leader == self.id() && *matched > 0).then_some(*id);
+        let has_entries = |(id, matched): (&MemberId, &LogIndex)| {
+            (self.leader == self.id() && *matched > LogIndex::ZERO).then_some(*id)
+        };
         Running {
             cluster: Cluster::clone(&self.cluster),
             history: self.own.identity().history,
@@ -111,7 +113,7 @@ impl Observation {
         &self,
         answers: &Answers,
         request: Option<&Request>,
-        goal: u64,
+        goal: LogIndex,
     ) -> Result<Step, Refusal> {
         self.with_facts(answers, goal, |facts| match request {
             None => rejoin::advance(facts),
@@ -122,15 +124,15 @@ impl Observation {
     pub(super) fn with_facts<T>(
         &self,
         answers: &Answers,
-        goal: u64,
+        goal: LogIndex,
         decide: impl FnOnce(&Facts<'_>) -> T,
     ) -> T {
-        let is_behind = |id: &u64| {
+        let is_behind = |id: &MemberId| {
             self.leader == self.id()
                 && self
                     .matched
                     .get(id)
-                    .is_none_or(|matched| *matched < goal.max(1))
+                    .is_none_or(|matched| *matched < goal.max(LogIndex(1)))
         };
         decide(&Facts {
             id: self.id(),

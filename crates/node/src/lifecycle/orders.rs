@@ -7,6 +7,7 @@ use ferrite_lifecycle::join::departure::{self, Refusal};
 use ferrite_lifecycle::orders::{Done, Order, Orders, SIZES};
 use ferrite_lifecycle::rejoin::Step;
 use ferrite_lifecycle::succession::real_urls;
+use ferrite_proto::{LogIndex, MemberId};
 use futures_util::future::join_all;
 use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
@@ -46,7 +47,7 @@ fn unavailable(error: impl ToString) -> OrderError {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Relayed {
     /// The ID of the sender, which must confirm the request.
-    pub from: u64,
+    pub from: MemberId,
     task: Task,
 }
 
@@ -56,7 +57,7 @@ enum Task {
     /// For a member with `--join`: store these orders.
     Store(Orders),
     /// For the leader: let this member leave.
-    Leave(u64),
+    Leave(MemberId),
     /// For a member that is about to leave: send the clients to other members.
     Drain,
     /// For that member: take clients again.
@@ -86,7 +87,10 @@ pub async fn give(node: &Node, order: Order) -> Result<Done, OrderError> {
             departure::find(&cluster, member).map_err(refused)?
         }
     };
-    let (member_id, mut gone) = (ids.first().copied().unwrap_or(0), 0);
+    let (member_id, mut gone) = (
+        ids.first().copied().unwrap_or(MemberId::NONE),
+        MemberId::NONE,
+    );
     match order {
         Order::Resize(voters) => spread(node, move |orders| orders.resize(voters, index)).await?,
         Order::Admit(_) => {
@@ -179,7 +183,7 @@ async fn spread(
     node: &Node,
     change: impl FnOnce(&mut Orders) + Send + 'static,
 ) -> Result<(), OrderError> {
-    let round = Arc::new(ask_connected(node, None, 0).await);
+    let round = Arc::new(ask_connected(node, None, LogIndex::ZERO).await);
     store(node.disk(), &round).await.map_err(unavailable)?;
     change_orders(node.config(), node.disk(), change).await?;
     let (record, seen) = (
@@ -209,7 +213,7 @@ async fn spread(
     }
 }
 
-async fn leave(node: &Node, id: u64) -> Result<(), OrderError> {
+async fn leave(node: &Node, id: MemberId) -> Result<(), OrderError> {
     let deadline = Instant::now() + node.config().request_timeout();
     loop {
         let outcome = match node.status().leader() {
@@ -226,7 +230,7 @@ async fn leave(node: &Node, id: u64) -> Result<(), OrderError> {
     }
 }
 
-async fn leave_as_leader(node: &Node, id: u64) -> Result<(), OrderError> {
+async fn leave_as_leader(node: &Node, id: MemberId) -> Result<(), OrderError> {
     let (node, turn) = (
         node.clone(),
         Arc::clone(&node.config().presence.departure)
@@ -245,7 +249,11 @@ async fn leave_as_leader(node: &Node, id: u64) -> Result<(), OrderError> {
     task.await.map_err(unavailable)?
 }
 
-async fn check_and_remove(node: &Node, id: u64, is_drained: &mut bool) -> Result<(), OrderError> {
+async fn check_and_remove(
+    node: &Node,
+    id: MemberId,
+    is_drained: &mut bool,
+) -> Result<(), OrderError> {
     node.linearizable().await.map_err(unavailable)?;
     // A healthy member applies a committed entry within an election timeout.
     let (goal, deadline) = (
@@ -282,7 +290,7 @@ async fn check_and_remove(node: &Node, id: u64, is_drained: &mut bool) -> Result
     Err(unavailable("the leader has changed"))
 }
 
-async fn relay(node: &Node, to: u64, task: Task) -> Result<(), OrderError> {
+async fn relay(node: &Node, to: MemberId, task: Task) -> Result<(), OrderError> {
     let (config, is_for_leader) = (node.config(), matches!(task, Task::Leave(_)));
     let (client, credentials) = (
         client(config, config.request_timeout()),

@@ -10,6 +10,7 @@ use ferrite_lifecycle::join::admission::Refusal;
 use ferrite_membership::id::parse_id;
 use ferrite_membership::{Cluster, Member};
 use ferrite_peer::{FETCH_PATH, HttpClient, HttpReply};
+use ferrite_proto::MemberId;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use http::{Method, StatusCode};
@@ -157,7 +158,7 @@ pub async fn ask_one(
     let reply = get(client, url, "/members").await?;
     let members: Vec<Member> = json(&reply)?;
     let id = (reply.headers.get(CLUSTER_HEADER))
-        .and_then(|id| parse_id(id.to_str().ok()?))
+        .and_then(|id| parse_id(id.to_str().ok()?).map(u64::from))
         .ok_or("the answer names no cluster: is this the peer URL of a member?")?;
     let cluster = Cluster::from_members(id, members);
     let origin = match has_begun(&cluster) {
@@ -215,7 +216,7 @@ pub(super) async fn request_promotion(
     config: &Config,
     url: &str,
     cluster_id: u64,
-    id: u64,
+    id: MemberId,
 ) -> Result<(), Denial> {
     post(
         config,

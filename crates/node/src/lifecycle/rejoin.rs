@@ -6,6 +6,7 @@ use ferrite_lifecycle::answer::Request;
 use ferrite_lifecycle::rejoin::{Refusal, Step, is_under_way};
 use ferrite_lifecycle::succession::returning_voter;
 use ferrite_lifecycle::{Backoff, Wait};
+use ferrite_proto::LogIndex;
 
 use super::observation::Observation;
 use super::questions;
@@ -79,7 +80,7 @@ pub async fn run(node: Node) {
 }
 
 /// Decides and executes one step. Returns whether this member has changed the membership.
-async fn step(node: &Node, request: Option<&Request>, goal: u64) -> Result<bool, RejoinError> {
+async fn step(node: &Node, request: Option<&Request>, goal: LogIndex) -> Result<bool, RejoinError> {
     let answers = questions::ask(node.config(), &Observation::of(node).urls_to_ask(request)).await;
     let seen = Observation::of(node);
     let step = seen.decide(&answers, request, goal)?;

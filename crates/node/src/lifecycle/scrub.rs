@@ -36,7 +36,7 @@ pub async fn run(node: Node) {
     }
     // The first pause is between a half and a whole interval, by the member's ID. So members that start together do not
     // scrub together every day.
-    let mut pause = interval.mul_f64(1.0 - f64::from(node.member_id() as u8) / 512.0);
+    let mut pause = interval.mul_f64(1.0 - f64::from(node.member_id().0 as u8) / 512.0);
     loop {
         scrub(&node).await;
         tokio::time::sleep(std::mem::replace(&mut pause, interval)).await;

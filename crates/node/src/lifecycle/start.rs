@@ -13,6 +13,7 @@ use ferrite_lifecycle::join::search::Search;
 use ferrite_lifecycle::start::{self, Directory, Obstacle, Removal, Step};
 use ferrite_lifecycle::succession::{real_urls, returning_voter};
 use ferrite_membership::Cluster;
+use ferrite_proto::MemberId;
 
 use super::join::promise;
 use super::questions::Denial;
@@ -438,7 +439,9 @@ impl Start<'_> {
         let mut reasons = Vec::new();
         for url in urls {
             match self.members.request_id(url, cluster_id, request) {
-                Ok(()) if request.joins && request.lost_id == 0 => return Ok(Attempt::Negotiated),
+                Ok(()) if request.joins && request.lost_id == MemberId::NONE => {
+                    return Ok(Attempt::Negotiated);
+                }
                 Ok(()) => {
                     set_to_now(&self.config.metrics.repaired_at);
                     tracing::warn!(

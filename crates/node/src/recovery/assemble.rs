@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use ferrite_proto::{LogIndex, MemberId};
 use ferrite_raft::{NO_LIMIT, RawNode, ReadOnlyOption};
 use parking_lot::Mutex;
 
@@ -147,7 +148,12 @@ pub fn assemble<R>(
     })
 }
 
-fn raft_config(config: &Config, id: u64, applied: u64, seed: u64) -> ferrite_raft::Config {
+fn raft_config(
+    config: &Config,
+    id: MemberId,
+    applied: LogIndex,
+    seed: u64,
+) -> ferrite_raft::Config {
     ferrite_raft::Config {
         id,
         election_tick: config.election_ticks,
@@ -171,7 +177,7 @@ fn raft_config(config: &Config, id: u64, applied: u64, seed: u64) -> ferrite_raf
         // A removed leader keeps leading until it stops one second later. In a cluster of two, the other member
         // learns only from its heartbeats that the removal is committed, and could not win an election without that.
         step_down_on_removal: false,
-        seed: id ^ seed.rotate_left(32),
+        seed: id.0 ^ seed.rotate_left(32),
     }
 }
 
@@ -186,8 +192,8 @@ mod tests {
         let mut config = crate::config::tests::alone(folder);
         config.election_ticks = 10;
         config.pre_vote = true;
-        let raft = raft_config(&config, 7, 42, 1);
-        assert_eq!((raft.id, raft.applied), (7, 42));
+        let raft = raft_config(&config, MemberId(7), LogIndex(42), 1);
+        assert_eq!((raft.id, raft.applied), (MemberId(7), LogIndex(42)));
         assert_eq!((raft.heartbeat_tick, raft.election_tick), (1, 10));
         assert_eq!(raft.max_size_per_msg, 1 << 20);
         assert_eq!(raft.max_inflight_msgs, 512);
@@ -195,7 +201,7 @@ mod tests {
         assert!(raft.check_quorum && raft.pre_vote);
         config.election_ticks = 50;
         config.pre_vote = false;
-        let raft = raft_config(&config, 7, 42, 1);
+        let raft = raft_config(&config, MemberId(7), LogIndex(42), 1);
         assert_eq!(raft.election_tick, 50);
         assert!(!raft.pre_vote);
     }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use ferrite_go_text as go_text;
 use ferrite_lifecycle::directory::Defect;
+use ferrite_proto::{LogIndex, MemberId};
 
 use super::log_fault::ONLY_COPY;
 use crate::database::defrag::DefragError;
@@ -53,7 +54,7 @@ pub enum StartError {
         /// The expected path of the log.
         path: PathBuf,
         /// Applied index of the database.
-        applied: u64,
+        applied: LogIndex,
     },
     /// The database has applied entries that the log does not contain.
     #[error(
@@ -61,9 +62,9 @@ pub enum StartError {
     )]
     AppliedBeyondLog {
         /// Applied index of the database.
-        applied: u64,
+        applied: LogIndex,
         /// Last index of the log.
-        last: u64,
+        last: LogIndex,
     },
     /// The log's commit index is beyond its last entry.
     #[error(
@@ -71,9 +72,9 @@ pub enum StartError {
     )]
     CommitBeyondLog {
         /// Commit index of the log.
-        commit: u64,
+        commit: LogIndex,
         /// Last index of the log.
-        last: u64,
+        last: LogIndex,
     },
     /// The data directory has been in use, and has no log.
     #[error(
@@ -93,7 +94,7 @@ pub enum StartError {
     )]
     StartedBefore {
         /// ID of the member.
-        id: u64,
+        id: MemberId,
         /// Its data directory.
         data_dir: PathBuf,
     },
@@ -104,7 +105,7 @@ pub enum StartError {
     )]
     OtherMember {
         /// ID of the member whose directory it is.
-        id: u64,
+        id: MemberId,
         /// Its name.
         owner: String,
         /// The member that the flags describe.
@@ -118,7 +119,7 @@ pub enum StartError {
     )]
     CannotLead {
         /// ID of the member.
-        id: u64,
+        id: MemberId,
         /// What the member is instead of a voter.
         what: &'static str,
     },
@@ -128,9 +129,9 @@ pub enum StartError {
         /// Path of the database.
         path: PathBuf,
         /// Its applied index.
-        applied: u64,
+        applied: LogIndex,
         /// Index of the snapshot.
-        index: u64,
+        index: LogIndex,
         /// The missing file.
         missing: PathBuf,
     },

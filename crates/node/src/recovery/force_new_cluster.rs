@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use ferrite_membership::Cluster;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType};
+use ferrite_proto::{MemberId, Term};
 use ferrite_wal::Wal;
 use prost::Message as _;
 
@@ -18,7 +19,7 @@ pub(super) fn force_new_cluster(
     wal: &mut Wal,
     recovered: &mut ferrite_wal::Recovered,
     newest: &Cluster,
-    member_id: u64,
+    member_id: MemberId,
 ) -> Result<(), StartError> {
     let commit = recovered.hard_state.commit;
     let what = match newest.member(member_id) {
@@ -32,9 +33,9 @@ pub(super) fn force_new_cluster(
             what,
         });
     }
-    let term = recovered.hard_state.term.max(1);
+    let term = recovered.hard_state.term.max(Term(1));
     let mut index = recovered.entries.last().map_or(commit, |entry| entry.index);
-    let others: BTreeSet<u64> = newest
+    let others: BTreeSet<MemberId> = newest
         .member_ids()
         .into_iter()
         .filter(|id| *id != member_id)

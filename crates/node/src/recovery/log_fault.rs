@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
+use ferrite_proto::MemberId;
 use ferrite_raft::Error as RaftError;
 
 /// The words in a marker which say that the data directory may hold the only copy of acknowledged writes.
 pub(super) const ONLY_COPY: &str = "other members have lost acknowledged writes";
 
 /// The last log line of the member: what is wrong and how to repair it.
-pub fn explain(fault: &RaftError, member_id: u64, data_dir: &Path) -> String {
+pub fn explain(fault: &RaftError, member_id: MemberId, data_dir: &Path) -> String {
     let dir = data_dir.display();
     let after_restore = "If the whole cluster is being restored from a snapshot, a member of the old cluster still runs: stop all \
          old members, and start this one again; if it refuses, restore it again. A new --initial-cluster-token in every restore \
@@ -32,7 +33,7 @@ pub fn explain(fault: &RaftError, member_id: u64, data_dir: &Path) -> String {
 }
 
 /// The same for a member that has bootstrapped under an ID that has been in use.
-pub fn explain_used_id(member_id: u64, data_dir: &Path) -> String {
+pub fn explain_used_id(member_id: MemberId, data_dir: &Path) -> String {
     format!(
         "member {member_id:x} has been started before, and has bootstrapped again in the empty data directory {}: without the \
          entries that it acknowledged it must not vote. Put back the data directory that it stopped with, or replace the member: \
@@ -42,7 +43,7 @@ pub fn explain_used_id(member_id: u64, data_dir: &Path) -> String {
 }
 
 /// The same for a member that has bootstrapped alone, beside the cluster that it belongs to.
-pub fn explain_second_cluster(member_id: u64, data_dir: &Path) -> String {
+pub fn explain_second_cluster(member_id: MemberId, data_dir: &Path) -> String {
     format!(
         "this member has bootstrapped an empty store in {}, and the cluster that it belongs to still runs. If it has served \
          clients, the {ONLY_COPY}: keep a copy. Then put back the earlier data directory, or replace the member: \

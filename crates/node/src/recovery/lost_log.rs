@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use ferrite_proto::LogIndex;
 use ferrite_wal::fs::OpenMode;
 use ferrite_wal::names::{SNAP_DB_SUFFIX, SNAP_SUFFIX, WAL_SUFFIX};
 
@@ -41,7 +42,9 @@ pub fn has_remains(disk: &Disk, config: &Config) -> Result<bool, StartError> {
     // A crash during the first start may leave a database without entries, or only a part of one.
     let has_entries = match (disk.open_read_only(&database)).and_then(|db| DatabaseView::open(&db))
     {
-        Ok(view) => !DatabaseMetadata::read(&view).is_ok_and(|it| it.progress.index == 0),
+        Ok(view) => {
+            !DatabaseMetadata::read(&view).is_ok_and(|it| it.progress.index == LogIndex::ZERO)
+        }
         Err(error) if error.is_damage() => bytes > NEW_DATABASE_BYTES,
         Err(source) => {
             return Err(StartError::Database {

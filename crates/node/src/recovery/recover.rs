@@ -35,6 +35,7 @@ use ferrite_proto::raftpb::{
     ConfChange, ConfChangeType, Entry, EntryType, HardState, Snapshot, SnapshotMetadata,
 };
 use ferrite_proto::walpb;
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::MemStorage;
 use ferrite_wal::{Wal, snap};
 use prost::Message;
@@ -66,7 +67,7 @@ pub struct Recovered {
     /// The log, open for appending.
     pub wal: Wal,
     /// The ID of this member.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// The ID of the cluster.
     pub cluster_id: u64,
     /// The history of the data directory.
@@ -80,7 +81,7 @@ pub struct Recovered {
     /// The database file.
     pub engine: Engine,
     /// Index of the newest `.snap` file.
-    pub last_snapshot: u64,
+    pub last_snapshot: LogIndex,
     /// Whether the member had run before this start.
     pub restarted: bool,
     /// Members that are known only from the flags. They must be reachable before the log names them.
@@ -159,7 +160,7 @@ pub fn recover_on(
         restart(disk, config, engine)?
     } else {
         let facts = read_metadata(config, &engine)?;
-        if facts.progress.index > 0 {
+        if facts.progress.index > LogIndex::ZERO {
             return Err(StartError::LogMissing {
                 path: config.wal_dir(),
                 applied: facts.progress.index,
@@ -247,7 +248,7 @@ fn verified_initial_cluster(config: &Config) -> Result<Vec<(String, String)>, St
 pub(crate) fn described(
     config: &Config,
     remote: Option<&Cluster>,
-) -> Result<(Cluster, u64), StartError> {
+) -> Result<(Cluster, MemberId), StartError> {
     let pairs = verified_initial_cluster(config)?;
     let mut cluster = Cluster::from_initial_cluster(&config.initial_cluster_token, &pairs)?;
     cluster.max_learners = config.max_learners;
@@ -289,7 +290,7 @@ pub(crate) fn described(
     Ok((cluster, own))
 }
 
-pub(crate) fn identity(cluster_id: u64, member_id: u64) -> Identity {
+pub(crate) fn identity(cluster_id: u64, member_id: MemberId) -> Identity {
     Identity {
         cluster_id,
         member_id,
@@ -431,7 +432,7 @@ fn create(
         hard_state,
         applier,
         engine,
-        last_snapshot: 0,
+        last_snapshot: LogIndex::ZERO,
         restarted: false,
         remotes,
     })
@@ -439,7 +440,7 @@ fn create(
 
 /// Refuses to bootstrap a cluster that is already running: this member would start with an empty log under an ID that
 /// has voted before or was removed.
-fn check_already_bootstrapped(running: &Cluster, own: u64) -> Result<(), StartError> {
+fn check_already_bootstrapped(running: &Cluster, own: MemberId) -> Result<(), StartError> {
     match check_unused(running, own) {
         Err(Taken::Used) => Err(StartError::Config(format!(
             "member {own:x} has already been bootstrapped"
@@ -458,8 +459,8 @@ fn bootstrap_entries(cluster: &Cluster) -> (HardState, Vec<Entry>) {
     let entries = conf_change_for_bootstrap(cluster.members.values());
     let hard_state = HardState {
         term: ferrite_membership::bootstrap::BOOTSTRAP_TERM,
-        vote: 0,
-        commit: entries.len() as u64,
+        vote: MemberId::NONE,
+        commit: LogIndex(entries.len() as u64),
     };
     (hard_state, entries)
 }
@@ -556,9 +557,12 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
             last,
         });
     }
-    if last == 0 {
+    if last == LogIndex::ZERO {
         // etcd creates the log before the bootstrap entries. A member that has joined has none, whatever its flags say.
-        if config.new_cluster && recovered.hard_state.term == 0 && !knows_history(disk, config)? {
+        if config.new_cluster
+            && recovered.hard_state.term == Term::ZERO
+            && !knows_history(disk, config)?
+        {
             match incomplete_bootstrap(config, member_id, cluster_id)? {
                 Some(cluster) => {
                     let (hard_state, entries) = bootstrap_entries(&cluster);
@@ -574,7 +578,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
             }
         }
     } else {
-        if progress.term == 0 && progress.index > 0 {
+        if progress.term == Term::ZERO && progress.index > LogIndex::ZERO {
             progress.term = term_of(&recovered.entries, progress.index).unwrap_or(record.term);
         }
         if recovered.hard_state.commit < progress.index {
@@ -584,7 +588,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
             wal.save(Some(&recovered.hard_state), &[], true)?;
         }
     }
-    let from_elsewhere = cluster.members.is_empty() && progress.index > 0;
+    let from_elsewhere = cluster.members.is_empty() && progress.index > LogIndex::ZERO;
     if from_elsewhere {
         cluster = membership_from_log(
             disk,
@@ -601,7 +605,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
     } else {
         is_own_directory(config, &newest, member_id)?;
     }
-    if record.index > 0 || !cluster.members.is_empty() {
+    if record.index > LogIndex::ZERO || !cluster.members.is_empty() {
         let snapshot = Snapshot {
             metadata: Some(SnapshotMetadata {
                 conf_state: Some(cluster.conf_state()),
@@ -610,7 +614,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
             }),
             ..Snapshot::default()
         };
-        if record.index > 0 {
+        if record.index > LogIndex::ZERO {
             storage
                 .apply_snapshot(snapshot)
                 .map_err(|error| StartError::Damaged(error.to_string()))?;
@@ -650,7 +654,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
 
 /// Refuses the data directory of another member. Names and URLs may have changed since it was written, so it counts
 /// as a copy only if both the name and the peer URLs in the flags belong to another member.
-fn is_own_directory(config: &Config, cluster: &Cluster, id: u64) -> Result<(), StartError> {
+fn is_own_directory(config: &Config, cluster: &Cluster, id: MemberId) -> Result<(), StartError> {
     let Some(own) = cluster.member(id).filter(|own| own.name != config.name) else {
         return Ok(());
     };
@@ -701,7 +705,7 @@ fn defragment_at_start(disk: &Disk, config: &Config, engine: Engine) -> Result<E
 /// The bootstrap cluster from the flags, if the log was created for the same cluster.
 fn incomplete_bootstrap(
     config: &Config,
-    member_id: u64,
+    member_id: MemberId,
     cluster_id: u64,
 ) -> Result<Option<Cluster>, StartError> {
     let pairs = parse_initial_cluster(&config.initial_cluster)?;
@@ -709,7 +713,7 @@ fn incomplete_bootstrap(
     Ok((cluster.id == cluster_id && cluster.member(member_id).is_some()).then_some(cluster))
 }
 
-pub(crate) fn term_of(entries: &[Entry], index: u64) -> Option<u64> {
+pub(crate) fn term_of(entries: &[Entry], index: LogIndex) -> Option<Term> {
     entries
         .iter()
         .find(|entry| entry.index == index)
@@ -721,8 +725,8 @@ fn install_received_database(
     disk: &Disk,
     config: &Config,
     engine: Engine,
-    index: u64,
-    applied: u64,
+    index: LogIndex,
+    applied: LogIndex,
 ) -> Result<Engine, StartError> {
     let received = config.snap_dir().join(snap::snap_db_name(index));
     if !disk.exists(&received).map_err(io("open", &received))? {
@@ -733,7 +737,10 @@ fn install_received_database(
             missing: received,
         });
     }
-    tracing::info!("snapshot-index" = index, "Recovering from snapshot backend");
+    tracing::info!(
+        "snapshot-index" = index.0,
+        "Recovering from snapshot backend"
+    );
     drop(engine);
     disk.install_database(&received, &config.files())
         .map_err(io("rename over the database", &received))?;
@@ -746,11 +753,11 @@ pub(crate) fn membership_from_log(
     config: &Config,
     record: &walpb::Snapshot,
     entries: &[Entry],
-    applied: u64,
+    applied: LogIndex,
     empty: Cluster,
 ) -> Result<Cluster, StartError> {
     let mut cluster = empty;
-    if record.index > 0 {
+    if record.index > LogIndex::ZERO {
         let found = disk
             .snap_dir(&config.snap_dir())
             .load_newest_matching(std::slice::from_ref(record))?;
@@ -782,7 +789,7 @@ pub(crate) fn membership_from_log(
 }
 
 /// The membership after all changes that the log holds beyond the applied index.
-fn with_later_changes(cluster: &Cluster, entries: &[Entry], applied: u64) -> Cluster {
+fn with_later_changes(cluster: &Cluster, entries: &[Entry], applied: LogIndex) -> Cluster {
     let mut newest = cluster.clone();
     for entry in entries.iter().filter(|entry| entry.index > applied) {
         if entry.entry_type == EntryType::EntryConfChange as i32
@@ -797,7 +804,7 @@ fn with_later_changes(cluster: &Cluster, entries: &[Entry], applied: u64) -> Clu
 fn build_applier(
     config: &Config,
     engine: &Engine,
-    member_id: u64,
+    member_id: MemberId,
     cluster: Cluster,
     progress: AppliedPosition,
     persist_membership: bool,

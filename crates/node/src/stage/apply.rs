@@ -25,6 +25,7 @@ use ferrite_metrics::Operation;
 use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_mvcc::{CompactionProgress, HashJob, RequestError};
 use ferrite_proto::raftpb::{EntryType, Snapshot};
+use ferrite_proto::{LogIndex, Revision};
 
 use super::commit::{CommitJob, Input as CommitInput, Report, SnapshotPoint};
 use super::commit_waiters::{CommitWaiters, Waiter};
@@ -51,7 +52,7 @@ pub enum Input {
     /// The database of that snapshot is installed.
     Installed(Arc<DatabaseView>),
     /// The commit in progress has ended, and the database file is durable through this index.
-    Committed(u64),
+    Committed(LogIndex),
     /// Write this storage version to the database.
     StorageVersion(Version),
     /// Write a `.snap` file with the next commit.
@@ -140,7 +141,7 @@ pub struct Params {
     /// Entries between two `.snap` files.
     pub snapshot_count: u64,
     /// Index of the newest `.snap` file.
-    pub last_snapshot: u64,
+    pub last_snapshot: LogIndex,
     /// The batches of compactions.
     pub compaction: compaction::Settings,
 }
@@ -192,7 +193,7 @@ pub struct ApplyStage {
     /// Write a `.snap` file after the next batch, so that an older server need not read the log before it.
     force_snapshot: bool,
     /// Index at which the last `.snap` file was due.
-    last_snapshot: u64,
+    last_snapshot: LogIndex,
     /// The `.snap` files that are due with the next batch.
     due_snapshots: Vec<SnapshotPoint>,
     repair: RepairState,
@@ -360,7 +361,7 @@ impl ApplyStage {
             }
             Input::FlushAfterCompaction(reply) if self.compaction.is_active() => {
                 let revision = self.applier.store().compact_revision();
-                (self.waiters).push_after_compaction(revision, Waiter::Flush(reply));
+                (self.waiters).push_after_compaction(Revision(revision), Waiter::Flush(reply));
                 Ok(())
             }
             Input::Flush(reply) | Input::FlushAfterCompaction(reply) => {
@@ -470,7 +471,7 @@ impl ApplyStage {
     /// Marks the state for a `.snap` file at the same entries as etcd, whatever the batches of the commit stage contain.
     fn note_due_snapshot(&mut self) {
         let position = self.applier.progress();
-        if position.index.saturating_sub(self.last_snapshot) > self.params.snapshot_count {
+        if position.index.since(self.last_snapshot) > self.params.snapshot_count {
             self.last_snapshot = position.index;
             self.due_snapshots.push(SnapshotPoint {
                 position,
@@ -540,7 +541,8 @@ impl ApplyStage {
                 if let (true, Ok(response)) = (answered_here(applied.request_id), applied.outcome) {
                     let revision = self.applier.store().compact_revision();
                     let waiter = Waiter::Compaction(applied.request_id, Box::new(response));
-                    self.waiters.push_after_compaction(revision, waiter);
+                    self.waiters
+                        .push_after_compaction(Revision(revision), waiter);
                     (effects.raft).push(RaftInput::AppliedUnanswered(applied.request_id));
                 }
                 return Ok(());
@@ -649,9 +651,9 @@ impl ApplyStage {
                 "compact-revision" = revision,
                 "finished scheduled compaction"
             );
-            self.waiters.compacted(revision);
+            self.waiters.compacted(Revision(revision));
         } else if !self.compaction.is_active() {
-            (self.waiters).compacted(self.applier.store().compact_revision());
+            (self.waiters).compacted(Revision(self.applier.store().compact_revision()));
         }
         self.flush(now, effects);
     }
@@ -668,9 +670,9 @@ impl ApplyStage {
             return;
         }
         tracing::info!(
-            "current-applied-index" = self.applier.progress().index,
-            "incoming-leader-snapshot-index" = progress.index,
-            "incoming-leader-snapshot-term" = progress.term,
+            "current-applied-index" = self.applier.progress().index.0,
+            "incoming-leader-snapshot-index" = progress.index.0,
+            "incoming-leader-snapshot-term" = progress.term.0,
             "applying snapshot"
         );
         let received = self
@@ -727,7 +729,7 @@ impl ApplyStage {
         self.due_snapshots.clear();
         self.compaction.restart(self.applier.store(), now);
         if !self.compaction.is_active() {
-            self.waiters.compacted(i64::MAX);
+            self.waiters.compacted(Revision::MAX);
         }
         self.publish_cluster(effects);
         effects.alarms = Some(self.applier.alarms().clone());
@@ -738,9 +740,9 @@ impl ApplyStage {
             Arc::clone(&self.cluster),
         ));
         effects.replace_peers = true;
-        effects.watch.push(WatchChange::SnapshotInstalled(
+        effects.watch.push(WatchChange::SnapshotInstalled(Revision(
             self.applier.store().current_revision(),
-        ));
+        )));
         effects.events.push(Event::ClusterAttributes);
         effects.commit.push(CommitInput::InstallApplied);
         self.flush(now, effects);
@@ -749,7 +751,7 @@ impl ApplyStage {
             conf_state: self.applier.cluster().conf_state(),
         });
         tracing::info!(
-            "incoming-leader-snapshot-index" = progress.index,
+            "incoming-leader-snapshot-index" = progress.index.0,
             took = ?now.saturating_duration_since(since),
             "applied snapshot"
         );

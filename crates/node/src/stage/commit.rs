@@ -16,6 +16,7 @@ use ferrite_failpoints::failpoint;
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, v2store};
 use ferrite_mvcc::{Backend, Batch};
+use ferrite_proto::LogIndex;
 use ferrite_proto::raftpb::{ConfState, Snapshot, SnapshotMetadata};
 use ferrite_proto::walpb;
 use ferrite_wal::snap::SnapDir;
@@ -98,7 +99,7 @@ pub struct SnapshotPoint {
 #[derive(Debug)]
 pub struct Durable {
     /// Applied index inside the file.
-    pub index: u64,
+    pub index: LogIndex,
     /// Membership inside the file.
     pub conf_state: ConfState,
 }
@@ -113,7 +114,7 @@ pub struct Effects {
     /// Number of writes to the version-2 store that each `.snap` file stands for, as etcd counts them.
     pub v2_writes: Vec<v2store::Writes>,
     /// For the apply stage: the batch up to this index is committed.
-    pub committed: Option<u64>,
+    pub committed: Option<LogIndex>,
     /// Durations of the commit.
     pub stats: Option<CommitStats>,
     /// For the apply stage: the received database is installed.
@@ -147,7 +148,7 @@ pub struct CommitStage {
     /// `.snap` files to keep; 0 for all.
     pub max_snapshots: usize,
     /// Index of the newest `.snap` file.
-    pub last_snapshot: u64,
+    pub last_snapshot: LogIndex,
     /// The defragmentation and its callers.
     pub defragmentation: DefragQueue,
 }
@@ -400,7 +401,7 @@ impl CommitStage {
                 .purge(self.max_snapshots)
                 .map_err(|error| error.to_string())?;
         }
-        tracing::info!("snapshot-index" = index, "saved snapshot to disk");
+        tracing::info!("snapshot-index" = index.0, "saved snapshot to disk");
         Ok(walpb::Snapshot {
             index,
             term,

@@ -6,6 +6,7 @@
 use std::sync::mpsc;
 
 use ferrite_apply::Response;
+use ferrite_proto::Revision;
 
 /// A waiting caller.
 pub enum Waiter {
@@ -19,7 +20,7 @@ pub enum Waiter {
 #[derive(Default)]
 pub struct CommitWaiters {
     /// Callers that wait until the compaction at this revision has deleted everything.
-    for_compaction: Vec<(i64, Waiter)>,
+    for_compaction: Vec<(Revision, Waiter)>,
     for_next_commit: Vec<Waiter>,
     for_current_commit: Vec<Waiter>,
 }
@@ -31,12 +32,12 @@ impl CommitWaiters {
     }
 
     /// Adds a caller that also waits for the compaction at `revision`.
-    pub fn push_after_compaction(&mut self, revision: i64, waiter: Waiter) {
+    pub fn push_after_compaction(&mut self, revision: Revision, waiter: Waiter) {
         self.for_compaction.push((revision, waiter));
     }
 
     /// Records that the compactions up to `revision` have deleted everything.
-    pub fn compacted(&mut self, revision: i64) {
+    pub fn compacted(&mut self, revision: Revision) {
         let done = (self.for_compaction).extract_if(.., |(awaited, _)| *awaited <= revision);
         self.for_next_commit.extend(done.map(|(_, waiter)| waiter));
     }

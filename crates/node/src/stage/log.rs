@@ -10,6 +10,7 @@ use ferrite_failpoints::failpoint;
 use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::raftpb::{HardState, Message, Snapshot};
 use ferrite_proto::walpb;
+use ferrite_proto::{LogIndex, MemberId};
 use ferrite_wal::snap::SnapDir;
 use ferrite_wal::{Error, Wal};
 
@@ -53,13 +54,13 @@ pub struct Effects {
 pub struct LogStage {
     wal: Wal,
     snaps: SnapDir,
-    member_id: u64,
+    member_id: MemberId,
     max_wals: usize,
     /// Index of the newest snapshot record in the log.
-    last_snapshot: u64,
+    last_snapshot: LogIndex,
     /// Only the simulator reads it, to check that nothing is acknowledged before its sync.
     #[cfg_attr(not(feature = "simulated-disk"), allow(dead_code))]
-    durable_index: u64,
+    durable_index: LogIndex,
 }
 
 impl LogStage {
@@ -68,9 +69,9 @@ impl LogStage {
     pub fn new(
         wal: Wal,
         snaps: SnapDir,
-        member_id: u64,
+        member_id: MemberId,
         max_wals: usize,
-        last_snapshot: u64,
+        last_snapshot: LogIndex,
     ) -> Self {
         let durable_index = wal.last_index();
         LogStage {
@@ -85,7 +86,7 @@ impl LogStage {
 
     /// The last log index covered by an fsync.
     #[cfg(feature = "simulated-disk")]
-    pub fn durable_index(&self) -> u64 {
+    pub fn durable_index(&self) -> LogIndex {
         self.durable_index
     }
 

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use ferrite_proto::LogIndex;
 use parking_lot::Mutex;
 
 /// Requests whose times are kept. Request IDs are consecutive, so a time is lost only if its client has not read it
@@ -21,7 +22,7 @@ struct Slot {
 pub struct CommitTimes {
     origin: Instant,
     /// The last index of each batch that waits to be applied, and when it was handed over.
-    batches: Mutex<VecDeque<(u64, Instant)>>,
+    batches: Mutex<VecDeque<(LogIndex, Instant)>>,
     slots: Box<[Slot]>,
 }
 
@@ -37,12 +38,12 @@ impl Default for CommitTimes {
 
 impl CommitTimes {
     /// Records that the entries up to `index` go to the apply stage.
-    pub(crate) fn handed_over(&self, index: u64, now: Instant) {
+    pub(crate) fn handed_over(&self, index: LogIndex, now: Instant) {
         self.batches.lock().push_back((index, now));
     }
 
     /// Records that the entries up to `index` are applied, and that these requests were among the new ones.
-    pub(crate) fn applied(&self, index: u64, requests: impl Iterator<Item = u64>) {
+    pub(crate) fn applied(&self, index: LogIndex, requests: impl Iterator<Item = u64>) {
         let mut batches = self.batches.lock();
         let Some(&(_, at)) = batches.front() else {
             return;
@@ -74,11 +75,11 @@ mod tests {
     fn a_request_gets_the_time_of_its_batch() {
         let times = CommitTimes::default();
         let at = |seconds| times.origin + Duration::from_secs(seconds);
-        times.handed_over(10, at(1));
-        times.handed_over(20, at(2));
-        times.applied(5, [1].into_iter());
-        times.applied(10, [2].into_iter());
-        times.applied(20, [3].into_iter());
+        times.handed_over(LogIndex(10), at(1));
+        times.handed_over(LogIndex(20), at(2));
+        times.applied(LogIndex(5), [1].into_iter());
+        times.applied(LogIndex(10), [2].into_iter());
+        times.applied(LogIndex(20), [3].into_iter());
         let expected = [Some(at(1)), Some(at(1)), Some(at(2)), None];
         assert_eq!([1, 2, 3, 3 + SLOTS].map(|id| times.of(id)), expected);
         assert!(times.batches.lock().is_empty());

@@ -10,6 +10,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use ferrite_injected_bugs::injected_bug;
+use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::RequestHeader;
 use ferrite_proto::raftpb::{ConfChange, Entry, EntryType};
 use prost::Message;
@@ -22,16 +23,16 @@ const IN_FLIGHT_MAX: u64 = 1 << 16;
 const RANDOM_OFFSET_MAX: u64 = (1 << 32) - 1;
 
 /// Formats an ID as etcd prints it.
-pub fn hex(id: u64) -> String {
+pub fn hex(id: impl std::fmt::LowerHex) -> String {
     format!("{id:x}")
 }
 
-fn prefix_of(member_id: u64) -> u64 {
-    (member_id & 0xffff) << 48
+fn prefix_of(member_id: MemberId) -> u64 {
+    (member_id.0 & 0xffff) << 48
 }
 
 /// Whether a request ID has the prefix of this member. Two members rarely have the same prefix.
-fn is_from(request_id: u64, member_id: u64) -> bool {
+fn is_from(request_id: u64, member_id: MemberId) -> bool {
     request_id & !LOW_48 == prefix_of(member_id)
 }
 
@@ -54,7 +55,7 @@ struct RequestIdFields {
 impl IdGenerator {
     /// Starts from the member ID and the wall clock in milliseconds since 1970. `log` is the log of a restarted
     /// member. `nonce` is a random number, different at every start.
-    pub fn new(member_id: u64, unix_ms: u64, log: Option<&[Entry]>, nonce: u64) -> Self {
+    pub fn new(member_id: MemberId, unix_ms: u64, log: Option<&[Entry]>, nonce: u64) -> Self {
         let prefix = prefix_of(member_id);
         let clock = (unix_ms & ((1 << 40) - 1)) << 8;
         let mut low = clock;
@@ -104,7 +105,7 @@ mod tests {
 
     #[test]
     fn request_ids_contain_member_and_time_and_never_repeat() {
-        let ids = IdGenerator::new(0x9772_fa93_5aee_2fcb, 0x12_3456_789a, None, 7);
+        let ids = IdGenerator::new(MemberId(0x9772_fa93_5aee_2fcb), 0x12_3456_789a, None, 7);
         let first = ids.next();
         assert_eq!(first >> 48, 0x2fcb);
         assert_eq!((first & LOW_48) >> 8, 0x12_3456_789a);
@@ -127,7 +128,7 @@ mod tests {
 
     #[test]
     fn request_ids_do_not_repeat_after_the_clock_is_set_back() {
-        const MEMBER: u64 = 0x2fcb;
+        const MEMBER: MemberId = MemberId(0x2fcb);
         const MS: u64 = 1_000_000;
         let before = IdGenerator::new(MEMBER, MS, None, 0);
         let change = ConfChange {

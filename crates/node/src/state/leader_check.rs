@@ -5,6 +5,7 @@
 use std::time::{Duration, Instant};
 
 use ferrite_injected_bugs::injected_bug;
+use ferrite_proto::Term;
 
 use super::status::Status;
 
@@ -14,7 +15,7 @@ pub enum LeaderCheck {
     /// It does not lead.
     Refused,
     /// It may act as the leader of this term.
-    Confirmed(u64),
+    Confirmed(Term),
     /// It must complete a linearizable read first.
     NeedsQuorum(Claim),
 }
@@ -22,12 +23,12 @@ pub enum LeaderCheck {
 /// A member's belief that it leads in a term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Claim {
-    term: u64,
+    term: Term,
 }
 
 impl Claim {
     /// Returns the term if the member still leads in it. The read proves nothing by itself: it also succeeds on a follower.
-    pub fn after_read(self, status: &Status) -> Option<u64> {
+    pub fn after_read(self, status: &Status) -> Option<Term> {
         (status.is_leader() && status.term() == self.term).then_some(self.term)
     }
 }
@@ -46,7 +47,7 @@ impl LeaderCheck {
     }
 
     /// A revocation cannot be undone, so it always needs a quorum. `term` is that of the member's deadlines, if it has any.
-    pub fn for_expiry(term: Option<u64>) -> Self {
+    pub fn for_expiry(term: Option<Term>) -> Self {
         match term {
             None => LeaderCheck::Refused,
             Some(term) if injected_bug!("expire-when-deposed") => LeaderCheck::Confirmed(term),
@@ -57,6 +58,8 @@ impl LeaderCheck {
 
 #[cfg(test)]
 mod tests {
+    use ferrite_proto::MemberId;
+
     use super::*;
     use crate::state::status::Leadership;
 
@@ -72,26 +75,26 @@ mod tests {
                 &Leadership {
                     term,
                     is_leader,
-                    leader: if is_leader { 1 } else { 2 },
+                    leader: if is_leader { MemberId(1) } else { MemberId(2) },
                     ..Leadership::default()
                 },
                 start,
             )
         };
         let renewal = |ticks| LeaderCheck::for_renewal(&status, start + TICK * ticks, TICK);
-        let claim = Claim { term: 2 };
-        publish(2, true);
-        assert_eq!(renewal(1), LeaderCheck::Confirmed(2));
+        let claim = Claim { term: Term(2) };
+        publish(Term(2), true);
+        assert_eq!(renewal(1), LeaderCheck::Confirmed(Term(2)));
         assert_eq!(renewal(10), LeaderCheck::NeedsQuorum(claim));
         assert_eq!(
-            LeaderCheck::for_expiry(Some(2)),
+            LeaderCheck::for_expiry(Some(Term(2))),
             LeaderCheck::NeedsQuorum(claim)
         );
-        assert_eq!(claim.after_read(&status), Some(2));
-        publish(3, false);
+        assert_eq!(claim.after_read(&status), Some(Term(2)));
+        publish(Term(3), false);
         assert_eq!(claim.after_read(&status), None);
         assert_eq!([renewal(1), renewal(10)], [LeaderCheck::Refused; 2]);
-        publish(4, true);
+        publish(Term(4), true);
         assert_eq!(claim.after_read(&status), None);
     }
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use ferrite_apply::LeaseView;
 use ferrite_injected_bugs::injected_bug;
 use ferrite_lease::{CHECKPOINTS_MAX, Expiry, Renewal};
+use ferrite_proto::Term;
 use ferrite_proto::etcdserverpb::LeaseCheckpoint;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
@@ -21,7 +22,7 @@ const REVOKE_BATCH_MAX: usize = 500;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseChange {
     /// The first entry of this term is applied.
-    FirstCommitInTerm(u64),
+    FirstCommitInTerm(Term),
     /// A lease was granted.
     Granted {
         /// ID of the lease.
@@ -98,7 +99,7 @@ impl LeaseManager {
     }
 
     /// Whether this member still leads in `term`, the term of its deadlines.
-    pub fn leads_in(&self, term: Option<u64>) -> bool {
+    pub fn leads_in(&self, term: Option<Term>) -> bool {
         let leads = term == Some(self.status.term()) && self.status.is_leader();
         leads || injected_bug!("expire-when-deposed")
     }
@@ -158,7 +159,7 @@ impl LeaseManager {
     }
 
     /// The term in which this member tracks lease deadlines; `None` if it does not.
-    pub fn primary_term(&self) -> Option<u64> {
+    pub fn primary_term(&self) -> Option<Term> {
         self.state.lock().expiry.term()
     }
 

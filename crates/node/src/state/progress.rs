@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ferrite_metrics::{Gauge, Metrics};
+use ferrite_proto::MemberId;
 
 use super::ids::hex;
 
@@ -14,7 +15,7 @@ const LINE_BYTES: u64 = 512 << 20;
 pub struct Progress {
     metrics: Arc<Metrics>,
     is_sending: bool,
-    peer: u64,
+    peer: MemberId,
     started: Instant,
     done: u64,
     /// The size of the transfer in bytes; 0 if its sender has not announced it.
@@ -23,16 +24,16 @@ pub struct Progress {
 
 impl Progress {
     /// Begins a transfer to a member.
-    pub fn sending(metrics: &Arc<Metrics>, to: u64, size: u64) -> Self {
+    pub fn sending(metrics: &Arc<Metrics>, to: MemberId, size: u64) -> Self {
         Progress::begin(metrics, true, to, size)
     }
 
     /// Begins a transfer from a member.
-    pub fn receiving(metrics: &Arc<Metrics>, from: u64, size: u64) -> Self {
+    pub fn receiving(metrics: &Arc<Metrics>, from: MemberId, size: u64) -> Self {
         Progress::begin(metrics, false, from, size)
     }
 
-    fn begin(metrics: &Arc<Metrics>, is_sending: bool, peer: u64, size: u64) -> Self {
+    fn begin(metrics: &Arc<Metrics>, is_sending: bool, peer: MemberId, size: u64) -> Self {
         // No file has this size, and the sums cannot overflow.
         let size = size.min(1 << 56);
         let progress = Progress {

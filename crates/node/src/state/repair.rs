@@ -1,5 +1,7 @@
 //! What the apply stage publishes for the repair of the database.
 
+use ferrite_proto::LogIndex;
+
 /// The state of the stages, as far as it concerns a repair.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RepairStatus {
@@ -8,7 +10,7 @@ pub struct RepairStatus {
     /// Why a batch cannot be committed.
     pub held_commit: Option<String>,
     /// A fetched database can be installed if it has at least this applied index.
-    pub retained_after: Option<u64>,
+    pub retained_after: Option<LogIndex>,
     /// The result of the last order that writes, until the repair takes it.
     pub outcome: Option<Result<(), String>>,
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use ferrite_proto::{LogIndex, MemberId, Term};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -14,9 +15,9 @@ const SILENT_TICKS: u32 = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Leadership {
     /// The leader's ID; 0 if there is none.
-    pub leader: u64,
+    pub leader: MemberId,
     /// This member's term.
-    pub term: u64,
+    pub term: Term,
     /// Whether this member is the leader.
     pub is_leader: bool,
     /// Whether this member leads as the only voter and has committed an entry in this term. Its commit index is then
@@ -33,28 +34,28 @@ pub struct Leadership {
     /// Whether a witness refuses its vote for the log of this member.
     pub is_behind_witness: bool,
     /// Last index of the log in memory.
-    pub last_index: u64,
+    pub last_index: LogIndex,
     /// Term of the entry at `last_index`.
-    pub last_term: u64,
+    pub last_term: Term,
     /// Commit index.
-    pub committed: u64,
+    pub committed: LogIndex,
 }
 
 /// Details of the consensus core, for diagnostics.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RaftStatus {
     /// The member that this one voted for in its term; 0 for none.
-    pub vote: u64,
+    pub vote: MemberId,
     /// The role, named as in raft.
     pub role: String,
     /// The last applied index that the core knows of.
-    pub applied: u64,
+    pub applied: LogIndex,
     /// The target of a leadership transfer; 0 for none.
-    pub transferee: u64,
+    pub transferee: MemberId,
     /// Matched index, next index and state of each member. Empty unless this member leads.
-    pub progress: BTreeMap<u64, (u64, u64, String)>,
+    pub progress: BTreeMap<MemberId, (LogIndex, LogIndex, String)>,
     /// For a leader: the priority of each voter with data that answers and keeps up.
-    pub successors: BTreeMap<u64, u64>,
+    pub successors: BTreeMap<MemberId, u64>,
     /// The ticks until the transfers that this member has asked for are forgotten.
     pub transfer_debt: usize,
     /// The state at the last tick.
@@ -74,8 +75,8 @@ pub struct Status {
     elected: Mutex<Option<Instant>>,
     /// When the last leader was lost. Only valid while there is none.
     leader_lost: Mutex<Option<Instant>>,
-    leader_watch: watch::Sender<u64>,
-    matched: Mutex<BTreeMap<u64, u64>>,
+    leader_watch: watch::Sender<MemberId>,
+    matched: Mutex<BTreeMap<MemberId, LogIndex>>,
     core: Mutex<RaftStatus>,
     origin: Instant,
     /// Time of the last publication, in milliseconds after `origin`.
@@ -102,7 +103,7 @@ impl Status {
             last_term: AtomicU64::new(0),
             elected: Mutex::new(None),
             leader_lost: Mutex::new(None),
-            leader_watch: watch::Sender::new(0),
+            leader_watch: watch::Sender::new(MemberId::NONE),
             matched: Mutex::new(BTreeMap::new()),
             core: Mutex::default(),
             origin,
@@ -112,10 +113,10 @@ impl Status {
 
     /// Publishes the raft stage's state at `now`.
     pub fn publish(&self, seen: &Leadership, now: Instant) {
-        self.term.store(seen.term, Ordering::Release);
-        self.committed.store(seen.committed, Ordering::Release);
-        self.last_index.store(seen.last_index, Ordering::Release);
-        self.last_term.store(seen.last_term, Ordering::Release);
+        self.term.store(seen.term.0, Ordering::Release);
+        self.committed.store(seen.committed.0, Ordering::Release);
+        self.last_index.store(seen.last_index.0, Ordering::Release);
+        self.last_term.store(seen.last_term.0, Ordering::Release);
         self.is_early.store(seen.is_early, Ordering::Release);
         self.is_leader.store(seen.is_leader, Ordering::Release);
         // Store this after the role, so that a stalled leader never looks fresh in its old role.
@@ -128,22 +129,22 @@ impl Status {
             if seen.is_leader {
                 *self.elected.lock() = Some(now);
             }
-            if seen.leader == 0 {
+            if seen.leader == MemberId::NONE {
                 *self.leader_lost.lock() = Some(now);
             }
-            self.leader.store(seen.leader, Ordering::Release);
+            self.leader.store(seen.leader.0, Ordering::Release);
             self.leader_watch.send_replace(seen.leader);
         }
     }
 
     /// The leader's ID; 0 if there is none.
-    pub fn leader(&self) -> u64 {
-        self.leader.load(Ordering::Acquire)
+    pub fn leader(&self) -> MemberId {
+        MemberId(self.leader.load(Ordering::Acquire))
     }
 
     /// This member's term.
-    pub fn term(&self) -> u64 {
-        self.term.load(Ordering::Acquire)
+    pub fn term(&self) -> Term {
+        Term(self.term.load(Ordering::Acquire))
     }
 
     /// Whether this member is the leader.
@@ -157,8 +158,8 @@ impl Status {
     }
 
     /// The commit index.
-    pub fn committed(&self) -> u64 {
-        self.committed.load(Ordering::Acquire)
+    pub fn committed(&self) -> LogIndex {
+        LogIndex(self.committed.load(Ordering::Acquire))
     }
 
     /// The index at which a linearizable read can be answered without other members; `None` if a quorum must confirm
@@ -167,20 +168,20 @@ impl Status {
     /// This is safe because the raft thread publishes its state before it sends a message or passes entries to the
     /// apply stage. While an index is returned here, no client has received a response beyond it, and no other member
     /// was elected or given a vote.
-    pub fn local_read_index(&self) -> Option<u64> {
+    pub fn local_read_index(&self) -> Option<LogIndex> {
         self.local_reads_safe
             .load(Ordering::Acquire)
             .then(|| self.committed())
     }
 
     /// The last index of the log.
-    pub fn last_index(&self) -> u64 {
-        self.last_index.load(Ordering::Acquire)
+    pub fn last_index(&self) -> LogIndex {
+        LogIndex(self.last_index.load(Ordering::Acquire))
     }
 
     /// The term of the last entry of the log.
-    pub fn last_term(&self) -> u64 {
-        self.last_term.load(Ordering::Acquire)
+    pub fn last_term(&self) -> Term {
+        Term(self.last_term.load(Ordering::Acquire))
     }
 
     /// When this member was last elected. As in etcd, elections of other members are not recorded.
@@ -190,7 +191,7 @@ impl Status {
 
     /// Whether there has been no leader since `moment`.
     pub fn leaderless_since(&self, moment: Instant) -> bool {
-        self.leader() == 0 && self.leader_lost.lock().is_none_or(|lost| lost <= moment)
+        self.leader() == MemberId::NONE && self.leader_lost.lock().is_none_or(|lost| lost <= moment)
     }
 
     fn since_origin(&self, now: Instant) -> u64 {
@@ -213,13 +214,13 @@ impl Status {
     }
 
     /// Publishes the matched index of each member. Empty unless this member leads.
-    pub fn publish_matched(&self, matched: BTreeMap<u64, u64>) {
+    pub fn publish_matched(&self, matched: BTreeMap<MemberId, LogIndex>) {
         *self.matched.lock() = matched;
     }
 
     /// The matched index of each member at the last tick, election or membership change. Empty unless this member
     /// leads.
-    pub fn matched(&self) -> BTreeMap<u64, u64> {
+    pub fn matched(&self) -> BTreeMap<MemberId, LogIndex> {
         self.matched.lock().clone()
     }
 
@@ -234,7 +235,7 @@ impl Status {
     }
 
     /// Subscribes to changes of the leader's ID.
-    pub fn watch_leader(&self) -> watch::Receiver<u64> {
+    pub fn watch_leader(&self) -> watch::Receiver<MemberId> {
         self.leader_watch.subscribe()
     }
 }
@@ -243,9 +244,9 @@ impl Status {
 mod tests {
     use super::*;
 
-    const SELF: u64 = 7;
+    const SELF: MemberId = MemberId(7);
 
-    fn leads(status: &Status, leader: u64, now: Instant) {
+    fn leads(status: &Status, leader: MemberId, now: Instant) {
         let seen = Leadership {
             leader,
             is_leader: leader == SELF,
@@ -260,18 +261,18 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         let status = Status::default();
         assert!(status.leaderless_since(at(0)));
-        leads(&status, 7, at(1));
+        leads(&status, MemberId(7), at(1));
         assert_eq!(status.elected(), Some(at(1)));
         assert!(!status.leaderless_since(at(0)) && !status.leaderless_since(at(2)));
-        leads(&status, 0, at(3));
-        leads(&status, 0, at(4));
+        leads(&status, MemberId::NONE, at(3));
+        leads(&status, MemberId::NONE, at(4));
         assert!(!status.leaderless_since(at(2)));
         assert!(status.leaderless_since(at(3)) && status.leaderless_since(at(5)));
         // Electing the same leader again counts as an election.
-        leads(&status, 7, at(6));
+        leads(&status, MemberId(7), at(6));
         assert_eq!(status.elected(), Some(at(6)));
         assert!(!status.leaderless_since(at(5)));
-        leads(&status, 8, at(7));
+        leads(&status, MemberId(8), at(7));
         assert_eq!(status.elected(), Some(at(6)));
     }
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use ferrite_apply::TokenChange;
 use ferrite_injected_bugs::injected_bug;
+use ferrite_proto::LogIndex;
 use parking_lot::Mutex;
 
 /// Interval between two removals of expired tokens.
@@ -16,7 +17,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 struct Token {
     user: String,
-    index: u64,
+    index: LogIndex,
     ends: Instant,
 }
 
@@ -31,9 +32,9 @@ struct State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TokenContext {
     /// The applied index of this member.
-    pub applied: u64,
+    pub applied: LogIndex,
     /// The commit index that this member knows of.
-    pub committed: u64,
+    pub committed: LogIndex,
     /// True after a linearizable read for this request: everything committed before it is applied here.
     pub quorum_confirmed: bool,
 }
@@ -101,7 +102,7 @@ impl Tokens {
     pub fn lookup(
         &self,
         prefix: &str,
-        index: u64,
+        index: LogIndex,
         here: TokenContext,
         now: Instant,
     ) -> TokenLookup {
@@ -125,11 +126,11 @@ impl Tokens {
     ///
     /// The index in the token is that of the entry that assigned it, or the previous one. This depends on the etcd
     /// version, and a cluster may contain several.
-    pub fn user_of(&self, prefix: &str, index: u64, now: Instant) -> Option<String> {
+    pub fn user_of(&self, prefix: &str, index: LogIndex, now: Instant) -> Option<String> {
         let mut state = self.state.lock();
         let token = state.tokens.get_mut(prefix)?;
         let over = token.ends <= now && !injected_bug!("tokens-live-for-ever");
-        if over || index.abs_diff(token.index) > 1 {
+        if over || index.0.abs_diff(token.index.0) > 1 {
             return None;
         }
         token.ends = now + self.ttl;
@@ -147,7 +148,7 @@ mod tests {
         TokenChange::Assigned {
             user: user.into(),
             prefix: prefix.into(),
-            index: 7,
+            index: LogIndex(7),
         }
     }
 
@@ -157,17 +158,24 @@ mod tests {
         let tokens = Tokens::new(TTL);
         tokens.follow(vec![assigned("u", "abc")], start);
         let almost = start + TTL - Duration::from_millis(1);
-        assert_eq!(tokens.user_of("abc", 7, almost).as_deref(), Some("u"));
+        assert_eq!(
+            tokens.user_of("abc", LogIndex(7), almost).as_deref(),
+            Some("u")
+        );
         assert_eq!(
             tokens
-                .user_of("abc", 6, almost + Duration::from_secs(1))
+                .user_of("abc", LogIndex(6), almost + Duration::from_secs(1))
                 .as_deref(),
             Some("u")
         );
-        assert_eq!(tokens.user_of("abc", 9, almost), None, "another index");
-        assert_eq!(tokens.user_of("abd", 7, almost), None);
+        assert_eq!(
+            tokens.user_of("abc", LogIndex(9), almost),
+            None,
+            "another index"
+        );
+        assert_eq!(tokens.user_of("abd", LogIndex(7), almost), None);
         let over = almost + Duration::from_secs(1) + TTL;
-        assert_eq!(tokens.user_of("abc", 7, over), None);
+        assert_eq!(tokens.user_of("abc", LogIndex(7), over), None);
         // Expired tokens are removed when the next one is added.
         tokens.follow(vec![assigned("v", "xyz")], over);
         assert_eq!(tokens.state.lock().tokens.len(), 1);
@@ -182,10 +190,14 @@ mod tests {
             now,
         );
         tokens.follow(vec![TokenChange::DroppedUser("u".into())], now);
-        assert_eq!(tokens.user_of("a", 7, now), None);
-        assert_eq!(tokens.user_of("b", 7, now).as_deref(), Some("v"));
-        assert_eq!(tokens.user_of("", 7, now), None, "no letters, no token");
+        assert_eq!(tokens.user_of("a", LogIndex(7), now), None);
+        assert_eq!(tokens.user_of("b", LogIndex(7), now).as_deref(), Some("v"));
+        assert_eq!(
+            tokens.user_of("", LogIndex(7), now),
+            None,
+            "no letters, no token"
+        );
         tokens.follow(vec![TokenChange::DroppedAll], now);
-        assert_eq!(tokens.user_of("b", 7, now), None);
+        assert_eq!(tokens.user_of("b", LogIndex(7), now), None);
     }
 }

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
+use ferrite_proto::LogIndex;
 use tokio::sync::oneshot;
 
 use crate::channel::mailbox::Reply;
@@ -83,7 +84,7 @@ impl<T: Send + 'static> Waiters<T> {
 }
 
 struct Pending<T> {
-    index: u64,
+    index: LogIndex,
     order: u64,
     waiter: T,
 }
@@ -116,20 +117,20 @@ pub struct AppliedIndex<T> {
 
 impl<T> AppliedIndex<T> {
     /// Starts at an applied index.
-    pub fn new(applied: u64) -> Self {
+    pub fn new(applied: LogIndex) -> Self {
         AppliedIndex {
-            applied: AtomicU64::new(applied),
+            applied: AtomicU64::new(applied.0),
             pending: Mutex::new((0, BinaryHeap::new())),
         }
     }
 
     /// The last applied index.
-    pub fn get(&self) -> u64 {
-        self.applied.load(Ordering::Acquire)
+    pub fn get(&self) -> LogIndex {
+        LogIndex(self.applied.load(Ordering::Acquire))
     }
 
     /// Stores a waiter until `index` is applied. Returns it if that is already the case.
-    pub fn wait(&self, index: u64, waiter: T) -> Option<T> {
+    pub fn wait(&self, index: LogIndex, waiter: T) -> Option<T> {
         if self.get() >= index {
             return Some(waiter);
         }
@@ -149,8 +150,8 @@ impl<T> AppliedIndex<T> {
     }
 
     /// Publishes an applied index and returns the waiters that it releases.
-    pub fn advance(&self, index: u64) -> Vec<T> {
-        self.applied.fetch_max(index, Ordering::AcqRel);
+    pub fn advance(&self, index: LogIndex) -> Vec<T> {
+        self.applied.fetch_max(index.0, Ordering::AcqRel);
         let mut pending = self.pending.lock();
         let mut free = Vec::new();
         while pending
@@ -177,15 +178,15 @@ mod tests {
 
     #[test]
     fn a_reader_wakes_exactly_when_its_index_is_applied() {
-        let applied = AppliedIndex::new(5);
-        assert_eq!(applied.wait(5, 'a'), Some('a'));
-        assert_eq!(applied.wait(7, 'b'), None);
-        assert_eq!(applied.wait(6, 'c'), None);
-        assert_eq!(applied.wait(9, 'd'), None);
-        assert_eq!(applied.advance(7), ['c', 'b']);
-        assert_eq!(applied.get(), 7);
-        assert_eq!(applied.advance(8), []);
-        assert_eq!(applied.advance(20), ['d']);
+        let applied = AppliedIndex::new(LogIndex(5));
+        assert_eq!(applied.wait(LogIndex(5), 'a'), Some('a'));
+        assert_eq!(applied.wait(LogIndex(7), 'b'), None);
+        assert_eq!(applied.wait(LogIndex(6), 'c'), None);
+        assert_eq!(applied.wait(LogIndex(9), 'd'), None);
+        assert_eq!(applied.advance(LogIndex(7)), ['c', 'b']);
+        assert_eq!(applied.get(), LogIndex(7));
+        assert_eq!(applied.advance(LogIndex(8)), []);
+        assert_eq!(applied.advance(LogIndex(20)), ['d']);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_mvcc::{Changes, Error as StoreError, Event, Store};
+use ferrite_proto::Revision;
 use ferrite_proto::mvccpb::KeyValue;
 use ferrite_watch::{
     Allowance, CatchUp, CreateError, Delivery, Limits, Registry, Stats, StreamId, WatcherLag,
@@ -62,7 +63,7 @@ pub enum WatchChange {
     /// The changes of one log entry.
     Changes(Changes),
     /// A raft snapshot has replaced the store, which is now at this revision.
-    SnapshotInstalled(i64),
+    SnapshotInstalled(Revision),
 }
 
 /// All watchers of this member. Clones are cheap and share them.
@@ -142,7 +143,7 @@ impl WatchHub {
                 match change {
                     WatchChange::Changes(changes) => state.registry.publish(changes),
                     WatchChange::SnapshotInstalled(revision) => {
-                        state.registry.snapshot_installed(revision)
+                        state.registry.snapshot_installed(revision.0)
                     }
                 }
             }
@@ -221,7 +222,7 @@ impl Drop for WatchStream {
 impl WatchStream {
     /// Creates a watcher. Returns its ID or an error, and the store's current revision. A watcher without a start
     /// revision receives events after that revision.
-    pub fn create(&self, create: &WatcherRequest) -> (Result<i64, CreateError>, i64) {
+    pub fn create(&self, create: &WatcherRequest) -> (Result<i64, CreateError>, Revision) {
         let mut state = self.hub.0.state.lock();
         let current = self.hub.0.store.current_revision();
         let skipped = i64::from(injected_bug!("now-is-later"));
@@ -231,7 +232,7 @@ impl WatchStream {
         let woken = state.woken();
         drop(state);
         wake(woken);
-        (id, current)
+        (id, Revision(current))
     }
 
     /// The ID of the stream, which is reused after it is closed.
@@ -245,13 +246,13 @@ impl WatchStream {
     }
 
     /// Whether events after `revision` wait to be sent.
-    pub fn has_backlog(&self, revision: i64) -> bool {
+    pub fn has_backlog(&self, revision: Revision) -> bool {
         self.hub
             .0
             .state
             .lock()
             .registry
-            .has_backlog(self.id, revision)
+            .has_backlog(self.id, revision.0)
     }
 
     /// Requests a progress notification; see [`Registry::request_progress`].

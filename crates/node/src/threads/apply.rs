@@ -10,6 +10,7 @@ use ferrite_membership::{Change, Cluster};
 use ferrite_metrics::{Metrics, Operation};
 use ferrite_mvcc::CompactionProgress;
 use ferrite_peer::Transport;
+use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::AlarmType;
 
 use super::links::Links;
@@ -57,7 +58,7 @@ pub struct ApplyThread {
     /// Notified when members are added or removed.
     pub transport: Transport,
     /// The ID of this member.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// Requests that take longer than this to apply count as slow.
     pub warn_apply: Duration,
     /// The compaction in progress: when it began, and the total duration of its batches.

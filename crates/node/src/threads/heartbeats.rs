@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::{Message, MessageType};
 
 /// A heartbeat is late if more than this many intervals have passed since the previous one.
@@ -14,7 +15,7 @@ const INTERVALS: u32 = 2;
 #[derive(Debug)]
 pub struct HeartbeatMonitor {
     interval: Duration,
-    sent: BTreeMap<u64, Instant>,
+    sent: BTreeMap<MemberId, Instant>,
 }
 
 impl HeartbeatMonitor {
@@ -71,15 +72,21 @@ mod tests {
             ..Message::default()
         };
         let append = Message {
-            to: 3,
+            to: MemberId(3),
             msg_type: MessageType::MsgApp as i32,
             ..Message::default()
         };
         let mut beats = HeartbeatMonitor::new(Duration::from_millis(100));
-        assert_eq!(beats.observe(&[to(2), to(3)], at(0)), 0);
-        assert_eq!(beats.observe(&[to(2), append], at(200)), 0);
-        assert_eq!(beats.observe(&[to(2), to(3)], at(201)), 1);
+        assert_eq!(beats.observe(&[to(MemberId(2)), to(MemberId(3))], at(0)), 0);
+        assert_eq!(beats.observe(&[to(MemberId(2)), append], at(200)), 0);
+        assert_eq!(
+            beats.observe(&[to(MemberId(2)), to(MemberId(3))], at(201)),
+            1
+        );
         beats.reset();
-        assert_eq!(beats.observe(&[to(2), to(3)], at(5_000)), 0);
+        assert_eq!(
+            beats.observe(&[to(MemberId(2)), to(MemberId(3))], at(5_000)),
+            0
+        );
     }
 }

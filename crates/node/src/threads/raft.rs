@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use ferrite_failpoints::failpoint;
 use ferrite_peer::{Transport, go_duration};
 use ferrite_proto::raftpb::{Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::Storage as _;
 
 use super::heartbeats::HeartbeatMonitor;
@@ -45,7 +46,7 @@ pub struct RaftThread {
     /// The data directory, named in the log line in that case.
     data_dir: PathBuf,
     /// The term of this member's last pre-vote.
-    asked_for_term: u64,
+    asked_for_term: Term,
     /// When the next tick is due.
     next_tick: Instant,
     /// Whether the disk was stalled at the last tick.
@@ -134,7 +135,7 @@ impl RaftThread {
             heartbeats: HeartbeatMonitor::new(config.tick),
             marker,
             data_dir: config.data_dir.clone(),
-            asked_for_term: 0,
+            asked_for_term: Term::ZERO,
             next_tick: Instant::now() + config.tick,
             stalled_before: false,
             refusals: Refusals::default(),
@@ -166,7 +167,7 @@ impl RaftThread {
     }
 
     /// The matched index of each member. Only the leader knows it; on other members the map is empty.
-    fn matched(&self) -> BTreeMap<u64, u64> {
+    fn matched(&self) -> BTreeMap<MemberId, LogIndex> {
         if !self.stage.leadership().is_leader {
             return BTreeMap::new();
         }
@@ -178,7 +179,7 @@ impl RaftThread {
     fn note_election(&mut self, before: Leadership, sent: &[Message]) {
         let id = self.stage.core().id();
         let first = |kind: MessageType| sent.iter().find(|m| m.msg_type == kind as i32);
-        let starting = |term: u64| {
+        let starting = |term: Term| {
             tracing::info!(target: "raft", "{id:x} is starting a new election at term {term}");
         };
         let seen = self.stage.leadership();
@@ -211,7 +212,9 @@ impl RaftThread {
             let core = self.stage.core();
             let (id, to) = (core.id(), message.to);
             let metadata = message.snapshot.as_ref().and_then(|s| s.metadata.as_ref());
-            let (index, term) = metadata.map_or((0, 0), |metadata| (metadata.index, metadata.term));
+            let (index, term) = metadata.map_or(Default::default(), |metadata| {
+                (metadata.index, metadata.term)
+            });
             let progress = core.progress().find(|(id, _)| *id == to);
             let progress = progress.map_or_else(String::new, |(_, of)| {
                 format!("{} match={} next={}", of.state, of.matched, of.next)
@@ -257,10 +260,10 @@ impl RaftThread {
         let id = self.stage.core().basic_status().id;
         if seen.leader != before.leader {
             match (before.leader, seen.leader) {
-                (0, new) => {
+                (MemberId::NONE, new) => {
                     tracing::info!(target: "raft", "raft.node: {id:x} elected leader {new:x} at term {}", seen.term)
                 }
-                (old, 0) => {
+                (old, MemberId::NONE) => {
                     tracing::info!(target: "raft", "raft.node: {id:x} lost leader {old:x} at term {}", seen.term)
                 }
                 (old, new) => {
@@ -283,7 +286,7 @@ impl RaftThread {
         let metrics = &self.links.metrics;
         if seen.leader != before.leader {
             self.heartbeats.reset();
-            if seen.leader != 0 {
+            if seen.leader != MemberId::NONE {
                 metrics.leader_changes.inc();
             }
         }

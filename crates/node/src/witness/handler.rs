@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use ferrite_membership::Cluster;
 use ferrite_peer::{Handler, ReceiveError, SnapshotSource};
+use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::Message;
 use ferrite_witness::wire::drop_values;
 use parking_lot::Mutex;
@@ -16,7 +17,7 @@ use crate::handle::sender_check::SenderCheck;
 /// What the loop of a witness gets. The transport repeats each event, so a full queue may drop any.
 pub(super) enum Input {
     Message(Box<Message>),
-    Stopped(u64),
+    Stopped(MemberId),
     Removed,
     LogIsLost(String),
 }
@@ -47,25 +48,25 @@ impl Handler for Shared {
             .map_err(|_| ReceiveError::Full)
     }
 
-    fn is_removed(&self, id: u64) -> bool {
+    fn is_removed(&self, id: MemberId) -> bool {
         self.cluster.lock().is_removed(id)
     }
 
-    fn introduction(&self, to: u64) -> Option<String> {
+    fn introduction(&self, to: MemberId) -> Option<String> {
         self.check().introduction(false, to)
     }
 
-    fn admits(&self, from: u64, introduction: &str) -> bool {
+    fn admits(&self, from: MemberId, introduction: &str) -> bool {
         self.check().admits(from, introduction, |reason| {
             drop(self.inputs.try_send(Input::LogIsLost(reason)))
         })
     }
 
-    fn admits_address(&self, from: u64, introduction: &str, urls: &str) -> bool {
+    fn admits_address(&self, from: MemberId, introduction: &str, urls: &str) -> bool {
         self.check().admits_address(from, introduction, urls)
     }
 
-    fn has_moved_for(&self, to: u64) -> bool {
+    fn has_moved_for(&self, to: MemberId) -> bool {
         self.check().has_moved_for(to)
     }
 
@@ -73,22 +74,22 @@ impl Handler for Shared {
         self.config.join.is_some()
     }
 
-    fn is_foreign(&self, id: u64) -> bool {
+    fn is_foreign(&self, id: MemberId) -> bool {
         self.history.is_foreign(id)
     }
 
     /// A witness often takes the URLs of a removed member, and etcd would take the usual refusal for its own removal.
-    fn shares_urls_with(&self, _id: u64) -> bool {
+    fn shares_urls_with(&self, _id: MemberId) -> bool {
         true
     }
 
-    fn report_unreachable(&self, _id: u64) {}
+    fn report_unreachable(&self, _id: MemberId) {}
 
-    fn report_stopped(&self, id: u64) {
+    fn report_stopped(&self, id: MemberId) {
         let _full = self.inputs.try_send(Input::Stopped(id));
     }
 
-    fn report_snapshot(&self, _id: u64, _ok: bool) {}
+    fn report_snapshot(&self, _id: MemberId, _ok: bool) {}
 
     fn removed_by_cluster(&self) {
         let _full = self.inputs.try_send(Input::Removed);

@@ -9,6 +9,7 @@ use ferrite_lifecycle::rejoin::Link;
 use ferrite_membership::{Version, version_policy};
 use ferrite_peer::{Handler as _, Transport};
 use ferrite_proto::raftpb::Message;
+use ferrite_proto::{LogIndex, MemberId};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -137,7 +138,7 @@ impl WitnessNode {
             })
     }
 
-    fn connected(&self) -> impl Iterator<Item = u64> {
+    fn connected(&self) -> impl Iterator<Item = MemberId> {
         self.transport
             .peer_ids()
             .into_iter()
@@ -169,8 +170,11 @@ impl WitnessNode {
 
     /// Returns when the witness is removed.
     async fn run(&self, mut inputs: mpsc::Receiver<Input>) -> Result<(), StartError> {
-        let (mut ticks, mut write, mut reported) =
-            (interval(self.config().tick), JoinSet::new(), (0, false));
+        let (mut ticks, mut write, mut reported) = (
+            interval(self.config().tick),
+            JoinSet::new(),
+            (MemberId::NONE, false),
+        );
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
@@ -232,7 +236,7 @@ impl WitnessNode {
     }
 
     /// `reported` holds the leader and the number of copies as they were last logged.
-    fn tick(&self, reported: &mut (u64, bool)) {
+    fn tick(&self, reported: &mut (MemberId, bool)) {
         let mut stage = self.stage.lock();
         stage.core.tick(self.connected().collect());
         let presence = &self.config().presence;
@@ -242,10 +246,10 @@ impl WitnessNode {
         let before = std::mem::replace(reported, (leader, has_one_copy));
         match leader {
             _ if leader == before.0 => {}
-            0 => tracing::warn!("the witness hears no leader"),
+            MemberId::NONE => tracing::warn!("the witness hears no leader"),
             _ => tracing::info!(
                 "leader-member-id" = hex(leader),
-                term = stage.core.record().term,
+                term = stage.core.record().term.0,
                 "the witness follows a leader"
             ),
         }
@@ -264,7 +268,7 @@ impl WitnessNode {
                 && (round::begin(config, &seen, began.elapsed()) || !is_complete)
             {
                 let answers = search::run(config, round::search(config, &seen)).await;
-                let round = Arc::new(Round::new(config, self.observe(), answers, 0));
+                let round = Arc::new(Round::new(config, self.observe(), answers, LogIndex::ZERO));
                 let wait = task::remember(config, &self.disk, &self.transport, &round).await;
                 if round.is_removed() {
                     self.shared.removed_by_cluster();

@@ -6,6 +6,7 @@ use ferrite_lifecycle::Wait;
 use ferrite_lifecycle::join::addresses::{Addresses, Receipt};
 use ferrite_lifecycle::succession::are_related;
 use ferrite_membership::Member;
+use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_witness::{Fault, Record, Witness};
 
@@ -48,7 +49,7 @@ impl WitnessStage {
         }
         let request =
             (message.msg_type() == MessageType::MsgVote).then_some((message.term, message.from));
-        let address = message.vote;
+        let address = message.vote.0;
         self.core.step(message)?;
         let after = self.core.hard_state();
         if let Some(addresses) = self
@@ -98,7 +99,7 @@ impl WitnessStage {
         let id = self
             .core
             .stale_candidate()
-            .filter(|_| self.core.leader() == 0)?;
+            .filter(|_| self.core.leader() == MemberId::NONE)?;
         let name = self
             .core
             .record()

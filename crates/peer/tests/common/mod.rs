@@ -13,6 +13,7 @@ use ferrite_peer::{
     Config, Fallback, Handler, ReceiveError, SnapshotSource, Transport, full_body, serve,
 };
 use ferrite_proto::raftpb::{Message, MessageType};
+use ferrite_proto::{MemberId, Term};
 use http::Response;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
@@ -26,9 +27,9 @@ type Answer = Box<dyn Fn(&Message) -> Vec<Message> + Send + Sync>;
 #[derive(Default)]
 pub struct Node {
     pub received: Mutex<Vec<Message>>,
-    pub removed: Mutex<Vec<u64>>,
-    pub unreachable: Mutex<BTreeMap<u64, u64>>,
-    pub snapshots: Mutex<Vec<(u64, bool)>>,
+    pub removed: Mutex<Vec<MemberId>>,
+    pub unreachable: Mutex<BTreeMap<MemberId, u64>>,
+    pub snapshots: Mutex<Vec<(MemberId, bool)>>,
     pub told_removed: AtomicBool,
     pub full: AtomicBool,
     pub source: Mutex<Option<(Vec<u8>, u64)>>,
@@ -53,13 +54,13 @@ impl Handler for Node {
         self.received.lock().push(msg);
         Ok(())
     }
-    fn is_removed(&self, id: u64) -> bool {
+    fn is_removed(&self, id: MemberId) -> bool {
         self.removed.lock().contains(&id)
     }
-    fn report_unreachable(&self, id: u64) {
+    fn report_unreachable(&self, id: MemberId) {
         *self.unreachable.lock().entry(id).or_default() += 1;
     }
-    fn report_snapshot(&self, id: u64, ok: bool) {
+    fn report_snapshot(&self, id: MemberId, ok: bool) {
         self.snapshots.lock().push((id, ok));
     }
     fn removed_by_cluster(&self) {
@@ -110,7 +111,7 @@ impl Node {
 }
 
 pub struct Member {
-    pub id: u64,
+    pub id: MemberId,
     pub addr: SocketAddr,
     pub node: Arc<Node>,
     pub transport: Transport,
@@ -139,7 +140,7 @@ impl Default for Options {
 }
 
 impl Member {
-    pub async fn start(id: u64) -> Member {
+    pub async fn start(id: MemberId) -> Member {
         Member::start_at(
             id,
             "127.0.0.1:0".parse().expect("address"),
@@ -148,16 +149,16 @@ impl Member {
         .await
     }
 
-    pub async fn start_with(id: u64, options: Options) -> Member {
+    pub async fn start_with(id: MemberId, options: Options) -> Member {
         Member::start_at(id, "127.0.0.1:0".parse().expect("address"), options).await
     }
 
-    pub async fn start_at(id: u64, addr: SocketAddr, options: Options) -> Member {
+    pub async fn start_at(id: MemberId, addr: SocketAddr, options: Options) -> Member {
         let listener = TcpListener::bind(addr).await.expect("a port");
         Member::on(id, listener, options).await
     }
 
-    pub async fn on(id: u64, listener: TcpListener, options: Options) -> Member {
+    pub async fn on(id: MemberId, listener: TcpListener, options: Options) -> Member {
         let addr = listener.local_addr().expect("an address");
         let snap_dir = tempfile::tempdir().expect("a directory");
         let node = Arc::new(Node::default());
@@ -228,12 +229,12 @@ impl Member {
         self.addr
     }
 
-    pub fn message(&self, msg_type: MessageType, to: u64) -> Message {
+    pub fn message(&self, msg_type: MessageType, to: MemberId) -> Message {
         Message {
             msg_type: msg_type as i32,
             from: self.id,
             to,
-            term: 3,
+            term: Term(3),
             ..Default::default()
         }
     }

@@ -1079,9 +1079,10 @@ impl AlarmType {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(prost_path = "crate::typed_fields::proto2")]
 pub struct Metadata {
-    #[prost(uint64, required, tag = "1")]
-    pub node_id: u64,
+    #[prost(group, required, tag = "1")]
+    pub node_id: crate::MemberId,
     #[prost(uint64, required, tag = "2")]
     pub cluster_id: u64,
 }

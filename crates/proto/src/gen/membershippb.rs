@@ -28,9 +28,10 @@ pub struct ClusterVersionSetRequest {
     pub ver: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(prost_path = "crate::typed_fields::proto3")]
 pub struct ClusterMemberAttrSetRequest {
-    #[prost(uint64, tag = "1")]
-    pub member_id: u64,
+    #[prost(group, required, tag = "1")]
+    pub member_id: crate::MemberId,
     #[prost(message, optional, tag = "2")]
     pub member_attributes: ::core::option::Option<Attributes>,
 }

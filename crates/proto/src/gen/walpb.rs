@@ -9,11 +9,12 @@ pub struct Record {
     pub data: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(prost_path = "crate::typed_fields::proto2")]
 pub struct Snapshot {
-    #[prost(uint64, required, tag = "1")]
-    pub index: u64,
-    #[prost(uint64, required, tag = "2")]
-    pub term: u64,
+    #[prost(group, required, tag = "1")]
+    pub index: crate::LogIndex,
+    #[prost(group, required, tag = "2")]
+    pub term: crate::Term,
     #[prost(message, optional, tag = "3")]
     pub conf_state: ::core::option::Option<super::raftpb::ConfState>,
 }

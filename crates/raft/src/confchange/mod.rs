@@ -5,6 +5,7 @@ pub(crate) mod codec;
 mod restore;
 
 use ferrite_proto::raftpb::{ConfChangeSingle, ConfChangeType};
+use ferrite_proto::{LogIndex, MemberId};
 
 use crate::error::Error;
 use crate::tracker::{Config, Inflights, Progress, ProgressMap, ProgressTracker};
@@ -20,7 +21,7 @@ fn refuse<T>(reason: impl Into<String>) -> Result<T, Error> {
 /// Computes a change of the tracker's configuration. New members are first probed at `last_index`.
 pub(crate) struct Changer<'a> {
     pub(crate) tracker: &'a ProgressTracker,
-    pub(crate) last_index: u64,
+    pub(crate) last_index: LogIndex,
 }
 
 impl Changer<'_> {
@@ -82,7 +83,7 @@ impl Changer<'_> {
     ) -> Result<(), Error> {
         for change in changes {
             let id = change.node_id;
-            if id == 0 {
+            if id == MemberId::NONE {
                 continue; // a node ID of 0 marks a change that the application has refused
             }
             match ConfChangeType::try_from(change.change_type) {
@@ -103,7 +104,7 @@ impl Changer<'_> {
         Ok(())
     }
 
-    fn make_voter(&self, cfg: &mut Config, progress: &mut ProgressMap, id: u64) {
+    fn make_voter(&self, cfg: &mut Config, progress: &mut ProgressMap, id: MemberId) {
         cfg.voters.incoming.0.insert(id);
         cfg.learners.remove(&id);
         cfg.learners_next.remove(&id);
@@ -115,7 +116,7 @@ impl Changer<'_> {
         }
     }
 
-    fn make_learner(&self, cfg: &mut Config, progress: &mut ProgressMap, id: u64) {
+    fn make_learner(&self, cfg: &mut Config, progress: &mut ProgressMap, id: MemberId) {
         let Some(mut pr) = progress.get(&id).cloned() else {
             cfg.learners.insert(id);
             progress.insert(id, self.new_progress(true));
@@ -136,7 +137,7 @@ impl Changer<'_> {
 
     fn new_progress(&self, is_learner: bool) -> Progress {
         let window = Inflights::new(self.tracker.max_inflight, self.tracker.max_inflight_bytes);
-        let mut pr = Progress::new(self.last_index.max(1), window, is_learner);
+        let mut pr = Progress::new(self.last_index.max(LogIndex(1)), window, is_learner);
         // Otherwise the next quorum check could count the member as lost before it could respond.
         pr.recent_active = true;
         pr
@@ -147,7 +148,7 @@ impl Changer<'_> {
     }
 }
 
-fn remove(cfg: &mut Config, progress: &mut ProgressMap, id: u64) {
+fn remove(cfg: &mut Config, progress: &mut ProgressMap, id: MemberId) {
     if !progress.contains_key(&id) {
         return;
     }
@@ -167,7 +168,7 @@ fn checked(cfg: Config, progress: ProgressMap) -> Changed {
             return refuse(format!("no progress for {id}"));
         }
     }
-    let marked = |id: &u64| progress.get(id).is_some_and(|pr| pr.is_learner);
+    let marked = |id: &MemberId| progress.get(id).is_some_and(|pr| pr.is_learner);
     for id in &cfg.learners_next {
         if !cfg.voters.outgoing.0.contains(id) {
             return refuse(format!(

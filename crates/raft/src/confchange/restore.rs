@@ -1,14 +1,15 @@
 //! Restores the tracker's configuration from a stored one, by applying the changes that lead to it.
 
 use ferrite_proto::raftpb::{ConfChangeSingle, ConfChangeType, ConfState};
+use ferrite_proto::{LogIndex, MemberId};
 
 use super::{Changed, Changer};
 use crate::tracker::ProgressTracker;
 
 /// Builds the stored configuration in an empty tracker.
-pub(crate) fn restore(mut empty: ProgressTracker, last_index: u64, cs: &ConfState) -> Changed {
+pub(crate) fn restore(mut empty: ProgressTracker, last_index: LogIndex, cs: &ConfState) -> Changed {
     let change = |kind: ConfChangeType| {
-        move |&node_id: &u64| ConfChangeSingle {
+        move |&node_id: &MemberId| ConfChangeSingle {
             change_type: kind as i32,
             node_id,
         }
@@ -56,7 +57,7 @@ pub(crate) fn restore(mut empty: ProgressTracker, last_index: u64, cs: &ConfStat
 
 /// Whether two stored configurations are equal, regardless of the order of their lists.
 pub(crate) fn equivalent(a: &ConfState, b: &ConfState) -> bool {
-    let sorted = |ids: &[u64]| {
+    let sorted = |ids: &[MemberId]| {
         let mut ids = ids.to_vec();
         ids.sort_unstable();
         ids

@@ -1,6 +1,7 @@
 //! Tests with changes as text: `v1` adds a voter, `l1` a learner, `r1` removes and `u1` updates a member.
 
 use ferrite_proto::raftpb::ConfState;
+use ferrite_proto::{LogIndex, MemberId};
 
 use super::*;
 
@@ -28,7 +29,7 @@ fn run(commands: &[&str]) -> String {
     for (i, command) in commands.iter().enumerate() {
         let changer = Changer {
             tracker: &tracker,
-            last_index: i as u64,
+            last_index: LogIndex(i as u64),
         };
         let (verb, rest) = command.split_once(' ').unwrap_or((command, ""));
         let changed = match verb {
@@ -129,12 +130,22 @@ fn a_pending_learner_can_become_a_voter_or_be_removed() {
 
 #[test]
 fn stored_configurations_are_restored() {
-    let lists: [[&[u64]; 4]; 5] = [
+    let lists: [[&[MemberId]; 4]; 5] = [
         [&[], &[], &[], &[]],
-        [&[1, 2, 3], &[], &[], &[]],
-        [&[1, 2, 3], &[4, 5], &[], &[]],
-        [&[1, 2, 3], &[5], &[1, 2, 4, 6], &[4]],
-        [&[9], &[], &[1], &[]],
+        [&[MemberId(1), MemberId(2), MemberId(3)], &[], &[], &[]],
+        [
+            &[MemberId(1), MemberId(2), MemberId(3)],
+            &[MemberId(4), MemberId(5)],
+            &[],
+            &[],
+        ],
+        [
+            &[MemberId(1), MemberId(2), MemberId(3)],
+            &[MemberId(5)],
+            &[MemberId(1), MemberId(2), MemberId(4), MemberId(6)],
+            &[MemberId(4)],
+        ],
+        [&[MemberId(9)], &[], &[MemberId(1)], &[]],
     ];
     for [voters, learners, outgoing, next] in lists {
         for auto_leave in [false, true] {
@@ -145,7 +156,7 @@ fn stored_configurations_are_restored() {
                 learners_next: next.to_vec(),
                 auto_leave: auto_leave && !outgoing.is_empty(),
             };
-            let (config, _) = restore(ProgressTracker::new(1, 0), 10, &cs).unwrap();
+            let (config, _) = restore(ProgressTracker::new(1, 0), LogIndex(10), &cs).unwrap();
             assert!(equivalent(&cs, &config.conf_state()), "{cs:?}");
         }
     }
@@ -155,16 +166,16 @@ fn stored_configurations_are_restored() {
 fn invalid_conf_changes_are_refused() {
     let cs = ConfState {
         voters: vec![],
-        learners: vec![1],
+        learners: vec![MemberId(1)],
         ..ConfState::default()
     };
-    assert!(restore(ProgressTracker::new(1, 0), 10, &cs).is_err());
+    assert!(restore(ProgressTracker::new(1, 0), LogIndex(10), &cs).is_err());
     let cs = ConfState {
-        voters: vec![1, 1],
-        learners: vec![1],
+        voters: vec![MemberId(1), MemberId(1)],
+        learners: vec![MemberId(1)],
         ..ConfState::default()
     };
-    let same = restore(ProgressTracker::new(1, 0), 10, &cs)
+    let same = restore(ProgressTracker::new(1, 0), LogIndex(10), &cs)
         .is_ok_and(|(config, _)| equivalent(&cs, &config.conf_state()));
     assert!(!same);
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use ferrite_proto::raftpb::{Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 use super::Raft;
 use crate::error::Error;
@@ -20,7 +21,7 @@ impl<S: Storage> Raft<S> {
         });
     }
 
-    pub(crate) fn limit_appends(&mut self, ids: &BTreeSet<u64>, index: u64) {
+    pub(crate) fn limit_appends(&mut self, ids: &BTreeSet<MemberId>, index: LogIndex) {
         if self.limited != *ids {
             self.limited.clone_from(ids);
         }
@@ -34,7 +35,7 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Calls `f` for every other member, sorted by ID.
-    pub(super) fn for_each_peer(&mut self, mut f: impl FnMut(&mut Self, u64)) {
+    pub(super) fn for_each_peer(&mut self, mut f: impl FnMut(&mut Self, MemberId)) {
         let mut id = NONE;
         while let Some(next) = self.trk.next_member(id) {
             if next != self.id {
@@ -45,13 +46,13 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Sends the next entries to a member, or an empty append with the commit index.
-    pub(super) fn send_append(&mut self, to: u64) {
+    pub(super) fn send_append(&mut self, to: MemberId) {
         self.maybe_send_append(to, true);
     }
 
     /// Sends one append, or a snapshot if the log no longer contains the next entry. Returns whether anything was
     /// sent.
-    pub(super) fn maybe_send_append(&mut self, to: u64, send_if_empty: bool) -> bool {
+    pub(super) fn maybe_send_append(&mut self, to: MemberId, send_if_empty: bool) -> bool {
         let Some(pr) = self.trk.progress.get_mut(&to) else {
             return false;
         };
@@ -66,7 +67,7 @@ impl<S: Storage> Raft<S> {
         let limit = if self.limited.contains(&to) {
             self.append_limit
         } else {
-            u64::MAX
+            LogIndex::MAX
         };
         let entries = if may_send_entries && pr.next <= limit {
             self.log.entries(pr.next, self.cfg.max_size_per_msg)
@@ -154,7 +155,7 @@ impl<S: Storage> Raft<S> {
     /// cannot match, so the next probe uses the last index where it is not. This takes one probe per term instead of
     /// one per entry. The follower does the same on its side.
     fn handle_append_rejection(&mut self, m: &Message) {
-        let hint = if m.log_term > 0 {
+        let hint = if m.log_term > Term::ZERO {
             self.log.find_conflict_by_term(m.reject_hint, m.log_term).0
         } else {
             m.reject_hint

@@ -1,6 +1,7 @@
 //! Activates a new configuration.
 
 use ferrite_proto::raftpb::{ConfChangeV2, ConfState};
+use ferrite_proto::{LogIndex, MemberId};
 
 use super::Raft;
 use crate::confchange::Changer;
@@ -41,11 +42,11 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    pub(crate) fn forget_member(&mut self, id: u64) {
+    pub(crate) fn forget_member(&mut self, id: MemberId) {
         self.trk.votes.remove(&id);
         self.read_only.forget_ack(id);
         if let Some(pr) = self.trk.progress.get_mut(&id) {
-            pr.restart(0, self.log.last_index() + 1);
+            pr.restart(LogIndex::ZERO, self.log.last_index() + 1);
         }
     }
 

@@ -1,5 +1,6 @@
 //! The follower: handles appends and heartbeats, and forwards requests to the leader.
 
+use ferrite_proto::LogIndex;
 use ferrite_proto::raftpb::{Message, MessageType};
 
 use super::{Campaign, Raft};
@@ -82,7 +83,7 @@ impl<S: Storage> Raft<S> {
     fn handle_heartbeat(&mut self, m: Message) -> Result<(), Error> {
         self.log.commit_to(m.commit)?;
         // If an acknowledgement was lost, the leader sends an empty append after the response to this heartbeat.
-        self.acknowledged = 0;
+        self.acknowledged = LogIndex::ZERO;
         let mut answer = new_message(MessageType::MsgHeartbeatResp, m.from);
         answer.context = m.context; // the leader's context, unchanged
         self.send(answer);
@@ -95,6 +96,7 @@ mod tests {
     use ferrite_proto::raftpb::{
         ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata,
     };
+    use ferrite_proto::{LogIndex, MemberId, Term};
 
     use crate::{Config, MemStorage, RawNode};
 
@@ -102,13 +104,13 @@ mod tests {
     fn an_empty_append_is_acknowledged_once_between_heartbeats() {
         let mut storage = MemStorage::new();
         let conf_state = ConfState {
-            voters: vec![1, 2],
+            voters: vec![MemberId(1), MemberId(2)],
             ..ConfState::default()
         };
         let metadata = SnapshotMetadata {
             conf_state: Some(conf_state),
-            index: 1,
-            term: 1,
+            index: LogIndex(1),
+            term: Term(1),
         };
         let snapshot = Snapshot {
             metadata: Some(metadata),
@@ -116,8 +118,8 @@ mod tests {
         };
         storage.apply_snapshot(snapshot).expect("an empty log");
         let config = Config {
-            id: 2,
-            applied: 1,
+            id: MemberId(2),
+            applied: LogIndex(1),
             async_storage_writes: true,
             skip_repeated_acks: true,
             ..Config::default()
@@ -125,33 +127,40 @@ mod tests {
         let mut follower = RawNode::new(config, storage).expect("a valid configuration");
         let from_leader = |kind: MessageType, index, commit, entries| Message {
             msg_type: kind as i32,
-            from: 1,
-            to: 2,
-            term: 1,
-            log_term: 1,
+            from: MemberId(1),
+            to: MemberId(2),
+            term: Term(1),
+            log_term: Term(1),
             index,
             commit,
             entries,
             ..Message::default()
         };
         let entry = Entry {
-            term: 1,
-            index: 2,
+            term: Term(1),
+            index: LogIndex(2),
             ..Entry::default()
         };
         let append =
             |index, commit, entries| from_leader(MessageType::MsgApp, index, commit, entries);
-        let heartbeat = || from_leader(MessageType::MsgHeartbeat, 0, 2, Vec::new());
+        let heartbeat = || {
+            from_leader(
+                MessageType::MsgHeartbeat,
+                LogIndex::ZERO,
+                LogIndex(2),
+                Vec::new(),
+            )
+        };
         let mut acknowledges = |message| {
             follower.step(message).expect("a valid message");
             let sent = follower.ready().messages;
             let mut all = sent.iter().flat_map(|message| &message.responses);
             all.any(|message| message.msg_type == MessageType::MsgAppResp as i32)
         };
-        assert!(acknowledges(append(1, 1, vec![entry])));
-        assert!(!acknowledges(append(2, 2, Vec::new())));
+        assert!(acknowledges(append(LogIndex(1), LogIndex(1), vec![entry])));
+        assert!(!acknowledges(append(LogIndex(2), LogIndex(2), Vec::new())));
         assert!(!acknowledges(heartbeat()));
-        assert!(acknowledges(append(2, 2, Vec::new())));
-        assert!(!acknowledges(append(2, 2, Vec::new())));
+        assert!(acknowledges(append(LogIndex(2), LogIndex(2), Vec::new())));
+        assert!(!acknowledges(append(LogIndex(2), LogIndex(2), Vec::new())));
     }
 }

@@ -1,6 +1,7 @@
 //! The leader: handles ticks and messages.
 
 use ferrite_injected_bugs::injected_bug;
+use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::{Message, MessageType};
 
 use super::Raft;
@@ -102,7 +103,7 @@ impl<S: Storage> Raft<S> {
         self.handle_read_ack(m);
     }
 
-    fn handle_transfer_leader(&mut self, to: u64) {
+    fn handle_transfer_leader(&mut self, to: MemberId) {
         let Some(pr) = self.trk.progress.get(&to) else {
             return;
         };
@@ -123,7 +124,7 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    pub(super) fn send_timeout_now(&mut self, to: u64) {
+    pub(super) fn send_timeout_now(&mut self, to: MemberId) {
         self.send(new_message(MessageType::MsgTimeoutNow, to));
     }
 }

@@ -15,6 +15,7 @@ mod snapshot;
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::raftpb::{HardState, Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 use crate::confchange::{equivalent, restore};
 use crate::config::Config;
@@ -31,14 +32,14 @@ use crate::tracker::ProgressTracker;
 pub(crate) use election::Campaign;
 
 pub(crate) struct Raft<S> {
-    pub(crate) id: u64,
-    pub(crate) term: u64,
-    pub(crate) vote: u64,
+    pub(crate) id: MemberId,
+    pub(crate) term: Term,
+    pub(crate) vote: MemberId,
     pub(crate) log: RaftLog<S>,
     pub(crate) trk: ProgressTracker,
     pub(crate) state: StateRole,
-    pub(crate) lead: u64,
-    pub(crate) lead_transferee: u64,
+    pub(crate) lead: MemberId,
+    pub(crate) lead_transferee: MemberId,
     /// Messages that may be sent at once.
     pub(crate) msgs: Vec<Message>,
     /// Messages that may be sent once all entries returned for writing so far are durable.
@@ -48,7 +49,7 @@ pub(crate) struct Raft<S> {
     /// Read requests that wait for the first commit of this leader's term.
     pending_reads: Vec<Message>,
     /// The log may contain a conf change up to this index. No other one may be proposed until it is applied.
-    pub(crate) pending_conf_index: u64,
+    pub(crate) pending_conf_index: LogIndex,
     /// Payload bytes of the leader's uncommitted entries. This value may be too low, but never too high.
     uncommitted_size: u64,
     election_elapsed: usize,
@@ -59,10 +60,10 @@ pub(crate) struct Raft<S> {
     /// Ticks that a follower waits in addition.
     pub(crate) campaign_delay: usize,
     /// Members that get no entry after `append_limit`.
-    limited: std::collections::BTreeSet<u64>,
-    append_limit: u64,
+    limited: std::collections::BTreeSet<MemberId>,
+    append_limit: LogIndex,
     /// The highest index that this follower has acknowledged since the last heartbeat.
-    acknowledged: u64,
+    acknowledged: LogIndex,
     /// Proof that this log contradicts the cluster's. Once it is set, this member sends no more messages.
     log_fault: Option<Error>,
     rng: Prng,
@@ -80,7 +81,7 @@ impl<S: Storage> Raft<S> {
             let reason = format!("the stored conf state contradicts itself: {conf_state:?}");
             return Err(Error::InvalidConfig(reason));
         }
-        let (mut term, mut vote) = (0, NONE);
+        let (mut term, mut vote) = (Term::ZERO, NONE);
         if hard_state != HardState::default() {
             let (commit, last) = (hard_state.commit, log.last_index());
             if commit < log.committed || commit > last {
@@ -92,7 +93,7 @@ impl<S: Storage> Raft<S> {
             log.committed = commit;
             (term, vote) = (hard_state.term, hard_state.vote);
         }
-        if cfg.applied > 0 {
+        if cfg.applied > LogIndex::ZERO {
             log.applied_to(cfg.applied, 0)?;
         }
         let mut raft = Self {
@@ -109,7 +110,7 @@ impl<S: Storage> Raft<S> {
             read_states: Vec::new(),
             read_only: ReadOnly::new(cfg.read_only),
             pending_reads: Vec::new(),
-            pending_conf_index: 0,
+            pending_conf_index: LogIndex::ZERO,
             uncommitted_size: 0,
             election_elapsed: 0,
             heartbeat_elapsed: 0,
@@ -117,10 +118,10 @@ impl<S: Storage> Raft<S> {
             campaign_allowed: true,
             campaign_delay: 0,
             limited: Default::default(),
-            append_limit: 0,
-            acknowledged: 0,
+            append_limit: LogIndex::ZERO,
+            acknowledged: LogIndex::ZERO,
             log_fault: None,
-            rng: Prng::new(cfg.seed, cfg.id),
+            rng: Prng::new(cfg.seed, cfg.id.0),
             cfg,
         };
         raft.become_follower(term, NONE);
@@ -167,13 +168,13 @@ impl<S: Storage> Raft<S> {
         match m.msg_type() {
             // Vote messages carry the term of the election, which may differ from this member's term.
             MsgVote | MsgVoteResp | MsgPreVote | MsgPreVoteResp => assert!(
-                m.term != 0,
+                m.term != Term::ZERO,
                 "{} sent without a term",
                 m.msg_type().as_str_name()
             ),
             MsgProp if self.cfg.forward_in_term => m.term = self.term,
             // Forwarded requests belong to the client, so the leader of any term may accept them.
-            MsgProp | MsgReadIndex => m.term = 0,
+            MsgProp | MsgReadIndex => m.term = Term::ZERO,
             _ => m.term = self.term,
         }
         match m.msg_type() {
@@ -229,7 +230,7 @@ impl<S: Storage> Raft<S> {
     }
 
     fn entries_stored(&mut self, m: &Message) -> Result<(), Error> {
-        if m.index != 0 {
+        if m.index != LogIndex::ZERO {
             self.log.unstable.stable_to(crate::log::EntryId {
                 term: m.log_term,
                 index: m.index,
@@ -253,7 +254,7 @@ impl<S: Storage> Raft<S> {
             if !self.adopt_term(kind, &m) {
                 return Ok(());
             }
-        } else if m.term < self.term && m.term != 0 {
+        } else if m.term < self.term && m.term != Term::ZERO {
             return self.answer_lower_term(kind, &m);
         }
         match kind {
@@ -322,14 +323,14 @@ impl<S: Storage> Raft<S> {
         Ok(())
     }
 
-    fn reset(&mut self, term: u64) {
+    fn reset(&mut self, term: Term) {
         if self.term != term {
             self.term = term;
             self.vote = NONE;
         }
         self.lead = NONE;
-        self.acknowledged = 0;
-        self.append_limit = 0;
+        self.acknowledged = LogIndex::ZERO;
+        self.append_limit = LogIndex::ZERO;
         self.election_elapsed = 0;
         self.heartbeat_elapsed = 0;
         let spread = self.rng.below(self.cfg.election_tick);
@@ -338,15 +339,15 @@ impl<S: Storage> Raft<S> {
         self.trk.reset_votes();
         let last = self.log.last_index();
         for (&id, pr) in &mut self.trk.progress {
-            pr.restart(if id == self.id { last } else { 0 }, last + 1);
+            pr.restart(if id == self.id { last } else { LogIndex::ZERO }, last + 1);
         }
-        self.pending_conf_index = 0;
+        self.pending_conf_index = LogIndex::ZERO;
         self.uncommitted_size = 0;
         self.read_only.reset();
         self.pending_reads.clear();
     }
 
-    pub(crate) fn become_follower(&mut self, term: u64, lead: u64) {
+    pub(crate) fn become_follower(&mut self, term: Term, lead: MemberId) {
         self.reset(term);
         self.lead = lead;
         self.state = StateRole::Follower;
@@ -370,7 +371,7 @@ impl<S: Storage> Raft<S> {
 
     /// Records that entries up to `index`, with `size` encoded bytes, are applied. If a joint configuration can end
     /// now, the leader proposes that.
-    pub(crate) fn applied_to(&mut self, index: u64, size: u64) -> Result<(), Error> {
+    pub(crate) fn applied_to(&mut self, index: LogIndex, size: u64) -> Result<(), Error> {
         let index = index.max(self.log.applied);
         self.log.applied_to(index, size)?;
         if self.trk.config.auto_leave

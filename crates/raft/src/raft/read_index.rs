@@ -1,6 +1,7 @@
 //! Linearizable reads: determines the index that a read must wait for, and confirms the leadership.
 
 use ferrite_injected_bugs::injected_bug;
+use ferrite_proto::LogIndex;
 use ferrite_proto::raftpb::{Message, MessageType};
 
 use super::Raft;
@@ -29,7 +30,7 @@ impl<S: Storage> Raft<S> {
         let committed = self.log.committed;
         // (A leader that removed itself may see a configuration with a single voter that is another member.)
         let alone = self.trk.is_singleton() && self.trk.config.voters.contains(self.id);
-        let is_pair = |id| (id == self.id || id == m.from).then_some(1);
+        let is_pair = |id| (id == self.id || id == m.from).then_some(1u64);
         let is_confirmed = self.cfg.requester_confirms_reads
             && (self.trk.reached_by_quorum(is_pair) > 0 || injected_bug!("any-requester-confirms"));
         if alone || is_confirmed || self.read_only.option == ReadOnlyOption::LeaseBased {
@@ -69,7 +70,7 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    fn answer_read(&mut self, mut request: Message, index: u64) {
+    fn answer_read(&mut self, mut request: Message, index: LogIndex) {
         if request.from == NONE || request.from == self.id {
             if let Some(entry) = request.entries.pop() {
                 self.read_states.push(ReadState {

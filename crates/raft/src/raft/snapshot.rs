@@ -1,6 +1,7 @@
 //! Snapshots: sends them to followers that are too far behind, and installs received ones.
 
 use ferrite_proto::raftpb::{Message, MessageType, Snapshot};
+use ferrite_proto::{LogIndex, MemberId};
 
 use super::Raft;
 use crate::confchange::{equivalent, restore};
@@ -14,7 +15,7 @@ use crate::tracker::{ProgressState, ProgressTracker};
 
 impl<S: Storage> Raft<S> {
     /// Sends a snapshot if the member is active and a snapshot is available. Returns whether it was sent.
-    pub(super) fn maybe_send_snapshot(&mut self, to: u64) -> bool {
+    pub(super) fn maybe_send_snapshot(&mut self, to: MemberId) -> bool {
         let Some(pr) = self.trk.progress.get_mut(&to) else {
             return false;
         };
@@ -25,7 +26,7 @@ impl<S: Storage> Raft<S> {
             return false; // not ready yet: the next heartbeat response triggers another attempt
         };
         let index = index_and_term(&snapshot).0;
-        if index == 0 {
+        if index == LogIndex::ZERO {
             return false;
         }
         pr.become_snapshot(index);
@@ -44,7 +45,7 @@ impl<S: Storage> Raft<S> {
             return;
         }
         if m.reject {
-            pr.pending_snapshot = 0; // so that probing does not start after the snapshot
+            pr.pending_snapshot = LogIndex::ZERO; // so that probing does not start after the snapshot
         }
         pr.become_probe();
         // After a success, wait for the member's own response. After a failure, wait for the next heartbeat.

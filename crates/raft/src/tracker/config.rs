@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::ConfState;
 
 use crate::quorum::{JointConfig, MajorityConfig};
@@ -15,17 +16,17 @@ pub struct Config {
     /// Whether the leader ends a joint configuration itself once its entry is applied.
     pub auto_leave: bool,
     /// Members that receive the log but do not vote.
-    pub learners: BTreeSet<u64>,
+    pub learners: BTreeSet<MemberId>,
     /// Outgoing voters that become learners when the joint configuration ends. They still vote until then, so they
     /// are not in `learners` yet.
-    pub learners_next: BTreeSet<u64>,
+    pub learners_next: BTreeSet<MemberId>,
 }
 
 impl Config {
     /// Converts the configuration to its stored form.
     #[must_use]
     pub fn conf_state(&self) -> ConfState {
-        let list = |set: &BTreeSet<u64>| set.iter().copied().collect();
+        let list = |set: &BTreeSet<MemberId>| set.iter().copied().collect();
         ConfState {
             voters: list(&self.voters.incoming.0),
             voters_outgoing: list(&self.voters.outgoing.0),

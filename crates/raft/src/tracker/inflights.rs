@@ -2,13 +2,15 @@
 
 use std::collections::VecDeque;
 
+use ferrite_proto::LogIndex;
+
 /// A window with limits on messages and payload bytes. The byte limit is soft: the message that exceeds it is still
 /// sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inflights {
     /// Last index and payload bytes of each message, oldest first. The queue grows on demand, because a cluster with
     /// many members may use far less than the limit.
-    window: VecDeque<(u64, u64)>,
+    window: VecDeque<(LogIndex, u64)>,
     bytes: u64,
     max_count: usize,
     max_bytes: u64,
@@ -27,7 +29,7 @@ impl Inflights {
     }
 
     /// Adds a message whose last entry is `last_index`. Check [`Self::is_full`] first. Indexes must increase.
-    pub(crate) fn add(&mut self, last_index: u64, bytes: u64) {
+    pub(crate) fn add(&mut self, last_index: LogIndex, bytes: u64) {
         assert!(
             !self.is_full(),
             "append message {last_index} sent past a full window of {}",
@@ -38,7 +40,7 @@ impl Inflights {
     }
 
     /// Removes all messages up to the acknowledged index.
-    pub(crate) fn free_up_to(&mut self, index: u64) {
+    pub(crate) fn free_up_to(&mut self, index: LogIndex) {
         while let Some(&(last, bytes)) = self.window.front() {
             if last > index {
                 break;
@@ -75,27 +77,27 @@ mod tests {
         let mut window = Inflights::new(3, 0);
         for i in 1..=3 {
             assert!(!window.is_full());
-            window.add(i * 10, 100);
+            window.add(LogIndex(i * 10), 100);
         }
         assert!(window.is_full());
-        window.free_up_to(9);
+        window.free_up_to(LogIndex(9));
         assert_eq!(window.count(), 3);
-        window.free_up_to(20);
+        window.free_up_to(LogIndex(20));
         assert_eq!((window.count(), window.is_full()), (1, false));
-        window.add(40, 1);
-        window.add(50, 1);
-        window.free_up_to(1000);
+        window.add(LogIndex(40), 1);
+        window.add(LogIndex(50), 1);
+        window.free_up_to(LogIndex(1000));
         assert_eq!((window.count(), window.bytes), (0, 0));
     }
 
     #[test]
     fn the_byte_limit_lets_the_crossing_message_through() {
         let mut window = Inflights::new(10, 1000);
-        window.add(1, 900);
+        window.add(LogIndex(1), 900);
         assert!(!window.is_full());
-        window.add(2, 900);
+        window.add(LogIndex(2), 900);
         assert!(window.is_full());
-        window.free_up_to(1);
+        window.free_up_to(LogIndex(1));
         assert!(!window.is_full());
     }
 
@@ -103,7 +105,7 @@ mod tests {
     #[should_panic(expected = "past a full window")]
     fn adding_to_a_full_window_panics() {
         let mut window = Inflights::new(1, 0);
-        window.add(1, 1);
-        window.add(2, 1);
+        window.add(LogIndex(1), 1);
+        window.add(LogIndex(2), 1);
     }
 }

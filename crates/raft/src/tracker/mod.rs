@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use ferrite_proto::raftpb::ConfState;
+use ferrite_proto::{LogIndex, MemberId};
 
 use crate::quorum::{Unconfirmed, VoteResult};
 
@@ -16,14 +17,14 @@ pub use inflights::Inflights;
 pub use progress::{Progress, ProgressState};
 
 /// The progress of each member, sorted by ID.
-pub type ProgressMap = BTreeMap<u64, Progress>;
+pub type ProgressMap = BTreeMap<MemberId, Progress>;
 
 /// The active configuration and the progress of its members.
 #[derive(Clone, Debug)]
 pub(crate) struct ProgressTracker {
     pub(crate) config: Config,
     pub(crate) progress: ProgressMap,
-    pub(crate) votes: BTreeMap<u64, bool>,
+    pub(crate) votes: BTreeMap<MemberId, bool>,
     pub(crate) unconfirmed: Unconfirmed,
     pub(crate) max_inflight: usize,
     pub(crate) max_inflight_bytes: u64,
@@ -52,18 +53,21 @@ impl ProgressTracker {
     }
 
     /// The highest index that a quorum has acknowledged.
-    pub(crate) fn committed(&self) -> u64 {
+    pub(crate) fn committed(&self) -> LogIndex {
         self.reached_by_quorum(|id| self.progress.get(&id).map(|pr| pr.matched))
     }
 
     /// The highest position that a quorum has reached.
-    pub(crate) fn reached_by_quorum(&self, position: impl Fn(u64) -> Option<u64>) -> u64 {
+    pub(crate) fn reached_by_quorum<P: Copy + Ord + From<u64>>(
+        &self,
+        position: impl Fn(MemberId) -> Option<P>,
+    ) -> P {
         self.unconfirmed
             .committed_index(&self.config.voters, position)
     }
 
     /// The member with the next higher ID. Used to iterate over the members while modifying them.
-    pub(crate) fn next_member(&self, id: u64) -> Option<u64> {
+    pub(crate) fn next_member(&self, id: MemberId) -> Option<MemberId> {
         let after = (Bound::Excluded(id), Bound::Unbounded);
         self.progress.range(after).next().map(|(&id, _)| id)
     }
@@ -80,7 +84,7 @@ impl ProgressTracker {
     }
 
     /// Records a vote. Only a member's first vote counts.
-    pub(crate) fn record_vote(&mut self, id: u64, granted: bool) {
+    pub(crate) fn record_vote(&mut self, id: MemberId, granted: bool) {
         self.votes.entry(id).or_insert(granted);
     }
 

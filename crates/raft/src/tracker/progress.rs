@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use ferrite_proto::LogIndex;
+
 use super::Inflights;
 
 /// How the leader sends entries to a follower.
@@ -30,15 +32,15 @@ impl fmt::Display for ProgressState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// The follower's log matches the leader's up to this index.
-    pub matched: u64,
+    pub matched: LogIndex,
     /// The next index to send. The entries between `matched` and `next` are in flight.
-    pub next: u64,
+    pub next: LogIndex,
     /// The highest commit index sent to the follower. It is lowered if the message was probably lost.
-    pub(crate) sent_commit: u64,
+    pub(crate) sent_commit: LogIndex,
     /// The sending mode.
     pub state: ProgressState,
     /// In state `Snapshot`, the index of the snapshot being sent; otherwise 0.
-    pub pending_snapshot: u64,
+    pub pending_snapshot: LogIndex,
     /// Whether the follower has responded since the last quorum check. Always true for the leader itself.
     pub recent_active: bool,
     /// Pauses appends until the next heartbeat response, because a probe is in flight or the window is full.
@@ -51,23 +53,23 @@ pub struct Progress {
 
 impl Progress {
     /// Forgets all that is known about the member's log.
-    pub(crate) fn restart(&mut self, matched: u64, next: u64) {
+    pub(crate) fn restart(&mut self, matched: LogIndex, next: LogIndex) {
         (self.matched, self.next) = (matched, next);
-        self.sent_commit = 0;
+        self.sent_commit = LogIndex::ZERO;
         self.state = ProgressState::default();
-        self.pending_snapshot = 0;
+        self.pending_snapshot = LogIndex::ZERO;
         self.recent_active = false;
         self.append_paused = false;
         self.inflights.reset();
     }
 
-    pub(crate) fn new(next: u64, inflights: Inflights, is_learner: bool) -> Self {
+    pub(crate) fn new(next: LogIndex, inflights: Inflights, is_learner: bool) -> Self {
         Self {
-            matched: 0,
+            matched: LogIndex::ZERO,
             next,
-            sent_commit: 0,
+            sent_commit: LogIndex::ZERO,
             state: ProgressState::Probe,
-            pending_snapshot: 0,
+            pending_snapshot: LogIndex::ZERO,
             recent_active: false,
             append_paused: false,
             inflights,
@@ -77,7 +79,7 @@ impl Progress {
 
     fn enter(&mut self, state: ProgressState) {
         self.append_paused = false;
-        self.pending_snapshot = 0;
+        self.pending_snapshot = LogIndex::ZERO;
         self.state = state;
         self.inflights.reset();
     }
@@ -87,7 +89,7 @@ impl Progress {
     pub(crate) fn become_probe(&mut self) {
         let snapshot = match self.state {
             ProgressState::Snapshot => self.pending_snapshot,
-            _ => 0,
+            _ => LogIndex::ZERO,
         };
         self.enter(ProgressState::Probe);
         self.next = self.matched.max(snapshot) + 1;
@@ -99,7 +101,7 @@ impl Progress {
         self.next = self.matched + 1;
     }
 
-    pub(crate) fn become_snapshot(&mut self, index: u64) {
+    pub(crate) fn become_snapshot(&mut self, index: LogIndex) {
         self.enter(ProgressState::Snapshot);
         self.pending_snapshot = index;
         self.next = index + 1;
@@ -128,16 +130,16 @@ impl Progress {
 
     /// Whether sending this commit index could raise the follower's. That is not so if a commit index that covers all
     /// sent entries was already sent.
-    pub(crate) fn can_bump_commit(&self, commit: u64) -> bool {
+    pub(crate) fn can_bump_commit(&self, commit: LogIndex) -> bool {
         commit > self.sent_commit && self.sent_commit < self.next - 1
     }
 
-    pub(crate) fn sent_commit(&mut self, commit: u64) {
+    pub(crate) fn sent_commit(&mut self, commit: LogIndex) {
         self.sent_commit = commit;
     }
 
     /// Handles an acknowledgement up to `index`. Returns false if it is outdated.
-    pub(crate) fn maybe_update(&mut self, index: u64) -> bool {
+    pub(crate) fn maybe_update(&mut self, index: LogIndex) -> bool {
         if index <= self.matched {
             return false;
         }
@@ -149,7 +151,7 @@ impl Progress {
 
     /// Handles the rejection of an append that followed index `rejected`. The follower's log may match up to `hint`.
     /// Returns false if the rejection is outdated because of reordered or duplicate messages.
-    pub(crate) fn maybe_decrease_to(&mut self, rejected: u64, hint: u64) -> bool {
+    pub(crate) fn maybe_decrease_to(&mut self, rejected: LogIndex, hint: LogIndex) -> bool {
         if self.state == ProgressState::Replicate {
             if rejected <= self.matched {
                 return false;
@@ -193,7 +195,7 @@ impl fmt::Display for Progress {
         if self.is_paused() {
             f.write_str(" paused")?;
         }
-        if self.pending_snapshot > 0 {
+        if self.pending_snapshot > LogIndex::ZERO {
             write!(f, " pendingSnap={}", self.pending_snapshot)?;
         }
         if !self.recent_active {
@@ -215,7 +217,7 @@ impl fmt::Display for Progress {
 mod tests {
     use super::*;
 
-    fn progress(state: ProgressState, matched: u64, next: u64) -> Progress {
+    fn progress(state: ProgressState, matched: LogIndex, next: LogIndex) -> Progress {
         let mut pr = Progress::new(next, Inflights::new(2, 0), false);
         pr.state = state;
         pr.matched = matched;
@@ -224,66 +226,78 @@ mod tests {
 
     #[test]
     fn probing_resumes_after_a_pending_snapshot() {
-        let mut pr = progress(ProgressState::Replicate, 3, 9);
-        pr.become_snapshot(7);
+        let mut pr = progress(ProgressState::Replicate, LogIndex(3), LogIndex(9));
+        pr.become_snapshot(LogIndex(7));
         assert!(pr.is_paused());
-        assert_eq!(pr.next, 8);
+        assert_eq!(pr.next, LogIndex(8));
         pr.become_probe();
         assert_eq!(
             (pr.next, pr.pending_snapshot, pr.is_paused()),
-            (8, 0, false)
+            (LogIndex(8), LogIndex::ZERO, false)
         );
         // A failed snapshot is discarded before probing starts.
-        pr.become_snapshot(7);
-        pr.pending_snapshot = 0;
+        pr.become_snapshot(LogIndex(7));
+        pr.pending_snapshot = LogIndex::ZERO;
         pr.become_probe();
-        assert_eq!(pr.next, 4);
+        assert_eq!(pr.next, LogIndex(4));
     }
 
     #[test]
     fn a_full_window_pauses_until_acknowledged() {
-        let mut pr = progress(ProgressState::Replicate, 0, 1);
+        let mut pr = progress(ProgressState::Replicate, LogIndex::ZERO, LogIndex(1));
         pr.sent_entries(2, 10);
         assert!(!pr.is_paused());
         pr.sent_entries(1, 10);
         assert!(pr.is_paused());
-        assert_eq!(pr.next, 4);
-        pr.inflights.free_up_to(2);
-        assert!(pr.maybe_update(2));
+        assert_eq!(pr.next, LogIndex(4));
+        pr.inflights.free_up_to(LogIndex(2));
+        assert!(pr.maybe_update(LogIndex(2)));
         assert!(!pr.is_paused());
-        assert_eq!(pr.next, 4);
-        assert!(!pr.maybe_update(2), "an old acknowledgement says nothing");
+        assert_eq!(pr.next, LogIndex(4));
+        assert!(
+            !pr.maybe_update(LogIndex(2)),
+            "an old acknowledgement says nothing"
+        );
     }
 
     #[test]
     fn rejections_move_next_back_but_never_below_the_match() {
-        let mut pr = progress(ProgressState::Replicate, 5, 10);
-        assert!(!pr.maybe_decrease_to(5, 5), "stale: 5 is acknowledged");
-        assert!(pr.maybe_decrease_to(9, 9));
-        assert_eq!(pr.next, 6);
+        let mut pr = progress(ProgressState::Replicate, LogIndex(5), LogIndex(10));
+        assert!(
+            !pr.maybe_decrease_to(LogIndex(5), LogIndex(5)),
+            "stale: 5 is acknowledged"
+        );
+        assert!(pr.maybe_decrease_to(LogIndex(9), LogIndex(9)));
+        assert_eq!(pr.next, LogIndex(6));
 
-        let mut pr = progress(ProgressState::Probe, 0, 10);
-        assert!(!pr.maybe_decrease_to(8, 3), "not the probe that is out");
-        assert!(pr.maybe_decrease_to(9, 2));
-        assert_eq!(pr.next, 3);
-        assert!(pr.maybe_decrease_to(2, u64::MAX), "a bogus hint is bounded");
-        assert_eq!(pr.next, 2);
+        let mut pr = progress(ProgressState::Probe, LogIndex::ZERO, LogIndex(10));
+        assert!(
+            !pr.maybe_decrease_to(LogIndex(8), LogIndex(3)),
+            "not the probe that is out"
+        );
+        assert!(pr.maybe_decrease_to(LogIndex(9), LogIndex(2)));
+        assert_eq!(pr.next, LogIndex(3));
+        assert!(
+            pr.maybe_decrease_to(LogIndex(2), LogIndex::MAX),
+            "a bogus hint is bounded"
+        );
+        assert_eq!(pr.next, LogIndex(2));
     }
 
     #[test]
     fn a_follower_that_denies_what_it_acknowledged_is_not_probed_at_once() {
-        let mut pr = progress(ProgressState::Probe, 5, 6);
+        let mut pr = progress(ProgressState::Probe, LogIndex(5), LogIndex(6));
         pr.sent_entries(1, 10);
         assert!(pr.is_paused());
-        assert!(!pr.maybe_decrease_to(5, 2));
+        assert!(!pr.maybe_decrease_to(LogIndex(5), LogIndex(2)));
         assert!(pr.is_paused(), "it waits for the next heartbeat");
     }
 
     #[test]
     fn a_commit_index_is_sent_only_if_it_advances_the_follower() {
-        let mut pr = progress(ProgressState::Replicate, 5, 10);
-        assert!(pr.can_bump_commit(6));
-        pr.sent_commit(9);
-        assert!(!pr.can_bump_commit(12), "what is sent covers it");
+        let mut pr = progress(ProgressState::Replicate, LogIndex(5), LogIndex(10));
+        assert!(pr.can_bump_commit(LogIndex(6)));
+        pr.sent_commit(LogIndex(9));
+        assert!(!pr.can_bump_commit(LogIndex(12)), "what is sent covers it");
     }
 }

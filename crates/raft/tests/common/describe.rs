@@ -5,18 +5,19 @@ use std::fmt::Write as _;
 use ferrite_proto::raftpb::{
     ConfChangeType, ConfState, Entry, EntryType, HardState, Message, Snapshot,
 };
+use ferrite_proto::{LogIndex, MemberId};
 use ferrite_raft::{LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, Ready, decode_conf_change};
 
 pub fn hard_state(hs: &HardState) -> String {
     let vote = match hs.vote {
-        0 => String::new(),
+        MemberId::NONE => String::new(),
         vote => format!(" Vote:{vote}"),
     };
     format!("Term:{}{vote} Commit:{}", hs.term, hs.commit)
 }
 
-fn list(ids: &[u64]) -> String {
-    let ids: Vec<_> = ids.iter().map(u64::to_string).collect();
+fn list(ids: &[MemberId]) -> String {
+    let ids: Vec<_> = ids.iter().map(MemberId::to_string).collect();
     format!("[{}]", ids.join(" "))
 }
 
@@ -43,7 +44,9 @@ pub fn snapshot(s: &Snapshot) -> String {
 }
 
 fn is_empty(s: &Snapshot) -> bool {
-    s.metadata.as_ref().is_none_or(|m| m.index == 0)
+    s.metadata
+        .as_ref()
+        .is_none_or(|m| m.index == LogIndex::ZERO)
 }
 
 pub fn entry(e: &Entry) -> String {
@@ -71,9 +74,9 @@ pub fn entries(entries: &[Entry]) -> String {
     entries.iter().map(|e| entry(e) + "\n").collect()
 }
 
-fn target(id: u64) -> String {
+fn target(id: MemberId) -> String {
     match id {
-        0 => "None".into(),
+        MemberId::NONE => "None".into(),
         LOCAL_APPEND_THREAD => "AppendThread".into(),
         LOCAL_APPLY_THREAD => "ApplyThread".into(),
         id => format!("{id:x}"),
@@ -97,10 +100,10 @@ fn message_indented(indent: &str, m: &Message) -> String {
     if m.reject {
         let _ = write!(out, " Rejected (Hint: {})", m.reject_hint);
     }
-    if m.commit != 0 {
+    if m.commit != LogIndex::ZERO {
         let _ = write!(out, " Commit:{}", m.commit);
     }
-    if m.vote != 0 {
+    if m.vote != MemberId::NONE {
         let _ = write!(out, " Vote:{}", m.vote);
     }
     match m.entries.as_slice() {

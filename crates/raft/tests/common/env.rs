@@ -9,6 +9,7 @@ use ferrite_proto::raftpb::{
     ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState,
     Entry, EntryType, HardState, Message, MessageType, Snapshot, SnapshotMetadata,
 };
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::{
     Config, MemStorage, NO_LIMIT, RawNode, ReadOnlyOption, SnapshotStatus, Storage, StorageError,
     decode_conf_change, is_local_target,
@@ -27,16 +28,21 @@ impl Storage for History {
     fn initial_state(&self) -> Result<(HardState, ConfState), StorageError> {
         self.log.initial_state()
     }
-    fn entries(&self, lo: u64, hi: u64, max_size: u64) -> Result<Vec<Entry>, StorageError> {
+    fn entries(
+        &self,
+        lo: LogIndex,
+        hi: LogIndex,
+        max_size: u64,
+    ) -> Result<Vec<Entry>, StorageError> {
         self.log.entries(lo, hi, max_size)
     }
-    fn term(&self, index: u64) -> Result<u64, StorageError> {
+    fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
         self.log.term(index)
     }
-    fn first_index(&self) -> u64 {
+    fn first_index(&self) -> LogIndex {
         self.log.first_index()
     }
-    fn last_index(&self) -> u64 {
+    fn last_index(&self) -> LogIndex {
         self.log.last_index()
     }
     fn snapshot(&self) -> Result<Snapshot, StorageError> {
@@ -161,8 +167,8 @@ impl Env {
             "tick-election" => self.tick(first(), |cfg| cfg.election_tick),
             "tick-heartbeat" => self.tick(first(), |cfg| cfg.heartbeat_tick),
             "transfer-leadership" => {
-                let id = |key| value(key).expect("from and to").parse::<u64>();
-                let from = id("from").map_err(text)? as usize - 1;
+                let id = |key| value(key).expect("from and to").parse::<MemberId>();
+                let from = id("from").map_err(text)?.0 as usize - 1;
                 self.nodes[from]
                     .raw
                     .transfer_leader(id("to").map_err(text)?);
@@ -174,8 +180,8 @@ impl Env {
                 let m = Message {
                     msg_type: MessageType::MsgSnap as i32,
                     term: node.term(),
-                    from: from as u64 + 1,
-                    to: to as u64 + 1,
+                    from: MemberId(from as u64 + 1),
+                    to: MemberId(to as u64 + 1),
                     snapshot: Some(node.storage().snapshot().map_err(text)?),
                     ..Message::default()
                 };
@@ -190,7 +196,9 @@ impl Env {
             "propose-conf-change" => return self.propose_conf_change(c),
             "report-unreachable" => {
                 let (at, id) = (ids()[0], ids()[1]);
-                self.nodes[at].raw.report_unreachable(id as u64 + 1);
+                self.nodes[at]
+                    .raw
+                    .report_unreachable(MemberId(id as u64 + 1));
             }
             // The commands from here on exist only in Ferrite's scripts, not in those of etcd-io/raft.
             "report-snapshot" => {
@@ -201,7 +209,9 @@ impl Env {
                 } else {
                     SnapshotStatus::Finish
                 };
-                self.nodes[at].raw.report_snapshot(id as u64 + 1, status);
+                self.nodes[at]
+                    .raw
+                    .report_snapshot(MemberId(id as u64 + 1), status);
             }
             "read-index" => {
                 let context = Bytes::from(c.args[1].key.clone());
@@ -232,12 +242,12 @@ impl Env {
                 let number = || v.parse::<u64>().map_err(text);
                 let flag = || v.parse::<bool>().map_err(text);
                 match arg.key.as_str() {
-                    "voters" => cs.voters.push(number()?),
-                    "learners" => cs.learners.push(number()?),
+                    "voters" => cs.voters.push(MemberId(number()?)),
+                    "learners" => cs.learners.push(MemberId(number()?)),
                     "inflight" => config.max_inflight_msgs = number()? as usize,
                     "index" => {
                         index = number()?;
-                        config.applied = index;
+                        config.applied = LogIndex(index);
                     }
                     "content" => data = Bytes::from(v.clone()),
                     "async-storage-writes" => config.async_storage_writes = flag()?,
@@ -273,13 +283,13 @@ impl Env {
                     data: data.clone(),
                     metadata: Some(SnapshotMetadata {
                         conf_state: Some(cs.clone()),
-                        index,
-                        term: 1,
+                        index: LogIndex(index),
+                        term: Term(1),
                     }),
                 };
                 log.apply_snapshot(snapshot.clone()).map_err(text)?;
             }
-            config.id = self.nodes.len() as u64 + 1;
+            config.id = MemberId(self.nodes.len() as u64 + 1);
             let storage = History {
                 log,
                 snapshots: vec![snapshot],
@@ -326,14 +336,14 @@ impl Env {
             match arg.key.as_str() {
                 "drop" => {
                     for v in &arg.values {
-                        recipients.push((v.parse::<u64>().map_err(text)?, true));
+                        recipients.push((v.parse::<MemberId>().map_err(text)?, true));
                     }
                 }
                 "type" => {
                     let name = &arg.values[0];
                     kind = Some(MessageType::from_str_name(name).ok_or("unknown message type")?);
                 }
-                id => recipients.push((id.parse::<u64>().map_err(text)?, false)),
+                id => recipients.push((id.parse::<MemberId>().map_err(text)?, false)),
             }
         }
         let mut out = String::new();
@@ -350,7 +360,7 @@ impl Env {
     /// Delivers or drops the messages in flight to a member. Returns whether there were any.
     fn deliver(
         &mut self,
-        to: u64,
+        to: MemberId,
         kind: Option<MessageType>,
         drop: bool,
         out: &mut String,
@@ -362,7 +372,7 @@ impl Env {
         for m in &messages {
             let dropped = if drop { "dropped: " } else { "" };
             let _ = writeln!(out, "{dropped}{}", describe::message(m));
-            if !drop && let Err(e) = self.nodes[to as usize - 1].raw.step(m.clone()) {
+            if !drop && let Err(e) = self.nodes[to.0 as usize - 1].raw.step(m.clone()) {
                 let _ = writeln!(out, "{e}");
             }
         }
@@ -446,7 +456,7 @@ impl Env {
             }
             for &id in ids {
                 let mut block = String::new();
-                if self.deliver(id as u64 + 1, None, false, &mut block) {
+                if self.deliver(MemberId(id as u64 + 1), None, false, &mut block) {
                     let _ = writeln!(out, "> {} receiving messages", id + 1);
                     out += &indented(&block);
                     done = false;

@@ -14,6 +14,7 @@ use ferrite_auth::{AuthInfo, Error as AuthError, password};
 use ferrite_node::pacing::fair_queue::ConnectionId;
 use ferrite_node::state::tokens::{TokenContext, TokenLookup};
 use ferrite_node::{Error, Node};
+use ferrite_proto::LogIndex;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
 use tokio::sync::Semaphore;
@@ -295,10 +296,13 @@ async fn simple_token_user(node: &Node, token: &str) -> Result<Option<String>, E
             committed: node.status().committed(),
             quorum_confirmed: asked,
         };
-        match node.tokens().lookup(prefix, index, context, Instant::now()) {
+        match node
+            .tokens()
+            .lookup(prefix, LogIndex(index), context, Instant::now())
+        {
             TokenLookup::User(user) => return Ok(Some(user)),
             TokenLookup::Invalid => return Ok(None),
-            TokenLookup::WaitApplied => node.wait_applied_index(index).await?,
+            TokenLookup::WaitApplied => node.wait_applied_index(LogIndex(index)).await?,
             TokenLookup::WaitQuorum => {
                 node.linearizable().await?;
                 asked = true;

@@ -15,6 +15,7 @@ use ferrite_node::config::ETCD_VERSION;
 use ferrite_node::handle::leases::INTERNAL_PATH;
 use ferrite_node::handle::renewals::{BATCH_PATH, RENEW_PATH};
 use ferrite_node::{Error, Node, failpoint_in_call, hex};
+use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::{
     AlarmType, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse, RangeRequest, ResponseHeader,
@@ -344,7 +345,9 @@ async fn unhealthy(node: &Node, excluded: &[String], serializable: bool) -> Opti
         false => match held_up::writes_wait(node).await {
             // Check this before the leader, because a blocked stage may also be the reason why there is no leader.
             Some(reason) => Err(reason),
-            None if node.status().leader() == 0 => return Some("RAFT NO LEADER".to_owned()),
+            None if node.status().leader() == MemberId::NONE => {
+                return Some("RAFT NO LEADER".to_owned());
+            }
             None => read_linearizably(node).await,
         },
     };
@@ -585,7 +588,7 @@ async fn promote(node: &Node, method: &Method, id: &str) -> Response<Bytes> {
     };
     use ferrite_apply::ApplyError::Membership;
     use ferrite_membership::Error as E;
-    match node.promote_member(id).await {
+    match node.promote_member(MemberId(id)).await {
         Ok(_) => {
             let cluster = node.published().cluster();
             answer(

@@ -8,6 +8,7 @@ use ferrite_peer::{
     Body, FETCH_PATH, REVISIONS_PATH, RevisionsRequest, SnapshotRequest, encode_revisions,
     full_body, snapshot_body,
 };
+use ferrite_proto::MemberId;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 
@@ -52,7 +53,7 @@ async fn answer(node: Node, request: Request<Incoming>) -> Result<Body, Refusal>
     }
 }
 
-async fn confirm(node: &Node, headers: &HeaderMap, member_id: u64) -> Result<(), Refusal> {
+async fn confirm(node: &Node, headers: &HeaderMap, member_id: MemberId) -> Result<(), Refusal> {
     let confirmed =
         callers::confirm(node.config(), &Observation::of(node), headers, member_id).await;
     confirmed.map_err(|error| (StatusCode::FORBIDDEN, error.to_string()))

@@ -7,6 +7,7 @@ use ferrite_node::hex;
 use ferrite_node::lifecycle::orders::{self, ORDER_PATH};
 use ferrite_node::lifecycle::questions::{CLUSTER_HEADER, REJOIN_PATH, STATEMENT_PATH};
 use ferrite_node::witness::{LINKS_PATH, WitnessNode};
+use ferrite_proto::MemberId;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 
@@ -33,7 +34,7 @@ pub async fn serve_peer(witness: &WitnessNode, request: Request<Incoming>) -> Re
         }
         "/members" => Ok(json(members_json(seen.cluster.members.values()) + "\n")),
         LINKS_PATH => Ok(json(
-            serde_json::Value::from_iter(seen.links.keys().copied()).to_string(),
+            serde_json::Value::from_iter(seen.links.keys().map(|id| id.0)).to_string(),
         )),
         STATEMENT_PATH => statement(config, &seen, &parts.headers).map(json),
         // etcd leaves a member with this answer out of its comparison.
@@ -63,7 +64,7 @@ pub fn serve_probe<B>(witness: &WitnessNode, request: &Request<B>) -> Response<B
     let (config, seen) = (witness.config(), witness.observe());
     match request.uri().path() {
         "/livez" => plain_text(StatusCode::OK, "ok\n"),
-        "/readyz" if seen.leader == 0 => with_waits(
+        "/readyz" if seen.leader == MemberId::NONE => with_waits(
             config,
             plain_text(
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -71,7 +72,7 @@ pub fn serve_probe<B>(witness: &WitnessNode, request: &Request<B>) -> Response<B
             ),
         ),
         "/readyz" => with_waits(config, plain_text(StatusCode::OK, "ok\n")),
-        "/health" => health_page((seen.leader == 0).then(|| "RAFT NO LEADER".into())),
+        "/health" => health_page((seen.leader == MemberId::NONE).then(|| "RAFT NO LEADER".into())),
         "/version" => version(witness),
         metrics::PATH => metrics::respond_with(&config.metrics, request.headers(), || {
             metrics::gather_witness(witness)

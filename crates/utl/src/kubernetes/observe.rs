@@ -8,6 +8,7 @@ use ferrite_controller::{Facts, Pod, Settings, Stage};
 use ferrite_lifecycle::orders::SIZES;
 use ferrite_membership::id::parse_id;
 use ferrite_node::lifecycle::questions::ask_one;
+use ferrite_proto::MemberId;
 use futures_util::future::{join_all, try_join_all};
 use http::Method;
 use serde_json::Value;
@@ -199,7 +200,7 @@ fn read_metrics(page: &str, pod: &mut Pod) {
         match series.split('{').next().unwrap_or_default() {
             "etcd_server_has_leader" => pod.has_leader = true,
             "etcd_server_is_leader" => pod.is_leader = true,
-            "etcd_server_id" => pod.member_id = id("server_id").unwrap_or(0),
+            "etcd_server_id" => pod.member_id = id("server_id").unwrap_or(MemberId::NONE),
             "etcd_network_active_peers" => pod.links.extend(id("Remote")),
             "ferrite_member_waiting" => pod.reason = label("reason").unwrap_or_default(),
             _ => {}

@@ -115,7 +115,7 @@ pub async fn execute(release: &Release, objects: &Objects, step: &Step) -> Resul
                 })
                 .await?,
         ),
-        Step::Leave(id) => leave::remove(&release.client().await?, *id).await?,
+        Step::Leave(id) => leave::remove(&release.client().await?, id.0).await?,
         Step::Admit(member) => drop(
             release
                 .client()
@@ -130,7 +130,7 @@ pub async fn execute(release: &Release, objects: &Objects, step: &Step) -> Resul
             let leader = release.client().await?.at(&release.url(*at, CLIENT_PORT))?;
             leader
                 .maintenance()
-                .move_leader(MoveLeaderRequest { target_id: *id })
+                .move_leader(MoveLeaderRequest { target_id: id.0 })
                 .await?;
         }
     }

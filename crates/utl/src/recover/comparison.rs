@@ -6,6 +6,7 @@ use ferrite_cli::table;
 use ferrite_lifecycle::history::History;
 use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::Member;
+use ferrite_proto::{LogIndex, Term};
 use serde::{Deserialize, Serialize};
 
 use super::error::RecoverError;
@@ -70,9 +71,9 @@ pub struct Facts {
     pub cluster_id: String,
     pub history: History,
     pub member: MemberFacts,
-    pub last_term: u64,
-    pub last_index: u64,
-    pub commit_index: u64,
+    pub last_term: Term,
+    pub last_index: LogIndex,
+    pub commit_index: LogIndex,
     pub revision: i64,
     pub others: Vec<MemberFacts>,
     pub warnings: Vec<String>,
@@ -164,9 +165,9 @@ mod tests {
             cluster_id: String::new(),
             history: History { origin: None, mark },
             member: (&Member::default()).into(),
-            last_term,
-            last_index,
-            commit_index: 0,
+            last_term: Term(last_term),
+            last_index: LogIndex(last_index),
+            commit_index: LogIndex::ZERO,
             revision: 0,
             others: Vec::new(),
             warnings: Vec::new(),

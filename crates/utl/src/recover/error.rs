@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use ferrite_proto::{LogIndex, Term};
+
 use crate::error::{ERROR, Error, Failure};
 use crate::salvage::error::SalvageError;
 use crate::salvage::swap::Purpose;
@@ -19,7 +21,7 @@ pub enum RecoverError {
     Damaged {
         path: PathBuf,
         finding: String,
-        end: (u64, u64),
+        end: (Term, LogIndex),
     },
     #[error("the log in {} cannot be applied: {reason}. If the member has --wal-dir, pass it. If the log is lost, see docs/disaster-recovery.md, \"From a snapshot\"", dir.display())]
     Log { dir: PathBuf, reason: String },

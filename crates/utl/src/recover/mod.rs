@@ -168,7 +168,7 @@ fn build(
     // A recovery does not make doubtful data sound. NOSPACE is raised again if the compacted database is still too large.
     if survivor.has_corrupt_alarm {
         let alarm = AlarmMember {
-            member_id: member.id,
+            member_id: member.id.0,
             alarm: AlarmType::Corrupt as i32,
         };
         draft.put(Bucket::Alarm, &alarm.encode_to_vec(), &[])?;

@@ -16,6 +16,7 @@ use ferrite_node::database::fault_marker;
 use ferrite_node::database::history_file::read_record;
 use ferrite_node::database::metadata::DatabaseMetadata;
 use ferrite_node::files::DatabaseFiles;
+use ferrite_proto::LogIndex;
 use ferrite_proto::etcdserverpb::AlarmType;
 use ferrite_proto::raftpb::{ConfChange, EntryType};
 use ferrite_wal::names::snap_db_name;
@@ -99,7 +100,7 @@ impl Directories {
         let mut path = files.database.clone();
         // The member may have stopped between receiving a raft snapshot and installing it.
         let received = path.with_file_name(snap_db_name(log.start.index));
-        if verified(&path)? < log.start.index && received.exists() {
+        if verified(&path)? < log.start.index.0 && received.exists() {
             verified(&received)?;
             path = received;
         }
@@ -151,7 +152,7 @@ impl Survivor {
         let usual = dirs.member_dir().join("wal");
         let log = Log::read_from(dirs.wal.as_ref().unwrap_or(&usual), None)?;
         let (last_term, last_index) = log.end();
-        if last_index == 0 {
+        if last_index == LogIndex::ZERO {
             return Err(RecoverError::Empty(dirs.data.clone()));
         }
         let mut state = load(&dirs.database(&log, timeout)?)?;
@@ -162,7 +163,7 @@ impl Survivor {
             member.role = Role::Unlisted;
         }
         let has_corrupt_alarm = (state.alarms().list(AlarmType::Corrupt).iter())
-            .any(|alarm| [0, log.member_id].contains(&alarm.member_id));
+            .any(|alarm| [0, log.member_id.0].contains(&alarm.member_id));
         let is_marked = dirs.member_dir().join(fault_marker::FILE).exists();
         let warnings = [
             (member.role == Role::Unlisted).then_some(UNLISTED),

@@ -7,6 +7,7 @@ use ferrite_proto::etcdserverpb::request_op::Request;
 use ferrite_proto::etcdserverpb::{Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest};
 use ferrite_proto::raftpb::{Entry, EntryType};
 use ferrite_proto::walpb;
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_wal::Wal;
 use ferrite_wal::fs::{Fs, OpenMode, RealFs};
 use ferrite_wal::names::parse_wal_name;
@@ -21,11 +22,11 @@ const SNAPSHOTS_MAX: usize = 3;
 pub struct Log {
     dir: PathBuf,
     /// The ID of the member.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// The ID of its cluster.
     pub cluster_id: u64,
     /// The saved commit index.
-    pub commit: u64,
+    pub commit: LogIndex,
     /// The snapshot record before the first entry.
     pub start: walpb::Snapshot,
     /// The entries. Those after the commit index count too: it is saved later than a write is acknowledged.
@@ -74,7 +75,7 @@ impl Log {
     }
 
     /// The term and the index of the last entry.
-    pub fn end(&self) -> (u64, u64) {
+    pub fn end(&self) -> (Term, LogIndex) {
         let start = (self.start.term, self.start.index);
         self.entries
             .last()
@@ -82,9 +83,10 @@ impl Log {
     }
 
     /// Returns the entries after an index, which the log must reach.
-    pub fn after(&self, index: u64) -> Result<&[Entry], SalvageError> {
+    pub fn after(&self, index: LogIndex) -> Result<&[Entry], SalvageError> {
         let skipped = index
-            .checked_sub(self.start.index)
+            .0
+            .checked_sub(self.start.index.0)
             .and_then(|count| usize::try_from(count).ok());
         skipped
             .and_then(|skipped| self.entries.get(skipped..))

@@ -26,6 +26,7 @@ use std::time::Duration;
 use ferrite_bolt::{DiskFile, salvage};
 use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::Cluster;
+use ferrite_proto::MemberId;
 use sha2::{Digest, Sha256};
 
 use crate::error::{ERROR, Error, Failure};
@@ -97,7 +98,7 @@ fn salvage(target: &Target, timeout: Duration) -> Result<Vec<String>, SalvageErr
 fn restore(
     staging: &Staging<'_>,
     mut cluster: Cluster,
-    own: u64,
+    own: MemberId,
     token: String,
     report: &mut Report,
 ) -> Result<(), SalvageError> {

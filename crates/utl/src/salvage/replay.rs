@@ -13,6 +13,7 @@ use ferrite_mvcc::{
     Backend, EventKind, LeaseAttachments, NoLeases, RangeOptions, RestoreOptions, Store,
 };
 use ferrite_node::database::metadata::DatabaseMetadata;
+use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::compare::{CompareResult, CompareTarget};
 use ferrite_proto::mvccpb::KeyValue;
 use ferrite_proto::raftpb::Entry;
@@ -48,7 +49,7 @@ fn applier(
     metadata: DatabaseMetadata,
 ) -> Result<Applier, SalvageError> {
     let config = Config {
-        member_id: 0,
+        member_id: MemberId::NONE,
         quota_bytes: None,
         lease_ttl_min_seconds: 0,
         lease_checkpoint_persist: false,
@@ -207,7 +208,7 @@ impl Replay<'_> {
         for key in affected {
             if is_undecided {
                 self.shifted.insert(key.clone());
-                self.undecided.insert(key, entry.index);
+                self.undecided.insert(key, entry.index.0);
             } else {
                 self.report
                     .doubtful

@@ -7,6 +7,7 @@ use ferrite_bolt::salvage::{Commit, DamagedFile, Place, Subtree, TreeWalk, find_
 use ferrite_mvcc::schema::{self, Bucket, BucketKey};
 use ferrite_node::database::disk::Disk;
 use ferrite_node::database::index_file::{Found, Section};
+use ferrite_proto::LogIndex;
 use ferrite_proto::authpb::{Role, User};
 use ferrite_proto::leasepb::Lease;
 use ferrite_wal::fs::OpenMode;
@@ -128,7 +129,7 @@ impl<'a> Source<'a> {
         }
         if let Some(log) = log {
             let applied = source.meta(schema::CONSISTENT_INDEX).try_into();
-            log.after(applied.map_or(0, u64::from_be_bytes))?;
+            log.after(applied.map_or(LogIndex::ZERO, |bytes| LogIndex(u64::from_be_bytes(bytes))))?;
         }
         Ok(source)
     }

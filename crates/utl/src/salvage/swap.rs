@@ -16,6 +16,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 use ferrite_node::files::{DatabaseFiles, FORCED_FILE};
+use ferrite_proto::LogIndex;
 use ferrite_wal::names::wal_name;
 
 use super::error::SalvageError;
@@ -255,7 +256,10 @@ impl<'a> Staging<'a> {
 
     /// Checks by a trial that the directory of the log can take the new segment. It may be on another file system.
     fn check_space(&self, wal_dir: &Path) -> Result<(), Error> {
-        let segment = self.new_data_dir().join("member/wal").join(wal_name(0, 0));
+        let segment = self
+            .new_data_dir()
+            .join("member/wal")
+            .join(wal_name(0, LogIndex::ZERO));
         let trial = wal_dir.join(TEMPORARY);
         remove(&trial)?;
         link_or_copy(&segment, &trial).and(remove(&trial))

@@ -58,7 +58,7 @@ pub fn inspect(data_dir: &Path, wal_dir: Option<&Path>) -> Result<DataDirInfo, E
     let applied = meta(&db, &path, schema::CONSISTENT_INDEX)?
         .and_then(|bytes| <[u8; 8]>::try_from(&bytes[..]).ok())
         .map_or(0, u64::from_be_bytes);
-    if applied > last {
+    if applied > last.0 {
         return Err(Error::Content(format!(
             "{}: the database has applied entry {applied}, but the log in {} ends at {last}: one of them is not this member's",
             path.display(),
@@ -69,10 +69,10 @@ pub fn inspect(data_dir: &Path, wal_dir: Option<&Path>) -> Result<DataDirInfo, E
         bytes.and_then(|bytes| std::str::from_utf8(&bytes).ok()?.parse::<Version>().ok())
     };
     Ok(DataDirInfo {
-        member_id: log.metadata.node_id,
+        member_id: log.metadata.node_id.0,
         cluster_id: log.metadata.cluster_id,
         applied,
-        last,
+        last: last.0,
         storage: read(meta(&db, &path, schema::STORAGE_VERSION)?),
         version: read(get(&db, &path, Bucket::Cluster, "clusterVersion")?),
     })

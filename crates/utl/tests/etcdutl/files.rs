@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ferrite_bolt::{Db, Options};
 use ferrite_mvcc::schema::Revision;
+use ferrite_proto::{LogIndex, Term};
 use ferrite_wal::{Wal, snap};
 
 use crate::common::{make_database, make_snapshot, pairs, s, utl};
@@ -130,7 +131,10 @@ fn a_restored_data_directory_has_the_new_cluster_identity() {
     let snaps = snap::on_disk(&member.join("snap")).names().unwrap();
     assert_eq!(snaps, ["0000000000000001-0000000000000003.snap"]);
     let record = Wal::newest_valid_snapshot(&member.join("wal")).unwrap();
-    assert_eq!(record.map(|r| (r.index, r.term)), Some((3, 1)));
+    assert_eq!(
+        record.map(|r| (r.index, r.term)),
+        Some((LogIndex(3), Term(1)))
+    );
     let after = pairs(&member.join("snap").join("db"));
     let before = pairs(Path::new(&folder.path("made.db")));
     let of = |all: &[(String, Vec<u8>, Vec<u8>)], name: &str| -> Vec<(Vec<u8>, Vec<u8>)> {

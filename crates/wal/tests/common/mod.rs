@@ -4,11 +4,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_proto::{etcdserverpb, raftpb, walpb};
 use ferrite_wal::memfs::MemFs;
 use ferrite_wal::{FileUpkeep, Options};
 
-pub fn entry(index: u64, term: u64, data: &[u8]) -> raftpb::Entry {
+pub fn entry(index: LogIndex, term: Term, data: &[u8]) -> raftpb::Entry {
     raftpb::Entry {
         entry_type: 0,
         term,
@@ -17,13 +18,13 @@ pub fn entry(index: u64, term: u64, data: &[u8]) -> raftpb::Entry {
     }
 }
 
-pub fn state(term: u64, vote: u64, commit: u64) -> raftpb::HardState {
+pub fn state(term: Term, vote: MemberId, commit: LogIndex) -> raftpb::HardState {
     raftpb::HardState { term, vote, commit }
 }
 
 pub fn metadata() -> etcdserverpb::Metadata {
     etcdserverpb::Metadata {
-        node_id: 11,
+        node_id: MemberId(11),
         cluster_id: 22,
     }
 }
@@ -33,9 +34,9 @@ pub fn start() -> walpb::Snapshot {
     walpb::Snapshot::default()
 }
 
-pub fn snapshot(index: u64, term: u64) -> walpb::Snapshot {
+pub fn snapshot(index: LogIndex, term: Term) -> walpb::Snapshot {
     let conf_state = Some(raftpb::ConfState {
-        voters: vec![11],
+        voters: vec![MemberId(11)],
         ..raftpb::ConfState::default()
     });
     walpb::Snapshot {

@@ -10,6 +10,7 @@ use ferrite_node::database::disk::Disk;
 use ferrite_node::database::incoming::Incoming;
 use ferrite_node::database::snapshot::{prepare, source};
 use ferrite_peer::SnapshotCheck as _;
+use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest,
 };
@@ -62,7 +63,7 @@ static FIXTURE: LazyLock<Fixture> = LazyLock::new(|| {
         .keys()
         .next()
         .copied()
-        .unwrap_or(0);
+        .unwrap_or(MemberId::NONE);
     drop(member);
     let engine = must(disk(&fs).open_database(
         &config.database(),
@@ -79,7 +80,7 @@ static FIXTURE: LazyLock<Fixture> = LazyLock::new(|| {
             .flat_map(|dir| must(fs.list(dir)).into_iter().map(|name| dir.join(name)))
             .filter_map(|path| fs.content(&path).map(|content| (path, content)))
             .collect(),
-        member_id,
+        member_id: member_id.0,
         message: sent.message,
         index,
         database,
@@ -207,7 +208,12 @@ fn message(index_bytes: usize, mask: &[u8]) -> Message {
 /// Passes a transfer through its check as the transport does, and installs it.
 fn receive(fs: &MemFs, message: &Message, body: &[u8], chunk_bytes: usize) -> Result<(), String> {
     let (disk, config) = (disk(fs), single_member::config());
-    let mut check = Box::new(Incoming::new(&disk, &config, FIXTURE.member_id, message));
+    let mut check = Box::new(Incoming::new(
+        &disk,
+        &config,
+        MemberId(FIXTURE.member_id),
+        message,
+    ));
     let mut database = Vec::new();
     for chunk in body.chunks(chunk_bytes) {
         database.extend_from_slice(&chunk[check.inspect(chunk)?..]);

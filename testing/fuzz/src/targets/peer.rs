@@ -6,6 +6,7 @@ use ferrite_peer::codec::{MessageDecoder, MsgAppDecoder, MsgAppEncoder, encode_m
 use ferrite_proto::raftpb::{
     ConfState, Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata,
 };
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::{Config, MemStorage, RawNode, Storage, decode_conf_change};
 
 use crate::{Target, feature};
@@ -36,13 +37,13 @@ struct Core {
     raw: RawNode<MemStorage>,
     steps: usize,
     /// Term, vote and commit index before the last message. They must never be reset.
-    before: (u64, u64, u64),
+    before: (Term, MemberId, LogIndex),
 }
 
 impl Core {
     fn new() -> Self {
         let mut storage = MemStorage::with_conf_state(ConfState {
-            voters: vec![1, 2, 3],
+            voters: vec![MemberId(1), MemberId(2), MemberId(3)],
             ..ConfState::default()
         });
         let entries: Vec<Entry> = (1..=5).map(|index| entry(index, 1, b"")).collect();
@@ -50,12 +51,12 @@ impl Core {
             .append(&entries)
             .unwrap_or_else(|error| panic!("an empty log takes entries: {error}"));
         storage.set_hard_state(HardState {
-            term: 1,
-            vote: 0,
-            commit: 3,
+            term: Term(1),
+            vote: MemberId::NONE,
+            commit: LogIndex(3),
         });
         let config = Config {
-            id: 1,
+            id: MemberId(1),
             check_quorum: true,
             pre_vote: true,
             ..Config::default()
@@ -65,7 +66,7 @@ impl Core {
         let mut core = Core {
             raw,
             steps: 0,
-            before: (0, 0, 0),
+            before: Default::default(),
         };
         core.work();
         core
@@ -99,7 +100,7 @@ impl Core {
                     self.before
                 );
                 assert!(
-                    state.term > term || vote == 0 || state.vote == vote,
+                    state.term > term || vote == MemberId::NONE || state.vote == vote,
                     "a second vote in term {term}"
                 );
                 self.before = (state.term, state.vote, state.commit);
@@ -141,7 +142,7 @@ fn chunks(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 fn msgapp(bytes: &[u8]) {
-    let mut decoder = MsgAppDecoder::new(1, 2);
+    let mut decoder = MsgAppDecoder::new(MemberId(1), MemberId(2));
     let mut core = Core::new();
     let mut all = Vec::new();
     'stream: for chunk in chunks(bytes) {
@@ -163,11 +164,14 @@ fn msgapp(bytes: &[u8]) {
     // A decoded message that is encoded again must be decoded to the same message. The short form contains neither
     // sender nor recipient, and only consecutive entries, so skip messages that Ferrite would not send on this
     // stream.
-    let (mut encoder, mut decoder) = (MsgAppEncoder::default(), MsgAppDecoder::new(1, 2));
+    let (mut encoder, mut decoder) = (
+        MsgAppEncoder::default(),
+        MsgAppDecoder::new(MemberId(1), MemberId(2)),
+    );
     for message in all {
         let fits_stream = message.msg_type == MessageType::MsgApp as i32
-            && (message.from, message.to) == (2, 1)
-            && message.term != 0
+            && (message.from, message.to) == (MemberId(2), MemberId(1))
+            && message.term != Term::ZERO
             && follow(&message);
         if !fits_stream {
             continue;
@@ -200,7 +204,7 @@ fn follow(message: &Message) -> bool {
         .entries
         .iter()
         .zip(1u64..)
-        .all(|(entry, at)| Some(entry.index) == message.index.checked_add(at))
+        .all(|(entry, at)| Some(entry.index.0) == message.index.0.checked_add(at))
 }
 
 fn messages(bytes: &[u8]) {
@@ -230,8 +234,8 @@ fn messages(bytes: &[u8]) {
 
 fn entry(index: u64, term: u64, data: &[u8]) -> Entry {
     Entry {
-        index,
-        term,
+        index: LogIndex(index),
+        term: Term(term),
         data: data.to_vec().into(),
         ..Entry::default()
     }
@@ -240,19 +244,19 @@ fn entry(index: u64, term: u64, data: &[u8]) -> Entry {
 fn message(kind: MessageType, term: u64) -> Message {
     Message {
         msg_type: kind as i32,
-        to: 1,
-        from: 2,
-        term,
+        to: MemberId(1),
+        from: MemberId(2),
+        term: Term(term),
         ..Message::default()
     }
 }
 
 fn append(term: u64, index: u64, entries: &[Entry], commit: u64) -> Message {
     Message {
-        log_term: term,
-        index,
+        log_term: Term(term),
+        index: LogIndex(index),
         entries: entries.to_vec(),
-        commit,
+        commit: LogIndex(commit),
         ..message(MessageType::MsgApp, term)
     }
 }
@@ -267,7 +271,7 @@ fn msgapp_seeds() -> Vec<Vec<u8>> {
         out.to_vec()
     };
     let first = Message {
-        log_term: 1,
+        log_term: Term(1),
         ..append(2, 5, &[entry(6, 2, b"a")], 5)
     };
     vec![
@@ -311,22 +315,22 @@ fn message_seeds() -> Vec<Vec<u8>> {
     all.extend_from_slice(&[2]);
     for kind in kinds {
         let mut one = message(kind, 2);
-        one.index = 5;
-        one.log_term = 1;
-        one.commit = 5;
+        one.index = LogIndex(5);
+        one.log_term = Term(1);
+        one.commit = LogIndex(5);
         one.context = vec![1; 8].into();
         if kind == MessageType::MsgProp {
-            one.term = 0;
+            one.term = Term::ZERO;
             one.entries = vec![entry(0, 0, b"proposed")];
         }
         if kind == MessageType::MsgSnap {
             one.snapshot = Some(Snapshot {
                 data: Default::default(),
                 metadata: Some(SnapshotMetadata {
-                    index: 9,
-                    term: 2,
+                    index: LogIndex(9),
+                    term: Term(2),
                     conf_state: Some(ConfState {
-                        voters: vec![1, 2],
+                        voters: vec![MemberId(1), MemberId(2)],
                         ..ConfState::default()
                     }),
                 }),
@@ -346,13 +350,13 @@ fn message_seeds() -> Vec<Vec<u8>> {
         message(MessageType::MsgTimeoutNow, 1),
         message(MessageType::MsgVoteResp, 2),
         Message {
-            index: 6,
+            index: LogIndex(6),
             ..message(MessageType::MsgAppResp, 2)
         },
         Message {
             reject: true,
-            reject_hint: 2,
-            index: 6,
+            reject_hint: LogIndex(2),
+            index: LogIndex(6),
             ..message(MessageType::MsgAppResp, 2)
         },
     ] {

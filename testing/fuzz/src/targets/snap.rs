@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ferrite_membership::v2store;
+use ferrite_proto::{LogIndex, Term};
 use ferrite_proto::{raftpb, snappb, walpb};
 use ferrite_wal::memfs::MemFs;
 use ferrite_wal::snap::{self, SnapDir};
@@ -72,8 +73,8 @@ fn run(bytes: &[u8]) {
         &file,
     );
     let record = walpb::Snapshot {
-        index: 5,
-        term: 1,
+        index: LogIndex(5),
+        term: Term(1),
         conf_state: None,
     };
     let matching = dir.load_newest_matching(&[record]);
@@ -84,8 +85,8 @@ fn snapshot(data: &[u8]) -> raftpb::Snapshot {
     raftpb::Snapshot {
         data: data.to_vec().into(),
         metadata: Some(raftpb::SnapshotMetadata {
-            index: 5,
-            term: 1,
+            index: LogIndex(5),
+            term: Term(1),
             conf_state: None,
         }),
     }

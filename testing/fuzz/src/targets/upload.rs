@@ -10,6 +10,7 @@ use ferrite_node::database::metadata::DatabaseMetadata;
 use ferrite_peer::SnapshotCheck as _;
 use ferrite_peer::codec::MessageDecoder;
 use ferrite_proto::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_wal::fs::{Fs, OpenMode, read_all};
 
 use crate::input::{Input, put_piece};
@@ -63,7 +64,7 @@ fn database() -> &'static (Vec<u8>, u64, u64) {
         let index = single_member.applier().progress().index;
         let bytes = read_all(&fs, &single_member::config().database())
             .unwrap_or_else(|error| panic!("its database is there: {error}"));
-        (bytes, index, member.unwrap_or(0))
+        (bytes, index.0, member.unwrap_or(MemberId::NONE).0)
     })
 }
 
@@ -110,7 +111,14 @@ fn run(bytes: &[u8]) {
         data_dir: folder.path().to_owned(),
         ..single_member::config()
     };
-    match Box::new(Incoming::new(&Disk::real(), &config, *member, &message)).finish(&path) {
+    match Box::new(Incoming::new(
+        &Disk::real(),
+        &config,
+        MemberId(*member),
+        &message,
+    ))
+    .finish(&path)
+    {
         Err(reason) => feature(&reason),
         Ok(()) => {
             feature("accepted");
@@ -150,14 +158,14 @@ fn adopt(path: &Path, file: &[u8]) {
 fn message(index: u64) -> Message {
     Message {
         msg_type: MessageType::MsgSnap as i32,
-        to: 1,
-        from: 2,
-        term: 2,
+        to: MemberId(1),
+        from: MemberId(2),
+        term: Term(2),
         snapshot: Some(Snapshot {
             data: Default::default(),
             metadata: Some(SnapshotMetadata {
-                index,
-                term: 2,
+                index: LogIndex(index),
+                term: Term(2),
                 conf_state: None,
             }),
         }),

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_proto::{etcdserverpb, raftpb, walpb};
 use ferrite_wal::memfs::MemFs;
 use ferrite_wal::names::wal_name;
@@ -83,18 +84,18 @@ fn exercise(fs: &MemFs) {
     feature("opened");
     let mut entries = read.entries;
     let last = entries.last().map_or(from.index, |entry| entry.index);
-    let Some(next) = last.checked_add(1) else {
+    let Some(next) = last.0.checked_add(1).map(LogIndex) else {
         return;
     };
     let entry = raftpb::Entry {
         index: next,
-        term: u64::MAX,
+        term: Term::MAX,
         data: vec![7; 100].into(),
         ..raftpb::Entry::default()
     };
     let state = raftpb::HardState {
-        term: u64::MAX,
-        vote: 1,
+        term: Term::MAX,
+        vote: MemberId(1),
         commit: last,
     };
     if let Err(error) = wal.save(Some(&state), std::slice::from_ref(&entry), true) {
@@ -117,7 +118,7 @@ fn records(bytes: &[u8]) {
     let style = input.byte();
     let cut = input.below(1 << 12);
     let metadata = etcdserverpb::Metadata {
-        node_id: 11,
+        node_id: MemberId(11),
         cluster_id: 22,
     };
     let mut segments: Vec<Vec<u8>> = Vec::new();
@@ -153,7 +154,10 @@ fn records(bytes: &[u8]) {
     segments.push(out);
     let fs = disk();
     for (sequence, segment) in segments.iter().enumerate() {
-        let name = wal_name(sequence as u64, sequence as u64 * u64::from(style >> 4));
+        let name = wal_name(
+            sequence as u64,
+            LogIndex(sequence as u64 * u64::from(style >> 4)),
+        );
         fs.put(&Path::new(DIR).join(name), segment);
     }
     exercise(&fs);
@@ -161,14 +165,14 @@ fn records(bytes: &[u8]) {
 
 fn segment(bytes: &[u8]) {
     let fs = disk();
-    fs.put(&Path::new(DIR).join(wal_name(0, 0)), bytes);
+    fs.put(&Path::new(DIR).join(wal_name(0, LogIndex::ZERO)), bytes);
     exercise(&fs);
 }
 
 fn entry(index: u64, term: u64, data: &[u8]) -> raftpb::Entry {
     raftpb::Entry {
-        index,
-        term,
+        index: LogIndex(index),
+        term: Term(term),
         data: data.to_vec().into(),
         ..raftpb::Entry::default()
     }
@@ -177,14 +181,14 @@ fn entry(index: u64, term: u64, data: &[u8]) -> raftpb::Entry {
 fn record_seeds() -> Vec<Vec<u8>> {
     let state = |term, commit| raftpb::HardState {
         term,
-        vote: 11,
+        vote: MemberId(11),
         commit,
     };
     let snapshot = walpb::Snapshot {
-        index: 2,
-        term: 1,
+        index: LogIndex(2),
+        term: Term(1),
         conf_state: Some(raftpb::ConfState {
-            voters: vec![11],
+            voters: vec![MemberId(11)],
             ..raftpb::ConfState::default()
         }),
     };
@@ -193,14 +197,17 @@ fn record_seeds() -> Vec<Vec<u8>> {
         plain.push(0);
         put_piece(&mut plain, &entry(index, 1, b"data").encode_to_vec());
         plain.push(1);
-        put_piece(&mut plain, &state(1, index).encode_to_vec());
+        put_piece(&mut plain, &state(Term(1), LogIndex(index)).encode_to_vec());
     }
     let mut cut = vec![2 | 16, 9, 0];
     for (index, term) in [(1, 1), (2, 1), (2, 2), (3, 2)] {
         cut.push(0);
         put_piece(&mut cut, &entry(index, term, &[5; 300]).encode_to_vec());
         cut.push(1);
-        put_piece(&mut cut, &state(term, index).encode_to_vec());
+        put_piece(
+            &mut cut,
+            &state(Term(term), LogIndex(index)).encode_to_vec(),
+        );
         if index == 2 {
             cut.push(2);
             put_piece(&mut cut, &snapshot.encode_to_vec());
@@ -213,7 +220,7 @@ fn record_seeds() -> Vec<Vec<u8>> {
 fn segment_seeds() -> Vec<Vec<u8>> {
     let fs = disk();
     let metadata = etcdserverpb::Metadata {
-        node_id: 11,
+        node_id: MemberId(11),
         cluster_id: 22,
     };
     let mut seeds = vec![
@@ -223,12 +230,12 @@ fn segment_seeds() -> Vec<Vec<u8>> {
     if let Ok(mut wal) = Wal::create(Path::new(DIR), &metadata, options(&fs)) {
         let entries: Vec<raftpb::Entry> = (1..4).map(|i| entry(i, 1, &[1; 30])).collect();
         let state = raftpb::HardState {
-            term: 1,
-            vote: 11,
-            commit: 2,
+            term: Term(1),
+            vote: MemberId(11),
+            commit: LogIndex(2),
         };
         let written = wal.save(Some(&state), &entries, true);
-        let content = fs.content(&Path::new(DIR).join(wal_name(0, 0)));
+        let content = fs.content(&Path::new(DIR).join(wal_name(0, LogIndex::ZERO)));
         if let (Ok(()), Some(mut bytes)) = (written, content) {
             bytes.truncate(1024);
             seeds.push(bytes);

@@ -8,6 +8,7 @@ use ferrite_mvcc::schema::Bucket;
 use ferrite_node::OnFatal;
 use ferrite_node::config::DatabaseOptions;
 use ferrite_node::database::disk::Disk;
+use ferrite_proto::{LogIndex, Term};
 
 use ferrite_node::stage::apply::Input as ApplyInput;
 use ferrite_node::stage::commit::{CommitJob, CommitStage, DefragQueue, Input as CommitInput};
@@ -46,7 +47,7 @@ fn run() {
         snapshot_bytes: 1 << 20,
         bytes_since_snapshot: 0,
         max_snapshots: 1,
-        last_snapshot: 0,
+        last_snapshot: LogIndex::ZERO,
         defragmentation: DefragQueue::default(),
     };
     let queue: Queue<CommitInput> = Queue::new(100);
@@ -87,7 +88,10 @@ fn run() {
         let frozen = backend.freeze().expect("nothing else is being committed");
         queue.push(CommitInput::Commit(CommitJob {
             batch: frozen,
-            progress: ferrite_apply::AppliedPosition { index, term: 1 },
+            progress: ferrite_apply::AppliedPosition {
+                index: LogIndex(index),
+                term: Term(1),
+            },
             cluster: Arc::default(),
             force_snapshot: false,
             due_snapshots: Vec::new(),
@@ -96,7 +100,7 @@ fn run() {
             assert_eq!(apply.recv_batch(&mut batch, None), QueueState::Open);
             for input in batch.drain(..) {
                 if let ApplyInput::Committed(done) = input {
-                    assert_eq!(done, index, "each batch is done once, in order");
+                    assert_eq!(done, LogIndex(index), "each batch is done once, in order");
                     break 'committed;
                 }
             }
@@ -116,7 +120,10 @@ fn run() {
             }
         }
     }
-    assert_eq!(durable, [1, 2, 3, 4]);
+    assert_eq!(
+        durable,
+        [LogIndex(1), LogIndex(2), LogIndex(3), LogIndex(4)]
+    );
     // Everything is durable.
     fs.crash();
     let disk = Disk::with_fs(Arc::new(fs), 64 << 10);

@@ -12,6 +12,7 @@ use ferrite_node::stage::pacer::Pacer;
 use ferrite_node::stage::raft::{Input, Params, Proposal, RaftStage};
 use ferrite_peer::{Handler, ReceiveError, SnapshotSource, Transport};
 use ferrite_proto::raftpb::{ConfState, HardState, Message};
+use ferrite_proto::{LogIndex, MemberId};
 use ferrite_proto::{etcdserverpb, walpb};
 use ferrite_raft::{Config, MemStorage, RawNode};
 use ferrite_shuttle_tests::channel::mailbox::ReplyBatch;
@@ -34,11 +35,11 @@ impl Handler for Alone {
     fn receive(&self, _: Message) -> Result<(), ReceiveError> {
         Err(ReceiveError::Stopped)
     }
-    fn is_removed(&self, id: u64) -> bool {
+    fn is_removed(&self, id: MemberId) -> bool {
         panic!("a message for {id}, in a cluster of one")
     }
-    fn report_unreachable(&self, _: u64) {}
-    fn report_snapshot(&self, _: u64, _: bool) {}
+    fn report_unreachable(&self, _: MemberId) {}
+    fn report_snapshot(&self, _: MemberId, _: bool) {}
     fn removed_by_cluster(&self) {}
     fn open_snapshot(&self, _: &Message) -> Result<SnapshotSource, String> {
         Err("there is nobody to send it to".into())
@@ -53,7 +54,7 @@ fn transport() -> Transport {
             .expect("a runtime")
     });
     let config = ferrite_peer::Config {
-        member_id: 1,
+        member_id: MemberId(1),
         cluster_id: 2,
         local_peer_urls: Vec::new(),
         server_version: "3.7.5".into(),
@@ -85,18 +86,18 @@ fn options(fs: &MemFs) -> Options {
 
 fn stage() -> RaftStage<()> {
     let storage = MemStorage::with_conf_state(ConfState {
-        voters: vec![1],
+        voters: vec![MemberId(1)],
         ..ConfState::default()
     });
     let config = Config {
-        id: 1,
+        id: MemberId(1),
         async_storage_writes: true,
         seed: 7,
         ..Config::default()
     };
     let core = RawNode::new(config, storage).expect("a core");
     let params = Params {
-        id: 1,
+        id: MemberId(1),
         election_ticks: 10,
         read_retry_ticks: 5,
         hold_ticks: 70,
@@ -149,7 +150,7 @@ fn run(cut: bool) {
     let fs = MemFs::new(3);
     fs.put(Path::new("/data/.keep"), b"");
     let metadata = etcdserverpb::Metadata {
-        node_id: 1,
+        node_id: MemberId(1),
         cluster_id: 2,
     };
     let wal = Wal::create(Path::new(DIR), &metadata, options(&fs)).expect("a log");
@@ -160,7 +161,7 @@ fn run(cut: bool) {
     // If the disk fails, the process ends and waiting clients get no response.
     let (ending, raft_ending) = (Arc::clone(&waiters), raft_queue.clone());
     let log = LogThread {
-        stage: LogStage::new(wal, snaps, 1, 0, 0),
+        stage: LogStage::new(wal, snaps, MemberId(1), 0, LogIndex::ZERO),
         pacer: Pacer::new(Default::default(), std::time::Instant::now()),
         queue: log_queue.clone(),
         raft: Box::new({

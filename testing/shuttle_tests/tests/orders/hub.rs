@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ferrite_mvcc::{Backend, MemFile, NoLeases, RestoreOptions, Store};
+use ferrite_proto::Revision;
 use ferrite_shuttle_tests::state::watch_hub::{WatchChange, WatchError, WatchHub, WatchStream};
 use ferrite_watch::{Delivery, WatcherRequest};
 use shuttle::thread;
@@ -93,13 +94,13 @@ fn every_stream_sees_every_event_once_and_in_order() {
                     let start = if watcher == 0 { 0 } else { 2 };
                     let (created, current) = stream.create(&create(start));
                     created.expect("it is created");
-                    let last = if watcher == 0 { current } else { 1 };
+                    let last = if watcher == 0 { current } else { Revision(1) };
                     let progress_requests = if watcher == 2 {
                         PROGRESS_REQUESTS_MAX
                     } else {
                         0
                     };
-                    follow(&mut stream, last, progress_requests);
+                    follow(&mut stream, last.0, progress_requests);
                 })
             })
             .collect();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ferrite_proto::LogIndex;
 use ferrite_shuttle_tests::channel::mailbox::ReplyBatch;
 use ferrite_shuttle_tests::state::wait::{AppliedIndex, Waiters};
 use shuttle::thread;
@@ -43,15 +44,18 @@ fn a_waiter_gets_one_result_or_a_cancellation() {
 #[test]
 fn no_reader_misses_the_wake_up_for_its_index() {
     orders(1_500, || {
-        let applied: Arc<AppliedIndex<u64>> = Arc::new(AppliedIndex::new(0));
+        let applied: Arc<AppliedIndex<u64>> = Arc::new(AppliedIndex::new(LogIndex::ZERO));
         let readers: Vec<_> = [1u64, 2, 3, 3]
             .into_iter()
             .map(|index| {
                 let applied = Arc::clone(&applied);
                 thread::spawn(move || {
-                    let at_once = applied.wait(index, index);
+                    let at_once = applied.wait(LogIndex(index), index);
                     if at_once.is_some() {
-                        assert!(applied.get() >= index, "freed before {index} was applied");
+                        assert!(
+                            applied.get() >= LogIndex(index),
+                            "freed before {index} was applied"
+                        );
                     }
                     usize::from(at_once.is_some())
                 })
@@ -61,7 +65,7 @@ fn no_reader_misses_the_wake_up_for_its_index() {
         let applier = thread::spawn(move || {
             let mut freed = 0;
             for index in 1..=3 {
-                let free = advancing.advance(index);
+                let free = advancing.advance(LogIndex(index));
                 assert!(
                     free.iter().all(|wanted| *wanted <= index),
                     "{free:?} at {index}"

@@ -5,6 +5,7 @@ use ferrite_lifecycle::rejoin::Change;
 use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::Member;
 use ferrite_node::stage::raft::Input;
+use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::ConfChange;
 use ferrite_wal::fs::Fs as _;
 use ferrite_wal::memfs::MemFs;
@@ -186,7 +187,7 @@ impl Site {
             .find(|it| real_urls(it) == peer_urls)
         {
             None => Change::Add(Member {
-                id: self.rng.draw(),
+                id: MemberId(self.rng.draw()),
                 peer_urls,
                 is_learner: true,
                 ..Member::default()

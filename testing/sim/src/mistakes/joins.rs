@@ -12,6 +12,7 @@ use ferrite_lifecycle::orders::Orders;
 use ferrite_membership::Cluster;
 use ferrite_node::config::JoinConfig;
 use ferrite_node::database::orders_file;
+use ferrite_proto::LogIndex;
 use ferrite_wal::memfs::MemFs;
 
 use super::restore::restore;
@@ -201,7 +202,7 @@ impl Site {
         let size = 1 + self.rng.below(MACHINES);
         self.note(size, "clusters resized");
         self.ordered.size = size;
-        self.give(|orders| orders.resize(size, 0))
+        self.give(|orders| orders.resize(size, LogIndex::ZERO))
     }
 
     fn leave(&mut self, at: usize) -> Outcome {

@@ -21,6 +21,7 @@ use ferrite_lifecycle::history::{History, has_published};
 use ferrite_lifecycle::rejoin::is_under_way;
 use ferrite_node::database::disk::Disk;
 use ferrite_node::database::history_file::read_identity;
+use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::Message;
 use ferrite_wal::memfs::MemFs;
 
@@ -165,7 +166,7 @@ impl Site {
 
     fn add_machine(&mut self) -> Outcome {
         let at = self.members.len();
-        let mut member = Member::new(at, self.founders, 0, &self.plan, 0, None)?;
+        let mut member = Member::new(at, self.founders, MemberId::NONE, &self.plan, 0, None)?;
         // A directory can move to another machine.
         member.config.data_dir = "/data".into();
         member.config.max_learners = 2;
@@ -227,7 +228,7 @@ impl Site {
             self.machines[at].serves
                 && self.running(at).is_some_and(|it| {
                     it.cluster().members == cluster.members
-                        && it.stages.raft.leadership().leader != 0
+                        && it.stages.raft.leadership().leader != MemberId::NONE
                 })
         };
         (cluster.members.len(), cluster.voters().count()) == (self.members.len(), self.founders)

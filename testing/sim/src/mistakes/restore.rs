@@ -13,6 +13,7 @@ use ferrite_proto::etcdserverpb::Metadata;
 use ferrite_proto::mvccpb::KeyValue;
 use ferrite_proto::raftpb::HardState;
 use ferrite_proto::walpb;
+use ferrite_proto::{LogIndex, MemberId};
 use ferrite_wal::Wal;
 use prost::Message as _;
 
@@ -53,7 +54,7 @@ pub(super) fn restore(
         schema::CONSISTENT_INDEX.as_bytes(),
         &index.to_be_bytes(),
     )?;
-    put(Bucket::Meta, schema::TERM.as_bytes(), &term.to_be_bytes())?;
+    put(Bucket::Meta, schema::TERM.as_bytes(), &term.0.to_be_bytes())?;
     for member in cluster.members.values() {
         put(
             Bucket::Members,
@@ -72,15 +73,15 @@ pub(super) fn restore(
     let (state, options) = (
         HardState {
             term,
-            vote: 0,
-            commit: index,
+            vote: MemberId::NONE,
+            commit: LogIndex(index),
         },
         disk.wal_options(config, Duration::ZERO),
     );
     let mut wal =
         Wal::create_with_entries(&config.wal_dir(), &metadata, &state, &entries, options)?;
     wal.save_snapshot(&walpb::Snapshot {
-        index,
+        index: LogIndex(index),
         term,
         conf_state: Some(cluster.conf_state()),
     })?;

@@ -19,6 +19,7 @@ use ferrite_lifecycle::join::{departure, newcomer};
 use ferrite_lifecycle::rejoin::{self, Change, Facts, Link};
 use ferrite_lifecycle::start::{Directory, Step};
 use ferrite_membership::{Cluster, Member};
+use ferrite_proto::{LogIndex, MemberId};
 
 use crate::logs::{BOOTSTRAPPED, Entry, FOREIGN, LogId, Logs};
 use crate::search::{Successors, System, require};
@@ -29,11 +30,11 @@ const MACHINES: usize = 4;
 struct Machine {
     address: usize,
     /// The IDs of its cluster and of its member.
-    disk: Option<(u64, u64)>,
+    disk: Option<(u64, MemberId)>,
     is_down: bool,
     is_behind: bool,
     /// The ID under which it has left, until it is admitted.
-    left_as: Option<u64>,
+    left_as: Option<MemberId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -47,7 +48,7 @@ fn urls(address: usize) -> Vec<String> {
     vec![format!("http://a{address}:1")]
 }
 
-fn identity((cluster_id, member_id): (u64, u64)) -> Identity {
+fn identity((cluster_id, member_id): (u64, MemberId)) -> Identity {
     Identity {
         cluster_id,
         member_id,
@@ -69,7 +70,7 @@ impl Admissions {
     /// Begins with this many voters, and a size of three. The cluster has the ID 1, and 2 after a recovery.
     pub fn new(voters: usize) -> Admissions {
         let member = |at: usize| Member {
-            id: at as u64 + 1,
+            id: MemberId(at as u64 + 1),
             name: format!("m{at}"),
             peer_urls: urls(at),
             client_urls: urls(at),
@@ -121,12 +122,12 @@ impl Admissions {
             own.identity = machine.disk.map(identity);
             own.orders.admitted = left.map(|(id, _)| *id).collect();
             own.orders.recovered_from = (1..cluster.id).collect();
-            own.orders.resize(state.size, 0);
+            own.orders.resize(state.size, LogIndex::ZERO);
         }
         own
     }
 
-    fn answers(&self, state: &State, leader: u64) -> Answers {
+    fn answers(&self, state: &State, leader: MemberId) -> Answers {
         let cluster = &self.logs[state.log].cluster;
         let answer = |at: usize| {
             let (machine, joiner) = (state.machines[at], Some(Box::new(self.joiner(state, at))));
@@ -192,7 +193,7 @@ impl Admissions {
             );
         }
         if at == 0 && cluster.id == 1 {
-            let mut next = with(state, at, |it| it.disk = Some((2, 1)));
+            let mut next = with(state, at, |it| it.disk = Some((2, MemberId(1))));
             next.machines.iter_mut().for_each(|it| it.left_as = None);
             add(
                 "is recovered",
@@ -264,7 +265,7 @@ impl Admissions {
     fn changes(
         &self,
         state: &State,
-        (at, id): (usize, u64),
+        (at, id): (usize, MemberId),
         out: &mut Successors<State>,
     ) -> Result<Vec<(Change, Option<usize>)>, String> {
         let (cluster, own, mut answers) = (
@@ -295,11 +296,11 @@ impl Admissions {
             is_corrupt: false,
             answers: &answers,
         };
-        let all: BTreeSet<u64> = cluster.members.keys().copied().collect();
+        let all: BTreeSet<MemberId> = cluster.members.keys().copied().collect();
         let moves = Moves {
             facts,
             own_urls: &own.peer_urls,
-            applied: 0,
+            applied: LogIndex::ZERO,
             routes: &Routes::new(),
             joiners: &all,
         };
@@ -380,7 +381,7 @@ impl System for Admissions {
         let disk = |at: usize| {
             self.logs[BOOTSTRAPPED]
                 .cluster
-                .member(at as u64 + 1)
+                .member(MemberId(at as u64 + 1))
                 .map(|it| (1, it.id))
         };
         State {

@@ -5,6 +5,7 @@ use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::history::History;
 use ferrite_lifecycle::join::bootstrap::{Step, decide};
 use ferrite_membership::Cluster;
+use ferrite_proto::MemberId;
 
 use crate::search::{Successors, System, require, subsets};
 
@@ -28,7 +29,7 @@ impl Bootstrap {
         let plan = machine.plan.map(|number| &self.plans[number]);
         let identity = |plan: &Plan| Identity {
             cluster_id: plan.cluster_id,
-            member_id: 1,
+            member_id: MemberId(1),
             history: History::default(),
         };
         Joiner {

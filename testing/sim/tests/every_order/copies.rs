@@ -9,12 +9,13 @@ use ferrite_lifecycle::join::addresses::Addresses;
 use ferrite_lifecycle::rejoin::Change;
 use ferrite_membership::{Cluster, Member};
 use ferrite_proto::raftpb::{ConfChange, HardState, Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId};
 use ferrite_raft::quorum::{JointConfig, MajorityConfig, Unconfirmed};
 
 use crate::search::{Successors, System, require, subsets};
 
 /// The ID of each process. The last one is the copy.
-const IDS: [u64; 4] = [1, 2, 3, 1];
+const IDS: [MemberId; 4] = [MemberId(1), MemberId(2), MemberId(3), MemberId(1)];
 const COPY: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -34,7 +35,7 @@ impl Entry {
         match self {
             Entry::Write => None,
             Entry::Move(at) => Some(Change::Move(IDS[at], urls(at)).encode()),
-            Entry::PromoteThird => Some(Change::Promote(3).encode()),
+            Entry::PromoteThird => Some(Change::Promote(MemberId(3)).encode()),
         }
     }
 }
@@ -110,12 +111,12 @@ impl Copies {
         let cluster = self.cluster(own);
         let mut addresses = Addresses::new(IDS[at], &urls(at), &cluster);
         addresses.note_append(
-            1,
+            LogIndex(1),
             (1..)
                 .zip(&own.log)
-                .filter_map(|(index, (_, entry))| Some((index, entry.change()?))),
+                .filter_map(|(index, (_, entry))| Some((LogIndex(index), entry.change()?))),
         );
-        addresses.note_applied(own.applied as u64, &cluster);
+        addresses.note_applied(LogIndex(own.applied as u64), &cluster);
         for other in group {
             let mut response = Message {
                 msg_type: MessageType::MsgAppResp as i32,
@@ -134,7 +135,7 @@ impl Copies {
             do_all_suffice: addresses.do_all_suffice(voters.ids().len()),
         };
         let reached = rule.committed_index(&voters, |id| {
-            group.iter().any(|it| IDS[*it] == id).then_some(1)
+            group.iter().any(|it| IDS[*it] == id).then_some(1u64)
         });
         *self
             .quorums

@@ -6,6 +6,7 @@ use std::ops::Index;
 use ferrite_lifecycle::history::{EMPTY_REVISION, History, mark_of};
 use ferrite_lifecycle::rejoin::Change;
 use ferrite_membership::Cluster;
+use ferrite_proto::MemberId;
 
 /// The number of a log.
 pub type LogId = u32;
@@ -23,7 +24,7 @@ pub const FOREIGN: LogId = 3;
 #[derive(Debug)]
 pub enum Entry {
     /// Members publish their names. The number stands for the request ID.
-    Publish(Vec<(u64, String)>, u8),
+    Publish(Vec<(MemberId, String)>, u8),
     Change(Change),
     /// A write of a client.
     Write,

@@ -8,6 +8,7 @@ use ferrite_lifecycle::history::History;
 use ferrite_lifecycle::join::replacement::{Replacement, recovered_at};
 use ferrite_lifecycle::join::search::{Scope, Search};
 use ferrite_membership::{Cluster, Member};
+use ferrite_proto::MemberId;
 
 use crate::search::{Successors, System, require, subsets};
 
@@ -56,7 +57,7 @@ pub struct Recovery {
 /// The URL of a machine is its number.
 fn cluster(id: u64, machines: std::ops::Range<usize>) -> Cluster {
     let member = |at: usize| Member {
-        id: at as u64 + 1,
+        id: MemberId(at as u64 + 1),
         peer_urls: vec![at.to_string()],
         ..Member::default()
     };
@@ -84,8 +85,8 @@ impl Recovery {
             history: History::default(),
             is_untouched: false,
             program: Program::Ferrite(Role {
-                id: at as u64 + 1,
-                leader: is_led.then_some(1),
+                id: MemberId(at as u64 + 1),
+                leader: is_led.then_some(MemberId(1)),
                 ..Role::default()
             }),
             joiner: Some(Box::new(joiner)),

@@ -6,6 +6,7 @@ use ferrite_lifecycle::flags::Flags;
 use ferrite_lifecycle::history::{History, Introduction, Verdict, has_published, judge};
 use ferrite_lifecycle::rejoin::is_under_way;
 use ferrite_membership::Cluster;
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 use crate::logs::{BOOTSTRAPPED, Entry, JOINED, LogId, Logs, RESTORED};
 
@@ -34,7 +35,7 @@ pub struct Machine {
     /// The volume that is not mounted, or the directory beneath the one that is.
     pub hidden: Option<Disk>,
     /// The lost ID in its last request. The leader may act on it after the process has gone.
-    pub request: Option<u64>,
+    pub request: Option<MemberId>,
 }
 
 impl Machine {
@@ -136,7 +137,7 @@ impl Model {
         self.scenario.has_etcd && at + 1 == self.scenario.members
     }
 
-    pub fn request_of(&self, at: usize, lost_id: u64) -> Request {
+    pub fn request_of(&self, at: usize, lost_id: MemberId) -> Request {
         Request {
             name: self.flags[at].name.clone(),
             peer_urls: self.flags[at].own_urls().to_vec(),
@@ -161,8 +162,8 @@ impl Model {
                 // Each entry may have a leader of its own, so the length of a log stands for its term.
                 let role = Role {
                     id: disk.identity.member_id,
-                    term: log.length,
-                    applied: log.length,
+                    term: Term(log.length),
+                    applied: LogIndex(log.length),
                     leader,
                     ..Role::default()
                 };

@@ -7,6 +7,7 @@ use ferrite_lifecycle::history::{Verdict, has_published};
 use ferrite_lifecycle::rejoin::{self, Change, Facts, Link};
 use ferrite_lifecycle::start::{self, Directory, Removal, Step};
 use ferrite_lifecycle::succession::real_urls;
+use ferrite_proto::MemberId;
 
 use crate::logs::{BOOTSTRAPPED, Entry, FOREIGN, JOINED, LogId, RESTORED, name_of};
 use crate::search::{self, System, require};
@@ -346,7 +347,12 @@ impl Model {
         };
         let mut steps = vec![rejoin::advance(&facts)];
         for (other, machine) in state.machines.iter().enumerate() {
-            let forged = self.request_of(other, machine.disk.map_or(0, |it| it.identity.member_id));
+            let forged = self.request_of(
+                other,
+                machine
+                    .disk
+                    .map_or(MemberId::NONE, |it| it.identity.member_id),
+            );
             require(
                 rejoin::answer_request(&facts, &forged).is_err(),
                 at,

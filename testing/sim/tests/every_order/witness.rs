@@ -8,6 +8,7 @@ use std::hash::{Hash, Hasher};
 use ferrite_lifecycle::rejoin::Change;
 use ferrite_membership::{Cluster, Member};
 use ferrite_proto::raftpb::{Entry, EntryType, Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_witness::{Gate, Indexes, Record, Witness, wire};
 use prost::Message as _;
 
@@ -15,12 +16,12 @@ use crate::search::{Successors, System, require};
 
 const WITNESS: usize = 2;
 /// The entries of the bootstrap. Each entry is a term, and whether it removes the leader of that term.
-const FIRST: [(u64, bool); 3] = [(1, false); 3];
+const FIRST: [(Term, bool); 3] = [(Term(1), false); 3];
 
 #[derive(Debug, Clone, Default)]
 struct Machine {
-    term: u64,
-    log: Vec<(u64, bool)>,
+    term: Term,
+    log: Vec<(Term, bool)>,
     synced: usize,
     committed: usize,
     /// For a leader: what the other member and the witness have acknowledged, and its gate.
@@ -28,22 +29,23 @@ struct Machine {
 }
 
 impl Machine {
-    fn durable_end(&self) -> (u64, u64) {
-        (self.log[self.synced - 1].0, self.synced as u64)
+    fn durable_end(&self) -> (Term, LogIndex) {
+        (self.log[self.synced - 1].0, LogIndex(self.synced as u64))
     }
 
     fn indexes(&self) -> Indexes {
         Indexes {
-            last: self.log.len() as u64,
-            synced: self.synced as u64,
-            committed: self.committed as u64,
-            copied: self.lead.as_ref().map_or(0, |it| it.0.min(self.synced)) as u64,
+            last: LogIndex(self.log.len() as u64),
+            synced: LogIndex(self.synced as u64),
+            committed: LogIndex(self.committed as u64),
+            copied: LogIndex(self.lead.as_ref().map_or(0, |it| it.0.min(self.synced)) as u64),
             own_removal: self
                 .log
                 .iter()
                 .position(|it| it.1)
                 .filter(|at| *at >= self.committed)
-                .map(|at| at as u64 + 1),
+                .map(|at| at as u64 + 1)
+                .map(LogIndex),
         }
     }
 }
@@ -53,7 +55,7 @@ struct World {
     machines: [Machine; 2],
     witness: Witness,
     on_disk: Record,
-    committed: Vec<(u64, bool)>,
+    committed: Vec<(Term, bool)>,
     has_stalled: bool,
 }
 
@@ -93,7 +95,7 @@ impl World {
     ) -> Result<Vec<Message>, String> {
         let mut message = Message {
             msg_type: kind as i32,
-            from: at as u64 + 1,
+            from: MemberId(at as u64 + 1),
             term: self.machines[at].term,
             ..message
         };
@@ -120,10 +122,10 @@ impl World {
             (log.last, None)
         };
         let heartbeat = Message {
-            commit: own.committed.min(*matched) as u64,
+            commit: LogIndex(own.committed.min(*matched) as u64),
             ..Message::default()
         };
-        let entry = |(index, (term, removes)): (u64, &(u64, bool))| Entry {
+        let entry = |(index, (term, removes)): (LogIndex, &(Term, bool))| Entry {
             index,
             term: *term,
             entry_type: if *removes {
@@ -132,14 +134,14 @@ impl World {
                 EntryType::EntryNormal
             } as i32,
             data: if *removes {
-                Change::Remove(1, None).encode().encode_to_vec()
+                Change::Remove(MemberId(1), None).encode().encode_to_vec()
             } else {
                 Vec::new()
             }
             .into(),
         };
         let append = Message {
-            entries: (1..=end).zip(&own.log).map(entry).collect(),
+            entries: (1..=end.0).map(LogIndex).zip(&own.log).map(entry).collect(),
             commit: log.committed,
             ..Message::default()
         };
@@ -148,7 +150,7 @@ impl World {
         Ok(responses
             .iter()
             .find(|it| it.term == own.term)
-            .map_or(0, |it| it.index as usize))
+            .map_or(0, |it| it.index.0 as usize))
     }
 
     /// Notes acknowledgements at the leader.
@@ -209,7 +211,7 @@ impl World {
     }
 
     fn tick(&mut self, at: usize, has_gate: bool) {
-        let (own, connected) = (&mut self.machines[at], [1, 2].into());
+        let (own, connected) = (&mut self.machines[at], [1, 2].map(MemberId).into());
         let log = own.indexes();
         own.lead
             .iter_mut()
@@ -304,7 +306,9 @@ impl TwoMachines {
             fed.clone().count(at, 0, acknowledged)?,
         ));
         if own.log.iter().all(|it| !it.1) {
-            if own.indexes().copied == own.log.len() as u64 && acknowledged == own.log.len() {
+            if own.indexes().copied == LogIndex(own.log.len() as u64)
+                && acknowledged == own.log.len()
+            {
                 fed.tick(at, self.has_gate);
                 out.automatic.push(((at, "is idle for a tick"), fed.into()));
             }
@@ -334,17 +338,17 @@ impl System for TwoMachines {
 
     fn first_state(&mut self) -> State {
         let on_disk = Record::new(
-            3,
+            MemberId(3),
             Cluster::from_members(
                 1,
                 (1..=3).map(|id| Member {
-                    id,
+                    id: MemberId(id),
                     ..Member::default()
                 }),
             ),
         );
         let machine = Machine {
-            term: 1,
+            term: Term(1),
             log: FIRST.into(),
             synced: FIRST.len(),
             committed: FIRST.len(),

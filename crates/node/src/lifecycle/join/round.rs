@@ -12,6 +12,7 @@ use ferrite_lifecycle::join::replacement::{has_leader, recovered_at};
 use ferrite_lifecycle::join::search::{Scope, Search};
 use ferrite_lifecycle::rejoin::{self, Facts, Step};
 use ferrite_lifecycle::succession::{real_urls, returning_voter};
+use ferrite_proto::{LogIndex, MemberId};
 
 use crate::Config;
 use crate::database::disk::Disk;
@@ -39,7 +40,7 @@ pub fn begin(config: &Config, seen: &Observation, now: Duration) -> bool {
     // If `--join` names no member of the cluster, newcomers find the leader only when it calls them.
     let size = state.record.orders.size.map(|it| it.voters).or(state.size);
     let lacks_voters = size > Some(cluster.voters().count());
-    seen.leader == 0
+    seen.leader == MemberId::NONE
         || (seen.leader == seen.id() && lacks_voters)
         || places.any(|(id, urls)| is_misplaced(cluster, id, urls))
         || cluster
@@ -53,7 +54,7 @@ pub fn begin(config: &Config, seen: &Observation, now: Duration) -> bool {
 pub fn search(config: &Config, seen: &Observation) -> Search {
     let mut search = config.search(Some(seen.own.identity()));
     let mut state = config.presence.join.lock();
-    state.had_leader = seen.leader != 0;
+    state.had_leader = seen.leader != MemberId::NONE;
     search.add_members(
         &seen.cluster,
         state.replacement.ends_round_early(state.had_leader),
@@ -98,7 +99,7 @@ pub struct Round {
     /// The state of the member.
     pub seen: Observation,
     answers: Answers,
-    goal: u64,
+    goal: LogIndex,
     recovered_at: Option<String>,
     /// A URL at which `--join` leads to another cluster.
     stranger_at: Option<String>,
@@ -106,7 +107,7 @@ pub struct Round {
 
 impl Round {
     /// A member is current if it has applied the log up to `goal`.
-    pub fn new(config: &Config, seen: Observation, mut answers: Answers, goal: u64) -> Round {
+    pub fn new(config: &Config, seen: Observation, mut answers: Answers, goal: LogIndex) -> Round {
         let recovered_at = config
             .presence
             .join
@@ -155,7 +156,7 @@ impl Round {
             .values()
             .filter_map(|it| it.running()?.role().map(|role| role.id));
         self.seen.with_facts(&self.answers, self.goal, |facts| {
-            let is_late = |id: &u64| {
+            let is_late = |id: &MemberId| {
                 facts
                     .statement_of(*id)
                     .and_then(|it| it.role())
@@ -200,7 +201,7 @@ impl Round {
                 &self.seen.cluster,
                 &self.answers,
                 self.recovered_at.is_some(),
-                state.had_leader || self.seen.leader != 0,
+                state.had_leader || self.seen.leader != MemberId::NONE,
             );
             state.is_replaced()
         };
@@ -238,7 +239,7 @@ impl Round {
     }
 
     /// Whether a member has answered.
-    pub fn has_answered(&self, id: u64) -> bool {
+    pub fn has_answered(&self, id: MemberId) -> bool {
         self.with_facts(|facts| facts.statement_of(id).is_some())
     }
 
@@ -324,7 +325,7 @@ impl Round {
     ///
     /// # Errors
     /// Why it may not.
-    pub fn leave(&self, id: u64) -> Result<departure::Step, departure::Refusal> {
+    pub fn leave(&self, id: MemberId) -> Result<departure::Step, departure::Refusal> {
         self.with_facts(|facts| departure::leave(facts, id))
     }
 }

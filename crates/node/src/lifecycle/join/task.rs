@@ -9,6 +9,7 @@ use ferrite_lifecycle::join::admission::{Refusal, newcomer};
 use ferrite_lifecycle::rejoin::{self, Step};
 use ferrite_lifecycle::{Backoff, Wait};
 use ferrite_peer::Transport;
+use ferrite_proto::{LogIndex, MemberId};
 
 use super::round::{self, Round};
 use super::search;
@@ -25,11 +26,11 @@ const PURPOSE: &str = "changing the membership for --join";
 pub async fn run(node: Node) {
     let (config, began) = (node.config(), Instant::now());
     let (mut backoff, mut last) = (Backoff::up_to(config.join_pause_max()), None);
-    let (mut goal, mut is_complete) = (0, false);
+    let (mut goal, mut is_complete) = (LogIndex::ZERO, false);
     loop {
         let seen = Observation::of(&node);
         // A member that restarts with other flags publishes itself, which gives a new membership.
-        let links: BTreeSet<u64> = seen.links.keys().copied().collect();
+        let links: BTreeSet<MemberId> = seen.links.keys().copied().collect();
         let before = last.replace((Arc::clone(&seen.cluster), links.clone(), seen.leader));
         if !before.is_some_and(|it| {
             Arc::ptr_eq(&it.0, &seen.cluster) && (it.1, it.2) == (links, seen.leader)
@@ -52,7 +53,7 @@ pub async fn run(node: Node) {
 }
 
 /// Acts on the answers of a round. Returns whether nothing is left to learn.
-async fn finish(node: &Node, round: Round, goal: u64) -> bool {
+async fn finish(node: &Node, round: Round, goal: LogIndex) -> bool {
     let (presence, mut round) = (&node.config().presence, Arc::new(round));
     let wait = remember(node.config(), node.disk(), node.transport(), &round).await;
     node.follow_replacement();
@@ -126,7 +127,7 @@ pub(crate) async fn write_orders(
 }
 
 /// Asks the connected members, and the sender of a request.
-pub(crate) async fn ask_connected(node: &Node, request: Option<&Request>, goal: u64) -> Round {
+pub(crate) async fn ask_connected(node: &Node, request: Option<&Request>, goal: LogIndex) -> Round {
     let urls = round::urls_to_ask(node.config(), &Observation::of(node), request);
     let answers = questions::ask(node.config(), &urls).await;
     Round::new(node.config(), Observation::of(node), answers, goal)

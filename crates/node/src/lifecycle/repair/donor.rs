@@ -6,6 +6,7 @@ use ferrite_mvcc::schema::{Bucket, Revision};
 use ferrite_peer::{
     REVISIONS_BYTES, RevisionsRequest, SnapshotOffer, SnapshotRequest, SnapshotSource,
 };
+use ferrite_proto::LogIndex;
 use ferrite_proto::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 
 use super::{Running, is_alarmed};
@@ -43,7 +44,7 @@ impl Running {
         let offer = self.own_offer();
         SnapshotOffer {
             cluster_id: self.cluster.id,
-            damaged: offer.check(0).is_err(),
+            damaged: offer.check(LogIndex::ZERO).is_err(),
             bytes: offer.bytes,
             alarmed: offer.is_alarmed,
             index: offer.index,

@@ -10,6 +10,7 @@ use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::{Cluster, parse_initial_cluster};
 use ferrite_mvcc::Backend;
 use ferrite_peer::{BoxError, SnapshotCheck as _, SnapshotOffer, SnapshotRequest};
+use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::{AlarmMember, AlarmType};
 use ferrite_proto::raftpb::{Message, SnapshotMetadata};
 use ferrite_wal::fs::OpenMode;
@@ -31,13 +32,14 @@ const SYNC_BYTES: u64 = 16 << 20;
 pub(super) fn other_members(
     config: &Config,
     cluster: &Cluster,
-    own_id: u64,
-) -> BTreeMap<String, u64> {
+    own_id: MemberId,
+) -> BTreeMap<String, MemberId> {
     let found = config.presence.join.lock().sees.clone();
-    let mut others: BTreeMap<String, u64> = found.into_iter().map(|url| (url, 0)).collect();
+    let mut others: BTreeMap<String, MemberId> =
+        found.into_iter().map(|url| (url, MemberId::NONE)).collect();
     if cluster.member(own_id).is_none() {
         let listed = parse_initial_cluster(&config.initial_cluster).unwrap_or_default();
-        others.extend(listed.into_iter().map(|(_, url)| (url, 0)));
+        others.extend(listed.into_iter().map(|(_, url)| (url, MemberId::NONE)));
     }
     for member in cluster
         .members

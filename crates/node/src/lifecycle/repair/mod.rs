@@ -21,6 +21,7 @@ use ferrite_mvcc::Store;
 use ferrite_peer::{BoxError, RevisionsRequest, SnapshotOffer, SnapshotRequest};
 use ferrite_proto::etcdserverpb::AlarmMember;
 use ferrite_proto::raftpb::Message;
+use ferrite_proto::{LogIndex, MemberId};
 use parking_lot::Mutex;
 
 use crate::database::engine::Engine;
@@ -57,13 +58,13 @@ pub trait Donors {
 /// The state of a running member at one moment.
 pub struct Running {
     /// Its ID.
-    pub id: u64,
+    pub id: MemberId,
     /// Its membership, with the ID of the cluster.
     pub cluster: Arc<Cluster>,
     /// The raised `CORRUPT` alarms.
     pub alarms: Vec<AlarmMember>,
     /// Its applied index.
-    pub applied: u64,
+    pub applied: LogIndex,
     /// Its database file.
     pub engine: Engine,
     /// Its store.
@@ -72,6 +73,9 @@ pub struct Running {
     pub status: Arc<Mutex<RepairStatus>>,
 }
 
-fn is_alarmed(alarms: &[AlarmMember], member_id: u64) -> bool {
-    ferrite_lifecycle::repair::is_alarmed(alarms.iter().map(|alarm| alarm.member_id), member_id)
+fn is_alarmed(alarms: &[AlarmMember], member_id: MemberId) -> bool {
+    ferrite_lifecycle::repair::is_alarmed(
+        alarms.iter().map(|alarm| MemberId(alarm.member_id)),
+        member_id,
+    )
 }

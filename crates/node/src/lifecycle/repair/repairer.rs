@@ -6,6 +6,7 @@ use ferrite_bolt::Damage;
 use ferrite_lifecycle::Wait;
 use ferrite_lifecycle::repair::{self as rules, Facts, Schedule, Step};
 use ferrite_peer::SnapshotRequest;
+use ferrite_proto::MemberId;
 
 use super::fetch::{self, Fetch};
 use super::leaves::Survey;
@@ -29,7 +30,7 @@ pub struct Surroundings<'a> {
     /// The other members.
     pub donors: &'a dyn Donors,
     /// Whether a member is connected. Those are asked first.
-    pub is_connected: &'a dyn Fn(u64) -> bool,
+    pub is_connected: &'a dyn Fn(MemberId) -> bool,
     /// Passes an order to the apply stage.
     pub order: &'a dyn Fn(Order),
     /// The time since any fixed moment.

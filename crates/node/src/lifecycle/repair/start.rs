@@ -7,6 +7,7 @@ use ferrite_membership::Cluster;
 use ferrite_peer::SnapshotRequest;
 use ferrite_proto::raftpb::{HardState, Message};
 use ferrite_proto::walpb;
+use ferrite_proto::{LogIndex, MemberId};
 use ferrite_wal::Wal;
 
 use super::Donors;
@@ -87,7 +88,7 @@ fn read_log(
     };
     Ok((
         request,
-        membership_from_log(disk, config, record, &log.entries, u64::MAX, empty)?,
+        membership_from_log(disk, config, record, &log.entries, LogIndex::MAX, empty)?,
     ))
 }
 
@@ -106,7 +107,7 @@ fn extend_log(
         // A leader of an earlier term may have other entries. It must not count this member's as copies of its own.
         state = HardState {
             term: message.term,
-            vote: 0,
+            vote: MemberId::NONE,
             ..state
         };
     }

@@ -5,6 +5,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use ferrite_lifecycle::repair::Handover;
+use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::AlarmType;
 use tokio::runtime::Handle;
 
@@ -100,7 +101,7 @@ fn is_healthy(node: &Node) -> bool {
     let has_published = cluster
         .member(node.member_id())
         .is_some_and(|own| !own.client_urls.is_empty());
-    has_published && node.status().leader() != 0 && !Running::of(node).is_damaged()
+    has_published && node.status().leader() != MemberId::NONE && !Running::of(node).is_damaged()
 }
 
 /// Returns when the database is sound.

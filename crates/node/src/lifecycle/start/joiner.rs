@@ -6,6 +6,7 @@ use ferrite_lifecycle::join::bootstrap::{self, Step};
 use ferrite_lifecycle::join::moves::{closed_routes, first_routes};
 use ferrite_lifecycle::join::replacement::{Replacement, rivals};
 use ferrite_membership::Cluster;
+use ferrite_proto::MemberId;
 
 use super::{Attempt, Start};
 use crate::database::orders_file;
@@ -94,7 +95,7 @@ impl Start<'_> {
     }
 
     /// Prepares the state of a member that is about to run.
-    pub(super) fn prepare_rounds(&self, id: u64, cluster: &Cluster) -> Result<(), StartError> {
+    pub(super) fn prepare_rounds(&self, id: MemberId, cluster: &Cluster) -> Result<(), StartError> {
         let (disk, config, directory) = (self.disk, self.config, self.config.member_dir());
         promise::release(disk, config)?;
         let record = orders_file::read(disk, &directory, cluster.id)

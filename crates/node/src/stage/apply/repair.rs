@@ -16,6 +16,7 @@ use ferrite_apply::AppliedPosition;
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::Cluster;
 use ferrite_proto::raftpb::{ConfChange, Entry};
+use ferrite_proto::{LogIndex, MemberId, Revision};
 use parking_lot::Mutex;
 use prost::Message as _;
 
@@ -38,7 +39,7 @@ pub enum Order {
     /// Stop retaining entries.
     Release,
     /// Install the fetched database, which has this applied index.
-    Replace(u64),
+    Replace(LogIndex),
     /// Transfer the leadership, if this member has it.
     HandOver,
 }
@@ -58,7 +59,7 @@ pub(super) struct RepairState {
     held_commit: Option<CommitJob>,
     retained: Option<Retained>,
     /// The applied index of the fetched database that is to be installed.
-    fetched: Option<u64>,
+    fetched: Option<LogIndex>,
     /// The last skipped entry and the membership after it. Only an installation lets the stage continue from there.
     skipped: Option<(AppliedPosition, Cluster)>,
 }
@@ -199,7 +200,7 @@ impl ApplyStage {
             entries,
             config: self.applier.config().clone(),
             cluster: Arc::clone(&self.cluster),
-            revision: self.applier.store().current_revision(),
+            revision: Revision(self.applier.store().current_revision()),
         }));
         self.waiting = BlockedOn::Install {
             progress,
@@ -230,7 +231,7 @@ impl ApplyStage {
     }
 
     /// Reports the held entries up to `index` as applied, so that raft hands over the next ones.
-    fn skip_through<R>(&mut self, index: u64, effects: &mut Effects<R>) {
+    fn skip_through<R>(&mut self, index: LogIndex, effects: &mut Effects<R>) {
         self.waiting = BlockedOn::Repair;
         let start = || (self.applier.progress(), self.applier.cluster().clone());
         let (position, cluster) = self.repair.skipped.get_or_insert_with(start);
@@ -293,7 +294,7 @@ fn change_membership<R>(entry: &Entry, cluster: &mut Cluster, effects: &mut Effe
             .and_then(|_| cluster.apply_conf_change(&change))
         {
             Ok(done) => effects.membership.push(done),
-            Err(_) => change.node_id = 0,
+            Err(_) => change.node_id = MemberId::NONE,
         }
         effects.raft.push(RaftInput::ConfChange(change));
         effects.raft.push(RaftInput::Membership(

@@ -2,6 +2,7 @@
 
 use ferrite_lifecycle::join::addresses::{Addresses, Receipt};
 use ferrite_membership::Cluster;
+use ferrite_proto::LogIndex;
 use ferrite_proto::raftpb::{ConfChange, Entry, EntryType, Message, MessageType};
 use ferrite_raft::quorum::Unconfirmed;
 use ferrite_raft::{LOCAL_APPEND_THREAD, is_local_target};
@@ -9,7 +10,7 @@ use prost::Message as _;
 
 use super::{Effects, RaftStage};
 
-fn changes(entries: &[Entry]) -> impl Iterator<Item = (u64, ConfChange)> {
+fn changes(entries: &[Entry]) -> impl Iterator<Item = (LogIndex, ConfChange)> {
     let changes = entries
         .iter()
         .filter(|entry| entry.entry_type == EntryType::EntryConfChange as i32);
@@ -24,12 +25,12 @@ impl<R> RaftStage<R> {
         if let Some(urls) = own_urls {
             self.addresses
                 .insert(Addresses::new(self.params.id, urls, cluster))
-                .note_append(0, changes(log));
+                .note_append(LogIndex::ZERO, changes(log));
         }
         self.note_membership(self.raw.basic_status().applied, cluster);
     }
 
-    pub(super) fn note_membership(&mut self, index: u64, cluster: &Cluster) {
+    pub(super) fn note_membership(&mut self, index: LogIndex, cluster: &Cluster) {
         self.witnesses.note_membership(cluster);
         if let Some(addresses) = &mut self.addresses {
             addresses.note_applied(index, cluster);
@@ -52,7 +53,7 @@ impl<R> RaftStage<R> {
         let Some(addresses) = &mut self.addresses else {
             return self.step_message(message, effects);
         };
-        let (from, term, address) = (message.from, message.term, message.vote);
+        let (from, term, address) = (message.from, message.term, message.vote.0);
         let is_tracked = self.raw.progress().any(|(id, _)| id == from);
         match addresses.receive(&mut message, self.raw.basic_status().hard_state, is_tracked) {
             Receipt::Handle => {}
@@ -94,7 +95,7 @@ impl<R> RaftStage<R> {
             let first = message
                 .entries
                 .first()
-                .map_or(u64::MAX, |entry| entry.index);
+                .map_or(LogIndex::MAX, |entry| entry.index);
             if addresses.note_append(first, changes(&message.entries)) {
                 self.recount();
             }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use ferrite_proto::{LogIndex, MemberId};
+
 /// When a leader stops keeping the log for a member.
 #[derive(Debug, Clone, Copy)]
 pub struct CatchUpLimits {
@@ -14,17 +16,17 @@ pub struct CatchUpLimits {
 /// A member that needs the entries after an index.
 #[derive(Debug)]
 struct Follower {
-    index: u64,
+    index: LogIndex,
     /// Ticks without progress; `None` during the transfer.
     idle_ticks: Option<usize>,
 }
 
 /// The members that are catching up, by ID.
 #[derive(Debug, Default)]
-pub(super) struct CatchUp(BTreeMap<u64, Follower>);
+pub(super) struct CatchUp(BTreeMap<MemberId, Follower>);
 
 impl CatchUp {
-    pub(super) fn begin_transfer(&mut self, id: u64, index: u64) {
+    pub(super) fn begin_transfer(&mut self, id: MemberId, index: LogIndex) {
         self.0.insert(
             id,
             Follower {
@@ -35,14 +37,18 @@ impl CatchUp {
     }
 
     /// A transfer that has failed counts too, because only its response may have been lost.
-    pub(super) fn end_transfer(&mut self, id: u64) {
+    pub(super) fn end_transfer(&mut self, id: MemberId) {
         if let Some(follower) = self.0.get_mut(&id) {
             follower.idle_ticks = Some(0);
         }
     }
 
     /// Follows the progress of the members. `matched` returns the last index of a member, if this member leads it.
-    pub(super) fn tick(&mut self, limits: CatchUpLimits, matched: impl Fn(u64) -> Option<u64>) {
+    pub(super) fn tick(
+        &mut self,
+        limits: CatchUpLimits,
+        matched: impl Fn(MemberId) -> Option<LogIndex>,
+    ) {
         self.0.retain(|id, follower| {
             let Some(matched) = matched(*id) else {
                 return false;
@@ -61,7 +67,12 @@ impl CatchUp {
     }
 
     /// Returns the index after which the log must be kept, if it would otherwise be kept after `usual`.
-    pub(super) fn keep_after(&mut self, usual: u64, log_bytes: u64, limits: CatchUpLimits) -> u64 {
+    pub(super) fn keep_after(
+        &mut self,
+        usual: LogIndex,
+        log_bytes: u64,
+        limits: CatchUpLimits,
+    ) -> LogIndex {
         if log_bytes > limits.bytes && !self.0.is_empty() {
             tracing::warn!(
                 "log-bytes" = log_bytes,
@@ -75,7 +86,7 @@ impl CatchUp {
         self.0
             .values()
             .map(|follower| follower.index)
-            .fold(usual, u64::min)
+            .fold(usual, LogIndex::min)
     }
 }
 
@@ -88,23 +99,29 @@ mod tests {
         idle_ticks: 3,
     };
 
-    fn after_ticks(catch_up: &mut CatchUp, ticks: usize, matched: u64) -> u64 {
+    fn after_ticks(catch_up: &mut CatchUp, ticks: usize, matched: LogIndex) -> LogIndex {
         (0..ticks).for_each(|_| catch_up.tick(LIMITS, |_| Some(matched)));
-        catch_up.keep_after(500, 0, LIMITS)
+        catch_up.keep_after(LogIndex(500), 0, LIMITS)
     }
 
     #[test]
     fn the_log_is_kept_while_a_member_receives_or_advances() {
         let mut catch_up = CatchUp::default();
-        catch_up.begin_transfer(2, 100);
-        assert_eq!(after_ticks(&mut catch_up, 1000, 0), 100);
-        catch_up.end_transfer(2);
+        catch_up.begin_transfer(MemberId(2), LogIndex(100));
+        assert_eq!(
+            after_ticks(&mut catch_up, 1000, LogIndex::ZERO),
+            LogIndex(100)
+        );
+        catch_up.end_transfer(MemberId(2));
         for matched in [150, 200, 250] {
-            assert_eq!(after_ticks(&mut catch_up, 3, matched), matched);
+            assert_eq!(
+                after_ticks(&mut catch_up, 3, LogIndex(matched)),
+                LogIndex(matched)
+            );
         }
         assert_eq!(
-            after_ticks(&mut catch_up, 1, 250),
-            500,
+            after_ticks(&mut catch_up, 1, LogIndex(250)),
+            LogIndex(500),
             "the member has stalled"
         );
     }
@@ -112,8 +129,14 @@ mod tests {
     #[test]
     fn the_log_is_released_at_the_memory_limit() {
         let mut catch_up = CatchUp::default();
-        catch_up.begin_transfer(2, 100);
-        assert_eq!(catch_up.keep_after(500, 1000, LIMITS), 100);
-        assert_eq!(catch_up.keep_after(500, 1001, LIMITS), 500);
+        catch_up.begin_transfer(MemberId(2), LogIndex(100));
+        assert_eq!(
+            catch_up.keep_after(LogIndex(500), 1000, LIMITS),
+            LogIndex(100)
+        );
+        assert_eq!(
+            catch_up.keep_after(LogIndex(500), 1001, LIMITS),
+            LogIndex(500)
+        );
     }
 }

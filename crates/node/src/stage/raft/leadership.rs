@@ -2,6 +2,7 @@
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::raftpb::{Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId};
 use ferrite_raft::StateRole;
 
 use super::RaftStage;
@@ -10,17 +11,17 @@ use crate::state::status::Leadership;
 
 impl<R> RaftStage<R> {
     pub(super) fn knows_leader(&self) -> bool {
-        self.raw.basic_status().soft_state.leader != 0
+        self.raw.basic_status().soft_state.leader != MemberId::NONE
     }
 
     /// Whether this leader is transferring its leadership. It accepts no proposals then.
     pub(super) fn is_transferring(&self) -> bool {
-        self.raw.basic_status().lead_transferee != 0
+        self.raw.basic_status().lead_transferee != MemberId::NONE
     }
 
     /// Elects a new leader at once if the stopped member was the leader. If the leader runs and only this member
     /// lost its connection, the pre-vote fails, because the others hear from the leader, and the next heartbeat restores it.
-    pub(super) fn member_stopped(&mut self, id: u64) {
+    pub(super) fn member_stopped(&mut self, id: MemberId) {
         self.witnesses.stopped.insert(id);
         if id != self.raw.leader() || self.raw.is_leader() || !self.params.pre_vote {
             return;
@@ -50,7 +51,7 @@ impl<R> RaftStage<R> {
         let Some(succession) = &mut self.succession else {
             return;
         };
-        if !succession.tick(self.params.election_ticks) || self.raw.leader() != 0 {
+        if !succession.tick(self.params.election_ticks) || self.raw.leader() != MemberId::NONE {
             self.succession = None;
             return;
         }
@@ -64,7 +65,7 @@ impl<R> RaftStage<R> {
 
     /// Counts the missing vote of the ended leader as a refusal of this candidate. When two followers campaign at the same moment,
     /// each refuses the other. Both would otherwise wait for the missing vote until their election timeout.
-    pub(super) fn count_as_refusal(&mut self, ended: u64) {
+    pub(super) fn count_as_refusal(&mut self, ended: MemberId) {
         let refusal = Message {
             msg_type: MessageType::MsgVoteResp as i32,
             from: ended,
@@ -78,7 +79,7 @@ impl<R> RaftStage<R> {
     }
 
     /// Transfers the leadership to another member, or asks the leader for it.
-    pub(super) fn transfer_to(&mut self, id: u64) {
+    pub(super) fn transfer_to(&mut self, id: MemberId) {
         self.yield_leadership();
         if !self.witnesses.ids.contains(&id) {
             self.raw.transfer_leader(id);
@@ -86,7 +87,7 @@ impl<R> RaftStage<R> {
     }
 
     /// Of the other voters with data, the current one with the highest priority, and then the longest log.
-    pub(super) fn best_follower(&self) -> Option<u64> {
+    pub(super) fn best_follower(&self) -> Option<MemberId> {
         let status = self.raw.status();
         status
             .progress
@@ -118,13 +119,13 @@ impl<R> RaftStage<R> {
         });
         let next = followers
             .map(|(id, _)| id)
-            .min_by_key(|id| id.wrapping_sub(own));
+            .min_by_key(|id| id.0.wrapping_sub(own.0));
         if let Some(to) = next.filter(|_| self.raw.is_leader()) {
             self.raw.transfer_leader(to);
         }
     }
 
-    pub(super) fn is_sole_voter_leader(&self, committed: u64) -> bool {
+    pub(super) fn is_sole_voter_leader(&self, committed: LogIndex) -> bool {
         let voters = &self.raw.config().voters;
         let alone =
             !voters.is_joint() && voters.incoming.0.len() == 1 && voters.contains(self.params.id);

@@ -26,6 +26,7 @@ use ferrite_membership::Cluster;
 use ferrite_proto::raftpb::{
     ConfChange, ConfState, Entry, HardState, Message, MessageType, Snapshot,
 };
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::{
     Error as RaftError, LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, MemStorage, RawNode,
     SnapshotStatus,
@@ -98,7 +99,7 @@ pub enum Input<R> {
     /// Propose a request if this member leads in exactly this term; otherwise drop it.
     ProposeInTerm {
         /// The term in which the request was created.
-        term: u64,
+        term: Term,
         /// The request.
         proposal: Proposal,
     },
@@ -124,17 +125,17 @@ pub enum Input<R> {
     /// A committed membership change was applied. If it was refused, its node ID is 0.
     ConfChange(ConfChange),
     /// The membership after the change or the database with this index.
-    Membership(u64, Arc<Cluster>),
+    Membership(LogIndex, Arc<Cluster>),
     /// The database file is durable up to this index. The log before it may be released, and a raft snapshot may use
     /// it.
     DatabaseDurable {
         /// Applied index inside the file.
-        index: u64,
+        index: LogIndex,
         /// Membership inside the file.
         conf_state: ConfState,
     },
     /// Transfer leadership to this member.
-    TransferLeader(u64),
+    TransferLeader(MemberId),
     /// The transfers that an earlier run has asked for are forgotten after this many ticks.
     TransferDebt(usize),
     /// Transfer leadership, if this member has it, because its database is damaged.
@@ -142,15 +143,15 @@ pub enum Input<R> {
     /// The apply stage has skipped entries. They may hold any proposal, so none is safe to propose again.
     Skipped,
     /// A message to this member was lost.
-    Unreachable(u64),
+    Unreachable(MemberId),
     /// The transport returns forwarded proposals of which no byte has left this process.
     Unsent(Message),
     /// The process of this member seems to have ended: all its connections are closed, and new ones fail.
-    Stopped(u64),
+    Stopped(MemberId),
     /// The transfer of a snapshot to a member has ended.
     SnapshotSent {
         /// The member.
-        id: u64,
+        id: MemberId,
         /// Whether the member received it.
         ok: bool,
     },
@@ -185,7 +186,7 @@ pub struct Effects<R> {
     /// Jobs for the apply stage.
     pub apply: Vec<ApplyJob>,
     /// Reads to answer once this index is applied.
-    pub reads_ready: Vec<(u64, Vec<R>)>,
+    pub reads_ready: Vec<(LogIndex, Vec<R>)>,
     /// Reads to refuse.
     pub reads_failed: Vec<(ReadFailure, Vec<R>)>,
     /// IDs of the proposals that raft dropped.
@@ -246,7 +247,7 @@ impl<R> Effects<R> {
 #[derive(Debug, Clone)]
 pub struct Params {
     /// The ID of this member.
-    pub id: u64,
+    pub id: MemberId,
     /// Election timeout in ticks.
     pub election_ticks: usize,
     /// An unanswered read-index message is sent again after this many ticks (etcd: 500 ms).
@@ -277,7 +278,7 @@ pub struct RaftStage<R> {
     /// A hard state in which only the commit index has changed. It needs no sync, so it goes to the log with the next job.
     deferred: Option<HardState>,
     leadership: Leadership,
-    last_leader: u64,
+    last_leader: MemberId,
     held: VecDeque<Held>,
     held_changes: VecDeque<ConfChange>,
     held_forwarded: Vec<Message>,
@@ -312,7 +313,7 @@ impl<R> RaftStage<R> {
             witnesses: Witnesses::default(),
             deferred: None,
             leadership: Leadership::default(),
-            last_leader: 0,
+            last_leader: MemberId::NONE,
             held: VecDeque::new(),
             held_changes: VecDeque::new(),
             held_forwarded: Vec::new(),
@@ -512,7 +513,7 @@ impl<R> RaftStage<R> {
         }
     }
 
-    fn durable(&mut self, index: u64, conf_state: ConfState) {
+    fn durable(&mut self, index: LogIndex, conf_state: ConfState) {
         let storage = self.raw.storage_mut();
         // A later snapshot may have overtaken this index. That is not an error.
         if storage
@@ -533,7 +534,7 @@ impl<R> RaftStage<R> {
         let keep_from = self
             .catch_up
             .keep_after(keep_from, storage.bytes(), self.params.catch_up);
-        if keep_from > 0 {
+        if keep_from > LogIndex::ZERO {
             let _already_compacted = storage.compact(keep_from);
         }
     }
@@ -556,11 +557,11 @@ impl<R> RaftStage<R> {
         let ready = self.raw.ready();
         if let Some(soft) = &ready.soft_state {
             let leader = soft.leader;
-            if leader != 0 && leader != self.last_leader {
+            if leader != MemberId::NONE && leader != self.last_leader {
                 effects.leader_changed = true;
                 self.fail_reads(effects);
             }
-            if leader != 0 {
+            if leader != MemberId::NONE {
                 self.last_leader = leader;
             }
         }
@@ -594,8 +595,10 @@ impl<R> RaftStage<R> {
 
     fn persist_job(&mut self, message: Message) -> Option<PersistJob> {
         debug_assert_eq!(message.msg_type(), MessageType::MsgStorageAppend);
-        let hard_state =
-            (message.term != 0 || message.vote != 0 || message.commit != 0).then_some(HardState {
+        let hard_state = (message.term != Term::ZERO
+            || message.vote != MemberId::NONE
+            || message.commit != LogIndex::ZERO)
+            .then_some(HardState {
                 term: message.term,
                 vote: message.vote,
                 commit: message.commit,
@@ -624,15 +627,15 @@ mod tests {
     use ferrite_raft::{Config, ReadOnlyOption, StateRole};
 
     /// A member of the cluster of 1, 2 and 3 that has received no messages.
-    fn member(id: u64) -> RaftStage<u8> {
+    fn member(id: MemberId) -> RaftStage<u8> {
         let mut storage = MemStorage::new();
         let metadata = SnapshotMetadata {
             conf_state: Some(ConfState {
-                voters: vec![1, 2, 3],
+                voters: vec![MemberId(1), MemberId(2), MemberId(3)],
                 ..ConfState::default()
             }),
-            index: 1,
-            term: 1,
+            index: LogIndex(1),
+            term: Term(1),
         };
         storage
             .apply_snapshot(Snapshot {
@@ -644,7 +647,7 @@ mod tests {
             id,
             election_tick: 10,
             heartbeat_tick: 1,
-            applied: 1,
+            applied: LogIndex(1),
             async_storage_writes: true,
             max_size_per_msg: u64::MAX,
             max_committed_size_per_ready: u64::MAX,
@@ -660,7 +663,7 @@ mod tests {
             requester_confirms_reads: true,
             disable_conf_change_validation: false,
             step_down_on_removal: false,
-            seed: id,
+            seed: id.0,
         };
         let raw = RawNode::new(config, storage).expect("a good configuration");
         let params = Params {
@@ -683,7 +686,7 @@ mod tests {
 
     #[test]
     fn a_read_without_a_quorum_fails_and_is_not_retried() {
-        let mut stage = member(1);
+        let mut stage = member(MemberId(1));
         let tick = || Input::Tick {
             disk_stalled: false,
         };
@@ -718,27 +721,33 @@ mod tests {
 
     #[test]
     fn two_candidates_of_the_same_moment_do_not_wait_for_the_leader_that_has_ended() {
-        let mut stage = member(1);
-        let from = |from: u64, kind: MessageType, term: u64, reject: bool| {
+        let mut stage = member(MemberId(1));
+        let from = |from: MemberId, kind: MessageType, term: Term, reject: bool| {
             Input::Peer(Message {
                 msg_type: kind as i32,
                 from,
-                to: 1,
+                to: MemberId(1),
                 term,
                 reject,
                 ..Message::default()
             })
         };
-        let mut effects = stage.step([from(3, MessageType::MsgHeartbeat, 2, false)]);
+        let mut effects =
+            stage.step([from(MemberId(3), MessageType::MsgHeartbeat, Term(2), false)]);
         stage.step(persist(&mut effects));
-        let mut effects = stage.step([Input::Stopped(3)]);
+        let mut effects = stage.step([Input::Stopped(MemberId(3))]);
         stage.step(persist(&mut effects));
-        let mut effects = stage.step([from(2, MessageType::MsgPreVoteResp, 3, false)]);
+        let mut effects = stage.step([from(
+            MemberId(2),
+            MessageType::MsgPreVoteResp,
+            Term(3),
+            false,
+        )]);
         stage.step(persist(&mut effects));
         let state = |stage: &RaftStage<u8>| stage.core().basic_status().soft_state.state;
         assert_eq!(state(&stage), StateRole::Candidate);
         // The other follower is a candidate too.
-        stage.step([from(2, MessageType::MsgVoteResp, 3, true)]);
+        stage.step([from(MemberId(2), MessageType::MsgVoteResp, Term(3), true)]);
         let mut sent = Vec::new();
         for _ in 0..2 {
             let effects = stage.step([Input::Tick {
@@ -748,16 +757,17 @@ mod tests {
         }
         assert!(
             sent.iter()
-                .any(|message| message.msg_type() == MessageType::MsgPreVote && message.to == 2),
+                .any(|message| message.msg_type() == MessageType::MsgPreVote
+                    && message.to == MemberId(2)),
             "{sent:?}"
         );
     }
 
-    fn from_leader(from: u64, term: u64) -> Input<u8> {
+    fn from_leader(from: MemberId, term: Term) -> Input<u8> {
         Input::Peer(Message {
             msg_type: MessageType::MsgHeartbeat as i32,
             from,
-            to: 1,
+            to: MemberId(1),
             term,
             ..Message::default()
         })
@@ -774,13 +784,13 @@ mod tests {
     #[test]
     fn a_preferred_member_asks_later_after_many_transfers_in_earlier_runs() {
         for (debt, expected) in [(0, 30), (1_200, 30), (1_300, 100), (usize::MAX, 600)] {
-            let mut stage = member(1);
+            let mut stage = member(MemberId(1));
             stage.params.priority = 2;
             stage.step([Input::TransferDebt(debt)]);
             let is_request = |it: &Message| it.msg_type() == MessageType::MsgTransferLeader;
             let asked = (1..1_000).find(|_| {
                 stage
-                    .step([from_leader(3, 2), TICK])
+                    .step([from_leader(MemberId(3), Term(2)), TICK])
                     .send
                     .iter()
                     .any(is_request)
@@ -791,15 +801,15 @@ mod tests {
 
     #[test]
     fn only_a_returned_proposal_whose_client_waits_is_repeated() {
-        let mut stage = member(1);
-        stage.step([from_leader(3, 2)]);
+        let mut stage = member(MemberId(1));
+        stage.step([from_leader(MemberId(3), Term(2))]);
         let [returned, _sent, abandoned] = [1, 2, 3].map(|id: u64| {
             let data = Bytes::from(id.to_string());
             forwarded(stage.step([Input::Propose(Proposal { id, data })])).expect("a message")
         });
         // A copy from an earlier term says nothing about the one that was sent.
         let mut earlier = returned.clone();
-        (earlier.term, earlier.entries[0].data) = (1, Bytes::from("2"));
+        (earlier.term, earlier.entries[0].data) = (Term(1), Bytes::from("2"));
         stage.step([returned, abandoned, earlier].map(Input::Unsent));
         for expected in [&[1][..], &[]] {
             let lost = stage.step_for_clients([TICK], |id| id != 3).lost;
@@ -811,13 +821,14 @@ mod tests {
     #[test]
     fn a_returned_membership_change_is_repeated_while_its_caller_waits() {
         for is_waiting in [true, false] {
-            let mut stage = member(1);
+            let mut stage = member(MemberId(1));
             let change = Input::ProposeConfChange(ConfChange {
                 id: 7,
-                node_id: 4,
+                node_id: MemberId(4),
                 ..ConfChange::default()
             });
-            let message = forwarded(stage.step([from_leader(3, 2), change])).expect("a message");
+            let message = forwarded(stage.step([from_leader(MemberId(3), Term(2)), change]))
+                .expect("a message");
             stage.step_for_clients([Input::Unsent(message.clone()), TICK], |_| is_waiting);
             assert_eq!(forwarded(stage.step([TICK])), is_waiting.then_some(message));
             assert_eq!(forwarded(stage.step([TICK])), None);
@@ -831,7 +842,10 @@ mod tests {
             for (own, (stage, current)) in stages.iter_mut().zip(current).enumerate() {
                 let mut effects = stage.step(current);
                 inputs[own].extend(persist(&mut effects));
-                let sent = effects.send.into_iter().filter(|message| message.to != 3);
+                let sent = effects
+                    .send
+                    .into_iter()
+                    .filter(|message| message.to != MemberId(3));
                 inputs[1 - own].extend(sent.map(Input::Peer));
             }
         }
@@ -842,9 +856,9 @@ mod tests {
         let heartbeat = |to| {
             vec![Input::Peer(Message {
                 msg_type: MessageType::MsgHeartbeat as i32,
-                from: 3,
+                from: MemberId(3),
                 to,
-                term: 2,
+                term: Term(2),
                 ..Message::default()
             })]
         };
@@ -853,17 +867,20 @@ mod tests {
                 disk_stalled: false,
             }]
         };
-        let mut stages = [member(1), member(2)];
-        exchange(&mut stages, [heartbeat(1), heartbeat(2)]);
-        exchange(&mut stages, [vec![Input::Stopped(3)], vec![]]);
+        let mut stages = [member(MemberId(1)), member(MemberId(2))];
+        exchange(
+            &mut stages,
+            [heartbeat(MemberId(1)), heartbeat(MemberId(2))],
+        );
+        exchange(&mut stages, [vec![Input::Stopped(MemberId(3))], vec![]]);
         exchange(&mut stages, [tick(), tick()]);
-        exchange(&mut stages, [vec![], vec![Input::Stopped(3)]]);
+        exchange(&mut stages, [vec![], vec![Input::Stopped(MemberId(3))]]);
         let leaders =
             |stages: &[RaftStage<u8>; 2]| stages.each_ref().map(|stage| stage.core().leader());
         // Both have their turn at this tick.
         exchange(&mut stages, [tick(), tick()]);
-        assert_eq!(leaders(&stages), [0, 0]);
+        assert_eq!(leaders(&stages), [MemberId::NONE, MemberId::NONE]);
         exchange(&mut stages, [tick(), tick()]);
-        assert_eq!(leaders(&stages), [1, 1]);
+        assert_eq!(leaders(&stages), [MemberId(1), MemberId(1)]);
     }
 }

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use ferrite_proto::raftpb::{Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::StateRole;
 use ferrite_witness::stall_ticks;
 
@@ -49,19 +50,19 @@ pub(super) struct Priorities {
     /// For a follower: the encoded highest priority among the current followers.
     best_code: u64,
     /// For a leader.
-    followers: BTreeMap<u64, Standing>,
+    followers: BTreeMap<MemberId, Standing>,
     led_ticks: usize,
     has_handed_over: bool,
     /// The last leader that this member has followed.
-    followed: u64,
+    followed: MemberId,
     /// It has asked for the leadership, and no transfer has begun.
     has_asked: bool,
     /// The leader's commit index: the newest, that at the beginning of this period, and that of the period before.
-    committed: [u64; 3],
+    committed: [LogIndex; 3],
     /// The tick until which this member states the priority 0, because it has given the leadership up.
     yields_until: usize,
     /// By member: the tick at which its earlier transfers are forgotten.
-    debts: BTreeMap<u64, usize>,
+    debts: BTreeMap<MemberId, usize>,
 }
 
 impl<R> RaftStage<R> {
@@ -80,7 +81,7 @@ impl<R> RaftStage<R> {
     }
 
     /// Whether a transfer to this member is within the rate, which keeps one that flaps from making the leadership flap.
-    fn is_within_rate(&self, id: u64) -> bool {
+    fn is_within_rate(&self, id: MemberId) -> bool {
         let limit = self.priorities.now + (TRANSFER_BURST - 1) * self.transfer_interval();
         self.priorities
             .debts
@@ -104,7 +105,7 @@ impl<R> RaftStage<R> {
             .insert(self.params.id, self.priorities.now + ticks);
     }
 
-    fn count_transfer(&mut self, id: u64) {
+    fn count_transfer(&mut self, id: MemberId) {
         let (now, interval) = (self.priorities.now, self.transfer_interval());
         self.priorities.debts.retain(|_, until| *until > now);
         *self.priorities.debts.entry(id).or_insert(now) += interval;
@@ -118,11 +119,11 @@ impl<R> RaftStage<R> {
             MessageType::MsgApp => state.committed[0] = state.committed[0].max(message.commit),
             MessageType::MsgHeartbeat => {
                 (state.own.code, state.own.heard_ticks, state.best_code) =
-                    (message.log_term, heard_ticks, message.index)
+                    (message.log_term.0, heard_ticks, message.index.0)
             }
             MessageType::MsgHeartbeatResp if self.raw.config().voters.contains(message.from) => {
                 let follower = state.followers.entry(message.from).or_default();
-                (follower.code, follower.heard_ticks) = (message.log_term, heard_ticks);
+                (follower.code, follower.heard_ticks) = (message.log_term.0, heard_ticks);
             }
             MessageType::MsgTimeoutNow if std::mem::take(&mut state.has_asked) => {
                 self.count_transfer(self.params.id)
@@ -145,22 +146,22 @@ impl<R> RaftStage<R> {
     pub(super) fn state_priority(&self, message: &mut Message) {
         match message.msg_type() {
             MessageType::MsgHeartbeat => {
-                message.log_term = code(self.params.priority);
+                message.log_term = Term(code(self.params.priority));
                 message.index = self
                     .successors()
                     .max()
-                    .map_or(0, |(priority, _)| code(priority));
+                    .map_or(LogIndex::ZERO, |(priority, _)| LogIndex(code(priority)));
             }
             MessageType::MsgHeartbeatResp if self.priorities.now < self.priorities.yields_until => {
-                message.log_term = code(0)
+                message.log_term = Term(code(0))
             }
-            MessageType::MsgHeartbeatResp => message.log_term = code(self.params.priority),
+            MessageType::MsgHeartbeatResp => message.log_term = Term(code(self.params.priority)),
             _ => {}
         }
     }
 
     /// For a leader: the priority and the ID of each voter with data that answers and keeps up.
-    pub fn successors(&self) -> impl Iterator<Item = (u64, u64)> {
+    pub fn successors(&self) -> impl Iterator<Item = (u64, MemberId)> {
         let current = self
             .priorities
             .followers
@@ -170,19 +171,19 @@ impl<R> RaftStage<R> {
     }
 
     /// Whether a member with data keeps up with this leader. A new leader has had no response to a heartbeat, so an acknowledged entry counts too.
-    pub(super) fn keeps_up(&self, id: u64) -> bool {
+    pub(super) fn keeps_up(&self, id: MemberId) -> bool {
         let is_new = self.priorities.led_ticks < self.params.election_ticks.div_ceil(2);
         let has_acknowledged = self
             .raw
             .progress()
-            .any(|(of, it)| of == id && it.matched > 0);
+            .any(|(of, it)| of == id && it.matched > LogIndex::ZERO);
         self.successors().any(|it| it.1 == id)
             || (is_new && has_acknowledged && !self.witnesses.ids.contains(&id))
     }
 
     /// Whether a witness leaves only this member to succeed the last leader.
     fn is_only_successor(&self) -> bool {
-        let is_out = |id: &u64| {
+        let is_out = |id: &MemberId| {
             [self.params.id, self.priorities.followed].contains(id)
                 || self.witnesses.ids.contains(id)
         };
@@ -218,8 +219,8 @@ impl<R> RaftStage<R> {
         let (id, is_preferred) = (self.params.id, self.params.priority > code(state.own.code));
         match status.soft_state.leader {
             // The preferred member may be lost with the leader.
-            0 if status.soft_state.state != StateRole::Follower => state.best_code = 0,
-            0 => {}
+            MemberId::NONE if status.soft_state.state != StateRole::Follower => state.best_code = 0,
+            MemberId::NONE => {}
             leader => state.followed = leader,
         }
         self.raw.set_campaign_delay(self.campaign_delay());
@@ -248,7 +249,7 @@ impl<R> RaftStage<R> {
             follower.tick(
                 self.raw
                     .progress()
-                    .any(|(of, it)| of == *id && it.matched >= state.committed[2].max(1)),
+                    .any(|(of, it)| of == *id && it.matched >= state.committed[2].max(LogIndex(1))),
             );
         }
         if self.params.priority != 0 || self.is_transferring() {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use ferrite_injected_bugs::injected_bug;
+use ferrite_proto::LogIndex;
 
 use super::{Effects, RaftStage, ReadFailure};
 
@@ -28,7 +29,12 @@ impl<R> RaftStage<R> {
         self.raw.read_index(context_bytes(self.read_context));
     }
 
-    pub(super) fn read_confirmed(&mut self, index: u64, context: &[u8], effects: &mut Effects<R>) {
+    pub(super) fn read_confirmed(
+        &mut self,
+        index: LogIndex,
+        context: &[u8],
+        effects: &mut Effects<R>,
+    ) {
         let Ok(context) = <[u8; 8]>::try_from(context).map(u64::from_le_bytes) else {
             return;
         };

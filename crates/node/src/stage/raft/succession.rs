@@ -7,10 +7,12 @@
 //! Each follower counts the ticks from the moment at which it learned of the end. If these moments are a tick apart, two followers
 //! can have the same turn. They then become candidates together, and a candidate restarts its count, so that their turns differ.
 
+use ferrite_proto::MemberId;
+
 /// The turns of one member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Succession {
-    leader: u64,
+    leader: MemberId,
     turn: usize,
     members: usize,
     /// The turn of the current tick.
@@ -20,8 +22,12 @@ pub struct Succession {
 
 impl Succession {
     /// The turns of `id` after `leader` has ended; `None` if this member is not a voter.
-    pub fn new(id: u64, leader: u64, voters: impl IntoIterator<Item = u64>) -> Option<Self> {
-        let mut members: Vec<u64> = voters
+    pub fn new(
+        id: MemberId,
+        leader: MemberId,
+        voters: impl IntoIterator<Item = MemberId>,
+    ) -> Option<Self> {
+        let mut members: Vec<MemberId> = voters
             .into_iter()
             .filter(|voter| *voter != leader)
             .collect();
@@ -43,7 +49,7 @@ impl Succession {
     }
 
     /// The leader that has ended.
-    pub fn leader(&self) -> u64 {
+    pub fn leader(&self) -> MemberId {
         self.leader
     }
 
@@ -74,7 +80,7 @@ mod tests {
         let voters = [7, 3, 9, 5, 3];
         let mut all: Vec<Succession> = [3, 5, 9]
             .into_iter()
-            .filter_map(|id| Succession::new(id, 7, voters))
+            .filter_map(|id| Succession::new(MemberId(id), MemberId(7), voters.map(MemberId)))
             .collect();
         for tick in 0..6 {
             let turns: Vec<bool> = all.iter().map(Succession::is_turn).collect();
@@ -84,6 +90,9 @@ mod tests {
                 assert!(succession.tick(10));
             }
         }
-        assert_eq!(Succession::new(4, 7, voters), None);
+        assert_eq!(
+            Succession::new(MemberId(4), MemberId(7), voters.map(MemberId)),
+            None
+        );
     }
 }

@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use ferrite_proto::Term;
 
 /// Most proposals that are remembered. Beyond this the oldest is forgotten; if it is lost, its client times out.
 const PROPOSALS_MAX: usize = 5_000;
@@ -26,13 +27,13 @@ pub struct Proposal {
 /// The proposals of this member's clients, in the order in which they were made.
 #[derive(Debug, Default)]
 pub struct Unconfirmed {
-    proposals: VecDeque<(u64, Proposal)>,
+    proposals: VecDeque<(Term, Proposal)>,
     bytes: usize,
 }
 
 impl Unconfirmed {
     /// Remembers a proposal that was made in `term`.
-    pub fn push(&mut self, term: u64, proposal: Proposal) {
+    pub fn push(&mut self, term: Term, proposal: Proposal) {
         self.bytes += proposal.data.len();
         self.proposals.push_back((term, proposal));
         while self.proposals.len() > PROPOSALS_MAX || self.bytes > BYTES_MAX {
@@ -59,12 +60,12 @@ impl Unconfirmed {
     }
 
     /// The term of the oldest proposal.
-    pub fn first_term(&self) -> Option<u64> {
+    pub fn first_term(&self) -> Option<Term> {
         self.proposals.front().map(|(term, _)| *term)
     }
 
     /// Takes the proposals made before `term`, of which an entry has been applied.
-    pub fn take_before(&mut self, term: u64) -> Vec<Proposal> {
+    pub fn take_before(&mut self, term: Term) -> Vec<Proposal> {
         let mut taken = Vec::new();
         while self.first_term().is_some_and(|made| made < term) {
             taken.extend(self.pop());
@@ -73,7 +74,7 @@ impl Unconfirmed {
     }
 
     /// Takes the proposals that `is_chosen` selects by their term and their data.
-    pub fn take_if(&mut self, is_chosen: impl Fn(u64, &Bytes) -> bool) -> Vec<Proposal> {
+    pub fn take_if(&mut self, is_chosen: impl Fn(Term, &Bytes) -> bool) -> Vec<Proposal> {
         let mut taken = Vec::new();
         self.proposals.retain(|(term, proposal)| {
             let take = is_chosen(*term, &proposal.data);
@@ -111,28 +112,28 @@ mod tests {
     fn only_proposals_of_earlier_terms_are_taken_as_unconfirmed() {
         let mut unconfirmed = Unconfirmed::default();
         for (term, id) in [(3, 1), (3, 2), (4, 3), (5, 4)] {
-            unconfirmed.push(term, proposal(id, 1));
+            unconfirmed.push(Term(term), proposal(id, 1));
         }
-        assert!(unconfirmed.take_before(3).is_empty());
+        assert!(unconfirmed.take_before(Term(3)).is_empty());
         unconfirmed.retain(|id| id != 2);
-        assert_eq!(ids(&unconfirmed.take_before(5)), [1, 3]);
-        assert_eq!(unconfirmed.first_term(), Some(5));
+        assert_eq!(ids(&unconfirmed.take_before(Term(5))), [1, 3]);
+        assert_eq!(unconfirmed.first_term(), Some(Term(5)));
     }
 
     #[test]
     fn the_oldest_unconfirmed_proposals_are_dropped_at_either_limit() {
         let mut unconfirmed = Unconfirmed::default();
         for id in 0..40 {
-            unconfirmed.push(1, proposal(id, 1 << 20));
+            unconfirmed.push(Term(1), proposal(id, 1 << 20));
         }
         assert_eq!(
-            ids(&unconfirmed.take_before(2)),
+            ids(&unconfirmed.take_before(Term(2))),
             (8..40).collect::<Vec<_>>()
         );
         for id in 0..6_000 {
-            unconfirmed.push(1, proposal(id, 1));
+            unconfirmed.push(Term(1), proposal(id, 1));
         }
-        assert_eq!(unconfirmed.take_before(2).len(), PROPOSALS_MAX);
+        assert_eq!(unconfirmed.take_before(Term(2)).len(), PROPOSALS_MAX);
         assert_eq!(unconfirmed.bytes, 0);
     }
 }

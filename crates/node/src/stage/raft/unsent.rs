@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use ferrite_injected_bugs::injected_bug;
+use ferrite_proto::Term;
 use ferrite_proto::raftpb::{ConfChange, EntryType, Message};
 use prost::Message as _;
 
@@ -17,7 +18,7 @@ use super::{Effects, RaftStage};
 #[derive(Debug, Default)]
 pub(super) struct Unsent {
     /// The term and the data of each request.
-    requests: BTreeSet<(u64, Bytes)>,
+    requests: BTreeSet<(Term, Bytes)>,
     changes: Vec<ConfChange>,
 }
 

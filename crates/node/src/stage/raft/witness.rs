@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use ferrite_membership::Cluster;
 use ferrite_proto::raftpb::{Entry, Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::LOCAL_APPEND_THREAD;
 use ferrite_witness::{Gate, Indexes, wire};
 
@@ -15,13 +16,13 @@ const IMPOSTOR_TIMEOUTS: usize = 3;
 /// What the stage knows about witnesses. There are two only while one replaces the other.
 #[derive(Debug, Default)]
 pub(super) struct Witnesses {
-    pub(super) ids: BTreeSet<u64>,
+    pub(super) ids: BTreeSet<MemberId>,
     /// The gate, and its term.
-    gate: (Gate, u64),
+    gate: (Gate, Term),
     /// The members whose processes seem to have ended.
-    pub(super) stopped: BTreeSet<u64>,
+    pub(super) stopped: BTreeSet<MemberId>,
     /// The index of the last entry that removes this member.
-    pub(super) own_removal: Option<u64>,
+    pub(super) own_removal: Option<LogIndex>,
     pub(super) has_one_copy: bool,
     /// A witness has refused this member for its log, and there has been no leader since.
     pub(super) is_ahead: bool,
@@ -48,7 +49,7 @@ impl Witnesses {
     }
 
     /// Notes entries that the log gets. They replace those from their first index on.
-    pub(super) fn note_entries(&mut self, entries: &[Entry], own_id: u64) {
+    pub(super) fn note_entries(&mut self, entries: &[Entry], own_id: MemberId) {
         let kept = self
             .own_removal
             .filter(|index| entries.first().is_none_or(|first| *index < first.index));
@@ -68,7 +69,7 @@ impl<R> RaftStage<R> {
             is_ignored: true,
             ..Witnesses::default()
         };
-        self.raw.limit_appends(&self.witnesses.ids, 0);
+        self.raw.limit_appends(&self.witnesses.ids, LogIndex::ZERO);
     }
 
     /// Sees each message of another member. A witness responds before it has published its role.
@@ -104,15 +105,15 @@ impl<R> RaftStage<R> {
             MessageType::MsgPreVoteResp | MessageType::MsgVoteResp
         ) {
             let last = self.raw.last_index();
-            self.witnesses.is_ahead =
-                (message.log_term, message.index) > (self.raw.entry_term(last).unwrap_or(0), last);
+            self.witnesses.is_ahead = (message.log_term, message.index)
+                > (self.raw.entry_term(last).unwrap_or(Term::ZERO), last);
         }
         true
     }
 
     /// Whether this leader must refuse its removal. The witness would not help to commit it, and no later write could pass it.
     pub(super) fn is_indispensable(&self) -> bool {
-        let keeps_up = |id| (id == self.params.id || self.keeps_up(id)).then_some(1);
+        let keeps_up = |id| (id == self.params.id || self.keeps_up(id)).then_some(1u64);
         self.raw.is_leader()
             && !self.witnesses.ids.is_empty()
             && (self.witnesses.has_one_copy || self.raw.reached_by_quorum(keeps_up) == 0)
@@ -171,8 +172,8 @@ impl<R> RaftStage<R> {
             has_one_copy,
             ..
         } = &mut self.witnesses;
-        let runs = |id| (!ids.contains(&id) && !stopped.contains(&id)).then_some(1);
-        let limit = log.map_or(0, |log| {
+        let runs = |id| (!ids.contains(&id) && !stopped.contains(&id)).then_some(1u64);
+        let limit = log.map_or(LogIndex::ZERO, |log| {
             gate.limit(log, self.raw.reached_by_quorum(runs) == 0)
         });
         *has_one_copy = log.is_some_and(|log| gate.has_one_copy(log));

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use ferrite_membership::{Member as ClusterMember, member_id};
 use ferrite_node::{Error, Node};
 use ferrite_peer::Purpose;
+use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::cluster_server::Cluster;
 use ferrite_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
@@ -29,7 +30,7 @@ pub struct ClusterService {
 /// Converts a member to its client API message.
 pub fn to_proto(member: &ClusterMember) -> Member {
     Member {
-        id: member.id,
+        id: member.id.0,
         name: member.name.clone(),
         peer_urls: member.peer_urls.clone(),
         client_urls: member.client_urls.clone(),
@@ -62,7 +63,7 @@ impl ClusterService {
         let node = &self.member.node;
         let deadline = tokio::time::Instant::now() + node.config().request_timeout();
         while tokio::time::Instant::now() < deadline {
-            match node.promote_member(id).await {
+            match node.promote_member(MemberId(id)).await {
                 Err(Error::NotLeader) => {}
                 other => return other.map_err(|error| refused(&error)),
             }
@@ -73,7 +74,7 @@ impl ClusterService {
             tokio::time::sleep(node.config().tick).await;
         }
         Err(refused(&match node.status().leader() {
-            0 => Error::NoLeader,
+            MemberId::NONE => Error::NoLeader,
             _ => Error::Timeout,
         }))
     }
@@ -120,7 +121,7 @@ impl Cluster for ClusterService {
             is_learner: request.is_learner,
             ..ClusterMember::default()
         };
-        caller.record().audit(|entry| entry.id("member", id));
+        caller.record().audit(|entry| entry.id("member", id.0));
         let shown = to_proto(&member);
         let members = self
             .member
@@ -145,7 +146,7 @@ impl Cluster for ClusterService {
         let members = self
             .member
             .node
-            .remove_member(request.get_ref().id)
+            .remove_member(MemberId(request.get_ref().id))
             .await
             .map_err(|error| refused(&error))?;
         Ok(Response::new(MemberRemoveResponse {
@@ -168,7 +169,7 @@ impl Cluster for ClusterService {
         let members = self
             .member
             .node
-            .update_member(request.id, request.peer_urls)
+            .update_member(MemberId(request.id), request.peer_urls)
             .await
             .map_err(|error| refused(&error))?;
         Ok(Response::new(MemberUpdateResponse {
@@ -194,8 +195,8 @@ impl Cluster for ClusterService {
 
 /// Returns `None` if no leader is known or its response is unusable.
 async fn ask_leader_to_promote(node: &Node, id: u64) -> Option<Result<Vec<Member>, Status>> {
-    let leader =
-        Some(node.status().leader()).filter(|leader| ![0, node.member_id()].contains(leader))?;
+    let leader = Some(node.status().leader())
+        .filter(|leader| ![MemberId::NONE, node.member_id()].contains(leader))?;
     let path = format!("/members/promote/{id}");
     let reply = node
         .forward(leader, Purpose::Other, &path, Bytes::new())

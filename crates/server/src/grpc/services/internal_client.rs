@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ferrite_node::state::watch_hub::WatchStream;
+use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::lease_server::Lease as _;
 use ferrite_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, RangeRequest, RangeResponse,
@@ -138,7 +139,7 @@ impl InternalClient {
         let stage = self.extensions.get().and_then(CallRecord::stage);
         let mut leader = self.kv.member.node.status().watch_leader();
         let known = *leader.borrow();
-        if known == 0 || !matches!(stage, Some(Stage::Commit)) {
+        if known == MemberId::NONE || !matches!(stage, Some(Stage::Commit)) {
             return Err(status::canceled());
         }
         tokio::select! {

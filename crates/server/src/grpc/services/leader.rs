@@ -2,6 +2,7 @@
 //! end. One task monitors the leader for all streams.
 
 use ferrite_node::Node;
+use ferrite_proto::MemberId;
 use tokio::sync::watch;
 
 /// Number of consecutive checks without a leader after which the streams end.
@@ -24,7 +25,7 @@ impl LeaderLost {
                     () = sender.closed() => return,
                 }
                 leaderless = match node.status().leader() {
-                    0 => LEADERLESS_CHECKS_MAX.min(leaderless + 1),
+                    MemberId::NONE => LEADERLESS_CHECKS_MAX.min(leaderless + 1),
                     _ => 0,
                 };
                 if leaderless == LEADERLESS_CHECKS_MAX {

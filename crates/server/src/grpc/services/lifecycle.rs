@@ -2,6 +2,7 @@
 
 use ferrite_lifecycle::orders::Order;
 use ferrite_node::lifecycle::orders::{OrderError, give};
+use ferrite_proto::MemberId;
 use ferrite_proto::ferritepb::lifecycle_server::Lifecycle;
 use ferrite_proto::ferritepb::{AdmitRequest, LeaveRequest, OrderResponse, ResizeRequest};
 use tonic::{Request, Response, Status};
@@ -31,15 +32,15 @@ impl LifecycleService {
             OrderError::Refused(why) => Status::failed_precondition(why),
             OrderError::Unavailable(why) => Status::unavailable(why),
         })?;
-        if done.member_id != 0 {
+        if done.member_id != MemberId::NONE {
             caller
                 .record()
-                .audit(|entry| entry.id("member", done.member_id));
+                .audit(|entry| entry.id("member", done.member_id.0));
         }
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         Ok(Response::new(OrderResponse {
             header: Some(self.member.header(0)),
-            member_id: done.member_id,
+            member_id: done.member_id.0,
             voters: count(done.voters),
             size: done.size.map_or(0, count),
         }))

@@ -6,6 +6,7 @@ use ferrite_apply::Response as Applied;
 use ferrite_mvcc::RequestError;
 use ferrite_node::config::ETCD_VERSION;
 use ferrite_node::state::version::major_minor;
+use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::alarm_request::AlarmAction;
 use ferrite_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use ferrite_proto::etcdserverpb::maintenance_server::Maintenance;
@@ -90,7 +91,7 @@ impl Maintenance for MaintenanceService {
         let cluster = node.published().cluster();
         let backend = node.store().backend();
         let mut problems = Vec::new();
-        if node.status().leader() == 0 {
+        if node.status().leader() == MemberId::NONE {
             problems.push("etcdserver: no leader".to_owned());
         }
         for alarm in node.published().alarms(AlarmType::None) {
@@ -105,10 +106,10 @@ impl Maintenance for MaintenanceService {
             header: Some(self.member.header_now()),
             version: ETCD_VERSION.into(),
             db_size: i64::try_from(backend.size()).unwrap_or(i64::MAX),
-            leader: node.status().leader(),
-            raft_index: node.status().committed(),
-            raft_term: node.status().term(),
-            raft_applied_index: node.applied_index(),
+            leader: node.status().leader().0,
+            raft_index: node.status().committed().0,
+            raft_term: node.status().term().0,
+            raft_applied_index: node.applied_index().0,
             errors: problems,
             db_size_in_use: i64::try_from(backend.size_in_use()).unwrap_or(i64::MAX),
             is_learner: self.member.is_learner(),
@@ -182,7 +183,7 @@ impl Maintenance for MaintenanceService {
         let caller = Caller::of(&request);
         self.member
             .node
-            .move_leader(request.get_ref().target_id, caller.deadline())
+            .move_leader(MemberId(request.get_ref().target_id), caller.deadline())
             .await
             .map_err(|error| status::status(&error))?;
         Ok(Response::new(MoveLeaderResponse { header: None }))

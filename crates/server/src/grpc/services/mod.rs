@@ -33,6 +33,7 @@ use std::time::Instant;
 
 use ferrite_membership::Version;
 use ferrite_node::Node;
+use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::ResponseHeader;
 use http::header::CONTENT_TYPE;
 use tonic::metadata::MetadataMap;
@@ -117,9 +118,9 @@ impl LocalMember {
     pub fn header(&self, revision: i64) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.node.cluster_id(),
-            member_id: self.node.member_id(),
+            member_id: self.node.member_id().0,
             revision,
-            raft_term: self.node.status().term(),
+            raft_term: self.node.status().term().0,
         }
     }
 
@@ -190,7 +191,8 @@ impl LocalMember {
     fn is_leaderless(&self) -> bool {
         let (status, election) = (self.node.status(), self.node.config().election_timeout());
         let since = Instant::now().checked_sub(election);
-        status.leader() == 0 && since.is_none_or(|since| status.leaderless_since(since))
+        status.leader() == MemberId::NONE
+            && since.is_none_or(|since| status.leaderless_since(since))
     }
 
     /// Counts a call by the API version of its client. Calls from within this member have no content type and are not

@@ -11,6 +11,7 @@ use std::time::Duration;
 use ferrite_http2::next_turn;
 use ferrite_node::failpoint_in_call;
 use ferrite_node::state::watch_hub::WatchStream;
+use ferrite_proto::Revision;
 use ferrite_proto::etcdserverpb::watch_request::RequestUnion;
 use ferrite_proto::etcdserverpb::watch_server::Watch;
 use ferrite_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -168,7 +169,7 @@ impl WatchService {
                         // A stream that gave way to the writers of its keys would fall further and further behind them.
                         if (index + 1) % DELIVERIES_PER_TURN == 0
                             && let Delivery::Events { revision, .. } = delivery
-                            && !stream.has_backlog(revision)
+                            && !stream.has_backlog(Revision(revision))
                         {
                             next_turn().await;
                         }
@@ -290,7 +291,7 @@ impl WatchService {
             Err(refusal) => (INVALID_WATCH_ID, Some(refusal.to_string())),
         };
         WatchResponse {
-            header: Some(self.member.header(revision)),
+            header: Some(self.member.header(revision.0)),
             watch_id,
             created: true,
             canceled: reason.is_some(),

@@ -9,6 +9,7 @@ use ferrite_node::config::ETCD_VERSION;
 use ferrite_node::memory::Share;
 use ferrite_node::{Config, Node, hex};
 use ferrite_peer::{HistogramSnapshot, PeerStats, TransportStats};
+use ferrite_proto::MemberId;
 
 use super::process;
 
@@ -53,7 +54,7 @@ pub fn gather_witness(witness: &ferrite_node::witness::WitnessNode) -> MetricFam
     plain(
         &mut page,
         &on_scrape::HAS_LEADER,
-        (witness.observe().leader != 0).into(),
+        (witness.observe().leader != MemberId::NONE).into(),
     );
     plain(
         &mut page,
@@ -103,7 +104,11 @@ fn member(node: &Node, page: &mut MetricFamilies) {
         .member(node.member_id())
         .is_some_and(|member| member.is_learner);
     let flag = |on: bool| f64::from(u8::from(on));
-    plain(page, &on_scrape::HAS_LEADER, flag(status.leader() != 0));
+    plain(
+        page,
+        &on_scrape::HAS_LEADER,
+        flag(status.leader() != MemberId::NONE),
+    );
     if status.is_leader() && cluster.witnesses().next().is_some() {
         plain(
             page,
@@ -113,8 +118,8 @@ fn member(node: &Node, page: &mut MetricFamilies) {
     }
     plain(page, &on_scrape::IS_LEADER, flag(status.is_leader()));
     plain(page, &on_scrape::IS_LEARNER, flag(learner));
-    plain(page, &on_scrape::COMMITTED, status.committed() as f64);
-    plain(page, &on_scrape::APPLIED, node.applied_index() as f64);
+    plain(page, &on_scrape::COMMITTED, status.committed().0 as f64);
+    plain(page, &on_scrape::APPLIED, node.applied_index().0 as f64);
     plain(page, &on_scrape::PENDING, node.pending_proposals() as f64);
     let (in_raft, waiting) = node.proposal_costs();
     plain(page, &on_scrape::PACING_IN_RAFT, in_raft as f64);
@@ -372,7 +377,7 @@ mod tests {
             lines.map(str::to_owned).collect::<Vec<_>>()
         };
         let mut seen = PeerStats {
-            id: 0xab,
+            id: MemberId(0xab),
             ..PeerStats::default()
         };
         assert_eq!(shown(&seen), [""; 0]);

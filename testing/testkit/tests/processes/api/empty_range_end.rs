@@ -1,6 +1,7 @@
 //! A `range_end` that is present on the wire and empty means one key. Protobuf libraries omit an empty field, so the
 //! requests are encoded here.
 
+use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::{Entry, Message, MessageType};
 use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
 use prost::Message as _;
@@ -59,8 +60,8 @@ async fn propose(cluster: &Cluster, request: &[u8]) {
     };
     let message = Message {
         msg_type: MessageType::MsgProp.into(),
-        to: header(true).member_id,
-        from: header(false).member_id,
+        to: MemberId(header(true).member_id),
+        from: MemberId(header(false).member_id),
         entries: vec![Entry {
             data: [request, &field(100, &id.encode_to_vec())].concat().into(),
             ..Default::default()

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use ferrite_bolt::{Db, Options};
+use ferrite_proto::LogIndex;
 use ferrite_proto::{authpb, etcdserverpb, raftpb, walpb};
 use ferrite_testkit::{Client, Cluster, ServerKind, pb};
 use ferrite_wal::Wal;
@@ -215,7 +216,7 @@ async fn ferrite_and_etcd_log_the_documented_entry_examples() {
 }
 
 /// Changes the membership between writes. Returns the index of each `.snap` file and whether it lists a learner, the newest first.
-async fn snap_files_after_changes(kind: ServerKind) -> Vec<(u64, bool)> {
+async fn snap_files_after_changes(kind: ServerKind) -> Vec<(LogIndex, bool)> {
     // All changes are in one batch of the database.
     let builder = Cluster::builder().extra_args(&["--backend-batch-interval=30s"]);
     let cluster = builder.kinds(&[kind]).snapshot_count(10).start().await;
@@ -273,7 +274,8 @@ async fn snap_files_list_the_members_at_the_same_indexes_as_in_etcd() {
         (44, true),
         (33, false),
         (22, false),
-    ];
+    ]
+    .map(|(index, it)| (LogIndex(index), it));
     assert_eq!(
         snap_files_after_changes(ServerKind::Ferrite).await,
         expected

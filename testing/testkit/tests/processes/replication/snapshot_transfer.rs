@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use ferrite_proto::raftpb::{ConfState, Message, MessageType, Snapshot, SnapshotMetadata};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_testkit::{Builder, Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
 use prost::Message as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -107,19 +108,19 @@ async fn transfer_to_last_member(cluster: &Cluster) -> Transfer {
     cluster.heal();
     let metadata = SnapshotMetadata {
         conf_state: Some(ConfState {
-            voters: members.iter().map(|member| member.id).collect(),
+            voters: members.iter().map(|member| MemberId(member.id)).collect(),
             ..ConfState::default()
         }),
-        index: status.raft_index,
-        term: status.raft_term,
+        index: LogIndex(status.raft_index),
+        term: Term(status.raft_term),
     };
     Transfer {
         cluster_id: status.header.expect("a header").cluster_id,
         message: Message {
             msg_type: MessageType::MsgSnap as i32,
-            from: status.leader,
-            to,
-            term: status.raft_term,
+            from: MemberId(status.leader),
+            to: MemberId(to),
+            term: Term(status.raft_term),
             snapshot: Some(Snapshot {
                 metadata: Some(metadata),
                 ..Snapshot::default()

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use ferrite_proto::raftpb::{ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_testkit::{Cluster, WAIT_TIMEOUT, eventually, pb, put_until_accepted};
 use prost::Message as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -56,18 +57,18 @@ impl Who {
     fn snapshot(&self, term: u64, index: u64, members: &[u64], database: &[u8]) -> Vec<u8> {
         let message = Message {
             msg_type: MessageType::MsgSnap.into(),
-            to: self.to,
-            from: self.from,
-            term,
+            to: MemberId(self.to),
+            from: MemberId(self.from),
+            term: Term(term),
             snapshot: Some(Snapshot {
                 data: b"{}".as_slice().into(),
                 metadata: Some(SnapshotMetadata {
                     conf_state: Some(ConfState {
-                        voters: members.to_vec(),
+                        voters: members.iter().copied().map(MemberId).collect(),
                         ..ConfState::default()
                     }),
-                    index,
-                    term,
+                    index: LogIndex(index),
+                    term: Term(term),
                 }),
             }),
             ..Message::default()
@@ -246,16 +247,16 @@ async fn an_entry_of_an_unknown_kind_ends_the_member_and_changes_no_data() {
     cluster.member(leader).pause();
     let message = Message {
         msg_type: MessageType::MsgApp.into(),
-        to: who.to,
-        from: who.from,
-        term,
-        log_term: term,
-        index: last,
-        commit: last + 1,
+        to: MemberId(who.to),
+        from: MemberId(who.from),
+        term: Term(term),
+        log_term: Term(term),
+        index: LogIndex(last),
+        commit: LogIndex(last + 1),
         entries: vec![Entry {
             entry_type: 9,
-            term,
-            index: last + 1,
+            term: Term(term),
+            index: LogIndex(last + 1),
             data: b"future".as_slice().into(),
         }],
         ..Message::default()

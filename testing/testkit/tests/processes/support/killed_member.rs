@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use ferrite_bolt::{Db, Options};
 use ferrite_mvcc::schema::{Bucket, BucketKey, CONSISTENT_INDEX};
+use ferrite_proto::LogIndex;
 use ferrite_proto::{etcdserverpb as pb, raftpb, walpb};
 use ferrite_testkit::{Cluster, Member, ServerKind};
 use ferrite_wal::Wal;
@@ -39,7 +40,7 @@ impl Left {
         let (applied, revision) = database(&member.data_dir().join("member/snap/db"));
         let writes = entries
             .iter()
-            .take_while(|entry| entry.index <= applied)
+            .take_while(|entry| entry.index <= LogIndex(applied))
             .filter(|entry| is_write(entry))
             .count();
         let logged = 1 + i64::try_from(writes).unwrap();
@@ -62,7 +63,7 @@ impl Left {
         let other_log = log_of(other.data_dir());
         let mut compared = 0;
         for (mine, other) in self.entries.iter().zip(&other_log) {
-            if mine.index > self.applied {
+            if mine.index > LogIndex(self.applied) {
                 break;
             }
             assert_eq!(meaning(mine), meaning(other), "the logs differ");
@@ -130,7 +131,10 @@ fn log_of(data_dir: &Path) -> Vec<raftpb::Entry> {
     }
     let recovered =
         recovered.unwrap_or_else(|error| panic!("the log in {}: {error}", data_dir.display()));
-    assert_eq!(recovered.entries.first().map(|entry| entry.index), Some(1));
+    assert_eq!(
+        recovered.entries.first().map(|entry| entry.index),
+        Some(LogIndex(1))
+    );
     recovered.entries
 }
 
