@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ferrite_auth::Store as AuthStore;
-use ferrite_injected_bugs::injected_bug;
+use ferrite_injected_bugs::{injected_bug, invariant};
 use ferrite_lease::{Lessor, TTL_MAX_SECONDS};
 use ferrite_membership::{
     Change, Cluster, DowngradeInfo, V2Request, Version, bucket, decode_v2_request,
@@ -308,6 +308,7 @@ impl Applier {
                 reason: format!("the last entry applied is {}", self.progress.index),
             });
         }
+        let before = self.store.current_revision();
         let applied = match EntryType::try_from(entry.entry_type) {
             Ok(EntryType::EntryNormal) => self.apply_normal(entry, answered_here)?,
             Ok(EntryType::EntryConfChange) => self.apply_conf_change(entry)?,
@@ -318,6 +319,19 @@ impl Applier {
                 });
             }
         };
+        // Watchers get every revision, and only after readers can see it.
+        let changes = &applied.changes;
+        let announced = if changes.events.is_empty() {
+            before
+        } else {
+            changes.revision
+        };
+        let visible = self.store.current_revision();
+        invariant!(
+            announced == visible,
+            "after entry {}, watchers are at revision {announced} and readers at {visible}",
+            entry.index
+        );
         self.progress = AppliedPosition {
             index: entry.index,
             term: entry.term,
@@ -670,6 +684,12 @@ impl Applier {
                 operation: None,
             });
         }
+        let id = change.node_id;
+        invariant!(
+            !self.cluster.removed.contains(&id),
+            "entry {} uses the removed ID {id:x}",
+            entry.index
+        );
         let with_successor: Vec<MemberId> = self.cluster.successors.keys().copied().collect();
         let done =
             self.cluster
@@ -681,6 +701,10 @@ impl Applier {
         let mut effects = vec![Effect::ConfChange(change.clone())];
         match &done {
             Change::Removed(id) => {
+                invariant!(
+                    self.cluster.removed.contains(id) && self.cluster.member(*id).is_none(),
+                    "the removed ID {id:x} can be used again"
+                );
                 let key = bucket::member_key(*id);
                 self.backend.delete(Bucket::Members, &key);
                 self.persist_removed(*id);

@@ -15,8 +15,24 @@ macro_rules! injected_bug {
     };
 }
 
+/// Ends the process unless an invariant holds, in every build. No request, message or file may be able to make it false.
+///
+/// It is not checked beside an injected bug, which the checkers of the simulator must find by themselves.
+#[macro_export]
+macro_rules! invariant {
+    ($holds:expr, $($message:tt)+) => {
+        assert!($crate::is_any_enabled() || $holds, "broken invariant: {}", format_args!($($message)+))
+    };
+}
+
 #[cfg(not(feature = "on"))]
 mod enabled {
+    /// Always false in this build.
+    #[inline(always)]
+    pub const fn is_any_enabled() -> bool {
+        false
+    }
+
     /// Always false in this build.
     #[inline(always)]
     pub const fn is_enabled(_name: &str) -> bool {
@@ -41,10 +57,16 @@ mod enabled {
         ENABLED.get().is_some_and(|enabled| enabled == name)
     }
 
+    /// Whether this thread has any bug.
+    #[inline]
+    pub fn is_any_enabled() -> bool {
+        ENABLED.get().is_some()
+    }
+
     /// Enables a bug on this thread, or none.
     pub fn enable(name: Option<&'static str>) {
         ENABLED.set(name);
     }
 }
 
-pub use enabled::{enable, is_enabled};
+pub use enabled::{enable, is_any_enabled, is_enabled};

@@ -71,11 +71,10 @@ pub fn replay(seed: u64, injected_bug: Option<InjectedBug>) -> String {
 
 /// Runs one seed. A panic of production code counts as a violation, if the build unwinds panics.
 pub fn run(seed: u64, injected_bug: Option<InjectedBug>) -> Report {
-    let inside = match injected_bug {
-        Some(InjectedBug::InProduction(name)) => Some(name),
-        _ => None,
-    };
-    ferrite_injected_bugs::enable(inside);
+    ferrite_injected_bugs::enable(injected_bug.map(|bug| match bug {
+        InjectedBug::InProduction(name) => name,
+        _ => "a bug of the simulator",
+    }));
     let run = || match seed % 20 {
         0 | 5 | 10 | 15 => mistakes::run(seed, false),
         9 | 19 => mistakes::run(seed, true),

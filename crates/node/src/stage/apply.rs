@@ -18,7 +18,7 @@ use ferrite_apply::{
     TokenChange,
 };
 use ferrite_failpoints::failpoint;
-use ferrite_injected_bugs::injected_bug;
+use ferrite_injected_bugs::{injected_bug, invariant};
 use ferrite_membership::version_policy::STORAGE_VERSION_SINCE;
 use ferrite_membership::{Change, Cluster, Version};
 use ferrite_metrics::Operation;
@@ -410,6 +410,10 @@ impl ApplyStage {
         seen: &mut impl FnMut(Option<Operation>, bool, Duration),
         effects: &mut Effects<R>,
     ) -> Result<(), String> {
+        invariant!(
+            !self.is_installing(),
+            "entries are applied to a database that is being replaced"
+        );
         effects.answers.reserve(job.entries.len());
         effects.watch.reserve(job.entries.len());
         let mut done = 0;
@@ -613,6 +617,11 @@ impl ApplyStage {
             self.waiters.begin_commit();
             return self.answer_waiters(effects);
         }
+        invariant!(
+            progress.index >= self.frozen_position.index,
+            "the database would go back from {:?} to {progress:?}",
+            self.frozen_position
+        );
         failpoint("commitBeforePreCommitHook");
         self.applier.save_consistent_index();
         failpoint("commitAfterPreCommitHook");

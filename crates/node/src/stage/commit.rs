@@ -13,9 +13,10 @@ use bytes::Bytes;
 use ferrite_apply::AppliedPosition;
 use ferrite_bolt::CommitStats;
 use ferrite_failpoints::failpoint;
-use ferrite_injected_bugs::injected_bug;
+use ferrite_injected_bugs::{injected_bug, invariant};
 use ferrite_membership::{Cluster, v2store};
-use ferrite_mvcc::{Backend, Batch};
+use ferrite_mvcc::schema::{self, Bucket};
+use ferrite_mvcc::{Backend, Batch, FileView as _};
 use ferrite_proto::LogIndex;
 use ferrite_proto::raftpb::{ConfState, Snapshot, SnapshotMetadata};
 use ferrite_proto::walpb;
@@ -312,6 +313,11 @@ impl CommitStage {
     }
 
     fn commit(&mut self, sealed: CommitJob) -> Result<Effects, String> {
+        let index = sealed.progress.index;
+        invariant!(
+            !self.defragmentation.installing,
+            "the changes up to entry {index} belong to a replaced database"
+        );
         let engine = self.engine.lock().clone();
         let stats = match engine.commit(&sealed.batch) {
             Err(error) if error.is_damage() => {
@@ -320,8 +326,17 @@ impl CommitStage {
             stats => stats.map_err(|error| error.to_string())?,
         };
         let view = engine.view().map_err(|error| error.to_string())?;
+        // A page that cannot be read is left to the repair.
+        let stored = || {
+            view.get(Bucket::Meta, schema::CONSISTENT_INDEX.as_bytes())
+                .ok()
+        };
+        invariant!(
+            stored().is_none_or(|it| it.as_deref() == Some(&index.0.to_be_bytes())),
+            "the commit up to entry {index} has stored the applied index {:?}",
+            stored()
+        );
         let still_current = self.backend.commit_done(view);
-        let index = sealed.progress.index;
         let mut effects = match self.mirror_to_defrag(&sealed.batch) {
             Ok(()) => Effects::default(),
             Err(error) => self.end_rewrite(Err(error))?,

@@ -7,13 +7,14 @@
 use std::collections::VecDeque;
 
 use ferrite_failpoints::failpoint;
-use ferrite_injected_bugs::injected_bug;
+use ferrite_injected_bugs::{injected_bug, invariant};
 use ferrite_proto::raftpb::{HardState, Message, Snapshot};
 use ferrite_proto::walpb;
 use ferrite_proto::{LogIndex, MemberId};
 use ferrite_wal::snap::SnapDir;
 use ferrite_wal::{Error, Wal};
 
+use super::invariants;
 use super::raft::{PersistJob, Persisted};
 use crate::database::fault_marker::Marker;
 
@@ -58,8 +59,7 @@ pub struct LogStage {
     max_wals: usize,
     /// Index of the newest snapshot record in the log.
     last_snapshot: LogIndex,
-    /// Only the simulator reads it, to check that nothing is acknowledged before its sync.
-    #[cfg_attr(not(feature = "simulated-disk"), allow(dead_code))]
+    /// The end of the log at the last sync.
     durable_index: LogIndex,
 }
 
@@ -134,6 +134,11 @@ impl LogStage {
             self.durable_index = self.wal.last_index();
             failpoint("raftAfterSave");
         }
+        let (written, synced) = (self.wal.last_index(), self.durable_index);
+        invariant!(
+            written == synced,
+            "entry {written} is acknowledged, and the sync covers {synced}"
+        );
         Ok(effects)
     }
 
@@ -152,6 +157,9 @@ impl LogStage {
             })?;
             failpoint("raftAfterSaveSnap");
         }
+        if let Some(state) = job.hard_state {
+            invariants::keeps_term_and_vote(*self.wal.hard_state(), state);
+        }
         self.wal.save(
             job.hard_state
                 .as_ref()
@@ -163,6 +171,9 @@ impl LogStage {
             failpoint("raftBeforeApplySnap");
             effects.installs.push(snapshot.clone());
             failpoint("raftAfterApplySnap");
+        }
+        for response in &job.responses {
+            invariants::vote_is_logged(response, *self.wal.hard_state());
         }
         let own = self.member_id;
         let mut responses = job.responses;
@@ -182,6 +193,7 @@ impl LogStage {
         // A snapshot from the leader may be newer than this one. Its record must remain the newest, because the log
         // has no entries between the two.
         if record.index > self.last_snapshot {
+            invariants::applied_is_logged(record.index, self.wal.last_index());
             self.last_snapshot = record.index;
             // A snapshot counts only if the log has a commit index that covers it, and the raft stage defers that index.
             let state = *self.wal.hard_state();

@@ -8,6 +8,7 @@ pub mod apply;
 pub mod commit;
 mod commit_waiters;
 pub mod compaction;
+mod invariants;
 pub mod log;
 pub mod pacer;
 pub mod raft;

@@ -13,7 +13,7 @@ mod proposal;
 mod read_index;
 mod snapshot;
 
-use ferrite_injected_bugs::injected_bug;
+use ferrite_injected_bugs::{injected_bug, invariant};
 use ferrite_proto::raftpb::{HardState, Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 
@@ -197,7 +197,22 @@ impl<S: Storage> Raft<S> {
         if self.log_fault.is_some() {
             return self.step_silenced(kind, &m);
         }
+        let before = self.log.committed;
         let outcome = self.dispatch(kind, m);
+        let RaftLog {
+            applied,
+            applying,
+            committed,
+            ..
+        } = self.log;
+        invariant!(
+            before <= committed,
+            "the commit index falls from {before} to {committed}"
+        );
+        invariant!(
+            applied <= applying && applying <= committed,
+            "applied {applied}, applying {applying}, committed {committed}"
+        );
         if let Err(error) = &outcome
             && error.is_log_fault()
             && !injected_bug!("go-on-without-log")

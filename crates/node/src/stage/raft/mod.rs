@@ -32,6 +32,7 @@ use ferrite_raft::{
     SnapshotStatus,
 };
 
+use super::invariants;
 use crate::state::status::Leadership;
 use catch_up::CatchUp;
 use early_votes::EarlyVotes;
@@ -583,11 +584,21 @@ impl<R> RaftStage<R> {
             }
             match message.to {
                 LOCAL_APPEND_THREAD => effects.persist.extend(self.persist_job(message)),
-                LOCAL_APPLY_THREAD => effects.apply.push(ApplyJob {
-                    entries: message.entries,
-                    responses: message.responses,
-                }),
-                _ => effects.send.push(message),
+                LOCAL_APPLY_THREAD => {
+                    let last = message.entries.last().map_or(LogIndex::ZERO, |it| it.index);
+                    invariants::applied_is_logged(
+                        last,
+                        ferrite_raft::Storage::last_index(self.raw.storage()),
+                    );
+                    effects.apply.push(ApplyJob {
+                        entries: message.entries,
+                        responses: message.responses,
+                    });
+                }
+                _ => {
+                    invariants::needs_no_sync(&message);
+                    effects.send.push(message);
+                }
             }
         }
         self.flush_proposals(effects);
@@ -605,6 +616,7 @@ impl<R> RaftStage<R> {
             });
         let mut must_sync = !message.entries.is_empty() || message.snapshot.is_some();
         if let Some(state) = &hard_state {
+            invariants::keeps_term_and_vote(self.last_hard_state, *state);
             must_sync |=
                 state.term != self.last_hard_state.term || state.vote != self.last_hard_state.vote;
             self.last_hard_state = *state;
