@@ -7,7 +7,7 @@ use super::{File, is_rust, parse, type_name};
 /// The number of lines from `fn` to the closing brace.
 const LINES_MAX: usize = 100;
 
-/// The functions that are longer, as `crate function`. The list may only shrink.
+/// The functions that are longer, as `crate function lines`. The list and its numbers may only shrink.
 const EXCEPTIONS: &str = "xtask/tests/rules/long_functions.txt";
 
 /// Collects the names and lengths of long functions.
@@ -69,9 +69,29 @@ fn no_new_function_has_more_than_100_lines(files: &[File]) -> Vec<String> {
         functions.visit_file(&parse(file));
         for (name, lines) in functions.found {
             let key = format!("{} {name}", krate.unwrap_or_default());
-            match exceptions.iter().position(|listed| *listed == key) {
-                Some(at) => drop(exceptions.swap_remove(at)),
-                None => violations.push(format!("{path}: {key} has {lines} lines")),
+            let recorded = |listed: &str| {
+                listed
+                    .strip_prefix(&key)?
+                    .strip_prefix(' ')?
+                    .parse::<usize>()
+                    .ok()
+            };
+            // Two functions of one crate can have the same name.
+            let candidates = exceptions
+                .iter()
+                .enumerate()
+                .filter_map(|(at, it)| Some((at, recorded(it)?)));
+            let Some((at, recorded)) = candidates.min_by_key(|(_, it)| it.abs_diff(lines)) else {
+                violations.push(format!("{path}: {key} has {lines} lines"));
+                continue;
+            };
+            exceptions.swap_remove(at);
+            if lines > recorded {
+                violations.push(format!(
+                    "{path}: {key} has grown from {recorded} to {lines} lines"
+                ));
+            } else if lines < recorded {
+                violations.push(format!("record \"{key} {lines}\" in {EXCEPTIONS}"));
             }
         }
     }
@@ -91,9 +111,11 @@ test_rule!(
     ["crates/wal/src/a.rs" => super::function_of(100), "crates/wal/src/b.rs" => super::function_of(101)] is "b.rs: wal run has 101 lines",
     ["crates/wal/src/a.rs" => format!("impl Log {{ {} }}", super::function_of(101))] is "wal Log::run",
     [
-        super::EXCEPTIONS => "wal run",
+        super::EXCEPTIONS => "wal run 101",
         "crates/wal/src/a.rs" => super::function_of(101),
         "crates/wal/src/b.rs" => super::function_of(102),
     ] is "b.rs",
-    [super::EXCEPTIONS => "wal run", "crates/wal/src/a.rs" => super::function_of(100)] is "remove \"wal run\"",
+    [super::EXCEPTIONS => "wal run 101", "crates/wal/src/a.rs" => super::function_of(100)] is "remove \"wal run 101\"",
+    [super::EXCEPTIONS => "wal run 102", "crates/wal/src/a.rs" => super::function_of(103)] is "has grown from 102 to 103",
+    [super::EXCEPTIONS => "wal run 102", "crates/wal/src/a.rs" => super::function_of(101)] is "record \"wal run 101\"",
 );
