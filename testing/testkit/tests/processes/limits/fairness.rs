@@ -109,6 +109,31 @@ async fn a_write_whose_deadline_has_passed_is_not_proposed() {
     assert_eq!(crate::get(&cluster.client(0), "timed").await, None);
 }
 
+#[tokio::test]
+async fn a_read_whose_deadline_has_passed_is_not_executed() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().start().await;
+    let connection = Connection::open(cluster.member(0).endpoint()).await;
+    let ranges = || sample(&cluster, 0, "etcd_mvcc_range_total");
+    let before = ranges().await;
+    let request = pb::RangeRequest {
+        key: "k".into(),
+        ..Default::default()
+    };
+    for timeout in [Some("1n"); 20].into_iter().chain([None]) {
+        connection
+            .clone()
+            .call(
+                "/etcdserverpb.KV/Range",
+                "application/grpc",
+                timeout,
+                &request,
+            )
+            .await;
+    }
+    assert_eq!(ranges().await - before, 1.0);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn twice_the_capacity_is_refused_on_arrival_and_the_rest_is_answered() {
     let _turn = beside_others().await;

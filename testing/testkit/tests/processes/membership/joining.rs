@@ -1,11 +1,12 @@
 //! Members that start together, join or are promoted: how long it takes, and what the log and errors say.
 
-use std::time::{Duration, Instant};
+use std::net::TcpListener;
+use std::time::Duration;
 
 use ferrite_client::{Config, last_failure};
 use ferrite_testkit::{Builder, Client, Cluster, WAIT_TIMEOUT, Workload, eventually, pb};
 
-use crate::{beside_others, get, measuring, put};
+use crate::{beside_others, get, put};
 
 /// A client of one member that soon gives up retrying.
 fn client(cluster: &Cluster, index: usize) -> Client {
@@ -106,15 +107,36 @@ async fn a_second_member_publishes_itself_at_once() {
     assert!(!cluster.member(1).log_contains(lost));
 }
 
+/// Asking four members that do not answer yet one after another would take two seconds for each.
 #[tokio::test(flavor = "multi_thread")]
-async fn members_that_start_together_do_not_wait_for_each_other() {
-    let _turn = measuring().await;
-    let started = Instant::now();
-    let cluster = Cluster::builder().members(5).start().await;
-    put(&cluster.client(0), "k", "v").await;
-    // Querying four members that do not answer yet one after another would take two seconds each.
-    let took = started.elapsed();
-    assert!(took < Duration::from_secs(7), "{took:?}");
+async fn a_starting_member_asks_all_others_before_it_gives_up_on_one() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().members(5).build();
+    let silent = [1, 2, 3, 4].map(|index| {
+        let address = cluster
+            .member(index)
+            .peer_url()
+            .trim_start_matches("http://");
+        let listener = TcpListener::bind(address).expect("the port of the member");
+        listener.set_nonblocking(true).expect("a socket");
+        listener
+    });
+    cluster.member(0).start();
+    let (first, (question, _)) = eventually("it asks one", WAIT_TIMEOUT, async || {
+        (0..silent.len()).find_map(|at| Some((at, silent[at].accept().ok()?)))
+    })
+    .await;
+    question.set_nonblocking(false).expect("a socket");
+    question
+        .set_read_timeout(Some(WAIT_TIMEOUT))
+        .expect("a socket");
+    std::io::read_to_string(question).expect("the member gives up");
+    for (at, listener) in silent.iter().enumerate() {
+        assert!(
+            at == first || listener.accept().is_ok(),
+            "{at} was not asked"
+        );
+    }
 }
 
 /// Configures three members whose peer URLs are Unix sockets.
