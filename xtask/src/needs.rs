@@ -74,7 +74,7 @@ const NEEDS: &[(&str, InCi, Source)] = &[
     ("openssl", InCi::Optional, Source::Package),
     ("curl", InCi::Optional, Source::Package),
     ("strace", InCi::Optional, Source::Package),
-    ("valgrind", InCi::Optional, Source::Package),
+    ("valgrind", InCi::Required, Source::Package),
     ("clippy", InCi::Required, Source::Custom(has_lints, setup::lints)),
     ("llvm-tools", InCi::Optional, Source::Custom(|| installed_profile_reader().is_some(), || setup::component("llvm-tools"))),
     ("dpkg-deb", InCi::Optional, Source::Program),

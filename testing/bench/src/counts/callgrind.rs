@@ -16,9 +16,10 @@ const ALLOCATORS: [&str; 3] = [
 /// Instructions, allocations and system calls.
 pub(super) type Counts = [u64; 3];
 
-/// The options of valgrind. The profiles go to `dir`.
-pub(super) fn options(dir: &Path) -> Vec<String> {
+/// Valgrind with its options. The profiles go to `dir`.
+pub(super) fn command(dir: &Path) -> Vec<String> {
     let fixed = [
+        "valgrind",
         "--tool=callgrind",
         "--instr-atstart=no",
         "--collect-systime=yes",
@@ -61,23 +62,23 @@ pub(super) fn read(dir: &Path, pid: u32, number: usize) -> Result<Counts> {
 }
 
 fn parse(profile: &str) -> Option<Counts> {
-    let calls = |is_counted: &dyn Fn(&str) -> bool| -> u64 {
-        let pairs = profile.lines().zip(profile.lines().skip(1));
-        let counted =
-            pairs.filter(|(callee, _)| callee.strip_prefix("cfn=").is_some_and(is_counted));
-        counted.map(|(_, calls)| field(calls, "calls=")).sum()
+    let is_allocator = |line: &str| {
+        line.strip_prefix("cfn=")
+            .is_some_and(|name| ALLOCATORS.contains(&name))
     };
+    let pairs = profile.lines().zip(profile.lines().skip(1));
+    let allocations = pairs
+        .filter(|(callee, _)| is_allocator(callee))
+        .map(|(_, calls)| field(calls, "calls="));
     let mut totals = profile
         .lines()
         .rev()
         .find_map(|it| it.strip_prefix("totals: "))?
         .split(' ')
         .flat_map(str::parse::<u64>);
-    // Reading the clock is a system call only under valgrind.
-    let clock = calls(&|name| name.starts_with("clock_gettime"));
     Some([
         totals.next()?,
-        calls(&|name| ALLOCATORS.contains(&name)),
-        totals.next().unwrap_or(0).saturating_sub(clock),
+        allocations.sum(),
+        totals.next().unwrap_or(0),
     ])
 }

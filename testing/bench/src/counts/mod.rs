@@ -1,6 +1,7 @@
-//! Counts the work of single requests on the leader and on a follower. The machine must be idle.
+//! Counts the work of single requests on the leader and on a follower. Only the wake-ups need an idle machine.
 
 mod callgrind;
+mod clock;
 #[cfg(test)]
 mod recorded;
 mod requests;
@@ -9,6 +10,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use self::callgrind::Counts;
+use self::clock::Clock;
 use self::requests::{REQUESTS, Request, Sender};
 use crate::error::{Error, Result};
 use crate::procstat;
@@ -18,16 +20,14 @@ const ROLES: [&str; 2] = ["leader", "follower"];
 const VALUE_BYTES: usize = 900;
 /// Requests between two readings of the counters. Each such batch has one commit of the database.
 const BATCH: u64 = 20;
-/// The least of this many batches counts, because timers and races only add work.
-const BATCHES: usize = 20;
+/// The least of this many batches counts, because races only add work.
+const BATCHES: usize = 8;
 
-/// Starts members that do little by timers, under valgrind if there are options for it.
-async fn start(program: &Program, valgrind: Option<Vec<String>>) -> Result<Cluster> {
+/// Starts members that do little by timers. `wrapper` has the variables and the command that run them.
+async fn start(program: &Program, wrapper: Vec<String>) -> Result<Cluster> {
     let mut program = program.clone();
-    if let Some(options) = valgrind {
-        let path = std::mem::replace(&mut program.path, "valgrind".into());
-        program.arguments = [options, vec![path.display().to_string()]].concat();
-    }
+    let path = std::mem::replace(&mut program.path, "env".into());
+    program.arguments = [wrapper, vec![path.display().to_string()]].concat();
     let flags = format!(
         "--heartbeat-interval=1000 --election-timeout=10000 --backend-batch-interval=1h --backend-batch-limit={BATCH}"
     );
@@ -42,17 +42,24 @@ async fn count_work(
     profiles: &Path,
     is_enough: impl Fn(Request, [Counts; 2]) -> bool,
 ) -> Result<Vec<[Counts; 2]>> {
-    let cluster = start(program, Some(callgrind::options(profiles))).await?;
+    let clock = Clock::build()?;
+    let cluster = start(
+        program,
+        [clock.variables(), callgrind::command(profiles)].concat(),
+    )
+    .await?;
     callgrind::order(&cluster.pids(), "instrumentation on")?;
     let mut sender = Sender::connect(&cluster, VALUE_BYTES).await?;
     let pids = sender.members.map(|it| cluster.pids()[it]);
+    // The members need their timers until all their streams are open.
+    sender.repeat(Request::Update, BATCH).await?;
+    clock.freeze()?;
     let (mut all, mut dumps) = (Vec::new(), 0);
     for request in REQUESTS {
         let mut least = [[u64::MAX; 3]; 2];
+        sender.repeat(request, BATCH).await?;
+        callgrind::order(&pids, "zero")?;
         for _ in 0..BATCHES {
-            // The timers that were due during the last dump run first.
-            sender.repeat(request, 1).await?;
-            callgrind::order(&pids, "zero")?;
             sender.repeat(request, BATCH).await?;
             callgrind::order(&pids, "dump")?;
             dumps += 1;
@@ -72,7 +79,7 @@ async fn count_work(
 /// The wake-ups for one request. Valgrind would add its own.
 async fn count_wake_ups(program: &Program, request: Request) -> Result<[f64; 2]> {
     const TIMES: u64 = 1_000;
-    let cluster = start(program, None).await?;
+    let cluster = start(program, Vec::new()).await?;
     let mut sender = Sender::connect(&cluster, VALUE_BYTES).await?;
     let [leader, follower] = sender.members.map(|it| cluster.pids()[it]);
     let read = || Ok::<_, Error>([procstat::sleeps(leader)?, procstat::sleeps(follower)?]);
@@ -88,13 +95,14 @@ async fn count_copies(program: &Program, request: Request) -> Result<[f64; 2]> {
     const SIZES: [usize; 2] = [VALUE_BYTES, 10_000];
     let mut copies = [0.0; 2];
     for (bytes, sign) in SIZES.into_iter().zip([-1.0, 1.0]) {
-        let options = [
+        let command = [
+            "valgrind",
             "--tool=dhat",
             "--mode=copy",
             "--dhat-out-file=/dev/null",
             "--soname-synonyms=somalloc=none",
         ];
-        let mut cluster = start(program, Some(options.map(String::from).into())).await?;
+        let mut cluster = start(program, command.map(String::from).into()).await?;
         let mut sender = Sender::connect(&cluster, bytes).await?;
         sender.repeat(request, TIMES).await?;
         cluster.stop().await?;

@@ -1,6 +1,6 @@
 //! Fails if the work of a request has grown by more than a twentieth. If that is intended, copy the numbers from the failure.
 //!
-//! It runs alone, and not in CI: on a busy or slow machine, timers and races add up to a seventh to the counts.
+//! The clocks of the members stand still, so a busy or slow machine changes the counts by about a hundredth.
 
 use std::path::PathBuf;
 
@@ -26,7 +26,7 @@ fn of_one_request([leader, follower]: [Counts; 2]) -> [u64; 2] {
 }
 
 #[tokio::test]
-#[ignore = "long run, needs valgrind"]
+#[ignore = "needs valgrind"]
 async fn no_request_takes_more_work_than_recorded() {
     let dir =
         PathBuf::from(std::env::var_os("FERRITE_BIN_DIR").expect("the suite names the programs"));
