@@ -13,13 +13,14 @@
 
 pub mod error;
 pub mod fs;
+pub mod live_entries;
 #[cfg(feature = "simulated-disk")]
 pub mod memfs;
 pub mod names;
 mod options;
 mod preallocator;
 mod read_errors;
-pub mod reader;
+mod reader;
 pub mod record;
 mod repair;
 pub mod snap;

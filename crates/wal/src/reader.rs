@@ -10,6 +10,7 @@ use prost::Message;
 
 use crate::error::{Error, io};
 use crate::fs::{Fs, LogFile, OpenMode};
+use crate::live_entries::LiveEntries;
 use crate::names::parse_wal_name;
 use crate::read_errors::{is_eio, read_once, read_with_retries};
 use crate::record::{self, FRAME_BYTES, Record};
@@ -426,9 +427,8 @@ pub(crate) fn read_all(
 ) -> Result<(Recovered, Tail), Error> {
     let mut metadata: Option<(Vec<u8>, etcdserverpb::Metadata)> = None;
     let mut hard_state = raftpb::HardState::default();
-    let mut entries: Vec<raftpb::Entry> = Vec::new();
+    let mut log = LiveEntries::after(from);
     let mut matched = false;
-    let mut last_index = from.index;
     loop {
         let item = match reader.next() {
             Ok(Some(item)) => item,
@@ -439,23 +439,13 @@ pub(crate) fn read_all(
         match item.record.kind {
             record::ENTRY => {
                 let entry = item.entry(&hard_state)?;
-                last_index = entry.index.max(from.index);
-                let Some(position) = entry.index.0.checked_sub(from.index.0 + 1) else {
-                    continue;
-                };
-                let Some(position) = usize::try_from(position)
-                    .ok()
-                    .filter(|position| *position <= entries.len())
-                else {
-                    return Err(Error::SliceOutOfRange {
-                        file: item.file.to_path_buf(),
-                        offset: item.offset,
-                        index: entry.index,
-                        last: from.index + entries.len() as u64,
-                    });
-                };
-                entries.truncate(position);
-                entries.push(entry);
+                let index = entry.index;
+                log.push(entry).map_err(|last| Error::SliceOutOfRange {
+                    file: item.file.to_path_buf(),
+                    offset: item.offset,
+                    index,
+                    last,
+                })?;
             }
             record::STATE => hard_state = item.hard_state(&hard_state)?,
             record::METADATA => match &metadata {
@@ -482,6 +472,7 @@ pub(crate) fn read_all(
                         });
                     }
                     matched = true;
+                    log.note_snapshot_record(hard_state.commit);
                 }
             }
             kind => return Err(unknown(&item, kind)),
@@ -498,6 +489,8 @@ pub(crate) fn read_all(
         return Err(Error::MetadataMissing { dir: dir.into() });
     };
     let (offset, crc) = reader.position();
+    let entries = log.finish();
+    let last_index = from.index + entries.len() as u64;
     let tail = Tail {
         offset,
         crc,

@@ -692,3 +692,53 @@ fn a_log_whose_last_record_is_not_padded_is_named_and_not_appended_to() {
     let error = error.map(|error| error.to_string()).unwrap_or_default();
     assert!(error.contains("not padded"), "{error}");
 }
+
+/// Each log begins with the entries 1 to 9 of term 1, and is opened at a snapshot with index 5 and term 2.
+#[test]
+fn discarded_entries_do_not_return_after_a_snapshot() {
+    #[derive(Debug)]
+    enum Write {
+        /// The first index, the last one and the term.
+        Entries(u64, u64, u64),
+        Commit,
+        Record,
+    }
+    use Write::{Commit, Entries, Record};
+    let cases: [(&[Write], u64); 8] = [
+        // The member's own snapshot.
+        (&[Entries(3, 5, 2), Commit, Record], 5),
+        (&[Entries(3, 7, 2), Commit, Record], 7),
+        (&[Entries(3, 7, 2), Record, Commit], 7),
+        // A leader's snapshot. The discarded entries may have any term.
+        (&[Record, Commit], 5),
+        (&[Entries(4, 8, 3), Record, Commit], 5),
+        (&[Record, Commit, Entries(6, 7, 2), Record], 7),
+        // A crash after its record.
+        (&[Record, Entries(10, 11, 1), Entries(3, 6, 2), Commit], 6),
+        (&[Record, Entries(6, 11, 1), Record, Commit], 5),
+    ];
+    let from = snapshot(LogIndex(5), Term(2));
+    let committed = |index| state(Term(4), MemberId(11), LogIndex(index));
+    for (writes, last) in cases {
+        let fs = written(&[(entries(1..=9, 1), committed(2))]);
+        let (mut wal, ..) = open(&fs).expect("opens");
+        for write in writes {
+            let saved = match *write {
+                Entries(first, last, term) => (first..=last).try_for_each(|index| {
+                    wal.save(None, &[entry(LogIndex(index), Term(term), b"")], true)
+                }),
+                Commit => wal.save(Some(&committed(5)), &[], true),
+                Record => wal.save_snapshot(&from),
+            };
+            saved.expect("saves");
+        }
+        drop(wal);
+        let (wal, read) = Wal::open(Path::new(DIR), &from, options(&fs, 1 << 20)).expect("opens");
+        let found = read.entries.iter().map(|it| (it.index.0, it.term.0));
+        assert!(
+            found.eq((6..=last).map(|index| (index, 2))),
+            "{writes:?}: {read:?}"
+        );
+        assert_eq!(wal.last_index(), LogIndex(last), "{writes:?}");
+    }
+}

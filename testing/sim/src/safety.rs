@@ -33,6 +33,10 @@ pub fn shadow_of(storage: &MemStorage) -> Shadow {
     if let Ok(term) = storage.term(before) {
         shadow.insert(before, term);
     }
+    assert!(
+        shadow.values().is_sorted(),
+        "the terms of a recovered log fall: {shadow:?}"
+    );
     shadow
 }
 

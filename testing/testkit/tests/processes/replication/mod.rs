@@ -1,5 +1,6 @@
 //! Leader changes, and followers that catch up.
 
+mod discarded_entries;
 mod failover;
 mod forwarding;
 mod no_leader;
