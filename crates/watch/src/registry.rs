@@ -283,6 +283,8 @@ struct Stream {
     compacted: usize,
     /// Watchers with progress notifications. True if nothing was sent to them since the last tick.
     notices: BTreeMap<i64, bool>,
+    /// Where the next tick begins, if the queue cannot take all notifications.
+    next_notice: usize,
     /// Whether the stream was woken and has not asked for work since.
     woken: bool,
     /// Whether history comes before the queue next. They take turns, so that neither starves the other.
@@ -747,6 +749,15 @@ impl Registry {
             if std::mem::replace(quiet, true) {
                 due.extend(stream.watchers.get(watch_id));
             }
+        }
+        let space = self
+            .limits
+            .responses_of(stream)
+            .saturating_sub(stream.queue.len());
+        if due.len() > space {
+            let first = stream.next_notice % due.len();
+            due.rotate_left(first);
+            stream.next_notice = first + space;
         }
         self.notify_each(id, due);
     }

@@ -397,3 +397,24 @@ fn a_closed_stream_leaves_no_watcher() {
         Work::Idle
     ));
 }
+
+#[test]
+fn more_watchers_than_fit_into_the_queue_are_notified_in_turn() {
+    let mut registry = Registry::new(Limits::within(256 << 20), 1);
+    let stream = registry.open();
+    let request = WatcherRequest {
+        progress_notify: true,
+        ..create("k", 0)
+    };
+    for _ in 0..6_000 {
+        registry.create(stream, &request, 1).unwrap();
+    }
+    let mut notified = std::collections::BTreeSet::new();
+    for _ in 0..3 {
+        registry.tick(stream);
+        let notifications = told(&mut registry, stream);
+        assert!(notifications.len() <= 4_096);
+        notified.extend(notifications);
+    }
+    assert_eq!(notified.len(), 6_000);
+}
