@@ -20,8 +20,8 @@ const ROLES: [&str; 2] = ["leader", "follower"];
 const VALUE_BYTES: usize = 900;
 /// Requests between two readings of the counters. Each such batch has one commit of the database.
 const BATCH: u64 = 20;
-/// The least of this many batches counts, because races only add work.
-const BATCHES: usize = 8;
+/// The median of this many batches counts, because a race can move work from one into the next.
+const BATCHES: usize = 7;
 
 /// Starts members that do little by timers. `wrapper` has the variables and the command that run them.
 async fn start(program: &Program, wrapper: Vec<String>) -> Result<Cluster> {
@@ -36,12 +36,8 @@ async fn start(program: &Program, wrapper: Vec<String>) -> Result<Cluster> {
     Cluster::start(&program, 3).await
 }
 
-/// The counts of one batch, for each request and each role. `is_enough` may end the batches of a request.
-async fn count_work(
-    program: &Program,
-    profiles: &Path,
-    is_enough: impl Fn(Request, [Counts; 2]) -> bool,
-) -> Result<Vec<[Counts; 2]>> {
+/// The counts of one batch, for each request and each role.
+async fn count_work(program: &Program, profiles: &Path) -> Result<Vec<[Counts; 2]>> {
     let clock = Clock::build()?;
     let cluster = start(
         program,
@@ -56,22 +52,23 @@ async fn count_work(
     clock.freeze()?;
     let (mut all, mut dumps) = (Vec::new(), 0);
     for request in REQUESTS {
-        let mut least = [[u64::MAX; 3]; 2];
+        let mut batches = [Vec::new(), Vec::new()];
         sender.repeat(request, BATCH).await?;
         callgrind::order(&pids, "zero")?;
         for _ in 0..BATCHES {
             sender.repeat(request, BATCH).await?;
             callgrind::order(&pids, "dump")?;
             dumps += 1;
-            for (least, pid) in least.iter_mut().zip(pids) {
-                let counts = callgrind::read(profiles, pid, dumps)?;
-                *least = std::array::from_fn(|at| least[at].min(counts[at]));
-            }
-            if is_enough(request, least) {
-                break;
+            for (batches, pid) in batches.iter_mut().zip(pids) {
+                batches.push(callgrind::read(profiles, pid, dumps)?);
             }
         }
-        all.push(least);
+        all.push(batches.map(|mut it| {
+            std::array::from_fn(|at| {
+                it.select_nth_unstable_by_key(BATCHES / 2, |counts| counts[at])
+                    .1[at]
+            })
+        }));
     }
     Ok(all)
 }
@@ -129,7 +126,7 @@ pub async fn table(program: &Program, profiles: &Path) -> Result<String> {
     );
     for (request, work) in REQUESTS
         .into_iter()
-        .zip(count_work(program, profiles, |_, _| false).await?)
+        .zip(count_work(program, profiles).await?)
     {
         let (copies, wake_ups) = (
             count_copies(program, request).await?,
