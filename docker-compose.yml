@@ -65,7 +65,7 @@ services:
       - --initial-cluster-state=new
 
   # The client ports of the members on this machine's loopback, only with `docker compose --profile ports up`. The members
-  # themselves publish nothing. See docs/applications.md.
+  # themselves publish nothing. See docs/start/applications.md.
   port-00:
     <<: *etcd
     container_name: etcd-port-00-1
@@ -111,7 +111,7 @@ services:
       - --endpoints=http://etcd-00:2379,http://etcd-01:2379,http://etcd-02:2379
       - --listen=0.0.0.0:2388
 
-  # A backup that saves every change, only with `docker compose --profile backup up`. See docs/backup.md.
+  # A backup that saves every change, only with `docker compose --profile backup up`. See docs/run/backup.md.
   backup:
     <<: *etcd
     container_name: etcd-backup-1

@@ -5,7 +5,7 @@
 #     - alerts.yml
 #
 # Give each cluster its own job, because the rules count the members of a job. The group etcd-outside uses metrics that
-# members do not have; metrics.md lists their exporters. Without these metrics its alerts never fire.
+# members do not have; run/metrics.md lists their exporters. Without these metrics its alerts never fire.
 #
 # A pod that is replaced gets another address, and often another name. A backup is therefore identified by the labels job,
 # cluster, namespace and app, as far as it has them.
@@ -19,7 +19,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped"
-          description: "Start it; if it is gone for good, see disaster-recovery.md, \"One member is lost\"."
+          description: "Start it; if it is gone for good, see recover/disaster-recovery.md, \"One member is lost\"."
       # The cluster works with 1 of 3 or 4 members down, and with 2 of 5 or 6. This alert fires when exactly that many
       # are down, so that the next failure would stop the cluster.
       - alert: EtcdMembersDown
@@ -31,7 +31,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.job }}: one more member down, and the quorum is lost"
-          description: "{{ $value }} members cannot be scraped. See disaster-recovery.md, \"One member is lost\"."
+          description: "{{ $value }} members cannot be scraped. See recover/disaster-recovery.md, \"One member is lost\"."
       # A pod without an address is no target, so `up` is absent instead of 0.
       - alert: EtcdMembersMissing
         expr: |
@@ -61,7 +61,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has waited for 5 minutes"
-          description: "`etcdctl top` and its `/readyz` name the reason and the way out. See metrics.md, \"Waits\"."
+          description: "`etcdctl top` and its `/readyz` name the reason and the way out. See run/metrics.md, \"Waits\"."
       # The witness and a leader of Ferrite both report it. The restart of a member takes less than the 5 minutes.
       - alert: EtcdWritesHaveOneCopy
         expr: max by (job) (ferrite_writes_have_one_copy{job=~".*etcd.*"}) == 1
@@ -70,7 +70,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.job }}: only the leader has the new writes"
-          description: "The witness stands in for a member that is away or behind. Bring that member back. See two-sites.md, \"The witness\"."
+          description: "The witness stands in for a member that is away or behind. Bring that member back. See start/two-sites.md, \"The witness\"."
       - alert: EtcdDatabaseDamaged
         expr: ferrite_database_damaged{job=~".*etcd.*"} == 1
         for: 2m
@@ -78,7 +78,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }}: the database is damaged, and no member has repaired it"
-          description: "The member's log names the keys. See healing.md, \"When no member can help\"."
+          description: "The member's log names the keys. See recover/healing.md, \"When no member can help\"."
       - alert: EtcdDamageFound
         expr: |
           time() - ferrite_repair_last_timestamp_seconds{job=~".*etcd.*"} < 86400
@@ -87,7 +87,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has found damage or has healed itself"
-          description: "Check its disk and its memory. See healing.md."
+          description: "Check its disk and its memory. See recover/healing.md."
       - alert: EtcdScrubOverdue
         expr: |
           time() - ferrite_scrub_last_completed_timestamp_seconds{job=~".*etcd.*"} > 3 * 86400
@@ -96,7 +96,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }}: no scrub has ended for three days"
-          description: "The member's log says why, unless --scrub-interval switches scrubs off. See healing.md."
+          description: "The member's log says why, unless --scrub-interval switches scrubs off. See recover/healing.md."
       - alert: EtcdQuorumLost
         expr: |
           count by (job) (up{job=~".*etcd.*"} == 0)
@@ -106,7 +106,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.job }}: no quorum is left"
-          description: "{{ $value }} members cannot be scraped; nothing is written. See disaster-recovery.md, \"The quorum is lost\"."
+          description: "{{ $value }} members cannot be scraped; nothing is written. See recover/disaster-recovery.md, \"The quorum is lost\"."
       - alert: EtcdNoLeader
         expr: etcd_server_has_leader{job=~".*etcd.*"} == 0
         for: 1m
@@ -129,7 +129,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.job }}: the alarm {{ $labels.alarm_type }} is on, writes are refused"
-          description: "See disaster-recovery.md, \"No space\" or \"A member's data differ\"."
+          description: "See recover/disaster-recovery.md, \"No space\" or \"A member's data differ\"."
       - alert: EtcdDatabaseNearItsQuota
         expr: |
           etcd_mvcc_db_total_size_in_bytes{job=~".*etcd.*"}
@@ -140,7 +140,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }}: the database has {{ $value | humanizePercentage }} of its quota"
-          description: "At the quota every write is refused. See disaster-recovery.md, \"No space\": the same steps help before."
+          description: "At the quota every write is refused. See recover/disaster-recovery.md, \"No space\": the same steps help before."
       # The series of a new pod is too short for a prediction, and jumps when the member receives the database.
       - alert: EtcdDatabaseWillFillUp
         expr: |
@@ -237,7 +237,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }}: the certificate is good for {{ $value | humanizeDuration }}"
-          description: "Copy a new one over it: no restart is needed. See tls.md, \"A new certificate\"."
+          description: "Copy a new one over it: no restart is needed. See run/tls.md, \"Renew a certificate\"."
       - alert: EtcdBackupFailed
         expr: node_systemd_unit_state{name="etcd-backup.service", state="failed"} == 1
         labels:
@@ -272,7 +272,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }}: changes are not saved for {{ $value | humanizeDuration }}"
-          description: "`/health` of that address and the log of `etcdutl backup run` say why. See backup.md."
+          description: "`/health` of that address and the log of `etcdutl backup run` say why. See run/backup.md."
       - alert: EtcdBackupNotRestorable
         expr: ferrite_backup_restorable == 0
         for: 15m
@@ -280,21 +280,21 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }}: the latest state cannot be restored from the backup"
-          description: "It has no full snapshot, or files are damaged or missing. `/health` of that address says why. See backup.md."
+          description: "It has no full snapshot, or files are damaged or missing. `/health` of that address says why. See run/backup.md."
       - alert: EtcdBackupSnapshotFailing
         expr: ferrite_backup_full_failing_seconds > 600
         labels:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }}: full snapshots have been failing for {{ $value | humanizeDuration }}"
-          description: "Changes of users and roles are not saved. `/health` of that address says why. See backup.md."
+          description: "Changes of users and roles are not saved. `/health` of that address says why. See run/backup.md."
       - alert: EtcdBackupCleanupFailing
         expr: ferrite_backup_cleanup_failing_seconds > 3600
         labels:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }}: listing, reading back or deleting old files has been failing for {{ $value | humanizeDuration }}"
-          description: "The log of `etcdutl backup run` says why. See backup.md."
+          description: "The log of `etcdutl backup run` says why. See run/backup.md."
       # The second part compares a new pod with those before it.
       - alert: EtcdBackupDamaged
         expr: |
@@ -318,4 +318,4 @@ groups:
           severity: warning
         annotations:
           summary: "{{ or $labels.instance $labels.job }}: `etcdutl backup run` does not respond"
-          description: "It ran during the last day. Start it again: it continues where it was. See backup.md."
+          description: "It ran during the last day. Start it again: it continues where it was. See run/backup.md."

@@ -1,4 +1,4 @@
-"""Keeps a copy of the keys below tour/config/, and prints it after each change. See docs/applications.md."""
+"""Keeps a copy of the keys below tour/config/, and prints it after each change. See docs/start/applications.md."""
 
 import asyncio
 import sys

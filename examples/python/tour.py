@@ -1,4 +1,4 @@
-"""Uses keys, a transaction, a lease and a lock. docs/applications.md explains each step."""
+"""Uses keys, a transaction, a lease and a lock. docs/start/applications.md explains each step."""
 
 import asyncio
 

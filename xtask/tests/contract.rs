@@ -1,4 +1,4 @@
-//! Checks that the tests in the tables exist: in the contract (`xtask/tests/contract`) and in `docs/known-bugs.md`.
+//! Checks that the tests in the tables exist: in the contract (`xtask/tests/contract`) and in `docs/contribute/known-bugs.md`.
 
 mod repo;
 
@@ -214,8 +214,8 @@ fn injected_bug_patches_match_the_source() {
 
 #[test]
 fn known_bugs_name_tests_and_switches_that_exist() {
-    let text = std::fs::read_to_string(root().join("docs/known-bugs.md"))
-        .expect("docs/known-bugs.md is there");
+    let text = std::fs::read_to_string(root().join("docs/contribute/known-bugs.md"))
+        .expect("docs/contribute/known-bugs.md is there");
     let tests = tests_by_file();
     let known = switches();
     let mut seen = BTreeSet::new();
@@ -257,8 +257,11 @@ fn known_bugs_name_tests_and_switches_that_exist() {
     }
     assert!(
         seen.len() >= 25,
-        "docs/known-bugs.md has every row, found {}",
+        "docs/contribute/known-bugs.md has every row, found {}",
         seen.len()
     );
-    report("docs/known-bugs.md matches the source", &violations);
+    report(
+        "docs/contribute/known-bugs.md matches the source",
+        &violations,
+    );
 }

@@ -2,7 +2,7 @@
 //!
 //! [`run`] follows a cluster and writes files to a [`Storage`]. [`catalog`] lists what the files cover, and selects the
 //! files that a revision needs. [`assemble`] builds a database file from them, [`view`] reads single keys, [`undo`]
-//! plans and makes changes in a running cluster, and [`verify`] compares a backup with it. `docs/formats/backup.md`
+//! plans and makes changes in a running cluster, and [`verify`] compares a backup with it. `docs/reference/formats/backup.md`
 //! describes the files.
 //!
 //! This crate prints nothing. It never changes a file that it has written, except that of the state.

@@ -1,6 +1,6 @@
 //! Constants and fixed-size records of the file format: page header, meta record, element sizes, checksum.
 //!
-//! This module defines the byte offsets and does no I/O. See `docs/formats/database.md`.
+//! This module defines the byte offsets and does no I/O. See `docs/reference/formats/database.md`.
 
 /// Size of a page header: id u64, flags u16, count u16, overflow u32.
 pub(crate) const PAGE_HEADER: usize = 16;

@@ -5,7 +5,7 @@
 //! page causes an [`Error::Damage`] with the page number and the reason.
 //!
 //! Layers, with imports only downwards: [`Db`] uses the transactions (read, write), which use the trees (cursor,
-//! rebuild), which use their shared state, which uses pages (format, cache, free list), which use a [`PageFile`]. `docs/formats/database.md` describes the format byte by
+//! rebuild), which use their shared state, which uses pages (format, cache, free list), which use a [`PageFile`]. `docs/reference/formats/database.md` describes the format byte by
 //! byte.
 
 mod cache;

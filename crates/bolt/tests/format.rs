@@ -121,7 +121,8 @@ fn written_bytes_match_the_documented_example() {
     if let Some(path) = std::env::var_os("FERRITE_WRITE_EXAMPLE") {
         std::fs::write(path, &bytes).unwrap();
     }
-    let doc = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/formats/database.md");
+    let doc =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/formats/database.md");
     let doc = std::fs::read_to_string(doc).unwrap();
     let mut shown = 0;
     let mut inside = false;

@@ -6,7 +6,7 @@
 #[cfg(feature = "on")]
 mod terms;
 
-/// The names of all failpoints. `docs/failpoints.md` describes what each of them stops.
+/// The names of all failpoints. `docs/contribute/failpoints.md` describes what each of them stops.
 pub const NAMES: &[&str] = &[
     "afterCommit",
     "afterIsMemberExist",

@@ -32,7 +32,7 @@ pub fn wait_for_volumes(database: Option<Identity>, log: Identity) -> Option<Wai
     database?.contradicts(log).then(|| Wait {
         state: "start",
         reason: "--data-dir and --wal-dir have different histories or cluster IDs".into(),
-        way_out: "Mount both volumes of this member. If you have put matching log files back, delete the file history in --wal-dir. If a volume is lost, replace the member; see docs/disaster-recovery.md",
+        way_out: "Mount both volumes of this member. If you have put matching log files back, delete the file history in --wal-dir. If a volume is lost, replace the member; see docs/recover/disaster-recovery.md",
     })
 }
 

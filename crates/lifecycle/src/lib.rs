@@ -21,7 +21,7 @@
 //!
 //! [`join`] has the same argument for members that find, grow and move their cluster by themselves.
 //!
-//! Silence is no fact. Where an answer is missing, the step is a [`Wait`] that names the way out. `docs/rejoin.md` has the limits.
+//! Silence is no fact. Where an answer is missing, the step is a [`Wait`] that names the way out. `docs/recover/rejoin.md` has the limits.
 
 pub mod answer;
 pub mod directory;

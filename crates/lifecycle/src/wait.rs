@@ -19,7 +19,7 @@ impl Wait {
         Wait {
             state: "quorum",
             reason: "no write passes, because the log holds the removal of the leader, which has the only copy".into(),
-            way_out: "Start the other member with data. If there is none, stop the leader and run etcdutl recover on it; see docs/two-sites.md",
+            way_out: "Start the other member with data. If there is none, stop the leader and run etcdutl recover on it; see docs/start/two-sites.md",
         }
     }
 
@@ -29,7 +29,7 @@ impl Wait {
             state: "witness",
             reason: "another program runs under the ID of the witness, and counts for no quorum"
                 .into(),
-            way_out: "Stop it, and give that machine a new ID; see docs/two-sites.md",
+            way_out: "Stop it, and give that machine a new ID; see docs/start/two-sites.md",
         }
     }
 
@@ -40,7 +40,7 @@ impl Wait {
             reason: format!(
                 "{member} cannot be elected, because it lacks entries that the witness has acknowledged: it was behind, or it runs etcd and has lost power while it led alone"
             ),
-            way_out: "Start the other member with data. If that is lost for good, etcdutl recover gives those entries up; see docs/two-sites.md",
+            way_out: "Start the other member with data. If that is lost for good, etcdutl recover gives those entries up; see docs/start/two-sites.md",
         }
     }
 }

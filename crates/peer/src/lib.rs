@@ -5,7 +5,7 @@
 //! needs, makes no raft decisions, and never blocks the sending thread. Received messages go to the [`Handler`]. Lost
 //! messages are only reported, because raft sends them again. A proposal that has not left is returned.
 //!
-//! The wire format is described in `docs/formats/peer.md`.
+//! The wire format is described in `docs/reference/formats/peer.md`.
 
 mod body;
 mod client;

@@ -223,8 +223,8 @@ mod tests {
 
     #[test]
     fn the_tls_manual_lists_every_cipher_suite() {
-        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/tls.md");
-        let page = std::fs::read_to_string(path).expect("docs/tls.md");
+        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/run/tls.md");
+        let page = std::fs::read_to_string(path).expect("docs/run/tls.md");
         let offered = SUITES.iter().take(6).map(|(name, _)| name);
         for name in offered.chain(SUITES_OF_13).chain(NOT_OFFERED) {
             assert!(page.contains(&format!("`{name}`")), "{name}");

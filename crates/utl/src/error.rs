@@ -54,7 +54,7 @@ impl From<Error> for Failure {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The path is the data directory of a witness.
-    #[error("{} is the data directory of a witness, which has no data: use that of another member. See docs/two-sites.md", .0.display())]
+    #[error("{} is the data directory of a witness, which has no data: use that of another member. See docs/start/two-sites.md", .0.display())]
     Witness(PathBuf),
     /// An I/O error.
     #[error("{action} {}: {}", path.display(), go_text::system(source))]

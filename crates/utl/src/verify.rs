@@ -72,7 +72,7 @@ impl Verification {
             false => Err(Failure::new(
                 ERROR,
                 format!(
-                    "{} is damaged; see docs/disaster-recovery.md",
+                    "{} is damaged; see docs/recover/disaster-recovery.md",
                     self.path.display()
                 ),
             )),

@@ -1,8 +1,8 @@
 //! Reads and writes etcd's write-ahead log and its `.snap` files, byte for byte.
 //!
 //! This crate contains the record frames and checksums ([`record`]), the segments and their locks ([`Wal`]), the
-//! repair of a torn tail, and the raft snapshot files next to the database ([`snap`]). `docs/formats/wal.md` and
-//! `docs/formats/snap.md` describe the formats.
+//! repair of a torn tail, and the raft snapshot files next to the database ([`snap`]). `docs/reference/formats/wal.md` and
+//! `docs/reference/formats/snap.md` describe the formats.
 //!
 //! The crate does not interpret entries, decide when to take a snapshot, or retry a failed write. A [`Wal`] belongs
 //! to one thread. After a failed write or fsync it refuses every later call, because the contents of the disk are

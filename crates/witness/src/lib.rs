@@ -1,4 +1,4 @@
-//! A voter without data, and what a leader of Ferrite does for it. `docs/two-sites.md` describes both for operators.
+//! A voter without data, and what a leader of Ferrite does for it. `docs/start/two-sites.md` describes both for operators.
 //!
 //! # Why this is safe
 //!

@@ -1,4 +1,4 @@
-//! What members tell each other in fields of raft messages that etcd does not read. See `docs/formats/witness.md`.
+//! What members tell each other in fields of raft messages that etcd does not read. See `docs/reference/formats/witness.md`.
 
 use ferrite_membership::attributes;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType};

@@ -1,4 +1,4 @@
-# The manual is docs/kubernetes.md in Ferrite's repository. values.schema.json refuses unknown names.
+# The manual is docs/start/kubernetes.md in Ferrite's repository. values.schema.json refuses unknown names.
 
 # The name of the StatefulSet and of the service for clients. The default is the name of the release.
 fullnameOverride: ""

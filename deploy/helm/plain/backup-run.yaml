@@ -1,4 +1,4 @@
-# A backup that saves every change of the cluster within ten seconds: docs/backup.md. For etcd-tls.yaml. With etcd.yaml, use
+# A backup that saves every change of the cluster within ten seconds: docs/run/backup.md. For etcd-tls.yaml. With etcd.yaml, use
 # http:// in the endpoint, and remove the three variables of certificates and the volume pki.
 #
 #   kubectl apply -f backup-run.yaml

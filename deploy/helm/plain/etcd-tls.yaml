@@ -1,6 +1,6 @@
 # Three members in Kubernetes with TLS for clients and members.
 #
-# The secret etcd-tls contains five files. Create the CA and the function `certificate` as in operations.md, step 2. All members
+# The secret etcd-tls contains five files. Create the CA and the function `certificate` as in docs/start/operations.md, step 2. All members
 # share one certificate. In another namespace than `default`, change the names in it:
 #
 #   certificate member etcd-member 'subjectAltName=DNS:*.etcd-peers.default.svc,DNS:etcd,DNS:etcd.default.svc,DNS:localhost,IP:127.0.0.1'
@@ -19,7 +19,7 @@
 #
 # Clients in the cluster: https://etcd:2379. Adapt the namespace, image, storage, memory and quota.
 #
-# A pod that has lost its volume rejoins by itself. Backups: backup-run.yaml. The manual is docs/kubernetes.md.
+# A pod that has lost its volume rejoins by itself. Backups: backup-run.yaml. The manual is docs/start/kubernetes.md.
 priorityClass:
   name: etcd
   create: true

@@ -6,7 +6,7 @@
 #
 # Clients in the cluster: http://etcd:2379. Adapt the namespace, image, storage, memory and quota.
 #
-# A pod that has lost its volume rejoins by itself. Backups: backup-run.yaml. The manual is docs/kubernetes.md.
+# A pod that has lost its volume rejoins by itself. Backups: backup-run.yaml. The manual is docs/start/kubernetes.md.
 priorityClass:
   name: etcd
   create: true

@@ -1,4 +1,4 @@
-// Follow keeps a copy of the keys below tour/config/, and prints it after each change. See docs/applications.md.
+// Follow keeps a copy of the keys below tour/config/, and prints it after each change. See docs/start/applications.md.
 package main
 
 import (

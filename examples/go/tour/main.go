@@ -1,4 +1,4 @@
-// Tour uses keys, a transaction, a lease and a lock. docs/applications.md explains each step.
+// Tour uses keys, a transaction, a lease and a lock. docs/start/applications.md explains each step.
 package main
 
 import (

@@ -224,7 +224,7 @@ impl Pair {
         if !own(&self.ferrite.queue(&prefix).await) || !own(&self.etcd.queue(&prefix).await) {
             return (Answer::Nothing, Answer::Nothing);
         }
-        // With authentication, etcd cannot delete the key (docs/compat.md).
+        // With authentication, etcd cannot delete the key (docs/reference/compat.md).
         let status = self.etcd.clients[ROOT]
             .auth()
             .auth_status(pb::AuthStatusRequest {})
@@ -266,7 +266,7 @@ impl Pair {
     }
 }
 
-/// Returns what Ferrite answers to a waiter that has lost its key. etcd can tell it that it has won (docs/compat.md).
+/// Returns what Ferrite answers to a waiter that has lost its key. etcd can tell it that it has won (docs/reference/compat.md).
 fn without_key(etcd: Answer) -> Answer {
     let message = match etcd {
         Answer::Elected(_) => "election: not leader",

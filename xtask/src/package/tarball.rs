@@ -48,7 +48,7 @@ pub fn make(release: &Release, out: &Path) -> Result<PathBuf> {
              \x20   install -m 0644 systemd/etcd.default /etc/default/etcd\n\
              \x20   systemctl daemon-reload\n\n\
              Then say in /etc/default/etcd who the member is, and: systemctl enable --now etcd\n\
-             The guides are in doc/docs, operations.md first.\n",
+             The guides are in doc/docs, README.md first.\n",
         ),
     )?;
     // Pack the directory itself, and not only its contents.

@@ -229,7 +229,7 @@ impl World {
         })
     }
 
-    /// Does what the status, the logs that it names, or docs/kubernetes-recovery.md say.
+    /// Does what the status, the logs that it names, or docs/recover/kubernetes-recovery.md say.
     pub fn follow_status(&mut self) {
         let says = |text| self.status.iter().any(|it| it.contains(text));
         let newest = self

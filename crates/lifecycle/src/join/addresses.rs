@@ -5,7 +5,7 @@
 //! process, by members which have all that the old one has acknowledged, and which count it no more. All voters together are a
 //! quorum too, because they share two members with any majority.
 //!
-//! The address travels in two fields of a raft message that etcd does not read. `docs/formats/join.md` lists them.
+//! The address travels in two fields of a raft message that etcd does not read. `docs/reference/formats/join.md` lists them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

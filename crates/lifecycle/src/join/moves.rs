@@ -211,7 +211,7 @@ impl Moves<'_> {
         } else {
             (
                 "a move needs a quorum of the voters that have not moved, or all voters".into(),
-                "Start the other members, and check that they reach the new URLs. If a voter is lost for good, start this member at its old URLs until that voter is replaced, or see docs/disaster-recovery.md",
+                "Start the other members, and check that they reach the new URLs. If a voter is lost for good, start this member at its old URLs until that voter is replaced, or see docs/recover/disaster-recovery.md",
             )
         };
         let reason = format!(

@@ -187,7 +187,7 @@ impl VoterReachability {
         (self.voters > 0 && self.reached < self.voters).then(|| Wait {
             state: "quorum",
             reason: format!("this member reaches {} of {} voters, and has no leader. A voter whose move is not committed counts only together with all", self.reached, self.voters),
-            way_out: "Start the other members with their data. If that is lost for good, use etcdutl recover; see docs/disaster-recovery.md",
+            way_out: "Start the other members with their data. If that is lost for good, use etcdutl recover; see docs/recover/disaster-recovery.md",
         })
     }
 

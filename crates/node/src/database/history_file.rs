@@ -1,4 +1,4 @@
-//! The file `history`, which records the IDs and the history of a data directory. See `docs/formats/history.md`.
+//! The file `history`, which records the IDs and the history of a data directory. See `docs/reference/formats/history.md`.
 //!
 //! The file only keeps members of different histories apart. So a member runs on if it is damaged or cannot be written.
 

@@ -1,4 +1,4 @@
-//! The file `orders` of a member with `--join`. See `docs/formats/join.md`.
+//! The file `orders` of a member with `--join`. See `docs/reference/formats/join.md`.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;

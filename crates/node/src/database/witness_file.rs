@@ -1,4 +1,4 @@
-//! The file `witness`, which is the whole log of a witness. See `docs/formats/witness.md`.
+//! The file `witness`, which is the whole log of a witness. See `docs/reference/formats/witness.md`.
 
 use std::io;
 use std::path::PathBuf;

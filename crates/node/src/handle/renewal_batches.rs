@@ -1,6 +1,6 @@
 //! Sends the renewals of all clients of a follower to the leader in few requests, and answers such requests.
 //!
-//! `docs/formats/peer.md` has the format.
+//! `docs/reference/formats/peer.md` has the format.
 
 use std::collections::VecDeque;
 

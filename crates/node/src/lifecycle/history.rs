@@ -81,6 +81,6 @@ pub(crate) fn refusals(filter: &HistoryFilter) -> Option<Wait> {
                 "these members have the same cluster ID and another history, because one side was restored or bootstrapped again: {}",
                 refused.join(", ")
             ),
-            way_out: "During a restore, restore the remaining members. Otherwise choose the data to keep, and replace the other members; see docs/disaster-recovery.md",
+            way_out: "During a restore, restore the remaining members. Otherwise choose the data to keep, and replace the other members; see docs/recover/disaster-recovery.md",
         })
 }

@@ -41,11 +41,11 @@ pub(crate) fn has_log(disk: &Disk, config: &Config) -> Result<bool, StartError> 
     let (has_file, dir) = (disk.exists(&path(config)), config.data_dir.display());
     match config.is_witness {
         true if has_wal => Err(StartError::Config(format!(
-            "{dir} is the data directory of a member with data. A witness needs an empty one and a new ID; see docs/two-sites.md"
+            "{dir} is the data directory of a member with data. A witness needs an empty one and a new ID; see docs/start/two-sites.md"
         ))),
         true => has_file.map_err(io("open", &path(config))),
         false if !has_wal && matches!(has_file, Ok(true)) => Err(StartError::Config(format!(
-            "{dir} is the data directory of a witness. Start it with etcd witness; to give it data, see docs/two-sites.md"
+            "{dir} is the data directory of a witness. Start it with etcd witness; to give it data, see docs/start/two-sites.md"
         ))),
         false => Ok(has_wal),
     }

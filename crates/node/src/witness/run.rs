@@ -212,7 +212,7 @@ impl WitnessNode {
         let mut stage = self.stage.lock();
         if !stage.receive(message).map_err(|fault| {
             self.mark_lost(format!(
-                "{fault}. It needs an empty directory and a new ID; see docs/two-sites.md"
+                "{fault}. It needs an empty directory and a new ID; see docs/start/two-sites.md"
             ))
         })? {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The server's help and docs/flags.md, both written from the tables of flags.
+//! The server's help and docs/reference/flags.md, both written from the tables of flags.
 
 use crate::config::feature_gates;
 use crate::config::flags::{FLAGS, GROUPS, Kind, env_name};
@@ -49,7 +49,7 @@ pub fn help() -> String {
     out
 }
 
-/// Returns the contents of docs/flags.md.
+/// Returns the contents of docs/reference/flags.md.
 #[cfg(test)]
 fn markdown() -> String {
     use crate::config::{file, proxy_flags};
@@ -114,14 +114,15 @@ mod tests {
 
     #[test]
     fn the_flag_documentation_matches_the_flag_table() {
-        let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/flags.md");
+        let path =
+            std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/flags.md");
         if std::env::var_os("FERRITE_WRITE_PAGE").is_some() {
             std::fs::write(&path, markdown()).expect("the page can be written");
         }
         let written = std::fs::read_to_string(&path).unwrap_or_default();
         assert!(
             written == markdown(),
-            "docs/flags.md is not what the table says: FERRITE_WRITE_PAGE=1 cargo test -p ferrite-server --lib flag_docs writes it"
+            "docs/reference/flags.md is not what the table says: FERRITE_WRITE_PAGE=1 cargo test -p ferrite-server --lib flag_docs writes it"
         );
     }
 }

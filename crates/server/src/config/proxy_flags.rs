@@ -1,5 +1,5 @@
 //! The flags of `etcd gateway start` and `etcd grpc-proxy start`: one table per command, from which the parser, the
-//! help and docs/flags.md are derived. As in etcd, neither reads environment variables or a configuration file.
+//! help and docs/reference/flags.md are derived. As in etcd, neither reads environment variables or a configuration file.
 
 use ferrite_cli::flags::{Flag, Kind, flag};
 
@@ -222,7 +222,7 @@ pub static GRPC_PROXY: &[Flag] = &[
     switch("debug", "Log at level debug."),
 ];
 
-/// Returns the section of docs/flags.md about these flags.
+/// Returns the section of docs/reference/flags.md about these flags.
 #[cfg(test)]
 pub fn page() -> String {
     let mut out = String::new();
@@ -231,7 +231,7 @@ pub fn page() -> String {
         ("etcd grpc-proxy start", GRPC_PROXY),
     ] {
         out.push_str(&format!(
-            "\n## `{program}`\n\nSet on the command line, as `--x=v` or `--x v`. See [proxy.md](proxy.md).\n\n\
+            "\n## `{program}`\n\nSet on the command line, as `--x=v` or `--x v`. See [proxy.md](../run/proxy.md).\n\n\
              | flag | default | description |\n|---|---|---|\n"
         ));
         for flag in flags {

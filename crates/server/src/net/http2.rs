@@ -1,4 +1,4 @@
-//! Limits for one HTTP/2 connection. `docs/limits.md` compares each of them with etcd's.
+//! Limits for one HTTP/2 connection. `docs/reference/limits.md` compares each of them with etcd's.
 
 use hyper::server::conn::http2;
 use hyper_util::rt::TokioTimer;

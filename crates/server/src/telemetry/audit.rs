@@ -1,4 +1,4 @@
-//! The audit log: a JSON line for each change, login and refusal. `docs/audit-log.md` describes the lines.
+//! The audit log: a JSON line for each change, login and refusal. `docs/run/audit-log.md` describes the lines.
 //!
 //! The member that receives a request logs it. Lines pass through a queue of the ordinary log's kind, so that a slow
 //! output delays no request.

@@ -17,13 +17,13 @@ pub enum RecoverError {
     Running(PathBuf),
     #[error("{}: {}", .0.display(), .1.interruption())]
     Interrupted(PathBuf, Purpose),
-    #[error("{} is damaged: {finding}. Its log ends at term {}, index {}. Take another survivor or a backup, or salvage it first with etcdutl verify --accept-damage; see docs/salvage.md", path.display(), end.0, end.1)]
+    #[error("{} is damaged: {finding}. Its log ends at term {}, index {}. Take another survivor or a backup, or salvage it first with etcdutl verify --accept-damage; see docs/recover/salvage.md", path.display(), end.0, end.1)]
     Damaged {
         path: PathBuf,
         finding: String,
         end: (Term, LogIndex),
     },
-    #[error("the log in {} cannot be applied: {reason}. If the member has --wal-dir, pass it. If the log is lost, see docs/disaster-recovery.md, \"From a snapshot\"", dir.display())]
+    #[error("the log in {} cannot be applied: {reason}. If the member has --wal-dir, pass it. If the log is lost, see docs/recover/disaster-recovery.md, \"From a snapshot\"", dir.display())]
     Log { dir: PathBuf, reason: String },
     #[error(
         "the peer URLs of this member are not in its files. Pass --initial-advertise-peer-urls"
@@ -33,7 +33,7 @@ pub enum RecoverError {
         "{0} and {1} have different cluster IDs or histories, so their terms and indexes cannot be compared"
     )]
     Incomparable(String, String),
-    #[error("this member is already recovered, with other flags. Start it, or go back to the files in {} first; see docs/disaster-recovery.md", .0.display())]
+    #[error("this member is already recovered, with other flags. Start it, or go back to the files in {} first; see docs/recover/disaster-recovery.md", .0.display())]
     OtherSettings(PathBuf),
     /// A step that a salvage takes too.
     #[error(transparent)]

@@ -1,4 +1,4 @@
-//! `verify --accept-damage`: builds a new database from what is sound in a damaged one. See `docs/salvage.md`.
+//! `verify --accept-damage`: builds a new database from what is sound in a damaged one. See `docs/recover/salvage.md`.
 //!
 //! 1. [`source`] chooses a commit whose users and roles are whole, and that the [`log`] continues.
 //! 2. Its revisions are copied to a [`draft`]. [`indexed`] or [`unindexed`] fills the holes. A put whose value is lost stays as a
@@ -51,7 +51,7 @@ pub fn run(target: &Target, timeout: Duration) -> Result<Vec<String>, Failure> {
             true => {
                 "The member cannot start until this command has succeeded: run it again.".to_owned()
             }
-            false => "The old files are kept; see docs/salvage.md.".to_owned(),
+            false => "The old files are kept; see docs/recover/salvage.md.".to_owned(),
         }),
         ..Failure::new(ERROR, error.to_string())
     })
@@ -130,7 +130,7 @@ fn restore(
         1 => "it is another history, so the cluster has a new ID. Start the member with its usual flags".to_owned(),
         voters => format!(
             "it is another history, so the cluster has a new ID, and this member waits for a quorum of {voters} voters. If the \
-             others are lost, run etcdutl recover; see docs/disaster-recovery.md, \"The quorum is lost\""
+             others are lost, run etcdutl recover; see docs/recover/disaster-recovery.md, \"The quorum is lost\""
         ),
     });
     let restore = staging.restore(own_name, peer_urls, urls.join(","), token);

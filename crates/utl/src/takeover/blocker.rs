@@ -114,11 +114,11 @@ impl fmt::Display for Blocker {
             }
             Self::Witness(who) => write!(
                 f,
-                "member {who} is a witness, which has no data and always runs Ferrite: see docs/two-sites.md"
+                "member {who} is a witness, which has no data and always runs Ferrite: see docs/start/two-sites.md"
             ),
             Self::FalseWitness(who) => write!(
                 f,
-                "another program runs under the ID of the witness {who}: stop it, and give that machine a new ID. See docs/two-sites.md"
+                "another program runs under the ID of the witness {who}: stop it, and give that machine a new ID. See docs/start/two-sites.md"
             ),
             Self::WitnessCutOff { who, from } => write!(
                 f,

@@ -1,6 +1,6 @@
 //! Old members beside a recovered cluster. They start, freeze and are killed, and each round may reach any subset of them.
 //!
-//! The recovered member always answers. A member takes part in raft from the end of its first round: `docs/join.md` names the time
+//! The recovered member always answers. A member takes part in raft from the end of its first round: `docs/run/join.md` names the time
 //! before that as a limit.
 
 use ferrite_lifecycle::answer::{Answer, Answers, Joiner, Program, Role, Running};

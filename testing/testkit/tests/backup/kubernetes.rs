@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::tool::{Backup, one_member, put};
 
-const MANUAL: &str = include_str!("../../../../docs/undo.md");
+const MANUAL: &str = include_str!("../../../../docs/recover/undo.md");
 /// Time limit for a step of the manual, on a busy machine.
 const LIMIT: Duration = Duration::from_secs(120);
 /// With more objects than one transaction takes, their order matters.

@@ -251,7 +251,7 @@ async fn metrics_and_health_say_how_old_the_backup_is() {
     for (text, least) in [
         (include_str!("../../../../docs/prometheus/alerts.yml"), 4),
         (include_str!("../../../../docs/grafana/ferrite.json"), 3),
-        (include_str!("../../../../docs/backup.md"), 7),
+        (include_str!("../../../../docs/run/backup.md"), 7),
     ] {
         let words = text.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'));
         let names: BTreeSet<&str> = words

@@ -1,4 +1,4 @@
-//! Runs the programs in `examples`, and compares them and their output with docs/applications.md.
+//! Runs the programs in `examples`, and compares them and their output with docs/start/applications.md.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -7,7 +7,7 @@ use ferrite_testkit::{Cluster, TestProcess, WAIT_TIMEOUT, ferrite_program, run};
 
 use crate::client;
 
-const PAGE: &str = "docs/applications.md";
+const PAGE: &str = "docs/start/applications.md";
 
 fn read(path: &str) -> String {
     std::fs::read_to_string(xtask::root().join(path)).unwrap_or_else(|why| panic!("{path}: {why}"))

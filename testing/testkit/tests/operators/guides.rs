@@ -455,7 +455,7 @@ fn require_tools() {
 fn the_commands_of_the_operations_guide_work() {
     require_tools();
     let mut desk = Desk::new();
-    for block in guide("operations.md") {
+    for block in guide("start/operations.md") {
         desk.follow(&block);
     }
 }
@@ -465,11 +465,11 @@ fn the_commands_of_the_operations_guide_work() {
 fn the_commands_for_static_flags_work() {
     require_tools();
     let mut desk = Desk::new();
-    let before = guide("operations.md")
+    let before = guide("start/operations.md")
         .into_iter()
         .take_while(|block| !block.section.starts_with("4."));
     before
-        .chain(guide("static-flags.md"))
+        .chain(guide("start/static-flags.md"))
         .for_each(|block| desk.follow(&block));
 }
 
@@ -477,7 +477,11 @@ fn the_commands_for_static_flags_work() {
 fn no_section_of_these_guides_has_commands_that_are_not_run() {
     let bad = "```sh\n    run\n```\n\n    indented\n\n```bash\nother\n```\n";
     assert_eq!(untyped(bad), ["    indented", "```bash", "```"]);
-    for name in ["operations.md", "static-flags.md", "disaster-recovery.md"] {
+    for name in [
+        "start/operations.md",
+        "start/static-flags.md",
+        "recover/disaster-recovery.md",
+    ] {
         let text = std::fs::read_to_string(xtask::root().join("docs").join(name)).expect("a guide");
         assert_eq!(
             untyped(&text),
@@ -493,14 +497,14 @@ fn no_section_of_these_guides_has_commands_that_are_not_run() {
 fn the_commands_of_the_disaster_recovery_guide_work() {
     require_tools();
     let mut desk = Desk::new();
-    let before = guide("operations.md");
+    let before = guide("start/operations.md");
     for block in before
         .iter()
         .take_while(|block| !block.section.starts_with("8."))
     {
         desk.follow(block);
     }
-    for block in guide("disaster-recovery.md") {
+    for block in guide("recover/disaster-recovery.md") {
         desk.follow(&block);
     }
 }
@@ -512,7 +516,7 @@ fn the_commands_of_the_upgrade_guide_work() {
     require_tools();
     assert!(etcd35().join("etcd").is_file());
     let mut desk = Desk::new();
-    let founding = guide("operations.md");
+    let founding = guide("start/operations.md");
     let (before, rest) = founding.split_at(1);
     desk.follow(&before[0]);
     desk.follow(&Block {
@@ -525,13 +529,13 @@ fn the_commands_of_the_upgrade_guide_work() {
     {
         desk.follow(block);
     }
-    for block in guide("static-flags.md")
+    for block in guide("start/static-flags.md")
         .iter()
         .take_while(|block| block.section == "First start")
     {
         desk.follow(block);
     }
-    for block in guide("upgrade.md") {
+    for block in guide("start/takeover.md") {
         desk.follow(&block);
     }
 }

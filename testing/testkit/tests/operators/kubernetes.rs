@@ -139,7 +139,7 @@ fn is_sound(name: &str, scheme: &str) {
     assert_eq!(&budget["spec"]["selector"]["matchLabels"], labels);
 
     // Every flag must be in the flag table, and its value must match the other objects.
-    let page = std::fs::read_to_string(xtask::root().join("docs/flags.md")).expect("docs/flags.md");
+    let page = include_str!("../../../../docs/reference/flags.md");
     let flags = flags(container);
     for (flag, _) in &flags {
         assert!(

@@ -1,4 +1,4 @@
-//! The bytes of the index file: a header, then frames of records. See `docs/formats/index.md`.
+//! The bytes of the index file: a header, then frames of records. See `docs/reference/formats/index.md`.
 
 use std::io::{self, BufReader, Read};
 use std::sync::Arc;

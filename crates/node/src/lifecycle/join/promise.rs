@@ -1,4 +1,4 @@
-//! The file `promise`, by which an empty member belongs to at most one new cluster. See `docs/formats/join.md`.
+//! The file `promise`, by which an empty member belongs to at most one new cluster. See `docs/reference/formats/join.md`.
 
 use std::path::PathBuf;
 

@@ -1,6 +1,6 @@
 //! `--leader-priority`: which member should lead. It only asks for transfers and delays a first campaign, so any member can still be elected.
 //!
-//! Priorities travel in heartbeats and their responses; see `docs/formats/witness.md`. etcd has the default.
+//! Priorities travel in heartbeats and their responses; see `docs/reference/formats/witness.md`. etcd has the default.
 
 use std::collections::BTreeMap;
 

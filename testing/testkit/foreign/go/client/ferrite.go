@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc"
 )
 
-// The scenarios in this file fail against etcd; docs/compat.md lists the differences.
+// The scenarios in this file fail against etcd; docs/reference/compat.md lists the differences.
 
 // watchWithDefaultLimit has one watcher pause during large puts, and another one start before them. Both have
 // gRPC's default limit for the size of a message.

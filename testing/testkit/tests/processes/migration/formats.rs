@@ -1,4 +1,4 @@
-//! Ferrite and etcd write exactly what the examples in `docs/formats/store.md` and `docs/formats/entries.md` show.
+//! Ferrite and etcd write exactly what the examples in `docs/reference/formats/store.md` and `docs/reference/formats/entries.md` show.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -16,7 +16,7 @@ use crate::{beside_others, put};
 /// The lines `bucket key value` of the blocks marked `store`; `''` is empty, everything else is hexadecimal.
 fn examples(page: &str) -> BTreeSet<(String, Vec<u8>, Vec<u8>)> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../docs/formats")
+        .join("../../docs/reference/formats")
         .join(page);
     let text = std::fs::read_to_string(path).expect("the page is there");
     let mut found = BTreeSet::new();
