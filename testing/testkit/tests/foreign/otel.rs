@@ -1,19 +1,9 @@
 //! The OTLP receiver of the OpenTelemetry Collector accepts the spans of a member, over gRPC and over HTTP.
 
 use std::fs::File;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use ferrite_testkit::{Cluster, Ports, WAIT_TIMEOUT, eventually, pb};
-
-/// A process that ends with the test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
+use ferrite_testkit::{Cluster, Ports, Process, WAIT_TIMEOUT, eventually, pb};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long run, needs go"]
@@ -36,7 +26,7 @@ async fn the_collector_accepts_spans() {
         .stdin(Stdio::null())
         .stdout(File::create(&output).expect("a file"))
         .spawn();
-    let _collector = Running(collector.expect("the collector starts"));
+    let _collector = Process(collector.expect("the collector starts"));
     for (address, protocol) in [(grpc, "grpc"), (http, "http/protobuf")] {
         let cluster = Cluster::builder()
             .extra_args(&[

@@ -6,21 +6,11 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, ferrite_program};
+use ferrite_testkit::{Cluster, Process, ServerKind, WAIT_TIMEOUT, eventually, ferrite_program};
 
 use crate::{beside_others, http_get, put};
-
-/// A process that ends with the test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Returns the test's end of a stream with the smallest buffers, and the non-blocking end for a child.
 fn stream() -> (UnixStream, Stdio) {
@@ -59,7 +49,7 @@ fn exchange(program: &str, arguments: &[&str], input: &[u8]) -> [Vec<u8>; 2] {
         .stdout(stdout)
         .stderr(stderr)
         .spawn();
-    let _child = Running(child.expect("it starts"));
+    let _child = Process(child.expect("it starts"));
     writer.write_all(input).expect("it reads all input");
     drop(writer);
     let readers = [out, err].map(|mut reader| {
@@ -99,7 +89,7 @@ async fn the_audit_log_waits_for_a_late_reader_and_reports_a_closed_one() {
         .arg("--audit-log=stdout")
         .stdout(stdout)
         .spawn();
-    let _child = Running(child.expect("it starts"));
+    let _child = Process(child.expect("it starts"));
     wait_for_stderr(&cluster, "ready to serve client requests").await;
     let client = cluster.client(0);
     for number in 0..50 {
@@ -120,7 +110,7 @@ async fn only_settings_must_be_utf_8() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().members(1).build();
     let latin = cluster.scratch().join(OsStr::from_bytes(b"caf\xe9"));
-    let start = |command: &mut Command| Running(command.spawn().expect("it starts"));
+    let start = |command: &mut Command| Process(command.spawn().expect("it starts"));
     let _refused = start(server(&cluster).env("ETCD_WAL_DIR", &latin));
     wait_for_stderr(&cluster, "ETCD_WAL_DIR is not UTF-8").await;
     let _refused = start(server(&cluster).arg("--wal-dir").arg(&latin));

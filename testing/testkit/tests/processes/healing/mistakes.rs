@@ -1,7 +1,7 @@
 //! Volumes that are mounted late, flags that are left in place, and requests of strangers.
 
 use ferrite_testkit::ServerKind::{Etcd, Ferrite};
-use ferrite_testkit::{Cluster, Member, WAIT_TIMEOUT, eventually, ferrite_program, pb};
+use ferrite_testkit::{Cluster, Member, Process, WAIT_TIMEOUT, eventually, ferrite_program, pb};
 
 use super::rejoin::{filled_cluster, has_members, id_of, votes_again, wipe};
 use super::{SmallDisk, damage_value, fill, listed, segment, serves_all};
@@ -46,15 +46,6 @@ pub(super) async fn add_voter(cluster: &Cluster, member: &Member) {
     .await;
     member.start();
     member.ready(WAIT_TIMEOUT).await;
-}
-
-/// Ends a process that the cluster does not own.
-struct Process(std::process::Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ended = self.0.kill().and_then(|()| self.0.wait());
-    }
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ferrite_testkit::ServerKind::{Etcd, Ferrite};
 use ferrite_testkit::{
-    Client, Cluster, Member, WAIT_TIMEOUT, eventually, ferrite_program, pb, run,
+    Client, Cluster, Member, Process, WAIT_TIMEOUT, eventually, ferrite_program, pb, run,
 };
 
 use super::{
@@ -164,15 +164,6 @@ async fn a_leader_that_may_not_repair_hands_over_and_votes_and_heals_in_a_later_
         crate::get(&cluster.client(0), "compared").await.as_deref(),
         Some("equal")
     );
-}
-
-/// A process that ends with the test.
-struct Process(std::process::Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ended = self.0.kill().and_then(|()| self.0.wait());
-    }
 }
 
 #[tokio::test]

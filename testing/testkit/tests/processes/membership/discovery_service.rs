@@ -2,29 +2,20 @@
 //! itself supports this from 3.6 on.
 
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ferrite_client::{Client, Config};
 use ferrite_proto::authpb::permission::Type;
 use ferrite_testkit::{
-    CertParams, Cluster, Pki, Ports, ServerKind, TestProcess, WAIT_TIMEOUT, eventually, pb, run,
+    CertParams, Cluster, Pki, Ports, Process, ServerKind, TestProcess, WAIT_TIMEOUT, eventually,
+    pb, run,
 };
 use tempfile::TempDir;
 
 use crate::security::auth::{CHEAP, add_role, add_user, enable, grant_role, permit};
 use crate::{beside_others, get, put};
 use ServerKind::{Etcd, Ferrite};
-
-/// A process that ends with the test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// The flags of a member that discovers the others with this token.
 fn arguments(name: &str, dir: &Path, ports: &mut Ports, meeting: &[String]) -> Vec<String> {
@@ -42,7 +33,7 @@ fn arguments(name: &str, dir: &Path, ports: &mut Ports, meeting: &[String]) -> V
     arguments
 }
 
-fn start(arguments: &[String]) -> Running {
+fn start(arguments: &[String]) -> Process {
     let mut command = Command::new(Ferrite.server());
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("ETCD") {
@@ -56,7 +47,7 @@ fn start(arguments: &[String]) -> Running {
         .stderr(Stdio::null())
         .spawn()
         .expect("it starts");
-    Running(child)
+    Process(child)
 }
 
 fn client_of(arguments: &[String]) -> Client {

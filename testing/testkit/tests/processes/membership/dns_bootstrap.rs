@@ -1,26 +1,16 @@
 //! Clusters whose members find each other through SRV records, from the test's own DNS server.
 
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ferrite_client::{Client, Config};
 use ferrite_testkit::{
-    CertParams, NameServer, Pki, Ports, ServerKind, WAIT_TIMEOUT, eventually, pb, run,
+    CertParams, NameServer, Pki, Ports, Process, ServerKind, WAIT_TIMEOUT, eventually, pb, run,
 };
 use tempfile::TempDir;
 
 use crate::{beside_others, get, put};
-
-/// A process that ends with the test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// A member that is not started yet: its name, ports and flags.
 struct Planned {
@@ -48,7 +38,7 @@ fn planned(name: &str, dir: &Path, ports: &mut Ports, scheme: &str, more: &[&str
     }
 }
 
-fn start(member: &Planned, servers: &str) -> Running {
+fn start(member: &Planned, servers: &str) -> Process {
     let mut command = Command::new(ServerKind::Ferrite.server());
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("ETCD") {
@@ -63,7 +53,7 @@ fn start(member: &Planned, servers: &str) -> Running {
         .stderr(Stdio::null())
         .spawn()
         .expect("it starts");
-    Running(child)
+    Process(child)
 }
 
 fn client_of(member: &Planned) -> Client {
@@ -100,7 +90,7 @@ async fn found(service: &str, more: &[&str]) {
         .collect();
     let hosts: Vec<(&str, u16)> = members.iter().map(|m| ("localhost", m.peer)).collect();
     let server = NameServer::start(&[(service, &hosts)], false);
-    let mut running: Vec<Running> = members
+    let mut running: Vec<Process> = members
         .iter()
         .map(|member| start(member, server.address()))
         .collect();
@@ -166,7 +156,7 @@ async fn tls_peers_use_the_ssl_srv_records() {
         .collect();
     let hosts: Vec<(&str, u16)> = members.iter().map(|m| ("localhost", m.peer)).collect();
     let server = NameServer::start(&[("_etcd-server-ssl._tcp.a.test.", &hosts)], false);
-    let _running: Vec<Running> = members
+    let _running: Vec<Process> = members
         .iter()
         .map(|member| start(member, server.address()))
         .collect();

@@ -7,7 +7,8 @@ use std::time::Duration;
 use ferrite_testkit::health::HealthCheckRequest;
 use ferrite_testkit::tls::{ClientTls, TlsInfo};
 use ferrite_testkit::{
-    CertParams, Cluster, Pki, Ports, ServerKind, WAIT_TIMEOUT, eventually, ferrite_program, pb, run,
+    CertParams, Cluster, Pki, Ports, Process, ServerKind, WAIT_TIMEOUT, eventually,
+    ferrite_program, pb, run,
 };
 use socket2::{Domain, Socket, Type};
 use tokio::io::AsyncReadExt;
@@ -1032,7 +1033,7 @@ async fn peer_connections_use_the_advertised_address_as_source() {
             ])
             .stdout(std::process::Stdio::null())
             .stderr(std::process::Stdio::null());
-        Killed(command.spawn().expect("it starts"))
+        Process(command.spawn().expect("it starts"))
     };
     // A loopback address does not become the source address.
     let plain = start("plain", "127.0.0.1");
@@ -1055,15 +1056,6 @@ async fn peer_connections_use_the_advertised_address_as_source() {
         },
     )
     .await;
-}
-
-struct Killed(std::process::Child);
-
-impl Drop for Killed {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
