@@ -182,6 +182,27 @@ fn a_snapshot_is_durable_before_its_record_and_both_before_it_is_acknowledged() 
     assert!(orphans > 0, "the moment between the two was never met");
 }
 
+#[test]
+fn no_part_of_a_log_has_the_entries_after_a_snapshot_that_does_not_count() {
+    let (fs, disk) = disk(1);
+    let dir = config().wal_dir();
+    let options = disk.wal_options(&config(), std::time::Duration::ZERO);
+    let wal = Wal::create(&dir, &Metadata::default(), options).expect("a log");
+    let snaps = disk.snap_dir(&config().snap_dir());
+    let mut stage = LogStage::new(wal, snaps, MemberId(1), 0, LogIndex::ZERO);
+    stage
+        .step(&mut VecDeque::from([Input::Persist(job())]))
+        .expect("it writes");
+    let segment = dir.join(ferrite_wal::names::wal_name(0, LogIndex::ZERO));
+    let bytes = fs.content(&segment).expect("a segment");
+    let commits = (0..=bytes.len().min(512)).filter_map(|end| {
+        fs.put(&segment, &bytes[..end]);
+        let log = Wal::read_on(&fs, &dir, &record()).ok()?;
+        (!log.entries.is_empty()).then_some(log.hard_state.commit)
+    });
+    assert_eq!(commits.min(), Some(INDEX));
+}
+
 /// Creates a database that has applied all entries up to `index`.
 fn database(disk: &Disk, path: &Path, index: LogIndex) -> ferrite_node::database::engine::Engine {
     let engine = disk

@@ -160,6 +160,14 @@ impl LogStage {
         if let Some(state) = job.hard_state {
             invariants::keeps_term_and_vote(*self.wal.hard_state(), state);
         }
+        if let (Some(_), Some(state), Some(first)) =
+            (&job.snapshot, job.hard_state, job.entries.first())
+        {
+            // Only this commit index makes the record count. Without it, a start would join the entries to the discarded log.
+            let commit = first.index - 1;
+            self.wal
+                .save(Some(&HardState { commit, ..state }), &[], false)?;
+        }
         self.wal.save(
             job.hard_state
                 .as_ref()
