@@ -40,9 +40,17 @@ impl Log {
         let mut records = Wal::valid_snapshots_on(&RealFs, dir).unwrap_or_default();
         records.drain(..records.len().saturating_sub(SNAPSHOTS_MAX));
         let longest = records
-            .into_iter()
-            .find_map(|record| Log::read_from(dir, Some(record)).ok());
+            .iter()
+            .filter_map(|record| Log::read_from(dir, Some(record.clone())).ok())
+            .find(|log| !records.iter().any(|record| log.is_discarded_by(record)));
         longest.map_or_else(|| Log::read_from(dir, None), Ok)
+    }
+
+    /// Whether this is the record of a leader's snapshot that has replaced these entries.
+    fn is_discarded_by(&self, record: &walpb::Snapshot) -> bool {
+        self.entries
+            .iter()
+            .any(|it| it.index == record.index && it.term != record.term)
     }
 
     /// Reads the entries after a snapshot record. `None` stands for the newest one, with which a member starts.
@@ -173,4 +181,43 @@ pub fn bounds<'a>(key: &'a [u8], range_end: &'a [u8]) -> (Bound<&'a [u8]>, Bound
         end => Bound::Excluded(end.max(key)),
     };
     (Bound::Included(key), end)
+}
+
+#[cfg(test)]
+mod tests {
+    use ferrite_proto::raftpb::HardState;
+
+    use super::*;
+
+    #[test]
+    fn entries_that_a_leaders_snapshot_has_discarded_are_not_replayed() {
+        for (snapshot_term, count) in [(1, 9), (2, 0)] {
+            let scratch = tempfile::tempdir().unwrap();
+            let dir = scratch.path().join("wal");
+            let mut wal = Wal::create(&dir, &Default::default(), Default::default()).unwrap();
+            let entry = |index| Entry {
+                term: Term(1),
+                index: LogIndex(index),
+                ..Entry::default()
+            };
+            wal.save(None, &Vec::from_iter((1..=9).map(entry)), false)
+                .unwrap();
+            let (index, term) = (LogIndex(5), Term(snapshot_term));
+            let conf_state = Some(Default::default());
+            wal.save_snapshot(&walpb::Snapshot {
+                index,
+                term,
+                conf_state,
+            })
+            .unwrap();
+            let state = HardState {
+                term,
+                vote: MemberId::NONE,
+                commit: index,
+            };
+            wal.save(Some(&state), &[], true).unwrap();
+            drop(wal);
+            assert_eq!(Log::read(&dir).unwrap().entries.len(), count);
+        }
+    }
 }
