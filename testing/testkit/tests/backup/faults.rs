@@ -85,7 +85,8 @@ async fn revisions_compacted_before_they_were_saved_are_a_reported_gap() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_run_waits_and_takes_over() {
     let (cluster, client) = one_member().await;
-    let backup = Backup::of(&cluster);
+    // With a short interval, one slow sync lets the second run take over.
+    let backup = Backup::of(&cluster).with(&["--every=2s"]);
     let first = backup.start().await;
     let second = backup
         .start_until("another `backup run` writes to this backup")
