@@ -1,4 +1,4 @@
-//! Encodes fields that have a type of [`crate::numbers`] exactly as `uint64`.
+//! Encodes member IDs, terms and log indexes exactly as `uint64`.
 //!
 //! prost's derive macro accepts no other type for a scalar. The generator therefore declares such a field as a group, which the schema
 //! does not use otherwise, and points the macro to one of the modules here. They equal `prost`, except for the encoding of groups.
