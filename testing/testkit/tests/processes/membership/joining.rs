@@ -72,7 +72,13 @@ async fn a_learner_that_serves_clients_can_be_promoted() {
     let said = promote(&cluster, 0, id).await;
     assert!(said.contains(not_ready), "{said}");
     join(&cluster, &[0, 1], 1).await;
-    assert_eq!(promote(&cluster, 0, id).await, "");
+    // The leader commits alone, so the learner can serve before its acknowledgement has arrived.
+    eventually("it is promoted", WAIT_TIMEOUT, async || {
+        let said = promote(&cluster, 0, id).await;
+        assert!(said.is_empty() || said.contains(not_ready), "{said}");
+        said.is_empty().then_some(())
+    })
+    .await;
     let unknown = promote(&cluster, 0, 7).await;
     assert!(unknown.contains("member not found"), "{unknown}");
 }
