@@ -190,8 +190,15 @@ fn no_part_of_a_log_has_the_entries_after_a_snapshot_that_does_not_count() {
     let wal = Wal::create(&dir, &Metadata::default(), options).expect("a log");
     let snaps = disk.snap_dir(&config().snap_dir());
     let mut stage = LogStage::new(wal, snaps, MemberId(1), 0, LogIndex::ZERO);
+    let hard_state = Some(HardState {
+        commit: INDEX + 1,
+        ..committed()
+    });
     stage
-        .step(&mut VecDeque::from([Input::Persist(job())]))
+        .step(&mut VecDeque::from([Input::Persist(PersistJob {
+            hard_state,
+            ..job()
+        })]))
         .expect("it writes");
     let segment = dir.join(ferrite_wal::names::wal_name(0, LogIndex::ZERO));
     let bytes = fs.content(&segment).expect("a segment");

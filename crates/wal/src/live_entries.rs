@@ -36,7 +36,8 @@ impl LiveEntries {
             return Err(self.snapshot_index + count);
         }
         self.entries.truncate(kept as usize);
-        self.is_discarded &= kept > 0;
+        // This entry has replaced the discarded ones, or shows that the snapshot was never installed.
+        self.is_discarded = false;
         if entry.index > self.snapshot_index {
             self.entries.push(entry);
         } else {

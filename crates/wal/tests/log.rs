@@ -704,7 +704,7 @@ fn discarded_entries_do_not_return_after_a_snapshot() {
         Record,
     }
     use Write::{Commit, Entries, Record};
-    let cases: [(&[Write], u64); 8] = [
+    let cases: [(&[Write], u64); 9] = [
         // The member's own snapshot.
         (&[Entries(3, 5, 2), Commit, Record], 5),
         (&[Entries(3, 7, 2), Commit, Record], 7),
@@ -716,6 +716,8 @@ fn discarded_entries_do_not_return_after_a_snapshot() {
         // A crash after its record.
         (&[Record, Entries(10, 11, 1), Entries(3, 6, 2), Commit], 6),
         (&[Record, Entries(6, 11, 1), Record, Commit], 5),
+        // The same, and `--force-new-cluster` commits the old log.
+        (&[Entries(6, 9, 2), Record, Entries(10, 11, 2), Commit], 11),
     ];
     let from = snapshot(LogIndex(5), Term(2));
     let committed = |index| state(Term(4), MemberId(11), LogIndex(index));
