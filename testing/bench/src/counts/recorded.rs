@@ -1,6 +1,6 @@
 //! Fails if the work of a request has changed by more than a twentieth. If that is intended, copy the numbers from the failure.
 //!
-//! The clocks of the members stand still, so a busy or slow machine changes the counts by about a hundredth.
+//! The clocks of the members stand still, so a busy or slow machine changes the counts by up to 3 %.
 
 use std::path::PathBuf;
 use std::time::Duration;
