@@ -80,20 +80,27 @@ pub(crate) fn segments(fs: &dyn Fs, dir: &Path) -> Result<Vec<SegmentName>, Erro
     Ok(found)
 }
 
-/// The segments needed to read from this index: the last one that starts at or before it, and all later ones.
-pub(crate) fn segments_from(
+/// Calls `read` with the segments that a snapshot at this index needs: the last one that starts at or before it, and all later ones.
+///
+/// The snapshot's record can be in an earlier segment: after a crash at the record of a leader's snapshot, the old log continues.
+pub(crate) fn with_segments_from<T>(
     fs: &dyn Fs,
     dir: &Path,
     index: LogIndex,
-) -> Result<Vec<SegmentName>, Error> {
-    let mut all = segments(fs, dir)?;
-    match all.iter().rposition(|segment| segment.index <= index) {
-        Some(first) => Ok(all.split_off(first)),
-        None => Err(Error::NoSegmentForIndex {
-            dir: dir.into(),
-            index,
-        }),
+    read: impl Fn(&[SegmentName]) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let all = segments(fs, dir)?;
+    let mut error = Error::NoSegmentForIndex {
+        dir: dir.into(),
+        index,
+    };
+    for first in (0..all.len()).rev().filter(|it| all[*it].index <= index) {
+        match read(&all[first..]) {
+            Err(missing @ Error::SnapshotNotFound { .. }) => error = missing,
+            result => return result,
+        }
     }
+    Err(error)
 }
 
 /// A record and its position.

@@ -228,10 +228,20 @@ impl Wal {
         from: &walpb::Snapshot,
         options: Options,
     ) -> Result<(Wal, Recovered), Error> {
+        reader::with_segments_from(&*options.fs, dir, from.index, |names| {
+            Wal::open_segments(dir, names, from, options.clone())
+        })
+    }
+
+    fn open_segments(
+        dir: &Path,
+        names: &[reader::SegmentName],
+        from: &walpb::Snapshot,
+        options: Options,
+    ) -> Result<(Wal, Recovered), Error> {
         let fs = options.fs.clone();
-        let names = reader::segments_from(&*fs, dir, from.index)?;
         let mut held = Vec::with_capacity(names.len());
-        for segment in &names {
+        for segment in names {
             let path = dir.join(&segment.name);
             let file = fs.open(&path, OpenMode::Write).map_err(io("open", &path))?;
             file.try_lock().map_err(io("lock", &path))?;
@@ -244,7 +254,7 @@ impl Wal {
         let Some(last) = names.last() else {
             return Err(Error::NotFound { dir: dir.into() });
         };
-        let mut log = LogReader::open(&*fs, dir, &names)?;
+        let mut log = LogReader::open(&*fs, dir, names)?;
         let (recovered, end) = reader::read_all(&mut log, dir, from, false)?;
 
         let tail_path = dir.join(&last.name);
@@ -305,8 +315,10 @@ impl Wal {
 
     /// [`Wal::read`] on another file system.
     pub fn read_on(fs: &dyn Fs, dir: &Path, from: &walpb::Snapshot) -> Result<Recovered, Error> {
-        let mut log = LogReader::open(fs, dir, &reader::segments_from(fs, dir, from.index)?)?;
-        Ok(reader::read_all(&mut log, dir, from, true)?.0)
+        reader::with_segments_from(fs, dir, from.index, |names| {
+            let mut log = LogReader::open(fs, dir, names)?;
+            Ok(reader::read_all(&mut log, dir, from, true)?.0)
+        })
     }
 
     /// The IDs of the member and of its cluster, if they can be read. Reads no entry.

@@ -694,6 +694,7 @@ fn a_log_whose_last_record_is_not_padded_is_named_and_not_appended_to() {
 }
 
 /// Each log begins with the entries 1 to 9 of term 1, and is opened at a snapshot with index 5 and term 2.
+/// A new segment may begin before each write.
 #[test]
 fn discarded_entries_do_not_return_after_a_snapshot() {
     #[derive(Debug)]
@@ -704,7 +705,7 @@ fn discarded_entries_do_not_return_after_a_snapshot() {
         Record,
     }
     use Write::{Commit, Entries, Record};
-    let cases: [(&[Write], u64); 9] = [
+    let cases: [(&[Write], u64); 10] = [
         // The member's own snapshot.
         (&[Entries(3, 5, 2), Commit, Record], 5),
         (&[Entries(3, 7, 2), Commit, Record], 7),
@@ -715,16 +716,20 @@ fn discarded_entries_do_not_return_after_a_snapshot() {
         (&[Record, Commit, Entries(6, 7, 2), Record], 7),
         // A crash after its record.
         (&[Record, Entries(10, 11, 1), Entries(3, 6, 2), Commit], 6),
+        (&[Record, Entries(3, 3, 2), Entries(4, 6, 2), Commit], 6),
         (&[Record, Entries(6, 11, 1), Record, Commit], 5),
         // The same, and `--force-new-cluster` commits the old log.
         (&[Entries(6, 9, 2), Record, Entries(10, 11, 2), Commit], 11),
     ];
     let from = snapshot(LogIndex(5), Term(2));
     let committed = |index| state(Term(4), MemberId(11), LogIndex(index));
-    for (writes, last) in cases {
+    for (cuts, (writes, last)) in (0..16).flat_map(|cuts| cases.map(|case| (cuts, case))) {
         let fs = written(&[(entries(1..=9, 1), committed(2))]);
         let (mut wal, ..) = open(&fs).expect("opens");
-        for write in writes {
+        for (at, write) in writes.iter().enumerate() {
+            if (cuts >> at) & 1 == 1 {
+                wal.cut().expect("cuts");
+            }
             let saved = match *write {
                 Entries(first, last, term) => (first..=last).try_for_each(|index| {
                     wal.save(None, &[entry(LogIndex(index), Term(term), b"")], true)
@@ -739,7 +744,7 @@ fn discarded_entries_do_not_return_after_a_snapshot() {
         let found = read.entries.iter().map(|it| (it.index.0, it.term.0));
         assert!(
             found.eq((6..=last).map(|index| (index, 2))),
-            "{writes:?}: {read:?}"
+            "{writes:?}, cuts {cuts:04b}: {read:?}"
         );
         assert_eq!(wal.last_index(), LogIndex(last), "{writes:?}");
     }
