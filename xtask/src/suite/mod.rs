@@ -100,13 +100,7 @@ fn run(options: &Options, summary: &mut Summary) -> Result<()> {
     let check = options.with_check.then(|| suite.check());
     let simulator = (tier != Tier::Quick && is_whole_tier).then(|| suite.simulator());
     let failures = suite.tests(&batches, nextest.as_ref(), summary);
-    for step in [simulator, check].into_iter().flatten() {
-        match step {
-            Ok(step) => step.finish(summary),
-            Err(why) => summary.fail(1, why.to_string()),
-        }
-    }
-    // The walkthroughs measure pauses, so nothing runs beside them.
+    // The walkthroughs measure pauses, so only the steps with the lowest priority run beside them.
     if tier != Tier::Long && is_whole_tier {
         summary.step(walkthroughs::on_loopback());
     }
@@ -115,6 +109,12 @@ fn run(options: &Options, summary: &mut Summary) -> Result<()> {
             true => summary.step(walkthroughs::in_containers()),
             false if in_ci() => summary.fail(1, "the walkthrough needs docker".to_owned()),
             false => summary.skip(1, "needs docker"),
+        }
+    }
+    for step in [simulator, check].into_iter().flatten() {
+        match step {
+            Ok(step) => step.finish(summary),
+            Err(why) => summary.fail(1, why.to_string()),
         }
     }
     // Last, so that a second run has the machine to itself.

@@ -7,7 +7,7 @@ use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb}
 use pb::alarm_request::AlarmAction;
 use tonic::Status;
 
-use crate::{measuring, put};
+use crate::{beside_others, put};
 
 /// Longer than every time limit of the server, the longest of which is seven seconds.
 const CALLERS_LIMIT: Duration = Duration::from_secs(9);
@@ -156,7 +156,7 @@ async fn alone_and_asked(kind: ServerKind) {
     for (what, status, took) in [added, removed, updated] {
         // The member also knows the caller's deadline, and may be the first to report it. etcd may do so by resetting the stream.
         assert!(
-            words(&status).contains("context deadline exceeded")
+            status.message().contains("context deadline exceeded")
                 && (kind == ServerKind::Etcd
                     || last_failure(&status).is_none_or(|it| it == "context deadline exceeded")),
             "{kind:?} {what}: {status:?}"
@@ -168,7 +168,7 @@ async fn alone_and_asked(kind: ServerKind) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 async fn a_member_without_a_leader_serves_local_reads_and_refuses_writes() {
-    let _turn = measuring().await;
+    let _turn = beside_others().await;
     tokio::join!(
         alone_and_asked(ServerKind::Ferrite),
         alone_and_asked(ServerKind::Etcd)
