@@ -1,4 +1,4 @@
-//! All benchmarks against etcd, whose tables go into `BENCHMARKS.md`.
+//! All measurements of `BENCHMARKS.md`, in one run.
 
 use std::process::Command;
 
@@ -6,48 +6,64 @@ use crate::error::Result;
 use crate::run::{cargo, run_visible};
 use crate::{oracle, root, target_dir};
 
-/// The commands of `ferrite-bench` in the order in which they run, each with the options that shorten it.
-const TABLES: [(&[&str], &[&str]); 8] = [
-    (&["capacity"], &[]),
-    (&["production"], &["--seconds=6"]),
-    (&["beside"], &["--seconds=5"]),
-    (&["compare", "--restart-keys=1000000"], &["--quick"]),
-    (&["budget"], &["--quick"]),
-    (&["failover"], &["--kills=10"]),
-    (&["idle"], &["--seconds=30"]),
-    (&["proxies"], &["--quick"]),
-];
+/// The commands of `ferrite-bench`, in their order. The options after `|` shorten a command. `ETCD` stands for etcd's programs.
+/// A command that does not name the document prints its figures.
+const COMMANDS: &str = "\
+capacity --oracle ETCD --write BENCHMARKS.md
+overload
+overload
+overload --members=3 --cases=pause,list,double,kill
+production --oracle ETCD --write BENCHMARKS.md | --seconds=6
+beside --oracle ETCD --write BENCHMARKS.md | --seconds=5
+compare --oracle ETCD --restart-keys=1000000 --out BENCHMARKS.md | --quick
+large --oracle ETCD
+repair
+kubernetes --members=1 --nodes=100000 --pod-writes=10 --seconds=15 --floor
+kubernetes --members=3 --nodes=50000 --pod-writes=10 --seconds=15 --floor
+kubernetes --oracle ETCD --members=1 --nodes=5000 --pods-per-node=6 --beside=compaction --seconds=10
+counts --write BENCHMARKS.md
+budget --write BENCHMARKS.md | --quick
+failover --oracle ETCD --write BENCHMARKS.md | --kills=10
+flood --oracle ETCD --seconds=6 --pause-ms=200 --peer-delay-ms=100
+flood --oracle ETCD --seconds=6 --pause-ms=200 --sync-ms=5
+flood --oracle ETCD --seconds=6 --pause-ms=200 --sync-ms=5 --writers=32 --bytes=1000000
+flood --oracle ETCD --seconds=6 --pause-ms=200 --sync-ms=5 --writers=128 --bytes=1000000
+idle --oracle ETCD --write BENCHMARKS.md | --seconds=30
+backup
+proxies --oracle ETCD --write BENCHMARKS.md | --quick
+large --pods=180000 --events=900000 --updates=500000
+large --pods=1800000 --events=9000000 --updates=5000000";
 
-/// Builds Ferrite for release, gets etcd, and measures both. With `quick`, each measurement is shorter.
+/// Builds Ferrite for release, gets etcd, and measures both. With `quick`, the longest measurements are shorter.
 ///
 /// # Errors
-/// A program cannot be built, or a server does not run.
+/// A program cannot be built, or a measurement fails. The other measurements still run.
 pub fn run(quick: bool) -> Result<()> {
     let etcd = oracle::current()?;
-    let packages = ["-p", "ferrite-server", "-p", "ferrite-bench"];
+    // With all shipped packages, the libraries get the features that they have in a release.
+    let packages = ["server", "ctl", "utl", "bench"].map(|it| format!("--package=ferrite-{it}"));
     run_visible(
         cargo()
             .args(["build", "--release", "--locked"])
+            .args(["--bin=etcd", "--bin=etcdutl", "--bin=ferrite-bench"])
             .args(packages),
     )?;
     let programs = target_dir().join("release");
-    let document = root().join("BENCHMARKS.md");
-    for (words, shorter) in TABLES {
-        // The system would write the files of the build to the disk during the measurement.
+    let mut result = Ok(());
+    for line in COMMANDS.lines() {
+        // The system would write earlier files to the disk during the measurement.
         run_visible(&mut Command::new("sync"))?;
         let mut command = Command::new(programs.join("ferrite-bench"));
-        command.args(words).arg("--ferrite").arg(&programs);
-        let compares = words[0] == "compare";
-        command
-            .arg(if compares { "--out" } else { "--write" })
-            .arg(&document);
-        if words[0] != "budget" {
-            command.arg("--oracle").arg(&etcd);
+        for word in line.split(' ') {
+            match word {
+                "|" if quick => continue,
+                "|" => break,
+                "ETCD" => command.arg(&etcd),
+                word => command.arg(word),
+            };
         }
-        if quick {
-            command.args(shorter);
-        }
-        run_visible(&mut command)?;
+        command.arg("--ferrite").arg(&programs).current_dir(root());
+        result = result.and(run_visible(&mut command));
     }
-    Ok(())
+    result
 }

@@ -106,6 +106,8 @@ pub(crate) struct Figures {
     pub p99_ms: f64,
     /// Resident memory of all members.
     pub rss_mib: f64,
+    /// The growth of their `write_bytes` in a second, which `iotop` shows.
+    pub written_mib: f64,
     /// Calls of any kind that failed.
     pub errors: u64,
 }
@@ -118,11 +120,12 @@ impl std::fmt::Display for Figures {
             p50_ms,
             p99_ms,
             rss_mib,
+            written_mib,
             errors,
         } = self;
         write!(
             f,
-            "{cores:.3} cores, p50 {p50_ms:.1} ms, p99 {p99_ms:.1} ms, {rss_mib:.0} MiB, {errors} failed, generator {own_cores:.2} cores"
+            "{cores:.3} cores, p50 {p50_ms:.1} ms, p99 {p99_ms:.1} ms, {rss_mib:.0} MiB, writes {written_mib:.0} MiB/s, {errors} failed, generator {own_cores:.2} cores"
         )
     }
 }
@@ -134,6 +137,7 @@ impl Figures {
         let outcomes = load.await;
         let (own_s, members) = meter.stop()?;
         let cpu_s: f64 = members.iter().map(|member| member.cpu_s).sum();
+        let written_mib: f64 = members.iter().map(|member| member.written_mib).sum();
         let errors = outcomes.iter().map(|outcome| outcome.errors).sum();
         let leases = outcomes.into_iter().next().unwrap_or_default();
         let latency = Latency::of(leases.latencies);
@@ -143,6 +147,7 @@ impl Figures {
             p50_ms: latency.as_ref().map_or(f64::NAN, |l| l.p50_us / 1e3),
             p99_ms: latency.as_ref().map_or(f64::NAN, |l| l.p99_us / 1e3),
             rss_mib: members.iter().map(|member| member.rss_mib).sum(),
+            written_mib: written_mib / started.elapsed().as_secs_f64(),
             errors,
         })
     }

@@ -126,7 +126,7 @@ async fn measure(program: &Program, size: Size) -> Result<Figures> {
         size.events as f64 / 1000.0 / started.elapsed().as_secs_f64(),
     );
     note(
-        "the same at the end, MiB",
+        "memory without mapped files at the end, MiB",
         procstat::sample(cluster.pids()[0])?.rss_kib as f64 / 1024.0,
     );
     Ok(figures)

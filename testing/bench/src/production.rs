@@ -218,6 +218,7 @@ fn summarize(name: &str, runs: &[Figures]) -> Figures {
         p50_ms: of(|run| run.p50_ms),
         p99_ms: of(|run| run.p99_ms),
         rss_mib: of(|run| run.rss_mib),
+        written_mib: of(|run| run.written_mib),
         errors: runs.iter().map(|run| run.errors).sum(),
     };
     for (number, run) in (1..).zip(runs).filter(|_| runs.len() > 1) {
