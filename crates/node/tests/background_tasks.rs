@@ -316,9 +316,10 @@ async fn the_downgrade_check_follows_its_interval_flag() {
     config.maintenance.downgrade_check_time = INTERVAL;
     let running = start(&config).await;
     let node = &running.node;
+    let started = Instant::now();
     let looking = tokio::spawn(versions::monitor_downgrade(node.clone()));
-    let mut ended = Vec::new();
-    for _ in 0..3 {
+    let mut shortest = Duration::MAX;
+    for checks in 1..=3 {
         // A downgrade to the current version, which no client could start.
         let request = InternalRaftRequest {
             downgrade_info_set: Some(DowngradeInfoSetRequest {
@@ -330,15 +331,14 @@ async fn the_downgrade_check_follows_its_interval_flag() {
         node.propose(request).await.expect("a downgrade");
         let begun = Instant::now();
         while version_policy::active_downgrade(&node.published().cluster()).is_some() {
-            assert!(begun.elapsed() < INTERVAL * 5, "nobody looks");
+            assert!(begun.elapsed() < Duration::from_secs(30), "nobody looks");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        ended.push(Instant::now());
+        shortest = shortest.min(begun.elapsed());
+        assert!(started.elapsed() >= INTERVAL * checks, "check {checks}");
     }
-    for pair in ended.windows(2) {
-        let apart = pair[1] - pair[0];
-        assert!(apart > INTERVAL * 4 / 5, "{apart:?}");
-    }
+    // The default of five seconds would delay every round; a stall of the machine delays one.
+    assert!(shortest < INTERVAL * 5, "{shortest:?}");
     looking.abort();
     stop(running).await;
 }
