@@ -6,7 +6,7 @@ use std::ffi::OsStr;
 use std::io::{self, Read};
 use std::ops::{Deref, DerefMut};
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -22,6 +22,21 @@ pub fn command(program: impl AsRef<OsStr>) -> Command {
     command_without("ETCD", program)
 }
 
+/// The path in a variable. A test that uses it has the attribute `#[ignore = "needs VARIABLE"]`.
+///
+/// # Panics
+/// If the variable is not set.
+pub fn required(variable: &str, meaning: &str) -> PathBuf {
+    let path = std::env::var_os(variable).filter(|path| !path.is_empty());
+    path.unwrap_or_else(|| panic!("this test needs {variable}, {meaning}"))
+        .into()
+}
+
+/// The directory of etcd 3.7.5's programs (`etcd`, `etcdctl`, `etcdutl`), which is [`required`].
+pub fn oracle() -> PathBuf {
+    required("ETCD_ORACLE_DIR", "the directory of etcd 3.7.5's programs")
+}
+
 /// Returns what a log file contains so far.
 pub fn read_log(path: &Path) -> String {
     String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned()
@@ -32,6 +47,12 @@ pub fn read_log(path: &Path) -> String {
 pub struct Process(pub Child);
 
 impl Process {
+    /// Starts a program and discards its output.
+    pub fn silent(command: &mut Command) -> io::Result<Self> {
+        command.stdout(Stdio::null()).stderr(Stdio::null());
+        command.spawn().map(Self)
+    }
+
     /// Sends a signal. The process must not have been waited for, because its ID could then name another process.
     pub fn signal(&self, signal: i32) -> io::Result<()> {
         let pid = libc::pid_t::try_from(self.id()).map_err(io::Error::other)?;

@@ -393,6 +393,24 @@ impl Cluster {
         }
     }
 
+    /// The flag `--initial-cluster` with these members.
+    #[must_use]
+    pub fn initial_cluster(&self, members: &[usize]) -> String {
+        let members = members.iter().map(|index| self.member(*index));
+        let pairs = members.map(|member| format!("{}={}", member.name(), member.peer_url()));
+        format!("--initial-cluster={}", pairs.collect::<Vec<_>>().join(","))
+    }
+
+    /// The flags of a further member, which the test has added to the cluster.
+    #[must_use]
+    pub fn join_flags(&self, new: &MemberSpec) -> Vec<String> {
+        let others = self.initial_cluster(&Vec::from_iter(0..self.members.len()));
+        let mut flags = new.flags(&self.scratch().join(&new.name));
+        flags.push(format!("{others},{}={}", new.name, new.peer_url));
+        flags.push("--initial-cluster-state=existing".to_owned());
+        flags
+    }
+
     /// A client that knows one member only.
     #[must_use]
     pub fn client(&self, index: usize) -> Client {

@@ -23,6 +23,7 @@
 //! # }
 //! ```
 
+pub mod calls;
 mod cluster;
 mod contents;
 mod control_plane;
@@ -35,6 +36,7 @@ mod pki;
 mod ports;
 mod programs;
 mod random;
+pub mod requests;
 mod run;
 mod test_process;
 mod workload;
@@ -46,7 +48,7 @@ pub use dir_snapshot::DirSnapshot;
 pub use ferrite_client::tls;
 pub use ferrite_client::{Client, Config as ClientConfig, pb};
 pub use ferrite_conditions::{Link, Relays, SlowDisk};
-pub use ferrite_launch::{self as launch, Outcome, Process};
+pub use ferrite_launch::{self as launch, Outcome, Process, oracle};
 pub use ferrite_proto::grpc_health_v1 as health;
 pub use file_lock::{lock_file, open_lock_file};
 pub use member::Member;
@@ -54,7 +56,7 @@ pub use mixed_load::{MixedLoad, RequestCounts};
 pub use name_server::NameServer;
 pub use pki::{CertFiles, CertParams, Pki};
 pub use ports::Ports;
-pub use programs::{ServerKind, etcd35, ferrite_program, oracle};
+pub use programs::{ServerKind, etcd35, ferrite_program};
 pub use random::Random;
 pub use run::run;
 pub use test_process::TestProcess;

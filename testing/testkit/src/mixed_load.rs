@@ -20,7 +20,7 @@ use pb::request_op::Request as Op;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 use tokio::task::JoinHandle;
 
-use crate::{Cluster, Random};
+use crate::{Cluster, Random, requests};
 
 /// The prefix of all keys.
 const PREFIX: &str = "every/";
@@ -315,23 +315,15 @@ impl Caller {
                     0..4 => Op::RequestPut(self.put()),
                     4 => Op::RequestDeleteRange(self.deletion()),
                     5 if depth > 1 => Op::RequestTxn(self.txn(depth - 1)),
-                    _ => Op::RequestRange(pb::RangeRequest {
-                        key: self.key().into(),
-                        ..Default::default()
-                    }),
+                    _ => Op::RequestRange(requests::get(self.key())),
                 };
-                pb::RequestOp {
-                    request: Some(request),
-                }
+                requests::op(request)
             })
             .collect()
     }
 
     async fn compact(&mut self, client: &Client) -> Result<(), Status> {
-        let request = pb::RangeRequest {
-            key: PREFIX.into(),
-            ..Default::default()
-        };
+        let request = requests::get(PREFIX);
         let newest = client.kv().range(request).await?.into_inner();
         let newest = newest.header.map_or(0, |header| header.revision);
         let kept = i64::try_from(self.random.below(KEPT)).unwrap_or(0);
@@ -505,10 +497,8 @@ impl Caller {
             };
             return done(calls.member_update(request).await);
         }
-        let request = pb::MemberAddRequest {
-            peer_urls: vec![format!("http://127.0.0.1:{}", 1 + self.random.below(500))],
-            is_learner: true,
-        };
+        let request =
+            requests::add_learner(format!("http://127.0.0.1:{}", 1 + self.random.below(500)));
         done(calls.member_add(request).await)
     }
 }

@@ -7,6 +7,7 @@ use std::fs::{File, OpenOptions};
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use ferrite_launch::MemberSpec;
 use tokio::net::TcpSocket;
 
 const FIRST: u32 = 14_000;
@@ -48,6 +49,11 @@ impl Ports {
             }
         }
         panic!("no free port between {FIRST} and {}", FIRST + COUNT);
+    }
+
+    /// Reserves the two ports of a member on loopback.
+    pub fn member(&mut self, name: &str) -> MemberSpec {
+        MemberSpec::loopback(name, self.take(), self.take())
     }
 
     /// Reserves a port until this process ends.

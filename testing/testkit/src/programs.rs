@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use ferrite_launch::{oracle, required};
+
 /// The server that a member runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ServerKind {
@@ -44,15 +46,6 @@ impl ServerKind {
     }
 }
 
-/// The directory of etcd 3.7.5's programs (`etcd`, `etcdctl`, `etcdutl`).
-///
-/// # Panics
-/// If `ETCD_ORACLE_DIR` is not set.
-#[must_use]
-pub fn oracle() -> PathBuf {
-    required("ETCD_ORACLE_DIR", "the directory of etcd 3.7.5's programs")
-}
-
 /// The directory of etcd 3.5.1's programs.
 ///
 /// # Panics
@@ -60,13 +53,6 @@ pub fn oracle() -> PathBuf {
 #[must_use]
 pub fn etcd35() -> PathBuf {
     required("ETCD_35_DIR", "the directory of etcd 3.5.1's programs")
-}
-
-/// The path in a variable. A test that uses it has the attribute `#[ignore = "needs VARIABLE"]`.
-fn required(variable: &str, meaning: &str) -> PathBuf {
-    let path = std::env::var_os(variable).filter(|path| !path.is_empty());
-    path.unwrap_or_else(|| panic!("this test needs {variable}, {meaning}"))
-        .into()
 }
 
 /// The path of a Ferrite program: in `FERRITE_BIN_DIR`, or in the directory that the test was built into.

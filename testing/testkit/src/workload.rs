@@ -13,7 +13,7 @@ use ferrite_client::{Client, pb};
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 use tokio::task::JoinHandle;
 
-use crate::{Cluster, Contents, WAIT_TIMEOUT, dump, eventually};
+use crate::{Cluster, Contents, WAIT_TIMEOUT, dump, eventually, requests};
 
 /// The key prefix of [`Workload::txn_and_lease_clients`].
 const OTHERS: &str = "others/";
@@ -211,11 +211,7 @@ async fn write(
         } else {
             format!("{prefix}/{writer}/{number:08}")
         };
-        let request = pb::PutRequest {
-            key: key.clone().into(),
-            value: value(&key, number, workload.value_bytes).into(),
-            ..Default::default()
-        };
+        let request = requests::put(&key, value(&key, number, workload.value_bytes));
         let open = gate.read().await;
         let outcome = client.kv().put(request).await;
         drop(open);
@@ -249,13 +245,7 @@ async fn write(
 
 /// A put operation for a transaction of a [`Workload::txn_and_lease_clients`] client.
 fn other_put(key: &str, value: &str) -> pb::RequestOp {
-    pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
-            key: format!("{OTHERS}{key}").into(),
-            value: value.to_owned().into(),
-            ..Default::default()
-        })),
-    }
+    requests::put_op(format!("{OTHERS}{key}"), value)
 }
 
 /// Writes the keys that comparisons look at; repeats until the write is acknowledged.
@@ -301,12 +291,11 @@ async fn write_otherwise(
             let request = pb::LeaseGrantRequest { ttl: 3_600, id: 0 };
             match client.lease().lease_grant(request).await {
                 Ok(granted) => {
-                    let request = pb::PutRequest {
-                        key: format!("{OTHERS}{other}/leased/{number:08}").into(),
-                        value: "x".into(),
-                        lease: granted.into_inner().id,
-                        ..Default::default()
-                    };
+                    let request = requests::leased_put(
+                        format!("{OTHERS}{other}/leased/{number:08}"),
+                        "x",
+                        granted.into_inner().id,
+                    );
                     client.kv().put(request).await.is_ok()
                 }
                 Err(_) => false,
@@ -354,10 +343,7 @@ async fn read(
         let (member, writer) = (turn % clients.len(), turn / clients.len() % hot.len());
         let key = format!("{prefix}/{writer}/hot");
         let floor = hot[writer].load(Ordering::SeqCst);
-        let request = pb::RangeRequest {
-            key: key.clone().into(),
-            ..Default::default()
-        };
+        let request = requests::get(&key);
         let Ok(response) = clients[member].kv().range(request).await else {
             tokio::time::sleep(Duration::from_millis(10)).await;
             continue;
@@ -670,11 +656,7 @@ fn assert_same(left: &Contents, right: &Contents, index: usize, serializable: bo
 /// If none is accepted within [`WAIT_TIMEOUT`].
 pub async fn put_until_accepted(client: &Client, key: &str) -> i64 {
     eventually("a put is accepted", WAIT_TIMEOUT, async || {
-        let request = pb::PutRequest {
-            key: key.to_owned().into(),
-            value: "accepted".into(),
-            ..Default::default()
-        };
+        let request = requests::put(key, "accepted");
         let response = client.kv().put(request).await.ok()?.into_inner();
         response.header.map(|header| header.revision)
     })
