@@ -5,12 +5,12 @@ mod common;
 
 use common::{Rng, clean, content};
 use ferrite_bolt::{CheckReport, Db, Error, Options, check};
+use ferrite_launch::{self as launch, MemberSpec, Process, oracle};
 use ferrite_proto::mvccpb::KeyValue;
 use prost::Message;
-use std::net::TcpListener;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 /// Checks the file. A process that another test starts also holds this process's lock between its fork and its
@@ -25,13 +25,6 @@ fn checked(path: &Path) -> CheckReport {
             found => return found.unwrap(),
         }
     }
-}
-
-/// The directory of etcd's programs.
-fn oracle() -> PathBuf {
-    let dir = std::env::var_os("ETCD_ORACLE_DIR");
-    dir.expect("this test needs ETCD_ORACLE_DIR, the directory of etcd's programs")
-        .into()
 }
 
 fn run(program: &Path, args: &[&str]) -> Output {
@@ -50,36 +43,21 @@ fn run(program: &Path, args: &[&str]) -> Output {
 }
 
 struct Etcd {
-    child: Child,
+    child: Process,
     endpoint: String,
     ctl: PathBuf,
 }
 
 impl Etcd {
     fn start(oracle: &Path, data_dir: &Path) -> Etcd {
-        let ports: Vec<_> = (0..2)
-            .map(|_| TcpListener::bind("127.0.0.1:0").expect("a port"))
-            .collect();
-        let urls: Vec<String> = ports
-            .iter()
-            .map(|l| format!("http://{}", l.local_addr().expect("bound")))
-            .collect();
-        drop(ports);
-        let child = Command::new(oracle.join("etcd"))
-            .args(["--name", "m", "--data-dir"])
-            .arg(data_dir)
-            .args(["--listen-client-urls", &urls[0]])
-            .args(["--advertise-client-urls", &urls[0]])
-            .args(["--listen-peer-urls", &urls[1]])
-            .args(["--initial-advertise-peer-urls", &urls[1]])
-            .args(["--initial-cluster", &format!("m={}", urls[1])])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("etcd starts");
+        let ports = launch::free_ports(2).expect("free ports");
+        let spec = MemberSpec::loopback("m", ports[0], ports[1]);
+        let mut command = launch::command(oracle.join("etcd"));
+        command.args(spec.flags(data_dir));
+        command.arg(format!("--initial-cluster=m={}", spec.peer_url));
         let etcd = Etcd {
-            child,
-            endpoint: urls[0].clone(),
+            child: Process::silent(&mut command).expect("etcd starts"),
+            endpoint: spec.client_url,
             ctl: oracle.join("etcdctl"),
         };
         let deadline = Instant::now() + Duration::from_secs(20);
@@ -103,16 +81,8 @@ impl Etcd {
     }
 
     /// Kills the process like `kill -9`.
-    fn kill(mut self) {
-        self.child.kill().expect("killed");
-        self.child.wait().expect("ended");
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+    fn kill(self) {
+        drop(self.child);
     }
 }
 

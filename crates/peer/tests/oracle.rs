@@ -3,31 +3,16 @@
 mod common;
 
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use common::*;
+use ferrite_launch::{self as launch, MemberSpec, Process, oracle};
 use ferrite_proto::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use sha1::{Digest, Sha1};
 use tokio::net::TcpListener;
-
-/// The directory of etcd's programs.
-fn oracle() -> PathBuf {
-    let dir = std::env::var_os("ETCD_ORACLE_DIR");
-    dir.expect("this test needs ETCD_ORACLE_DIR, the directory of etcd's programs")
-        .into()
-}
-
-struct Killed(Child);
-
-impl Drop for Killed {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 fn first_eight(bytes: &[u8]) -> u64 {
     Sha1::digest(bytes)
@@ -51,9 +36,11 @@ impl Pair {
         record_logs();
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let ferrite_url = format!("http://{}", listener.local_addr().expect("an address"));
-        let (peer, client) = (free_url().await, free_url().await);
+        let ports = launch::free_ports(2).expect("free ports");
+        let spec = MemberSpec::loopback("m1", ports[0], ports[1]);
+        let peer = &spec.peer_url;
         let member_id = |url: &str| first_eight(format!("{url}t").as_bytes());
-        let (ferrite_id, etcd_id) = (member_id(&ferrite_url), member_id(&peer));
+        let (ferrite_id, etcd_id) = (member_id(&ferrite_url), member_id(peer));
         let mut ids = [ferrite_id, etcd_id];
         ids.sort_unstable();
         let cluster_id = first_eight(&ids.map(u64::to_be_bytes).concat());
@@ -64,50 +51,28 @@ impl Pair {
         let ferrite = Member::on(MemberId(ferrite_id), listener, options).await;
         ferrite
             .transport
-            .add_peer(MemberId(etcd_id), std::slice::from_ref(&peer));
+            .add_peer(MemberId(etcd_id), std::slice::from_ref(peer));
 
         let data = tempfile::tempdir().expect("a directory");
-        let cluster = format!("m1={peer},m2={ferrite_url}");
-        let data_dir = data.path().join("d").display().to_string();
-        let args = [
-            ["--name", "m1"],
-            ["--initial-cluster-token", "t"],
-            ["--listen-peer-urls", &peer],
-            ["--initial-advertise-peer-urls", &peer],
-            ["--listen-client-urls", &client],
-            ["--advertise-client-urls", &client],
-            ["--initial-cluster", &cluster],
-            ["--data-dir", &data_dir],
-        ];
-        let args = args
-            .concat()
-            .iter()
-            .chain(more)
-            .map(|&a| a.to_owned())
-            .collect();
+        let mut args = spec.flags(&data.path().join("d"));
+        args.push(format!("--initial-cluster=m1={peer},m2={ferrite_url}"));
+        args.push("--initial-cluster-token=t".to_owned());
+        args.extend(more.iter().map(|&flag| flag.to_owned()));
         Pair {
             dir,
             data,
             args,
-            client,
+            client: spec.client_url,
             ferrite,
             etcd_id: MemberId(etcd_id),
         }
     }
 
     /// Starts the etcd member, or starts it again with the same data directory.
-    fn etcd(&self) -> Killed {
-        let log = std::fs::File::options()
-            .create(true)
-            .append(true)
-            .open(self.log_path());
-        let child = Command::new(self.dir.join("etcd"))
-            .args(&self.args)
-            .stdout(Stdio::null())
-            .stderr(log.expect("a log file"))
-            .spawn()
-            .expect("etcd starts");
-        Killed(child)
+    fn etcd(&self) -> Process {
+        let mut command = launch::command(self.dir.join("etcd"));
+        launch::log_to(&mut command, &self.log_path()).expect("a log file");
+        Process(command.args(&self.args).spawn().expect("etcd starts"))
     }
 
     fn log_path(&self) -> PathBuf {
@@ -130,11 +95,6 @@ impl Pair {
         let put = put.await.expect("done");
         assert_eq!(String::from_utf8_lossy(&put.stdout).trim(), "OK", "{put:?}");
     }
-}
-
-async fn free_url() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    format!("http://{}", listener.local_addr().expect("an address"))
 }
 
 /// Returns the responses of a follower that are necessary for the other member to lead and commit.

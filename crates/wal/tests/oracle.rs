@@ -2,12 +2,12 @@
 
 mod common;
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use common::{entry, start};
+use ferrite_launch::{self as launch, MemberSpec, Process, oracle};
 use ferrite_proto::LogIndex;
 use ferrite_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
 use ferrite_proto::raftpb::HardState;
@@ -16,42 +16,22 @@ use ferrite_wal::{Options, Wal, snap};
 use prost::Message;
 
 struct Etcd {
-    process: Child,
+    process: Process,
     client: String,
     ctl: PathBuf,
 }
 
 impl Etcd {
-    fn start(oracle: &Path, data: &Path, peer: &str) -> Etcd {
-        let port = TcpListener::bind("127.0.0.1:0")
-            .and_then(|l| l.local_addr())
-            .expect("a free port")
-            .port();
-        let client = format!("http://127.0.0.1:{port}");
-        let process = Command::new(oracle.join("etcd"))
-            .args(["--name", "n1", "--snapshot-count", "10", "--logger", "zap"])
-            .args([
-                "--listen-peer-urls",
-                peer,
-                "--initial-advertise-peer-urls",
-                peer,
-            ])
-            .args([
-                "--listen-client-urls",
-                &client,
-                "--advertise-client-urls",
-                &client,
-            ])
-            .arg(format!("--initial-cluster=n1={peer}"))
-            .arg("--data-dir")
-            .arg(data)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("etcd starts");
+    fn start(oracle: &Path, data: &Path, peer_port: u16) -> Etcd {
+        let port = launch::free_ports(1).expect("a free port")[0];
+        let spec = MemberSpec::loopback("n1", port, peer_port);
+        let mut command = launch::command(oracle.join("etcd"));
+        command.args(spec.flags(data));
+        command.args(["--snapshot-count", "10", "--logger", "zap"]);
+        command.arg(format!("--initial-cluster=n1={}", spec.peer_url));
         Etcd {
-            process,
-            client,
+            process: Process::silent(&mut command).expect("etcd starts"),
+            client: spec.client_url,
             ctl: oracle.join("etcdctl"),
         }
     }
@@ -82,25 +62,9 @@ impl Etcd {
         }
     }
 
-    fn kill(mut self) {
-        self.process.kill().expect("kills");
-        self.process.wait().expect("waits");
+    fn kill(self) {
+        drop(self.process);
     }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        // After `kill`, the process has already ended.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-/// The directory of etcd's programs.
-fn oracle() -> PathBuf {
-    let dir = std::env::var_os("ETCD_ORACLE_DIR");
-    dir.expect("this test needs ETCD_ORACLE_DIR, the directory of etcd's programs")
-        .into()
 }
 
 fn put(id: u64, key: &str, value: &str) -> Vec<u8> {
@@ -127,13 +91,9 @@ fn logs_are_interchangeable_with_etcd() {
     let oracle = oracle();
     let directory = tempfile::tempdir().expect("a temporary directory");
     let data = directory.path().join("data");
-    let port = TcpListener::bind("127.0.0.1:0")
-        .and_then(|l| l.local_addr())
-        .expect("a free port")
-        .port();
-    let peer = format!("http://127.0.0.1:{port}");
+    let peer_port = launch::free_ports(1).expect("a free port")[0];
 
-    let mut etcd = Etcd::start(&oracle, &data, &peer);
+    let mut etcd = Etcd::start(&oracle, &data, peer_port);
     for number in 0..25 {
         etcd.ask(&["put", &format!("etcd{number}"), "v"]);
     }
@@ -169,7 +129,7 @@ fn logs_are_interchangeable_with_etcd() {
     assert_eq!(wal.last_index(), index);
     wal.close().expect("closes");
 
-    let mut etcd = Etcd::start(&oracle, &data, &peer);
+    let mut etcd = Etcd::start(&oracle, &data, peer_port);
     assert_eq!(etcd.ask(&["get", "ferrite"]), "ferrite\nfrom ferrite\n");
     assert_eq!(etcd.ask(&["get", "etcd24"]), "etcd24\nv\n");
     etcd.ask(&["put", "again", "v"]);
@@ -203,7 +163,7 @@ fn logs_are_interchangeable_with_etcd() {
     assert!(wal.segment() > 2, "several segments");
     wal.close().expect("closes");
 
-    let mut etcd = Etcd::start(&oracle, &data, &peer);
+    let mut etcd = Etcd::start(&oracle, &data, peer_port);
     assert_eq!(
         etcd.ask(&["get", "ferrite too"]),
         "ferrite too\nfrom ferrite\n"
