@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 
+use ferrite_testkit::calls::put;
 use ferrite_testkit::{Client, Cluster, Ports, WAIT_TIMEOUT, eventually};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::BodyExt;
@@ -19,7 +20,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::tool::{Backup, one_member, put};
+use crate::tool::{Backup, one_member};
 
 pub const ACCESS: &str = "test-access-key";
 pub const SECRET: &str = "test-secret-key";

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use ferrite_testkit::calls::put;
 use ferrite_testkit::{WAIT_TIMEOUT, eventually};
 use http::{Method, Response, StatusCode};
 use http_body_util::BodyExt;
@@ -12,7 +13,7 @@ use s3s::Body;
 use crate::bucket::Server;
 use crate::health::{metric, observed};
 use crate::restore_support::noise;
-use crate::tool::{Backup, one_member, put};
+use crate::tool::{Backup, one_member};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failing_store_gets_few_retries_and_the_cluster_sends_one_snapshot() {

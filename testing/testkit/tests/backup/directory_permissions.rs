@@ -4,10 +4,11 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
+use ferrite_testkit::calls::put;
 use ferrite_testkit::{Outcome, WAIT_TIMEOUT, ferrite_program, run};
 
 use crate::bucket::Server;
-use crate::tool::{Backup, one_member, put};
+use crate::tool::{Backup, one_member};
 
 /// Runs `etcdutl backup` through a command that restricts it.
 fn restricted(wrapper: &[&str], arguments: &[&str]) -> Outcome {

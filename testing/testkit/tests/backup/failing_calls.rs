@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use ferrite_testkit::calls::{compact, put};
 use ferrite_testkit::{Cluster, WAIT_TIMEOUT, eventually};
 use tokio::runtime::Handle;
 
@@ -12,7 +13,7 @@ use crate::memory_bucket::{
     Call, KEEP, MemoryBucket, Objects, Refusal, expired_and_kept, old_backup,
 };
 use crate::restore_support::{restored, try_restore};
-use crate::tool::{compact, one_member, put};
+use crate::tool::one_member;
 
 const CODE: &str = "InjectedFault";
 /// No command needs the result of this call, because the state has the cluster's ID too.

@@ -8,11 +8,12 @@ use std::time::Duration;
 use ferrite_backup::run::status::Status;
 use ferrite_backup::run::{self, Settings};
 use ferrite_backup::{Moment, Recipients, Storage};
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::calls::{compact, put};
+use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb, requests};
 use pb::request_op::Request;
 use tokio::sync::oneshot;
 
-use crate::tool::{Backup, compact, one_member, put};
+use crate::tool::{Backup, one_member};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_outage_loses_no_change() {
@@ -263,19 +264,10 @@ async fn compact_at_the_last_saved_revision(kind: ServerKind) {
     let backup = Backup::of(&cluster);
     let running = backup.start().await;
     let requests = [
-        Request::RequestPut(pb::PutRequest {
-            key: "k".into(),
-            value: "1".into(),
-            ..Default::default()
-        }),
-        Request::RequestDeleteRange(pb::DeleteRangeRequest {
-            key: "deleted".into(),
-            ..Default::default()
-        }),
+        Request::RequestPut(requests::put("k", "1")),
+        Request::RequestDeleteRange(requests::delete("deleted")),
     ];
-    let success = requests.map(|request| pb::RequestOp {
-        request: Some(request),
-    });
+    let success = requests.map(requests::op);
     let txn = pb::TxnRequest {
         success: success.into(),
         ..Default::default()

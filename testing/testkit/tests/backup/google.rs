@@ -24,6 +24,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use aws_lc_rs::signature::{RSA_PKCS1_2048_8192_SHA256, UnparsedPublicKey};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use ferrite_testkit::calls::put;
 use ferrite_testkit::{Cluster, Ports};
 use http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
@@ -35,7 +36,7 @@ use tokio::task::JoinHandle;
 
 use crate::bucket::serve;
 use crate::point_in_time::{compare, witness};
-use crate::tool::{Backup, fill_two_parts, one_member, put};
+use crate::tool::{Backup, fill_two_parts, one_member};
 
 const EMAIL: &str = "backup@project.iam.gserviceaccount.com";
 const SCOPE: &str = "https://www.googleapis.com/auth/cloud-platform";

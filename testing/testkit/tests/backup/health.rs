@@ -4,17 +4,17 @@ use std::fs;
 use std::io::Write;
 use std::net::TcpStream;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use ferrite_backup::Moment;
 use ferrite_proto::authpb::Permission;
+use ferrite_testkit::calls::{grant, put};
 use ferrite_testkit::{Cluster, Ports, WAIT_TIMEOUT, eventually, pb};
 use serde_json::Value;
 
 use crate::restore_support::{
-    CHEAP_PASSWORDS, ROOT, add_user, attach, both_kinds, enable_auth, grant, restored,
+    CHEAP_PASSWORDS, ROOT, add_user, attach, both_kinds, enable_auth, restored,
 };
-use crate::tool::{Backup, one_member, put};
+use crate::tool::{Backup, one_member};
 
 /// The response of a run to a request, with its head. It is empty if no run listens.
 pub fn page(port: u16, path: &str) -> String {
@@ -216,10 +216,11 @@ async fn a_stopped_backup_and_a_time_in_its_outage_are_reported() {
 /// The cluster's calls time out after ten seconds. No save may wait for one.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_changes_of_a_dead_cluster_are_saved_in_time() {
+    const TIMED_OUT: &str = "the cluster: context deadline exceeded";
     let (cluster, client) = one_member().await;
     let (backup, port) = observed(&cluster);
     let backup = backup.with(&["--every=2s"]);
-    let _running = backup.start().await;
+    let running = backup.start().await;
     grant(&client, 7, 600).await;
     let last = attach(&client, "k", 7).await;
     eventually("the change arrives", WAIT_TIMEOUT, async || {
@@ -227,9 +228,10 @@ async fn the_last_changes_of_a_dead_cluster_are_saved_in_time() {
     })
     .await;
     cluster.member(0).kill9();
-    let died = Instant::now();
     backup.saved(last).await;
-    assert!(died.elapsed() < Duration::from_secs(8), "{died:?}");
+    assert!(!running.log().contains(TIMED_OUT), "the save has waited");
+    // A save that waits for a call would come after this line of the log.
+    running.logs(TIMED_OUT).await;
     assert_eq!(restored(&backup, &[]).leases(), [(7, 600)].into());
 }
 

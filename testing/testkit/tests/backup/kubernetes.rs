@@ -5,10 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use ferrite_backup::Moment;
+use ferrite_testkit::calls::put;
 use ferrite_testkit::{ControlPlane, ferrite_program, run};
 use serde_json::{Value, json};
 
-use crate::tool::{Backup, one_member, put};
+use crate::tool::{Backup, one_member};
 
 const MANUAL: &str = include_str!("../../../../docs/recover/undo.md");
 /// Time limit for a step of the manual, on a busy machine.

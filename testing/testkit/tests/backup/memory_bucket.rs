@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use ferrite_testkit::calls::{compact, put};
 use ferrite_testkit::{Client, Cluster, Ports};
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt;
@@ -14,7 +15,7 @@ use tokio::task::JoinHandle;
 use crate::bucket::{serve, variables};
 use crate::google::refusal;
 use crate::health::observed;
-use crate::tool::{Backup, compact, put};
+use crate::tool::Backup;
 
 /// Objects by their names.
 pub type Objects = BTreeMap<String, Bytes>;

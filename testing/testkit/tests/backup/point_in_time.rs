@@ -8,17 +8,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ferrite_proto::mvccpb::KeyValue;
+use ferrite_testkit::calls::{compact, get, grant, put};
 use ferrite_testkit::{
     Client, Cluster, Contents, Random, ServerKind, TestProcess, WAIT_TIMEOUT, dump, eventually, pb,
+    requests,
 };
 use pb::request_op::Request;
 use prost::Message;
 
 use crate::bucket::Server;
 use crate::restore_support::{
-    AS_ROOT, CHEAP_PASSWORDS, ROOT, add_user, attach, enable_auth, grant, restore_member, restored,
+    AS_ROOT, CHEAP_PASSWORDS, ROOT, add_user, attach, enable_auth, restore_member, restored,
 };
-use crate::tool::{Backup, compact, get, put};
+use crate::tool::Backup;
 
 /// The flags of the old and the new cluster.
 const FLAGS: [&str; 2] = ["--quota-backend-bytes=2097152", CHEAP_PASSWORDS];
@@ -47,12 +49,11 @@ fn change(random: &mut Random, lease: i64) -> Request {
             ..Default::default()
         });
     }
-    Request::RequestPut(pb::PutRequest {
-        key: key.into(),
-        value: vec![b'v'; random.below(2000) as usize].into(),
-        lease: if random.below(5) == 0 { lease } else { 0 },
-        ..Default::default()
-    })
+    Request::RequestPut(requests::leased_put(
+        key,
+        vec![b'v'; random.below(2000) as usize],
+        if random.below(5) == 0 { lease } else { 0 },
+    ))
 }
 
 async fn lease(client: &Client) -> i64 {
@@ -227,18 +228,11 @@ async fn exact(kinds: &[ServerKind]) {
     for n in 0..CHANGES {
         // One transaction with several changes of different keys, or a single change.
         let request = if random.below(3) == 0 {
-            let puts = (0..1 + random.below(5)).map(|part| pb::RequestOp {
-                request: Some(Request::RequestPut(pb::PutRequest {
-                    key: format!("txn-{part}").into(),
-                    value: n.to_string().into(),
-                    ..Default::default()
-                })),
-            });
+            let puts = (0..1 + random.below(5))
+                .map(|part| requests::put_op(format!("txn-{part}"), n.to_string()));
             puts.collect()
         } else {
-            vec![pb::RequestOp {
-                request: Some(change(&mut random, owner)),
-            }]
+            vec![requests::op(change(&mut random, owner))]
         };
         let request = pb::TxnRequest {
             success: request,

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use ferrite_backup::history::{History, Target};
 use ferrite_backup::view::{self, Selection};
 use ferrite_backup::{Identities, Storage};
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb, run};
+use ferrite_testkit::calls::{get, put};
+use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, pb, requests, run};
 use serde_json::Value;
 
 use crate::restore_support::noise;
-use crate::tool::{Backup, delete, get, one_member, put};
+use crate::tool::{Backup, delete, one_member};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn undo_restores_a_deleted_prefix_and_keeps_newer_writes() {
@@ -110,13 +111,8 @@ async fn etcd_and_ferrite_start_on_a_restored_directory() {
         (run_process.log().matches("saved a full snapshot").count() == 2).then_some(())
     })
     .await;
-    let lease = pb::LeaseGrantRequest { ttl: 600, id: 7 };
-    client.lease().lease_grant(lease).await.expect("a lease");
-    let request = pb::PutRequest {
-        key: "leased".into(),
-        lease: 7,
-        ..Default::default()
-    };
+    calls::grant(&client, 7, 600).await;
+    let request = requests::leased_put("leased", "", 7);
     client.kv().put(request).await.expect("a put");
     let before = put(&client, "k", "then").await;
     let last = put(&client, "k", "later").await;
@@ -169,7 +165,7 @@ async fn the_backup_is_compared_with_the_cluster() {
         put(&client, &format!("k{}", n % 7), "v").await;
     }
     let last = delete(&client, "k3").await;
-    crate::tool::compact(&client, last - 10).await;
+    calls::compact(&client, last - 10).await;
     backup.saved(last).await;
     let text = backup.ok("verify", &["--endpoints", &backup.endpoints]);
     assert!(text.contains("equal to the cluster"), "{text}");

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use ferrite_bolt::{Db, Options};
 use ferrite_proto::leasepb::Lease;
-use ferrite_testkit::{Client, Cluster, Outcome, ServerKind, pb};
+use ferrite_testkit::{Client, Cluster, Outcome, ServerKind, pb, requests};
 use prost::Message;
 
 use crate::tool::Backup;
@@ -102,24 +102,9 @@ pub fn restored(backup: &Backup, flags: &[&str]) -> Buckets {
     buckets
 }
 
-pub async fn grant(client: &Client, id: i64, ttl: i64) {
-    let request = pb::LeaseGrantRequest { id, ttl };
-    client.lease().lease_grant(request).await.expect("a lease");
-}
-
-pub async fn revoke(client: &Client, id: i64) {
-    let request = pb::LeaseRevokeRequest { id };
-    let revoked = client.lease().lease_revoke(request).await;
-    revoked.expect("a revocation");
-}
-
 /// Puts a key with a lease. Returns the revision.
 pub async fn attach(client: &Client, key: &str, lease: i64) -> i64 {
-    let request = pb::PutRequest {
-        key: key.to_owned().into(),
-        lease,
-        ..Default::default()
-    };
+    let request = requests::leased_put(key, "", lease);
     let response = client.kv().put(request).await.expect("a put");
     response.into_inner().header.expect("a header").revision
 }

@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::fs;
 
+use ferrite_testkit::calls::{compact, get, grant, put, revoke};
 use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
 use tokio::task::JoinSet;
 
 use crate::health::{metric, observed};
 use crate::restore_support::{
-    AS_ROOT, CHEAP_PASSWORDS, ROOT, add_user, attach, both_kinds, enable_auth, grant,
-    printed_flags, restore_member, restored, revoke, try_restore,
+    AS_ROOT, CHEAP_PASSWORDS, ROOT, add_user, attach, both_kinds, enable_auth, printed_flags,
+    restore_member, restored, try_restore,
 };
-use crate::tool::{Backup, compact, get, one_member, put};
+use crate::tool::{Backup, one_member};
 
 async fn with_users(kind: ServerKind) -> (Cluster, Client) {
     let builder = Cluster::builder().kinds(&[kind]);

@@ -5,11 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
+use ferrite_testkit::calls::put;
 use ferrite_testkit::{TestProcess, WAIT_TIMEOUT, eventually, ferrite_program, run};
 use http::Method;
 
 use crate::bucket::Server;
-use crate::tool::{Backup, one_member, put};
+use crate::tool::{Backup, one_member};
 
 /// A key pair for tests only.
 const PUBLIC: &str = "age1zvkyg2lqzraa2lnjvqej32nkuu0ues2s82hzrye869xeexvn73equnujwj";

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::sync::{Arc, Mutex};
 
+use ferrite_testkit::calls::put;
 use ferrite_testkit::{TestProcess, WAIT_TIMEOUT, eventually};
 use http::{Method, StatusCode};
 use serde_json::Value;
@@ -13,7 +14,7 @@ use crate::google::refusal;
 use crate::health::{damaged, health, metric};
 use crate::memory_bucket::{KEEP, MemoryBucket, Objects, Refusal, expired_and_kept, old_backup};
 use crate::restore_support::{restored, try_restore};
-use crate::tool::{Backup, fill_two_parts, one_member, put};
+use crate::tool::{Backup, fill_two_parts, one_member};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn archived_files_are_not_damaged_and_expire() {

@@ -1,8 +1,9 @@
 //! A time that one command prints is valid for every command.
 
+use ferrite_testkit::calls::put;
 use ferrite_testkit::{WAIT_TIMEOUT, eventually};
 
-use crate::tool::{Backup, one_member, put};
+use crate::tool::{Backup, one_member};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_accepts_the_times_that_others_print() {

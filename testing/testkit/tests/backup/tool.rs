@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use ferrite_testkit::{
-    Client, Cluster, Outcome, Random, TestProcess, WAIT_TIMEOUT, eventually, ferrite_program, pb,
-    run,
+    Client, Cluster, Outcome, Random, TestProcess, WAIT_TIMEOUT, eventually, ferrite_program,
+    requests, run,
 };
 use serde_json::Value;
 
@@ -145,27 +145,12 @@ impl Backup {
     }
 }
 
-/// Puts a key. Returns the revision.
-pub async fn put(client: &Client, key: &str, value: &str) -> i64 {
-    let request = pb::PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        ..Default::default()
-    };
-    let response = client.kv().put(request).await.expect("a put");
-    response.into_inner().header.expect("a header").revision
-}
-
 /// Puts 9 MiB that cannot be compressed, so that a snapshot is uploaded in two parts.
 pub async fn fill_two_parts(client: &Client) {
     let mut random = Random::of(1);
     for n in 0..9 {
         let words = (0..1 << 17).flat_map(|_| random.number().to_le_bytes());
-        let request = pb::PutRequest {
-            key: n.to_string().into(),
-            value: words.collect::<Vec<u8>>().into(),
-            ..Default::default()
-        };
+        let request = requests::put(n.to_string(), words.collect::<Vec<u8>>());
         client.kv().put(request).await.expect("a put");
     }
 }
@@ -174,33 +159,9 @@ pub async fn fill_two_parts(client: &Client) {
 pub async fn delete(client: &Client, prefix: &str) -> i64 {
     let mut end = prefix.as_bytes().to_vec();
     *end.last_mut().expect("a prefix") += 1;
-    let request = pb::DeleteRangeRequest {
-        key: prefix.to_owned().into(),
-        range_end: end.into(),
-        ..Default::default()
-    };
+    let request = requests::delete_range(prefix, end);
     let response = client.kv().delete_range(request).await.expect("a deletion");
     response.into_inner().header.expect("a header").revision
-}
-
-/// Reads the value of a key.
-pub async fn get(client: &Client, key: &str) -> Option<String> {
-    let request = pb::RangeRequest {
-        key: key.to_owned().into(),
-        ..Default::default()
-    };
-    let response = client.kv().range(request).await.expect("a range");
-    let pair = response.into_inner().kvs.pop()?;
-    Some(String::from_utf8_lossy(&pair.value).into_owned())
-}
-
-/// Compacts the cluster.
-pub async fn compact(client: &Client, revision: i64) {
-    let request = pb::CompactionRequest {
-        revision,
-        physical: true,
-    };
-    client.kv().compact(request).await.expect("a compaction");
 }
 
 /// One member, which serves.

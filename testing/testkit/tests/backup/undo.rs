@@ -5,9 +5,10 @@ use std::path::Path;
 use ferrite_backup::scope::{Scope, Selector};
 use ferrite_backup::undo;
 use ferrite_client::{Client, Config};
-use ferrite_testkit::{Cluster, Outcome, WAIT_TIMEOUT, eventually, ferrite_program, pb, run};
+use ferrite_testkit::calls::{compact, get, put};
+use ferrite_testkit::{Cluster, Outcome, WAIT_TIMEOUT, eventually, ferrite_program, requests, run};
 
-use crate::tool::{Backup, compact, delete, get, one_member, put};
+use crate::tool::{Backup, delete, one_member};
 
 /// Takes a backup of the cluster as it is. Returns it with its revision.
 async fn saved(cluster: &Cluster) -> (Backup, i64) {
@@ -240,15 +241,7 @@ async fn keys_are_restored_in_creation_order() {
         3
     );
 
-    let create = pb::WatchCreateRequest {
-        key: "k/".into(),
-        range_end: "k0".into(),
-        start_revision: deleted + 1,
-        ..Default::default()
-    };
-    let request = pb::WatchRequest {
-        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-    };
+    let request = requests::watch_range("k/", "k0", deleted + 1);
     let requests =
         tokio_stream::StreamExt::chain(tokio_stream::once(request), tokio_stream::pending());
     let mut stream = client
