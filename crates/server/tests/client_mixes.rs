@@ -3,14 +3,15 @@
 //! The test starts its own program a second time as that member, so that the memory of the clients does not count.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ferrite_client::pb::request_op::Request;
-use ferrite_client::{Client, Config, pb};
+use ferrite_client::{Client, pb};
 use ferrite_server::config::values::Values;
 use ferrite_server::process::startup::default_host;
-use ferrite_testkit::{Ports, WAIT_TIMEOUT, set_up};
+use ferrite_testkit::calls::client_with_timeout;
+use ferrite_testkit::{Ports, Process, WAIT_TIMEOUT, calls, requests, set_up};
 use peak_alloc::PeakAlloc;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket};
@@ -46,7 +47,7 @@ fn serve(flags: &str) {
 }
 
 struct Member {
-    process: Child,
+    process: Process,
     port: u16,
     _dir: tempfile::TempDir,
 }
@@ -63,13 +64,14 @@ impl Member {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", TEST]).env(FLAGS, flags);
         let process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let process = Process(process.unwrap());
         let client = connect(port);
         set_up("the member serves", WAIT_TIMEOUT, async || {
             client.kv().range(range(0)).await.ok()
         })
         .await;
         Member {
-            process: process.unwrap(),
+            process,
             port,
             _dir: dir,
         }
@@ -84,16 +86,8 @@ impl Member {
     }
 }
 
-impl Drop for Member {
-    fn drop(&mut self) {
-        let _ended = self.process.kill().and_then(|()| self.process.wait());
-    }
-}
-
 fn connect(port: u16) -> Client {
-    let mut config = Config::new([format!("http://127.0.0.1:{port}")]);
-    config.call_timeout = Some(2 * WAIT_TIMEOUT);
-    Client::new(config).unwrap()
+    client_with_timeout(format!("http://127.0.0.1:{port}"), 2 * WAIT_TIMEOUT)
 }
 
 /// Relays one connection. It passes 5 kB of the responses after each pause.
@@ -120,20 +114,7 @@ async fn relay(listener: TcpListener, port: u16, pause: Duration) -> std::io::Re
 }
 
 fn range(group: u64) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: format!("k/{group}/").into(),
-        range_end: format!("k/{group}0").into(),
-        ..Default::default()
-    }
-}
-
-fn txn(requests: impl Iterator<Item = Request>) -> pb::TxnRequest {
-    pb::TxnRequest {
-        success: requests
-            .map(|it| pb::RequestOp { request: Some(it) })
-            .collect(),
-        ..Default::default()
-    }
+    requests::range(format!("k/{group}/"), format!("k/{group}0"))
 }
 
 /// Puts the keys of a group from `first` on that fit into one transaction. Returns the next number, and the revision.
@@ -141,15 +122,14 @@ async fn write(client: &Client, group: u64, first: u64) -> (u64, i64) {
     let (bytes, keys) = GROUPS[group as usize];
     let end = keys.min(first + (1_000_000 / bytes as u64).min(128));
     let puts = (first..end).map(|number| {
-        Request::RequestPut(pb::PutRequest {
-            key: format!("k/{group}/{number:05}").into(),
-            value: vec![b'v'; bytes].into(),
-            ..Default::default()
-        })
+        Request::RequestPut(requests::put(
+            format!("k/{group}/{number:05}"),
+            vec![b'v'; bytes],
+        ))
     });
     let response = client
         .kv()
-        .txn(txn(puts))
+        .txn(requests::txn(puts))
         .await
         .expect("a fast client writes");
     (end, response.get_ref().header.unwrap().revision)
@@ -167,7 +147,10 @@ async fn call(client: Client, choice: u64) -> Result<(), tonic::Status> {
         1 => drop(
             client
                 .kv()
-                .txn(txn(std::iter::repeat_n(Request::RequestRange(sorted), 20)))
+                .txn(requests::txn(std::iter::repeat_n(
+                    Request::RequestRange(sorted),
+                    20,
+                )))
                 .await?,
         ),
         2 => {
@@ -182,9 +165,7 @@ async fn call(client: Client, choice: u64) -> Result<(), tonic::Status> {
                 prev_kv: is_odd,
                 ..Default::default()
             };
-            let request = pb::WatchRequest {
-                request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-            };
+            let request = requests::create_watch(create);
             let requests = tokio_stream::iter(vec![request; 10]).chain(tokio_stream::pending());
             let mut responses = client.watch().watch(requests).await?.into_inner();
             while responses.message().await?.is_some() {}
@@ -233,11 +214,7 @@ async fn run_mix(seed: u64) {
             assert_eq!(found.get_ref().kvs.len() as u64, keys);
         }
         if round % 30 == 0 {
-            let compaction = pb::CompactionRequest {
-                revision,
-                physical: true,
-            };
-            fast.kv().compact(compaction).await.expect("a compaction");
+            calls::compact(&fast, revision).await;
         }
     }
     let peak = member.peak_bytes();

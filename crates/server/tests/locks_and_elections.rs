@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ferrite_client::pb::{
-    self, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
-    RangeRequest, ResponseHeader,
+    self, LeaseKeepAliveRequest, LeaseTimeToLiveRequest, RangeRequest, ResponseHeader,
 };
 use ferrite_client::{Client, Code, Config, Status, Streaming};
 use ferrite_proto::mvccpb::KeyValue;
@@ -15,6 +14,7 @@ use ferrite_proto::v3electionpb::{
     ResignRequest,
 };
 use ferrite_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
+use ferrite_testkit::calls::{grant, revoke};
 use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -24,17 +24,6 @@ fn client_without_timeout(cluster: &Cluster, member: usize) -> Client {
     let mut config = Config::new([cluster.member(member).endpoint()]);
     config.call_timeout = None;
     Client::new(config).unwrap()
-}
-
-async fn grant(client: &Client, id: i64, ttl: i64) -> i64 {
-    let request = LeaseGrantRequest { id, ttl };
-    let response = client.lease().lease_grant(request).await.unwrap();
-    response.into_inner().id
-}
-
-async fn revoke(client: &Client, id: i64) {
-    let request = LeaseRevokeRequest { id };
-    client.lease().lease_revoke(request).await.unwrap();
 }
 
 /// Returns the keys below a name with their values and leases, ordered by creation.

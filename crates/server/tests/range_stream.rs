@@ -1,34 +1,24 @@
 //! `KV.RangeStream` through the real server: the same result as `Range`, in several messages.
 
 use std::io::{Read, Write};
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use ferrite_client::pb::range_request::{SortOrder, SortTarget};
 use ferrite_client::pb::request_op::Request as Op;
 use ferrite_client::pb::{
-    self, CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse,
-    RangeStreamResponse, RequestOp, TxnRequest,
+    CompactionRequest, PutRequest, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest,
 };
 use ferrite_client::{Client, Code, Config, Status, Streaming};
-use ferrite_testkit::{Cluster, Ports, WAIT_TIMEOUT, eventually, ferrite_program};
-
-fn put(key: String, value: Vec<u8>) -> PutRequest {
-    PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..Default::default()
-    }
-}
+use ferrite_testkit::{
+    Cluster, Ports, Process, WAIT_TIMEOUT, eventually, ferrite_program, launch, requests,
+};
 
 async fn put_all(client: &Client, puts: impl Iterator<Item = PutRequest>) {
     let mut txn = TxnRequest::default();
     let mut bytes = 0;
     for put in puts {
         bytes += put.value.len();
-        txn.success.push(RequestOp {
-            request: Some(Op::RequestPut(put)),
-        });
+        txn.success.push(requests::op(Op::RequestPut(put)));
         // Stay below the limits for one request.
         if txn.success.len() == 100 || bytes > 1_000_000 {
             client.kv().txn(std::mem::take(&mut txn)).await.unwrap();
@@ -39,11 +29,7 @@ async fn put_all(client: &Client, puts: impl Iterator<Item = PutRequest>) {
 }
 
 fn everything() -> RangeRequest {
-    RangeRequest {
-        key: vec![0].into(),
-        range_end: vec![0].into(),
-        ..Default::default()
-    }
+    requests::range([0], [0])
 }
 
 async fn open(client: &Client, request: RangeRequest) -> Streaming<RangeStreamResponse> {
@@ -99,23 +85,19 @@ async fn the_chunks_together_equal_the_range() {
     let value = |n: usize| vec![b'v'; (n % 7) * 3 + usize::from(n.is_multiple_of(97)) * 40_000];
     put_all(
         &client,
-        (0..2_500).map(|n| put(format!("k/{n:05}"), value(n))),
+        (0..2_500).map(|n| requests::put(format!("k/{n:05}"), value(n))),
     )
     .await;
     put_all(
         &client,
         (0..2_500)
             .step_by(3)
-            .map(|n| put(format!("k/{n:05}"), value(n + 1))),
+            .map(|n| requests::put(format!("k/{n:05}"), value(n + 1))),
     )
     .await;
     let old = client.kv().range(everything()).await.unwrap().into_inner();
     let old = old.header.unwrap().revision;
-    let delete = DeleteRangeRequest {
-        key: "k/00500".into(),
-        range_end: "k/00700".into(),
-        ..Default::default()
-    };
+    let delete = requests::delete_range("k/00500", "k/00700");
     client.kv().delete_range(delete).await.unwrap();
 
     // `Range` also reads in pages. So compare the keys with those that were written.
@@ -139,11 +121,6 @@ async fn the_chunks_together_equal_the_range() {
         assert_eq!(found.more, expected.len() < alive.len(), "{limit}");
     }
 
-    let from = |key: &str, end: &str| RangeRequest {
-        key: key.to_owned().into(),
-        range_end: end.to_owned().into(),
-        ..Default::default()
-    };
     let limited = |limit| RangeRequest {
         limit,
         ..everything()
@@ -159,13 +136,13 @@ async fn the_chunks_together_equal_the_range() {
         limited(2_301),
         limited(i64::MAX),
         limited(-3),
-        from("k/00017", ""),
-        from("k/00017", "k/00018"),
-        from("k/00490", "k/00710"),
-        from("k/01000", "\0"),
-        from("x", ""),
-        from("x", "z"),
-        from("z", "a"),
+        requests::range("k/00017", ""),
+        requests::range("k/00017", "k/00018"),
+        requests::range("k/00490", "k/00710"),
+        requests::range("k/01000", "\0"),
+        requests::range("x", ""),
+        requests::range("x", "z"),
+        requests::range("z", "a"),
         RangeRequest {
             count_only: true,
             ..everything()
@@ -228,7 +205,7 @@ async fn all_chunks_have_the_same_revision() {
     let client = cluster.client(0);
     put_all(
         &client,
-        (0..400).map(|n| put(format!("k/{n:05}"), vec![1; 40_000])),
+        (0..400).map(|n| requests::put(format!("k/{n:05}"), vec![1; 40_000])),
     )
     .await;
     let before = client.kv().range(everything()).await.unwrap().into_inner();
@@ -236,14 +213,10 @@ async fn all_chunks_have_the_same_revision() {
     let mut got = vec![next(&mut stream).await.unwrap().unwrap()];
     put_all(
         &client,
-        (0..90).map(|n| put(format!("k/{:05}", n * 7 + 3), vec![2; 10])),
+        (0..90).map(|n| requests::put(format!("k/{:05}", n * 7 + 3), vec![2; 10])),
     )
     .await;
-    let delete = DeleteRangeRequest {
-        key: "k/00300".into(),
-        range_end: vec![0].into(),
-        ..Default::default()
-    };
+    let delete = requests::delete_range("k/00300", vec![0]);
     client.kv().delete_range(delete).await.unwrap();
     while let Some(piece) = next(&mut stream).await.unwrap() {
         got.push(piece);
@@ -258,7 +231,7 @@ async fn compacting_its_revision_ends_a_range_stream() {
     // Much more than the buffers between the server and a client that does not read.
     put_all(
         &client,
-        (0..600).map(|n| put(format!("k/{n:05}"), vec![1; 64_000])),
+        (0..600).map(|n| requests::put(format!("k/{n:05}"), vec![1; 64_000])),
     )
     .await;
     let mut stream = open(&client, everything()).await;
@@ -266,7 +239,7 @@ async fn compacting_its_revision_ends_a_range_stream() {
     assert_eq!((first.kvs.len(), first.header), (10, None));
     let changed = client
         .kv()
-        .put(put("k/00000".into(), vec![2]))
+        .put(requests::put("k/00000", vec![2]))
         .await
         .unwrap();
     let revision = changed.into_inner().header.unwrap().revision;
@@ -297,7 +270,7 @@ async fn unsupported_stream_options_are_refused() {
     let client = cluster.client(0);
     put_all(
         &client,
-        (0..9).map(|n| put(format!("k/{n}"), vec![b'9' - n])),
+        (0..9).map(|n| requests::put(format!("k/{n}"), vec![b'9' - n])),
     )
     .await;
     let sort = "RangeStream does not support custom sort orders";
@@ -405,7 +378,7 @@ async fn a_slow_reader_of_a_large_range_costs_little_memory() {
         .await;
     let client = cluster.client(0);
     for n in 0..megabytes {
-        let request = put(format!("k/{n:05}"), vec![n as u8; 1 << 20]);
+        let request = requests::put(format!("k/{n:05}"), vec![n as u8; 1 << 20]);
         client.kv().put(request).await.unwrap();
     }
     // Restart the member, so that memory used for the writes does not count.
@@ -431,52 +404,18 @@ async fn a_slow_reader_of_a_large_range_costs_little_memory() {
     assert!(most - before < GROWTH_MAX, "{before} then {most}");
 }
 
-struct Killed(Child);
-
-impl Drop for Killed {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[tokio::test]
 async fn learners_and_the_json_gateway_refuse_range_streams() {
     let cluster = Cluster::builder().start().await;
     let client = cluster.client(0);
     let mut ports = Ports::default();
-    let (peer, serving) = (ports.take(), ports.take());
-    let (peer, serving) = (
-        format!("http://127.0.0.1:{peer}"),
-        format!("http://127.0.0.1:{serving}"),
-    );
-    let add = pb::MemberAddRequest {
-        peer_urls: vec![peer.clone()],
-        is_learner: true,
-    };
+    let new = ports.member("new");
+    let add = requests::add_learner(&new.peer_url);
     client.cluster().member_add(add).await.unwrap();
     let member = cluster.member(0);
-    let learner = Command::new(ferrite_program("etcd"))
-        .args(["--name=new", "--initial-cluster-state=existing"])
-        .arg(format!(
-            "--data-dir={}",
-            cluster.scratch().join("new").display()
-        ))
-        .arg(format!("--listen-peer-urls={peer}"))
-        .arg(format!("--initial-advertise-peer-urls={peer}"))
-        .arg(format!("--listen-client-urls={serving}"))
-        .arg(format!("--advertise-client-urls={serving}"))
-        .arg(format!(
-            "--initial-cluster=m0={},new={peer}",
-            member.peer_url()
-        ))
-        .arg("--initial-cluster-token=testkit")
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    let _learner = Killed(learner);
-    let learner = Client::new(Config::new([serving])).unwrap();
+    let mut command = launch::command(ferrite_program("etcd"));
+    let _learner = Process::silent(command.args(cluster.join_flags(&new))).unwrap();
+    let learner = Client::new(Config::new([new.client_url])).unwrap();
     let status = eventually("the learner answers", WAIT_TIMEOUT, async || {
         let serializable = RangeRequest {
             serializable: true,

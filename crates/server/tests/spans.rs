@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use ferrite_client::pb;
 use ferrite_proto::opentelemetry_proto_collector_trace_v1 as otlp;
-use ferrite_testkit::{Cluster, Ports, WAIT_TIMEOUT, eventually};
+use ferrite_testkit::{Cluster, Ports, WAIT_TIMEOUT, eventually, requests};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -174,11 +174,7 @@ async fn every_kind_of_request_has_its_spans() {
     let cluster = cluster(&address, 0).await;
     assert!(cluster.member(0).logs("distributed tracing setup enabled"));
     let client = cluster.client(0);
-    let put = || pb::PutRequest {
-        key: "k".into(),
-        value: "v".into(),
-        ..Default::default()
-    };
+    let put = || requests::put("k", "v");
     let range = pb::RangeRequest {
         key: "k".into(),
         count_only: true,
@@ -203,30 +199,20 @@ async fn every_kind_of_request_has_its_spans() {
         .expect("a stream")
         .into_inner();
     while stream.message().await.expect("a piece").is_some() {}
-    let delete = pb::DeleteRangeRequest {
-        key: "gone".into(),
-        range_end: "gonf".into(),
-        ..Default::default()
-    };
+    let delete = requests::delete_range("gone", "gonf");
     client
         .kv()
         .delete_range(traced(delete, 4, true))
         .await
         .expect("deleted");
-    let operation = |request| pb::RequestOp {
-        request: Some(request),
-    };
     let txn = pb::TxnRequest {
         compare: vec![pb::Compare {
             key: "cmp_key".into(),
             ..Default::default()
         }],
         success: vec![
-            operation(pb::request_op::Request::RequestPut(pb::PutRequest {
-                key: "op_key".into(),
-                ..Default::default()
-            })),
-            operation(pb::request_op::Request::RequestRange(range)),
+            requests::put_op("op_key", ""),
+            requests::op(pb::request_op::Request::RequestRange(range)),
         ],
         failure: Vec::new(),
     };
@@ -235,10 +221,7 @@ async fn every_kind_of_request_has_its_spans() {
         .txn(traced(txn, 5, true))
         .await
         .expect("a transaction");
-    let compact = pb::CompactionRequest {
-        revision: 2,
-        physical: true,
-    };
+    let compact = requests::physical_compaction(2);
     client
         .kv()
         .compact(traced(compact, 6, true))
@@ -273,9 +256,7 @@ async fn every_kind_of_request_has_its_spans() {
         progress_notify: true,
         ..Default::default()
     };
-    let create = pb::WatchRequest {
-        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-    };
+    let create = requests::create_watch(create);
     let (requests, sent) = tokio::sync::mpsc::channel(1);
     requests.send(create).await.expect("room");
     let requested = tokio_stream::wrappers::ReceiverStream::new(sent);
@@ -474,11 +455,7 @@ async fn a_collector_that_does_not_answer_delays_no_request() {
 }
 
 fn put_request() -> pb::PutRequest {
-    pb::PutRequest {
-        key: "k".into(),
-        value: "v".into(),
-        ..Default::default()
-    }
+    requests::put("k", "v")
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use ferrite_client::pb::watch_request::RequestUnion;
 use ferrite_client::pb::{
-    self, CompactionRequest, DeleteRangeRequest, PutRequest, WatchCancelRequest,
-    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+    self, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use ferrite_client::{Client, Code, Streaming};
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, oracle};
+use ferrite_testkit::calls::{compact, delete};
+use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, oracle, requests};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
@@ -40,12 +40,10 @@ impl Watch {
     async fn open_once(client: &Client) -> Self {
         let (requests, receiver) = mpsc::unbounded_channel();
         // etcd sends nothing, not even headers, before the first response. This watcher causes one.
-        let first = WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
-                watch_id: 77,
-                ..on("nobody writes this")
-            })),
-        };
+        let first = requests::create_watch(WatchCreateRequest {
+            watch_id: 77,
+            ..on("nobody writes this")
+        });
         requests.send(first).unwrap();
         let responses = client
             .watch()
@@ -121,29 +119,9 @@ fn prefix(key: &str) -> WatchCreateRequest {
 }
 
 async fn put(client: &Client, key: &str, value: impl Into<Vec<u8>>) -> i64 {
-    let request = PutRequest {
-        key: key.to_owned().into(),
-        value: value.into().into(),
-        ..Default::default()
-    };
+    let request = requests::put(key, value.into());
     let response = client.kv().put(request).await.unwrap().into_inner();
     response.header.unwrap().revision
-}
-
-async fn delete(client: &Client, key: &str) {
-    let request = DeleteRangeRequest {
-        key: key.to_owned().into(),
-        ..Default::default()
-    };
-    client.kv().delete_range(request).await.unwrap();
-}
-
-async fn compact(client: &Client, revision: i64) {
-    let request = CompactionRequest {
-        revision,
-        physical: true,
-    };
-    client.kv().compact(request).await.unwrap();
 }
 
 /// Formats a response without the values that differ between clusters.
@@ -267,22 +245,10 @@ async fn conversation(kind: ServerKind) -> Vec<String> {
         collect(&mut watch, told, 1).await;
     }
     // A transaction causes one response for each watcher, with the events in their order.
-    let op = |key: &str| pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestPut(PutRequest {
-            key: key.to_owned().into(),
-            value: "t".into(),
-            ..Default::default()
-        })),
-    };
-    let delete_op = pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestDeleteRange(
-            DeleteRangeRequest {
-                key: "a/".into(),
-                range_end: "a/3".into(),
-                ..Default::default()
-            },
-        )),
-    };
+    let op = |key: &str| requests::put_op(key, "t");
+    let delete_op = requests::op(pb::request_op::Request::RequestDeleteRange(
+        requests::delete_range("a/", "a/3"),
+    ));
     let txn = pb::TxnRequest {
         success: vec![op("a/9"), op("zz"), delete_op, op("a/8")],
         ..Default::default()
@@ -330,11 +296,7 @@ async fn conversation(kind: ServerKind) -> Vec<String> {
     for n in 0..12 {
         last = put(&client, &format!("big/{n}"), vec![b'v'; 300_000]).await;
     }
-    let all = DeleteRangeRequest {
-        key: "big/".into(),
-        range_end: "big0".into(),
-        ..Default::default()
-    };
+    let all = requests::delete_range("big/", "big0");
     client.kv().delete_range(all).await.unwrap();
     let mut watch = Watch::open(&client).await;
     watch.created(on("unrelated")).await;
@@ -386,10 +348,7 @@ async fn watch_responses_match_etcds() {
 /// Waits until this member knows the cluster version. Before that, it refuses data calls.
 async fn capable(client: &Client) {
     eventually("the member serves data", WAIT_TIMEOUT, async || {
-        let request = PutRequest {
-            key: "warm".into(),
-            ..Default::default()
-        };
+        let request = requests::put("warm", "");
         client.kv().put(request).await.ok()
     })
     .await;
@@ -612,9 +571,7 @@ async fn streams_that_require_a_leader_end_without_one() {
         tonic::metadata::MetadataValue::from_static("true"),
     );
     let mut strict = client.watch().watch(request).await.unwrap().into_inner();
-    let create = WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(on("k"))),
-    };
+    let create = requests::create_watch(on("k"));
     requests.send(create).unwrap();
     assert!(strict.message().await.unwrap().unwrap().created);
     let mut lax = Watch::open(&client).await;

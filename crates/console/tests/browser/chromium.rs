@@ -2,9 +2,10 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{ChildStdin, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use ferrite_testkit::Process;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
@@ -16,7 +17,7 @@ const START: &str = r#"exec chromium "$@" 3<&0 4>&1 0</dev/null 1>/dev/null 2>&1
 
 /// A browser with one page.
 pub struct Browser {
-    child: Child,
+    _process: Process,
     input: ChildStdin,
     messages: mpsc::UnboundedReceiver<Value>,
     session: Option<String>,
@@ -24,13 +25,6 @@ pub struct Browser {
     /// Errors of scripts, and violations of the content security policy.
     pub errors: Vec<String>,
     _profile: TempDir,
-}
-
-impl Drop for Browser {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 impl Browser {
@@ -62,7 +56,7 @@ impl Browser {
             }
         });
         let mut browser = Self {
-            child,
+            _process: Process(child),
             input,
             messages,
             session: None,

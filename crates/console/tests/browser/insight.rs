@@ -1,10 +1,11 @@
 //! The views of what fills the database and of who loads it.
 
+use ferrite_testkit::calls::put;
 use ferrite_testkit::{Client, Cluster, ServerKind};
 use serde_json::json;
 
 use crate::chromium::Browser;
-use crate::support::{Console, put, three_members};
+use crate::support::{Console, three_members};
 
 const HOSTILE: &str = "/<img src=x>\u{202e}/";
 

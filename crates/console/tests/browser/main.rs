@@ -10,10 +10,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use chromium::Browser;
+use ferrite_testkit::calls::{get, put};
 use ferrite_testkit::{Cluster, ferrite_program};
-use support::{
-    Console, fill, get, load_for_a_minute, put, put_all, queue_for_lock, request, three_members,
-};
+use support::{Console, fill, load_for_a_minute, put_all, queue_for_lock, request, three_members};
 
 /// Runs the commands of the README's walkthrough while the page is open. A follower and then the leader stop and start.
 #[tokio::test(flavor = "multi_thread")]

@@ -1,9 +1,10 @@
 //! The objects of Kubernetes on the page.
 
 use ferrite_testkit::Cluster;
+use ferrite_testkit::calls::put;
 
 use crate::chromium::Browser;
-use crate::support::{Console, put};
+use crate::support::Console;
 
 /// Encodes a short field of a message.
 fn field(number: u8, content: &str) -> String {

@@ -5,7 +5,10 @@ use std::net::TcpStream;
 use std::process::{ChildStdout, Stdio};
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{Client, Cluster, Process, ServerKind, ferrite_program, launch, pb};
+use ferrite_testkit::calls::{get, put};
+use ferrite_testkit::{
+    Client, Cluster, Process, ServerKind, ferrite_program, launch, pb, requests,
+};
 
 /// A running `etcdctl console`. It stops when this is dropped.
 pub struct Console {
@@ -45,42 +48,17 @@ impl Console {
     }
 }
 
-pub async fn put(client: &Client, key: &str, value: &str) {
-    let request = pb::PutRequest {
-        key: key.as_bytes().to_vec().into(),
-        value: value.as_bytes().to_vec().into(),
-        ..Default::default()
-    };
-    client.kv().put(request).await.expect("a write");
-}
-
 /// Writes keys in large transactions.
 pub async fn put_all(client: &Client, keys: impl Iterator<Item = String>) {
     let keys: Vec<String> = keys.collect();
     for some in keys.chunks(OPERATIONS_MAX) {
-        let put = |key: &String| pb::RequestOp {
-            request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
-                key: key.clone().into_bytes().into(),
-                value: "x".into(),
-                ..Default::default()
-            })),
-        };
+        let put = |key: &String| requests::put_op(key, "x");
         let request = pb::TxnRequest {
             success: some.iter().map(put).collect(),
             ..Default::default()
         };
         client.kv().txn(request).await.expect("many writes");
     }
-}
-
-pub async fn get(client: &Client, key: &str) -> Option<String> {
-    let request = pb::RangeRequest {
-        key: key.as_bytes().to_vec().into(),
-        ..Default::default()
-    };
-    let found = client.kv().range(request).await.expect("a read");
-    let kv = found.into_inner().kvs.into_iter().next()?;
-    Some(String::from_utf8_lossy(&kv.value).into_owned())
 }
 
 /// Number of operations in a transaction.
@@ -140,11 +118,7 @@ pub async fn queue_for_lock(client: &Client, name: &str) -> String {
     let request = pb::LeaseGrantRequest { ttl: 600, id: 0 };
     let lease = client.lease().lease_grant(request).await.expect("a lease");
     let lease = lease.into_inner().id;
-    let request = pb::PutRequest {
-        key: format!("{name}/{lease:x}").into_bytes().into(),
-        lease,
-        ..Default::default()
-    };
+    let request = requests::leased_put(format!("{name}/{lease:x}"), "", lease);
     client.kv().put(request).await.expect("a write");
     format!("{lease:x}")
 }

@@ -8,14 +8,15 @@ mod history;
 mod net;
 mod sandbox;
 
-use std::fs::File;
 use std::path::PathBuf;
-use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{Client, ClientConfig, Random, ServerKind, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{
+    Client, ClientConfig, Process, Random, ServerKind, WAIT_TIMEOUT, eventually, launch, pb,
+    requests,
+};
 use history::{Call, Event, What};
 use net::{Link, Switch};
 use sandbox::Place;
@@ -38,28 +39,17 @@ struct Member {
     arguments: Vec<String>,
     logs: PathBuf,
     runs: u32,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 impl Member {
     fn start(&mut self) {
         self.runs += 1;
-        let log = File::create(self.log_path()).expect("a log file can be made");
         let program = ServerKind::Ferrite.server();
         let mut command = self.place.command(&program.display().to_string());
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("ETCD") {
-                command.env_remove(name);
-            }
-        }
-        let child = command
-            .args(&self.arguments)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a descriptor can be copied"))
-            .stderr(log)
-            .spawn()
-            .expect("the member starts");
-        self.child = Some(child);
+        launch::log_to(&mut command, &self.log_path()).expect("a log file can be made");
+        let child = command.args(&self.arguments).spawn();
+        self.child = Some(Process(child.expect("the member starts")));
     }
 
     fn log_path(&self) -> PathBuf {
@@ -67,13 +57,12 @@ impl Member {
     }
 
     fn log(&self) -> String {
-        let bytes = std::fs::read(self.log_path()).unwrap_or_default();
-        String::from_utf8_lossy(&bytes).into_owned()
+        launch::read_log(&self.log_path())
     }
 
     /// Whether the member's process runs; collects one that has ended.
     fn runs_now(&mut self) -> bool {
-        match self.child.as_mut().map(Child::try_wait) {
+        match self.child.as_mut().map(|child| child.try_wait()) {
             Some(Ok(None)) => true,
             Some(_) => {
                 self.child = None;
@@ -84,10 +73,7 @@ impl Member {
     }
 
     fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _killed = child.kill();
-            let _waited = child.wait();
-        }
+        self.child = None;
     }
 
     fn signal(&self, signal: &str) {
@@ -260,11 +246,7 @@ fn weighty(value: &str) -> Vec<u8> {
 }
 
 fn put_request(key: &str, value: &str) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.to_owned().into(),
-        value: weighty(value).into(),
-        ..pb::PutRequest::default()
-    }
+    requests::put(key, weighty(value))
 }
 
 /// A client that sends random calls, to one member after another, until it is told to stop.
@@ -344,11 +326,9 @@ async fn swap(
             target_union: Some(pb::compare::TargetUnion::Value(weighty(&from).into())),
             ..pb::Compare::default()
         }],
-        success: vec![pb::RequestOp {
-            request: Some(pb::request_op::Request::RequestPut(put_request(
-                &key, &value,
-            ))),
-        }],
+        success: vec![requests::op(pb::request_op::Request::RequestPut(
+            put_request(&key, &value),
+        ))],
         failure: Vec::new(),
     };
     let answer = client.kv().txn(request).await;
@@ -372,10 +352,7 @@ async fn swap(
 
 /// Records a read; returns the value found, if there was an answer.
 async fn read(book: &Book, client: &Client, began: u64, key: &str) -> Option<Option<String>> {
-    let request = pb::RangeRequest {
-        key: key.to_owned().into(),
-        ..pb::RangeRequest::default()
-    };
+    let request = requests::get(key);
     let answer = client.kv().range(request).await.ok()?.into_inner();
     let ended = book.now();
     let found = answer
@@ -398,18 +375,10 @@ async fn read(book: &Book, client: &Client, began: u64, key: &str) -> Option<Opt
 /// Watches everything from the first revision on through one member, and resumes after a broken stream. Ends after
 /// the event with revision `until`, once that is known.
 async fn watch(client: Client, until: Arc<AtomicU64>) -> Result<Vec<Event>, String> {
-    use pb::watch_request::RequestUnion;
     let mut told: Vec<Event> = Vec::new();
     loop {
         let next = told.last().map_or(1, |event| event.revision + 1);
-        let create = pb::WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
-                key: vec![0].into(),
-                range_end: vec![0].into(),
-                start_revision: next,
-                ..pb::WatchCreateRequest::default()
-            })),
-        };
+        let create = requests::watch_range([0], [0], next);
         let (sender, receiver) = tokio::sync::mpsc::channel(1);
         let _sent = sender.try_send(create);
         let requests = tokio_stream::wrappers::ReceiverStream::new(receiver);
@@ -610,11 +579,7 @@ async fn histories_stay_linearizable_under_network_and_disk_faults() {
 
     // One more write, whose revision tells the watchers where to end.
     let last = eventually("a last write", WAIT_TIMEOUT, async || {
-        let request = pb::PutRequest {
-            key: "end".into(),
-            value: format!("end-{}", book.now()).into(),
-            ..pb::PutRequest::default()
-        };
+        let request = requests::put("end", format!("end-{}", book.now()));
         let answer = cluster.client(0).kv().put(request.clone()).await.ok()?;
         answer.into_inner().header.map(|header| header.revision)
     })

@@ -92,7 +92,7 @@ impl Place {
 
     /// A command that will run in these namespaces.
     pub fn command(&self, program: &str) -> Command {
-        let mut command = Command::new("nsenter");
+        let mut command = ferrite_testkit::launch::command("nsenter");
         let id = self.holder.id().to_string();
         command.args(["--target", &id, "--net", "--mount", program]);
         command

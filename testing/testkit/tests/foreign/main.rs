@@ -10,10 +10,10 @@ mod otel;
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{ChildStdin, Command, Stdio};
 use std::time::Duration;
 
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, oracle, run};
+use ferrite_testkit::{Cluster, Process, ServerKind, WAIT_TIMEOUT, oracle, run};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 /// The time limit of a script. Each wait inside a script ends after a minute; this limit is for a script that
@@ -251,7 +251,7 @@ fn restores(etcdutl: &Path, file: &Path) -> Result<(), String> {
 
 /// The running script; dropping this kills it.
 struct Running {
-    child: Child,
+    child: Process,
     stdin: Option<ChildStdin>,
 }
 
@@ -269,13 +269,6 @@ impl Running {
         self.stdin = None;
         let status = self.child.wait().map_err(|error| error.to_string())?;
         Ok(status.to_string())
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -302,6 +295,7 @@ fn start(
     }
     let mut child = command
         .spawn()
+        .map(Process)
         .unwrap_or_else(|error| panic!("{} does not start: {error}", script.program.display()));
     let output = child.stdout.take().expect("its output is piped");
     let (sender, lines) = unbounded_channel();

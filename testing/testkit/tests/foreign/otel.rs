@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::process::{Command, Stdio};
 
-use ferrite_testkit::{Cluster, Ports, Process, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{Cluster, Ports, Process, WAIT_TIMEOUT, eventually, requests};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long run, needs go"]
@@ -38,10 +38,7 @@ async fn the_collector_accepts_spans() {
             .variable("OTEL_SERVICE_NAME", protocol)
             .start()
             .await;
-        let put = pb::PutRequest {
-            key: "k".into(),
-            ..Default::default()
-        };
+        let put = requests::put("k", "");
         cluster.client(0).kv().put(put).await.expect("a put");
         eventually("the collector prints the span", WAIT_TIMEOUT, async || {
             let printed = std::fs::read_to_string(&output).unwrap_or_default();

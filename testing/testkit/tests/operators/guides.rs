@@ -15,7 +15,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{Ports, etcd35};
+use ferrite_testkit::{Ports, etcd35, launch};
 
 use crate::programs;
 
@@ -239,12 +239,7 @@ impl Desk {
 
         let mut held = Ports::default();
         let ports = [(); 3].map(|()| free(&mut held));
-        let mut command = Command::new("bash");
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("ETCD") {
-                command.env_remove(name);
-            }
-        }
+        let mut command = launch::command("bash");
         let path = std::env::var("PATH").unwrap_or_default();
         let mut shell = command
             .current_dir(&desk)

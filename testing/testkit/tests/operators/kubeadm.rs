@@ -5,9 +5,9 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use ferrite_testkit::{CertParams, Pki, Ports, ferrite_program, run};
+use ferrite_testkit::{CertParams, Pki, Ports, Process, ferrite_program, run};
 
-use crate::kubernetes::{LIMIT, Pod, documents, get, host, list, text, wait};
+use crate::kubernetes::{LIMIT, documents, get, host, list, text, wait};
 
 /// Starts the container's command with directories, addresses and ports of this machine, and calls the manifest's
 /// probes.
@@ -54,7 +54,7 @@ fn starts(name: &str, warned: &[&str]) {
         .stdout(Stdio::null())
         .stderr(std::fs::File::create(&log).expect("a file"))
         .spawn();
-    let _pod = Pod(child.expect("etcd starts"));
+    let _pod = Process(child.expect("etcd starts"));
     for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
         let Some(request) = container.get(probe).map(|probe| &probe["httpGet"]) else {
             continue;

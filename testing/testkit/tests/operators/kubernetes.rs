@@ -5,10 +5,10 @@
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{CertParams, Pki, Ports, ferrite_program, run};
+use ferrite_testkit::{CertParams, Pki, Ports, Process, ferrite_program, run};
 use saphyr_parser::{Event, Parser, StrInput};
 use serde_json::{Map, Value};
 
@@ -309,16 +309,6 @@ fn the_continuous_backup_has_a_writable_directory_for_every_command() {
     assert_eq!(mount.expect("a volume")["readOnly"], Value::Null);
 }
 
-/// A process that ends with the test.
-pub struct Pod(pub Child);
-
-impl Drop for Pod {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// The address of a pod; each pod has its own, as in Kubernetes.
 pub fn host(pod: usize) -> Ipv4Addr {
     Ipv4Addr::new(127, 0, 0, u8::try_from(pod + 1).expect("few pods"))
@@ -397,7 +387,7 @@ fn makes_a_cluster(name: &str, scheme: &str) {
             .stdout(Stdio::null())
             .stderr(log)
             .spawn();
-        Pod(child.expect("it starts"))
+        Process(child.expect("it starts"))
     };
 
     let [clients, _, metrics] = ports;

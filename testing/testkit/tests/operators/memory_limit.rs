@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Client, ClientConfig, Ports, WAIT_TIMEOUT, pb, set_up};
-use pb::watch_request::RequestUnion;
+use ferrite_testkit::{Client, ClientConfig, Ports, WAIT_TIMEOUT, pb, requests, set_up};
 use tokio::task::JoinSet;
 
 use crate::container::Debian;
@@ -23,11 +22,7 @@ fn connect(url: &str) -> Client {
 }
 
 async fn read_all(client: Client) {
-    let range = pb::RangeRequest {
-        key: "k".into(),
-        range_end: "l".into(),
-        ..Default::default()
-    };
+    let range = requests::range("k", "l");
     let found = client.kv().range(range).await.expect("a range");
     assert_eq!(found.into_inner().kvs.len(), KEYS);
 }
@@ -39,9 +34,7 @@ async fn watch_all(client: Client) {
         start_revision: 1,
         ..Default::default()
     };
-    let request = tokio_stream::once(pb::WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    });
+    let request = tokio_stream::once(requests::create_watch(create));
     let responses = client.watch().watch(request).await;
     let mut responses = responses.expect("a stream").into_inner();
     let mut events = 0;
@@ -77,11 +70,7 @@ async fn many_connections_get_large_responses_within_the_limit_of_the_control_gr
     })
     .await;
     for number in 0..KEYS {
-        let put = pb::PutRequest {
-            key: format!("k{number}").into(),
-            value: vec![7; VALUE_BYTES].into(),
-            ..Default::default()
-        };
+        let put = requests::put(format!("k{number}"), vec![7; VALUE_BYTES]);
         client.kv().put(put).await.expect("a put");
     }
     let mut calls = JoinSet::new();

@@ -17,7 +17,7 @@ mod salvage;
 mod security;
 mod support;
 
-use ferrite_testkit::{Client, pb};
+use ferrite_testkit::calls::{get, put};
 
 use support::exclusive::{beside_others, measuring};
 
@@ -39,26 +39,4 @@ async fn http_get(endpoint: &str, path: &str) -> String {
     let answer = asked.await.unwrap_or_default();
     let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
     body.to_owned()
-}
-
-async fn put(client: &Client, key: &str, value: &str) -> i64 {
-    let request = pb::PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        ..Default::default()
-    };
-    let response = client.kv().put(request).await;
-    let response = response.unwrap_or_else(|status| panic!("put {key}: {status}"));
-    response.into_inner().header.expect("a header").revision
-}
-
-async fn get(client: &Client, key: &str) -> Option<String> {
-    let request = pb::RangeRequest {
-        key: key.to_owned().into(),
-        ..Default::default()
-    };
-    let response = client.kv().range(request).await;
-    let response = response.unwrap_or_else(|status| panic!("get {key}: {status}"));
-    let pair = response.into_inner().kvs.into_iter().next()?;
-    Some(String::from_utf8_lossy(&pair.value).into_owned())
 }

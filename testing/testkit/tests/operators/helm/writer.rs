@@ -5,7 +5,7 @@ use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{Client, ClientConfig, pb};
+use ferrite_testkit::{Client, ClientConfig, requests};
 
 use super::namespace::Namespace;
 use crate::kubernetes::text;
@@ -95,10 +95,7 @@ async fn write(address: &str, acknowledged: &Sender<(String, Instant)>, stopped:
             "writer/{}",
             std::time::UNIX_EPOCH.elapsed().expect("a time").as_micros()
         );
-        let request = pb::PutRequest {
-            key: key.clone().into(),
-            ..Default::default()
-        };
+        let request = requests::put(&key, "");
         match client.kv().put(request).await {
             Ok(_) => drop(acknowledged.send((key, Instant::now()))),
             Err(_) => client = connect(),

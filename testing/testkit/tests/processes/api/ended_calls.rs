@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use ferrite_proto::v3lockpb::LockRequest;
-use ferrite_testkit::{Client, ClientConfig, Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::calls::{client_with_timeout, grant};
+use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, requests};
 
 use crate::limits::fairness::{patient, sample};
 use crate::proxies::grpc_proxy::{Proxy, read, serializable};
@@ -11,17 +12,7 @@ use crate::{beside_others, get, put};
 
 /// Returns a client whose calls time out soon.
 fn hasty(endpoint: &str) -> Client {
-    let mut config = ClientConfig::new([endpoint]);
-    config.call_timeout = Some(Duration::from_millis(200));
-    Client::new(config).expect("a loopback endpoint")
-}
-
-fn put_of(key: &'static str, value: &'static str) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..Default::default()
-    }
+    client_with_timeout(endpoint, Duration::from_millis(200))
 }
 
 async fn lock(client: &Client, lease: i64) -> bool {
@@ -33,17 +24,12 @@ async fn lock(client: &Client, lease: i64) -> bool {
         .is_ok()
 }
 
-async fn grant(client: &Client, id: i64) {
-    let request = pb::LeaseGrantRequest { id, ttl: 600 };
-    client.lease().lease_grant(request).await.expect("a lease");
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn what_timed_out_without_a_leader_is_not_proposed_to_the_next() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().members(2).start().await;
     let client = patient(&cluster, 0);
-    grant(&client, 1).await;
+    grant(&client, 1, 600).await;
     cluster.member(1).pause();
     eventually("no leader", WAIT_TIMEOUT, async || {
         (sample(&cluster, 0, "etcd_server_has_leader").await == 0.0).then_some(())
@@ -53,13 +39,13 @@ async fn what_timed_out_without_a_leader_is_not_proposed_to_the_next() {
     assert!(!lock(&hasty, 1).await);
     hasty
         .kv()
-        .put(put_of("k", ""))
+        .put(requests::put("k", ""))
         .await
         .expect_err("no leader");
     // Takes longer than a tick, at which the member drops what no client waits for.
     hasty
         .kv()
-        .put(put_of("x", ""))
+        .put(requests::put("x", ""))
         .await
         .expect_err("no leader");
     cluster.member(1).resume();
@@ -77,7 +63,7 @@ async fn a_lock_that_ends_during_the_release_does_not_stay_taken() {
     let cluster = Cluster::builder().sync_time(Duration::ZERO).start().await;
     let (client, member) = (patient(&cluster, 0), cluster.member(0));
     let take = async |lease| {
-        grant(&client, lease).await;
+        grant(&client, lease, 600).await;
         let name = "l".into();
         client
             .lock()
@@ -113,7 +99,7 @@ async fn an_ended_call_does_not_delete_the_key_of_the_holder() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().sync_time(Duration::ZERO).start().await;
     let (client, member) = (patient(&cluster, 0), cluster.member(0));
-    grant(&client, 1).await;
+    grant(&client, 1, 600).await;
     let campaign = async |client: &Client, value: &'static str| {
         let request = ferrite_proto::v3electionpb::CampaignRequest {
             name: "l".into(),
@@ -124,17 +110,9 @@ async fn an_ended_call_does_not_delete_the_key_of_the_holder() {
     };
     assert!(campaign(&client, "first").await);
     // The leader campaigns again. Its call ends after the first of two writes, and is then cleaned up by a third.
-    let index = async || {
-        client
-            .maintenance()
-            .status(pb::StatusRequest {})
-            .await
-            .expect("a status")
-            .into_inner()
-            .raft_applied_index
-    };
+    let index = async || calls::status(&client).await.raft_applied_index;
     let before = index().await;
-    member.set_sync_time(Duration::from_millis(700));
+    member.set_sync_time(Duration::from_secs(2));
     let mut pending = Box::pin(campaign(&client, "second"));
     let entered = eventually("the first write is applied", WAIT_TIMEOUT, async || {
         (index().await > before).then_some(())
@@ -157,8 +135,8 @@ async fn a_write_that_times_out_in_raft_leaves_no_contender_and_no_cached_read()
     let (client, member) = (patient(&cluster, 0), cluster.member(0));
     let dir = tempfile::tempdir().expect("a directory");
     let proxy = Proxy::start(ServerKind::Ferrite, &dir, &[member.endpoint()], &[]).await;
-    grant(&client, 1).await;
-    grant(&client, 2).await;
+    grant(&client, 1, 600).await;
+    grant(&client, 2, 600).await;
     assert!(lock(&client, 1).await);
     put(&client, "k", "old").await;
     let cached = async || read(&proxy.client(), serializable("k")).await.remove(0).1;
@@ -166,7 +144,8 @@ async fn a_write_that_times_out_in_raft_leaves_no_contender_and_no_cached_read()
 
     member.set_sync_time(Duration::from_secs(1));
     let (direct, mut proxied) = (hasty(member.endpoint()), hasty(&proxy.address).kv());
-    let (is_locked, written) = tokio::join!(lock(&direct, 2), proxied.put(put_of("k", "new")));
+    let (is_locked, written) =
+        tokio::join!(lock(&direct, 2), proxied.put(requests::put("k", "new")));
     assert!(!is_locked && written.is_err());
     member.set_sync_time(Duration::ZERO);
     put(&client, "last", "").await;

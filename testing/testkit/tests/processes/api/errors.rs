@@ -14,11 +14,13 @@ mod users;
 mod waits;
 pub(crate) mod wire;
 
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ferrite_client::last_failure;
-use ferrite_testkit::{Client, Cluster, Ports, ServerKind, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::calls::client_with_timeout;
+use ferrite_testkit::{
+    Client, Cluster, Ports, Process, ServerKind, WAIT_TIMEOUT, calls, eventually, launch, pb,
+    requests,
+};
 use pb::downgrade_request::DowngradeAction as Action;
 use pb::request_op::Request as Op;
 use tonic::metadata::AsciiMetadataValue;
@@ -332,10 +334,10 @@ fn refused<T: std::fmt::Debug>(answer: Result<Response<T>, Status>) -> (Code, St
     match answer {
         Ok(response) => (Code::Ok, format!("{:?}", response.get_ref())),
         // The client repeats calls that fail with "unavailable" until its timeout.
-        Err(status) if last_failure(&status).is_some() => {
-            (Code::Unavailable, last_failure(&status).unwrap_or_default())
-        }
-        Err(status) => (status.code(), status.message().to_owned()),
+        Err(status) => match calls::retried_error(&status) {
+            Some(text) => (Code::Unavailable, text),
+            None => (status.code(), status.message().to_owned()),
+        },
     }
 }
 
@@ -353,28 +355,7 @@ async fn first<T: std::fmt::Debug>(
 }
 
 fn put_request(key: &str) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.to_owned().into(),
-        value: "v".into(),
-        ..Default::default()
-    }
-}
-
-fn range(key: &str) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: key.to_owned().into(),
-        ..Default::default()
-    }
-}
-
-fn txn(ops: impl IntoIterator<Item = Op>) -> pb::TxnRequest {
-    pb::TxnRequest {
-        success: ops
-            .into_iter()
-            .map(|op| pb::RequestOp { request: Some(op) })
-            .collect(),
-        ..Default::default()
-    }
+    requests::put(key, "v")
 }
 
 fn puts(count: usize) -> impl Iterator<Item = Op> {
@@ -414,13 +395,7 @@ async fn provoke(row: &str, client: &Client, cluster: &Cluster) -> (Code, String
     let member_promote = async |request: pb::MemberPromoteRequest| {
         persistently(async || members().member_promote(request).await).await
     };
-    let own = async || {
-        let list = client
-            .cluster()
-            .member_list(pb::MemberListRequest::default())
-            .await;
-        list.unwrap().into_inner().members.remove(0)
-    };
+    let own = async || calls::members(client).await.remove(0);
     let add = |url: &str, is_learner| pb::MemberAddRequest {
         peer_urls: Vec::from([url.to_owned()]),
         is_learner,
@@ -449,7 +424,7 @@ async fn provoke(row: &str, client: &Client, cluster: &Cluster) -> (Code, String
         .await
     };
     match row {
-        "ER-01 range" => refused(kv.range(range("")).await),
+        "ER-01 range" => refused(kv.range(requests::get("")).await),
         "ER-01 put" => refused(kv.put(put_request("")).await),
         "ER-01 delete" => refused(kv.delete_range(pb::DeleteRangeRequest::default()).await),
         "ER-01 compare" => {
@@ -495,18 +470,18 @@ async fn provoke(row: &str, client: &Client, cluster: &Cluster) -> (Code, String
             };
             refused(kv.put(request).await)
         }
-        "ER-05 one level" => refused(kv.txn(txn(puts(129))).await),
+        "ER-05 one level" => refused(kv.txn(requests::txn(puts(129))).await),
         // KB-24: a nested transaction gets the operations that its parent leaves of the limit.
         "ER-05 nested" => {
-            let inner = Op::RequestTxn(txn(puts(128)));
-            refused(kv.txn(txn([inner])).await)
+            let inner = Op::RequestTxn(requests::txn(puts(128)));
+            refused(kv.txn(requests::txn([inner])).await)
         }
         "ER-06" => {
             let twice = ["k", "k"].map(|key| Op::RequestPut(put_request(key)));
-            refused(kv.txn(txn(twice)).await)
+            refused(kv.txn(requests::txn(twice)).await)
         }
         "ER-07" => {
-            let mut request = Request::new(range("k"));
+            let mut request = Request::new(requests::get("k"));
             let bad = AsciiMetadataValue::try_from(&b"\xff\xfe"[..]).unwrap();
             request.metadata_mut().insert("client-api-version", bad);
             refused(kv.range(request).await)
@@ -514,21 +489,21 @@ async fn provoke(row: &str, client: &Client, cluster: &Cluster) -> (Code, String
         "ER-08 order" => refused(
             kv.range(pb::RangeRequest {
                 sort_order: 3,
-                ..range("k")
+                ..requests::get("k")
             })
             .await,
         ),
         "ER-08 target" => refused(
             kv.range(pb::RangeRequest {
                 sort_target: 5,
-                ..range("k")
+                ..requests::get("k")
             })
             .await,
         ),
         "ER-10 range" => refused(
             kv.range(pb::RangeRequest {
                 revision: 999,
-                ..range("k")
+                ..requests::get("k")
             })
             .await,
         ),
@@ -547,16 +522,13 @@ async fn provoke(row: &str, client: &Client, cluster: &Cluster) -> (Code, String
         "ER-09 range" => {
             let revision = put(client, "k", "v").await;
             put(client, "k", "v").await;
-            kv.compact(pb::CompactionRequest {
-                revision,
-                physical: true,
-            })
-            .await
-            .unwrap();
+            kv.compact(requests::physical_compaction(revision))
+                .await
+                .unwrap();
             refused(
                 kv.range(pb::RangeRequest {
                     revision: 1,
-                    ..range("k")
+                    ..requests::get("k")
                 })
                 .await,
             )
@@ -571,9 +543,9 @@ async fn provoke(row: &str, client: &Client, cluster: &Cluster) -> (Code, String
         "ER-09 txn" => {
             let past = Op::RequestRange(pb::RangeRequest {
                 revision: 1,
-                ..range("k")
+                ..requests::get("k")
             });
-            let request = txn([past, Op::RequestPut(put_request("k"))]);
+            let request = requests::txn([past, Op::RequestPut(put_request("k"))]);
             refused(kv.txn(request).await)
         }
         "ER-12 put" => refused(
@@ -688,16 +660,11 @@ async fn provoke(row: &str, client: &Client, cluster: &Cluster) -> (Code, String
             alarm(1, 1).await;
             refused(kv.put(put_request("k")).await)
         }
-        "ER-11 txn" => refused(kv.txn(txn(puts(1))).await),
+        "ER-11 txn" => refused(kv.txn(requests::txn(puts(1))).await),
         "ER-11 lease" => {
             let answer = refused(lease.lease_grant(grant(9, 600)).await);
             // Requests that free space are accepted.
-            kv.delete_range(pb::DeleteRangeRequest {
-                key: "k".into(),
-                ..Default::default()
-            })
-            .await
-            .unwrap();
+            kv.delete_range(requests::delete("k")).await.unwrap();
             alarm(2, 1).await;
             put(client, "k", "v").await;
             answer
@@ -707,10 +674,7 @@ async fn provoke(row: &str, client: &Client, cluster: &Cluster) -> (Code, String
             refused(kv.put(put_request("k")).await)
         }
         "ER-54 delete" => {
-            let request = pb::DeleteRangeRequest {
-                key: "k".into(),
-                ..Default::default()
-            };
+            let request = requests::delete("k");
             let answer = refused(kv.delete_range(request).await);
             alarm(2, 2).await;
             put(client, "k", "v").await;
@@ -729,9 +693,7 @@ fn large(client: &Client) -> Client {
 
 async fn one_member(kind: ServerKind) {
     let cluster = Cluster::builder().kinds(&[kind]).start().await;
-    let mut patient = ferrite_client::Config::new([cluster.member(0).endpoint()]);
-    patient.call_timeout = Some(WAIT_TIMEOUT);
-    let client = Client::new(patient).unwrap();
+    let client = client_with_timeout(cluster.member(0).endpoint(), WAIT_TIMEOUT);
     put(&client, "k", "v").await;
     let mut wrong = Vec::new();
     for (row, code, text, etcd_too) in OF_ONE_MEMBER {
@@ -759,57 +721,28 @@ async fn errors_of_a_single_member_match_etcds() {
 
 /// A process that joins as a learner; dropping this ends it.
 struct Learner {
-    process: Child,
+    _process: Process,
     endpoint: String,
-}
-
-impl Drop for Learner {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
 }
 
 impl Learner {
     /// Adds a learner to the cluster and starts it; returns its client URL.
     async fn join(cluster: &Cluster, kind: ServerKind, ports: &mut Ports) -> (Self, Client) {
-        let [client, peer] =
-            [ports.take(), ports.take()].map(|port| format!("http://127.0.0.1:{port}"));
-        let request = pb::MemberAddRequest {
-            peer_urls: Vec::from([peer.clone()]),
-            is_learner: true,
-        };
+        let new = ports.member("learner");
+        let request = requests::add_learner(&new.peer_url);
         // The members must have been connected for five seconds (CL-03).
         eventually("a learner can be added", WAIT_TIMEOUT, async || {
             let mut members = cluster.client(0).cluster();
             members.member_add(request.clone()).await.ok()
         })
         .await;
-        let mut all: Vec<String> = (cluster.members().iter())
-            .map(|member| format!("m{}={}", member.index(), member.peer_url()))
-            .collect();
-        all.push(format!("learner={peer}"));
-        let child = Command::new(kind.server())
-            .args([
-                "--name=learner".to_owned(),
-                format!("--data-dir={}", cluster.scratch().join("learner").display()),
-                format!("--listen-client-urls={client}"),
-                format!("--advertise-client-urls={client}"),
-                format!("--listen-peer-urls={peer}"),
-                format!("--initial-advertise-peer-urls={peer}"),
-                format!("--initial-cluster={}", all.join(",")),
-                "--initial-cluster-state=existing".to_owned(),
-                "--initial-cluster-token=testkit".to_owned(),
-            ])
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("a server starts");
+        let mut command = launch::command(kind.server());
+        command.args(cluster.join_flags(&new));
         let learner = Self {
-            process: child,
-            endpoint: client.clone(),
+            _process: Process::silent(&mut command).expect("a server starts"),
+            endpoint: new.client_url.clone(),
         };
-        let client = Client::new(ferrite_client::Config::new([client])).unwrap();
+        let client = Client::new(ferrite_client::Config::new([new.client_url])).unwrap();
         eventually("the learner knows what it is", WAIT_TIMEOUT, async || {
             let status = client
                 .maintenance()
@@ -855,18 +788,18 @@ async fn several_members(kind: ServerKind) {
     let (learner, at_learner) = Learner::join(&cluster, kind, ports).await;
     let mut kv = at_learner.kv();
     let no = (Code::FailedPrecondition, NOT_FOR_LEARNERS.to_owned());
-    assert_eq!(refused(kv.range(range("k")).await), no);
+    assert_eq!(refused(kv.range(requests::get("k")).await), no);
     assert_eq!(refused(kv.put(put_request("k")).await), no);
-    assert_eq!(refused(kv.txn(txn([])).await), no);
+    assert_eq!(refused(kv.txn(requests::txn([])).await), no);
     let leases = pb::LeaseLeasesRequest {};
     assert_eq!(refused(at_learner.lease().lease_leases(leases).await), no);
     let list = pb::MemberListRequest {
         linearizable: false,
     };
     assert_eq!(refused(at_learner.cluster().member_list(list).await), no);
-    let txn_of_reads = txn([Op::RequestRange(pb::RangeRequest {
+    let txn_of_reads = requests::txn([Op::RequestRange(pb::RangeRequest {
         serializable: true,
-        ..range("k")
+        ..requests::get("k")
     })]);
     assert_eq!(refused(kv.txn(txn_of_reads).await), no);
     let maintenance = || at_learner.maintenance();
@@ -890,7 +823,7 @@ async fn several_members(kind: ServerKind) {
     assert_eq!(first(renewals).await, no);
     assert_eq!(first(at_learner.health().watch(health).await).await, no);
     if kind == ServerKind::Ferrite {
-        let mut request = Request::new(range("k"));
+        let mut request = Request::new(requests::get("k"));
         let bad = AsciiMetadataValue::try_from(&b"\xff\xfe"[..]).unwrap();
         request.metadata_mut().insert("client-api-version", bad);
         assert_eq!(refused(kv.range(request).await), no, "before the version");
@@ -902,7 +835,7 @@ async fn several_members(kind: ServerKind) {
     drop(snapshot);
     let serializable = pb::RangeRequest {
         serializable: true,
-        ..range("k")
+        ..requests::get("k")
     };
     kv.range(serializable).await.unwrap();
     let status = at_learner
@@ -956,7 +889,7 @@ async fn several_members(kind: ServerKind) {
     let answer = eventually("the leader notices", WAIT_TIMEOUT, async || {
         let mut request = Request::new(pb::RangeRequest {
             serializable: true,
-            ..range("k")
+            ..requests::get("k")
         });
         request
             .metadata_mut()
@@ -967,21 +900,20 @@ async fn several_members(kind: ServerKind) {
     .await;
     assert_eq!(answer, (Code::Unavailable, "etcdserver: no leader".into()));
     // GR-06: a call that requires a leader fails before anything else is checked.
-    let mut request = Request::new(range(""));
+    let mut request = Request::new(requests::get(""));
     let required = AsciiMetadataValue::from_static("true");
     request.metadata_mut().insert("hasleader", required);
     let answer = refused(client.kv().range(request).await);
     assert_eq!(answer, (Code::Unavailable, "etcdserver: no leader".into()));
-    let waiting = |limit| {
-        let mut config = ferrite_client::Config::new([cluster.member(leader).endpoint()]);
-        config.call_timeout = Some(limit);
-        Client::new(config).unwrap()
-    };
+    let waiting = |limit| client_with_timeout(cluster.member(leader).endpoint(), limit);
     // The member gives up the read after seven seconds, or later on a busy machine.
     let (reader, writer) = (waiting(WAIT_TIMEOUT), waiting(Duration::from_secs(10)));
     let since = Instant::now();
     let (mut reads, mut writes) = (reader.kv(), writer.kv());
-    let (read, write) = tokio::join!(reads.range(range("k")), writes.put(put_request("k")));
+    let (read, write) = tokio::join!(
+        reads.range(requests::get("k")),
+        writes.put(put_request("k"))
+    );
     assert_eq!(
         refused(read),
         (Code::Unavailable, "etcdserver: request timed out".into())
@@ -1018,10 +950,7 @@ async fn membership_changes_may_follow_each_other_at_once() {
     let cluster = Cluster::builder().start().await;
     let mut members = cluster.client(0).cluster();
     for n in 0..50 {
-        let request = pb::MemberAddRequest {
-            peer_urls: Vec::from([format!("http://127.0.0.1:{}", n + 1)]),
-            is_learner: true,
-        };
+        let request = requests::add_learner(format!("http://127.0.0.1:{}", n + 1));
         let added = members.member_add(request).await.unwrap().into_inner();
         let id = added.member.unwrap().id;
         let request = pb::MemberRemoveRequest { id };
@@ -1055,10 +984,7 @@ async fn response_headers_match_etcds() {
             assert_eq!(header.revision, revision, "{kind:?}");
         };
         let mut kv = client.kv();
-        let compaction = pb::CompactionRequest {
-            revision,
-            physical: true,
-        };
+        let compaction = requests::physical_compaction(revision);
         let answer = kv.compact(compaction).await.unwrap().into_inner();
         check(answer.header, revision);
         let mut maintenance = client.maintenance();

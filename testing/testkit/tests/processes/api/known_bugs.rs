@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, pb};
+use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, calls, pb, requests};
 use pb::request_op::Request as Op;
-use pb::watch_request::RequestUnion;
 use tonic::{Code, Streaming};
 
 use crate::{beside_others, get, put};
@@ -17,15 +16,7 @@ async fn watch(
     end: &str,
     start_revision: i64,
 ) -> (pb::WatchResponse, Streaming<pb::WatchResponse>) {
-    let create = pb::WatchCreateRequest {
-        key: key.to_owned().into(),
-        range_end: end.to_owned().into(),
-        start_revision,
-        ..Default::default()
-    };
-    let request = pb::WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    };
+    let request = requests::watch_range(key, end, start_revision);
     // An endless request stream keeps the watch open.
     let requests = tokio_stream::StreamExt::chain(
         tokio_stream::once(request),
@@ -76,21 +67,17 @@ async fn kb07_one_event_for_each_key_of_a_transaction() {
         for n in 0..10 {
             let key = format!("a{n}");
             expected.push((key.clone(), first + 1 + round));
-            request.success.push(pb::RequestOp {
-                request: Some(Op::RequestPut(pb::PutRequest {
+            request
+                .success
+                .push(requests::op(Op::RequestPut(pb::PutRequest {
                     key: key.into(),
                     prev_kv: true,
                     ..Default::default()
-                })),
-            });
+                })));
             // Reads between the writes must not add events.
-            request.success.push(pb::RequestOp {
-                request: Some(Op::RequestRange(pb::RangeRequest {
-                    key: "a".into(),
-                    range_end: "b".into(),
-                    ..Default::default()
-                })),
-            });
+            request
+                .success
+                .push(requests::op(Op::RequestRange(requests::range("a", "b"))));
         }
         let response = client.kv().txn(request).await.unwrap().into_inner();
         last = response.header.unwrap().revision;
@@ -134,16 +121,11 @@ async fn kb23_no_key_stays_on_a_lease_that_is_gone() {
     let cluster = Cluster::builder().start().await;
     let client = cluster.client(0);
     for id in 1..=40 {
-        let grant = pb::LeaseGrantRequest { id, ttl: 600 };
-        client.lease().lease_grant(grant).await.unwrap();
+        calls::grant(&client, id, 600).await;
         let puts = (0..4).map(|n| {
             let client = client.clone();
             tokio::spawn(async move {
-                let request = pb::PutRequest {
-                    key: format!("l{id}/{n}").into(),
-                    lease: id,
-                    ..Default::default()
-                };
+                let request = requests::leased_put(format!("l{id}/{n}"), "", id);
                 client.kv().put(request).await
             })
         });
@@ -163,11 +145,7 @@ async fn kb23_no_key_stays_on_a_lease_that_is_gone() {
             }
         }
     }
-    let left = pb::RangeRequest {
-        key: "l".into(),
-        range_end: "m".into(),
-        ..Default::default()
-    };
+    let left = requests::range("l", "m");
     let left = client.kv().range(left).await.unwrap().into_inner().kvs;
     assert!(left.is_empty(), "{left:?}");
 }
@@ -181,16 +159,10 @@ async fn fenced(client: &Client, key: &bytes::Bytes, created: i64, value: &str) 
         target_union: Some(pb::compare::TargetUnion::CreateRevision(created)),
         ..Default::default()
     };
-    let write = Op::RequestPut(pb::PutRequest {
-        key: "account".into(),
-        value: value.to_owned().into(),
-        ..Default::default()
-    });
+    let write = Op::RequestPut(requests::put("account", value));
     let request = pb::TxnRequest {
         compare: Vec::from([held]),
-        success: Vec::from([pb::RequestOp {
-            request: Some(write),
-        }]),
+        success: Vec::from([requests::op(write)]),
         ..Default::default()
     };
     let answer = client.kv().txn(request).await.expect("a transaction");
@@ -226,8 +198,7 @@ async fn kb19_a_transaction_that_compares_the_lock_key_is_fenced() {
         (locked.key, found.kvs[0].create_revision)
     };
     for (id, ttl) in [(1, 5), (2, 600)] {
-        let grant = pb::LeaseGrantRequest { id, ttl };
-        client.lease().lease_grant(grant).await.expect("a lease");
+        calls::grant(&client, id, ttl).await;
     }
     let (first, first_created) = lock(1).await;
     assert!(fenced(&client, &first, first_created, "first").await);
@@ -242,8 +213,7 @@ async fn kb19_a_transaction_that_compares_the_lock_key_is_fenced() {
     assert!(!fenced(&client, &first, first_created, "late").await);
     assert_eq!(get(&client, "account").await.as_deref(), Some("second"));
     // The first client locks again and gets a key with the same name. A write with the old revision still fails.
-    let grant = pb::LeaseGrantRequest { id: 1, ttl: 600 };
-    client.lease().lease_grant(grant).await.expect("a lease");
+    calls::grant(&client, 1, 600).await;
     let request = ferrite_proto::v3lockpb::UnlockRequest { key: second };
     client.lock().unlock(request).await.expect("unlocked");
     let (again, again_created) = lock(1).await;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use ferrite_testkit::{
-    Client, Cluster, Outcome, ServerKind, WAIT_TIMEOUT, eventually, oracle, pb, run,
+    Client, Cluster, Outcome, ServerKind, WAIT_TIMEOUT, eventually, oracle, pb, requests, run,
 };
 use tokio_stream::StreamExt as _;
 
@@ -18,12 +18,7 @@ async fn grant(client: &Client, id: i64, ttl: i64) -> pb::LeaseGrantResponse {
 }
 
 async fn put_on(client: &Client, lease: i64, key: &str) -> i64 {
-    let request = pb::PutRequest {
-        key: key.to_owned().into(),
-        value: "v".into(),
-        lease,
-        ..Default::default()
-    };
+    let request = requests::leased_put(key, "v", lease);
     let response = client.kv().put(request).await;
     let response = response.unwrap_or_else(|status| panic!("put {key}: {status}"));
     response.into_inner().header.expect("a header").revision
@@ -129,10 +124,7 @@ async fn a_key_is_deleted_after_its_lease_expires_and_not_before() {
     assert_eq!(renew(&client, granted.id).await.unwrap(), 0);
 
     // Both keys were deleted in the same revision.
-    let request = pb::RangeRequest {
-        key: "x".into(),
-        ..Default::default()
-    };
+    let request = requests::get("x");
     let header = client
         .kv()
         .range(request)
@@ -205,11 +197,7 @@ async fn lease_errors_and_revocation_match_etcds() {
             "etcdserver: requested lease not found"
         )
     );
-    let request = pb::PutRequest {
-        key: "a".into(),
-        lease: 7,
-        ..Default::default()
-    };
+    let request = requests::leased_put("a", "", 7);
     let status = client.kv().put(request).await.unwrap_err();
     assert_eq!(
         (status.code(), status.message()),

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{Client, Cluster, Random, WAIT_TIMEOUT, eventually, pb, soak};
+use ferrite_testkit::{Client, Cluster, Random, WAIT_TIMEOUT, eventually, pb, requests, soak};
 use pb::watch_request::RequestUnion;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
@@ -204,25 +204,16 @@ fn key(n: u64) -> String {
 }
 
 fn put_op(n: u64, value: &str) -> pb::RequestOp {
-    pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
-            key: key(n).into(),
-            value: value.to_owned().into(),
-            ..Default::default()
-        })),
-    }
+    requests::put_op(key(n), value)
 }
 
 fn delete_op(from: u64, to: Option<u64>) -> pb::RequestOp {
-    pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestDeleteRange(
-            pb::DeleteRangeRequest {
-                key: key(from).into(),
-                range_end: to.map_or_else(Vec::new, |to| key(to).into_bytes()).into(),
-                ..Default::default()
-            },
-        )),
-    }
+    requests::op(pb::request_op::Request::RequestDeleteRange(
+        requests::delete_range(
+            key(from),
+            to.map_or_else(Vec::new, |to| key(to).into_bytes()),
+        ),
+    ))
 }
 
 /// Changes one or several keys per revision. Failed calls do not matter, because in the end the test reads the data

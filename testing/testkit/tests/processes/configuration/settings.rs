@@ -2,12 +2,11 @@
 //! has its effect.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use ferrite_testkit::{
-    Cluster, DirSnapshot, Member, Ports, ServerKind, WAIT_TIMEOUT, eventually, ferrite_program,
-    oracle, pb, run,
+    Cluster, DirSnapshot, Member, Ports, ServerKind, WAIT_TIMEOUT, calls, eventually,
+    ferrite_program, launch, oracle, pb, requests, run,
 };
 use serde_json::Value;
 use tempfile::TempDir;
@@ -96,13 +95,7 @@ async fn a_config_file_has_the_same_effect_as_in_etcd() {
         member.ready(WAIT_TIMEOUT).await;
         let client = cluster.client(0);
         put(&client, "k", "v").await;
-        let members = client
-            .cluster()
-            .member_list(pb::MemberListRequest::default())
-            .await
-            .expect("members")
-            .into_inner()
-            .members;
+        let members = calls::members(&client).await;
         assert_eq!(members[0].name, "filed", "{kind:?}");
         for text in [
             "loaded server configuration, other configuration command line flags and environment variables will be ignored if provided",
@@ -229,16 +222,10 @@ fn invalid_config_files_get_etcds_errors() {
 
 /// Runs the server with these variables and no others of the same prefix.
 fn with_variables(arguments: &[&str], variables: &[(&str, &str)]) -> (Option<i32>, String) {
-    let mut command = Command::new(ferrite_program("etcd"));
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("ETCD") {
-            command.env_remove(name);
-        }
-    }
+    let mut command = launch::command(ferrite_program("etcd"));
     let output = command
         .args(arguments)
         .envs(variables.iter().copied())
-        .stdin(Stdio::null())
         .output()
         .expect("it runs");
     let both = [output.stdout, output.stderr].concat();
@@ -485,12 +472,7 @@ async fn request_and_learner_limits_follow_their_flags() {
         .await;
     let client = cluster.client(0);
     let txn = |operations: usize| {
-        let one = pb::RequestOp {
-            request: Some(pb::request_op::Request::RequestRange(pb::RangeRequest {
-                key: "k".into(),
-                ..Default::default()
-            })),
-        };
+        let one = requests::op(pb::request_op::Request::RequestRange(requests::get("k")));
         pb::TxnRequest {
             success: vec![one; operations],
             ..Default::default()
@@ -503,18 +485,11 @@ async fn request_and_learner_limits_follow_their_flags() {
         "etcdserver: too many operations in txn request"
     );
     put(&client, "k", &"v".repeat(900)).await;
-    let large = pb::PutRequest {
-        key: "k".into(),
-        value: "v".repeat(1000).into(),
-        ..Default::default()
-    };
+    let large = requests::put("k", "v".repeat(1000));
     let refused = client.kv().put(large).await.expect_err("too large");
     assert_eq!(refused.message(), "etcdserver: request is too large");
     let add = async |port: u16| {
-        let learner = pb::MemberAddRequest {
-            peer_urls: vec![format!("http://127.0.0.1:{port}")],
-            is_learner: true,
-        };
+        let learner = requests::add_learner(format!("http://127.0.0.1:{port}"));
         client.cluster().member_add(learner).await
     };
     let ports = &mut Ports::default();
@@ -651,10 +626,7 @@ async fn strict_reconfig_check_refuses_a_member_that_endangers_the_quorum() {
         cluster.member(2).kill9();
         let client = cluster.client(0);
         let ports = &mut Ports::default();
-        let member = pb::MemberAddRequest {
-            peer_urls: vec![format!("http://127.0.0.1:{}", ports.take())],
-            is_learner: false,
-        };
+        let member = requests::add_voter(format!("http://127.0.0.1:{}", ports.take()));
         // Until the leader notices the loss, the answers may differ.
         eventually(
             "the answer that belongs to the flag",

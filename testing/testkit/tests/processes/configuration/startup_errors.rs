@@ -16,17 +16,9 @@ const SOON: Duration = WAIT_TIMEOUT;
 
 /// The flags of a single member on free ports, followed by the given ones, which take precedence.
 fn arguments(dir: &Path, ports: &mut Ports, more: &[&str]) -> Vec<String> {
-    let [client, peer] =
-        [ports.take(), ports.take()].map(|port| format!("http://127.0.0.1:{port}"));
-    let mut arguments = vec![
-        "--name=m0".to_owned(),
-        format!("--data-dir={}", dir.display()),
-        format!("--listen-client-urls={client}"),
-        format!("--advertise-client-urls={client}"),
-        format!("--listen-peer-urls={peer}"),
-        format!("--initial-advertise-peer-urls={peer}"),
-        format!("--initial-cluster=m0={peer}"),
-    ];
+    let spec = ports.member("m0");
+    let mut arguments = spec.flags(dir);
+    arguments.push(format!("--initial-cluster=m0={}", spec.peer_url));
     for flag in more {
         let name = flag.split('=').next().unwrap_or(flag);
         arguments.retain(|argument| argument.split('=').next() != Some(name));

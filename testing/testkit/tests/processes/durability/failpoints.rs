@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use ferrite_client::Client;
-use ferrite_testkit::{Cluster, Member, Ports, WAIT_TIMEOUT, Workload, eventually, pb};
+use ferrite_testkit::{Cluster, Member, Ports, WAIT_TIMEOUT, Workload, eventually, pb, requests};
 use tokio_stream::StreamExt;
 
 use crate::{beside_others, http_get, put};
@@ -115,10 +115,7 @@ async fn write_old_revisions(client: &Client) {
 /// Makes every kind of request, again and again. Errors are expected: members die meanwhile.
 async fn call_everything(clients: &[Client], stop: &AtomicBool) {
     let mut ports = Ports::default();
-    let learner = pb::MemberAddRequest {
-        peer_urls: vec![format!("http://127.0.0.1:{}", ports.take())],
-        is_learner: true,
-    };
+    let learner = requests::add_learner(format!("http://127.0.0.1:{}", ports.take()));
     let mut compacted = 1;
     while !stop.load(Ordering::Relaxed) {
         for client in clients {
@@ -150,9 +147,7 @@ async fn call_everything(clients: &[Client], stop: &AtomicBool) {
                     key: "k".into(),
                     ..Default::default()
                 };
-                let create = tokio_stream::iter([pb::WatchRequest {
-                    request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-                }]);
+                let create = tokio_stream::iter([requests::create_watch(create)]);
                 let mut watch = client.watch().watch(create).await?.into_inner();
                 let _created = watch.next().await;
                 if clients.len() == 1 {
@@ -282,10 +277,7 @@ async fn replace(cluster: &Cluster, member: &Member) {
     let removed = client.cluster().member_remove(remove).await;
     removed.expect("the member is removed");
     std::fs::remove_dir_all(member.data_dir()).expect("the directory can be removed");
-    let add = pb::MemberAddRequest {
-        peer_urls: vec![member.peer_url().to_owned()],
-        is_learner: false,
-    };
+    let add = requests::add_voter(member.peer_url());
     // The ID depends on the URLs and the second, so it may still be that of the removed member.
     eventually("the member is added", WAIT_TIMEOUT, async || {
         client.cluster().member_add(add.clone()).await.ok()

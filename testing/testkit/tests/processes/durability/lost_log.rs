@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ferrite_testkit::{
-    Client, Cluster, DirSnapshot, Member, ServerKind, WAIT_TIMEOUT, eventually, pb,
+    Client, Cluster, DirSnapshot, Member, ServerKind, WAIT_TIMEOUT, eventually, pb, requests,
 };
 
 use crate::{beside_others, get, put};
@@ -34,10 +34,7 @@ fn go_back(member: &Member, copy: &Path) {
 
 /// The answer of a linearizable read; `None` if there is none within two seconds.
 async fn read(client: &Client) -> Option<Option<String>> {
-    let request = pb::RangeRequest {
-        key: KEY.into(),
-        ..Default::default()
-    };
+    let request = requests::get(KEY);
     let asked = tokio::time::timeout(Duration::from_secs(2), client.kv().range(request)).await;
     let found = asked.ok()?.ok()?.into_inner().kvs.into_iter().next();
     Some(found.map(|pair| String::from_utf8_lossy(&pair.value).into_owned()))
@@ -61,10 +58,7 @@ async fn replace(client: &Client, member: &Member) {
     })
     .await;
     eventually("the member is added", WAIT_TIMEOUT, async || {
-        let request = pb::MemberAddRequest {
-            peer_urls: vec![member.peer_url().to_owned()],
-            is_learner: false,
-        };
+        let request = requests::add_voter(member.peer_url());
         client.cluster().member_add(request).await.ok()
     })
     .await;
@@ -231,10 +225,7 @@ async fn a_learner_cannot_become_a_cluster_of_its_own() {
     voter.ready(WAIT_TIMEOUT).await;
     let client = cluster.client(0);
     put(&client, KEY, "yes").await;
-    let request = pb::MemberAddRequest {
-        peer_urls: vec![learner.peer_url().to_owned()],
-        is_learner: true,
-    };
+    let request = requests::add_learner(learner.peer_url());
     client.cluster().member_add(request).await.expect("added");
     learner.start_once_with(&[EXISTING.to_owned()]);
     learner.ready(WAIT_TIMEOUT).await;

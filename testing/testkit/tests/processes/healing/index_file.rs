@@ -1,6 +1,6 @@
 //! The index file: when a start uses it, and when it builds it again.
 
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, pb};
+use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, calls, pb};
 
 use super::{fill, flip, serves_all};
 use crate::{beside_others, get, put};
@@ -81,16 +81,7 @@ async fn cluster_with_a_member_behind() -> Cluster {
     fill(&cluster.client(0)).await;
     // The response comes after a commit, which releases the log.
     for revision in [2, 3] {
-        let request = pb::CompactionRequest {
-            revision,
-            physical: true,
-        };
-        cluster
-            .client(0)
-            .kv()
-            .compact(request)
-            .await
-            .expect("a compaction");
+        calls::compact(&cluster.client(0), revision).await;
     }
     cluster
 }

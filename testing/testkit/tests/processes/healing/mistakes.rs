@@ -1,7 +1,9 @@
 //! Volumes that are mounted late, flags that are left in place, and requests of strangers.
 
 use ferrite_testkit::ServerKind::{Etcd, Ferrite};
-use ferrite_testkit::{Cluster, Member, Process, WAIT_TIMEOUT, eventually, ferrite_program, pb};
+use ferrite_testkit::{
+    Cluster, Member, Process, WAIT_TIMEOUT, calls, eventually, ferrite_program, pb, requests,
+};
 
 use super::rejoin::{filled_cluster, has_members, id_of, votes_again, wipe};
 use super::{SmallDisk, damage_value, fill, listed, segment, serves_all};
@@ -36,10 +38,7 @@ pub(super) fn mount(member: &Member) {
 /// Has member 0 add a voter, and starts it.
 pub(super) async fn add_voter(cluster: &Cluster, member: &Member) {
     eventually("the member is added", WAIT_TIMEOUT, async || {
-        let request = pb::MemberAddRequest {
-            peer_urls: vec![member.peer_url().to_owned()],
-            is_learner: false,
-        };
+        let request = requests::add_voter(member.peer_url());
         let _refused = cluster.client(0).cluster().member_add(request).await;
         listed(cluster, 0, member).await
     })
@@ -174,12 +173,7 @@ async fn force_new_cluster_is_executed_once() {
         member.kill9();
         member.start_once_with(flags);
         member.ready(WAIT_TIMEOUT).await;
-        let list = cluster
-            .client(0)
-            .cluster()
-            .member_list(pb::MemberListRequest::default())
-            .await;
-        list.expect("a list").into_inner().members.len()
+        calls::members(&cluster.client(0)).await.len()
     };
     others.iter().for_each(wipe);
     assert_eq!(restart_with(&force).await, 1);

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Cluster, DirSnapshot, Member, Random, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{
+    Cluster, DirSnapshot, Member, Random, WAIT_TIMEOUT, eventually, pb, requests,
+};
 
 use super::{damage_value, fill, listed, segment, serves_all};
 use crate::{beside_others, put};
@@ -155,10 +157,7 @@ async fn a_learner_rejoins_if_all_members_are_killed_after_its_removal() {
     remove_last(&cluster).await;
     let learner = cluster.member(3);
     has_members(&cluster, 4, async || {
-        let request = pb::MemberAddRequest {
-            peer_urls: vec![learner.peer_url().to_owned()],
-            is_learner: true,
-        };
+        let request = requests::add_learner(learner.peer_url());
         let _refused = cluster.client(0).cluster().member_add(request).await;
     })
     .await;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ferrite_testkit::ServerKind::{Etcd, Ferrite};
 use ferrite_testkit::{
-    Client, Cluster, Member, Process, WAIT_TIMEOUT, eventually, ferrite_program, pb, run,
+    Client, Cluster, Member, Process, WAIT_TIMEOUT, eventually, ferrite_program, pb, requests, run,
 };
 
 use super::{
@@ -27,14 +27,8 @@ pub(super) async fn compare(client: &Client, key: &str, value: &str) {
         target_union: Some(pb::compare::TargetUnion::Value(value.to_owned().into())),
         ..Default::default()
     };
-    let write = pb::PutRequest {
-        key: "compared".into(),
-        value: "equal".into(),
-        ..Default::default()
-    };
-    let success = vec![pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestPut(write)),
-    }];
+    let write = requests::put("compared", "equal");
+    let success = vec![requests::op(pb::request_op::Request::RequestPut(write))];
     let txn = pb::TxnRequest {
         compare: vec![compare],
         success,
@@ -49,14 +43,6 @@ pub(super) async fn compare(client: &Client, key: &str, value: &str) {
             .into_inner()
             .succeeded
     );
-}
-
-pub(super) async fn compact(client: &Client, revision: i64) {
-    let request = pb::CompactionRequest {
-        revision,
-        physical: true,
-    };
-    client.kv().compact(request).await.expect("a compaction");
 }
 
 /// Stops a member, and checks its files.

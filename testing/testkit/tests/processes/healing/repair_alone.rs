@@ -1,9 +1,10 @@
 //! A damaged member that no other can help keeps all that is sound.
 
 use ferrite_testkit::ServerKind::Ferrite;
-use ferrite_testkit::{Cluster, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::calls::compact;
+use ferrite_testkit::{Cluster, WAIT_TIMEOUT, eventually, pb, requests};
 
-use super::repair::{DAMAGED, NO_SOURCE, SOUND, compact, compare, stops_sound};
+use super::repair::{DAMAGED, NO_SOURCE, SOUND, compare, stops_sound};
 use super::{
     damage_value, database, etcdutl, fill, flip, head_of, key, metric, read, refuses_range,
     restart, serves_all, value,
@@ -104,10 +105,7 @@ async fn an_empty_learner_is_no_source() {
     fill(&cluster.client(0)).await;
     restart(member).await;
     damage_value(&database(member), DAMAGED);
-    let add = pb::MemberAddRequest {
-        peer_urls: vec![learner.peer_url().to_owned()],
-        is_learner: true,
-    };
+    let add = requests::add_learner(learner.peer_url());
     cluster
         .client(0)
         .cluster()

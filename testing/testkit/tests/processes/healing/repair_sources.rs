@@ -1,9 +1,10 @@
 //! A member that needs a whole database: where it takes one from, and what it keeps until then.
 
 use ferrite_testkit::ServerKind::{Ferrite, Ferrite02};
+use ferrite_testkit::calls::compact;
 use ferrite_testkit::{Cluster, WAIT_TIMEOUT, pb};
 
-use super::repair::{DAMAGED, REPLACED, SOUND, compact, compare, stops_sound};
+use super::repair::{DAMAGED, REPLACED, SOUND, compare, stops_sound};
 use super::{
     SmallDisk, damage_value, database, etcdutl, fill, key, listed, refuses_range, restart,
     serves_all, value,

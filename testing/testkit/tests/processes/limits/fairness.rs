@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::calls::client_with_timeout;
+use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, eventually, pb, requests};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
@@ -22,9 +23,7 @@ pub async fn sample(cluster: &Cluster, index: usize, name: &str) -> f64 {
 
 /// Returns a client with its own connection, whose calls wait long enough for a loaded machine.
 pub fn patient(cluster: &Cluster, index: usize) -> Client {
-    let mut config = ferrite_client::Config::new([cluster.member(index).endpoint()]);
-    config.call_timeout = Some(WAIT_TIMEOUT);
-    Client::new(config).expect("a loopback endpoint")
+    client_with_timeout(cluster.member(index).endpoint(), WAIT_TIMEOUT)
 }
 
 /// Starts `count` puts at once. Each returns its revision.
@@ -81,10 +80,7 @@ async fn a_write_overtakes_a_flood_on_a_follower_and_none_is_refused() {
 
 /// Puts with a deadline that only the member knows, so that its status arrives.
 async fn put_within(connection: Connection, timeout: Option<&str>) -> (Code, String) {
-    let request = pb::PutRequest {
-        key: "timed".into(),
-        ..Default::default()
-    };
+    let request = requests::put("timed", "");
     let (code, text) = connection
         .call(
             "/etcdserverpb.KV/Put",
@@ -116,10 +112,7 @@ async fn a_read_whose_deadline_has_passed_is_not_executed() {
     let connection = Connection::open(cluster.member(0).endpoint()).await;
     let ranges = || sample(&cluster, 0, "etcd_mvcc_range_total");
     let before = ranges().await;
-    let request = pb::RangeRequest {
-        key: "k".into(),
-        ..Default::default()
-    };
+    let request = requests::get("k");
     for timeout in [Some("1n"); 20].into_iter().chain([None]) {
         connection
             .clone()

@@ -3,7 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{CertParams, Client, Cluster, Pki, Ports, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{
+    CertParams, Client, Cluster, Pki, Ports, WAIT_TIMEOUT, eventually, pb, requests,
+};
 use prost::Message as _;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -357,17 +359,9 @@ async fn unread_responses_end_their_connection() {
         .await;
     let member = cluster.member(0);
     let client = cluster.client(0);
-    let large = || pb::RangeRequest {
-        key: "large".into(),
-        range_end: "largf".into(),
-        ..Default::default()
-    };
+    let large = || requests::range("large", "largf");
     for number in 0..VALUES {
-        let request = pb::PutRequest {
-            key: format!("large{number}").into(),
-            value: vec![7; VALUE_BYTES].into(),
-            ..Default::default()
-        };
+        let request = requests::put(format!("large{number}"), vec![7; VALUE_BYTES]);
         client.kv().put(request).await.expect("a put");
     }
     let message = wire::message(false, &large().encode_to_vec());

@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use ferrite_client::Config;
-use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, eventually, pb};
-use pb::watch_request::RequestUnion;
+use ferrite_testkit::calls::client_with_timeout;
+use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, calls, eventually, pb, requests};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
@@ -17,9 +16,7 @@ use crate::beside_others;
 const MIB: u64 = 1 << 20;
 /// A client without a short timeout, because large requests take long on a busy machine.
 fn patient(cluster: &Cluster) -> Client {
-    let mut config = Config::new([cluster.member(0).endpoint()]);
-    config.call_timeout = Some(WAIT_TIMEOUT * 2);
-    Client::new(config).expect("loopback endpoints are good")
+    client_with_timeout(cluster.member(0).endpoint(), WAIT_TIMEOUT * 2)
 }
 
 /// Another client, and the member's memory, observed during large requests.
@@ -74,14 +71,9 @@ impl Beside {
 }
 
 fn put_op(key: String, value: Vec<u8>, lease: i64) -> pb::RequestOp {
-    pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
-            key: key.into(),
-            value: value.into(),
-            lease,
-            ..Default::default()
-        })),
-    }
+    requests::op(pb::request_op::Request::RequestPut(requests::leased_put(
+        key, value, lease,
+    )))
 }
 
 async fn txn(client: &Client, success: Vec<pb::RequestOp>) -> Result<(), tonic::Status> {
@@ -95,11 +87,7 @@ async fn txn(client: &Client, success: Vec<pb::RequestOp>) -> Result<(), tonic::
 fn prefix(text: &str) -> pb::RangeRequest {
     let mut end = text.as_bytes().to_vec();
     *end.last_mut().expect("a prefix") += 1;
-    pb::RangeRequest {
-        key: text.to_owned().into(),
-        range_end: end.into(),
-        ..Default::default()
-    }
+    requests::range(text, end)
 }
 
 async fn count(client: &Client, text: &str) -> i64 {
@@ -126,8 +114,7 @@ async fn ten_thousand_leases_expire_together_within_the_memory_limit() {
     // Measures how long this machine needs to grant all leases and attach a key to each.
     let trial = Instant::now();
     for _ in 0..100 {
-        let request = pb::LeaseGrantRequest { id: 0, ttl: 1_000 };
-        client.lease().lease_grant(request).await.expect("a lease");
+        calls::grant(&client, 0, 1_000).await;
     }
     let ends = Instant::now() + trial.elapsed() * 10 + Duration::from_secs(4);
     let granters: Vec<_> = (0..GRANTERS)
@@ -136,11 +123,12 @@ async fn ten_thousand_leases_expire_together_within_the_memory_limit() {
             tokio::spawn(async move {
                 for n in (granter..LEASES).step_by(usize::try_from(GRANTERS).unwrap()) {
                     let left = ends.saturating_duration_since(Instant::now());
-                    let request = pb::LeaseGrantRequest {
-                        id: i64::try_from(n).unwrap() + 1,
-                        ttl: i64::try_from(left.as_secs()).unwrap().max(2),
-                    };
-                    client.lease().lease_grant(request).await.expect("a lease");
+                    calls::grant(
+                        &client,
+                        i64::try_from(n).unwrap() + 1,
+                        i64::try_from(left.as_secs()).unwrap().max(2),
+                    )
+                    .await;
                 }
             })
         })
@@ -204,9 +192,7 @@ async fn ten_thousand_watchers_of_one_prefix_stay_within_the_memory_limit() {
                 ..Default::default()
             };
             requests
-                .send(pb::WatchRequest {
-                    request_union: Some(RequestUnion::CreateRequest(create)),
-                })
+                .send(requests::create_watch(create))
                 .expect("the other end is here");
         }
         let stream = client
@@ -347,18 +333,11 @@ async fn maximum_size_transactions_and_values_stay_within_the_memory_limit() {
             status.message(),
             "etcdserver: too many operations in txn request"
         );
-        let put = |bytes: usize| pb::PutRequest {
-            key: "value".into(),
-            value: vec![round as u8; bytes].into(),
-            ..Default::default()
-        };
+        let put = |bytes: usize| requests::put("value", vec![round as u8; bytes]);
         // Leaves room for the key and the framing of the request.
         let most = REQUEST_BYTES_MAX - 64;
         client.kv().put(put(most)).await.expect("the largest value");
-        let request = pb::RangeRequest {
-            key: "value".into(),
-            ..Default::default()
-        };
+        let request = requests::get("value");
         let found = client
             .kv()
             .range(request)

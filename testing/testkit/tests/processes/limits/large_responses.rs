@@ -1,6 +1,7 @@
 //! Responses that are larger together than the member's memory limit. All arrive, and the member stays within the limit.
 
-use ferrite_testkit::{Builder, Client, ClientConfig, Cluster, WAIT_TIMEOUT, pb};
+use ferrite_testkit::calls::client_with_timeout;
+use ferrite_testkit::{Builder, Client, Cluster, WAIT_TIMEOUT, calls, pb, requests};
 use pb::range_request::{SortOrder, SortTarget};
 use pb::request_op::Request;
 use pb::response_op::Response;
@@ -27,28 +28,12 @@ fn key(number: usize) -> String {
 }
 
 fn everything() -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: "k".into(),
-        range_end: "l".into(),
-        ..Default::default()
-    }
-}
-
-fn txn(requests: impl IntoIterator<Item = Request>) -> pb::TxnRequest {
-    let operations = requests.into_iter().map(|request| pb::RequestOp {
-        request: Some(request),
-    });
-    pb::TxnRequest {
-        success: operations.collect(),
-        ..Default::default()
-    }
+    requests::range("k", "l")
 }
 
 /// Returns a client whose calls have time for a large response on a busy machine.
 fn connect(cluster: &Cluster) -> Client {
-    let mut config = ClientConfig::new([cluster.member(0).endpoint()]);
-    config.call_timeout = Some(2 * WAIT_TIMEOUT);
-    Client::new(config).expect("a client")
+    client_with_timeout(cluster.member(0).endpoint(), 2 * WAIT_TIMEOUT)
 }
 
 async fn filled_member() -> Cluster {
@@ -59,14 +44,13 @@ async fn filled(builder: Builder) -> Cluster {
     let limit = format!("--memory-limit-bytes={LIMIT_BYTES}");
     let cluster = builder.extra_args(&[&limit]).start().await;
     for first in (0..KEYS).step_by(50) {
-        let puts = (first..first + 50).map(|number| {
-            Request::RequestPut(pb::PutRequest {
-                key: key(number).into(),
-                value: value(number).into(),
-                ..Default::default()
-            })
-        });
-        connect(&cluster).kv().txn(txn(puts)).await.expect("puts");
+        let puts = (first..first + 50)
+            .map(|number| Request::RequestPut(requests::put(key(number), value(number))));
+        connect(&cluster)
+            .kv()
+            .txn(requests::txn(puts))
+            .await
+            .expect("puts");
     }
     cluster
 }
@@ -128,12 +112,9 @@ async fn ranges_transactions_and_deletes_of_any_size_are_answered() {
     }
     for writes in [0, 1] {
         at_once(&cluster, |client| async move {
-            let put = Request::RequestPut(pb::PutRequest {
-                key: "other".into(),
-                ..Default::default()
-            });
+            let put = Request::RequestPut(requests::put("other", ""));
             let requests = [Request::RequestRange(everything()), put];
-            let request = txn(requests.into_iter().take(1 + writes));
+            let request = requests::txn(requests.into_iter().take(1 + writes));
             let found = client.kv().txn(request).await.expect("a transaction");
             let Some(Response::ResponseRange(range)) = &found.get_ref().responses[0].response
             else {
@@ -278,11 +259,7 @@ async fn watchers_get_the_previous_values_of_a_large_deletion_within_the_limit()
         let live = watch_with_previous(&cluster, 0, fragment).await;
         watchers.spawn(assert_deletion(live, fragment));
     }
-    let delete = pb::DeleteRangeRequest {
-        key: "k".into(),
-        range_end: "l".into(),
-        ..Default::default()
-    };
+    let delete = requests::delete_range("k", "l");
     let deleted = connect(&cluster).kv().delete_range(delete).await;
     let header = deleted.expect("a delete").into_inner().header;
     let late = watch_with_previous(&cluster, header.expect("a header").revision, false).await;
@@ -311,7 +288,7 @@ async fn small_puts_get_their_large_previous_values_within_the_limit() {
     };
     let calls = (0..CALLS).map(|call| {
         let numbers = (0..PUTS_EACH).map(|number| call * PUTS_EACH + number);
-        let request = txn(numbers.map(|number| Request::RequestPut(replace(number))));
+        let request = requests::txn(numbers.map(|number| Request::RequestPut(replace(number))));
         let mut kv = connect(&cluster).kv();
         async move { (call, kv.txn(request).await.expect("puts").into_inner()) }
     });
@@ -337,17 +314,9 @@ async fn a_slow_reader_gets_its_revision_although_it_is_compacted() {
     let (member, client) = (cluster.member(0), connect(&cluster));
     let slow = ask_for_json(member.endpoint()).await;
     slow.readable().await.expect("the response begins");
-    let delete = pb::DeleteRangeRequest {
-        key: "k".into(),
-        range_end: "l".into(),
-        ..Default::default()
-    };
+    let delete = requests::delete_range("k", "l");
     client.kv().delete_range(delete).await.expect("a delete");
-    let compaction = pb::CompactionRequest {
-        revision: put(&client, "other", "v").await,
-        physical: true,
-    };
-    client.kv().compact(compaction).await.expect("a compaction");
+    calls::compact(&client, put(&client, "other", "v").await).await;
     let old = pb::RangeRequest {
         revision: 2,
         limit: 1,

@@ -1,6 +1,6 @@
 //! Watchers that are far behind get messages that fit gRPC's default limit in clients.
 
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, pb};
+use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, pb, requests};
 use tokio_stream::StreamExt;
 use tonic::codec::CompressionEncoding::Gzip;
 
@@ -17,10 +17,7 @@ async fn write_history(client: &Client) {
         put(client, &format!("k{n}"), &value).await;
     }
     for n in 0..KEYS {
-        let request = pb::DeleteRangeRequest {
-            key: format!("k{n}").into(),
-            ..Default::default()
-        };
+        let request = requests::delete(format!("k{n}"));
         client.kv().delete_range(request).await.expect("deleted");
     }
 }
@@ -34,9 +31,7 @@ async fn reads_history(client: &Client, fragment: bool, compressed: bool) {
         fragment,
         ..Default::default()
     };
-    let request = pb::WatchRequest {
-        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-    };
+    let request = requests::create_watch(create);
     let requests = tokio_stream::once(request).chain(tokio_stream::pending());
     let mut stub = client.watch().max_decoding_message_size(CLIENT_LIMIT_BYTES);
     if compressed {

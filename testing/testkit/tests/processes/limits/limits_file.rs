@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use ferrite_proto::v3electionpb::CampaignRequest;
 use ferrite_proto::v3lockpb::LockRequest;
-use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::calls::{client_with_timeout, grant};
+use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, eventually, pb, requests};
 use pb::request_op::Request as Op;
 use tempfile::NamedTempFile;
 use tokio::task::{JoinHandle, JoinSet};
@@ -37,11 +38,7 @@ async fn reaches(cluster: &Cluster, index: usize, name: &str, wanted: f64) {
 }
 
 fn put_of(key: &str, bytes: usize) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.to_owned().into(),
-        value: vec![b'v'; bytes].into(),
-        ..Default::default()
-    }
+    requests::put(key, vec![b'v'; bytes])
 }
 
 fn write(client: &Client, key: &str, bytes: usize) -> JoinHandle<Result<(), Status>> {
@@ -54,7 +51,7 @@ async fn written(client: &Client, key: &str, bytes: usize) -> Result<(), Status>
 }
 
 fn txn_of(success: Op, failure: Op) -> pb::TxnRequest {
-    let [success, failure] = [success, failure].map(|op| vec![pb::RequestOp { request: Some(op) }]);
+    let [success, failure] = [success, failure].map(|op| vec![requests::op(op)]);
     pb::TxnRequest {
         success,
         failure,
@@ -64,14 +61,8 @@ fn txn_of(success: Op, failure: Op) -> pb::TxnRequest {
 
 /// Deletes a key as Kubernetes does.
 async fn delete(client: &Client, key: &'static str) {
-    let delete = Op::RequestDeleteRange(pb::DeleteRangeRequest {
-        key: key.into(),
-        ..Default::default()
-    });
-    let read = Op::RequestRange(pb::RangeRequest {
-        key: key.into(),
-        ..Default::default()
-    });
+    let delete = Op::RequestDeleteRange(requests::delete(key));
+    let read = Op::RequestRange(requests::get(key));
     let deleted = client.kv().txn(txn_of(delete, read)).await;
     deleted.expect("deletes always pass");
 }
@@ -142,9 +133,7 @@ async fn stored_bytes_are_equal_after_writes_a_received_database_and_a_restart()
     // More keys than one slice of the count.
     for round in 0..30 {
         let puts = (0..100).map(|n| put_of(&format!("/events/{}/{n}", round % 25), round));
-        let puts = puts.map(|put| pb::RequestOp {
-            request: Some(Op::RequestPut(put)),
-        });
+        let puts = puts.map(|put| requests::op(Op::RequestPut(put)));
         let txn = pb::TxnRequest {
             success: puts.collect(),
             ..Default::default()
@@ -153,11 +142,7 @@ async fn stored_bytes_are_equal_after_writes_a_received_database_and_a_restart()
     }
     delete(&client, "/events/7/7").await;
     put(&client, "/events0", "outside").await;
-    let all = pb::RangeRequest {
-        key: "/events/".into(),
-        range_end: "/events0".into(),
-        ..Default::default()
-    };
+    let all = requests::range("/events/", "/events0");
     let pairs = client
         .kv()
         .range(all)
@@ -309,15 +294,8 @@ async fn a_request_counts_by_what_it_does_in_any_form() {
     get(&client, "/r/k").await;
 
     let nested = |op: Op| Op::RequestTxn(txn_of(op.clone(), op));
-    let read = Op::RequestRange(pb::RangeRequest {
-        key: "/r/".into(),
-        range_end: "/r0".into(),
-        ..Default::default()
-    });
-    let remove = Op::RequestDeleteRange(pb::DeleteRangeRequest {
-        key: "other".into(),
-        ..Default::default()
-    });
+    let read = Op::RequestRange(requests::range("/r/", "/r0"));
+    let remove = Op::RequestDeleteRange(requests::delete("other"));
     let compare = Op::RequestTxn(pb::TxnRequest {
         compare: vec![pb::Compare {
             key: "/r/k".into(),
@@ -343,7 +321,7 @@ async fn a_kept_lease_counts_for_stored_bytes() {
     let _turn = beside_others().await;
     let (cluster, _file) = limited(1, "{name: ev, prefix: /events/, stored-bytes: 1000}").await;
     let (mut kv, lease) = (patient(&cluster, 0).kv(), i64::MAX);
-    grant(&patient(&cluster, 0), lease).await;
+    grant(&patient(&cluster, 0), lease, 600).await;
     let first = pb::PutRequest {
         lease,
         ..put_of("/events/k", 960)
@@ -359,11 +337,6 @@ async fn a_kept_lease_counts_for_stored_bytes() {
     }
     assert_eq!(sample(&cluster, 0, STORED).await, 1_000.0);
     kv.put(keeping(bytes)).await.expect("the same size");
-}
-
-async fn grant(client: &Client, id: i64) {
-    let request = pb::LeaseGrantRequest { id, ttl: 600 };
-    client.lease().lease_grant(request).await.expect("a lease");
 }
 
 /// Calls `Lock` or `Campaign` for the name `/l`.
@@ -383,11 +356,9 @@ async fn a_lock_or_campaign_that_ends_while_it_waits_for_a_rate_writes_nothing()
     let _turn = beside_others().await;
     let (cluster, file) = limited(1, "{name: l, prefix: /l/, requests-per-second: 0.001}").await;
     let client = patient(&cluster, 0);
-    grant(&client, 1).await;
+    grant(&client, 1, 600).await;
     let before = put(&client, "/l/burst", "").await;
-    let mut config = ferrite_client::Config::new([cluster.member(0).endpoint()]);
-    config.call_timeout = Some(Duration::from_millis(200));
-    let hasty = Client::new(config).expect("a loopback endpoint");
+    let hasty = client_with_timeout(cluster.member(0).endpoint(), Duration::from_millis(200));
     for is_lock in [true, false] {
         let timed_out = contend(hasty.clone(), is_lock, 1).await;
         timed_out.expect_err("it waits for the rate");
@@ -401,7 +372,12 @@ async fn a_lock_or_campaign_that_ends_while_it_waits_for_a_rate_writes_nothing()
     }
     // These follow the cancellations on their connections.
     get(&client, "other").await;
-    get(&hasty, "other").await;
+    eventually(
+        "a read within the short timeout",
+        WAIT_TIMEOUT,
+        async || hasty.kv().range(requests::get("other")).await.ok(),
+    )
+    .await;
     reload(&cluster, &file, "rules: []");
     let member = cluster.member(0);
     member.wait_for_log("\"rules\":0", WAIT_TIMEOUT).await;

@@ -1,6 +1,6 @@
 //! The memory use of an idle member, of one after unsent responses, and of one whose database is several times larger than its memory limit.
 
-use ferrite_testkit::{Cluster, Member, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{Cluster, Member, WAIT_TIMEOUT, eventually, requests};
 use tokio::io::AsyncWriteExt as _;
 
 use crate::{beside_others, get, measuring};
@@ -51,11 +51,7 @@ async fn an_idle_member_returns_the_memory_of_unsent_responses() {
     let _turn = beside_others().await;
     let cluster = Cluster::builder().start().await;
     for n in 0..VALUES {
-        let request = pb::PutRequest {
-            key: format!("key/{n}").into(),
-            value: vec![b'v'; LARGE_VALUE_BYTES].into(),
-            ..Default::default()
-        };
+        let request = requests::put(format!("key/{n}"), vec![b'v'; LARGE_VALUE_BYTES]);
         cluster.client(0).kv().put(request).await.expect("a put");
     }
     // After a restart, the process has no free memory that the responses could use.
@@ -101,11 +97,7 @@ async fn a_database_four_times_the_memory_limit_is_served_under_it() {
             tokio::spawn(async move {
                 for n in 0..PUTS_EACH {
                     let key = format!("{writer:02}/{n:06}");
-                    let request = pb::PutRequest {
-                        value: value(&key).into(),
-                        key: key.into(),
-                        ..Default::default()
-                    };
+                    let request = requests::put(&key, value(&key));
                     client.kv().put(request).await.expect("a put");
                 }
             })

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use ferrite_client::ferritepb::LoadRequest;
-use ferrite_testkit::{Builder, Cluster, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{Builder, Cluster, WAIT_TIMEOUT, eventually, pb, requests};
 use pb::request_op::Request;
 use prost::Message as _;
 
-use super::slow_readers::{Reader, TXN, WATCH, all_keys, fill, metric, put_of, txn, watch};
+use super::slow_readers::{Reader, TXN, WATCH, all_keys, fill, metric, put_of, watch};
 use crate::beside_others;
 use crate::support::wire::{self, HEADERS, WINDOW_UPDATE, Wire};
 
@@ -36,7 +36,11 @@ async fn a_stopped_watcher_of_one_key_in_large_transactions_is_counted_and_named
             put_of("small".into(), 2_000),
             put_of("large".into(), 1_000_000),
         ];
-        client.kv().txn(txn(puts)).await.expect("a transaction");
+        client
+            .kv()
+            .txn(requests::txn(puts))
+            .await
+            .expect("a transaction");
         if round == 3 {
             assert!(
                 metric(member, "ferrite_memory_used_bytes{share=\"watch_queues\"}").await > 3e6
@@ -97,9 +101,11 @@ async fn a_transaction_with_many_long_ranges_holds_one_list_at_most() {
             limit,
             ..all_keys()
         });
-        let request = txn([put_of("other".into(), 1)]
-            .into_iter()
-            .chain(vec![range; 127]));
+        let request = requests::txn(
+            [put_of("other".into(), 1)]
+                .into_iter()
+                .chain(vec![range; 127]),
+        );
         let mut reader = Reader::open(cluster.member(0), TXN, &[request]).await;
         reader.read(1_000_000).await;
     }
@@ -110,11 +116,7 @@ async fn a_transaction_with_many_long_ranges_holds_one_list_at_most() {
 async fn floods_of_compressed_and_of_small_puts_stay_within_the_limit() {
     let _turn = beside_others().await;
     let cluster = limited().sync_time(Duration::from_millis(50)).start().await;
-    let put_of = |bytes| pb::PutRequest {
-        key: "k".into(),
-        value: vec![0; bytes].into(),
-        ..Default::default()
-    };
+    let put_of = |bytes| requests::put("k", vec![0; bytes]);
     let compressed = wire::message(true, &wire::gzipped(&put_of(1_000_000).encode_to_vec()));
     let head = wire::call("/etcdserverpb.KV/Put", &[("grpc-encoding", "gzip")]);
     let mut flood = Wire::open(cluster.member(0).endpoint()).await;

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use ferrite_client::{Config, last_failure};
-use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::calls::{client_with_timeout, error_text, grant, status};
+use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, eventually, pb, requests};
 use pb::request_op::Request as Op;
 use tokio::task::JoinHandle;
 use tokio_stream::StreamExt as _;
@@ -18,9 +18,7 @@ const KEYS: usize = 2_000;
 const BACKLOG_MAX: u64 = 5_000;
 
 fn client(cluster: &Cluster, patience: Duration) -> Client {
-    let mut config = Config::new([cluster.member(0).endpoint()]);
-    config.call_timeout = Some(patience);
-    Client::new(config).expect("a loopback endpoint")
+    client_with_timeout(cluster.member(0).endpoint(), patience)
 }
 
 /// A transaction with one write and many reads, which run when it is applied.
@@ -34,21 +32,12 @@ fn heavy(reads: usize) -> pb::TxnRequest {
         keys_only: true,
         ..Default::default()
     });
-    let write = Op::RequestPut(pb::PutRequest {
-        key: "written".into(),
-        value: "v".into(),
-        ..Default::default()
-    });
+    let write = Op::RequestPut(requests::put("written", "v"));
     let all = std::iter::repeat_n(read, reads).chain([write]);
     pb::TxnRequest {
-        success: all.map(|op| pb::RequestOp { request: Some(op) }).collect(),
+        success: all.map(requests::op).collect(),
         ..Default::default()
     }
-}
-
-async fn status(client: &Client) -> pb::StatusResponse {
-    let status = client.maintenance().status(pb::StatusRequest {}).await;
-    status.expect("a status").into_inner()
 }
 
 /// A single member that accepts this many operations, with keys for them to read. The time limit of proposals grows
@@ -59,15 +48,9 @@ async fn prepared(gates: &str) -> (Cluster, Client) {
         .start()
         .await;
     let client = client(&cluster, WAIT_TIMEOUT);
-    let keys = (0..KEYS).map(|n| {
-        Op::RequestPut(pb::PutRequest {
-            key: format!("big/{n:06}").into(),
-            value: "v".into(),
-            ..Default::default()
-        })
-    });
+    let keys = (0..KEYS).map(|n| Op::RequestPut(requests::put(format!("big/{n:06}"), "v")));
     let request = pb::TxnRequest {
-        success: keys.map(|op| pb::RequestOp { request: Some(op) }).collect(),
+        success: keys.map(requests::op).collect(),
         ..Default::default()
     };
     client.kv().txn(request).await.expect("keys to read");
@@ -106,15 +89,10 @@ async fn renew(client: &Client, id: i64) -> Result<i64, Status> {
     Ok(answer.ttl)
 }
 
-async fn granted(client: &Client, id: i64) {
-    let request = pb::LeaseGrantRequest { id, ttl: 600 };
-    client.lease().lease_grant(request).await.expect("a lease");
-}
-
 /// FG-09, LE-05: the answer to a lease renewal while the member applies an entry for six seconds.
 async fn renewed_meanwhile(gates: &str) -> (Result<i64, Status>, Duration) {
     let (cluster, client) = prepared(gates).await;
-    granted(&client, 7).await;
+    grant(&client, 7, 600).await;
     let work = busy(&client, Duration::from_secs(6)).await;
     let begin = Instant::now();
     let answer = renew(&client, 7).await;
@@ -135,7 +113,7 @@ async fn renewed_meanwhile(gates: &str) -> (Result<i64, Status>, Duration) {
     );
     assert!(!work.is_finished(), "the entry was applied too soon");
     let status = unknown.expect_err("late");
-    assert_eq!(late(&status), LATE, "{status:?}");
+    assert_eq!(error_text(&status), LATE, "{status:?}");
     assert_eq!(left.status, (Code::Unavailable as u32, LATE.to_owned()));
     work.await.expect("no panic").expect("the entry");
     assert_eq!(renew(&client, 7).await.expect("a renewal"), 600);
@@ -143,10 +121,6 @@ async fn renewed_meanwhile(gates: &str) -> (Result<i64, Status>, Duration) {
 }
 
 const LATE: &str = "etcdserver: request timed out, waiting for the applied index took too long";
-
-fn late(status: &Status) -> String {
-    last_failure(status).unwrap_or_else(|| status.message().to_owned())
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lease_is_renewed_while_apply_lags_unless_the_gate_is_off() {
@@ -156,7 +130,7 @@ async fn a_lease_is_renewed_while_apply_lags_unless_the_gate_is_off() {
     let (answer, took) = renewed_meanwhile("--feature-gates=FastLeaseKeepAlive=false").await;
     let status = answer.expect_err("it waits a second for nothing");
     assert_eq!(
-        (status.code(), late(&status).as_str()),
+        (status.code(), error_text(&status).as_str()),
         (Code::Unavailable, LATE)
     );
     assert!(took >= Duration::from_secs(1), "{took:?}");
@@ -166,8 +140,8 @@ async fn a_lease_is_renewed_while_apply_lags_unless_the_gate_is_off() {
 /// refuses everything else. Without the feature gate it refuses revocations, too.
 async fn revoked_in_overload(gates: &str) -> Result<(), Status> {
     let (cluster, client) = prepared(gates).await;
-    granted(&client, 7).await;
-    granted(&client, 8).await;
+    grant(&client, 7, 600).await;
+    grant(&client, 8, 600).await;
     put(&client, "k", "v").await;
     let work = busy(&client, Duration::from_secs(6)).await;
     let mut calls = tokio::task::JoinSet::new();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Client, Cluster, Member, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{Client, Cluster, Member, WAIT_TIMEOUT, calls, eventually, pb, requests};
 use prost::Message;
 use tokio::net::TcpStream;
 
@@ -56,36 +56,16 @@ pub fn watch(key: &str, range_end: &str, start_revision: i64, prev_kv: bool) -> 
         prev_kv,
         ..Default::default()
     };
-    pb::WatchRequest {
-        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-    }
+    requests::create_watch(create)
 }
 
 /// The range of the keys that begin with `k`.
 pub fn all_keys() -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: "k".into(),
-        range_end: "l".into(),
-        ..Default::default()
-    }
-}
-
-pub fn txn(requests: impl IntoIterator<Item = pb::request_op::Request>) -> pb::TxnRequest {
-    let operations = requests
-        .into_iter()
-        .map(|it| pb::RequestOp { request: Some(it) });
-    pb::TxnRequest {
-        success: operations.collect(),
-        ..Default::default()
-    }
+    requests::range("k", "l")
 }
 
 pub fn put_of(key: String, bytes: usize) -> pb::request_op::Request {
-    pb::request_op::Request::RequestPut(pb::PutRequest {
-        key: key.into(),
-        value: vec![b'v'; bytes].into(),
-        ..Default::default()
-    })
+    pb::request_op::Request::RequestPut(requests::put(key, vec![b'v'; bytes]))
 }
 
 /// Puts keys that begin with `k`, at most 100 in a transaction. Returns the revision.
@@ -93,7 +73,7 @@ pub async fn fill(client: &Client, keys: usize, value_bytes: usize) -> i64 {
     let (each, mut revision) = ((1_000_000 / value_bytes).clamp(1, 100), 0);
     for first in (0..keys).step_by(each) {
         let puts = (first..keys.min(first + each)).map(|n| put_of(format!("k{n:05}"), value_bytes));
-        let response = client.kv().txn(txn(puts)).await.expect("puts");
+        let response = client.kv().txn(requests::txn(puts)).await.expect("puts");
         revision = response.into_inner().header.expect("a header").revision;
     }
     revision
@@ -139,7 +119,7 @@ async fn lists_transactions_and_live_events_pass_watchers_that_catch_up_slowly()
             range_end: "k".into(),
             ..all_keys()
         };
-        let request = txn([pb::request_op::Request::RequestRange(empty)]);
+        let request = requests::txn([pb::request_op::Request::RequestRange(empty)]);
         client.kv().txn(request).await.expect("a transaction");
         let mut live = Reader::open(member, WATCH, &[watch("live", "", 0, false)]).await;
         put(&client, "live", &"v".repeat(1_000_000)).await;
@@ -167,11 +147,7 @@ async fn a_watcher_without_room_gets_the_same_bytes_across_a_compaction() {
         readers.push(reader);
     }
     assert!(metric(member, RESPONSES).await < 14e6);
-    let compaction = pb::CompactionRequest {
-        revision: fill(&client, 4, 1).await,
-        physical: true,
-    };
-    client.kv().compact(compaction).await.expect("a compaction");
+    calls::compact(&client, fill(&client, 4, 1).await).await;
     assert!(readers[23].read(1_899_100).await == readers[0].read(1_899_100).await);
 }
 
@@ -190,11 +166,7 @@ async fn compactions_free_all_but_the_revisions_of_stopped_responses() {
     for round in 1..=50 {
         fill(&client, 100, 10_000).await;
         if round % 5 == 0 {
-            let compaction = pb::CompactionRequest {
-                revision: revision + round,
-                physical: true,
-            };
-            client.kv().compact(compaction).await.expect("a compaction");
+            calls::compact(&client, revision + round).await;
         }
     }
     assert!((1e6..1.1e6).contains(&metric(member, HELD).await));
@@ -221,11 +193,7 @@ async fn stopped_responses_at_many_revisions_do_not_fill_the_quota() {
     for _ in 0..50 {
         let revision = fill(&client, 100, 10_000).await;
         readers.push(Reader::open(member, "/etcdserverpb.KV/Range", &[all_keys()]).await);
-        let compaction = pb::CompactionRequest {
-            revision,
-            physical: true,
-        };
-        client.kv().compact(compaction).await.expect("a compaction");
+        calls::compact(&client, revision).await;
     }
     let line = "ended the responses that still read compacted revisions";
     member.wait_for_log(line, WAIT_TIMEOUT).await;
@@ -242,11 +210,7 @@ async fn a_stopped_snapshot_holds_only_its_own_pages() {
     let _stopped = Reader::open(member, "/etcdserverpb.Maintenance/Snapshot", &request).await;
     for _ in 0..50 {
         let revision = fill(&client, 100, 10_000).await;
-        let compaction = pb::CompactionRequest {
-            revision,
-            physical: true,
-        };
-        client.kv().compact(compaction).await.expect("a compaction");
+        calls::compact(&client, revision).await;
     }
     assert!(metric(member, "etcd_mvcc_db_open_read_transactions").await >= 2.0);
 }

@@ -1,6 +1,6 @@
 //! A database that reached its quota frees space by itself and accepts writes again.
 
-use ferrite_testkit::{Cluster, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls, eventually, pb, requests};
 
 use crate::beside_others;
 
@@ -18,11 +18,7 @@ async fn automatic_defrag_shrinks_the_file_and_clears_the_alarm() {
         .await;
     let client = cluster.client(0);
     let put = async |key: u32| {
-        let request = pb::PutRequest {
-            key: format!("k{key}").into(),
-            value: vec![b'x'; 1_000_000].into(),
-            ..Default::default()
-        };
+        let request = requests::put(format!("k{key}"), vec![b'x'; 1_000_000]);
         client.kv().put(request).await.map(drop)
     };
     let mut keys = 0;
@@ -32,18 +28,10 @@ async fn automatic_defrag_shrinks_the_file_and_clears_the_alarm() {
     }
     let refused = put(0).await.expect_err("the alarm is raised");
     assert!(refused.message().contains("database space exceeded"));
-    let delete = pb::DeleteRangeRequest {
-        key: "k".into(),
-        range_end: "l".into(),
-        ..Default::default()
-    };
+    let delete = requests::delete_range("k", "l");
     let deleted = client.kv().delete_range(delete).await.expect("deleted");
     let revision = deleted.into_inner().header.expect("a header").revision;
-    let compact = pb::CompactionRequest {
-        revision,
-        physical: true,
-    };
-    client.kv().compact(compact).await.expect("compacted");
+    calls::compact(&client, revision).await;
     eventually("writes are accepted again", WAIT_TIMEOUT, async || {
         put(0).await.ok()
     })
@@ -69,11 +57,7 @@ async fn the_alarm_of_a_removed_member_is_cleared() {
         .start()
         .await;
     let put = async |member: usize| {
-        let request = pb::PutRequest {
-            key: "k".into(),
-            value: vec![b'x'; 100_000].into(),
-            ..Default::default()
-        };
+        let request = requests::put("k", vec![b'x'; 100_000]);
         cluster.client(member).kv().put(request).await
     };
     let alarms = async || {

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use ferrite_testkit::calls::{client_with_timeout, compact, grant, status};
 use ferrite_testkit::{
     Client, Cluster, Member, Ports, Random, ServerKind, WAIT_TIMEOUT, Workload, eventually,
-    ferrite_program, oracle, pb, run,
+    ferrite_program, oracle, pb, requests, run,
 };
 use pb::alarm_request::AlarmAction;
 use pb::downgrade_request::DowngradeAction;
@@ -12,11 +13,6 @@ use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
 
 use crate::{beside_others, get, put};
-
-async fn status(client: &Client) -> pb::StatusResponse {
-    let response = client.maintenance().status(pb::StatusRequest {}).await;
-    response.expect("a status").into_inner()
-}
 
 async fn defragment(client: &Client) -> pb::DefragmentResponse {
     let request = pb::DefragmentRequest {};
@@ -46,15 +42,6 @@ async fn alarm(
 
 async fn alarms(client: &Client) -> Vec<(u64, pb::AlarmType)> {
     alarm(client, AlarmAction::Get, 0, pb::AlarmType::None).await
-}
-
-async fn compact(client: &Client, revision: i64) {
-    let request = pb::CompactionRequest {
-        revision,
-        physical: true,
-    };
-    let response = client.kv().compact(request).await;
-    response.unwrap_or_else(|status| panic!("compaction at {revision}: {status}"));
 }
 
 fn leftovers(member: &Member) -> Vec<String> {
@@ -255,11 +242,7 @@ async fn runs_out_of_space_and_gets_out(kind: ServerKind) -> Vec<String> {
     let mut seen = Vec::new();
     let value = "x".repeat(2_000);
     let try_put = async |key: &str| -> Result<(), Status> {
-        let request = pb::PutRequest {
-            key: key.to_owned().into(),
-            value: value.clone().into(),
-            ..Default::default()
-        };
+        let request = requests::put(key, &value);
         client.kv().put(request).await.map(drop)
     };
     let refused = eventually("the quota is used up", WAIT_TIMEOUT, async || {
@@ -282,10 +265,7 @@ async fn runs_out_of_space_and_gets_out(kind: ServerKind) -> Vec<String> {
     seen.push(format!("grant: {:?} {}", refused.code(), refused.message()));
     assert!(get(&client, "k").await.is_some(), "reads go on");
     // Requests that free space are accepted.
-    let request = pb::DeleteRangeRequest {
-        key: "k".into(),
-        ..Default::default()
-    };
+    let request = requests::delete("k");
     let gone = client.kv().delete_range(request).await.expect("a deletion");
     let revision = gone.into_inner().header.expect("a header").revision;
     compact(&client, revision).await;
@@ -331,8 +311,7 @@ async fn is_corrupt(kind: ServerKind) -> Vec<String> {
     let cluster = Cluster::builder().in_cloud().kinds(&[kind]).start().await;
     let client = cluster.client(0);
     let revision = put(&client, "k", "v").await;
-    let lease = pb::LeaseGrantRequest { id: 7, ttl: 600 };
-    client.lease().lease_grant(lease).await.expect("a lease");
+    grant(&client, 7, 600).await;
     let on = alarm(&client, AlarmAction::Activate, 9, pb::AlarmType::Corrupt).await;
     assert_eq!(on, [(9, pb::AlarmType::Corrupt)]);
     let mut seen = Vec::new();
@@ -342,22 +321,11 @@ async fn is_corrupt(kind: ServerKind) -> Vec<String> {
             None => format!("{what}: served"),
         });
     };
-    let put = pb::PutRequest {
-        key: "k".into(),
-        ..Default::default()
-    };
+    let put = requests::put("k", "");
     note("put", client.kv().put(put.clone()).await.err());
-    let delete = pb::DeleteRangeRequest {
-        key: "k".into(),
-        ..Default::default()
-    };
+    let delete = requests::delete("k");
     note("delete", client.kv().delete_range(delete).await.err());
-    let txn = pb::TxnRequest {
-        success: vec![pb::RequestOp {
-            request: Some(pb::request_op::Request::RequestPut(put)),
-        }],
-        ..Default::default()
-    };
+    let txn = requests::txn([pb::request_op::Request::RequestPut(put)]);
     note("txn", client.kv().txn(txn).await.err());
     let compaction = pb::CompactionRequest {
         revision,
@@ -377,10 +345,7 @@ async fn is_corrupt(kind: ServerKind) -> Vec<String> {
         note("range", client.kv().range(range).await.err());
     }
     alarm(&client, AlarmAction::Deactivate, 9, pb::AlarmType::Corrupt).await;
-    let put = pb::PutRequest {
-        key: "k".into(),
-        ..Default::default()
-    };
+    let put = requests::put("k", "");
     note("put", client.kv().put(put).await.err());
     seen
 }
@@ -543,10 +508,7 @@ async fn a_downgrade_is_validated_enabled_and_cancelled() {
     let mut ports = Ports::default();
     let peer = format!("http://127.0.0.1:{}", ports.take());
     let listen = format!("http://127.0.0.1:{}", ports.take());
-    let request = pb::MemberAddRequest {
-        peer_urls: vec![peer.clone()],
-        is_learner: true,
-    };
+    let request = requests::add_learner(&peer);
     let added = client
         .cluster()
         .member_add(request)
@@ -692,10 +654,7 @@ async fn the_periodic_corruption_check_reports_a_member_with_different_data() {
     let id = altered(&cluster, 1).await;
     let raised = accused(&cluster, 0).await;
     assert_eq!(raised, [(id, pb::AlarmType::Corrupt)]);
-    let request = pb::PutRequest {
-        key: "k".into(),
-        ..Default::default()
-    };
+    let request = requests::put("k", "");
     let refused = cluster
         .client(2)
         .kv()
@@ -872,8 +831,7 @@ async fn hash_covers_the_database_and_is_equal_on_all_members() {
     for n in 0..50 {
         put(&client, &format!("k{}", n % 20), "v").await;
     }
-    let lease = pb::LeaseGrantRequest { id: 7, ttl: 600 };
-    client.lease().lease_grant(lease).await.expect("a lease");
+    grant(&client, 7, 600).await;
     let alike = async || {
         eventually(
             "Ferrite's members return the same hash",
@@ -974,9 +932,7 @@ async fn leadership_moves(kind: ServerKind) {
         .expect("a header")
         .member_id;
     cluster.member(still).pause();
-    let mut patient = ferrite_client::Config::new([cluster.member(next).endpoint()]);
-    patient.call_timeout = Some(Duration::from_secs(9));
-    let patient = Client::new(patient).expect("a loopback endpoint");
+    let patient = client_with_timeout(cluster.member(next).endpoint(), Duration::from_secs(9));
     let begin = std::time::Instant::now();
     let request = pb::MoveLeaderRequest { target_id };
     let late = patient.maintenance().move_leader(request).await;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::calls::client_with_timeout;
+use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, pb, requests};
 
 use crate::{beside_others, put};
 
@@ -170,11 +171,7 @@ async fn a_slow_compaction_resumes_after_a_kill() {
     member.ready(WAIT_TIMEOUT).await;
     let client = cluster.client(0);
     let newest = write_history(&client).await;
-    let request = pb::CompactionRequest {
-        revision: newest,
-        physical: true,
-    };
-    client.kv().compact(request).await.expect("a compaction");
+    calls::compact(&client, newest).await;
     cluster.hash_kv_all(0).await;
 }
 
@@ -191,14 +188,9 @@ async fn a_physical_compaction_may_take_longer_than_the_request_timeout() {
         ])
         .start()
         .await;
-    let mut config = ferrite_client::Config::new([cluster.member(0).endpoint()]);
-    config.call_timeout = Some(Duration::from_secs(120));
-    let client = Client::new(config).expect("a loopback endpoint");
+    let client = client_with_timeout(cluster.member(0).endpoint(), Duration::from_secs(120));
     let newest = write_history(&client).await;
-    let request = pb::CompactionRequest {
-        revision: newest,
-        physical: true,
-    };
+    let request = requests::physical_compaction(newest);
     let begin = std::time::Instant::now();
     client.kv().compact(request).await.expect("a compaction");
     let took = begin.elapsed();

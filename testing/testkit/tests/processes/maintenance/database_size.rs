@@ -2,22 +2,17 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, calls, eventually, pb, requests};
 use tonic::Code;
 
 use crate::{beside_others, put};
 
 fn large(key: String) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.into(),
-        value: vec![7; 16 << 10].into(),
-        ..Default::default()
-    }
+    requests::put(key, vec![7; 16 << 10])
 }
 
 async fn in_use(client: &Client) -> i64 {
-    let status = client.maintenance().status(pb::StatusRequest {}).await;
-    status.expect("a status").into_inner().db_size_in_use
+    calls::status(client).await.db_size_in_use
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -34,11 +29,7 @@ async fn compacted_pages_do_not_count_as_in_use() {
         (in_use(&client).await > 3 << 20).then_some(())
     })
     .await;
-    let request = pb::CompactionRequest {
-        revision,
-        physical: true,
-    };
-    client.kv().compact(request).await.expect("a compaction");
+    calls::compact(&client, revision).await;
     // This must happen without another write.
     eventually("the file is mostly free", WAIT_TIMEOUT, async || {
         (in_use(&client).await < 1 << 20).then_some(())

@@ -1,6 +1,6 @@
 //! All members give the same hash at every revision, also at and between compactions.
 
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, pb, requests};
 
 use crate::{beside_others, put};
 use ServerKind::{Etcd, Ferrite};
@@ -52,17 +52,10 @@ async fn compact_at_each_delete(kinds: &[ServerKind]) {
         for value in ["1", "2", "3"] {
             put(&client, "k", value).await;
         }
-        let delete = pb::DeleteRangeRequest {
-            key: "k".into(),
-            ..Default::default()
-        };
+        let delete = requests::delete("k");
         let deleted = client.kv().delete_range(delete).await.expect("a delete");
         let revision = deleted.into_inner().header.expect("a header").revision;
-        let request = pb::CompactionRequest {
-            revision,
-            physical: true,
-        };
-        client.kv().compact(request).await.expect("a compaction");
+        calls::compact(&client, revision).await;
         wait_for_etcd(&cluster, revision).await;
         if round % 2 == 1 {
             put(&client, "k", "again").await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, Workload, eventually, pb};
+use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, Workload, calls, eventually, pb};
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 
@@ -61,11 +61,7 @@ async fn background_work_pauses_only_while_clients_write() {
     let load = Workload::new().value_bytes(10_000).start(&cluster);
     load.wait_for(300).await;
     eventually("each kind of work pauses", WAIT_TIMEOUT, async || {
-        let request = pb::CompactionRequest {
-            revision: put(&client, "k", "v").await,
-            physical: true,
-        };
-        client.kv().compact(request).await.expect("a compaction");
+        calls::compact(&client, put(&client, "k", "v").await).await;
         defragment(&client).await;
         save_snapshot(&client).await;
         let mut counts = Vec::new();

@@ -2,14 +2,13 @@
 //! itself supports this from 3.6 on.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ferrite_client::{Client, Config};
 use ferrite_proto::authpb::permission::Type;
 use ferrite_testkit::{
     CertParams, Cluster, Pki, Ports, Process, ServerKind, TestProcess, WAIT_TIMEOUT, eventually,
-    pb, run,
+    launch, pb, run,
 };
 use tempfile::TempDir;
 
@@ -19,35 +18,14 @@ use ServerKind::{Etcd, Ferrite};
 
 /// The flags of a member that discovers the others with this token.
 fn arguments(name: &str, dir: &Path, ports: &mut Ports, meeting: &[String]) -> Vec<String> {
-    let [client, peer] =
-        [ports.take(), ports.take()].map(|port| format!("http://127.0.0.1:{port}"));
-    let mut arguments = vec![
-        format!("--name={name}"),
-        format!("--data-dir={}", dir.join(name).display()),
-        format!("--listen-client-urls={client}"),
-        format!("--advertise-client-urls={client}"),
-        format!("--listen-peer-urls={peer}"),
-        format!("--initial-advertise-peer-urls={peer}"),
-    ];
+    let mut arguments = ports.member(name).flags(&dir.join(name));
     arguments.extend(meeting.iter().cloned());
     arguments
 }
 
 fn start(arguments: &[String]) -> Process {
-    let mut command = Command::new(Ferrite.server());
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("ETCD") {
-            command.env_remove(name);
-        }
-    }
-    let child = command
-        .args(arguments)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("it starts");
-    Process(child)
+    let mut command = launch::command(Ferrite.server());
+    Process::silent(command.args(arguments)).expect("it starts")
 }
 
 fn client_of(arguments: &[String]) -> Client {

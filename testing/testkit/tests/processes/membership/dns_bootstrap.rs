@@ -1,12 +1,12 @@
 //! Clusters whose members find each other through SRV records, from the test's own DNS server.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ferrite_client::{Client, Config};
 use ferrite_testkit::{
-    CertParams, NameServer, Pki, Ports, Process, ServerKind, WAIT_TIMEOUT, eventually, pb, run,
+    CertParams, NameServer, Pki, Ports, Process, ServerKind, WAIT_TIMEOUT, eventually, launch, pb,
+    run,
 };
 use tempfile::TempDir;
 
@@ -39,21 +39,9 @@ fn planned(name: &str, dir: &Path, ports: &mut Ports, scheme: &str, more: &[&str
 }
 
 fn start(member: &Planned, servers: &str) -> Process {
-    let mut command = Command::new(ServerKind::Ferrite.server());
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("ETCD") {
-            command.env_remove(name);
-        }
-    }
-    let child = command
-        .env("FERRITE_DNS", servers)
-        .args(&member.arguments)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("it starts");
-    Process(child)
+    let mut command = launch::command(ServerKind::Ferrite.server());
+    command.env("FERRITE_DNS", servers).args(&member.arguments);
+    Process::silent(&mut command).expect("it starts")
 }
 
 fn client_of(member: &Planned) -> Client {

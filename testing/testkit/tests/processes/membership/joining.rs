@@ -3,30 +3,20 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use ferrite_client::{Config, last_failure};
+use ferrite_testkit::calls::{client_with_timeout, error_text};
 use ferrite_testkit::{Builder, Client, Cluster, WAIT_TIMEOUT, Workload, eventually, pb};
 
 use crate::{beside_others, get, put};
 
 /// A client of one member that soon gives up retrying.
 fn client(cluster: &Cluster, index: usize) -> Client {
-    let mut config = Config::new([cluster.member(index).endpoint()]);
-    config.call_timeout = Some(Duration::from_secs(12));
-    Client::new(config).expect("a loopback endpoint")
-}
-
-fn initial(cluster: &Cluster, members: &[usize]) -> String {
-    let members = members.iter().map(|index| cluster.member(*index));
-    let pairs: Vec<String> = members
-        .map(|member| format!("{}={}", member.name(), member.peer_url()))
-        .collect();
-    format!("--initial-cluster={}", pairs.join(","))
+    client_with_timeout(cluster.member(index).endpoint(), Duration::from_secs(12))
 }
 
 /// A cluster of which only the first member runs.
 async fn first_of(count: usize) -> Cluster {
     let cluster = Cluster::builder().members(count).build();
-    let own = initial(&cluster, &[0]);
+    let own = cluster.initial_cluster(&[0]);
     cluster.member(0).start_once_with(&[own]);
     cluster.member(0).ready(WAIT_TIMEOUT).await;
     cluster
@@ -44,7 +34,7 @@ async fn add(cluster: &Cluster, index: usize, is_learner: bool) -> u64 {
 
 /// Starts an added member and waits until it serves clients.
 async fn join(cluster: &Cluster, members: &[usize], index: usize) {
-    let all = initial(cluster, members);
+    let all = cluster.initial_cluster(members);
     let existing = "--initial-cluster-state=existing".to_owned();
     cluster.member(index).start_once_with(&[all, existing]);
     cluster.member(index).ready(WAIT_TIMEOUT).await;
@@ -56,7 +46,7 @@ async fn promote(cluster: &Cluster, through: usize, id: u64) -> String {
     let client = client(cluster, through);
     match client.cluster().member_promote(request).await {
         Ok(_) => String::new(),
-        Err(status) => last_failure(&status).unwrap_or_else(|| status.message().to_owned()),
+        Err(status) => error_text(&status),
     }
 }
 

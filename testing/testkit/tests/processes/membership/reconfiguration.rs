@@ -2,9 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use ferrite_client::{Config, last_failure};
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, Workload, eventually, pb};
-use tonic::{Code, Status};
+use ferrite_testkit::calls::{client_with_timeout, error_text};
+use ferrite_testkit::{
+    Client, Cluster, ServerKind, WAIT_TIMEOUT, Workload, eventually, pb, requests,
+};
+use tonic::Code;
 
 use crate::{STABLE_ELECTION_MS, beside_others, put};
 
@@ -13,14 +15,7 @@ const CONNECTED: Duration = Duration::from_secs(5);
 
 /// A client of one member with a short timeout.
 fn hasty(cluster: &Cluster, index: usize) -> Client {
-    let mut config = Config::new([cluster.member(index).endpoint()]);
-    config.call_timeout = Some(Duration::from_secs(2));
-    Client::new(config).expect("a loopback endpoint")
-}
-
-/// The server's error message, without what the client adds.
-fn words(status: &Status) -> String {
-    last_failure(status).unwrap_or_else(|| status.message().to_owned())
+    client_with_timeout(cluster.member(index).endpoint(), Duration::from_secs(2))
 }
 
 /// The member list as one member has it: a cluster of two whose second member has not started yet has no quorum.
@@ -42,20 +37,11 @@ async fn id_of(cluster: &Cluster, through: usize, index: usize) -> Option<u64> {
     found.map(|member| member.id)
 }
 
-/// The value of `--initial-cluster` for these members.
-fn initial(cluster: &Cluster, members: &[usize]) -> String {
-    let pairs: Vec<String> = (members.iter())
-        .map(|index| cluster.member(*index))
-        .map(|member| format!("{}={}", member.name(), member.peer_url()))
-        .collect();
-    format!("--initial-cluster={}", pairs.join(","))
-}
-
 /// Starts a cluster with the first members only.
 async fn found(cluster: &Cluster, count: usize) -> Vec<usize> {
     let live: Vec<usize> = (0..count).collect();
     for index in &live {
-        let founders = initial(cluster, &live);
+        let founders = cluster.initial_cluster(&live);
         cluster.member(*index).start_once_with(&[founders]);
     }
     for index in &live {
@@ -75,7 +61,7 @@ async fn add(cluster: &Cluster, live: &[usize], index: usize, is_learner: bool) 
         match client.cluster().member_add(request.clone()).await {
             Ok(_) => Some(()),
             // An earlier attempt succeeded, but its answer was lost.
-            Err(status) if words(&status).contains("already exists") => Some(()),
+            Err(status) if error_text(&status).contains("already exists") => Some(()),
             Err(_) => None,
         }
     })
@@ -92,7 +78,7 @@ async fn join(cluster: &Cluster, live: &mut Vec<usize>, index: usize) {
     if member.data_dir().exists() {
         std::fs::remove_dir_all(member.data_dir()).expect("the folder can be removed");
     }
-    let all = initial(cluster, live);
+    let all = cluster.initial_cluster(live);
     member.start_once_with(&[all, "--initial-cluster-state=existing".to_owned()]);
     member.ready(WAIT_TIMEOUT).await;
 }
@@ -110,7 +96,7 @@ async fn leave(cluster: &Cluster, live: &mut Vec<usize>, index: usize) {
             .await
         {
             Ok(_) => Some(()),
-            Err(status) if words(&status).contains("member not found") => Some(()),
+            Err(status) if error_text(&status).contains("member not found") => Some(()),
             Err(_) => None,
         }
     })
@@ -149,10 +135,7 @@ async fn a_cluster_grows_shrinks_and_is_replaced_under_load() {
     let others: Vec<usize> = (live.iter().copied())
         .filter(|index| *index != absent)
         .collect();
-    let request = pb::MemberAddRequest {
-        peer_urls: Vec::from(["http://127.0.0.1:1".to_owned()]),
-        is_learner: true,
-    };
+    let request = requests::add_learner("http://127.0.0.1:1");
     let client = hasty(&cluster, others[0]);
     let added = eventually("another may come", WAIT_TIMEOUT, async || {
         client.cluster().member_add(request.clone()).await.ok()
@@ -200,7 +183,7 @@ async fn five_seconds(kind: ServerKind) {
             is_learner,
         };
         let answer = client.cluster().member_add(request).await;
-        answer.map_err(|status| words(&status))
+        answer.map_err(|status| error_text(&status))
     };
     cluster.member(back).kill9();
     for is_learner in [false, true] {
@@ -256,7 +239,10 @@ async fn promoted(kinds: [ServerKind; 4], leader: usize, asked: usize) {
     let promotion = pb::MemberPromoteRequest { id };
     let refused = client.cluster().member_promote(promotion).await;
     assert_eq!(
-        refused.map_err(|status| words(&status)).err().as_deref(),
+        refused
+            .map_err(|status| error_text(&status))
+            .err()
+            .as_deref(),
         Some("etcdserver: can only promote a learner member which is in sync with leader")
     );
     let unknown = pb::MemberPromoteRequest { id: 404 };
@@ -266,7 +252,7 @@ async fn promoted(kinds: [ServerKind; 4], leader: usize, asked: usize) {
         (Code::NotFound, "etcdserver: member not found")
     );
     live.push(3);
-    let all = initial(&cluster, live);
+    let all = cluster.initial_cluster(live);
     let learner = cluster.member(3);
     learner.start_once_with(&[all, "--initial-cluster-state=existing".to_owned()]);
     learner.ready(WAIT_TIMEOUT).await;
@@ -276,7 +262,7 @@ async fn promoted(kinds: [ServerKind; 4], leader: usize, asked: usize) {
         async || match client.cluster().member_promote(promotion).await {
             Ok(answer) => Some(answer.into_inner()),
             Err(status) => {
-                assert!(words(&status).contains("in sync"), "{status:?}");
+                assert!(error_text(&status).contains("in sync"), "{status:?}");
                 None
             }
         },
@@ -289,7 +275,7 @@ async fn promoted(kinds: [ServerKind; 4], leader: usize, asked: usize) {
     assert_eq!(cluster.leader().await, leader);
     let again = client.cluster().member_promote(promotion).await;
     assert_eq!(
-        again.map_err(|status| words(&status)).err().as_deref(),
+        again.map_err(|status| error_text(&status)).err().as_deref(),
         Some("etcdserver: can only promote a learner member")
     );
     cluster.wait_healthy().await;
@@ -330,7 +316,7 @@ async fn updated(kind: ServerKind) {
                 .ok()
         })
         .await;
-        let answer = answer.map_err(|status| words(&status))?.into_inner();
+        let answer = answer.map_err(|status| error_text(&status))?.into_inner();
         assert_eq!(answer.header.expect("a header").revision, 0, "{kind:?}");
         Ok::<_, String>(answer.members)
     };
@@ -351,10 +337,7 @@ async fn updated(kind: ServerKind) {
     );
 
     let header = |header: Option<pb::ResponseHeader>| header.expect("a header").revision;
-    let request = pb::MemberAddRequest {
-        peer_urls: Vec::from(["http://127.0.0.1:1".to_owned()]),
-        is_learner: true,
-    };
+    let request = requests::add_learner("http://127.0.0.1:1");
     let added = client
         .cluster()
         .member_add(request)

@@ -2,8 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use ferrite_testkit::calls::delete;
 use ferrite_testkit::{
-    Client, Cluster, Contents, Outcome, ServerKind, WAIT_TIMEOUT, Workload, dump, etcd35, pb, run,
+    Client, Cluster, Contents, Outcome, ServerKind, WAIT_TIMEOUT, Workload, calls, dump, etcd35,
+    pb, requests, run,
 };
 
 use crate::support::killed_member::Left;
@@ -54,14 +56,6 @@ async fn testimony(client: &Client, compacted: i64, revisions: &[i64], leases: b
     }
 }
 
-async fn delete(client: &Client, key: &str) {
-    let request = pb::DeleteRangeRequest {
-        key: key.to_owned().into(),
-        ..Default::default()
-    };
-    client.kv().delete_range(request).await.expect("a delete");
-}
-
 /// Writes every kind of data; returns the compacted revision, the newest one and the leases.
 async fn fill(client: &Client) -> (i64, i64, Vec<i64>) {
     let mut leases = Vec::new();
@@ -81,12 +75,7 @@ async fn fill(client: &Client) -> (i64, i64, Vec<i64>) {
         put(client, &format!("k{}", n % 20), &format!("v{n}")).await;
     }
     for (n, lease) in leases.iter().enumerate() {
-        let request = pb::PutRequest {
-            key: format!("leased{n}").into(),
-            value: "v".into(),
-            lease: *lease,
-            ..Default::default()
-        };
+        let request = requests::leased_put(format!("leased{n}"), "v", *lease);
         client.kv().put(request).await.expect("a put with a lease");
     }
     delete(client, "k3").await;
@@ -96,38 +85,21 @@ async fn fill(client: &Client) -> (i64, i64, Vec<i64>) {
         put(client, &format!("k{}", n % 7), &format!("w{n}")).await;
     }
     // A transaction with several operations makes one revision.
-    let op = |request| pb::RequestOp {
-        request: Some(request),
-    };
-    let put_op = |key: &str, value: &str| {
-        op(pb::request_op::Request::RequestPut(pb::PutRequest {
-            key: key.to_owned().into(),
-            value: value.to_owned().into(),
-            ..Default::default()
-        }))
-    };
+    let put_op = |key: &str, value: &str| requests::put_op(key, value);
     let request = pb::TxnRequest {
         compare: vec![],
         success: vec![
             put_op("t1", "a"),
             put_op("t2", "b"),
-            op(pb::request_op::Request::RequestDeleteRange(
-                pb::DeleteRangeRequest {
-                    key: "k5".into(),
-                    range_end: "k7".into(),
-                    ..Default::default()
-                },
+            requests::op(pb::request_op::Request::RequestDeleteRange(
+                requests::delete_range("k5", "k7"),
             )),
         ],
         failure: vec![],
     };
     client.kv().txn(request).await.expect("a txn");
     put(client, "empty", "").await;
-    let request = pb::CompactionRequest {
-        revision: compacted,
-        physical: true,
-    };
-    client.kv().compact(request).await.expect("a compaction");
+    calls::compact(client, compacted).await;
     delete(client, "k1").await;
     put(client, "k1", "x").await;
     let newest = put(client, "k2", "y").await;
@@ -280,11 +252,7 @@ async fn etcd_and_its_tools_open_a_ferrite_database() {
         put(&client, &format!("k{}", n % 10), &format!("v{n}")).await;
     }
     delete(&client, "k3").await;
-    let request = pb::CompactionRequest {
-        revision: 15,
-        physical: true,
-    };
-    client.kv().compact(request).await.expect("a compaction");
+    calls::compact(&client, 15).await;
     let load = Workload::new().start(&cluster);
     load.wait_for(200).await;
     cluster.member(0).kill9();

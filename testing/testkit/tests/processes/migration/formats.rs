@@ -7,7 +7,7 @@ use std::path::Path;
 use ferrite_bolt::{Db, Options};
 use ferrite_proto::LogIndex;
 use ferrite_proto::{authpb, etcdserverpb, raftpb, walpb};
-use ferrite_testkit::{Client, Cluster, ServerKind, pb};
+use ferrite_testkit::{Client, Cluster, ServerKind, calls, pb, requests};
 use ferrite_wal::Wal;
 use prost::Message as _;
 
@@ -53,34 +53,26 @@ fn hex(bytes: &[u8]) -> String {
 
 /// Makes the requests that the pages describe.
 async fn script(client: &Client) {
-    let put = |key: &str, value: &str, lease| pb::PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        lease,
-        ..Default::default()
-    };
-    let op = |put| pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestPut(put)),
-    };
+    let op = |put| requests::op(pb::request_op::Request::RequestPut(put));
     let mut kv = client.kv();
-    let request = pb::LeaseGrantRequest { ttl: 600, id: 300 };
-    client.lease().lease_grant(request).await.expect("a lease");
-    kv.put(put("k", "v", 300)).await.expect("a put");
-    kv.put(put("k", "", 0)).await.expect("a put");
-    let request = pb::DeleteRangeRequest {
-        key: "k".into(),
-        ..Default::default()
-    };
+    calls::grant(client, 300, 600).await;
+    kv.put(requests::leased_put("k", "v", 300))
+        .await
+        .expect("a put");
+    kv.put(requests::leased_put("k", "", 0))
+        .await
+        .expect("a put");
+    let request = requests::delete("k");
     kv.delete_range(request).await.expect("a deletion");
     let request = pb::TxnRequest {
-        success: vec![op(put("a", "1", 0)), op(put("b", "2", 0))],
+        success: vec![
+            op(requests::leased_put("a", "1", 0)),
+            op(requests::leased_put("b", "2", 0)),
+        ],
         ..Default::default()
     };
     kv.txn(request).await.expect("a transaction");
-    let request = pb::CompactionRequest {
-        revision: 2,
-        physical: true,
-    };
+    let request = requests::physical_compaction(2);
     kv.compact(request).await.expect("a compaction");
     let mut auth = client.auth();
     let request = pb::AuthRoleAddRequest {
@@ -222,17 +214,14 @@ async fn snap_files_after_changes(kind: ServerKind) -> Vec<(LogIndex, bool)> {
     let cluster = builder.kinds(&[kind]).snapshot_count(10).start().await;
     let client = cluster.client(0);
     let write_up_to = async |index| loop {
-        let status = client.maintenance().status(pb::StatusRequest {}).await;
-        if status.expect("a status").into_inner().raft_index >= index {
+        let status = calls::status(&client).await;
+        if status.raft_index >= index {
             break;
         }
         put(&client, "k", "v").await;
     };
     let mut ports = ferrite_testkit::Ports::default();
-    let learner = pb::MemberAddRequest {
-        peer_urls: vec![format!("http://127.0.0.1:{}", ports.take())],
-        is_learner: true,
-    };
+    let learner = requests::add_learner(format!("http://127.0.0.1:{}", ports.take()));
     write_up_to(35).await;
     let added = client
         .cluster()

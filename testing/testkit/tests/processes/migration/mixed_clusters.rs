@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Cluster, Ports, ServerKind, WAIT_TIMEOUT, Workload, eventually, pb};
+use ferrite_testkit::{
+    Cluster, Ports, ServerKind, WAIT_TIMEOUT, Workload, eventually, pb, requests,
+};
 
 use crate::support::killed_member::kill_under_load;
 use crate::{beside_others, get, put};
 use ServerKind::{Etcd, Etcd35, Etcd36, Ferrite};
 
 /// Puts a key through every member and reads each key from every other member.
-async fn speaks_everywhere(cluster: &Cluster, round: &str) {
+pub async fn speaks_everywhere(cluster: &Cluster, round: &str) {
     let members = cluster.members().len();
     for from in 0..members {
         let key = format!("{round}/{from}");
@@ -258,12 +260,7 @@ async fn followers_forward_requests_to_the_leader_in_a_mixed_cluster() {
         let granted = client.lease().lease_grant(request).await;
         granted.unwrap_or_else(|status| panic!("{who}: {status}"));
         let key = format!("handed on {leader}");
-        let request = pb::PutRequest {
-            key: key.clone().into(),
-            value: "v".into(),
-            lease: id,
-            ..Default::default()
-        };
+        let request = requests::leased_put(&key, "v", id);
         client.kv().put(request).await.expect("a put");
         assert_eq!(get(&client, &key).await.as_deref(), Some("v"), "{who}");
         // Leases: only the leader knows how long a lease still lives.
@@ -285,10 +282,7 @@ async fn followers_forward_requests_to_the_leader_in_a_mixed_cluster() {
         assert!((50..=60).contains(&left.ttl), "{who}: {}", left.ttl);
         // Membership: only the leader can know that a learner is not in sync.
         let url = format!("http://127.0.0.1:{}", ports.take());
-        let request = pb::MemberAddRequest {
-            peer_urls: vec![url.clone()],
-            is_learner: true,
-        };
+        let request = requests::add_learner(&url);
         let learner = eventually("a learner is added", WAIT_TIMEOUT, async || {
             match client.cluster().member_add(request.clone()).await {
                 Ok(added) => added.into_inner().member.map(|member| member.id),

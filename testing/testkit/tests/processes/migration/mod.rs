@@ -4,6 +4,6 @@ mod data_directory_takeover;
 mod formats;
 mod held_cluster_version;
 pub mod mixed_cluster_faults;
-mod mixed_clusters;
+pub mod mixed_clusters;
 mod old_data_directories;
 mod takeover_command;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ferrite_proto::authpb;
 use ferrite_testkit::{
-    Builder, Client, Cluster, Contents, Ports, ServerKind, WAIT_TIMEOUT, Workload, dump,
-    eventually, pb,
+    Builder, Client, Cluster, Contents, Ports, ServerKind, WAIT_TIMEOUT, Workload, calls, dump,
+    eventually, pb, requests,
 };
 
 use crate::beside_others;
@@ -47,15 +47,9 @@ async fn root(cluster: &Cluster, index: usize) -> Client {
 
 /// Writes old and new, deleted and compacted keys, leases with keys, users and roles.
 async fn fill(client: &Client) -> i64 {
-    let put = |key: String, lease| pb::PutRequest {
-        key: key.into(),
-        value: "value".into(),
-        lease,
-        ..Default::default()
-    };
+    let put = |key: String, lease| requests::leased_put(key, "value", lease);
     for id in [71, 72] {
-        let request = pb::LeaseGrantRequest { ttl: 3_600, id };
-        client.lease().lease_grant(request).await.expect("a lease");
+        calls::grant(client, id, 3_600).await;
         let request = put(format!("leased{id}"), id);
         client.kv().put(request).await.expect("a put");
     }
@@ -66,17 +60,9 @@ async fn fill(client: &Client) -> i64 {
             .await
             .expect("a put");
     }
-    let request = pb::DeleteRangeRequest {
-        key: "k03".into(),
-        range_end: "k06".into(),
-        ..Default::default()
-    };
+    let request = requests::delete_range("k03", "k06");
     client.kv().delete_range(request).await.expect("a deletion");
-    let request = pb::CompactionRequest {
-        revision: 40,
-        physical: true,
-    };
-    client.kv().compact(request).await.expect("a compaction");
+    calls::compact(client, 40).await;
     let mut auth = client.auth();
     for (name, role) in [("root", "root"), ("alice", "reader")] {
         let request = pb::AuthUserAddRequest {
@@ -171,11 +157,7 @@ async fn hand_on(cluster: &Cluster, newest: i64, hands: Hands) {
         assert_eq!(before, after, "after {left:?}, in {kind:?}");
         // Writes more, so that this server leaves data of its own.
         for n in 0..30 {
-            let request = pb::PutRequest {
-                key: format!("later{n}").into(),
-                value: format!("{kind:?}").into(),
-                ..Default::default()
-            };
+            let request = requests::put(format!("later{n}"), format!("{kind:?}"));
             eventually("a put is taken", WAIT_TIMEOUT, async || {
                 client.kv().put(request.clone()).await.ok()
             })
@@ -332,17 +314,10 @@ async fn several_segments_of_log(hands: Hands) {
     let (cluster, newest) = one(Cluster::builder(), hands).await;
     let client = cluster.client(0);
     for n in 0..70_u8 {
-        let request = pb::PutRequest {
-            key: "large".into(),
-            value: vec![n; 1 << 20].into(),
-            ..Default::default()
-        };
+        let request = requests::put("large", vec![n; 1 << 20]);
         client.kv().put(request).await.expect("a put");
     }
-    let request = pb::DeleteRangeRequest {
-        key: "large".into(),
-        ..Default::default()
-    };
+    let request = requests::delete("large");
     client.kv().delete_range(request).await.expect("a deletion");
     for key in ["a", "b", "c"] {
         crate::put(&client, key, "v").await;
@@ -379,10 +354,7 @@ async fn a_learner(hands: Hands) {
     let (cluster, newest) = one(Cluster::builder(), hands).await;
     let mut ports = Ports::default();
     let peer = format!("http://127.0.0.1:{}", ports.take());
-    let request = pb::MemberAddRequest {
-        peer_urls: vec![peer],
-        is_learner: true,
-    };
+    let request = requests::add_learner(peer);
     let added = cluster.client(0).cluster().member_add(request).await;
     let id = added
         .expect("added")
@@ -417,17 +389,10 @@ async fn a_directory_with_a_partly_received_snapshot_is_served() {
             .await;
         // Enough data for the transfer to take a while.
         for n in 0..24_u8 {
-            let request = pb::PutRequest {
-                key: "large".into(),
-                value: vec![n; 1 << 20].into(),
-                ..Default::default()
-            };
+            let request = requests::put("large", vec![n; 1 << 20]);
             cluster.client(0).kv().put(request).await.expect("a put");
         }
-        let request = pb::DeleteRangeRequest {
-            key: "large".into(),
-            ..Default::default()
-        };
+        let request = requests::delete("large");
         let deleted = cluster.client(0).kv().delete_range(request).await;
         deleted.expect("a deletion");
         let member = cluster.member(1);

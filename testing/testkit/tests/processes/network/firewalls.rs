@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, pb, requests};
 use tokio_stream::StreamExt as _;
 
 use crate::{beside_others, get, http_get, measuring, put};
@@ -77,10 +77,7 @@ async fn a_forwarded_put_whose_response_is_lost_is_applied_once() {
     .await;
 
     put(&cluster.client(follower), "other", "v").await;
-    let request = pb::RangeRequest {
-        key: "k".into(),
-        ..Default::default()
-    };
+    let request = requests::get("k");
     let found = cluster.client(leader).kv().range(request).await;
     assert_eq!(found.expect("a read").into_inner().kvs[0].version, 2);
 }
@@ -149,16 +146,8 @@ async fn a_lease_outlives_its_last_renewal(leader_kind: ServerKind) {
     wait_for_streams(&cluster).await;
     cluster.move_leader(0).await;
     let (holder, observer) = (cluster.client(0), cluster.client(1));
-    let grant = pb::LeaseGrantRequest {
-        id: LEASE,
-        ttl: TTL_SECONDS as i64,
-    };
-    holder.lease().lease_grant(grant).await.expect("a lease");
-    let lock = pb::PutRequest {
-        key: "lock".into(),
-        lease: LEASE,
-        ..Default::default()
-    };
+    calls::grant(&holder, LEASE, TTL_SECONDS as i64).await;
+    let lock = requests::leased_put("lock", "", LEASE);
     holder.kv().put(lock).await.expect("a put");
     let mut promised = renew(holder.clone()).await.expect("a renewal");
 
@@ -173,10 +162,7 @@ async fn a_lease_outlives_its_last_renewal(leader_kind: ServerKind) {
     }
     at_new_leader.abort();
     let ended = eventually("the lease ends", WAIT_TIMEOUT, async || {
-        let request = pb::RangeRequest {
-            key: "lock".into(),
-            ..Default::default()
-        };
+        let request = requests::get("lock");
         let found = observer.kv().range(request).await.ok()?.into_inner();
         found.kvs.is_empty().then(Instant::now)
     })

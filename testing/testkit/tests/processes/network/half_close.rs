@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ferrite_proto::v3lockpb::LockRequest;
 use ferrite_testkit::pb::watch_request::RequestUnion;
-use ferrite_testkit::{Cluster, Ports, ServerKind, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{Cluster, Ports, ServerKind, WAIT_TIMEOUT, calls, eventually, pb};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -141,8 +141,7 @@ async fn a_lock_goes_to_a_client_that_still_reads_and_not_to_one_that_has_left()
     let dir = tempfile::tempdir().expect("a directory");
     let gateway = gateway_to(&dir, member).await;
     for id in [1, 2] {
-        let request = pb::LeaseGrantRequest { id, ttl: 600 };
-        client.lease().lease_grant(request).await.expect("a lease");
+        calls::grant(&client, id, 600).await;
     }
     let (name, lease) = ("l".into(), 1);
     let held = client.lock().lock(LockRequest { name, lease }).await;

@@ -1,6 +1,6 @@
 //! The HTTP paths of the peer port other than raft messages: the same requests to etcd and Ferrite.
 
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, requests};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -103,11 +103,7 @@ async fn answers(kind: ServerKind) -> Vec<(String, Answer)> {
     for n in 0..8 {
         put(&client, &format!("k{}", n % 3), "v").await;
     }
-    let compaction = pb::CompactionRequest {
-        revision: 4,
-        physical: true,
-    };
-    client.kv().compact(compaction).await.expect("a compaction");
+    calls::compact(&client, 4).await;
     let peer = cluster.member(0).peer_url();
     // etcd publishes its client URLs a moment after it starts to serve.
     eventually("it is published", WAIT_TIMEOUT, async || {
@@ -115,12 +111,7 @@ async fn answers(kind: ServerKind) -> Vec<(String, Answer)> {
         members.body.contains("clientURLs").then_some(())
     })
     .await;
-    let status = client
-        .maintenance()
-        .status(pb::StatusRequest {})
-        .await
-        .expect("a status")
-        .into_inner();
+    let status = calls::status(&client).await;
     let id = status.header.expect("a header").member_id;
     let own = format!("/members/promote/{id}");
     let cases: &[(&str, &str, &str)] = &[
@@ -217,10 +208,7 @@ async fn the_peer_port_serves_the_version_and_learner_promotion() {
     );
     assert_eq!(version.kind.as_deref(), Some("application/json"));
     assert!(!version.names_cluster);
-    let request = pb::MemberAddRequest {
-        peer_urls: vec!["http://127.0.0.1:1".to_owned()],
-        is_learner: true,
-    };
+    let request = requests::add_learner("http://127.0.0.1:1");
     let added = cluster.client(0).cluster().member_add(request).await;
     let id = added.expect("a learner").into_inner().member;
     let id = id.expect("the new one").id;

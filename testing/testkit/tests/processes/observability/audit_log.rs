@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use ferrite_proto::authpb::permission::Type;
 use ferrite_proto::v3lockpb::LockRequest;
+use ferrite_testkit::calls::grant;
 use ferrite_testkit::{
-    CertParams, Client, Cluster, Pki, WAIT_TIMEOUT, eventually, ferrite_program, pb, run,
+    CertParams, Client, Cluster, Pki, WAIT_TIMEOUT, eventually, ferrite_program, pb, requests, run,
 };
 use pb::request_op::Request as Op;
 use serde_json::{Value, json};
@@ -51,37 +52,12 @@ async fn lines_until(path: &Path, last: &str) -> Vec<Value> {
 }
 
 fn put_of(key: &'static [u8], lease: i64) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.into(),
-        value: "secret-value".into(),
-        lease,
-        ..Default::default()
-    }
-}
-
-fn op(request: Op) -> pb::RequestOp {
-    pb::RequestOp {
-        request: Some(request),
-    }
-}
-
-async fn grant(client: &Client, id: i64, ttl: i64) {
-    let granted = client
-        .lease()
-        .lease_grant(pb::LeaseGrantRequest { id, ttl })
-        .await;
-    granted.expect("a lease");
+    requests::leased_put(key, "secret-value", lease)
 }
 
 /// Creates a watcher, and returns whether it was accepted.
 async fn watch(client: &Client, key: &'static str) -> bool {
-    let create = pb::WatchCreateRequest {
-        key: key.into(),
-        ..Default::default()
-    };
-    let request = pb::WatchRequest {
-        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-    };
+    let request = requests::watch(key, 0);
     let stream = client.watch().watch(tokio_stream::once(request)).await;
     let created = stream.expect("a stream").into_inner().message().await;
     !created.expect("no error").expect("a response").canceled
@@ -104,18 +80,15 @@ async fn change_keys(client: &Client) {
         .put(put_of(b"no-lease", 7))
         .await
         .expect_err("no such lease");
-    let nested = pb::TxnRequest {
-        success: vec![op(Op::RequestPut(put_of(b"taken", 0)))],
-        ..Default::default()
-    };
+    let nested = requests::txn([Op::RequestPut(put_of(b"taken", 0))]);
     let txn = pb::TxnRequest {
         compare: vec![pb::Compare {
             key: "absent".into(),
             result: pb::compare::CompareResult::Greater.into(),
             ..Default::default()
         }],
-        success: vec![op(Op::RequestPut(put_of(b"not-taken", 0)))],
-        failure: vec![op(Op::RequestTxn(nested))],
+        success: vec![requests::op(Op::RequestPut(put_of(b"not-taken", 0)))],
+        failure: vec![requests::op(Op::RequestTxn(nested))],
     };
     client.kv().txn(txn.clone()).await.expect("a transaction");
     let unchanged = pb::TxnRequest {
@@ -228,10 +201,7 @@ async fn logins_and_refusals_name_the_user_but_no_secret() {
         .await
         .expect("a token");
     let app = with_token(&cluster, 0, &given);
-    let range = pb::RangeRequest {
-        key: "/private/x".into(),
-        ..Default::default()
-    };
+    let range = requests::get("/private/x");
     app.kv()
         .range(range.clone())
         .await
@@ -243,10 +213,7 @@ async fn logins_and_refusals_name_the_user_but_no_secret() {
         .await
         .expect_err("not root");
     app.kv().put(put_of(b"", 0)).await.expect_err("no key");
-    let long = pb::PutRequest {
-        key: vec![0xff; 1 << 20].into(),
-        ..Default::default()
-    };
+    let long = requests::put(vec![0xff; 1 << 20], "");
     anonymous.kv().put(long).await.expect_err("no user");
     put(&app, "/app/last", "secret-value").await;
 

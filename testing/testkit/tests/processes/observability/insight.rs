@@ -6,7 +6,8 @@ use ferrite_client::ferritepb::{LoadRequest, LoadResponse, UsageRequest};
 use ferrite_client::{Code, prefix_end};
 use ferrite_testkit::ServerKind::{Etcd, Ferrite};
 use ferrite_testkit::{
-    CertParams, Client, Cluster, Outcome, Pki, WAIT_TIMEOUT, eventually, ferrite_program, pb, run,
+    CertParams, Client, Cluster, Outcome, Pki, WAIT_TIMEOUT, calls, eventually, ferrite_program,
+    pb, requests, run,
 };
 
 use serde_json::{Value, json};
@@ -55,12 +56,7 @@ async fn load(client: &Client) -> LoadResponse {
 /// Writes 1,500 small keys, which span slices of the index and pages of a range, and some with history.
 async fn fill(client: &Client) {
     for batch in 0..15 {
-        let put = |number| pb::RequestOp {
-            request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
-                key: format!("/app/small/{batch}/{number}").into(),
-                ..Default::default()
-            })),
-        };
+        let put = |number| requests::put_op(format!("/app/small/{batch}/{number}"), "");
         let txn = pb::TxnRequest {
             success: (0..100).map(put).collect(),
             ..Default::default()
@@ -71,10 +67,7 @@ async fn fill(client: &Client) {
     put(client, "/app/large/one", &"x".repeat(100_000)).await;
     put(client, "/app/deleted/one", &"x".repeat(200_000)).await;
     put(client, "/apq/\x1b[2J\n/x", "").await;
-    let delete = pb::DeleteRangeRequest {
-        key: "/app/deleted/one".into(),
-        ..Default::default()
-    };
+    let delete = requests::delete("/app/deleted/one");
     client.kv().delete_range(delete).await.expect("a delete");
 }
 
@@ -130,11 +123,7 @@ async fn du_agrees_between_the_index_a_snapshot_and_a_data_directory() {
     );
     assert_eq!(du_of(&snapshot), du());
 
-    let compaction = pb::CompactionRequest {
-        revision: put(&client, "last", "").await,
-        physical: true,
-    };
-    client.kv().compact(compaction).await.expect("a compaction");
+    calls::compact(&client, put(&client, "last", "").await).await;
     let compacted = du();
     assert_eq!(compacted["total"]["historyBytes"], 0);
     cluster.member(0).terminate().await;
@@ -199,11 +188,7 @@ async fn the_alarm_names_the_three_largest_prefixes() {
         )
         .await;
     }
-    let too_large = pb::PutRequest {
-        key: "k".into(),
-        value: vec![0; 1_400_000].into(),
-        ..Default::default()
-    };
+    let too_large = requests::put("k", vec![0; 1_400_000]);
     client.kv().put(too_large).await.expect_err("no space");
     let expected = r#""largest-prefixes":"\"/registry/events/\": 1 keys, 1.0 kB live, 100 kB history; \"/registry/pods/\": 1 keys, 40 kB live, 0 B history; \"/registry/nodes/\": 1 keys, 20 kB live, 0 B history""#;
     cluster.member(0).wait_for_log(expected, WAIT_TIMEOUT).await;
@@ -345,9 +330,7 @@ async fn a_watcher_that_does_not_read_is_shown_with_its_lag() {
         range_end: prefix_end(b"/app/w/"),
         ..Default::default()
     };
-    let request = pb::WatchRequest {
-        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-    };
+    let request = requests::create_watch(create);
     let mut stream = watching
         .watch()
         .watch(tokio_stream::once(request))
@@ -412,9 +395,7 @@ async fn history_counts_for_the_watcher_that_reads_it() {
             start_revision,
             ..Default::default()
         };
-        pb::WatchRequest {
-            request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-        }
+        requests::create_watch(create)
     });
     let watching = cluster
         .client(0)

@@ -7,7 +7,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use ferrite_client::{Client, Config};
-use ferrite_testkit::{Cluster, Ports, WAIT_TIMEOUT, eventually, ferrite_program, pb, run};
+use ferrite_testkit::{
+    Cluster, Ports, Process, WAIT_TIMEOUT, eventually, ferrite_program, launch, pb, requests, run,
+};
 use serde_json::Value;
 
 use crate::{beside_others, get, put};
@@ -231,16 +233,10 @@ async fn values_never_appear_in_the_log() {
         target_union: Some(pb::compare::TargetUnion::Value(SECRET.into())),
         ..Default::default()
     };
-    let write = pb::PutRequest {
-        key: "k2".into(),
-        value: SECRET.into(),
-        ..Default::default()
-    };
+    let write = requests::put("k2", SECRET);
     let txn = pb::TxnRequest {
         compare: vec![compare],
-        success: vec![pb::RequestOp {
-            request: Some(pb::request_op::Request::RequestPut(write)),
-        }],
+        success: vec![requests::op(pb::request_op::Request::RequestPut(write))],
         failure: Vec::new(),
     };
     let answer = client.kv().txn(txn).await.expect("a transaction");
@@ -335,37 +331,9 @@ fn configuration(ports: &mut Ports, dir: &Path, more: &str) -> String {
     )
 }
 
-/// Kills the process at the end of the test, even after a panic.
-struct Child(std::process::Child);
-
-impl Drop for Child {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-impl Child {
-    fn signal(&self, name: &str) {
-        let sent = Command::new("kill")
-            .args([name, &self.0.id().to_string()])
-            .status()
-            .expect("kill runs");
-        assert!(sent.success());
-    }
-}
-
 fn server(arguments: &[&str]) -> Command {
-    let mut command = Command::new(ferrite_program("etcd"));
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("ETCD") {
-            command.env_remove(name);
-        }
-    }
-    command
-        .args(arguments)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null());
+    let mut command = launch::command(ferrite_program("etcd"));
+    command.args(arguments).stdout(Stdio::null());
     command
 }
 
@@ -382,7 +350,7 @@ async fn sighup_reopens_the_log_file_and_reloads_the_level() {
         .stderr(Stdio::null())
         .spawn()
         .expect("it starts");
-    let child = Child(child);
+    let child = Process(child);
     let says = async |text: &str| {
         eventually(text, WAIT_TIMEOUT, async || {
             let text_so_far = std::fs::read_to_string(&log).unwrap_or_default();
@@ -394,15 +362,15 @@ async fn sighup_reopens_the_log_file_and_reloads_the_level() {
     let old = dir.path().join("etcd.log.1");
     std::fs::rename(&log, &old).expect("renamed");
     std::fs::write(&file, format!("{settings}log-level: error\n")).expect("a file");
-    child.signal("-HUP");
+    child.signal(libc::SIGHUP).expect("it runs");
     says("changed the log level").await;
     let first = std::fs::read_to_string(&log).expect("a new file");
     std::fs::write(&file, format!("{settings}log-level: loud\n")).expect("a file");
-    child.signal("-HUP");
+    child.signal(libc::SIGHUP).expect("it runs");
     std::fs::write(&file, format!("{settings}log-level: debug\n")).expect("a file");
     // Signals that arrive while one is handled may count as one.
     eventually("the level is debug", WAIT_TIMEOUT, async || {
-        child.signal("-HUP");
+        child.signal(libc::SIGHUP).expect("it runs");
         let text = std::fs::read_to_string(&log).unwrap_or_default();
         text.contains("\"to\":\"debug\"").then_some(())
     })
@@ -448,9 +416,9 @@ async fn a_blocked_log_output_does_not_block_requests() {
         // The process gets its own process group, with no other process of this test.
         .process_group(0)
         .spawn()
-        .map(Child)
+        .map(Process)
         .expect("it starts");
-    let mut unread = child.0.stderr.take().expect("a pipe");
+    let mut unread = child.stderr.take().expect("a pipe");
     let client = Client::new(Config::new([endpoint])).expect("a client");
     eventually("it serves", WAIT_TIMEOUT, async || {
         let status = pb::StatusRequest::default();
@@ -465,7 +433,7 @@ async fn a_blocked_log_output_does_not_block_requests() {
         puts += 1;
     }
     let seconds = filled.elapsed().as_secs() as usize + 2;
-    child.signal("-TERM");
+    child.signal(libc::SIGTERM).expect("it runs");
     let reader = std::thread::spawn(move || {
         let mut text = String::new();
         unread.read_to_string(&mut text).map(|_| text)
@@ -473,7 +441,7 @@ async fn a_blocked_log_output_does_not_block_requests() {
     let child = std::sync::Mutex::new(child);
     let status = eventually("it ends", WAIT_TIMEOUT, async || {
         let mut child = child.lock().expect("nobody panics with it");
-        child.0.try_wait().expect("a child")
+        child.try_wait().expect("a child")
     })
     .await;
     assert!(status.code().is_none(), "{status}");

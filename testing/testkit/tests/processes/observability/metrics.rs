@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
 
-use ferrite_testkit::pb;
 use ferrite_testkit::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use ferrite_testkit::pb::request_op::Request as Op;
-use ferrite_testkit::pb::watch_request::RequestUnion;
 use ferrite_testkit::{Client, Cluster, Member, ServerKind, WAIT_TIMEOUT, eventually};
+use ferrite_testkit::{calls, pb, requests};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::errors::wire::call;
@@ -168,21 +167,8 @@ async fn one(kind: ServerKind, arguments: &[&str]) -> Cluster {
         .await
 }
 
-fn put_request(key: &str, value: &str) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        ..Default::default()
-    }
-}
-
 fn range_op(key: &str) -> pb::RequestOp {
-    pb::RequestOp {
-        request: Some(Op::RequestRange(pb::RangeRequest {
-            key: key.to_owned().into(),
-            ..Default::default()
-        })),
-    }
+    requests::op(Op::RequestRange(requests::get(key)))
 }
 
 fn compare(key: &str) -> pb::Compare {
@@ -205,22 +191,18 @@ async fn work(client: &Client, member: &Member, mut step: impl AsyncFnMut(&str))
     step("puts").await;
     let previous = pb::PutRequest {
         prev_kv: true,
-        ..put_request("k1", "again")
+        ..requests::put("k1", "again")
     };
     kv.put(previous).await.expect("a put");
     step("a put that asks for what was").await;
     let kept = pb::PutRequest {
         ignore_value: true,
-        ..put_request("k1", "")
+        ..requests::put("k1", "")
     };
     kv.put(kept).await.expect("a put");
     step("a put that keeps the value").await;
     get(client, "k1").await;
-    let all = pb::RangeRequest {
-        key: "k".into(),
-        range_end: "l".into(),
-        ..Default::default()
-    };
+    let all = requests::range("k", "l");
     kv.range(all.clone()).await.expect("a range");
     step("ranges").await;
     let delete = |key: &str| pb::DeleteRangeRequest {
@@ -233,11 +215,10 @@ async fn work(client: &Client, member: &Member, mut step: impl AsyncFnMut(&str))
         .await
         .expect("a deletion");
     step("deletions").await;
-    let grant = pb::LeaseGrantRequest { id: 7, ttl: 100 };
-    client.lease().lease_grant(grant).await.expect("a lease");
+    calls::grant(client, 7, 100).await;
     let leased = pb::PutRequest {
         lease: 7,
-        ..put_request("leased", "v")
+        ..requests::put("leased", "v")
     };
     kv.put(leased).await.expect("a put");
     step("a lease with a key").await;
@@ -260,12 +241,7 @@ async fn work(client: &Client, member: &Member, mut step: impl AsyncFnMut(&str))
     step("a lease that is renewed and revoked").await;
     let transaction = pb::TxnRequest {
         compare: vec![compare("k1"), compare("k0")],
-        success: vec![
-            pb::RequestOp {
-                request: Some(Op::RequestPut(put_request("k4", "a"))),
-            },
-            range_op("k1"),
-        ],
+        success: vec![requests::put_op("k4", "a"), range_op("k1")],
         ..Default::default()
     };
     kv.txn(transaction).await.expect("a transaction");
@@ -277,10 +253,7 @@ async fn work(client: &Client, member: &Member, mut step: impl AsyncFnMut(&str))
     };
     kv.txn(transaction).await.expect("a transaction");
     step("a transaction that only reads").await;
-    let compaction = pb::CompactionRequest {
-        revision: 4,
-        physical: true,
-    };
+    let compaction = requests::physical_compaction(4);
     kv.compact(compaction).await.expect("a compaction");
     let old = pb::RangeRequest { revision: 2, ..all };
     kv.range(old).await.expect_err("that is compacted");
@@ -550,16 +523,6 @@ async fn shows(what: &str, member: &Member, says: impl Fn(&Page) -> bool) -> Pag
     .await
 }
 
-fn watch_request(key: &str, start_revision: i64) -> pb::WatchRequest {
-    pb::WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
-            key: key.to_owned().into(),
-            start_revision,
-            ..Default::default()
-        })),
-    }
-}
-
 /// A watch whose client disconnects counts as a cancelled call, and its watchers and events are counted.
 #[tokio::test(flavor = "multi_thread")]
 async fn watch_metrics_follow_open_and_closed_watches() {
@@ -572,7 +535,7 @@ async fn watch_metrics_follow_open_and_closed_watches() {
     for closed in 0..3 {
         let (requests, receiver) = tokio::sync::mpsc::channel(4);
         for _ in 0..2 {
-            let request = watch_request("k", 0);
+            let request = requests::watch("k", 0);
             requests.send(request).await.expect("there is room");
         }
         let mut watch = client.watch();
@@ -619,10 +582,7 @@ async fn watch_metrics_follow_open_and_closed_watches() {
     assert_eq!(failed, 0.0, "a client that goes away is no failure");
     // An invalid message is counted, too: its first field has another type.
     let number = pb::LeaseKeepAliveRequest { id: 1 };
-    let bytes = pb::RangeRequest {
-        key: "k".into(),
-        ..Default::default()
-    };
+    let bytes = requests::get("k");
     const WATCH: &str = "/etcdserverpb.Watch/Watch";
     const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
     let (endpoint, kind) = (member.endpoint(), "application/grpc");
@@ -666,7 +626,7 @@ async fn calls_are_counted_by_the_version_that_clients_name() {
     let (client, member) = (cluster.client(0), cluster.member(0));
     const NAMED: &str = "etcd_server_client_requests_total";
     let call = async |version: &str| {
-        let mut request = tonic::Request::new(put_request("k", "v"));
+        let mut request = tonic::Request::new(requests::put("k", "v"));
         let version = version.parse().expect("it can be sent");
         request.metadata_mut().insert("client-api-version", version);
         client.kv().put(request).await.expect("a put");
@@ -1099,10 +1059,7 @@ async fn health_alarms_and_refused_promotions_are_counted() {
     maintenance.alarm(alarm(2)).await.expect("no alarm");
     assert_eq!(Page::of(member).find(on), Some(0.0));
 
-    let learner = pb::MemberAddRequest {
-        peer_urls: vec!["http://127.0.0.1:1".into()],
-        is_learner: true,
-    };
+    let learner = requests::add_learner("http://127.0.0.1:1");
     let mut members = client.cluster();
     let added = members.member_add(learner).await.expect("a learner");
     let id = added.into_inner().member.expect("it").id;
@@ -1139,8 +1096,7 @@ async fn storage_and_apply_metrics_follow_the_workload() {
     assert_eq!(grown(&format!("{ranges}{{success=\"true\"}}")), 1.0);
     assert_eq!(grown(&format!("{ranges}{{success=\"false\"}}")), 1.0);
     eventually("sizes are those of the status", WAIT_TIMEOUT, async || {
-        let status = client.maintenance().status(pb::StatusRequest {}).await;
-        let status = status.expect("a status").into_inner();
+        let status = calls::status(&client).await;
         let page = Page::of(member);
         let commits = |part: &str| {
             let name = format!("etcd_debugging_disk_backend_commit_{part}duration_seconds_count");
@@ -1169,10 +1125,7 @@ async fn a_learner_is_shown_as_one_until_it_is_promoted() {
     first.start_once_with(std::slice::from_ref(&alone));
     first.ready(WAIT_TIMEOUT).await;
     let client = cluster.client(0);
-    let request = pb::MemberAddRequest {
-        peer_urls: vec![second.peer_url().to_owned()],
-        is_learner: true,
-    };
+    let request = requests::add_learner(second.peer_url());
     let added = client.cluster().member_add(request).await;
     let added = added.expect("a learner").into_inner().member;
     let id = added.expect("the new one").id;
@@ -1212,10 +1165,7 @@ async fn reads_without_a_leader_are_counted_and_logged() {
     let member = cluster.member(other);
     let client = cluster.client(other);
     let read = async {
-        let request = pb::RangeRequest {
-            key: "k".into(),
-            ..Default::default()
-        };
+        let request = requests::get("k");
         // The read may fail, or still wait.
         let _answer = client.kv().range(request).await;
     };

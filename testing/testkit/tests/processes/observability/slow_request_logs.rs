@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use ferrite_client::pb;
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, eventually};
+use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, requests};
 use pb::request_op::Request as Op;
 use prost::Message as _;
 use serde_json::Value;
@@ -42,11 +42,7 @@ fn shape(line: &BTreeMap<String, Value>) -> (Vec<&str>, String) {
 }
 
 fn put_of(key: &str) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.to_owned().into(),
-        value: "secret".into(),
-        ..Default::default()
-    }
+    requests::put(key, "secret")
 }
 
 fn range_of(key: &str) -> pb::RangeRequest {
@@ -58,9 +54,7 @@ fn range_of(key: &str) -> pb::RangeRequest {
 }
 
 fn ops(ops: impl IntoIterator<Item = Op>) -> Vec<pb::RequestOp> {
-    ops.into_iter()
-        .map(|op| pb::RequestOp { request: Some(op) })
-        .collect()
+    ops.into_iter().map(requests::op).collect()
 }
 
 /// Makes one call of each kind that is logged.
@@ -89,13 +83,9 @@ async fn talk(client: &Client) {
         failure: ops([Op::RequestPut(put_of("u")), Op::RequestPut(put_of("v"))]),
     };
     kv.txn(write).await.unwrap();
-    let delete = pb::DeleteRangeRequest {
-        key: "t".into(),
-        ..Default::default()
-    };
+    let delete = requests::delete("t");
     kv.delete_range(delete).await.unwrap();
-    let grant = pb::LeaseGrantRequest { id: 255, ttl: 600 };
-    client.lease().lease_grant(grant).await.unwrap();
+    calls::grant(client, 255, 600).await;
     add_user(client, "user", "secret").await.unwrap();
     let missing = pb::PutRequest {
         lease: 404,

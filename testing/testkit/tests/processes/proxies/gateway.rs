@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ferrite_testkit::{
     Client, ClientConfig, Cluster, NameServer, Outcome, Ports, ServerKind, TestProcess,
-    WAIT_TIMEOUT, eventually, pb, run,
+    WAIT_TIMEOUT, eventually, pb, requests, run,
 };
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -102,11 +102,7 @@ async fn clients_reach_a_cluster_that_loses_members() {
     for at in 0..6 {
         let client = gateway.client();
         eventually("it is served", WAIT_TIMEOUT, async || {
-            let request = pb::PutRequest {
-                key: "k".into(),
-                value: at.to_string().into(),
-                ..Default::default()
-            };
+            let request = requests::put("k", at.to_string());
             client.kv().put(request).await.ok()
         })
         .await;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use ferrite_testkit::pb::watch_request::RequestUnion;
 use ferrite_testkit::{
     CertParams, Client, ClientConfig, Cluster, NameServer, Pki, Ports, ServerKind, TestProcess,
-    WAIT_TIMEOUT, eventually, ferrite_program, oracle, pb, run,
+    WAIT_TIMEOUT, calls, eventually, ferrite_program, oracle, pb, requests, run,
 };
 use tempfile::TempDir;
 use tokio::sync::mpsc;
@@ -73,26 +73,15 @@ impl Proxy {
     }
 }
 
-pub(crate) fn range(key: &str) -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: key.to_owned().into(),
-        ..Default::default()
-    }
-}
-
 /// All keys, or all keys of a namespace.
 fn all() -> pb::RangeRequest {
-    pb::RangeRequest {
-        key: "\0".into(),
-        range_end: "\0".into(),
-        ..Default::default()
-    }
+    requests::range("\0", "\0")
 }
 
 pub(crate) fn serializable(key: &str) -> pb::RangeRequest {
     pb::RangeRequest {
         serializable: true,
-        ..range(key)
+        ..requests::get(key)
     }
 }
 
@@ -117,16 +106,6 @@ fn figure(page: &str, name: &str) -> Option<f64> {
 struct Watch {
     requests: mpsc::Sender<pb::WatchRequest>,
     answers: Streaming<pb::WatchResponse>,
-}
-
-fn creation(key: &str, start_revision: i64) -> pb::WatchRequest {
-    pb::WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(pb::WatchCreateRequest {
-            key: key.to_owned().into(),
-            start_revision,
-            ..Default::default()
-        })),
-    }
 }
 
 impl Watch {
@@ -196,7 +175,7 @@ async fn conversation(client: &Client) -> Vec<String> {
         kv.put(put("", "x", false)).await.map(|_| String::new()),
     );
     for request in [
-        range("a"),
+        requests::get("a"),
         serializable("a"),
         serializable("a"),
         all(),
@@ -212,13 +191,13 @@ async fn conversation(client: &Client) -> Vec<String> {
         },
         pb::RangeRequest {
             revision: 3,
-            ..range("a")
+            ..requests::get("a")
         },
         pb::RangeRequest {
             revision: 9_999,
-            ..range("a")
+            ..requests::get("a")
         },
-        range("none"),
+        requests::get("none"),
     ] {
         let answer = kv.range(request).await.map(|answer| {
             let answer = answer.into_inner();
@@ -226,9 +205,6 @@ async fn conversation(client: &Client) -> Vec<String> {
         });
         say("range", answer);
     }
-    let operation = |request| pb::RequestOp {
-        request: Some(request),
-    };
     use pb::request_op::Request::{RequestDeleteRange, RequestPut, RequestRange, RequestTxn};
     let compare = |value: &str| pb::Compare {
         result: pb::compare::CompareResult::Equal as i32,
@@ -241,14 +217,14 @@ async fn conversation(client: &Client) -> Vec<String> {
         let txn = pb::TxnRequest {
             compare: vec![compare(value)],
             success: vec![
-                operation(RequestRange(range("a"))),
-                operation(RequestPut(put("a", "5", true))),
-                operation(RequestTxn(pb::TxnRequest {
-                    success: vec![operation(RequestRange(range("b")))],
+                requests::op(RequestRange(requests::get("a"))),
+                requests::op(RequestPut(put("a", "5", true))),
+                requests::op(RequestTxn(pb::TxnRequest {
+                    success: vec![requests::op(RequestRange(requests::get("b")))],
                     ..Default::default()
                 })),
             ],
-            failure: vec![operation(RequestDeleteRange(pb::DeleteRangeRequest {
+            failure: vec![requests::op(RequestDeleteRange(pb::DeleteRangeRequest {
                 key: "b".into(),
                 prev_kv: true,
                 ..Default::default()
@@ -291,10 +267,7 @@ async fn conversation(client: &Client) -> Vec<String> {
         "gone",
         Ok(format!("{:?}", read(client, serializable("b")).await)),
     );
-    let compaction = pb::CompactionRequest {
-        revision: 4,
-        physical: true,
-    };
+    let compaction = requests::physical_compaction(4);
     say(
         "compact",
         kv.compact(compaction).await.map(|_| String::new()),
@@ -362,7 +335,7 @@ async fn conversation(client: &Client) -> Vec<String> {
     // etcd's cache does not notice keys that are deleted with their lease.
     say(
         "revoked",
-        Ok(format!("{:?}", read(client, range("l")).await)),
+        Ok(format!("{:?}", read(client, requests::get("l")).await)),
     );
 
     let promote = client
@@ -417,7 +390,7 @@ async fn conversation(client: &Client) -> Vec<String> {
         .await;
     say("health", health.map(|_| String::new()));
 
-    let mut watch = Watch::of(client, creation("w", 0), false)
+    let mut watch = Watch::of(client, requests::watch("w", 0), false)
         .await
         .expect("a watch");
     let created = watch.next().await;
@@ -450,7 +423,11 @@ async fn conversation(client: &Client) -> Vec<String> {
         "canceled",
         Ok(format!("{} {}", canceled.watch_id, canceled.cancel_reason)),
     );
-    watch.requests.send(creation("w", 2)).await.expect("sent");
+    watch
+        .requests
+        .send(requests::watch("w", 2))
+        .await
+        .expect("sent");
     let past = loop {
         let answer = watch.next().await;
         if answer.canceled {
@@ -519,7 +496,7 @@ async fn a_hundred_watchers_of_a_range_share_one_upstream_watcher() {
     for at in 0..100 {
         // Some watches start at an old revision, the others now.
         let start = if at % 4 == 3 { first } else { 0 };
-        let mut watch = Watch::of(&client, creation("k", start), false)
+        let mut watch = Watch::of(&client, requests::watch("k", start), false)
             .await
             .expect("a watch");
         let created = watch.next().await;
@@ -551,7 +528,7 @@ async fn a_hundred_watchers_of_a_range_share_one_upstream_watcher() {
     // Watches of different ranges share one stream. Ending some does not affect the others.
     let mut ranges = Vec::new();
     for at in 0..20 {
-        let mut watch = Watch::of(&client, creation(&format!("other{at}"), 0), false)
+        let mut watch = Watch::of(&client, requests::watch(format!("other{at}"), 0), false)
             .await
             .expect("a watch");
         assert!(watch.next().await.created);
@@ -590,7 +567,7 @@ async fn namespaces_do_not_see_each_other() {
     let a = Proxy::start(Ferrite, &dir, &[endpoint], &["--namespace=a/"]).await;
     let b = Proxy::start(Ferrite, &dir, &[endpoint], &["--namespace=b/"]).await;
     let (a, b, direct) = (a.client(), b.client(), cluster.client(0));
-    let mut watch = Watch::of(&a, creation("k", 0), false)
+    let mut watch = Watch::of(&a, requests::watch("k", 0), false)
         .await
         .expect("a watch");
     watch.next().await;
@@ -603,27 +580,18 @@ async fn namespaces_do_not_see_each_other() {
     let both = [pair("a/k", "of a"), pair("b/k", "of b")];
     assert_eq!(read(&direct, all()).await, both);
     // All namespaces share the leases, but each sees only its own keys on them.
-    let grant = pb::LeaseGrantRequest { ttl: 60, id: 5 };
-    a.lease().lease_grant(grant).await.expect("a lease");
+    calls::grant(&a, 5, 60).await;
     for (client, key) in [(&a, "x"), (&b, "y")] {
-        let leased = pb::PutRequest {
-            key: key.to_owned().into(),
-            lease: 5,
-            ..Default::default()
-        };
+        let leased = requests::leased_put(key, "", 5);
         client.kv().put(leased).await.expect("put");
         let ask = pb::LeaseTimeToLiveRequest { id: 5, keys: true };
         let left = client.lease().lease_time_to_live(ask).await.expect("left");
         assert_eq!(left.into_inner().keys, [key.as_bytes()]);
     }
-    let everything = pb::DeleteRangeRequest {
-        key: "\0".into(),
-        range_end: "\0".into(),
-        ..Default::default()
-    };
+    let everything = requests::delete_range("\0", "\0");
     let deleted = a.kv().delete_range(everything).await.expect("deleted");
     assert_eq!(deleted.into_inner().deleted, 2);
-    assert_eq!(read(&b, range("k")).await, [pair("k", "of b")]);
+    assert_eq!(read(&b, requests::get("k")).await, [pair("k", "of b")]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -673,12 +641,11 @@ async fn clients_continue_when_a_member_dies() {
     let endpoints: Vec<&str> = (0..3).map(|at| cluster.member(at).endpoint()).collect();
     let proxy = Proxy::start(Ferrite, &dir, &endpoints, &[]).await;
     let client = proxy.client();
-    let mut watch = Watch::of(&client, creation("k", 0), true)
+    let mut watch = Watch::of(&client, requests::watch("k", 0), true)
         .await
         .expect("a watch");
     watch.next().await;
-    let grant = pb::LeaseGrantRequest { ttl: 60, id: 9 };
-    client.lease().lease_grant(grant).await.expect("a lease");
+    calls::grant(&client, 9, 60).await;
     let (keep, asked) = mpsc::channel(8);
     let mut kept = client
         .lease()
@@ -688,11 +655,7 @@ async fn clients_continue_when_a_member_dies() {
     for at in 0..3 {
         cluster.member(at).kill9();
         let revision = eventually("a write gets through", WAIT_TIMEOUT, async || {
-            let request = pb::PutRequest {
-                key: "k".into(),
-                value: at.to_string().into(),
-                ..Default::default()
-            };
+            let request = requests::put("k", at.to_string());
             let answer = client.kv().put(request).await.ok()?.into_inner();
             Some(answer.header?.revision)
         })
@@ -722,8 +685,7 @@ async fn fifty_keepalive_clients_share_one_upstream_stream() {
     let endpoint = cluster.member(0).endpoint();
     let proxy = Proxy::start(Ferrite, &dir, &[endpoint], &[]).await;
     let client = proxy.client();
-    let grant = pb::LeaseGrantRequest { ttl: 60, id: 7 };
-    client.lease().lease_grant(grant).await.expect("a lease");
+    calls::grant(&client, 7, 60).await;
     let mut streams = Vec::new();
     for _ in 0..50 {
         let (keep, asked) = mpsc::channel(8);
@@ -783,10 +745,7 @@ async fn a_proxy_discovers_further_members() {
     assert_eq!(logged, endpoints);
     cluster.member(0).kill9();
     eventually("a write gets through", WAIT_TIMEOUT, async || {
-        let request = pb::PutRequest {
-            key: "k".into(),
-            ..Default::default()
-        };
+        let request = requests::put("k", "");
         client.kv().put(request).await.ok()
     })
     .await;
@@ -800,7 +759,7 @@ async fn proxied_streams_wait_three_seconds_for_another_member_with_a_leader() {
     cluster.move_leader(0).await;
     cluster.partition(&[1]).await;
     eventually("the isolated member refuses", WAIT_TIMEOUT, async || {
-        let opened = Watch::of(&cluster.client(1), creation("k", 0), true).await;
+        let opened = Watch::of(&cluster.client(1), requests::watch("k", 0), true).await;
         opened
             .err()
             .filter(|status| status.message() == "etcdserver: no leader")
@@ -810,7 +769,7 @@ async fn proxied_streams_wait_three_seconds_for_another_member_with_a_leader() {
     let proxy = Proxy::start(Ferrite, &dir, &endpoints, &[]).await;
     let client = proxy.client();
     let mut watch = eventually("the proxy finds the leader", WAIT_TIMEOUT, async || {
-        Watch::of(&client, creation("k", 0), true).await.ok()
+        Watch::of(&client, requests::watch("k", 0), true).await.ok()
     })
     .await;
     watch.next().await;
@@ -831,11 +790,11 @@ async fn proxied_streams_that_require_a_leader_end_without_one() {
     let endpoints: Vec<&str> = (0..3).map(|at| cluster.member(at).endpoint()).collect();
     let proxy = Proxy::start(Ferrite, &dir, &endpoints, &[]).await;
     let client = proxy.client();
-    let mut wanting = Watch::of(&client, creation("k", 0), true)
+    let mut wanting = Watch::of(&client, requests::watch("k", 0), true)
         .await
         .expect("a watch");
     wanting.next().await;
-    let mut content = Watch::of(&client, creation("k", 0), false)
+    let mut content = Watch::of(&client, requests::watch("k", 0), false)
         .await
         .expect("a watch");
     content.next().await;
@@ -899,11 +858,11 @@ async fn members_check_users_and_no_client_reads_anothers_responses() {
     let refused = alice.kv().range(serializable("secret")).await;
     let refused = refused.expect_err("she may not");
     assert_eq!(refused.message(), "etcdserver: permission denied");
-    let mut seen = Watch::of(&root, creation("secret", 0), false)
+    let mut seen = Watch::of(&root, requests::watch("secret", 0), false)
         .await
         .expect("a watch");
     assert!(!seen.next().await.canceled);
-    let mut unseen = Watch::of(&alice, creation("secret", 0), false)
+    let mut unseen = Watch::of(&alice, requests::watch("secret", 0), false)
         .await
         .expect("a stream");
     let answer = unseen.next().await;
@@ -928,11 +887,7 @@ async fn registered_proxies_list_each_other() {
         proxies.push(Proxy::start(kind, &dir, &[endpoint], &flags).await);
     }
     let listed = async |client: &Client| -> BTreeSet<String> {
-        let list = client
-            .cluster()
-            .member_list(pb::MemberListRequest::default())
-            .await;
-        let members = list.expect("a list").into_inner().members.into_iter();
+        let members = calls::members(client).await.into_iter();
         members.flat_map(|member| member.client_urls).collect()
     };
     let all: BTreeSet<String> = proxies.iter().map(|proxy| proxy.address.clone()).collect();
@@ -1038,7 +993,7 @@ async fn the_proxy_uses_tls_to_clients_and_members() {
     config.tls = Some(pki.client(None));
     config.call_timeout = Some(Duration::from_secs(2));
     let stranger = Client::new(config).expect("a client");
-    assert!(stranger.kv().range(range("k")).await.is_err());
+    assert!(stranger.kv().range(requests::get("k")).await.is_err());
     // A common name in the proxy's certificate would make every client that user.
     let named = pki.issue("named", &CertParams::common_name("root"));
     let arguments = [
@@ -1224,7 +1179,7 @@ async fn the_proxy_refuses_range_streams() {
     let dir = tempfile::tempdir().expect("a folder");
     let cluster = Cluster::builder().start().await;
     let proxy = Proxy::start(Ferrite, &dir, &[cluster.member(0).endpoint()], &[]).await;
-    let refused = proxy.client().kv().range_stream(range("k")).await;
+    let refused = proxy.client().kv().range_stream(requests::get("k")).await;
     let refused = refused.expect_err("it is refused");
     assert_eq!(
         (refused.code(), refused.message()),
@@ -1237,13 +1192,17 @@ async fn the_proxy_refuses_range_streams() {
         request_union: Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})),
     };
     let client = proxy.client();
-    let mut watch = Watch::of(&client, creation("k", 0), false)
+    let mut watch = Watch::of(&client, requests::watch("k", 0), false)
         .await
         .expect("a watch");
     watch.next().await;
     watch.requests.send(progress).await.expect("sent");
     // etcd 3.5.1 does not answer this one.
-    watch.requests.send(creation("k", -1)).await.expect("sent");
+    watch
+        .requests
+        .send(requests::watch("k", -1))
+        .await
+        .expect("sent");
     let refused = watch.next().await;
     assert_eq!(
         (refused.watch_id, refused.created, refused.canceled),

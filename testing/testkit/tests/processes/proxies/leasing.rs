@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use ferrite_testkit::{Client, Cluster, Random, ServerKind, WAIT_TIMEOUT, eventually, pb};
-use pb::request_op::Request::{RequestDeleteRange, RequestPut, RequestRange, RequestTxn};
+use ferrite_testkit::{
+    Client, Cluster, Random, ServerKind, WAIT_TIMEOUT, calls, eventually, pb, requests,
+};
+use pb::request_op::Request::{RequestDeleteRange, RequestRange, RequestTxn};
 use tokio::sync::Mutex;
 
-use crate::proxies::grpc_proxy::{Proxy, range, read, serializable};
+use crate::proxies::grpc_proxy::{Proxy, read, serializable};
 use crate::{beside_others, get, put};
 use ServerKind::{Etcd, Ferrite};
 
@@ -18,28 +20,6 @@ const LEASING: &str = "--experimental-leasing-prefix=own/";
 /// Two proxies of Ferrite and one of etcd.
 fn kinds() -> Vec<ServerKind> {
     vec![Ferrite, Ferrite, Etcd]
-}
-
-fn operation(request: pb::request_op::Request) -> pb::RequestOp {
-    pb::RequestOp {
-        request: Some(request),
-    }
-}
-
-fn put_of(key: &str, value: &str) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        ..Default::default()
-    }
-}
-
-fn delete_of(key: &str, end: &str) -> pb::DeleteRangeRequest {
-    pb::DeleteRangeRequest {
-        key: key.to_owned().into(),
-        range_end: end.to_owned().into(),
-        ..Default::default()
-    }
 }
 
 fn version_is(key: &str, version: i64) -> pb::Compare {
@@ -64,7 +44,7 @@ fn value_is(key: &str, value: &str) -> pb::Compare {
 
 /// The ownership key for this key, as stored in the cluster.
 async fn leasing_key(direct: &Client, key: &str) -> Option<(String, i64)> {
-    let answer = direct.kv().range(range(key)).await.expect("read");
+    let answer = direct.kv().range(requests::get(key)).await.expect("read");
     let pair = answer.into_inner().kvs.into_iter().next()?;
     let value = String::from_utf8_lossy(&pair.value).into_owned();
     Some((value, pair.lease))
@@ -137,11 +117,10 @@ async fn a_proxy_serves_owned_keys_while_the_members_are_down() {
         }
         // A write of the owner, and a key that disappears with the lease of another client.
         put(&client, "k", "w").await;
-        let grant = pb::LeaseGrantRequest { ttl: 60, id: 5 };
-        client.lease().lease_grant(grant).await.expect("a lease");
+        calls::grant(&client, 5, 60).await;
         let leased = pb::PutRequest {
             lease: 5,
-            ..put_of("leased", "x")
+            ..requests::put("leased", "x")
         };
         client.kv().put(leased).await.expect("put");
         assert_eq!(get(&client, "leased").await.as_deref(), Some("x"));
@@ -149,27 +128,27 @@ async fn a_proxy_serves_owned_keys_while_the_members_are_down() {
 
         cluster.member(0).pause();
         for (request, says) in [
-            (range("k"), "[\"k=w version 2\"] 1 false"),
+            (requests::get("k"), "[\"k=w version 2\"] 1 false"),
             (serializable("k"), "[\"k=w version 2\"] 1 false"),
-            (range("missing"), "[] 0 false"),
+            (requests::get("missing"), "[] 0 false"),
             (
                 pb::RangeRequest {
                     keys_only: true,
-                    ..range("k")
+                    ..requests::get("k")
                 },
                 "[\"k= version 2\"] 1 false",
             ),
             (
                 pb::RangeRequest {
                     count_only: true,
-                    ..range("k")
+                    ..requests::get("k")
                 },
                 "[] 1 false",
             ),
             (
                 pb::RangeRequest {
                     max_mod_revision: 1,
-                    ..range("k")
+                    ..requests::get("k")
                 },
                 "[] 1 false",
             ),
@@ -183,8 +162,8 @@ async fn a_proxy_serves_owned_keys_while_the_members_are_down() {
         }
         let txn = |compare| pb::TxnRequest {
             compare: vec![compare],
-            success: vec![operation(RequestRange(range("k")))],
-            failure: vec![operation(RequestRange(range("missing")))],
+            success: vec![requests::op(RequestRange(requests::get("k")))],
+            failure: vec![requests::op(RequestRange(requests::get("missing")))],
         };
         let cases = [
             (version_is("k", 2), true),
@@ -243,27 +222,27 @@ async fn a_write_revokes_the_ownership_of_its_key() {
                 acquire(owner, &direct, &key, *lease).await;
                 let mut kv = writer.kv();
                 let end = format!("{key}\u{7f}");
-                let new = operation(RequestPut(put_of(&key, "new")));
-                let gone = operation(RequestDeleteRange(delete_of(&key, &end)));
+                let new = requests::put_op(&key, "new");
+                let gone = requests::op(RequestDeleteRange(requests::delete_range(&key, &end)));
                 let left = match way {
                     0 => {
-                        kv.put(put_of(&key, "new")).await.expect("put");
+                        kv.put(requests::put(&key, "new")).await.expect("put");
                         Some("new")
                     }
                     1 => {
-                        kv.delete_range(delete_of(&key, "")).await.expect("deleted");
+                        kv.delete_range(requests::delete(&key)).await.unwrap();
                         None
                     }
                     2 => {
-                        let answer = kv.delete_range(delete_of(&key, &end)).await;
+                        let answer = kv.delete_range(requests::delete_range(&key, &end)).await;
                         assert_eq!(answer.expect("deleted").into_inner().deleted, 1);
                         None
                     }
                     3 => {
                         let txn = pb::TxnRequest {
                             compare: vec![value_is(&key, "old")],
-                            success: vec![new, operation(RequestRange(range(&key)))],
-                            failure: vec![operation(RequestPut(put_of("other", "x")))],
+                            success: vec![new, requests::op(RequestRange(requests::get(&key)))],
+                            failure: vec![requests::put_op("other", "x")],
                         };
                         let answer = kv.txn(txn).await.expect("committed").into_inner();
                         assert!(answer.succeeded && answer.responses.len() == 2);
@@ -276,7 +255,7 @@ async fn a_write_revokes_the_ownership_of_its_key() {
                         };
                         let txn = pb::TxnRequest {
                             compare: vec![value_is(&key, "something else")],
-                            failure: vec![operation(RequestTxn(inner))],
+                            failure: vec![requests::op(RequestTxn(inner))],
                             ..Default::default()
                         };
                         let answer = kv.txn(txn).await.expect("committed").into_inner();
@@ -292,7 +271,7 @@ async fn a_write_revokes_the_ownership_of_its_key() {
                         None
                     }
                     _ => {
-                        kv.delete_range(delete_of(&key, "\0"))
+                        kv.delete_range(requests::delete_range(&key, "\0"))
                             .await
                             .expect("deleted");
                         None
@@ -318,7 +297,7 @@ async fn a_write_revokes_the_ownership_of_its_key() {
     let txn = pb::TxnRequest {
         success: keys
             .iter()
-            .map(|key| operation(RequestPut(put_of(key, "all"))))
+            .map(|key| requests::put_op(key, "all"))
             .collect(),
         ..Default::default()
     };
@@ -332,7 +311,7 @@ async fn a_write_revokes_the_ownership_of_its_key() {
     acquire(first, &direct, "z", *lease).await;
     second
         .kv()
-        .delete_range(delete_of("\0", "\0"))
+        .delete_range(requests::delete_range("\0", "\0"))
         .await
         .expect("deleted");
     assert_eq!(get(first, "z").await, None);
@@ -519,9 +498,12 @@ async fn a_write_waits_for_a_paused_owner_but_not_for_a_stopped_one() {
     rooted.authenticate("root", "pw").await.expect("a token");
     put(&rooted, "n", "rooted").await;
     let pair = ("n".to_owned(), "rooted".to_owned());
-    assert_eq!(read(&rooted, range("n")).await, [pair]);
-    assert!(other.client().kv().range(range("n")).await.is_err());
-    let deleted = rooted.kv().delete_range(delete_of("a", "z")).await;
+    assert_eq!(read(&rooted, requests::get("n")).await, [pair]);
+    assert!(other.client().kv().range(requests::get("n")).await.is_err());
+    let deleted = rooted
+        .kv()
+        .delete_range(requests::delete_range("a", "z"))
+        .await;
     assert!(deleted.expect("deleted").into_inner().deleted >= 3);
     assert_eq!(leasing_key(&rooted, "own/n").await, None);
 }

@@ -1,6 +1,6 @@
 //! A restart does not bring back the entries of a deposed leader.
 
-use ferrite_testkit::{Cluster, WAIT_TIMEOUT, eventually, pb, put_until_accepted};
+use ferrite_testkit::{Cluster, WAIT_TIMEOUT, eventually, pb, put_until_accepted, requests};
 use tokio::task::JoinSet;
 
 use crate::limits::fairness::sample;
@@ -41,10 +41,7 @@ async fn a_deposed_leader_elects_no_member_that_lacks_acknowledged_writes() {
     let (client, mut uncommitted) = (cluster.client(leader), JoinSet::new());
     for _ in 0..100 {
         let mut kv = client.kv();
-        let request = pb::PutRequest {
-            key: "uncommitted".into(),
-            ..Default::default()
-        };
+        let request = requests::put("uncommitted", "");
         uncommitted.spawn(async move { kv.put(request).await });
     }
     eventually("the leader steps down", WAIT_TIMEOUT, async || {

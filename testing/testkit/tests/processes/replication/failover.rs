@@ -3,7 +3,9 @@
 use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{Cluster, WAIT_TIMEOUT, Workload, eventually, pb, put_until_accepted};
+use ferrite_testkit::{
+    Cluster, WAIT_TIMEOUT, Workload, eventually, pb, put_until_accepted, requests,
+};
 use tokio::task::JoinSet;
 
 use crate::{beside_others, measuring, put};
@@ -21,7 +23,7 @@ async fn outage(cluster: &Cluster, gone: usize, since: Instant) -> Duration {
                 let mut kv = left[count % 2].kv();
                 let key = format!("outage{count}");
                 tries.spawn(async move {
-                    let request = pb::PutRequest { key: key.into(), value: "v".into(), ..Default::default() };
+                    let request = requests::put(key, "v");
                     kv.put(request).await.is_ok()
                 });
                 count += 1;
@@ -108,11 +110,7 @@ async fn a_killed_leader_is_replaced_before_the_election_timeout_and_no_request_
         let mut puts = JoinSet::new();
         for count in 0..60 {
             let mut kv = left[count % 2].kv();
-            let request = pb::PutRequest {
-                key: format!("{round}-{count}").into(),
-                value: "v".into(),
-                ..Default::default()
-            };
+            let request = requests::put(format!("{round}-{count}"), "v");
             puts.spawn(async move { kv.put(request).await });
             if count == 30 {
                 cluster.member(old).kill9();
@@ -125,10 +123,7 @@ async fn a_killed_leader_is_replaced_before_the_election_timeout_and_no_request_
         }
 
         for count in 0..60 {
-            let request = pb::RangeRequest {
-                key: format!("{round}-{count}").into(),
-                ..Default::default()
-            };
+            let request = requests::get(format!("{round}-{count}"));
             let found = left[0]
                 .kv()
                 .range(request)
@@ -213,21 +208,14 @@ async fn without_a_quorum_nothing_is_acknowledged_and_service_returns_with_it() 
     cluster.member((leader + 1) % 3).kill9();
     cluster.member((leader + 2) % 3).kill9();
     for _ in 0..2 {
-        let request = pb::PutRequest {
-            key: "k".into(),
-            value: "lost".into(),
-            ..Default::default()
-        };
+        let request = requests::put("k", "lost");
         let mut kv = client.kv();
         let call = tokio::time::timeout(Duration::from_secs(2), kv.put(request));
         assert!(
             !matches!(call.await, Ok(Ok(_))),
             "acknowledged without a quorum"
         );
-        let request = pb::RangeRequest {
-            key: "k".into(),
-            ..Default::default()
-        };
+        let request = requests::get("k");
         let mut kv = client.kv();
         let call = tokio::time::timeout(Duration::from_secs(2), kv.range(request));
         assert!(

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use ferrite_testkit::calls::grant;
 use ferrite_testkit::{
     CertParams, Client, ClientConfig, Cluster, NameServer, Pki, Ports, ServerKind, TestProcess,
     WAIT_TIMEOUT, eventually, pb,
@@ -14,14 +15,6 @@ use crate::proxies::grpc_proxy::Proxy;
 use crate::{STABLE_ELECTION_MS, beside_others, measuring, put};
 
 const TTL: i64 = 600;
-
-async fn grant(client: &Client, id: i64, ttl: i64) {
-    let granted = client
-        .lease()
-        .lease_grant(pb::LeaseGrantRequest { id, ttl })
-        .await;
-    granted.expect("a lease");
-}
 
 /// Sends all renewals at once on one stream, and returns the ID and the TTL of each response.
 async fn renew(client: &Client, ids: &[i64]) -> Vec<(i64, i64)> {

@@ -4,7 +4,9 @@ use std::path::Path;
 
 use ferrite_proto::raftpb::{ConfState, Message, MessageType, Snapshot, SnapshotMetadata};
 use ferrite_proto::{LogIndex, MemberId, Term};
-use ferrite_testkit::{Builder, Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{
+    Builder, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, pb, requests,
+};
 use prost::Message as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -54,10 +56,7 @@ async fn changes_from_before_a_received_database_never_reach_it() {
     let second = save();
 
     cluster.partition(&[follower.index()]).await;
-    let delete = pb::DeleteRangeRequest {
-        key: "deleted".into(),
-        ..Default::default()
-    };
+    let delete = requests::delete("deleted");
     let deleted = cluster.client(leader).kv().delete_range(delete).await;
     deleted.expect("a delete");
     leave_behind(&cluster, leader).await;
@@ -87,11 +86,7 @@ struct Transfer {
 async fn transfer_to_last_member(cluster: &Cluster) -> Transfer {
     cluster.move_leader(0).await;
     let client = cluster.client(0);
-    let members = client
-        .cluster()
-        .member_list(pb::MemberListRequest::default())
-        .await;
-    let members = members.expect("the members").into_inner().members;
+    let members = calls::members(&client).await;
     let to = cluster.link(2, 0).await.from_id;
     cluster.partition(&[2]).await;
     leave_behind(cluster, 0).await;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use ferrite_testkit::{
-    Cluster, Random, WAIT_TIMEOUT, Workload, eventually, pb, put_until_accepted, soak,
+    Cluster, Random, WAIT_TIMEOUT, Workload, eventually, put_until_accepted, requests, soak,
 };
 
 use crate::{get, measuring, put};
@@ -28,10 +28,7 @@ async fn a_resumed_leader_serves_no_stale_read() {
             .map(|_| {
                 let client = stale.clone();
                 tokio::spawn(async move {
-                    let request = pb::RangeRequest {
-                        key: "k".into(),
-                        ..Default::default()
-                    };
+                    let request = requests::get("k");
                     client.kv().range(request).await
                 })
             })
@@ -39,11 +36,7 @@ async fn a_resumed_leader_serves_no_stale_read() {
         let other = cluster.client((old + 1) % 3);
         let value = format!("new{round}");
         let rest = eventually("a new leader takes a put", WAIT_TIMEOUT, async || {
-            let request = pb::PutRequest {
-                key: "k".into(),
-                value: value.clone().into(),
-                ..Default::default()
-            };
+            let request = requests::put("k", &value);
             // A put that is forwarded to the paused leader would wait there, so the timeout is short.
             let mut kv = other.kv();
             let call = tokio::time::timeout(Duration::from_millis(500), kv.put(request));

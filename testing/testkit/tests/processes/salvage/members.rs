@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::MetadataExt;
 
-use ferrite_testkit::{ServerKind, eventually};
+use ferrite_testkit::{ServerKind, calls, eventually};
 
 use super::*;
 use crate::{beside_others, get};
@@ -134,11 +134,7 @@ async fn users_are_recovered_or_the_salvage_is_refused_and_keys_still_end_with_t
     let (member, client) = (cluster.member(0), cluster.client(0));
     let lease: i64 = 0x7071_7273_7475_7600;
     for id in lease..lease + 60 {
-        client
-            .lease()
-            .lease_grant(pb::LeaseGrantRequest { id, ttl: 600 })
-            .await
-            .expect("a lease");
+        calls::grant(&client, id, 600).await;
     }
     success(etcdctl(member, &format!("put leased 1 --lease={lease:x}")));
     // This name gives the bucket of roles a page of its own.

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use ferrite_bolt::{Db, Options};
 use ferrite_proto::mvccpb::KeyValue;
 use ferrite_testkit::{
-    Builder, Cluster, Member, Outcome, WAIT_TIMEOUT, dump, ferrite_program, pb, run,
+    Builder, Cluster, Member, Outcome, WAIT_TIMEOUT, dump, ferrite_program, pb, requests, run,
 };
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use prost::Message;
@@ -236,11 +236,7 @@ fn compare(key: &str, result: CompareResult, with: TargetUnion) -> pb::Compare {
 
 /// A transaction that writes only if its compare holds.
 fn put_if(compare: pb::Compare, key: &str, value: &str) -> pb::TxnRequest {
-    let put = pb::PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        ..Default::default()
-    };
+    let put = requests::put(key, value);
     let request = Some(pb::request_op::Request::RequestPut(put));
     pb::TxnRequest {
         compare: vec![compare],

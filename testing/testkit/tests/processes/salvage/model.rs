@@ -1,6 +1,6 @@
 //! Random requests, a kill, and random damage. The model is the map of pairs that the member has served last.
 
-use ferrite_testkit::Random;
+use ferrite_testkit::{Random, requests};
 
 use super::*;
 use crate::beside_others;
@@ -22,18 +22,11 @@ async fn write(cluster: &Cluster, random: &mut Random, requests: usize) {
             "x".repeat(random.below(length) as usize)
         );
         let id = 1 + random.below(LEASES) as i64;
-        let plain = pb::PutRequest {
-            key: name.clone().into(),
-            value: value.clone().into(),
-            ..Default::default()
-        };
+        let plain = requests::put(&name, &value);
         let _refused = match random.below(20) {
             0..=2 => client
                 .kv()
-                .delete_range(pb::DeleteRangeRequest {
-                    key: name.into(),
-                    ..Default::default()
-                })
+                .delete_range(requests::delete(name))
                 .await
                 .map(drop),
             3 => client
@@ -61,13 +54,7 @@ async fn write(cluster: &Cluster, random: &mut Random, requests: usize) {
                 .await
                 .map(drop),
             kind @ 8..=11 => {
-                let range = client
-                    .kv()
-                    .range(pb::RangeRequest {
-                        key: other.clone().into(),
-                        ..Default::default()
-                    })
-                    .await;
+                let range = client.kv().range(requests::get(&other)).await;
                 let seen = range
                     .expect("a range")
                     .into_inner()

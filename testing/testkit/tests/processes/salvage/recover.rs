@@ -1,6 +1,6 @@
 //! `etcdutl recover`, which replaces the files of a member as a salvage does.
 
-use ferrite_testkit::{DirSnapshot, ServerKind, eventually};
+use ferrite_testkit::{DirSnapshot, ServerKind, calls, eventually};
 use serde_json::Value;
 
 use super::*;
@@ -111,8 +111,7 @@ async fn refusals_change_nothing_and_the_result_keeps_users_leases_and_its_own_a
     let cluster = quick().extra_args_at(0, &[&flag]).start().await;
     let (member, client) = (cluster.member(0), cluster.client(0));
     let dir = member.data_dir();
-    let lease = pb::LeaseGrantRequest { id: 7, ttl: 600 };
-    client.lease().lease_grant(lease).await.expect("a lease");
+    calls::grant(&client, 7, 600).await;
     success(etcdctl(member, "put leased precious --lease=7"));
     success(etcdctl(member, "user add alice:secret"));
     let member_id = cluster.statuses().await[0].1.leader;

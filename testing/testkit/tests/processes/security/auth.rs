@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use ferrite_client::{Client, Code, Config, Status, pb};
 use ferrite_proto::authpb::{Permission, UserAddOptions, permission::Type};
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually};
+use ferrite_testkit::calls::client_with_timeout;
+use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, requests};
 use pb::request_op::Request as Op;
-use pb::watch_request::RequestUnion;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Response;
 
@@ -166,23 +166,12 @@ async fn delete(client: &Client, key: &str, end: &str, prev_kv: bool) -> Result<
     client.kv().delete_range(request).await.map(drop)
 }
 
-fn op(request: Op) -> pb::RequestOp {
-    pb::RequestOp {
-        request: Some(request),
-    }
-}
-
 fn put_op(key: &str, lease: i64) -> pb::RequestOp {
-    op(Op::RequestPut(pb::PutRequest {
-        key: key.to_owned().into(),
-        value: "v".into(),
-        lease,
-        ..Default::default()
-    }))
+    requests::op(Op::RequestPut(requests::leased_put(key, "v", lease)))
 }
 
 fn range_op(key: &str) -> pb::RequestOp {
-    op(Op::RequestRange(range_of(key, "", false)))
+    requests::op(Op::RequestRange(range_of(key, "", false)))
 }
 
 async fn txn(
@@ -239,9 +228,7 @@ async fn watch(client: &Client, key: &str, end: &str, start: i64) -> Result<Stri
         ..Default::default()
     };
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
-    let request = pb::WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    };
+    let request = requests::create_watch(create);
     sender.send(request).await.expect("room for one");
     let requests = tokio_stream::wrappers::ReceiverStream::new(receiver);
     let mut responses = client.watch().watch(requests).await?.into_inner();
@@ -780,10 +767,7 @@ async fn permission_checks_added_after_etcd_3_5_are_enforced() {
         Code::PermissionDenied,
         DENIED,
     );
-    let member = pb::MemberAddRequest {
-        peer_urls: vec!["http://127.0.0.1:1".into()],
-        is_learner: false,
-    };
+    let member = requests::add_voter("http://127.0.0.1:1");
     refused(
         user.cluster().member_add(member.clone()).await,
         Code::PermissionDenied,
@@ -855,7 +839,7 @@ async fn permission_checks_added_after_etcd_3_5_are_enforced() {
     );
     let leased = txn(&user, &["k"], vec![], vec![put_op("k", 5)]).await;
     refused(leased, Code::PermissionDenied, DENIED);
-    let nested = op(Op::RequestTxn(pb::TxnRequest {
+    let nested = requests::op(Op::RequestTxn(pb::TxnRequest {
         failure: vec![put_op("x", 0)],
         ..Default::default()
     }));
@@ -1071,9 +1055,7 @@ async fn many_logins_delay_no_other_call() {
     token(&free, "root", "rootpw").await.expect("a token");
     let one = since.elapsed();
     // The last login waits for all others.
-    let mut config = Config::new([cluster.member(0).endpoint()]);
-    config.call_timeout = Some(Duration::from_secs(120));
-    let free = Client::new(config).expect("a loopback endpoint");
+    let free = client_with_timeout(cluster.member(0).endpoint(), Duration::from_secs(120));
     let logins: Vec<_> = (0..24)
         .map(|_| {
             let free = free.clone();
@@ -1623,11 +1605,7 @@ async fn switched_under_load(kinds: [ServerKind; 3], kills: bool) {
         .others(1)
         .start(&cluster);
     load.wait_for(20).await;
-    let long = |member: usize| {
-        let mut config = Config::new([cluster.member(member).endpoint()]);
-        config.call_timeout = Some(WAIT_TIMEOUT);
-        Client::new(config).expect("a loopback endpoint")
-    };
+    let long = |member: usize| client_with_timeout(cluster.member(member).endpoint(), WAIT_TIMEOUT);
     for round in 0..6 {
         let on = long(round % 3);
         enable(&on).await.expect("on");

@@ -17,6 +17,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use crate::migration::mixed_clusters::speaks_everywhere;
 use crate::support::wire;
 use crate::{beside_others, get, put};
 use ServerKind::{Etcd, Ferrite};
@@ -516,17 +517,6 @@ fn peer_flags(pki: &Pki, cert_files: &CertFiles) -> Vec<String> {
         format!("--peer-trusted-ca-file={}", pki.ca()),
         "--peer-client-cert-auth".to_owned(),
     ]
-}
-
-async fn speaks_everywhere(cluster: &Cluster, round: &str) {
-    for from in 0..cluster.members().len() {
-        let key = format!("{round}/{from}");
-        put(&cluster.client(from), &key, "v").await;
-        for to in 0..cluster.members().len() {
-            let seen = get(&cluster.client(to), &key).await;
-            assert_eq!(seen.as_deref(), Some("v"), "from {from} to {to}");
-        }
-    }
 }
 
 /// Starts a cluster, lets members of each kind lead, and lets one catch up by a snapshot.

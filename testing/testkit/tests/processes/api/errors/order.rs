@@ -1,13 +1,14 @@
 //! The order of the server's checks: which error a call with two faults returns.
 
-use ferrite_client::{Config, pb};
+use ferrite_client::pb;
 use ferrite_proto::authpb::permission::Type;
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT};
+use ferrite_testkit::calls::client_with_timeout;
+use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, requests};
 use pb::alarm_request::AlarmAction;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request};
 
-use super::{large, puts, range, refused, txn};
+use super::{large, puts, refused};
 use crate::beside_others;
 use crate::security::auth::{
     CHEAP, add_role, add_user, grant_role, permit, switch_on, token, with_token,
@@ -20,11 +21,7 @@ const BAD_TOKEN: &str = "etcdserver: invalid auth token";
 const CORRUPT: &str = "etcdserver: corrupt cluster";
 
 fn put_of(key: &str, size: usize) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.to_owned().into(),
-        value: vec![b'v'; size].into(),
-        ..Default::default()
-    }
+    requests::put(key, vec![b'v'; size])
 }
 
 /// A request with a client version that is not valid text.
@@ -52,7 +49,7 @@ async fn without_room(kind: ServerKind) {
     let (mut kv, mut lease) = (stranger.kv(), stranger.lease());
     let said = refused(kv.put(put_of("", 1)).await);
     check("room before key", said, NO_SPACE);
-    let said = refused(kv.txn(txn(puts(129))).await);
+    let said = refused(kv.txn(requests::txn(puts(129))).await);
     check("room before operations", said, NO_SPACE);
     let grant = pb::LeaseGrantRequest { id: 1, ttl: 60 };
     let said = refused(lease.lease_grant(grant).await);
@@ -95,11 +92,11 @@ async fn with_users(kind: ServerKind) {
     };
 
     // The request is checked before the token.
-    let said = refused(stranger.kv().range(range("")).await);
+    let said = refused(stranger.kv().range(requests::get("")).await);
     check("range: key before token", said, NO_KEY);
     let said = refused(stranger.kv().put(put_of("", 1)).await);
     check("put: key before token", said, NO_KEY);
-    let said = refused(stranger.kv().txn(txn(puts(129))).await);
+    let said = refused(stranger.kv().txn(requests::txn(puts(129))).await);
     let text = "etcdserver: too many operations in txn request";
     check("txn: operations before token", said, text);
     let bad = pb::MemberAddRequest::default();
@@ -119,7 +116,7 @@ async fn with_users(kind: ServerKind) {
     // The permission is checked before the revision.
     let future = pb::RangeRequest {
         revision: revision + 100,
-        ..range("k")
+        ..requests::get("k")
     };
     let said = refused(user.kv().range(future.clone()).await);
     check("range: permission before revision", said, DENIED);
@@ -172,10 +169,7 @@ async fn with_users(kind: ServerKind) {
     alarm(AlarmAction::Activate, pb::AlarmType::Nospace).await;
     let said = refused(user.kv().put(leased("k")).await);
     check("put: space before permission", said, NO_SPACE);
-    let delete = pb::DeleteRangeRequest {
-        key: "k".into(),
-        ..Default::default()
-    };
+    let delete = requests::delete("k");
     if kind == ServerKind::Ferrite {
         // During a space alarm etcd 3.5.1 lets all users delete.
         let said = refused(user.kv().delete_range(delete.clone()).await);
@@ -187,7 +181,7 @@ async fn with_users(kind: ServerKind) {
     let said = refused(user.kv().delete_range(delete).await);
     check("delete: corruption before permission", said, CORRUPT);
     // Reads are not applied through the log, so alarms do not affect them.
-    let said = refused(user.kv().range(range("k")).await);
+    let said = refused(user.kv().range(requests::get("k")).await);
     check("range: permission, whatever the alarms", said, DENIED);
     alarm(AlarmAction::Deactivate, pb::AlarmType::Corrupt).await;
     alarm(AlarmAction::Deactivate, pb::AlarmType::Nospace).await;
@@ -212,9 +206,7 @@ async fn refused_and_there(kind: ServerKind) -> i64 {
     let cluster = Cluster::builder().kinds(&[kind]);
     let flag = "--quota-backend-bytes=8388608";
     let cluster = cluster.extra_args(&[flag]).start().await;
-    let mut config = Config::new([cluster.member(0).endpoint()]);
-    config.call_timeout = Some(WAIT_TIMEOUT);
-    let client = Client::new(config).unwrap();
+    let client = client_with_timeout(cluster.member(0).endpoint(), WAIT_TIMEOUT);
     // At any time, most of these writes have passed the first check and are not applied yet.
     let writers = (0..WRITERS).map(|writer| {
         let client = client.clone();
@@ -233,7 +225,7 @@ async fn refused_and_there(kind: ServerKind) -> i64 {
     for writer in writers.collect::<Vec<_>>() {
         let (key, said) = writer.await.expect("a refusal");
         assert_eq!(said, (Code::ResourceExhausted, NO_SPACE.to_owned()));
-        let found = client.kv().range(range(&key)).await.unwrap();
+        let found = client.kv().range(requests::get(&key)).await.unwrap();
         there += found.get_ref().count;
     }
     let request = pb::AlarmRequest {

@@ -2,10 +2,10 @@
 
 use ferrite_client::pb;
 use ferrite_proto::authpb::{Permission, UserAddOptions};
-use ferrite_testkit::{Client, Cluster, ServerKind};
+use ferrite_testkit::{Client, Cluster, ServerKind, requests};
 use tonic::Code::{self, *};
 
-use super::{put_request, range, refused};
+use super::{put_request, refused};
 use crate::beside_others;
 use crate::security::auth::{
     CHEAP, add_role, add_user, change_password, enable, grant_role, permit, revoke_role, token,
@@ -329,11 +329,11 @@ async fn provoke(row: &str, world: &mut World<'_>) -> Answer {
         "ER-74 long password" => outcome(add_user(&root, "long", &"p".repeat(73)).await),
         "ER-41" => {
             let stranger = with_token(world.cluster, 0, "nobody.1");
-            refused(stranger.kv().range(range("k")).await)
+            refused(stranger.kv().range(requests::get("k")).await)
         }
         "ER-30 call" => refused(nobody.kv().put(put_request("k")).await),
         "ER-37 put" => refused(user().await.kv().put(put_request("k")).await),
-        "ER-37 range" => refused(user().await.kv().range(range("k")).await),
+        "ER-37 range" => refused(user().await.kv().range(requests::get("k")).await),
         "ER-37 manage" => outcome(add_role(&user().await, "mine").await),
         "ER-42 user" => {
             let name = "root".into();

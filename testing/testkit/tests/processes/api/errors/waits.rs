@@ -2,23 +2,22 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use ferrite_client::{Config, pb};
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, eventually};
+use ferrite_client::pb;
+use ferrite_testkit::calls::client_with_timeout;
+use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, requests};
 use pb::watch_request::RequestUnion;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request};
 
-use super::{put_request, range, refused, txn, wire};
+use super::{put_request, refused, wire};
 use crate::{beside_others, http_get, put};
 
 const ELECTION: Duration = Duration::from_secs(1);
 
 /// A client of one member that waits longer than the server does, and does not retry.
 fn patient(cluster: &Cluster, member: usize) -> Client {
-    let mut config = Config::new([cluster.member(member).endpoint()]);
-    config.call_timeout = Some(WAIT_TIMEOUT);
-    Client::new(config).expect("a loopback endpoint")
+    client_with_timeout(cluster.member(member).endpoint(), WAIT_TIMEOUT)
 }
 
 async fn ids(cluster: &Cluster) -> Vec<u64> {
@@ -40,7 +39,11 @@ async fn lost_with_its_leader(kind: ServerKind) -> Said {
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     let clients = followers.map(|follower| patient(&cluster, follower));
     for client in &clients {
-        client.kv().range(range("k")).await.expect("a connection");
+        client
+            .kv()
+            .range(requests::get("k"))
+            .await
+            .expect("a connection");
     }
     cluster.member(leader).pause();
     // The puts must come at most two election timeouts before the new leader, because etcd looks for the cause only
@@ -77,7 +80,11 @@ async fn lost_with_its_followers(kind: ServerKind) -> Said {
         .await;
     let leader = cluster.leader().await;
     let client = patient(&cluster, leader);
-    client.kv().range(range("k")).await.expect("a connection");
+    client
+        .kv()
+        .range(requests::get("k"))
+        .await
+        .expect("a connection");
     let gone = [(leader + 1) % 3, (leader + 2) % 3];
     gone.into_iter()
         .for_each(|member| cluster.member(member).kill9());
@@ -110,7 +117,11 @@ async fn taken_and_left(kind: ServerKind) -> Said {
     let cluster = Cluster::builder().kinds(&[kind, kind, kind]).start().await;
     let leader = cluster.leader().await;
     let client = patient(&cluster, leader);
-    client.kv().range(range("k")).await.expect("a connection");
+    client
+        .kv()
+        .range(requests::get("k"))
+        .await
+        .expect("a connection");
     let gone = [(leader + 1) % 3, (leader + 2) % 3];
     gone.into_iter()
         .for_each(|member| cluster.member(member).kill9());
@@ -173,7 +184,11 @@ async fn transfer(kind: ServerKind) {
     let client = patient(&cluster, leader);
     let follower = patient(&cluster, other);
     put(&client, "k", "v").await;
-    follower.kv().range(range("k")).await.expect("a connection");
+    follower
+        .kv()
+        .range(requests::get("k"))
+        .await
+        .expect("a connection");
     let target_id = ids(&cluster).await[target];
     cluster.member(target).pause();
     let since = Instant::now();
@@ -254,7 +269,7 @@ async fn behind(kind: ServerKind) {
                 let key = format!("many/{batch}/{n}");
                 pb::request_op::Request::RequestPut(put_request(&key))
             });
-            client.kv().txn(txn(ops)).await.expect("room")
+            client.kv().txn(requests::txn(ops)).await.expect("room")
         })
     });
     for batch in fill.collect::<Vec<_>>() {
@@ -268,11 +283,11 @@ async fn behind(kind: ServerKind) {
             sort_order: pb::range_request::SortOrder::Descend as i32,
             sort_target: pb::range_request::SortTarget::Value as i32,
             limit: 1,
-            ..range("many")
+            ..requests::get("many")
         };
         let read = pb::request_op::Request::RequestRange(everything);
         let write = pb::request_op::Request::RequestPut(put_request("slow"));
-        let slow = txn(std::iter::repeat_n(read, reads).chain([write]));
+        let slow = requests::txn(std::iter::repeat_n(read, reads).chain([write]));
         tokio::spawn(async move { client.kv().txn(slow).await.map(drop) })
     };
     // Uses the shortest measurement: the machine may be busy now and idle later.
@@ -290,8 +305,7 @@ async fn behind(kind: ServerKind) {
         reads -= share;
     }
     let lag = async || {
-        let status = client.maintenance().status(pb::StatusRequest {}).await;
-        let status = status.expect("a status").into_inner();
+        let status = calls::status(&client).await;
         status.raft_index - status.raft_applied_index
     };
     eventually(
@@ -350,8 +364,7 @@ async fn looks(kind: ServerKind) {
     let cluster = Cluster::builder().kinds(&[kind, kind, kind]).start().await;
     let leader = cluster.leader().await;
     let client = patient(&cluster, leader);
-    let grant = pb::LeaseGrantRequest { id: 7, ttl: 600 };
-    client.lease().lease_grant(grant).await.unwrap();
+    calls::grant(&client, 7, 600).await;
     let (watches, receiver) = tokio::sync::mpsc::unbounded_channel();
     let create = pb::WatchCreateRequest {
         key: "k".into(),
@@ -430,7 +443,7 @@ async fn a_restarted_member_serves_no_client_before_it_has_a_quorum() {
         .await;
         let serializable = pb::RangeRequest {
             serializable: true,
-            ..range("k")
+            ..requests::get("k")
         };
         let asked = {
             let (endpoint, serializable) = (endpoint.clone(), serializable.clone());

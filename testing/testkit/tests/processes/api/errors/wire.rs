@@ -4,14 +4,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ferrite_client::pb;
-use ferrite_testkit::{Cluster, ServerKind};
+use ferrite_testkit::{Cluster, ServerKind, calls, requests};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use tokio::net::TcpStream;
 
-use super::range;
 use crate::{beside_others, put};
 
 /// The answer to a call.
@@ -164,7 +163,7 @@ async fn unknown_methods_are_reported_and_any_content_subtype_is_protobuf() {
             ),
             ("/Range", "malformed method name: \"/Range\""),
         ] {
-            let answer = call(endpoint, path, GRPC, None, &range("k")).await;
+            let answer = call(endpoint, path, GRPC, None, &requests::get("k")).await;
             assert_eq!(answer.status, (12, text.to_owned()), "{kind:?}");
         }
         for (sent, answered) in [
@@ -173,7 +172,7 @@ async fn unknown_methods_are_reported_and_any_content_subtype_is_protobuf() {
             ("application/grpc+xyz", "application/grpc+xyz"),
             ("application/grpc;xyz", "application/grpc+xyz"),
         ] {
-            let answer = call(endpoint, RANGE, sent, None, &range("k")).await;
+            let answer = call(endpoint, RANGE, sent, None, &requests::get("k")).await;
             assert_eq!(answer.status, (0, String::new()), "{kind:?}: {sent}");
             assert_eq!(answer.kind, answered, "{kind:?}: {sent}");
             let found = pb::RangeResponse::decode(answer.messages.slice(5..)).unwrap();
@@ -240,14 +239,7 @@ async fn a_call_ends_at_its_callers_deadline() {
         let late = (4, "context deadline exceeded".to_owned());
         let since = Instant::now();
         // A stream that would never end.
-        let watch = pb::WatchRequest {
-            request_union: Some(pb::watch_request::RequestUnion::CreateRequest(
-                pb::WatchCreateRequest {
-                    key: "k".into(),
-                    ..Default::default()
-                },
-            )),
-        };
+        let watch = requests::watch("k", 0);
         let watch = call(
             endpoint,
             "/etcdserverpb.Watch/Watch",
@@ -262,8 +254,7 @@ async fn a_call_ends_at_its_callers_deadline() {
         }
         // A call that waits for another client.
         let name: Bytes = "lock".into();
-        let lease = pb::LeaseGrantRequest { id: 7, ttl: 60 };
-        client.lease().lease_grant(lease).await.unwrap();
+        calls::grant(&client, 7, 60).await;
         let request = |lease| ferrite_proto::v3lockpb::LockRequest {
             name: name.clone(),
             lease,
@@ -283,7 +274,7 @@ async fn a_call_ends_at_its_callers_deadline() {
                         let key = format!("many/{batch}/{n}/{m}");
                         pb::request_op::Request::RequestPut(super::put_request(&key))
                     });
-                    client.kv().txn(super::txn(ops)).await.unwrap();
+                    client.kv().txn(requests::txn(ops)).await.unwrap();
                 }
             })
         });
@@ -293,7 +284,7 @@ async fn a_call_ends_at_its_callers_deadline() {
         let all = pb::RangeRequest {
             range_end: "z".into(),
             serializable: true,
-            ..range("many")
+            ..requests::get("many")
         };
         let mut said = Vec::new();
         for timeout in ["1u", "1m", "2m", "4m", "8m", "16m", "32m", "64m"] {
