@@ -28,6 +28,7 @@ mod prefix;
 mod probe;
 mod socket;
 pub mod status;
+pub mod status_reader;
 mod urls;
 mod watcher;
 

@@ -1,16 +1,15 @@
 //! Connects to single members, which are found by their IDs.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ferrite_client::status::{is_witness, member_id};
-use ferrite_client::{Client, Status, metrics, pb};
+use ferrite_client::status_reader::{find, members_with_data, read_all};
+use ferrite_client::{Client, Status, is_local_deadline, metrics, pb};
 use futures_util::future::join_all;
 use http_body_util::{BodyExt, Limited};
 use hyper::{Request, StatusCode};
-use tokio::task::JoinSet;
+use parking_lot::Mutex;
 use tonic::body::Body;
 use tower_service::Service as _;
 
@@ -55,7 +54,7 @@ impl Members {
         let id: u64 = id
             .parse()
             .map_err(|_| Status::invalid_argument("a member ID is a number"))?;
-        if let Some(member) = self.known().get(&id) {
+        if let Some(member) = self.known.lock().get(&id) {
             return Ok(member.clone());
         }
         let member = self.list().await?.into_iter().find(|m| m.id == id);
@@ -68,9 +67,7 @@ impl Members {
     /// # Errors
     /// No member responds with the list of members.
     pub async fn all(&self) -> Result<Vec<(String, Result<Member, Status>)>, Status> {
-        let mut list = self.list().await?;
-        list.retain(|member| !is_witness(member));
-        list.sort_by(|a, b| a.name.cmp(&b.name));
+        let list = members_with_data(self.list().await?);
         let members = list.into_iter().map(async |member| {
             let name = match member.name.as_str() {
                 "" => format!("member {:x}", member.id),
@@ -91,47 +88,32 @@ impl Members {
 
     async fn connect(&self, member: pb::Member) -> Result<Member, Status> {
         let id = member.id;
-        if let Some(member) = self.known().get(&id) {
+        if let Some(member) = self.known.lock().get(&id) {
             return Ok(member.clone());
         }
         if member.client_urls.is_empty() {
             return Err(Status::unavailable("it has not started yet"));
         }
         let found = self.reach(id, member.client_urls).await?;
-        self.known().insert(id, found.clone());
+        self.known.lock().insert(id, found.clone());
         Ok(found)
-    }
-
-    fn known(&self) -> MutexGuard<'_, BTreeMap<u64, Member>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Requests the status at all addresses, and returns the first address at which this member responds.
     async fn reach(&self, id: u64, urls: Vec<String>) -> Result<Member, Status> {
-        let mut probes = JoinSet::new();
-        for (order, endpoint) in urls.iter().chain(&self.endpoints).enumerate() {
-            let client = self.client.at(endpoint);
-            let client = client.map_err(|e| Status::unavailable(e.to_string()))?;
-            let endpoint = endpoint.clone();
-            probes.spawn(async move {
-                let mut request = tonic::Request::new(pb::StatusRequest {});
-                request.set_timeout(PROBE_TIMEOUT);
-                let status = client.maintenance().status(request).await?.into_inner();
-                let is_wanted = member_id(&status) == id;
-                let found = is_wanted.then_some((order, Member { client, endpoint }));
-                Ok::<_, Status>(found)
-            });
+        let clients = urls
+            .iter()
+            .chain(&self.endpoints)
+            .map(|url| self.client.at(url));
+        let clients = clients.collect::<Result<_, _>>().map_err(unavailable)?;
+        let readings = read_all(clients, Some(PROBE_TIMEOUT)).await;
+        if let Some(found) = find(&readings, id) {
+            let (client, endpoint) = (found.client.clone(), found.endpoint.clone());
+            return Ok(Member { client, endpoint });
         }
-        let mut error = Status::unavailable("it does not answer");
-        let mut found = Vec::new();
-        for probed in probes.join_all().await {
-            match probed {
-                Ok(member) => found.extend(member),
-                Err(status) => error = status,
-            }
-        }
-        let first = found.into_iter().min_by_key(|(order, _)| *order);
-        first.map(|(_, member)| member).ok_or(error)
+        let errors = readings.into_iter().filter_map(|it| it.status.err());
+        let error = errors.max_by_key(is_local_deadline);
+        Err(error.unwrap_or_else(|| unavailable("it does not answer")))
     }
 }
 

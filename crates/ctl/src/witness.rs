@@ -6,7 +6,7 @@ use std::time::Duration;
 use ferrite_client::pb;
 use ferrite_client::status::is_witness;
 use ferrite_client::tls::ClientTls;
-use tokio::task::JoinSet;
+use futures_util::future::join_all;
 
 use crate::metrics;
 
@@ -118,16 +118,11 @@ pub async fn observe(
     if witnesses.is_empty() {
         return witnesses;
     }
-    let mut asking = JoinSet::new();
-    for endpoint in endpoints.cloned() {
-        let tls = tls.clone();
-        asking.spawn(
-            async move { Some((Report::fetch(&endpoint, tls.as_deref()).await?, endpoint)) },
-        );
-    }
-    for (report, endpoint) in asking.join_all().await.into_iter().flatten() {
+    let tls = tls.as_deref();
+    let reports = endpoints.map(async |at| Some((Report::fetch(at, tls).await?, at)));
+    for (report, endpoint) in join_all(reports).await.into_iter().flatten() {
         for witness in &mut witnesses {
-            witness.add_report(&endpoint, &report);
+            witness.add_report(endpoint, &report);
         }
     }
     witnesses

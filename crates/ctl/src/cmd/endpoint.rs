@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use ferrite_cli::program::Invocation;
+use ferrite_client::status_reader::read_all;
 use ferrite_client::{Client, Status, connect_errors, describe, pb};
 use tokio::task::JoinSet;
 
@@ -134,15 +135,17 @@ async fn check(endpoint: String, client: &Client, timeout: Duration) -> Health {
 pub async fn status(call: &Invocation) -> Result<(), Failure> {
     let session = &Session::open(call)?;
     let mut list = Vec::new();
-    let mut failed = false;
     let (endpoints, witnesses) = endpoints_and_witnesses(session).await?;
     let asked = endpoints.len();
-    for endpoint in endpoints {
-        let client = session.client_at(&endpoint).await?;
-        match client.status().await {
+    let mut clients = Vec::new();
+    for endpoint in &endpoints {
+        clients.push(session.client_at(endpoint).await?);
+    }
+    for reading in read_all(clients, None).await {
+        let endpoint = reading.endpoint;
+        match reading.status {
             Ok(response) => list.push(EndpointResponse { endpoint, response }),
             Err(status) => {
-                failed = true;
                 print_cause(&status);
                 console::err(&format!(
                     "Failed to get the status of endpoint {endpoint} ({})",
@@ -166,7 +169,7 @@ pub async fn status(call: &Invocation) -> Result<(), Failure> {
             console::err(&format!("Note: {sentence}"));
         }
     }
-    if failed {
+    if list.len() < asked {
         return Err(Failure::silent(exit::ERROR));
     }
     Ok(())

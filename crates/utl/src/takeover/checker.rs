@@ -1,10 +1,11 @@
 //! Decides whether a takeover step is safe, based only on a [`ClusterStatus`]. This module uses neither the clock nor
 //! the network.
 
+use ferrite_client::pb;
 use ferrite_membership::Version;
 
 use super::blocker::Blocker;
-use super::cluster_status::{Answer, ClusterStatus, MemberStatus};
+use super::cluster_status::{ClusterStatus, MemberStatus};
 
 /// The oldest etcd version that can be in a cluster with Ferrite. Older members stop when they read Ferrite's log
 /// entries.
@@ -16,11 +17,6 @@ const KILL_SAFE_SINCE: Version = Version::new(3, 5, 3);
 
 /// Maximum number of log entries that a member may lag behind. Under load, some lag is normal.
 const LAG_MAX: u64 = 5_000;
-
-fn answers(observed: &ClusterStatus) -> impl Iterator<Item = (&MemberStatus, &Answer)> {
-    let members = observed.members.iter();
-    members.filter_map(|member| Some((member, member.answer.as_ref().ok()?)))
-}
 
 /// Checks the conditions that must hold before and after every step.
 pub fn health(observed: &ClusterStatus) -> Vec<Blocker> {
@@ -44,40 +40,52 @@ pub fn health(observed: &ClusterStatus) -> Vec<Blocker> {
                 why: why.clone(),
             }),
             Ok(answer) => {
-                if let Some(version) = answer.program.filter(|version| *version < OLDEST) {
+                if let Some(version) = answer.program().filter(|version| *version < OLDEST) {
                     reasons.push(Blocker::TooOld {
                         who: member.title(),
                         version,
                     });
                 }
-                reasons.extend(answer.errors.iter().map(|what| Blocker::MemberError {
-                    who: member.title(),
-                    what: what.clone(),
-                }));
+                reasons.extend(
+                    answer
+                        .status
+                        .errors
+                        .iter()
+                        .map(|what| Blocker::MemberError {
+                            who: member.title(),
+                            what: what.clone(),
+                        }),
+                );
             }
         }
     }
     let false_witnesses = observed.witnesses.iter().filter(|it| it.links.is_none());
     reasons.extend(false_witnesses.map(|it| Blocker::FalseWitness(it.title())));
     reasons.extend(observed.alarms.iter().cloned().map(Blocker::Alarm));
-    let Some((_, first)) = answers(observed).next() else {
+    let Some((_, first)) = observed.answers().next() else {
         return reasons;
     };
-    if answers(observed).any(|(_, answer)| answer.cluster_id != first.cluster_id) {
+    if observed
+        .answers()
+        .any(|(_, answer)| answer.header().cluster_id != first.header().cluster_id)
+    {
         reasons.push(Blocker::SeveralClusters);
     }
-    let agreed = first.leader != 0
-        && answers(observed)
-            .all(|(_, answer)| (answer.leader, answer.term) == (first.leader, first.term));
+    let leadership = |status: &pb::StatusResponse| (status.leader, status.raft_term);
+    let agreed = first.status.leader != 0
+        && observed
+            .answers()
+            .all(|(_, answer)| leadership(&answer.status) == leadership(&first.status));
     if !agreed {
         reasons.push(Blocker::NoLeader);
     }
-    let newest = answers(observed)
-        .map(|(_, answer)| answer.applied)
+    let newest = observed
+        .answers()
+        .map(|(_, answer)| answer.status.raft_applied_index)
         .max()
         .unwrap_or(0);
-    for (member, answer) in answers(observed) {
-        let entries = newest.saturating_sub(answer.applied);
+    for (member, answer) in observed.answers() {
+        let entries = newest.saturating_sub(answer.status.raft_applied_index);
         if entries > LAG_MAX {
             reasons.push(Blocker::Behind {
                 who: member.title(),
@@ -136,7 +144,7 @@ pub fn check_quorum_without(observed: &ClusterStatus, id: u64) -> Vec<Blocker> {
 pub fn check_takeover(observed: &ClusterStatus, member: &MemberStatus, rise: bool) -> Vec<Blocker> {
     let mut reasons = Vec::new();
     if let Ok(answer) = &member.answer
-        && let Some(version) = answer.program
+        && let Some(version) = answer.program()
         && answer.runs_ferrite()
     {
         reasons.push(Blocker::AlreadyReplaced {
@@ -144,7 +152,7 @@ pub fn check_takeover(observed: &ClusterStatus, member: &MemberStatus, rise: boo
             version,
         });
     } else if let Ok(answer) = &member.answer
-        && answer.program.is_some_and(|version| version >= HIGHEST)
+        && answer.program().is_some_and(|version| version >= HIGHEST)
         && let Err(why) = &answer.versions
     {
         reasons.push(Blocker::PeerPort {
@@ -166,12 +174,13 @@ pub fn check_rise(observed: &ClusterStatus, member: &MemberStatus, rise: bool) -
         return reasons;
     };
     // The cluster version cannot rise while another member reports a version that is not higher.
-    let held = answers(observed)
+    let held = observed
+        .answers()
         .filter(|(other, _)| other.id != member.id)
         .any(|(_, answer)| match &answer.versions {
             Ok(given) => given.own.without_patch() <= cluster,
             Err(_) => answer
-                .program
+                .program()
                 .is_some_and(|own| own.without_patch() <= cluster),
         });
     if !held && !rise && cluster < HIGHEST {
@@ -191,7 +200,8 @@ fn peer_port_blocker(
     what: &'static str,
     among: impl Fn(&MemberStatus) -> bool,
 ) -> Option<Blocker> {
-    answers(observed)
+    observed
+        .answers()
         .filter(|(member, _)| among(member))
         .find_map(|(member, answer)| {
             Some(Blocker::PeerPort {
@@ -204,7 +214,7 @@ fn peer_port_blocker(
 
 /// Returns why the cluster version is unknown, or `None` if it is known.
 pub fn version_unknown(observed: &ClusterStatus) -> Option<Blocker> {
-    if observed.cluster_version().is_some() || answers(observed).next().is_none() {
+    if observed.cluster_version().is_some() || observed.answers().next().is_none() {
         return None;
     }
     let silent = peer_port_blocker(observed, "the cluster's version", |_| true);
@@ -214,10 +224,8 @@ pub fn version_unknown(observed: &ClusterStatus) -> Option<Blocker> {
 /// Checks whether etcd of version `to` may replace Ferrite on this member.
 pub fn check_return(observed: &ClusterStatus, member: &MemberStatus, to: Version) -> Vec<Blocker> {
     let mut reasons = Vec::new();
-    if let Ok(Answer {
-        program: Some(version),
-        ..
-    }) = member.answer
+    if let Ok(answer) = &member.answer
+        && let Some(version) = answer.program()
         && version.without_patch() <= to
     {
         reasons.push(Blocker::AlreadyReplaced {
@@ -240,6 +248,7 @@ pub fn loses_when_killed(program: Option<Version>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::super::cluster_status::Answer;
     use super::super::peers::{AdvertisedVersions, PeerPortError};
     use super::*;
 
@@ -253,14 +262,13 @@ mod tests {
             learner: false,
             endpoint: String::new(),
             answer: Ok(Answer {
-                program: Some(program),
-                cluster_id: 7,
-                leader: 1,
-                term: 2,
-                revision: 5,
-                applied: 10,
-                errors: Vec::new(),
-                storage: String::new(),
+                status: pb::StatusResponse {
+                    version: program.to_string(),
+                    leader: 1,
+                    raft_term: 2,
+                    raft_applied_index: 10,
+                    ..Default::default()
+                },
                 versions: Ok(AdvertisedVersions {
                     own: given,
                     cluster: Some(OLDEST),
@@ -294,6 +302,10 @@ mod tests {
         assert_eq!(health(&sound), []);
         assert_eq!(check_quorum_without(&sound, 2), []);
         assert_eq!(check_takeover(&sound, &sound.members[0], false), []);
+        let other_cluster = pb::ResponseHeader {
+            cluster_id: 8,
+            ..Default::default()
+        };
         let named = |change: &dyn Fn(&mut ClusterStatus)| {
             let mut changed = sound.clone();
             change(&mut changed);
@@ -304,19 +316,19 @@ mod tests {
             [Blocker::MemberUnreachable { .. }]
         ));
         assert_eq!(
-            named(&|p| answer(&mut p.members[1]).leader = 0),
+            named(&|p| answer(&mut p.members[1]).status.leader = 0),
             [Blocker::NoLeader]
         );
         assert_eq!(
-            named(&|p| answer(&mut p.members[1]).term = 3),
+            named(&|p| answer(&mut p.members[1]).status.raft_term = 3),
             [Blocker::NoLeader]
         );
         assert_eq!(
-            named(&|p| answer(&mut p.members[2]).cluster_id = 8),
+            named(&|p| answer(&mut p.members[2]).status.header = Some(other_cluster)),
             [Blocker::SeveralClusters]
         );
         assert!(matches!(
-            named(&|p| answer(&mut p.members[0]).program = Some(Version::new(3, 4, 23)))[..],
+            named(&|p| answer(&mut p.members[0]).status.version = "3.4.23".into())[..],
             [Blocker::TooOld { .. }]
         ));
         assert!(matches!(
@@ -324,7 +336,7 @@ mod tests {
             [Blocker::Alarm(_)]
         ));
         assert!(matches!(
-            named(&|p| answer(&mut p.members[0]).applied = 9_000)[..],
+            named(&|p| answer(&mut p.members[0]).status.raft_applied_index = 9_000)[..],
             [Blocker::Behind { .. }, Blocker::Behind { .. }]
         ));
     }
@@ -407,7 +419,7 @@ mod tests {
         // Without the peer port, the storage version of the database decides.
         for seen in &mut risen.members {
             answer(seen).versions = Err(silent_peer_port(true));
-            answer(seen).storage = "3.6.0".into();
+            answer(seen).status.storage_version = "3.6.0".into();
         }
         assert!(matches!(
             check_return(&risen, &risen.members[0], OLDEST)[..],

@@ -1,11 +1,11 @@
 //! Queries the status of every member of a cluster. It changes nothing except in [`Cluster::move_leader`].
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_cli::flags::ParsedFlags;
-use ferrite_client::status::{is_witness, member_id, plain_name};
+use ferrite_client::status::{is_witness, plain_name};
+use ferrite_client::status_reader::{find, read_all};
 use ferrite_client::{Client, Config, describe, pb};
 use ferrite_membership::Version;
 
@@ -67,27 +67,23 @@ impl WitnessStatus {
 /// The status that a member reports.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// Version of its program.
-    pub program: Option<Version>,
-    /// ID of its cluster.
-    pub cluster_id: u64,
-    /// ID of the leader that it follows; 0 if it knows none.
-    pub leader: u64,
-    /// Its current term.
-    pub term: u64,
-    /// Its latest revision.
-    pub revision: i64,
-    /// Its applied index.
-    pub applied: u64,
-    /// Errors that it reports.
-    pub errors: Vec<String>,
-    /// Storage version of its database; empty if it does not report one.
-    pub storage: String,
+    /// The response to a status request.
+    pub status: pb::StatusResponse,
     /// The cluster version and the version that it reports to the leader; `Err` if its peer port does not respond.
     pub versions: Result<AdvertisedVersions, PeerPortError>,
 }
 
 impl Answer {
+    /// Version of its program.
+    pub fn program(&self) -> Option<Version> {
+        self.status.version.parse().ok()
+    }
+
+    /// The ID of its cluster and its latest revision.
+    pub fn header(&self) -> pb::ResponseHeader {
+        self.status.header.unwrap_or_default()
+    }
+
     /// Whether the member reports that it runs Ferrite. The version number alone does not show this, because etcd has
     /// the same one.
     pub fn runs_ferrite(&self) -> bool {
@@ -208,22 +204,22 @@ impl Cluster {
                 return observed;
             }
         };
-        let mut answers = BTreeMap::new();
+        let mut clients = Vec::new();
         for endpoint in &self.endpoints {
-            match self.status(endpoint).await {
-                Ok(status) => {
-                    let id = member_id(&status);
-                    if !list.iter().any(|member| member.id == id) {
-                        observed
-                            .foreign_endpoints
-                            .push(format!("{endpoint} is member {id:x}"));
-                    }
-                    answers.insert(id, (endpoint.clone(), status));
-                }
-                // Skip the endpoint: its member then appears in the list without a response.
-                Err(_) => continue,
+            // Skip an endpoint that fails: its member then appears in the list without a response.
+            clients.extend(self.client(std::slice::from_ref(endpoint)).await);
+        }
+        let mut readings = read_all(clients, None).await;
+        for reading in &readings {
+            if let Some(id) = reading.member_id()
+                && !list.iter().any(|member| member.id == id)
+            {
+                let foreign = format!("{} is member {id:x}", reading.endpoint);
+                observed.foreign_endpoints.push(foreign);
             }
         }
+        // Of several endpoints of one member, the last is used.
+        readings.reverse();
         for member in list {
             if is_witness(&member) {
                 let error = self.peers.versions(&member.peer_urls, ANSWER).await.err();
@@ -237,10 +233,12 @@ impl Cluster {
                 });
                 continue;
             }
-            let (endpoint, answer) = match answers.remove(&member.id) {
+            let found = find(&readings, member.id).cloned();
+            let (endpoint, answer) = match found.and_then(|it| Some((it.endpoint, it.status.ok()?)))
+            {
                 Some((endpoint, status)) => {
                     let versions = self.peers.versions(&member.peer_urls, ANSWER).await;
-                    (endpoint, Ok(answer_of(status, versions)))
+                    (endpoint, Ok(Answer { status, versions }))
                 }
                 None => (
                     String::new(),
@@ -305,13 +303,8 @@ impl Cluster {
     /// # Errors
     /// The hashes differ, or a member does not respond.
     pub async fn hashes(&self, observed: &ClusterStatus) -> Result<Hash, Blocker> {
-        let answers = || {
-            observed
-                .members
-                .iter()
-                .filter_map(|member| member.answer.as_ref().ok())
-        };
-        let mut revision = answers().map(|answer| answer.revision).min().unwrap_or(0);
+        let revisions = observed.answers().map(|(_, it)| it.header().revision);
+        let mut revision = revisions.min().unwrap_or(0);
         let mut last = None;
         for _ in 0..TRIES {
             let mut found: Vec<(String, Hash)> = Vec::new();
@@ -400,24 +393,6 @@ impl Cluster {
     }
 }
 
-fn answer_of(
-    status: pb::StatusResponse,
-    versions: Result<AdvertisedVersions, PeerPortError>,
-) -> Answer {
-    let header = status.header.unwrap_or_default();
-    Answer {
-        program: status.version.parse().ok(),
-        cluster_id: header.cluster_id,
-        leader: status.leader,
-        term: status.raft_term,
-        revision: header.revision,
-        applied: status.raft_applied_index,
-        errors: status.errors,
-        storage: status.storage_version,
-        versions,
-    }
-}
-
 impl MemberStatus {
     /// Returns the name for messages.
     pub fn title(&self) -> String {
@@ -426,6 +401,12 @@ impl MemberStatus {
 }
 
 impl ClusterStatus {
+    /// The members that have responded, with their responses.
+    pub fn answers(&self) -> impl Iterator<Item = (&MemberStatus, &Answer)> {
+        let members = self.members.iter();
+        members.filter_map(|member| Some((member, member.answer.as_ref().ok()?)))
+    }
+
     /// Finds a member by its name or ID.
     ///
     /// # Errors
@@ -444,9 +425,9 @@ impl ClusterStatus {
 
     /// The cluster version: the highest that a member reports.
     pub fn cluster_version(&self) -> Option<Version> {
-        let answers = self.members.iter().filter_map(|m| m.answer.as_ref().ok());
+        let answers = self.answers().map(|(_, answer)| answer);
         let from = |answer: &Answer| {
-            let stored = answer.storage.parse().ok();
+            let stored = answer.status.storage_version.parse().ok();
             let given = answer.versions.as_ref().ok();
             given.and_then(|given| given.cluster).max(stored)
         };
@@ -462,9 +443,9 @@ impl ClusterStatus {
                     "{}: version {}, {}{}, revision {}, applied {}",
                     member.title(),
                     answer
-                        .program
+                        .program()
                         .map_or("?".to_owned(), |version| version.to_string()),
-                    if answer.leader == member.id {
+                    if answer.status.leader == member.id {
                         "leader"
                     } else {
                         "follower"
@@ -474,16 +455,14 @@ impl ClusterStatus {
                     } else {
                         ""
                     },
-                    answer.revision,
-                    answer.applied,
+                    answer.header().revision,
+                    answer.status.raft_applied_index,
                 ),
                 Err(why) => format!("{}: {why}", member.title()),
             });
         }
-        for member in &self.members {
-            if let Ok(answer) = &member.answer
-                && let Err(why) = &answer.versions
-            {
+        for (member, answer) in self.answers() {
+            if let Err(why) = &answer.versions {
                 lines.push(format!(
                     "{} cannot be asked on its peer port: {why}",
                     member.title()

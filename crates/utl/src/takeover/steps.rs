@@ -119,7 +119,7 @@ impl Step<'_> {
     }
 
     fn program(&self) -> Option<Version> {
-        self.member.answer.as_ref().ok()?.program
+        self.member.answer.as_ref().ok()?.program()
     }
 
     /// Moves the leader away from this member, so that no election interrupts the cluster.
@@ -127,11 +127,14 @@ impl Step<'_> {
         let Ok(answer) = &self.member.answer else {
             return Ok(());
         };
-        if answer.leader != self.member.id {
+        if answer.status.leader != self.member.id {
             return Ok(());
         }
-        let applied =
-            |seen: &&MemberStatus| seen.answer.as_ref().map_or(0, |answer| answer.applied);
+        let applied = |seen: &&MemberStatus| {
+            seen.answer
+                .as_ref()
+                .map_or(0, |answer| answer.status.raft_applied_index)
+        };
         let others = self.before.members.iter();
         let next = others
             .filter(|seen| seen.id != self.member.id && !seen.learner)
@@ -167,7 +170,11 @@ impl Step<'_> {
         let found = data_dir::inspect(&self.data_dir, self.wal_dir.as_deref())
             .map_err(|error| error.to_string())?;
         say(&found.line());
-        let cluster_id = self.member.answer.as_ref().map_or(0, |a| a.cluster_id);
+        let cluster_id = self
+            .member
+            .answer
+            .as_ref()
+            .map_or(0, |a| a.header().cluster_id);
         if (found.member_id, found.cluster_id) != (self.member.id, cluster_id) {
             return Err(format!(
                 "{} is the folder of member {:x} of cluster {:x}, not of member {} of cluster {cluster_id:x}",

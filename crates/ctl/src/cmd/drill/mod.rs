@@ -11,12 +11,14 @@ mod runtime;
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ferrite_cli::program::Invocation;
-use ferrite_client::status::{is_witness, member_id};
+use ferrite_client::status::is_witness;
+use ferrite_client::status_reader::{find, read_all};
 use ferrite_client::{Client, describe, pb, prefix_end};
+use parking_lot::Mutex;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cmd::Words;
@@ -241,22 +243,17 @@ impl<'a> Drill<'a> {
             )));
         }
         let listed: Vec<String> = list.iter().flat_map(|m| m.client_urls.clone()).collect();
-        let mut found = BTreeMap::new();
-        for endpoint in endpoints.iter().chain(&listed) {
-            let client = session
-                .client_for(vec![endpoint.clone()], ATTEMPT_LIMIT)
-                .await?;
-            if let Ok(status) = client.status().await {
-                let id = member_id(&status);
-                found.entry(id).or_insert((endpoint.clone(), client));
-            }
+        let mut clients = Vec::new();
+        for endpoint in endpoints.into_iter().chain(listed) {
+            clients.push(session.client_for(vec![endpoint], ATTEMPT_LIMIT).await?);
         }
+        let readings = read_all(clients, None).await;
         let mut homes = homes;
         let mut members = Vec::new();
         let witnesses = Witness::all_in(&list);
         let has_part = |m: &pb::Member| !m.is_learner && !is_witness(m);
         for member in list.into_iter().filter(has_part) {
-            let Some((endpoint, client)) = found.remove(&member.id) else {
+            let Some(found) = find(&readings, member.id) else {
                 return Err(failed(format!(
                     "member {} ({:x}) does not answer at {}: a drill begins with a whole cluster; if it has other addresses from here, give --endpoints",
                     member.name,
@@ -268,8 +265,8 @@ impl<'a> Drill<'a> {
             members.push(Member {
                 id: member.id,
                 name: member.name,
-                endpoint,
-                client,
+                endpoint: found.endpoint.clone(),
+                client: found.client.clone(),
                 home: homes.remove(at),
             });
         }
@@ -640,19 +637,19 @@ impl LeaderMonitor {
 
     /// The current leader and its term.
     fn leader(&self) -> Option<(u64, u64)> {
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = self.seen.lock();
         seen.last().map(|(_, id, term)| (*id, *term))
     }
 
     fn finish(mut self) -> Vec<(Duration, u64, u64)> {
         self.tasks.abort_all();
-        std::mem::take(&mut *self.seen.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.seen.lock())
     }
 }
 
 /// Records a leader if its term is higher than all terms before. A member that knows no leader is ignored.
 fn note(seen: &Mutex<Vec<(Duration, u64, u64)>>, at: Duration, leader: u64, term: u64) {
-    let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut seen = seen.lock();
     if leader != 0 && seen.last().is_none_or(|(_, _, last)| term > *last) {
         seen.push((at, leader, term));
     }

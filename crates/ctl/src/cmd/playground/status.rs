@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use ferrite_client::status::leads;
-use ferrite_client::{Client, Config};
+use ferrite_client::{Client, Config, status_reader};
+use futures_util::future::join_all;
 use tokio::sync::mpsc;
 
 use crate::witness::Report;
@@ -39,28 +40,14 @@ pub type Answers = Vec<Option<MemberStatus>>;
 pub fn poll(endpoints: Vec<String>, witness: Option<usize>) -> mpsc::Receiver<Answers> {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
-        let clients: Vec<_> = endpoints
-            .iter()
-            .map(|endpoint| {
-                let mut config = Config::new([endpoint.clone()]);
-                config.call_timeout = Some(LIMIT);
-                Client::new(config).ok()
-            })
-            .collect();
+        let connect = |endpoint| Client::new(Config::new([endpoint])).ok();
+        let clients: Vec<_> = endpoints.iter().map(connect).collect();
         loop {
-            let calls: Vec<_> = clients
-                .iter()
-                .enumerate()
-                .map(|(index, client)| match witness == Some(index) {
-                    true => tokio::spawn(fetch_witness(endpoints[index].clone())),
-                    false => tokio::spawn(fetch_status(client.clone())),
-                })
-                .collect();
-            let mut answers = Vec::new();
-            for call in calls {
-                answers.push(call.await.ok().flatten());
-            }
-            if sender.send(answers).await.is_err() {
+            let calls = (0..clients.len()).map(async |index| match witness == Some(index) {
+                true => fetch_witness(&endpoints[index]).await,
+                false => fetch_status(clients[index].clone()?).await,
+            });
+            if sender.send(join_all(calls).await).await.is_err() {
                 return;
             }
             tokio::time::sleep(INTERVAL).await;
@@ -69,8 +56,8 @@ pub fn poll(endpoints: Vec<String>, witness: Option<usize>) -> mpsc::Receiver<An
     receiver
 }
 
-async fn fetch_witness(endpoint: String) -> Option<MemberStatus> {
-    let report = Report::fetch(&endpoint, None).await?;
+async fn fetch_witness(endpoint: &str) -> Option<MemberStatus> {
+    let report = Report::fetch(endpoint, None).await?;
     Some(MemberStatus {
         is_witness: true,
         has_leader: report.has_leader,
@@ -79,11 +66,8 @@ async fn fetch_witness(endpoint: String) -> Option<MemberStatus> {
     })
 }
 
-async fn fetch_status(client: Option<Client>) -> Option<MemberStatus> {
-    let client = client?;
-    // Limits the whole call, including the response body.
-    let answer = tokio::time::timeout(LIMIT, client.status()).await;
-    let status = answer.ok()?.ok()?;
+async fn fetch_status(client: Client) -> Option<MemberStatus> {
+    let status = status_reader::read(client, Some(LIMIT)).await.status.ok()?;
     Some(MemberStatus {
         leads: leads(&status),
         is_learner: status.is_learner,

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ferrite_client::ferritepb::{LoadRequest, LoadResponse};
 use ferrite_client::insight::{ClusterLoad, merge_loads};
-use ferrite_client::status::is_witness;
+use ferrite_client::status_reader::{self, members_with_data};
 use ferrite_client::tls::ClientTls;
 use ferrite_client::{Client, Code, ServerError, Status, describe, pb};
-use tokio::task::JoinSet;
+use futures_util::future::join_all;
 
 use super::database::Database;
 use super::outside::Outside;
@@ -208,13 +208,11 @@ impl<'a> Sampler<'a> {
     /// Returns the given endpoints without those of witnesses, whose metrics it records.
     async fn given_with_data(&mut self) -> Result<Vec<String>, Failure> {
         let mut given = self.session.members().await?;
-        let mut asking = JoinSet::new();
-        for endpoint in given.iter().filter(|e| !self.cluster_ids.contains_key(*e)) {
-            let (endpoint, tls) = (endpoint.clone(), self.tls.clone());
-            asking.spawn(async move { (fetch_page(&endpoint, tls.as_deref()).await, endpoint) });
-        }
-        for (page, endpoint) in asking.join_all().await {
-            self.witnesses.record(endpoint, page);
+        let tls = self.tls.as_deref();
+        let unknown = given.iter().filter(|e| !self.cluster_ids.contains_key(*e));
+        let pages = unknown.map(async |endpoint| (endpoint, fetch_page(endpoint, tls).await));
+        for (endpoint, page) in join_all(pages).await {
+            self.witnesses.record(endpoint.clone(), page);
         }
         given.retain(|endpoint| !self.witnesses.has(endpoint));
         Ok(given)
@@ -259,15 +257,13 @@ impl<'a> Sampler<'a> {
             && let Ok(list) = client.known_members().await
         {
             self.witnesses.listed = Witness::all_in(&list);
-            self.known = list
+            self.known = members_with_data(list)
                 .into_iter()
-                .filter(|m| !is_witness(m))
                 .map(|m| {
                     let endpoint = m.client_urls.into_iter().next().unwrap_or_default();
                     (m.name, m.id, endpoint)
                 })
                 .collect();
-            self.known.sort();
         }
         if self.known.iter().all(|(_, id, _)| *id == 0) {
             self.known = given
@@ -321,74 +317,50 @@ impl<'a> Sampler<'a> {
             });
             silent.extend(given.into_iter().map(|given| (given.clone(), given)));
         }
-        let mut asking = JoinSet::new();
-        for (endpoint, label) in silent {
-            let tls = self.tls.clone();
-            asking
-                .spawn(async move { Some((label, fetch_page(&endpoint, tls.as_deref()).await?)) });
-        }
-        for (label, page) in asking.join_all().await.into_iter().flatten() {
-            waits.extend(
-                Wait::all_on(&page)
-                    .into_iter()
-                    .map(|wait| (label.clone(), wait)),
-            );
+        let pages = silent.keys().map(|at| fetch_page(at, self.tls.as_deref()));
+        for (label, page) in silent.values().zip(join_all(pages).await) {
+            let own = page.iter().flat_map(|page| Wait::all_on(page));
+            waits.extend(own.map(|wait| (label.clone(), wait)));
         }
         waits.sort_by(|a, b| a.0.cmp(&b.0));
         Ok(waits)
+    }
+
+    /// Queries one member. Its read and its metrics do not wait for the status of other members.
+    async fn ask(&self, endpoint: &str) -> Result<Answer, String> {
+        let client = self.clients.get(endpoint).ok_or("it has not started yet")?;
+        let status = fetch_status(client, self.tls.as_deref());
+        let both = async { tokio::join!(status, fetch_load(client, self.load)) };
+        match tokio::time::timeout(LIMIT, both).await {
+            Ok((answer, load)) => Ok(Answer { load, ..answer? }),
+            Err(_) => Err(format!("no answer within {} s", LIMIT.as_secs())),
+        }
     }
 
     /// Takes one sample.
     pub async fn sample(&mut self) -> Result<Sample, Failure> {
         let given = self.given_with_data().await?;
         let members = self.members(given.clone()).await?;
-        let at = Instant::now();
-        let mut asking = JoinSet::new();
-        let mut seen = Vec::new();
-        for (index, (name, id, endpoint)) in members.into_iter().enumerate() {
-            seen.push(Member {
-                name,
-                id,
-                answer: Err("it has not started yet".to_owned()),
-                endpoint: endpoint.clone(),
-            });
-            if endpoint.is_empty() {
-                continue;
-            }
-            let client = match self.clients.get(&endpoint) {
-                Some(client) => client.clone(),
-                None => {
-                    let only = vec![endpoint.clone()];
-                    let Some(client) = self.connect(only).await? else {
-                        continue;
-                    };
-                    self.clients.insert(endpoint.clone(), client.clone());
-                    client
-                }
-            };
-            let (tls, load) = (self.tls.clone(), self.load);
-            asking.spawn(async move {
-                let answer = async {
-                    let status = fetch_status(&client, &endpoint, tls.as_deref());
-                    let (answer, load) = tokio::join!(status, fetch_load(&client, load));
-                    answer.map(|answer| Answer { load, ..answer })
-                };
-                let answer = tokio::time::timeout(LIMIT, answer).await;
-                let answer = answer
-                    .unwrap_or_else(|_| Err(format!("no answer within {} s", LIMIT.as_secs())));
-                (index, answer)
-            });
-        }
-        while let Some(done) = asking.join_next().await {
-            if let Ok((index, answer)) = done
-                && let Some(member) = seen.get_mut(index)
+        for (_, _, endpoint) in &members {
+            if !endpoint.is_empty()
+                && !self.clients.contains_key(endpoint)
+                && let Some(client) = self.connect(vec![endpoint.clone()]).await?
             {
-                if let Ok(Answer { status, .. }) = &answer {
-                    member.id = status.header.as_ref().map_or(member.id, |h| h.member_id);
-                }
-                member.answer = answer;
+                self.clients.insert(endpoint.clone(), client);
             }
         }
+        let at = Instant::now();
+        let seen = join_all(members.into_iter().map(async |(name, id, endpoint)| {
+            let answer = self.ask(&endpoint).await;
+            let header = answer.as_ref().ok().and_then(|it| it.status.header);
+            Member {
+                name,
+                id: header.map_or(id, |header| header.member_id),
+                endpoint,
+                answer,
+            }
+        }))
+        .await;
         let unix_time = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default()
@@ -443,12 +415,9 @@ async fn fetch_load(
     )
 }
 
-async fn fetch_status(
-    client: &Client,
-    endpoint: &str,
-    tls: Option<&ClientTls>,
-) -> Result<Answer, String> {
-    let status = client.status().await.map_err(|s| reason(&s))?;
+async fn fetch_status(client: &Client, tls: Option<&ClientTls>) -> Result<Answer, String> {
+    let reading = status_reader::read(client.clone(), None).await;
+    let status = reading.status.map_err(|s| reason(&s))?;
     let begun = Instant::now();
     // Without a quorum the read times out. The member's status is still valid.
     let read = tokio::time::timeout(LIMIT * 2 / 3, client.read_health()).await;
@@ -462,7 +431,8 @@ async fn fetch_status(
         Ok(Err(status)) => Err(describe(&status)),
         Err(_) => Err("no quorum".to_owned()),
     };
-    let metrics = fetch_page(endpoint, tls).await.map(|page| Metrics {
+    let page = fetch_page(&reading.endpoint, tls).await;
+    let metrics = page.map(|page| Metrics {
         requests: metrics::sum(&page, "grpc_server_handled_total"),
         syncs: metrics::histogram(&page, "etcd_disk_wal_fsync_duration_seconds"),
         resident: metrics::sum(&page, "process_resident_memory_bytes"),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ferrite_cli::table::column_groups;
+use ferrite_client::status_reader;
 
 use super::format::short;
 use super::load;
@@ -76,8 +77,8 @@ fn rate(before: f64, now: f64, between: Duration) -> f64 {
 }
 
 fn summary<'a>(before: &Sample, now: &'a Sample) -> ClusterSummary<'a> {
-    let newest = answers(now).max_by_key(|a| (a.status.raft_term, a.status.leader != 0));
-    let (term, leader) = newest.map_or((0, 0), |a| (a.status.raft_term, a.status.leader));
+    let newest = status_reader::newest(answers(now).map(|a| &a.status));
+    let (term, leader) = newest.map_or((0, 0), |status| (status.raft_term, status.leader));
     let revision = |sample| answers(sample).map(|a| a.revision).max();
     let highest = |sample| answers(sample).map(index).max();
     let between = now.at - before.at;
@@ -87,7 +88,7 @@ fn summary<'a>(before: &Sample, now: &'a Sample) -> ClusterSummary<'a> {
     };
     ClusterSummary {
         cluster: newest
-            .and_then(|a| a.status.header.as_ref())
+            .and_then(|status| status.header.as_ref())
             .map_or(0, |h| h.cluster_id),
         leader: now.members.iter().find(|m| leader != 0 && m.id == leader),
         term,
