@@ -1,7 +1,9 @@
-//! Go's text formats, which scripts and log parsers may depend on: quoted strings, numbers, durations, sizes and error
-//! messages.
+//! Go's text formats, which scripts and log parsers may depend on: quoted strings, numbers, durations, sizes, URLs and
+//! error messages.
 
+pub mod address;
 mod text_file;
+pub mod url;
 
 use std::time::Duration;
 

@@ -3,6 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ferrite_go_text::address::split_host_port;
+use ferrite_go_text::url::UrlParts;
+
 use crate::error::Error;
 
 /// Compares two lists of URLs and returns how they differ. May resolve names.
@@ -50,46 +53,16 @@ pub(crate) fn group(pairs: &[(String, String)]) -> Result<BTreeMap<String, Vec<S
 /// Checks a peer URL as etcd does. Returns it with its scheme in lower case.
 pub fn check_url(text: &str) -> Result<String, Error> {
     let text = text.trim();
-    let bad_scheme = || {
-        Error::Config(format!(
-            "URL scheme must be http, https, unix, or unixs: {text}"
-        ))
-    };
-    let Some((scheme, rest)) = text.split_once("://") else {
-        return Err(bad_scheme());
-    };
-    let scheme = scheme.to_ascii_lowercase();
-    match scheme.as_str() {
-        "http" | "https" => {
-            let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
-            let (authority, path) = rest.split_at(end);
-            let host = authority
-                .rsplit_once('@')
-                .map_or(authority, |(_, host)| host);
-            if !has_port(host) {
-                return Err(Error::Config(format!(
-                    "URL address does not have the form \"host:port\": {text}"
-                )));
-            }
-            if path.starts_with('/') {
-                return Err(Error::Config(format!(
-                    "URL must not contain a path: {text}"
-                )));
-            }
-        }
-        "unix" | "unixs" => {}
-        _ => return Err(bad_scheme()),
+    let (scheme, rest) = text.split_once("://").unwrap_or_default();
+    let mut url = UrlParts::after_scheme(rest);
+    url.scheme = scheme.to_ascii_lowercase();
+    // A port that is no number gets the message for a missing one.
+    if split_host_port(url.host).is_some_and(|(_, port)| !port.bytes().all(|b| b.is_ascii_digit()))
+    {
+        url.host = "";
     }
-    Ok(format!("{scheme}://{rest}"))
-}
-
-/// Whether the text is `host:port` or `[host]:port`. Either part may be empty.
-fn has_port(host: &str) -> bool {
-    let Some((name, port)) = host.rsplit_once(':') else {
-        return false;
-    };
-    let bracketed = name.starts_with('[') && name.ends_with(']');
-    (bracketed || !name.contains([':', '[', ']'])) && port.bytes().all(|b| b.is_ascii_digit())
+    url.check_member(text).map_err(Error::Config)?;
+    Ok(format!("{}://{rest}", url.scheme))
 }
 
 /// Whether two lists contain the same URLs as text, in any order.

@@ -3,7 +3,6 @@
 //! The rules are those of Go's packages `net` and `net/url`, on which etcd's users rely. Other crates open their TCP
 //! sockets and look up names through this one. It knows no TLS and no routes, and leaves time limits to its callers.
 
-mod address;
 mod delegate;
 mod dial;
 mod dns;
@@ -17,10 +16,10 @@ pub mod reverse;
 mod socket;
 pub mod srv;
 mod stream;
-pub mod url;
 
-pub use address::{join_host_port, split_host_port};
 pub use dial::{dial, dial_addresses, dial_listed};
+pub use ferrite_go_text::address::{join_host_port, split_host_port};
+pub use ferrite_go_text::url;
 pub use hosts::HostsFile;
 pub use listen::{ListenError, ListenOptions, accept, listen};
 pub use resolve::{first_of_each_family, resolve, resolve_at, resolve_blocking};

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpStream;
 
-use crate::address::split_host_port;
 use crate::resolve::{first_of_each_family, resolve_blocking};
+use crate::split_host_port;
 use crate::stream;
 
 /// Length of the accept queue. The system reduces it to its own limit.

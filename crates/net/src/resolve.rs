@@ -16,9 +16,9 @@ use domain::base::Rtype;
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 
-use crate::address::split_host_port;
 use crate::dns::{QueryError, RecordData, Resolver};
 use crate::hosts::{self, hosts_file};
+use crate::split_host_port;
 
 /// Time limit for the name servers. After that the number is used as an address.
 const DNS_TIMEOUT: Duration = Duration::from_secs(1);

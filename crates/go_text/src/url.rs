@@ -1,8 +1,7 @@
 //! Splits URLs like Go's `net/url`, with its error messages. Callers choose the checks that apply to their URLs.
 
-use ferrite_go_text::quote;
-
 use crate::address::split_host_port;
+use crate::quote;
 
 /// The parts of a URL as they were written, without the fragment. Each may be empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
