@@ -1,5 +1,7 @@
 //! Why a connection could not be opened, as a type on which programs can base their advice.
 
+use ferrite_tls::FailureKind;
+
 use crate::endpoint::{Address, Endpoint};
 
 /// The cause of a failed connection attempt.
@@ -45,36 +47,22 @@ impl ConnectCause {
         }
     }
 
-    /// Returns the cause behind an error of a TLS connection, which has Go's wording.
-    pub(crate) fn of_tls(text: &str) -> Self {
-        let any = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
-        if text.contains("remote error: tls: ") {
-            return match any(&["certificate", "handshake failure"]) {
-                true => Self::ClientCertificate,
-                false => Self::Other,
-            };
-        }
-        if text.contains("first record does not look like a TLS handshake") {
-            Self::ServerSpeaksPlaintext
-        } else if text.contains("signed by unknown authority") {
-            Self::UnknownCa
-        } else if text.contains("has expired or is not yet valid") {
-            Self::ExpiredCertificate
-        } else if any(&[
-            "certificate is valid for ",
-            "certificate is not valid for any names",
-            "cannot validate certificate for ",
-            "relies on legacy Common Name",
-        ]) {
-            Self::WrongHost
-        } else {
-            Self::Other
+    /// Returns the cause behind an error of a TLS connection.
+    pub(crate) fn of_tls(error: &(dyn std::error::Error + 'static)) -> Self {
+        match FailureKind::of(error) {
+            FailureKind::NotTls => Self::ServerSpeaksPlaintext,
+            FailureKind::UnknownCa => Self::UnknownCa,
+            FailureKind::Expired => Self::ExpiredCertificate,
+            FailureKind::WrongHost => Self::WrongHost,
+            FailureKind::CertificateAlert => Self::ClientCertificate,
+            FailureKind::OtherAlert | FailureKind::Other => Self::Other,
         }
     }
 }
 
 /// A failed connection attempt.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("dial {endpoint}: {reason}")]
 pub struct ConnectError {
     /// The endpoint without its scheme: `host:port`, or the path of a unix socket.
     pub address: String,
@@ -84,7 +72,8 @@ pub struct ConnectError {
     pub cause: ConnectCause,
     /// The reason in detail.
     pub reason: String,
-    endpoint: String,
+    /// The endpoint as messages show it.
+    pub endpoint: String,
 }
 
 impl ConnectError {
@@ -100,43 +89,6 @@ impl ConnectError {
             cause,
             reason,
             endpoint: endpoint.to_string(),
-        }
-    }
-}
-
-impl std::fmt::Display for ConnectError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "dial {}: {}", self.endpoint, self.reason)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::ConnectCause::{self, *};
-
-    #[test]
-    fn causes_are_found_in_the_errors_of_tls() {
-        for (text, cause) in [
-            (
-                "tls: first record does not look like a TLS handshake",
-                ServerSpeaksPlaintext,
-            ),
-            ("x509: certificate signed by unknown authority", UnknownCa),
-            (
-                "x509: certificate has expired or is not yet valid: …",
-                ExpiredCertificate,
-            ),
-            ("x509: certificate is valid for a, b, not c", WrongHost),
-            (
-                "x509: cannot validate certificate for ::1 because it doesn't contain any IP SANs",
-                WrongHost,
-            ),
-            ("remote error: tls: certificate required", ClientCertificate),
-            ("remote error: tls: expired certificate", ClientCertificate),
-            ("remote error: tls: internal error", Other),
-            ("EOF", Other),
-        ] {
-            assert_eq!(ConnectCause::of_tls(text), cause, "{text}");
         }
     }
 }

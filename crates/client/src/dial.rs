@@ -6,8 +6,8 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -88,7 +88,7 @@ async fn secure(
             Ok(Box::new(stream))
         }
         Err(error) => {
-            let mut cause = ConnectCause::of_tls(&error.to_string());
+            let mut cause = ConnectCause::of_tls(&error);
             if cause == ConnectCause::Other
                 && config.detect_misconfiguration
                 && probe::speaks_plaintext(endpoint).await
@@ -144,7 +144,7 @@ async fn handshake(endpoint: &Endpoint, config: &Config) -> Result<SendRequest<B
         // In TLS 1.3, the server's rejection of a certificate arrives only now.
         (Some(error), true) => {
             let text = innermost(&error);
-            let cause = ConnectCause::of_tls(&text);
+            let cause = *first_byte.failure.get().unwrap_or(&ConnectCause::Other);
             let text = format!("connection error: desc = \"error reading server preface: {text}\"");
             (cause, text)
         }
@@ -192,6 +192,8 @@ pub(crate) fn innermost(error: &dyn std::error::Error) -> String {
 struct FirstByteSignal {
     flag: AtomicBool,
     notify: Notify,
+    /// The cause of the first failed read. h2 passes on only the text of an I/O error.
+    failure: OnceLock<ConnectCause>,
 }
 
 impl FirstByteSignal {
@@ -217,6 +219,10 @@ impl AsyncRead for FirstByteStream {
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         let poll = Pin::new(&mut self.socket).poll_read(cx, buf);
+        if let Poll::Ready(Err(error)) = &poll {
+            let cause = ConnectCause::of_tls(error);
+            self.first_byte.failure.get_or_init(|| cause);
+        }
         let spoke = buf
             .filled()
             .get(before)

@@ -97,7 +97,6 @@ impl Http1<'_> {
 }
 
 /// In TLS 1.3 the rejection of a certificate arrives after the handshake, so any step can fail with it.
-fn failure(error: impl std::error::Error) -> Failure {
-    let text = innermost(&error);
-    (ConnectCause::of_tls(&text), text)
+fn failure(error: impl std::error::Error + 'static) -> Failure {
+    (ConnectCause::of_tls(&error), innermost(&error))
 }

@@ -34,7 +34,7 @@ pub enum ClientEvent {
     /// A connection attempt failed.
     Dial {
         /// The error, including the endpoint.
-        error: String,
+        error: crate::ConnectError,
     },
     /// An attempt failed. Another one follows, unless the call's deadline has expired.
     Attempt {

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use ferrite_tls::{ClientTls, TlsInfo};
+use ferrite_tls::{ClientTls, FailureKind, TlsInfo};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::endpoint::Endpoint;
@@ -47,7 +47,10 @@ pub(crate) async fn speaks_tls(endpoint: &Endpoint) -> bool {
         match tls.connect(&endpoint.server_name(), socket).await {
             Ok(_) => true,
             // An alert is an answer in TLS too, such as the one to a client without a certificate.
-            Err(error) => error.to_string().contains("remote error: tls: "),
+            Err(error) => matches!(
+                FailureKind::of(&error),
+                FailureKind::CertificateAlert | FailureKind::OtherAlert
+            ),
         }
     })
     .await

@@ -2,12 +2,12 @@
 
 use std::io::IsTerminal;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use ferrite_cli::console::Timestamp;
 pub use ferrite_cli::console::{err, line, out, stdin};
 use ferrite_client::{ClientEvent, Observer};
+use parking_lot::Mutex;
 
 use crate::go_text::json_string;
 
@@ -101,7 +101,7 @@ impl ClientLog {
         let reported = AtomicBool::new(false);
         Observer::new(move |event| {
             self.log(event);
-            let mut since = failing_since.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut since = failing_since.lock();
             match event {
                 ClientEvent::Connected { .. } => *since = None,
                 ClientEvent::Dial { error } => {
@@ -154,7 +154,10 @@ fn describe(event: &ClientEvent) -> (&'static str, Vec<(&'static str, String)>) 
         ClientEvent::Connected { endpoint } => {
             ("connected", vec![("endpoint", json_string(endpoint))])
         }
-        ClientEvent::Dial { error } => ("cannot connect", vec![("error", json_string(error))]),
+        ClientEvent::Dial { error } => (
+            "cannot connect",
+            vec![("error", json_string(&error.to_string()))],
+        ),
         ClientEvent::Attempt {
             target,
             method,

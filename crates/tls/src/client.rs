@@ -3,9 +3,10 @@
 use std::fmt;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
@@ -16,6 +17,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::check::AllowList;
 use crate::error::TlsError;
+use crate::failure::reworded;
 use crate::info::TlsInfo;
 use crate::load::CaCerts;
 use crate::verify::{ServerVerifier, ServerVerifierConfig, VerifyFailure};
@@ -76,7 +78,7 @@ impl ClientTls {
     /// Performs a handshake with a server. `host` is a name or an address. The caller sets the timeout.
     ///
     /// # Errors
-    /// The reason for the failure, in Go's wording.
+    /// The reason for the failure, in Go's wording. [`FailureKind::of`](crate::FailureKind::of) returns its cause.
     pub async fn connect<IO>(&self, host: &str, io: IO) -> io::Result<ClientStream<IO>>
     where
         IO: AsyncRead + AsyncWrite + Unpin,
@@ -98,13 +100,10 @@ impl ClientTls {
                 stream: Box::new(stream),
                 has_read: false,
             }),
-            Err(error) => {
-                let text = match failure.take() {
-                    Some((text, _)) => text,
-                    None => go_errors::handshake(&error),
-                };
-                Err(io::Error::new(error.kind(), text))
-            }
+            Err(error) => Err(match failure.take() {
+                Some((failure, _)) => io::Error::new(error.kind(), failure),
+                None => reworded(&error, go_errors::handshake(&error)),
+            }),
         }
     }
 
@@ -133,7 +132,7 @@ impl ClientTls {
     }
 
     fn current(&self) -> Material {
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = self.loaded.lock();
         let fresh = read_files(&self.info).and_then(|files| {
             if files != loaded.0 {
                 let material = make(&self.info, &self.provider, &files)?;
@@ -267,7 +266,7 @@ pub(crate) fn with_go_message<T>(result: Poll<io::Result<T>>) -> Poll<io::Result
             io::ErrorKind::UnexpectedEof => "unexpected EOF".to_owned(),
             _ => go_errors::handshake(&error),
         };
-        io::Error::new(error.kind(), text)
+        reworded(&error, text)
     })
 }
 

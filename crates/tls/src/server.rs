@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::server::NoServerSessionStorage;
@@ -285,7 +286,7 @@ impl ServerTls {
                 })
             }
             Err(error) => match failure.take() {
-                Some((text, names)) => Err(Rejected::of(server_name, text, &names)),
+                Some((failure, names)) => Err(Rejected::of(server_name, failure.text, &names)),
                 None => failed(server_name, &error),
             },
         }
@@ -322,7 +323,7 @@ impl ServerTls {
     /// # Errors
     /// Why the new content cannot be used. The previous content stays in use.
     pub fn reload(&self) -> Result<(), TlsError> {
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = self.loaded.lock();
         self.refresh(&mut loaded)
     }
 
@@ -342,7 +343,7 @@ impl ServerTls {
     }
 
     fn current(&self) -> Material {
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = self.loaded.lock();
         let fresh = self.refresh(&mut loaded);
         if let Err(error) = fresh {
             let message = match &error {
@@ -371,7 +372,7 @@ impl ServerTls {
             Ok(bytes) => bytes,
             Err(error) => return Some(Err(error)),
         };
-        let mut crl = self.crl.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut crl = self.crl.lock();
         if let Some(serials) = crl.serials.as_ref().filter(|_| crl.bytes == bytes) {
             return Some(Ok(Arc::clone(serials)));
         }

@@ -4,8 +4,9 @@
 //! rejected certificate.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -13,6 +14,7 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 
 use crate::check::{self, AllowList};
 use crate::error::TlsError;
+use crate::failure::Failure;
 use crate::handshake::{self, Version};
 use crate::load::CaCerts;
 use crate::x509::{self, Certificate, Names, PublicKey, Purpose, Refusal, Usage};
@@ -26,18 +28,16 @@ const BAD_CERTIFICATE: Error = Error::InvalidCertificate(CertificateError::NotVa
 /// Why a certificate was rejected, and its names.
 #[derive(Debug, Default)]
 pub(crate) struct VerifyFailure {
-    recorded: Mutex<Option<(String, Names)>>,
+    recorded: Mutex<Option<(Failure, Names)>>,
 }
 
 impl VerifyFailure {
-    fn record(&self, text: impl Into<String>, of: &CertificateDer<'_>) {
-        let mut recorded = self.recorded.lock().unwrap_or_else(PoisonError::into_inner);
-        *recorded = Some((text.into(), Certificate::names_in(of)));
+    fn record(&self, failure: impl Into<Failure>, of: &CertificateDer<'_>) {
+        *self.recorded.lock() = Some((failure.into(), Certificate::names_in(of)));
     }
 
-    pub(crate) fn take(&self) -> Option<(String, Names)> {
-        let mut recorded = self.recorded.lock().unwrap_or_else(PoisonError::into_inner);
-        recorded.take()
+    pub(crate) fn take(&self) -> Option<(Failure, Names)> {
+        self.recorded.lock().take()
     }
 }
 
@@ -203,7 +203,7 @@ impl ServerVerifier {
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<(), String> {
+    ) -> Result<(), Failure> {
         let rules = &self.rules;
         if rules.skip {
             // The names in an unverified certificate prove nothing, so it is rejected if only some names are allowed.
@@ -213,7 +213,7 @@ impl ServerVerifier {
                 rules
                     .allowed
                     .log_rejected(&Certificate::names_in(end_entity));
-                Err(NOT_ALLOWED.to_owned())
+                Err(NOT_ALLOWED.to_owned().into())
             };
         }
         let presented = Presented::parse(end_entity, intermediates)
@@ -224,11 +224,10 @@ impl ServerVerifier {
             now,
         };
         let (leaf, roots) = (&presented.leaf, rules.ca_certs.certificates());
-        x509::verify(leaf, &presented.intermediates, roots, purpose)
-            .map_err(|refusal| format!("tls: failed to verify certificate: {refusal}"))?;
+        x509::verify(leaf, &presented.intermediates, roots, purpose)?;
         if !rules.allowed.permits(&leaf.names) {
             rules.allowed.log_rejected(&leaf.names);
-            return Err(NOT_ALLOWED.to_owned());
+            return Err(NOT_ALLOWED.to_owned().into());
         }
         Ok(())
     }
@@ -245,8 +244,8 @@ impl ServerCertVerifier for ServerVerifier {
     ) -> Result<ServerCertVerified, Error> {
         match self.check(end_entity, intermediates, now) {
             Ok(()) => Ok(ServerCertVerified::assertion()),
-            Err(text) => {
-                self.failure.record(text, end_entity);
+            Err(failure) => {
+                self.failure.record(failure, end_entity);
                 Err(BAD_CERTIFICATE)
             }
         }

@@ -1,9 +1,10 @@
 //! An endpoint and its connection: opens it when a call needs it, and not again too soon after a failure.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::client::conn::http2::SendRequest;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::body::Body;
 
@@ -83,25 +84,22 @@ impl Subchannel {
 
     /// Returns the error of the last connection attempt; `None` if the endpoint is connected or has not been tried.
     pub(super) fn error(&self) -> Option<ConnectError> {
-        let state = self.lock();
+        let state = self.state.lock();
         state.failed_at.and_then(|_| state.error.clone())
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, SubchannelState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn connected(&self) -> Option<SendRequest<Body>> {
-        let state = self.lock();
+        let state = self.state.lock();
         state.sender.as_ref().filter(|s| !s.is_closed()).cloned()
     }
 
     pub(super) fn drop_connection(&self) {
-        self.lock().sender = None;
+        self.state.lock().sender = None;
     }
 
     pub(super) fn may_redial(&self) -> bool {
-        self.lock()
+        self.state
+            .lock()
             .failed_at
             .is_none_or(|at| at.elapsed() >= REDIAL_AFTER)
     }
@@ -112,15 +110,15 @@ impl Subchannel {
         if let Some(sender) = self.connected() {
             return Ok(sender);
         }
-        if let Some(error) = self.lock().backoff_error() {
+        if let Some(error) = self.state.lock().backoff_error() {
             return Err(error);
         }
         let result = dial::dial(&self.endpoint, config).await;
         if let Err(error) = &result {
-            let error = error.to_string();
+            let error = error.clone();
             config.observer.notify(|| ClientEvent::Dial { error });
         }
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         match &result {
             Ok(sender) => {
                 state.sender = Some(sender.clone());

@@ -6,10 +6,10 @@ use crate::config::urls::Url;
 use crate::config::values::Values;
 
 /// Used for `--grpc-keepalive-min-time=0`; gRPC's own default.
-pub(crate) const KEEPALIVE_MIN_TIME_DEFAULT: Duration = Duration::from_secs(300);
+const KEEPALIVE_MIN_TIME_DEFAULT: Duration = Duration::from_secs(300);
 
 /// Minimum interval between pings of the server, as in gRPC.
-pub(crate) const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Settings of the listeners.
 #[derive(Debug, Clone, Default)]
@@ -44,11 +44,29 @@ pub struct GrpcLimits {
     pub keepalive: Option<(Duration, Duration)>,
 }
 
+impl GrpcLimits {
+    /// Interprets the flags that a member and the proxy share. `duration` returns the value of a flag.
+    pub(crate) fn from_flags(streams: u64, duration: impl Fn(&str) -> Duration) -> Self {
+        let interval = duration("grpc-keepalive-interval");
+        let timeout = duration("grpc-keepalive-timeout");
+        let pings = !interval.is_zero() && !timeout.is_zero();
+        GrpcLimits {
+            max_concurrent_streams: match u32::try_from(streams) {
+                Ok(0) | Err(_) => u32::MAX,
+                Ok(max) => max,
+            },
+            keepalive_min_time: match duration("grpc-keepalive-min-time") {
+                Duration::ZERO => KEEPALIVE_MIN_TIME_DEFAULT,
+                min => min,
+            },
+            keepalive: pings.then(|| (interval.max(KEEPALIVE_INTERVAL_MIN), timeout)),
+        }
+    }
+}
+
 /// Reads the settings from the flags.
 pub fn read(values: &Values) -> Settings {
-    let interval = values.duration("grpc-keepalive-interval");
-    let timeout = values.duration("grpc-keepalive-timeout");
-    let pings = !interval.is_zero() && !timeout.is_zero();
+    let streams = values.unsigned("max-concurrent-streams");
     Settings {
         http: values.urls("listen-client-http-urls"),
         metrics: values.urls("listen-metrics-urls"),
@@ -56,16 +74,6 @@ pub fn read(values: &Values) -> Settings {
             reuse_port: values.bool("socket-reuse-port"),
             reuse_address: values.bool("socket-reuse-address"),
         },
-        grpc_limits: GrpcLimits {
-            max_concurrent_streams: match u32::try_from(values.unsigned("max-concurrent-streams")) {
-                Ok(0) | Err(_) => u32::MAX,
-                Ok(max) => max,
-            },
-            keepalive_min_time: match values.duration("grpc-keepalive-min-time") {
-                Duration::ZERO => KEEPALIVE_MIN_TIME_DEFAULT,
-                min => min,
-            },
-            keepalive: pings.then(|| (interval.max(KEEPALIVE_INTERVAL_MIN), timeout)),
-        },
+        grpc_limits: GrpcLimits::from_flags(streams, |name| values.duration(name)),
     }
 }

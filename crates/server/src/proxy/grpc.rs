@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use ferrite_cli::flags::ParsedFlags;
@@ -13,13 +13,14 @@ use ferrite_proxy::services::{Services, Settings};
 use ferrite_tls::{
     ClientTls, ServerTls, TlsInfo, Version, check_versions_and_suites, common_name, self_signed,
 };
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
 use super::discover::{SrvQuery, discover_members};
 use super::http_endpoints::HttpEndpoints;
 use super::listener::{self, RuntimePool, Server};
 use super::{StartError, bind, start_log};
-use crate::config::listeners::{GrpcLimits, KEEPALIVE_INTERVAL_MIN, KEEPALIVE_MIN_TIME_DEFAULT};
+use crate::config::listeners::GrpcLimits;
 use crate::config::log::Severity;
 use crate::net::client_listener::ThreadLoads;
 use crate::net::listeners::Traffic;
@@ -318,10 +319,9 @@ fn unreachable_observer() -> impl Fn(&ClientEvent) + Send + Sync + 'static {
         let ClientEvent::Dial { error } = noticed else {
             return;
         };
-        let endpoint = error.split(": ").next().unwrap_or_default();
-        let endpoint = endpoint.trim_start_matches("dial ");
+        let (endpoint, error) = (error.endpoint.as_str(), error.to_string());
         let now = Instant::now();
-        let mut logged = logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = logged.lock();
         // Forget old entries, so that former members do not accumulate.
         logged.retain(|_, at| now.duration_since(*at) < SILENCE);
         if logged.contains_key(endpoint) {
@@ -393,20 +393,8 @@ async fn sync_endpoints(client: Client, interval: Duration) {
 }
 
 fn grpc_limits(values: &ParsedFlags) -> GrpcLimits {
-    let interval = values.duration("grpc-keepalive-interval");
-    let timeout = values.duration("grpc-keepalive-timeout");
-    let pings = !interval.is_zero() && !timeout.is_zero();
-    GrpcLimits {
-        max_concurrent_streams: match u32::try_from(values.uint("max-concurrent-streams")) {
-            Ok(0) | Err(_) => u32::MAX,
-            Ok(max) => max,
-        },
-        keepalive_min_time: match values.duration("grpc-keepalive-min-time") {
-            Duration::ZERO => KEEPALIVE_MIN_TIME_DEFAULT,
-            min => min,
-        },
-        keepalive: pings.then(|| (interval.max(KEEPALIVE_INTERVAL_MIN), timeout)),
-    }
+    let streams = values.uint("max-concurrent-streams");
+    GrpcLimits::from_flags(streams, |name| values.duration(name))
 }
 
 /// Binds a listener for metrics, and returns whether it uses TLS.
