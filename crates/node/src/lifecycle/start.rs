@@ -25,6 +25,7 @@ use crate::files::FORCED_FILE;
 use crate::lifecycle::scrub::set_to_now;
 use crate::presence::Topic;
 use crate::recovery::error::io;
+use crate::recovery::log_fault::LogFault;
 use crate::recovery::recover::{self, Recovered};
 use crate::recovery::witness::{self, RecoveredWitness};
 use crate::recovery::{directories, lost_log};
@@ -465,7 +466,7 @@ impl Start<'_> {
 
 /// Whether the log counts as lost only because the member was removed.
 fn is_removal(error: &StartError) -> bool {
-    matches!(error, StartError::LogFault(reason) if reason == lost_log::REMOVED)
+    matches!(error, StartError::LogFault(LogFault::Removed))
 }
 
 /// The cluster that a step enters. A rejoin changes its membership, so every check of a join comes before that too.
@@ -531,7 +532,7 @@ pub fn would_rejoin(disk: &Disk, config: &Config) -> bool {
     else {
         return false;
     };
-    let defect = StartError::LogFault(reason).defect();
+    let defect = StartError::LogFault(LogFault::decode(reason)).defect();
     remedy(defect, identity, config.maintenance.auto_rejoin, Force::Off) == Remedy::Rejoin
 }
 
@@ -550,7 +551,7 @@ pub fn after_removal(
     if config.join.is_some() {
         let marker = Marker::of_running(disk, config, own);
         marker
-            .write(lost_log::REMOVED)
+            .write(&LogFault::Removed.to_string())
             .map_err(io("write", marker.path()))?;
         return Ok(Some(Removal::Replaced));
     }

@@ -6,7 +6,7 @@ use ferrite_go_text as go_text;
 use ferrite_lifecycle::directory::Defect;
 use ferrite_proto::{LogIndex, MemberId};
 
-use super::log_fault::ONLY_COPY;
+use super::log_fault::LogFault;
 use crate::database::defrag::DefragError;
 use crate::database::metadata::Incompatible;
 
@@ -86,7 +86,7 @@ pub enum StartError {
     NotAMember(String),
     /// An earlier run found proof that acknowledged entries were lost.
     #[error("{0}")]
-    LogFault(String),
+    LogFault(LogFault),
     /// The data directory is empty, but the cluster knows that this member has run before.
     #[error(
         "member {id:x} has been started before, and its data directory {} is empty: without the entries that it acknowledged it must not vote. \
@@ -185,7 +185,7 @@ impl StartError {
     pub fn is_lost_log(&self) -> bool {
         match self {
             StartError::Wal(error) => error.is_damage(),
-            StartError::LogFault(reason) => !reason.contains(ONLY_COPY),
+            StartError::LogFault(fault) => !matches!(fault, LogFault::OnlyCopy(_)),
             other => matches!(
                 other,
                 StartError::LogMissing { .. }

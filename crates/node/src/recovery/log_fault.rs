@@ -6,7 +6,34 @@ use ferrite_proto::MemberId;
 use ferrite_raft::Error as RaftError;
 
 /// The words in a marker which say that the data directory may hold the only copy of acknowledged writes.
-pub(super) const ONLY_COPY: &str = "other members have lost acknowledged writes";
+const ONLY_COPY: &str = "other members have lost acknowledged writes";
+/// The reason in the marker of a member with `--join` whose ID was removed.
+const REMOVED: &str = "its ID was removed from the cluster";
+
+/// Why a data directory is marked. The message is the text of the marker.
+#[derive(Debug, thiserror::Error)]
+pub enum LogFault {
+    /// The log lacks entries that the other members have.
+    #[error("{0}")]
+    Lost(String),
+    /// The data directory may hold the only copy of acknowledged writes.
+    #[error("{0}")]
+    OnlyCopy(String),
+    /// The ID of a member with `--join` was removed.
+    #[error("{REMOVED}")]
+    Removed,
+}
+
+impl LogFault {
+    /// Decodes a marker. The file holds only text, so the words that identify a kind are part of its format.
+    pub(crate) fn decode(text: String) -> Self {
+        match text.as_str() {
+            REMOVED => Self::Removed,
+            _ if text.contains(ONLY_COPY) => Self::OnlyCopy(text),
+            _ => Self::Lost(text),
+        }
+    }
+}
 
 /// The last log line of the member: what is wrong and how to repair it.
 pub fn explain(fault: &RaftError, member_id: MemberId, data_dir: &Path) -> String {

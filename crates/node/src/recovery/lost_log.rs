@@ -16,8 +16,6 @@ use crate::database::history_file::read_identity;
 use crate::database::metadata::DatabaseMetadata;
 use crate::files::DAMAGED_SUFFIX;
 
-/// The reason in the marker of a member with `--join` whose ID was removed.
-pub const REMOVED: &str = "its ID was removed from the cluster";
 /// Size of a database before its first commit: four pages.
 const NEW_DATABASE_BYTES: u64 = 4 * 4096;
 

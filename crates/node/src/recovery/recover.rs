@@ -42,6 +42,7 @@ use prost::Message;
 
 use super::error::{StartError, io};
 use super::force_new_cluster::force_new_cluster;
+use super::log_fault::LogFault;
 use super::resolve;
 use crate::config::Config;
 use crate::database::disk::Disk;
@@ -140,7 +141,7 @@ pub fn recover_on(
         && initialized
         && !config.force_new_cluster
     {
-        return Err(StartError::LogFault(reason));
+        return Err(StartError::LogFault(LogFault::decode(reason)));
     }
     let exists = disk.exists(&database).map_err(io("open", &database))?;
     if initialized && !exists {

@@ -11,6 +11,7 @@ use ferrite_wal::fs::{LogFile, OpenMode};
 use ferrite_witness::Record;
 
 use super::error::{StartError, io};
+use super::log_fault::LogFault;
 use super::recover::open_history;
 use crate::config::Config;
 use crate::database::disk::Disk;
@@ -66,13 +67,13 @@ fn lock(disk: &Disk, config: &Config) -> Result<Box<dyn LogFile>, StartError> {
 pub(crate) fn restart(disk: &Disk, config: &Config) -> Result<RecoveredWitness, StartError> {
     let (lock, marker) = (lock(disk, config)?, Marker::of(disk, config));
     if let Some(reason) = marker.read().map_err(io("read", marker.path()))? {
-        return Err(StartError::LogFault(reason));
+        return Err(StartError::LogFault(LogFault::decode(reason)));
     }
     let record = witness_file::read(disk, config).map_err(|error| match error.kind() {
-        ErrorKind::InvalidData => StartError::LogFault(format!(
+        ErrorKind::InvalidData => StartError::LogFault(LogFault::Lost(format!(
             "{} is damaged, so this witness needs a new ID",
             path(config).display()
-        )),
+        ))),
         _ => io("read", &path(config))(error),
     })?;
     open(disk, config, lock, record, None)

@@ -28,6 +28,7 @@ use crate::lifecycle::join::{search, task};
 use crate::lifecycle::observation::Observation;
 use crate::presence::Topic;
 use crate::recovery::error::io;
+use crate::recovery::log_fault::LogFault;
 use crate::recovery::witness::RecoveredWitness;
 use crate::state::version::SERVER_VERSION;
 use crate::threads::apply::replace_peers;
@@ -231,7 +232,7 @@ impl WitnessNode {
         marker
             .write(&reason)
             .map_or_else(io("write", marker.path()), |()| {
-                StartError::LogFault(reason)
+                StartError::LogFault(LogFault::decode(reason))
             })
     }
 
