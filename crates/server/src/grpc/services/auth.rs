@@ -23,6 +23,19 @@ use crate::grpc::credentials::{AuthenticatorError, Caller};
 use crate::grpc::status;
 use crate::telemetry::call_record::CallRecord;
 
+/// Selects the field of a proposal that carries a message of this type.
+type Field<T> = fn(&mut InternalRaftRequest) -> &mut Option<T>;
+type Header = Option<ResponseHeader>;
+/// The result of an applied proposal.
+type Outcome = (Header, AuthResponse);
+
+fn header_only(outcome: Outcome) -> Result<Header, Status> {
+    match outcome {
+        (header, AuthResponse::Done) => Ok(header),
+        _ => Err(unexpected_response()),
+    }
+}
+
 /// Implements `etcdserverpb.Auth`.
 #[derive(Clone)]
 pub struct AuthService {
@@ -38,11 +51,14 @@ impl AuthService {
         Ok((caller, request.into_inner()))
     }
 
-    async fn propose_auth(
+    async fn propose<T>(
         &self,
         caller: &Caller,
-        request: InternalRaftRequest,
-    ) -> Result<(Option<ResponseHeader>, AuthResponse), Status> {
+        message: T,
+        field: Field<T>,
+    ) -> Result<Outcome, Status> {
+        let mut request = InternalRaftRequest::default();
+        *field(&mut request) = Some(message);
         caller
             .record()
             .audit(|entry| audited::auth_change(entry, &request));
@@ -52,16 +68,22 @@ impl AuthService {
         }
     }
 
-    /// Like [`AuthService::propose_auth`], for calls whose response is only a header.
-    async fn change(
-        &self,
-        caller: &Caller,
-        request: InternalRaftRequest,
-    ) -> Result<Option<ResponseHeader>, Status> {
-        match self.propose_auth(caller, request).await? {
-            (header, AuthResponse::Done) => Ok(header),
-            _ => Err(unexpected_response()),
-        }
+    /// Admits a call and proposes its message unchanged.
+    async fn call<T>(&self, request: Request<T>, field: Field<T>) -> Result<Outcome, Status> {
+        let (caller, message) = self.admit(request)?;
+        self.propose(&caller, message, field).await
+    }
+
+    /// Like [`AuthService::call`], for calls whose response is only a header.
+    async fn change<T>(&self, request: Request<T>, field: Field<T>) -> Result<Header, Status> {
+        header_only(self.call(request, field).await?)
+    }
+
+    /// Hashes a password and clears it, so that it does not reach the log.
+    async fn take_hash(&self, password: &mut String) -> Result<String, Status> {
+        let password = std::mem::take(password);
+        let hashed = self.member.authenticator.hash_password(password).await;
+        hashed.map_err(|error| status::authenticator(&error))
     }
 
     /// Checks a password and returns the auth revision of the check.
@@ -86,12 +108,7 @@ impl Auth for AuthService {
         &self,
         request: Request<AuthEnableRequest>,
     ) -> Result<Response<AuthEnableResponse>, Status> {
-        let (caller, asked) = self.admit(request)?;
-        let request = InternalRaftRequest {
-            auth_enable: Some(asked),
-            ..Default::default()
-        };
-        let header = self.change(&caller, request).await?;
+        let header = self.change(request, |r| &mut r.auth_enable).await?;
         Ok(Response::new(AuthEnableResponse { header }))
     }
 
@@ -99,12 +116,7 @@ impl Auth for AuthService {
         &self,
         request: Request<AuthDisableRequest>,
     ) -> Result<Response<AuthDisableResponse>, Status> {
-        let (caller, asked) = self.admit(request)?;
-        let request = InternalRaftRequest {
-            auth_disable: Some(asked),
-            ..Default::default()
-        };
-        let header = self.change(&caller, request).await?;
+        let header = self.change(request, |r| &mut r.auth_disable).await?;
         Ok(Response::new(AuthDisableResponse { header }))
     }
 
@@ -112,13 +124,8 @@ impl Auth for AuthService {
         &self,
         request: Request<AuthStatusRequest>,
     ) -> Result<Response<AuthStatusResponse>, Status> {
-        let (caller, asked) = self.admit(request)?;
-        let request = InternalRaftRequest {
-            auth_status: Some(asked),
-            ..Default::default()
-        };
         let (header, AuthResponse::Status { enabled, revision }) =
-            self.propose_auth(&caller, request).await?
+            self.call(request, |r| &mut r.auth_status).await?
         else {
             return Err(unexpected_response());
         };
@@ -194,18 +201,10 @@ impl Auth for AuthService {
     ) -> Result<Response<AuthUserAddResponse>, Status> {
         let (caller, mut asked) = self.admit(request)?;
         if !asked.options.is_some_and(|options| options.no_password) {
-            let hashed = self
-                .member
-                .authenticator
-                .hash_password(std::mem::take(&mut asked.password))
-                .await;
-            asked.hashed_password = hashed.map_err(|error| status::authenticator(&error))?;
+            asked.hashed_password = self.take_hash(&mut asked.password).await?;
         }
-        let request = InternalRaftRequest {
-            auth_user_add: Some(asked),
-            ..Default::default()
-        };
-        let header = self.change(&caller, request).await?;
+        let applied = self.propose(&caller, asked, |r| &mut r.auth_user_add);
+        let header = header_only(applied.await?)?;
         Ok(Response::new(AuthUserAddResponse { header }))
     }
 
@@ -213,12 +212,7 @@ impl Auth for AuthService {
         &self,
         request: Request<AuthUserGetRequest>,
     ) -> Result<Response<AuthUserGetResponse>, Status> {
-        let (caller, asked) = self.admit(request)?;
-        let request = InternalRaftRequest {
-            auth_user_get: Some(asked),
-            ..Default::default()
-        };
-        match self.propose_auth(&caller, request).await? {
+        match self.call(request, |r| &mut r.auth_user_get).await? {
             (header, AuthResponse::Roles(roles)) => {
                 Ok(Response::new(AuthUserGetResponse { header, roles }))
             }
@@ -230,12 +224,7 @@ impl Auth for AuthService {
         &self,
         request: Request<AuthUserListRequest>,
     ) -> Result<Response<AuthUserListResponse>, Status> {
-        let (caller, asked) = self.admit(request)?;
-        let request = InternalRaftRequest {
-            auth_user_list: Some(asked),
-            ..Default::default()
-        };
-        match self.propose_auth(&caller, request).await? {
+        match self.call(request, |r| &mut r.auth_user_list).await? {
             (header, AuthResponse::Users(users)) => {
                 Ok(Response::new(AuthUserListResponse { header, users }))
             }
@@ -247,12 +236,7 @@ impl Auth for AuthService {
         &self,
         request: Request<AuthUserDeleteRequest>,
     ) -> Result<Response<AuthUserDeleteResponse>, Status> {
-        let (caller, asked) = self.admit(request)?;
-        let request = InternalRaftRequest {
-            auth_user_delete: Some(asked),
-            ..Default::default()
-        };
-        let header = self.change(&caller, request).await?;
+        let header = self.change(request, |r| &mut r.auth_user_delete).await?;
         Ok(Response::new(AuthUserDeleteResponse { header }))
     }
 
@@ -263,18 +247,10 @@ impl Auth for AuthService {
     ) -> Result<Response<AuthUserChangePasswordResponse>, Status> {
         let (caller, mut asked) = self.admit(request)?;
         if !asked.password.is_empty() {
-            let hashed = self
-                .member
-                .authenticator
-                .hash_password(std::mem::take(&mut asked.password))
-                .await;
-            asked.hashed_password = hashed.map_err(|error| status::authenticator(&error))?;
+            asked.hashed_password = self.take_hash(&mut asked.password).await?;
         }
-        let request = InternalRaftRequest {
-            auth_user_change_password: Some(asked),
-            ..Default::default()
-        };
-        let header = self.change(&caller, request).await?;
+        let applied = self.propose(&caller, asked, |r| &mut r.auth_user_change_password);
+        let header = header_only(applied.await?)?;
         Ok(Response::new(AuthUserChangePasswordResponse { header }))
     }
 
@@ -282,12 +258,9 @@ impl Auth for AuthService {
         &self,
         request: Request<AuthUserGrantRoleRequest>,
     ) -> Result<Response<AuthUserGrantRoleResponse>, Status> {
-        let (caller, asked) = self.admit(request)?;
-        let request = InternalRaftRequest {
-            auth_user_grant_role: Some(asked),
-            ..Default::default()
-        };
-        let header = self.change(&caller, request).await?;
+        let header = self
+            .change(request, |r| &mut r.auth_user_grant_role)
+            .await?;
         Ok(Response::new(AuthUserGrantRoleResponse { header }))
     }
 
@@ -295,12 +268,9 @@ impl Auth for AuthService {
         &self,
         request: Request<AuthUserRevokeRoleRequest>,
     ) -> Result<Response<AuthUserRevokeRoleResponse>, Status> {
-        let (caller, asked) = self.admit(request)?;
-        let request = InternalRaftRequest {
-            auth_user_revoke_role: Some(asked),
-            ..Default::default()
-        };
-        let header = self.change(&caller, request).await?;
+        let header = self
+            .change(request, |r| &mut r.auth_user_revoke_role)
+            .await?;
         Ok(Response::new(AuthUserRevokeRoleResponse { header }))
     }
 
@@ -308,12 +278,7 @@ impl Auth for AuthService {
         &self,
         request: Request<AuthRoleAddRequest>,
     ) -> Result<Response<AuthRoleAddResponse>, Status> {
-        let (caller, asked) = self.admit(request)?;
-        let request = InternalRaftRequest {
-            auth_role_add: Some(asked),
-            ..Default::default()
-        };
-        let header = self.change(&caller, request).await?;
+        let header = self.change(request, |r| &mut r.auth_role_add).await?;
         Ok(Response::new(AuthRoleAddResponse { header }))
     }
 
@@ -321,12 +286,7 @@ impl Auth for AuthService {
         &self,
         request: Request<AuthRoleGetRequest>,
     ) -> Result<Response<AuthRoleGetResponse>, Status> {
-        let (caller, asked) = self.admit(request)?;
-        let request = InternalRaftRequest {
-            auth_role_get: Some(asked),
-            ..Default::default()
-        };
-        match self.propose_auth(&caller, request).await? {
+        match self.call(request, |r| &mut r.auth_role_get).await? {
             (header, AuthResponse::Permissions(perm)) => {
                 Ok(Response::new(AuthRoleGetResponse { header, perm }))
             }
@@ -338,12 +298,7 @@ impl Auth for AuthService {
         &self,
         request: Request<AuthRoleListRequest>,
     ) -> Result<Response<AuthRoleListResponse>, Status> {
-        let (caller, asked) = self.admit(request)?;
-        let request = InternalRaftRequest {
-            auth_role_list: Some(asked),
-            ..Default::default()
-        };
-        match self.propose_auth(&caller, request).await? {
+        match self.call(request, |r| &mut r.auth_role_list).await? {
             (header, AuthResponse::Roles(roles)) => {
                 Ok(Response::new(AuthRoleListResponse { header, roles }))
             }
@@ -355,12 +310,7 @@ impl Auth for AuthService {
         &self,
         request: Request<AuthRoleDeleteRequest>,
     ) -> Result<Response<AuthRoleDeleteResponse>, Status> {
-        let (caller, asked) = self.admit(request)?;
-        let request = InternalRaftRequest {
-            auth_role_delete: Some(asked),
-            ..Default::default()
-        };
-        let header = self.change(&caller, request).await?;
+        let header = self.change(request, |r| &mut r.auth_role_delete).await?;
         Ok(Response::new(AuthRoleDeleteResponse { header }))
     }
 
@@ -368,12 +318,9 @@ impl Auth for AuthService {
         &self,
         request: Request<AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<AuthRoleGrantPermissionResponse>, Status> {
-        let (caller, asked) = self.admit(request)?;
-        let request = InternalRaftRequest {
-            auth_role_grant_permission: Some(asked),
-            ..Default::default()
-        };
-        let header = self.change(&caller, request).await?;
+        let header = self
+            .change(request, |r| &mut r.auth_role_grant_permission)
+            .await?;
         Ok(Response::new(AuthRoleGrantPermissionResponse { header }))
     }
 
@@ -381,12 +328,9 @@ impl Auth for AuthService {
         &self,
         request: Request<AuthRoleRevokePermissionRequest>,
     ) -> Result<Response<AuthRoleRevokePermissionResponse>, Status> {
-        let (caller, asked) = self.admit(request)?;
-        let request = InternalRaftRequest {
-            auth_role_revoke_permission: Some(asked),
-            ..Default::default()
-        };
-        let header = self.change(&caller, request).await?;
+        let header = self
+            .change(request, |r| &mut r.auth_role_revoke_permission)
+            .await?;
         Ok(Response::new(AuthRoleRevokePermissionResponse { header }))
     }
 }
