@@ -6,6 +6,7 @@
 use base64::Engine as _;
 use base64::alphabet;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use prost::encoding::encode_varint;
 
 use crate::schema::{Enum, Field, Kind, Message};
 use crate::{DEPTH_MAX, JsonError, number};
@@ -350,21 +351,13 @@ fn from_base64(text: &str) -> Option<Vec<u8>> {
     engine.decode(text).ok()
 }
 
-fn raw_varint(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push((number & 0x7f) as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
 fn varint(out: &mut Vec<u8>, field: &Field, number: u64) {
-    raw_varint(out, u64::from(field.number) << 3);
-    raw_varint(out, number);
+    encode_varint(u64::from(field.number) << 3, out);
+    encode_varint(number, out);
 }
 
 fn bytes(out: &mut Vec<u8>, field: &Field, bytes: &[u8]) {
-    raw_varint(out, u64::from(field.number) << 3 | 2);
-    raw_varint(out, bytes.len() as u64);
+    encode_varint(u64::from(field.number) << 3 | 2, out);
+    encode_varint(bytes.len() as u64, out);
     out.extend_from_slice(bytes);
 }

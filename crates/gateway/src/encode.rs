@@ -6,6 +6,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use prost::encoding::decode_varint;
 
 use crate::schema::{Field, Kind, Message};
 use crate::{DEPTH_MAX, JsonError, text};
@@ -154,9 +155,9 @@ fn next_field<'a, 'b>(
     bytes: &mut &'b [u8],
     schema: &'a Message,
 ) -> Option<(Option<&'a Field>, Value<'b>)> {
-    let key = varint(bytes)?;
+    let key = decode_varint(bytes).ok()?;
     let field = schema.by_number(key >> 3);
-    let number = varint(bytes)?;
+    let number = decode_varint(bytes).ok()?;
     let value = match (key & 7, field.map(|field| field.kind)) {
         (0, _) => Value::Number(number),
         (2, Some(Kind::Message(nested))) => Value::Message(nested, usize::try_from(number).ok()?),
@@ -164,19 +165,6 @@ fn next_field<'a, 'b>(
         _ => return None,
     };
     Some((field, value))
-}
-
-fn varint(bytes: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let (byte, rest) = bytes.split_first()?;
-        *bytes = rest;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Some(number);
-        }
-    }
-    None
 }
 
 fn write_value(out: &mut Vec<u8>, field: &Field, value: Value<'_>, for_html: bool) -> Option<()> {

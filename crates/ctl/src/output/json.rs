@@ -1,6 +1,8 @@
 //! The `json` format: the messages as Go's `encoding/json` writes them. Numbers are JSON numbers, bytes are base64,
 //! and zero values are omitted. Fields have the order of the message definition.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use ferrite_client::pb::{self, response_op::Response};
 use ferrite_proto::authpb::Permission;
 use ferrite_proto::mvccpb::{Event, KeyValue};
@@ -38,6 +40,10 @@ impl Object {
         self.raw(name, &value.to_string())
     }
 
+    fn flag(self, name: &str, value: bool) -> Self {
+        self.optional(name, value.then(|| value.to_string()))
+    }
+
     fn text(self, name: &str, value: &str) -> Self {
         if value.is_empty() {
             return self;
@@ -53,10 +59,7 @@ impl Object {
     }
 
     fn texts(self, name: &str, values: &[String]) -> Self {
-        if values.is_empty() {
-            return self;
-        }
-        self.raw(name, &array(values, |v| json_string(v)))
+        self.list(name, values, |v| json_string(v))
     }
 
     fn list<T>(self, name: &str, values: &[T], one: impl Fn(&T) -> String) -> Self {
@@ -87,32 +90,11 @@ fn slice<T>(values: &[T], one: impl Fn(&T) -> String) -> String {
 
 /// Standard base64 with padding.
 fn base64(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut out = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let mut group = 0u32;
-        for index in 0..3 {
-            group = group << 8 | u32::from(chunk.get(index).copied().unwrap_or(0));
-        }
-        for index in 0..4 {
-            if index <= chunk.len() {
-                let sextet = (group >> (18 - 6 * index)) & 63;
-                out.push(char::from(ALPHABET[sextet as usize]));
-            } else {
-                out.push('=');
-            }
-        }
-    }
-    out
+    STANDARD.encode(bytes)
 }
 
 fn header(header: &pb::ResponseHeader) -> String {
-    Object::new()
-        .number("cluster_id", header.cluster_id)
-        .number("member_id", header.member_id)
-        .number("revision", header.revision)
-        .number("raft_term", header.raft_term)
-        .end()
+    under_header(Some(header)).end()
 }
 
 fn kv(kv: &KeyValue) -> String {
@@ -124,6 +106,11 @@ fn kv(kv: &KeyValue) -> String {
         .bytes("value", &kv.value)
         .number("lease", kv.lease)
         .end()
+}
+
+/// Starts an object whose first field is the header.
+fn response(h: Option<&pb::ResponseHeader>) -> Object {
+    Object::new().optional("header", h.map(header))
 }
 
 /// Starts an object with the fields of the header, as in the responses about leases.
@@ -174,44 +161,33 @@ pub fn lease_list(r: &pb::LeaseLeasesResponse) -> String {
 
 /// A response that has only a header.
 pub fn header_only(h: Option<&pb::ResponseHeader>) -> String {
-    Object::new().optional("header", h.map(header)).end()
+    response(h).end()
 }
 
 pub fn put(r: &pb::PutResponse) -> String {
-    Object::new()
-        .optional("header", r.header.as_ref().map(header))
+    response(r.header.as_ref())
         .optional("prev_kv", r.prev_kv.as_ref().map(kv))
         .end()
 }
 
 pub fn get(r: &pb::RangeResponse) -> String {
-    let object = Object::new()
-        .optional("header", r.header.as_ref().map(header))
-        .list("kvs", &r.kvs, kv);
-    let object = if r.more {
-        object.raw("more", "true")
-    } else {
-        object
-    };
-    object.number("count", r.count).end()
+    response(r.header.as_ref())
+        .list("kvs", &r.kvs, kv)
+        .flag("more", r.more)
+        .number("count", r.count)
+        .end()
 }
 
 pub fn del(r: &pb::DeleteRangeResponse) -> String {
-    Object::new()
-        .optional("header", r.header.as_ref().map(header))
+    response(r.header.as_ref())
         .number("deleted", r.deleted)
         .list("prev_kvs", &r.prev_kvs, kv)
         .end()
 }
 
 pub fn txn(r: &pb::TxnResponse) -> String {
-    let object = Object::new().optional("header", r.header.as_ref().map(header));
-    let object = if r.succeeded {
-        object.raw("succeeded", "true")
-    } else {
-        object
-    };
-    object
+    response(r.header.as_ref())
+        .flag("succeeded", r.succeeded)
         .list("responses", &r.responses, |op| {
             let inner = Object::new();
             let inner = match &op.response {
@@ -235,15 +211,12 @@ fn member(p: Printer, member: &pb::Member) -> String {
     } else {
         object.number("ID", member.id)
     };
-    let object = object
+    object
         .text("name", &member.name)
         .texts("peerURLs", &member.peer_urls)
-        .texts("clientURLs", &member.client_urls);
-    if member.is_learner {
-        object.raw("isLearner", "true").end()
-    } else {
-        object.end()
-    }
+        .texts("clientURLs", &member.client_urls)
+        .flag("isLearner", member.is_learner)
+        .end()
 }
 
 /// The members, and the added member if there is one.
@@ -254,8 +227,7 @@ pub fn members(
     members: &[pb::Member],
 ) -> String {
     if !p.hex {
-        return Object::new()
-            .optional("header", h.map(header))
+        return response(h)
             .optional("member", added.flatten().map(|m| member(p, m)))
             .list("members", members, |m| member(p, m))
             .end();
@@ -293,8 +265,7 @@ pub fn health(list: &[Health]) -> String {
 pub fn status(list: &[EndpointResponse<pb::StatusResponse>]) -> String {
     slice(list, |at| {
         let r = &at.response;
-        let object = Object::new()
-            .optional("header", r.header.as_ref().map(header))
+        let status = response(r.header.as_ref())
             .text("version", &r.version)
             .number("dbSize", r.db_size)
             .number("leader", r.leader)
@@ -302,25 +273,17 @@ pub fn status(list: &[EndpointResponse<pb::StatusResponse>]) -> String {
             .number("raftTerm", r.raft_term)
             .number("raftAppliedIndex", r.raft_applied_index)
             .texts("errors", &r.errors)
-            .number("dbSizeInUse", r.db_size_in_use);
-        let object = if r.is_learner {
-            object.raw("isLearner", "true")
-        } else {
-            object
-        };
-        let status = object
+            .number("dbSizeInUse", r.db_size_in_use)
+            .flag("isLearner", r.is_learner)
             .text("storageVersion", &r.storage_version)
             .number("dbSizeQuota", r.db_size_quota)
             .optional(
                 "downgradeInfo",
                 r.downgrade_info.as_ref().map(|info| {
-                    let object = Object::new();
-                    let object = if info.enabled {
-                        object.raw("enabled", "true")
-                    } else {
-                        object
-                    };
-                    object.text("targetVersion", &info.target_version).end()
+                    Object::new()
+                        .flag("enabled", info.enabled)
+                        .text("targetVersion", &info.target_version)
+                        .end()
                 }),
             )
             .end();
@@ -334,8 +297,7 @@ pub fn status(list: &[EndpointResponse<pb::StatusResponse>]) -> String {
 pub fn hash_kv(list: &[EndpointResponse<pb::HashKvResponse>]) -> String {
     slice(list, |at| {
         let r = &at.response;
-        let hash = Object::new()
-            .optional("header", r.header.as_ref().map(header))
+        let hash = response(r.header.as_ref())
             .number("hash", r.hash)
             .number("compact_revision", r.compact_revision)
             .number("hash_revision", r.hash_revision)
@@ -348,8 +310,7 @@ pub fn hash_kv(list: &[EndpointResponse<pb::HashKvResponse>]) -> String {
 }
 
 pub fn alarms(r: &pb::AlarmResponse) -> String {
-    Object::new()
-        .optional("header", r.header.as_ref().map(header))
+    response(r.header.as_ref())
         .list("alarms", &r.alarms, |alarm| {
             Object::new()
                 .number("memberID", alarm.member_id)
@@ -381,10 +342,7 @@ pub fn watch(r: &pb::WatchResponse) -> String {
 
 /// A response that consists of a header and a list of names.
 pub fn names(h: Option<&pb::ResponseHeader>, what: &str, names: &[String]) -> String {
-    Object::new()
-        .optional("header", h.map(header))
-        .texts(what, names)
-        .end()
+    response(h).texts(what, names).end()
 }
 
 pub fn role_get(r: &pb::AuthRoleGetResponse) -> String {
@@ -395,25 +353,20 @@ pub fn role_get(r: &pb::AuthRoleGetResponse) -> String {
             .bytes("range_end", &p.range_end)
             .end()
     };
-    Object::new()
-        .optional("header", r.header.as_ref().map(header))
+    response(r.header.as_ref())
         .list("perm", &r.perm, permission)
         .end()
 }
 
 pub fn auth_status(r: &pb::AuthStatusResponse) -> String {
-    let object = Object::new().optional("header", r.header.as_ref().map(header));
-    let object = if r.enabled {
-        object.raw("enabled", "true")
-    } else {
-        object
-    };
-    object.number("authRevision", r.auth_revision).end()
+    response(r.header.as_ref())
+        .flag("enabled", r.enabled)
+        .number("authRevision", r.auth_revision)
+        .end()
 }
 
 pub fn downgrade(r: &pb::DowngradeResponse) -> String {
-    Object::new()
-        .optional("header", r.header.as_ref().map(header))
+    response(r.header.as_ref())
         .text("version", &r.version)
         .end()
 }
