@@ -11,8 +11,8 @@ mod subchannel;
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -24,6 +24,7 @@ use http::{HeaderMap, Request, Response, StatusCode, Uri, request::Parts};
 use http_body_util::{BodyExt, Collected, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::SendRequest;
+use parking_lot::RwLock;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::body::Body;
@@ -139,11 +140,7 @@ impl Channel {
     /// The token that calls currently send.
     #[must_use]
     pub fn token(&self) -> Option<String> {
-        let token = self
-            .shared
-            .token
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let token = self.shared.token.read();
         token
             .as_ref()
             .and_then(|t| t.to_str().ok().map(str::to_owned))
@@ -152,11 +149,7 @@ impl Channel {
     /// Sets or clears the token. A token that is not a valid header value clears it.
     pub fn set_token(&self, token: Option<String>) {
         let value = token.and_then(|t| HeaderValue::try_from(t).ok());
-        *self
-            .shared
-            .token
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = value;
+        *self.shared.token.write() = value;
     }
 
     /// Replaces the endpoints for new calls. Connections to endpoints in both lists stay open.
@@ -176,11 +169,7 @@ impl Channel {
                 same.map_or_else(|| Subchannel::new(endpoint.clone()), Arc::clone)
             })
             .collect();
-        *self
-            .shared
-            .slots
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = slots.into();
+        *self.shared.slots.write() = slots.into();
         Ok(())
     }
 
@@ -216,7 +205,7 @@ fn unreachable(slots: &Subchannels) -> Vec<ConnectError> {
 
 impl Shared {
     fn slots(&self) -> Subchannels {
-        let slots = self.slots.read().unwrap_or_else(PoisonError::into_inner);
+        let slots = self.slots.read();
         Arc::clone(&slots)
     }
 
@@ -291,7 +280,7 @@ impl Shared {
         if self.config.require_leader {
             headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
         }
-        let token = self.token.read().unwrap_or_else(PoisonError::into_inner);
+        let token = self.token.read();
         if let (Some(token), false) = (token.as_ref(), headers.contains_key(TOKEN)) {
             headers.insert(TOKEN, token.clone());
         }

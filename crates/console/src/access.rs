@@ -7,10 +7,10 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 
 use hyper::header::{HOST, ORIGIN};
 use hyper::{HeaderMap, Method, Uri};
+use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 
 /// Length of the secrets in bytes.
@@ -76,7 +76,7 @@ impl Access {
     /// Returns the address with the token that is valid now.
     pub fn address(&self) -> String {
         let host = self.hosts.first().map_or("", String::as_str);
-        let token = self.token.lock().unwrap_or_else(PoisonError::into_inner);
+        let token = self.token.lock();
         format!("http://{host}/?token={token}")
     }
 
@@ -114,7 +114,7 @@ impl Access {
 
     /// Returns whether the token is valid, and replaces it if it is.
     fn use_token(&self, given: &str) -> bool {
-        let mut token = self.token.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut token = self.token.lock();
         if !equal(given, &token) {
             return false;
         }

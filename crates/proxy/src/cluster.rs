@@ -4,12 +4,13 @@
 //! and lists all registered proxies. Without one, it lists only itself.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_client::pb::watch_request::RequestUnion;
 use ferrite_client::{Client, describe, pb};
 use ferrite_proto::mvccpb::event::EventType;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -98,7 +99,7 @@ impl ProxyRegistry {
         if self.advertised.address.is_empty() {
             return Ok(None);
         }
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.lock();
         let mut members = Vec::new();
         for entry in known.values() {
             let about = match &entry.metadata {
@@ -239,8 +240,7 @@ impl RegistryWatcher {
     fn put(&self, pair: &ferrite_proto::mvccpb::KeyValue) {
         match serde_json::from_slice::<Entry>(&pair.value) {
             Ok(entry) => {
-                let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-                known.insert(pair.key.to_vec(), entry);
+                self.known.lock().insert(pair.key.to_vec(), entry);
             }
             Err(error) => {
                 let key = String::from_utf8_lossy(&pair.key);
@@ -258,10 +258,7 @@ impl RegistryWatcher {
         };
         let found = call::range(&*self.kv, &Caller::default(), range).await?;
         let revision = found.header.as_ref().map_or(0, |header| header.revision);
-        self.known
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clear();
+        self.known.lock().clear();
         found.kvs.iter().for_each(|pair| self.put(pair));
         let create = pb::WatchCreateRequest {
             key: self.namespace.key(self.prefix.as_bytes()),
@@ -285,8 +282,7 @@ impl RegistryWatcher {
                 let Some(mut pair) = event.kv else { continue };
                 pair.key = self.namespace.strip(&pair.key);
                 if event.r#type == EventType::Delete as i32 {
-                    let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-                    known.remove(&pair.key.to_vec());
+                    self.known.lock().remove(&pair.key.to_vec());
                 } else {
                     self.put(&pair);
                 }

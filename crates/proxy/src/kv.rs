@@ -1,10 +1,11 @@
 //! The KV service: answers reads from the cache if possible and sends everything else to the members.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use ferrite_client::pb::{self, RequestOp, ResponseOp, request_op, response_op};
 use ferrite_metrics::Metrics;
 use ferrite_proto::etcdserverpb::kv_server::Kv;
+use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
 use crate::cache::{Cache, Lookup};
@@ -32,10 +33,6 @@ impl KvService {
         }
     }
 
-    fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn count(&self, cache: &Cache) {
         let keys = i64::try_from(cache.len()).unwrap_or(i64::MAX);
         self.metrics.cache_keys.set(keys);
@@ -61,7 +58,7 @@ impl KvService {
     /// Caches the reads of a transaction if it wrote nothing. Otherwise a read could precede a write of the same
     /// transaction, and its data would be older than the transaction's revision.
     fn cache_reads(&self, caller: &Caller, requests: &[RequestOp], answer: &pb::TxnResponse) {
-        let mut cache = self.cache();
+        let mut cache = self.cache.lock();
         for (request, read) in requests.iter().zip(&answer.responses) {
             if let (
                 Some(request_op::Request::RequestRange(request)),
@@ -86,7 +83,7 @@ struct Invalidation<'a> {
 
 impl Drop for Invalidation<'_> {
     fn drop(&mut self) {
-        let mut cache = self.service.cache();
+        let mut cache = self.service.cache.lock();
         if let Some(header) = self.header {
             cache.wrote(header.revision);
         }
@@ -98,7 +95,7 @@ impl Drop for Invalidation<'_> {
 }
 
 /// Collects every range that a transaction may write.
-fn writes(operations: &[RequestOp], found: &mut Vec<Range>) {
+pub(crate) fn writes(operations: &[RequestOp], found: &mut Vec<Range>) {
     for operation in operations {
         match &operation.request {
             Some(request_op::Request::RequestPut(put)) => {
@@ -133,7 +130,7 @@ impl Kv for KvService {
         let caller = Caller::of(request.metadata());
         let request = request.into_inner();
         if request.serializable {
-            let found = self.cache().get(caller.token(), &request);
+            let found = self.cache.lock().get(caller.token(), &request);
             match found {
                 Lookup::Hit(answer) => {
                     self.metrics.cache_hits.inc();
@@ -149,7 +146,7 @@ impl Kv for KvService {
             }
         }
         let answer = call::range(&*self.kv, &caller, request.clone()).await?;
-        let mut cache = self.cache();
+        let mut cache = self.cache.lock();
         cache.add(caller.token(), &request, &answer);
         self.count(&cache);
         drop(cache);
@@ -222,7 +219,7 @@ impl Kv for KvService {
         let caller = Caller::of(request.metadata());
         let request = request.into_inner();
         let answer = call::compact(&*self.kv, &caller, request).await?;
-        let mut cache = self.cache();
+        let mut cache = self.cache.lock();
         cache.compact(request.revision);
         self.count(&cache);
         drop(cache);

@@ -5,11 +5,12 @@
 //! repeated, which is harmless for keep-alives. Each client gets its responses in the order of its requests.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_client::{Client, Code, pb};
 use ferrite_proto::etcdserverpb::lease_server::Lease;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -71,10 +72,6 @@ impl SharedKeepAlive {
         keeper
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Renews a lease and sends the response to `answer`. Joins a request in progress if there is one.
     async fn renew(&self, lease: i64, answer: oneshot::Sender<KeepAliveResult>) {
         // Reserve first: a client that leaves during the wait must not leave a request behind that was never sent.
@@ -82,7 +79,7 @@ impl SharedKeepAlive {
             return;
         };
         let first = {
-            let mut waiting = self.waiting();
+            let mut waiting = self.waiting.lock();
             let all = waiting.entry(lease).or_default();
             all.push(answer);
             all.len() == 1
@@ -118,7 +115,7 @@ impl SharedKeepAlive {
     }
 
     fn answer(&self, answer: &pb::LeaseKeepAliveResponse) {
-        let all = self.waiting().remove(&answer.id).unwrap_or_default();
+        let all = self.waiting.lock().remove(&answer.id).unwrap_or_default();
         for one in all {
             let _gone = one.send(Ok(*answer));
         }
@@ -126,7 +123,7 @@ impl SharedKeepAlive {
 
     /// Returns the leases that a client is still waiting for.
     fn pending_leases(&self) -> Vec<i64> {
-        let mut waiting = self.waiting();
+        let mut waiting = self.waiting.lock();
         waiting.retain(|_, all| {
             all.retain(|one| !one.is_closed());
             !all.is_empty()
@@ -135,8 +132,8 @@ impl SharedKeepAlive {
     }
 
     fn refuse(&self, status: &Status) {
-        let all: Vec<_> = self.waiting().drain().flat_map(|(_, all)| all).collect();
-        for one in all {
+        let all = std::mem::take(&mut *self.waiting.lock());
+        for one in all.into_values().flatten() {
             let _gone = one.send(Err(strip_status(status)));
         }
     }

@@ -15,7 +15,7 @@ mod maintenance;
 mod table;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -24,10 +24,12 @@ use ferrite_client::pb::request_op::Request;
 use ferrite_client::pb::response_op::Response;
 use ferrite_client::{Client, pb};
 use ferrite_proto::mvccpb::KeyValue;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot, watch};
 use tonic::Status;
 
 use crate::call::{self, Caller, Kv, KvFuture, KvRequest, KvResponse, SharedKv};
+use crate::kv::writes;
 use crate::namespace::Namespace;
 use table::{REVOKE, Range, ReadAction, Table};
 
@@ -57,11 +59,11 @@ struct Shared {
 
 impl Shared {
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     fn waiting(&self) -> MutexGuard<'_, HashMap<Bytes, Vec<oneshot::Sender<()>>>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     fn leasing_key(&self, key: &[u8]) -> Bytes {
@@ -277,23 +279,6 @@ fn pairs(response: Option<pb::ResponseOp>) -> Result<Vec<KeyValue>, Status> {
     match response.and_then(|response| response.response) {
         Some(Response::ResponseRange(range)) => Ok(range.kvs),
         _ => Err(unexpected_response()),
-    }
-}
-
-/// Collects every range that a transaction may write.
-fn writes(operations: &[pb::RequestOp], found: &mut Vec<Range>) {
-    for operation in operations {
-        match &operation.request {
-            Some(Request::RequestPut(put)) => found.push((put.key.clone(), Bytes::new())),
-            Some(Request::RequestDeleteRange(delete)) => {
-                found.push((delete.key.clone(), delete.range_end.clone()));
-            }
-            Some(Request::RequestTxn(txn)) => {
-                writes(&txn.success, found);
-                writes(&txn.failure, found);
-            }
-            Some(Request::RequestRange(_)) | None => {}
-        }
     }
 }
 

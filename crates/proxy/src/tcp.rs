@@ -5,11 +5,10 @@
 //! marked as down until a periodic connection attempt succeeds.
 
 use std::sync::Arc;
-use std::sync::Mutex;
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 
 /// The interval if the flag is zero, as in etcd.
@@ -172,7 +171,7 @@ impl Proxy {
 
     fn try_again(self: &Arc<Self>) {
         for (index, remote) in self.remotes.all.iter().enumerate() {
-            let mut trying = self.trying.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut trying = self.trying.lock();
             if remote.is_active() || trying.contains(&index) {
                 continue;
             }
@@ -193,8 +192,7 @@ impl Proxy {
                         "failed to activate endpoint (stay inactive for another interval)"
                     ),
                 }
-                let mut trying = proxy.trying.lock().unwrap_or_else(PoisonError::into_inner);
-                trying.retain(|one| *one != index);
+                proxy.trying.lock().retain(|one| *one != index);
             });
         }
     }

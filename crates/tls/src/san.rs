@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use futures_util::stream::{self, StreamExt};
+use parking_lot::Mutex;
 
 use crate::x509::Names;
 
@@ -45,7 +46,7 @@ impl Matches {
         origin: Origin,
         check: impl Future<Output = Result<(), String>>,
     ) -> Result<Arc<Match>, String> {
-        let all = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = || self.0.lock();
         let open = all().get(&origin).and_then(Weak::upgrade);
         if let Some(open) = open {
             return Ok(open);

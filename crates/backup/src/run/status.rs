@@ -1,8 +1,9 @@
 //! The progress of a run, for the log, for metrics and for health checks.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::moment::Moment;
 use crate::state::{self, State};
@@ -51,13 +52,9 @@ struct Problem {
     text: String,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Sets the text of a problem. A problem that already exists keeps its start.
 fn raise(problem: &Mutex<Option<Problem>>, text: &str) {
-    let mut problem = lock(problem);
+    let mut problem = problem.lock();
     *problem = Some(Problem {
         since: problem.as_ref().map_or_else(Moment::now, |old| old.since),
         seen: Moment::now(),
@@ -105,7 +102,7 @@ impl Status {
 
     /// Writes a log line, unless it repeats the last one.
     pub(crate) fn report(&self, level: &str, text: &str) {
-        let mut last = lock(&self.last_report);
+        let mut last = self.last_report.lock();
         if *last != text {
             text.clone_into(&mut last);
             (self.report)(level, text);
@@ -127,12 +124,12 @@ impl Status {
     pub(crate) fn cleaned(&self, failure: Option<&str>) {
         match failure {
             Some(text) => raise(&self.cleanup_failure, text),
-            None => *lock(&self.cleanup_failure) = None,
+            None => *self.cleanup_failure.lock() = None,
         }
     }
 
     pub(crate) fn saved(&self, until: Moment, revision: i64) {
-        *lock(&self.save_failure) = None;
+        *self.save_failure.lock() = None;
         self.saved_until_ms.store(until.0, Ordering::Relaxed);
         self.saved_revision.store(revision, Ordering::Relaxed);
     }
@@ -147,7 +144,7 @@ impl Status {
 
     /// Reports the start of a full snapshot. Repeated attempts would fill the log.
     pub(crate) fn taking_full(&self) {
-        if lock(&self.full_failure).is_none() {
+        if self.full_failure.lock().is_none() {
             self.report("info", "taking a full snapshot");
         }
     }
@@ -156,7 +153,7 @@ impl Status {
     pub(crate) fn full(&self, at: Moment, bytes: u64) {
         self.full_ms.store(at.0, Ordering::Relaxed);
         self.full_bytes.store(bytes, Ordering::Relaxed);
-        *lock(&self.full_failure) = None;
+        *self.full_failure.lock() = None;
         self.restorable();
     }
 
@@ -167,7 +164,7 @@ impl Status {
     }
 
     pub(crate) fn restorable(&self) {
-        *lock(&self.unrestorable) = None;
+        *self.unrestorable.lock() = None;
     }
 
     pub(crate) fn unrestorable(&self, reason: &str) {
@@ -192,13 +189,13 @@ impl Status {
 
     /// Records that another run has changed the state.
     pub(crate) fn stands_by(&self, before: &State, after: &State) {
-        *lock(&self.standby) = Some(after.every());
+        *self.standby.lock() = Some(after.every());
         for failure in [
             &self.save_failure,
             &self.full_failure,
             &self.cleanup_failure,
         ] {
-            *lock(failure) = None;
+            *failure.lock() = None;
         }
         // A run that does not reach the cluster writes its state too, with the same time. That time is of another clock.
         if after.time_ms != before.time_ms && after.full_ms.is_some() {
@@ -208,14 +205,14 @@ impl Status {
     }
 
     pub(crate) fn took_over(&self) {
-        *lock(&self.standby) = None;
+        *self.standby.lock() = None;
     }
 
     /// Describes an operation that has failed again and again.
     fn lasting_failure(&self) -> Option<String> {
         let limit = self.every.saturating_mul(FAILING_INTERVALS_MAX);
         let lasting = |failure: &Mutex<Option<Problem>>, effect: &str| {
-            let Problem { since, seen, text } = lock(failure).clone()?;
+            let Problem { since, seen, text } = failure.lock().clone()?;
             (seen.since(since) > limit).then(|| format!("{effect} since {since}: {text}"))
         };
         lasting(&self.save_failure, "no save is known").or_else(|| {
@@ -232,7 +229,7 @@ impl Status {
             0 => self.started,
             saved => Moment(saved),
         };
-        let lost = lock(&self.unrestorable).as_ref().map(|lost| lost.since);
+        let lost = self.unrestorable.lock().as_ref().map(|lost| lost.since);
         now.since(lost.map_or(saved, |lost| lost.min(saved)))
     }
 
@@ -243,13 +240,13 @@ impl Status {
     }
 
     fn health_at(&self, now: Moment) -> (bool, String) {
-        let standby = *lock(&self.standby);
+        let standby = *self.standby.lock();
         let age = self.age(now);
         let seconds = age.as_secs();
-        let failure = lock(&self.full_failure).clone().map(|one| one.text);
+        let failure = self.full_failure.lock().clone().map(|one| one.text);
         let failure = failure.or_else(|| self.lasting_failure());
-        let lost = lock(&self.unrestorable).clone();
-        let last = || lock(&self.last_report).clone();
+        let lost = self.unrestorable.lock().clone();
+        let last = || self.last_report.lock().clone();
         if let Some(Problem { text, .. }) = lost {
             let detail = match failure.unwrap_or_else(last) {
                 detail if detail.is_empty() || detail.starts_with(&text) => String::new(),
@@ -289,10 +286,10 @@ impl Status {
         let signed = |value: &AtomicI64| value.load(Ordering::Relaxed) as f64;
         let now = Moment::now();
         let age = self.age(now);
-        let standby = lock(&self.standby).is_some();
-        let restorable = lock(&self.unrestorable).is_none();
+        let standby = self.standby.lock().is_some();
+        let restorable = self.unrestorable.lock().is_none();
         let failing = |failure: &Mutex<Option<Problem>>| {
-            let since = lock(failure).as_ref().map(|one| one.since);
+            let since = failure.lock().as_ref().map(|one| one.since);
             since.map_or(0.0, |since| now.since(since).as_secs_f64())
         };
         #[rustfmt::skip]

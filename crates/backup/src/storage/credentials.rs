@@ -3,10 +3,11 @@
 use std::fmt::{self, Debug};
 use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use object_store::CredentialProvider;
+use parking_lot::Mutex;
 
 /// A source of credentials.
 pub type Provider<T> = Arc<dyn CredentialProvider<Credential = T>>;
@@ -52,7 +53,7 @@ impl<T> Debug for Renewing<T> {
 impl<T> Renewing<T> {
     fn current(&self) -> Provider<T> {
         let contents: Vec<_> = self.files.iter().flat_map(std::fs::read).collect();
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = self.loaded.lock();
         if loaded.contents != contents
             && let Some(provider) = (self.load)()
         {

@@ -4,9 +4,9 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::mounts::missing_mount;
 use super::{Content, Stored};
@@ -61,14 +61,14 @@ impl Folder {
         let mut builder = DirBuilder::new();
         builder.recursive(true).mode(0o700).create(&self.path)?;
         let identity = Identity::of(&self.path)?;
-        *self.prepared.lock().unwrap_or_else(PoisonError::into_inner) = Some(identity);
+        *self.prepared.lock() = Some(identity);
         Ok(())
     }
 
     /// Fails if the path leads to another directory than the prepared one, and the backup is not there. This is so while
     /// the disk of the backup is not mounted.
     fn check(&self) -> io::Result<()> {
-        let mut prepared = self.prepared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut prepared = self.prepared.lock();
         if prepared.is_none() {
             return Ok(());
         }

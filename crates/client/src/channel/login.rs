@@ -2,7 +2,7 @@
 //! A token from the configuration is never replaced.
 
 use std::pin::Pin;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use ferrite_proto::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient};
 use tonic::Status;
@@ -44,17 +44,11 @@ impl Channel {
 
 impl Shared {
     fn set_credentials(&self, credentials: Option<Credentials>) {
-        *self
-            .credentials
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = credentials;
+        *self.credentials.write() = credentials;
     }
 
     fn credentials(&self) -> Option<Credentials> {
-        self.credentials
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.credentials.read().clone()
     }
 
     /// Fetches a token if there are credentials. If authentication is disabled, clears the token.

@@ -5,7 +5,7 @@
 //! a response loses its stream.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use ferrite_client::pb;
@@ -14,6 +14,7 @@ use ferrite_metrics::Metrics;
 use ferrite_proto::mvccpb::Event;
 use ferrite_proto::mvccpb::event::EventType;
 use ferrite_watch::{MESSAGE_BYTES_MAX, split_between_revisions};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
 use tonic::Status;
@@ -208,10 +209,6 @@ impl Broadcasts {
         }
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a watcher. `header` comes from a response that a member has just sent. `start` starts a new watch on a
     /// member if the watcher cannot join an existing one.
     pub fn add(
@@ -221,7 +218,7 @@ impl Broadcasts {
         header: &pb::ResponseHeader,
         start: impl FnOnce(BroadcastId) -> AbortHandle,
     ) {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let all = table.ranges.entry(range.clone()).or_default();
         let fitting = all.iter_mut().filter(|one| match receiver.next {
             // A watcher without a start revision can join any running watch.
@@ -277,7 +274,7 @@ impl Broadcasts {
         id: i64,
         outlet: &Arc<ClientOutput>,
     ) -> Option<pb::ResponseHeader> {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let mut header = None;
         for one in table.ranges.get_mut(range)? {
             let before = one.receivers.len();
@@ -306,13 +303,13 @@ impl Broadcasts {
 
     /// Returns the start revision for the watch on the member; 0 means the current revision.
     pub fn start(&self, range: &Range, number: BroadcastId) -> i64 {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         table.find(range, number).map_or(0, |one| one.next)
     }
 
     /// Returns the caller whose credentials the watch on the member uses.
     pub fn caller(&self, range: &Range, number: BroadcastId) -> Option<Caller> {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let one = table.find(range, number)?;
         one.receivers.first().map(|first| first.caller.clone())
     }
@@ -325,7 +322,7 @@ impl Broadcasts {
         response: &pb::WatchResponse,
         next: i64,
     ) {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let Some(one) = table.find(range, number) else {
             return;
         };
@@ -350,7 +347,7 @@ impl Broadcasts {
 
     /// Delivers a member's rejection to the watchers with the same credentials as this caller.
     pub fn refuse(&self, range: &Range, number: BroadcastId, caller: &Caller, reason: &str) {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let Some(one) = table.find(range, number) else {
             return;
         };
@@ -528,7 +525,7 @@ mod tests {
         broadcasts.remove(&range(), 3, &c.outlet);
         assert_eq!(sharing(&broadcasts), 0);
         broadcasts.remove(&range(), 0, &b.outlet);
-        assert!(broadcasts.table().ranges.is_empty());
+        assert!(broadcasts.table.lock().ranges.is_empty());
     }
 
     #[test]
@@ -545,7 +542,7 @@ mod tests {
         broadcasts.deliver(&range(), 0, &events(&[12, 12]), 13);
         broadcasts.deliver(&range(), 1, &events(&[12, 12]), 13);
         assert_eq!(sharing(&broadcasts), 1);
-        assert_eq!(broadcasts.table().ranges[&range()].len(), 1);
+        assert_eq!(broadcasts.table.lock().ranges[&range()].len(), 1);
         broadcasts.deliver(&range(), 1, &events(&[13]), 14);
         broadcasts.deliver(&range(), 0, &events(&[13]), 14);
         assert_eq!(live.heard(), ["created@9", "12,12", "13"]);

@@ -4,10 +4,10 @@
 //! error and must open a new one. The stream keeps no position: the watch passes its start revision.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::{Mutex, PoisonError};
 
 use ferrite_client::pb::watch_request::RequestUnion;
 use ferrite_client::{Client, pb};
+use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender, WeakUnboundedSender};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Status, Streaming};
@@ -71,7 +71,7 @@ impl UpstreamStreams {
 
     /// Opens a watch with the caller's credentials.
     pub fn open_watch(&self, caller: &Caller, create: pb::WatchCreateRequest) -> UpstreamWatch {
-        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.lock();
         table.numbers += 1;
         let number = table.numbers;
         let known = table.streams.get(caller.token());

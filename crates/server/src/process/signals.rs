@@ -6,10 +6,11 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use ferrite_node::Node;
 use ferrite_tls::{CertUsage, ServerTls, TlsInfo, UnixTime, examine};
+use parking_lot::Mutex;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -122,11 +123,7 @@ impl SignalTargets {
 
     /// Adds certificates that SIGHUP reloads.
     pub fn add_certificates(&self, tls: &Arc<ServerTls>) {
-        let mut all = self
-            .certificates
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        all.push(Arc::clone(tls));
+        self.certificates.lock().push(Arc::clone(tls));
     }
 
     /// Logs these certificates and their problems, now and on every SIGHUP.
@@ -135,8 +132,7 @@ impl SignalTargets {
             return;
         }
         log_certificates(info, &used);
-        let mut all = self.examined.lock().unwrap_or_else(PoisonError::into_inner);
-        all.push((info.clone(), used));
+        self.examined.lock().push((info.clone(), used));
     }
 
     fn report(&self) {
@@ -156,16 +152,8 @@ impl SignalTargets {
         if let Some(limiter) = self.limiter.get() {
             limiter.reload();
         }
-        let all = self
-            .certificates
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
-        let examined = self
-            .examined
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let all = self.certificates.lock().clone();
+        let examined = self.examined.lock().clone();
         let good: Vec<bool> = examined
             .iter()
             .map(|(info, used)| log_certificates(info, used))

@@ -3,11 +3,12 @@
 //! been applied, and must not affect the check for lost writes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ferrite_cli::outages;
 use ferrite_client::{Client, describe, pb};
+use parking_lot::Mutex;
 use tokio::task::{JoinHandle, JoinSet};
 
 /// Interval between attempts. It limits the precision with which an outage is measured.
@@ -37,10 +38,6 @@ pub struct Load {
     task: JoinHandle<()>,
 }
 
-fn lock(book: &Mutex<LoadLog>) -> MutexGuard<'_, LoadLog> {
-    book.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Load {
     /// Starts to write keys under `prefix` and to read.
     pub fn start(client: Client, prefix: String) -> Self {
@@ -55,7 +52,7 @@ impl Load {
 
     /// Whether at least `count` writes and `count` reads have succeeded since `mark`.
     pub fn has_successes_since(&self, mark: Instant, count: usize) -> bool {
-        let book = lock(&self.book);
+        let book = self.book.lock();
         let since = |moments: &[Instant]| moments.iter().filter(|at| **at >= mark).count();
         since(&book.writes) >= count && since(&book.reads) >= count
     }
@@ -65,7 +62,7 @@ impl Load {
         self.task.abort();
         LoadResult {
             span: (self.begun, Instant::now()),
-            book: std::mem::take(&mut *lock(&self.book)),
+            book: std::mem::take(&mut *self.book.lock()),
         }
     }
 }
@@ -126,7 +123,7 @@ async fn write(client: Client, key: String, book: Arc<Mutex<LoadLog>>) {
         ..Default::default()
     };
     let answer = client.kv().put(request).await;
-    let mut book = lock(&book);
+    let mut book = book.lock();
     match answer {
         Ok(_) => {
             book.writes.push(Instant::now());
@@ -145,7 +142,7 @@ async fn read(client: Client, key: String, book: Arc<Mutex<LoadLog>>) {
         ..Default::default()
     };
     let answer = client.kv().range(request).await;
-    let mut book = lock(&book);
+    let mut book = book.lock();
     match answer {
         Ok(_) => book.reads.push(Instant::now()),
         Err(status) => {
