@@ -843,7 +843,7 @@ fn has_content(request: &InternalRaftRequest) -> bool {
 }
 
 /// Encodes the ConfState as the JSON that etcd stores in the `meta` bucket.
-fn conf_state_json(state: &ConfState) -> String {
+pub fn conf_state_json(state: &ConfState) -> String {
     fn list(out: &mut String, name: &str, ids: &[MemberId]) {
         if !ids.is_empty() {
             let ids: Vec<String> = ids.iter().map(MemberId::to_string).collect();

@@ -13,7 +13,9 @@ mod operation;
 mod response;
 
 pub use alarms::{Alarms, MemberAlarm};
-pub use applier::{Applied, AppliedPosition, Applier, Config, Effect, StateError, TokenChange};
+pub use applier::{
+    Applied, AppliedPosition, Applier, Config, Effect, StateError, TokenChange, conf_state_json,
+};
 pub use error::ApplyError;
 pub use ferrite_auth::{AuthResponse as AuthAnswer, ROOT, View as AuthView};
 pub use ferrite_lease::{Lessor, View as LeaseView};

@@ -14,6 +14,7 @@ pub mod flags;
 pub mod key_text;
 pub mod launch;
 pub mod outages;
+pub mod output_format;
 pub mod program;
 pub mod progress;
 pub mod removed_flags;

@@ -166,77 +166,28 @@ fn unexpected_response() -> Status {
     Status::internal("the answer is none to what was asked")
 }
 
-/// Reads a range.
-///
-/// # Errors
-/// The error from the member.
-pub async fn range(
-    kv: &dyn Kv,
-    caller: &Caller,
-    request: pb::RangeRequest,
-) -> Result<pb::RangeResponse, Status> {
-    match kv.call(caller, KvRequest::Range(request)).await? {
-        KvResponse::Range(answer) => Ok(answer),
-        _ => Err(unexpected_response()),
-    }
+/// Defines a function that sends one kind of request and returns the response of that kind.
+macro_rules! typed_call {
+    ($name:ident, $kind:ident, $request:ident, $response:ident) => {
+        #[doc = concat!("Sends a [`KvRequest::", stringify!($kind), "`].")]
+        ///
+        /// # Errors
+        /// The error from the member.
+        pub async fn $name(
+            kv: &dyn Kv,
+            caller: &Caller,
+            request: pb::$request,
+        ) -> Result<pb::$response, Status> {
+            match kv.call(caller, KvRequest::$kind(request)).await? {
+                KvResponse::$kind(answer) => Ok(answer),
+                _ => Err(unexpected_response()),
+            }
+        }
+    };
 }
 
-/// Writes a key.
-///
-/// # Errors
-/// The error from the member.
-pub async fn put(
-    kv: &dyn Kv,
-    caller: &Caller,
-    request: pb::PutRequest,
-) -> Result<pb::PutResponse, Status> {
-    match kv.call(caller, KvRequest::Put(request)).await? {
-        KvResponse::Put(answer) => Ok(answer),
-        _ => Err(unexpected_response()),
-    }
-}
-
-/// Deletes a range.
-///
-/// # Errors
-/// The error from the member.
-pub async fn delete(
-    kv: &dyn Kv,
-    caller: &Caller,
-    request: pb::DeleteRangeRequest,
-) -> Result<pb::DeleteRangeResponse, Status> {
-    match kv.call(caller, KvRequest::Delete(request)).await? {
-        KvResponse::Delete(answer) => Ok(answer),
-        _ => Err(unexpected_response()),
-    }
-}
-
-/// Runs a transaction.
-///
-/// # Errors
-/// The error from the member.
-pub async fn txn(
-    kv: &dyn Kv,
-    caller: &Caller,
-    request: pb::TxnRequest,
-) -> Result<pb::TxnResponse, Status> {
-    match kv.call(caller, KvRequest::Txn(request)).await? {
-        KvResponse::Txn(answer) => Ok(answer),
-        _ => Err(unexpected_response()),
-    }
-}
-
-/// Compacts the history.
-///
-/// # Errors
-/// The error from the member.
-pub async fn compact(
-    kv: &dyn Kv,
-    caller: &Caller,
-    request: pb::CompactionRequest,
-) -> Result<pb::CompactionResponse, Status> {
-    match kv.call(caller, KvRequest::Compact(request)).await? {
-        KvResponse::Compact(answer) => Ok(answer),
-        _ => Err(unexpected_response()),
-    }
-}
+typed_call!(range, Range, RangeRequest, RangeResponse);
+typed_call!(put, Put, PutRequest, PutResponse);
+typed_call!(delete, Delete, DeleteRangeRequest, DeleteRangeResponse);
+typed_call!(txn, Txn, TxnRequest, TxnResponse);
+typed_call!(compact, Compact, CompactionRequest, CompactionResponse);

@@ -5,13 +5,13 @@
 
 use std::cell::RefCell;
 use std::fs::File;
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use ferrite_bolt::{Bucket, BucketMut, Db, Error as BoltError, Options, ReadTx};
 use ferrite_cli::go_text;
 use ferrite_cli::progress::{Progress, Unit};
+use ferrite_node::database::defrag::read_batch;
 
 use crate::error::Error;
 use crate::file;
@@ -169,7 +169,7 @@ impl Copy<'_> {
         let damage = Error::database(self.old_path);
         let mut from = Vec::new();
         loop {
-            let (batch, next) = take(bucket, &from).map_err(&damage)?;
+            let (batch, next) = read_batch(bucket, &from, KEYS_MAX, BYTES_MAX).map_err(&damage)?;
             let bytes: usize = batch.iter().map(|(k, v)| k.len() + v.len()).sum();
             self.progress.borrow_mut().add(bytes as u64);
             self.write(at, bucket.sequence(), &batch)
@@ -201,23 +201,6 @@ impl Copy<'_> {
 
 /// Keys and values for one commit.
 type Batch = Vec<(Vec<u8>, Vec<u8>)>;
-
-/// Returns the next keys from `from` on, and the key at which the following batch starts.
-fn take(bucket: &Bucket, from: &[u8]) -> Result<(Batch, Option<Vec<u8>>), BoltError> {
-    let mut batch = Batch::new();
-    let mut bytes = 0;
-    let mut next = None;
-    bucket.scan(from, None, &mut |key, value| {
-        if batch.len() >= KEYS_MAX || bytes >= BYTES_MAX {
-            next = Some(key.to_vec());
-            return ControlFlow::Break(());
-        }
-        bytes += key.len() + value.len();
-        batch.push((key.to_vec(), value.to_vec()));
-        ControlFlow::Continue(())
-    })?;
-    Ok((batch, next))
-}
 
 fn put(
     mut bucket: BucketMut<'_>,

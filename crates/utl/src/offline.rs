@@ -132,7 +132,7 @@ fn timeout(call: &Invocation) -> Duration {
 }
 
 fn form(call: &Invocation) -> Result<OutputFormat, Failure> {
-    OutputFormat::parse(&call.values.text("write-out"))
+    printer::parse_format(&call.values.text("write-out"))
 }
 
 /// Fails if the command would read the data of a witness.

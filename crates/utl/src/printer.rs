@@ -1,44 +1,19 @@
 //! Prints results in the formats of `--write-out`.
 
+pub use ferrite_cli::output_format::OutputFormat;
 use ferrite_cli::{console, go_text, table};
 use ferrite_mvcc::HashKv;
 
 use crate::error::{BAD_FEATURE, Failure};
 use crate::status::Status;
 
-/// An output format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OutputFormat {
-    /// One line with values separated by commas.
-    Simple,
-    /// One line for each field.
-    Fields,
-    /// JSON.
-    Json,
-    /// A table with borders.
-    Table,
-    /// Accepted as a flag value, but no result can be printed in it.
-    Protobuf,
-}
-
-impl OutputFormat {
-    /// Parses the flag's value.
-    ///
-    /// # Errors
-    /// The format is unknown. The failure has the exit code for this case.
-    pub fn parse(text: &str) -> Result<Self, Failure> {
-        match text {
-            "simple" => Ok(Self::Simple),
-            "fields" => Ok(Self::Fields),
-            "json" => Ok(Self::Json),
-            "table" => Ok(Self::Table),
-            "protobuf" => Ok(Self::Protobuf),
-            _ => Err(Failure::new(
-                BAD_FEATURE,
-                "unsupported output format (--write-out can be fields, json, simple or table)",
-            )),
-        }
-    }
+/// Parses the flag's value. `protobuf` is accepted, but no result can be printed in it.
+///
+/// # Errors
+/// The format is unknown. The failure has the exit code for this case.
+pub fn parse_format(text: &str) -> Result<OutputFormat, Failure> {
+    let refusal = "unsupported output format (--write-out can be fields, json, simple or table)";
+    OutputFormat::parse(text).ok_or_else(|| Failure::new(BAD_FEATURE, refusal))
 }
 
 /// A value in two forms: one for JSON and fields, one for tables and simple lines.

@@ -519,7 +519,7 @@ impl Restore {
         // etcd keeps the old cluster's ConfState here, but never reads it. Ferrite writes the new cluster's.
         meta.put(
             schema::CONF_STATE.as_bytes(),
-            conf_state_json(conf_state).as_bytes(),
+            ferrite_apply::conf_state_json(conf_state).as_bytes(),
         )
     }
 }
@@ -559,12 +559,6 @@ fn latest_revision(db: &Db, path: &Path) -> Result<i64, Error> {
         Some(Ok(at)) => Ok(at.revision.main),
         Some(Err(error)) => Err(Error::Content(error.to_string())),
     }
-}
-
-/// Encodes a ConfState that has only voters, in etcd's JSON format.
-fn conf_state_json(state: &ConfState) -> String {
-    let voters: Vec<String> = state.voters.iter().map(MemberId::to_string).collect();
-    format!("{{\"voters\":[{}],\"auto_leave\":false}}", voters.join(","))
 }
 
 /// Returns the path if it exists, or else the nearest of its ancestors that does.

@@ -6,50 +6,12 @@ pub mod kubernetes;
 pub mod simple;
 pub mod table;
 
+pub use ferrite_cli::output_format::OutputFormat;
 use ferrite_client::pb;
 use prost::Message;
 
 use crate::console;
 use crate::exit::{self, Failure};
-
-/// An output format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OutputFormat {
-    /// Short text for people and simple scripts.
-    Simple,
-    /// `"Name" : value` lines.
-    Fields,
-    /// One JSON document.
-    Json,
-    /// The serialized protobuf response.
-    Protobuf,
-    /// A table.
-    Table,
-}
-
-impl OutputFormat {
-    /// Parses the name of a format.
-    pub fn parse(name: &str) -> Option<Self> {
-        Some(match name {
-            "simple" => Self::Simple,
-            "fields" => Self::Fields,
-            "json" => Self::Json,
-            "protobuf" => Self::Protobuf,
-            "table" => Self::Table,
-            _ => return None,
-        })
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Simple => "simple",
-            Self::Fields => "fields",
-            Self::Json => "json",
-            Self::Protobuf => "protobuf",
-            Self::Table => "table",
-        }
-    }
-}
 
 /// Result of an endpoint's health check.
 pub struct Health {

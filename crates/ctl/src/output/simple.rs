@@ -1,5 +1,6 @@
 //! The `simple` format, for people and for scripts that read a single value.
 
+use ferrite_cli::output_format::push_line;
 use ferrite_client::pb::{self, response_op::Response};
 use ferrite_client::prefix_end;
 use ferrite_proto::authpb::{Permission, permission};
@@ -8,22 +9,11 @@ use ferrite_proto::mvccpb::{Event, KeyValue};
 use super::{Health, Printer, table};
 use crate::console;
 
-fn bytes(p: Printer, out: &mut Vec<u8>, bytes: &[u8]) {
-    if p.hex {
-        for byte in bytes {
-            out.extend_from_slice(format!("\\x{byte:02x}").as_bytes());
-        }
-    } else {
-        out.extend_from_slice(bytes);
-    }
-    out.push(b'\n');
-}
-
 fn kv(p: Printer, out: &mut Vec<u8>, kv: &KeyValue) {
     if !p.value_only {
-        bytes(p, out, &kv.key);
+        push_line(out, &kv.key, p.hex);
     }
-    bytes(p, out, &kv.value);
+    push_line(out, &kv.value, p.hex);
 }
 
 fn line(out: &mut Vec<u8>, text: &str) {

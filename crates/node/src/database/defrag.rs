@@ -137,7 +137,7 @@ impl Defrag {
             self.at += 1;
             return Ok(());
         };
-        let (pairs, next) = take(&bucket, &self.from)?;
+        let (pairs, next) = read_batch(&bucket, &self.from, KEYS_MAX, BYTES_MAX)?;
         let mut tx = self.new.db().begin_write()?;
         let mut into = tx.create_bucket_if_missing(name)?;
         into.set_fill_percent(FILL_PERCENT);
@@ -254,10 +254,19 @@ fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
-fn take(bucket: &ferrite_bolt::Bucket, from: &[u8]) -> Result<KeyPage, BoltError> {
+/// Returns the pairs from `from` on until a limit is reached, and the key at which the following batch starts.
+///
+/// # Errors
+/// The database cannot be read.
+pub fn read_batch(
+    bucket: &ferrite_bolt::Bucket,
+    from: &[u8],
+    keys_max: usize,
+    bytes_max: usize,
+) -> Result<KeyPage, BoltError> {
     let (mut pairs, mut bytes, mut next) = (Vec::new(), 0, None);
     bucket.scan(from, None, &mut |key, value| {
-        if pairs.len() >= KEYS_MAX || bytes >= BYTES_MAX {
+        if pairs.len() >= keys_max || bytes >= bytes_max {
             next = Some(key.to_vec());
             return ControlFlow::Break(());
         }

@@ -1,14 +1,10 @@
 //! The flags of `etcd gateway start` and `etcd grpc-proxy start`: one table per command, from which the parser, the
 //! help and docs/reference/flags.md are derived. As in etcd, neither reads environment variables or a configuration file.
 
-use ferrite_cli::flags::{Flag, Kind, flag};
+use ferrite_cli::flags::{Flag, Kind, flag, switch};
 
 const fn text(name: &'static str, default: &'static str, help: &'static str) -> Flag {
     flag(name, Kind::Text, default, help)
-}
-
-const fn switch(name: &'static str, help: &'static str) -> Flag {
-    flag(name, Kind::Bool, "false", help)
 }
 
 const LISTEN: Flag = text("listen-addr", "127.0.0.1:23790", "Address to listen on.");

@@ -166,14 +166,15 @@ pub fn certificate_ignored() -> Response<Bytes> {
 
 /// Rejects every method but GET.
 pub fn reject_non_get(method: &Method) -> Option<Response<Bytes>> {
-    if method == Method::GET {
-        return None;
-    }
+    (method != Method::GET).then(|| allow_only("GET"))
+}
+
+fn allow_only(method: &'static str) -> Response<Bytes> {
     let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     response
         .headers_mut()
-        .insert(ALLOW, HeaderValue::from_static("GET"));
-    Some(response)
+        .insert(ALLOW, HeaderValue::from_static(method));
+    response
 }
 
 /// Returns the decoded values of a query parameter. Skips pairs that Go cannot parse.
@@ -505,14 +506,7 @@ pub async fn serve_peer(node: &Node, request: Request<Incoming>) -> Response<Byt
                 response
             });
         }
-        "/members" => reject_non_get(&parts.method).unwrap_or_else(|| {
-            let cluster = node.published().cluster();
-            answer(
-                StatusCode::OK,
-                JSON,
-                members_json(cluster.members.values()) + "\n",
-            )
-        }),
+        "/members" => reject_non_get(&parts.method).unwrap_or_else(|| member_list(node)),
         HASH_PATH => match reject_non_get(&parts.method) {
             Some(refused) => refused,
             None => {
@@ -571,14 +565,15 @@ pub async fn serve_peer(node: &Node, request: Request<Incoming>) -> Response<Byt
     response
 }
 
+fn member_list(node: &Node) -> Response<Bytes> {
+    let members = members_json(node.published().cluster().members.values());
+    answer(StatusCode::OK, JSON, members + "\n")
+}
+
 /// Promotes a learner for a follower that considers this member the leader.
 async fn promote(node: &Node, method: &Method, id: &str) -> Response<Bytes> {
     if method != Method::POST {
-        let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
-        response
-            .headers_mut()
-            .insert(ALLOW, HeaderValue::from_static("POST"));
-        return response;
+        return allow_only("POST");
     }
     let Ok(id) = id.parse::<u64>() else {
         return text(
@@ -589,14 +584,7 @@ async fn promote(node: &Node, method: &Method, id: &str) -> Response<Bytes> {
     use ferrite_apply::ApplyError::Membership;
     use ferrite_membership::Error as E;
     match node.promote_member(MemberId(id)).await {
-        Ok(_) => {
-            let cluster = node.published().cluster();
-            answer(
-                StatusCode::OK,
-                JSON,
-                members_json(cluster.members.values()) + "\n",
-            )
-        }
+        Ok(_) => member_list(node),
         Err(Error::Apply(Membership(error @ (E::IdNotFound | E::IdRemoved)))) => {
             text(StatusCode::NOT_FOUND, format!("{error}\n"))
         }

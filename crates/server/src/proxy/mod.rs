@@ -13,7 +13,7 @@ mod scrape;
 use std::process::ExitCode;
 
 use ferrite_cli::console::{err, out};
-use ferrite_cli::flags::{Flag, Kind, ParseError, ParsedFlags, help};
+use ferrite_cli::flags::{Flag, ParseError, ParsedFlags, help, switch};
 use ferrite_net::ListenOptions;
 use tokio::net::TcpListener;
 
@@ -70,20 +70,8 @@ static PROGRAMS: &[Program] = &[
 ];
 
 static HELP: [Flag; 2] = [
-    Flag {
-        name: "help",
-        short: Some('h'),
-        kind: Kind::Bool,
-        default: "false",
-        help: "help for start",
-    },
-    Flag {
-        name: "help",
-        short: Some('h'),
-        kind: Kind::Bool,
-        default: "false",
-        help: "help for this program",
-    },
+    switch("help", "help for start").short('h'),
+    switch("help", "help for this program").short('h'),
 ];
 
 /// Runs the command that the arguments name. Returns `None` if they name neither, so that they belong to the server.

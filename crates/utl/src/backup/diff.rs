@@ -6,10 +6,10 @@ use ferrite_cli::flags::ParsedFlags;
 
 use super::{history, print, report_damage, time};
 use crate::error::Failure;
-use crate::printer::OutputFormat;
+use crate::printer::parse_format;
 
 pub(super) async fn run(storage: Storage, values: &ParsedFlags) -> Result<(), Failure> {
-    let form = OutputFormat::parse(&values.text("write-out"))?;
+    let form = parse_format(&values.text("write-out"))?;
     let (from, to) = (time(&values.text("from"))?, time(&values.text("to"))?);
     let selection = Selection::Prefix(values.text("prefix").into());
     let mut history = history(storage, values).await?;

@@ -7,10 +7,10 @@ use ferrite_client::pb::{RangeResponse, ResponseHeader};
 
 use super::{history, print, report_damage, target};
 use crate::error::Failure;
-use crate::printer::OutputFormat;
+use crate::printer::parse_format;
 
 pub(super) async fn run(storage: Storage, values: &ParsedFlags, key: &[u8]) -> Result<(), Failure> {
-    let form = OutputFormat::parse(&values.text("write-out"))?;
+    let form = parse_format(&values.text("write-out"))?;
     let target = target(values)?;
     let key = bytes::Bytes::copy_from_slice(key);
     let selection = match values.bool("prefix") {

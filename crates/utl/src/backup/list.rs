@@ -6,9 +6,9 @@ use ferrite_cli::flags::ParsedFlags;
 
 use super::print;
 use crate::error::Failure;
-use crate::printer::OutputFormat;
+use crate::printer::parse_format;
 
 pub(super) async fn run(storage: Storage, values: &ParsedFlags) -> Result<(), Failure> {
-    let form = OutputFormat::parse(&values.text("write-out"))?;
+    let form = parse_format(&values.text("write-out"))?;
     print::list(form, &Catalog::read_existing(&storage).await?)
 }

@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use ferrite_backup::catalog::Catalog;
 use ferrite_backup::view::Difference;
+use ferrite_cli::output_format::push_line;
 use ferrite_cli::{console, go_text, table};
 use ferrite_client::pb::RangeResponse;
 use ferrite_proto::mvccpb::KeyValue;
@@ -28,17 +29,6 @@ fn unsupported(format: &str) -> Failure {
     )
 }
 
-fn bytes(out: &mut Vec<u8>, bytes: &[u8], hex: bool) {
-    if hex {
-        for byte in bytes {
-            out.extend_from_slice(format!("\\x{byte:02x}").as_bytes());
-        }
-    } else {
-        out.extend_from_slice(bytes);
-    }
-    out.push(b'\n');
-}
-
 /// Prints the response of `get`.
 ///
 /// # Errors
@@ -49,10 +39,10 @@ pub fn keys(form: OutputFormat, style: Style, response: &RangeResponse) -> Resul
         OutputFormat::Simple => {
             for kv in &response.kvs {
                 if !style.values_only {
-                    bytes(&mut out, &kv.key, style.hex);
+                    push_line(&mut out, &kv.key, style.hex);
                 }
                 // Like etcdctl, print an empty line for the missing value.
-                bytes(&mut out, &kv.value, style.hex);
+                push_line(&mut out, &kv.value, style.hex);
             }
         }
         OutputFormat::Json => {

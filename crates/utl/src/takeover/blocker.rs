@@ -1,57 +1,87 @@
 //! The reasons why a step is not safe, and their messages.
 
-use std::fmt;
-
 use ferrite_membership::Version;
 
 use super::peers::PeerPortError;
 
 /// A reason why a step is not safe.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Blocker {
     /// The cluster does not respond.
+    #[error("{0}")]
     ClusterUnreachable(String),
     /// A member does not respond.
+    #[error(
+        "member {who} does not answer: {why}. --endpoints must name every member, and every member must be up"
+    )]
     MemberUnreachable { who: String, why: String },
     /// An endpoint does not belong to the cluster.
+    #[error("{0}, which is not in the list of members: take it out of --endpoints")]
     ForeignEndpoint(String),
     /// The endpoints report different cluster IDs.
+    #[error("the endpoints belong to several clusters: take the others out of --endpoints")]
     SeveralClusters,
     /// The members do not agree on a leader.
+    #[error("the members do not agree on a leader")]
     NoLeader,
     /// A member reports an error.
+    #[error("member {who} says: {what}")]
     MemberError { who: String, what: String },
     /// An alarm is active.
+    #[error("an alarm is on: {0}. See etcdctl alarm list")]
     Alarm(String),
     /// No member has this name or ID.
+    #[error("no member has the name or ID {0:?}: see etcdctl member list")]
     NoSuchMember(String),
     /// The member to replace is a witness.
+    #[error(
+        "member {0} is a witness, which has no data and always runs Ferrite: see docs/start/two-sites.md"
+    )]
     Witness(String),
     /// Another program answers at the peer URLs of a witness.
+    #[error(
+        "another program runs under the ID of the witness {0}: stop it, and give that machine a new ID. See docs/start/two-sites.md"
+    )]
     FalseWitness(String),
     /// A witness answers, and has no link to a member that would need it.
+    #[error(
+        "the witness {who} is not connected to member {from}, so the step would leave no quorum: check the network between their peer URLs"
+    )]
     WitnessCutOff { who: String, from: String },
     /// Without the member, the remaining voters have no quorum.
+    #[error("without this member {} of {voters} voters are left, which is no quorum: the cluster would accept no writes. Add members first, or accept that with --allow-downtime", .voters - 1)]
     Quorum { voters: usize },
     /// A member runs a version that is too old.
+    #[error(
+        "member {who} runs {version}: programs before 3.5 cannot be in one cluster with Ferrite. Upgrade the cluster to 3.5 first"
+    )]
     TooOld { who: String, version: Version },
     /// The member already runs the target program.
+    #[error("member {who} runs {version} already")]
     AlreadyReplaced { who: String, version: Version },
     /// The step would let the cluster version rise.
+    #[error("this is the last member whose program is older: with it the cluster's version would rise above {}.{}, and etcd of that version could not replace Ferrite in place. Start members with --hold-cluster-version={}.{}, or let it rise with --last", .cluster.major, .cluster.minor, .cluster.major, .cluster.minor)]
     WouldRise { cluster: Version },
     /// The cluster version is too high for the target program.
+    #[error("the cluster has version {cluster}: a program of {}.{} would refuse to start. Start every member with --hold-cluster-version={}.{}, then take the version down by etcdctl downgrade enable, one minor version at a time", .to.major, .to.minor, .to.major, .to.minor)]
     ClusterTooNew { cluster: Version, to: Version },
     /// The members have not set a cluster version yet.
+    #[error("the members have not decided on the cluster's version yet")]
     Undecided,
     /// A value that is only available on a member's peer port is unknown.
+    #[error(
+        "{what} is not known: member {who} cannot be asked on its peer port, which must be reachable from here: {why}"
+    )]
     PeerPort {
         what: &'static str,
         who: String,
         why: PeerPortError,
     },
     /// A member lags behind.
+    #[error("member {who} is {entries} entries behind: wait until it has caught up")]
     Behind { who: String, entries: u64 },
     /// The members have different data.
+    #[error("members hold different data at revision {revision}: {}. Find out which is right before anything else; a takeover would not repair it", .hashes.join(", "))]
     Differs {
         revision: i64,
         hashes: Vec<String>,
@@ -80,93 +110,5 @@ impl Blocker {
                 | Self::ForeignEndpoint(_)
                 | Self::SeveralClusters
         )
-    }
-}
-
-impl fmt::Display for Blocker {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::ClusterUnreachable(what) => write!(f, "{what}"),
-            Self::MemberUnreachable { who, why } => write!(
-                f,
-                "member {who} does not answer: {why}. --endpoints must name every member, and every member must be up"
-            ),
-            Self::ForeignEndpoint(what) => {
-                write!(
-                    f,
-                    "{what}, which is not in the list of members: take it out of --endpoints"
-                )
-            }
-            Self::SeveralClusters => {
-                write!(
-                    f,
-                    "the endpoints belong to several clusters: take the others out of --endpoints"
-                )
-            }
-            Self::NoLeader => write!(f, "the members do not agree on a leader"),
-            Self::MemberError { who, what } => write!(f, "member {who} says: {what}"),
-            Self::Alarm(alarm) => write!(f, "an alarm is on: {alarm}. See etcdctl alarm list"),
-            Self::NoSuchMember(name) => {
-                write!(
-                    f,
-                    "no member has the name or ID {name:?}: see etcdctl member list"
-                )
-            }
-            Self::Witness(who) => write!(
-                f,
-                "member {who} is a witness, which has no data and always runs Ferrite: see docs/start/two-sites.md"
-            ),
-            Self::FalseWitness(who) => write!(
-                f,
-                "another program runs under the ID of the witness {who}: stop it, and give that machine a new ID. See docs/start/two-sites.md"
-            ),
-            Self::WitnessCutOff { who, from } => write!(
-                f,
-                "the witness {who} is not connected to member {from}, so the step would leave no quorum: check the network between their peer URLs"
-            ),
-            Self::Quorum { voters } => write!(
-                f,
-                "without this member {} of {voters} voters are left, which is no quorum: the cluster would accept no writes. Add members first, or accept that with --allow-downtime",
-                voters - 1
-            ),
-            Self::TooOld { who, version } => write!(
-                f,
-                "member {who} runs {version}: programs before 3.5 cannot be in one cluster with Ferrite. Upgrade the cluster to 3.5 first"
-            ),
-            Self::AlreadyReplaced { who, version } => {
-                write!(f, "member {who} runs {version} already")
-            }
-            Self::WouldRise { cluster } => write!(
-                f,
-                "this is the last member whose program is older: with it the cluster's version would rise above {}.{}, and etcd of that version could not replace Ferrite in place. Start members with --hold-cluster-version={}.{}, or let it rise with --last",
-                cluster.major, cluster.minor, cluster.major, cluster.minor
-            ),
-            Self::ClusterTooNew { cluster, to } => write!(
-                f,
-                "the cluster has version {cluster}: a program of {}.{} would refuse to start. Start every member with --hold-cluster-version={}.{}, then take the version down by etcdctl downgrade enable, one minor version at a time",
-                to.major, to.minor, to.major, to.minor
-            ),
-            Self::Undecided => write!(
-                f,
-                "the members have not decided on the cluster's version yet"
-            ),
-            Self::PeerPort { what, who, why } => write!(
-                f,
-                "{what} is not known: member {who} cannot be asked on its peer port, which must be reachable from here: {why}"
-            ),
-            Self::Behind { who, entries } => {
-                write!(
-                    f,
-                    "member {who} is {entries} entries behind: wait until it has caught up"
-                )
-            }
-            Self::Differs {
-                revision, hashes, ..
-            } => write!(
-                f,
-                "members hold different data at revision {revision}: {}. Find out which is right before anything else; a takeover would not repair it",
-                hashes.join(", ")
-            ),
-        }
     }
 }

@@ -28,7 +28,7 @@ use ferrite_membership::Version;
 use crate::error::{BAD_ARGS, ERROR, Failure};
 use crate::offline;
 use blocker::Blocker;
-use cluster_status::{Cluster, ClusterStatus};
+use cluster_status::{Cluster, ClusterStatus, MemberStatus};
 pub use peers::{client_tls, dialer};
 use steps::{Commands, Step};
 
@@ -176,37 +176,21 @@ async fn step(
         TakeoverCommand::Back => Some(target_version(values)?),
         _ => None,
     };
-    let name = values.text("member");
-    let downtime = values.bool("allow-downtime");
-    let blockers = |observed: &ClusterStatus| {
-        let mut reasons = checker::health(observed);
-        match observed.find(&name) {
-            Ok(member) => {
-                if !downtime {
-                    reasons.extend(checker::check_quorum_without(observed, member.id));
-                }
-                match to {
-                    None => reasons.extend(checker::check_takeover(
-                        observed,
-                        member,
-                        values.bool("last"),
-                    )),
-                    Some(to) => reasons.extend(checker::check_return(observed, member, to)),
-                }
-            }
-            Err(reason) => reasons.push(reason),
+    let blockers = |observed: &ClusterStatus, member: &MemberStatus| {
+        let mut reasons = Vec::new();
+        if !values.bool("allow-downtime") {
+            reasons.extend(checker::check_quorum_without(observed, member.id));
         }
+        reasons.extend(match to {
+            None => checker::check_takeover(observed, member, values.bool("last")),
+            Some(to) => checker::check_return(observed, member, to),
+        });
         reasons
     };
-    let before = wait_healthy(cluster, limit, blockers)
-        .await
-        .map_err(|reasons| refused(&reasons))?;
-    let Ok(member) = before.find(&name) else {
-        return Err(refuse("the member stopped during the check"));
-    };
+    let (before, member) = &wait_ready(cluster, &values.text("member"), limit, blockers).await?;
     let step = Step {
         cluster,
-        before: &before,
+        before,
         member,
         data_dir: PathBuf::from(values.text("data-dir")),
         wal_dir: values.path("wal-dir"),
@@ -229,30 +213,41 @@ async fn step(
     Ok(())
 }
 
+/// Waits until the cluster is healthy and nothing blocks a step on the named member.
+async fn wait_ready(
+    cluster: &Cluster,
+    name: &str,
+    limit: Duration,
+    blockers: impl Fn(&ClusterStatus, &MemberStatus) -> Vec<Blocker>,
+) -> Result<(ClusterStatus, MemberStatus), Failure> {
+    let all = |observed: &ClusterStatus| {
+        let mut reasons = checker::health(observed);
+        match observed.find(name) {
+            Ok(member) => reasons.extend(blockers(observed, member)),
+            Err(reason) => reasons.push(reason),
+        }
+        reasons
+    };
+    let before = wait_healthy(cluster, limit, all).await;
+    let before = before.map_err(|reasons| refused(&reasons))?;
+    match before.find(name).cloned() {
+        Ok(member) => Ok((before, member)),
+        Err(_) => Err(refuse("the member stopped during the check")),
+    }
+}
+
 async fn replace(cluster: &Cluster, values: &ParsedFlags, limit: Duration) -> Result<(), Failure> {
     let name = values.text("member");
     let to = match values.text("to") {
         text if text.is_empty() => None,
         _ => Some(target_version(values)?),
     };
-    let blockers = |observed: &ClusterStatus| {
-        let mut reasons = checker::health(observed);
-        match observed.find(&name) {
-            Ok(member) => reasons.extend(match to {
-                // A member that runs Ferrite can also be replaced by a new member, for example on another machine.
-                None => checker::check_rise(observed, member, values.bool("last")),
-                Some(to) => checker::check_return(observed, member, to),
-            }),
-            Err(reason) => reasons.push(reason),
-        }
-        reasons
+    let blockers = |observed: &ClusterStatus, member: &MemberStatus| match to {
+        // A member that runs Ferrite can also be replaced by a new member, for example on another machine.
+        None => checker::check_rise(observed, member, values.bool("last")),
+        Some(to) => checker::check_return(observed, member, to),
     };
-    let before = wait_healthy(cluster, limit, blockers)
-        .await
-        .map_err(|reasons| refused(&reasons))?;
-    let Ok(member) = before.find(&name) else {
-        return Err(refuse("the member stopped during the check"));
-    };
+    let (_, member) = &wait_ready(cluster, &name, limit, blockers).await?;
     let new = steps::NewMember {
         peer_urls: values.list("new-peer-urls"),
         endpoint: values.text("new-endpoint"),

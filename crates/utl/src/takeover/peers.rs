@@ -1,7 +1,6 @@
 //! Sends requests to the members' peer port, which may require other certificates than the client port. It changes
 //! nothing.
 
-use std::fmt;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,18 +45,13 @@ pub struct AdvertisedVersions {
 }
 
 /// Why a member's peer port did not respond.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{why}")]
 pub struct PeerPortError {
     /// One line that also names the flags that could help.
     pub why: String,
     /// Whether certificates are the cause, so that waiting does not help.
     pub lasting: bool,
-}
-
-impl fmt::Display for PeerPortError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.why)
-    }
 }
 
 #[derive(serde::Deserialize)]
