@@ -1,7 +1,6 @@
 //! The replicated auth state: all operations on users and roles, and their records in the database.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -482,28 +481,13 @@ fn records<T: Message + Default>(
     bucket: Bucket,
 ) -> Result<BTreeMap<String, T>, ReadError> {
     let mut found = BTreeMap::new();
-    let mut bad = None;
-    backend.view().scan(bucket, &[], None, &mut |key, value| {
+    backend.view().decode_all(bucket, |key, value| {
+        let name = std::str::from_utf8(key)?;
         // Copy the record, because it would otherwise keep a page of the file in memory.
-        match (std::str::from_utf8(key), T::decode(copied(value))) {
-            (Ok(name), Ok(record)) => {
-                found.insert(name.to_owned(), record);
-                ControlFlow::Continue(())
-            }
-            (Err(error), _) => {
-                bad = Some(format!("bucket {}, key {key:02x?}: {error}", bucket.name()));
-                ControlFlow::Break(())
-            }
-            (_, Err(error)) => {
-                bad = Some(format!("bucket {}, key {key:02x?}: {error}", bucket.name()));
-                ControlFlow::Break(())
-            }
-        }
+        found.insert(name.to_owned(), T::decode(copied(value))?);
+        Ok(())
     })?;
-    match bad {
-        Some(text) => Err(ReadError(text)),
-        None => Ok(found),
-    }
+    Ok(found)
 }
 
 /// Copies bytes into a buffer of their own.

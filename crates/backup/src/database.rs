@@ -63,23 +63,7 @@ pub(crate) fn scan(
     visit: impl FnMut(&[u8], &[u8]) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let bucket = tx.bucket(bucket.name().as_bytes())?;
-    bucket.map_or(Ok(()), |bucket| scan_until(&bucket, None, visit))
-}
-
-fn scan_until(
-    bucket: &BoltBucket,
-    end: Option<&[u8]>,
-    mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), Error>,
-) -> Result<(), Error> {
-    let mut failed = None;
-    bucket.scan(&[], end, &mut |key, value| match visit(key, value) {
-        Ok(()) => ControlFlow::Continue(()),
-        Err(error) => {
-            failed = Some(error);
-            ControlFlow::Break(())
-        }
-    })?;
-    failed.map_or(Ok(()), Err)
+    bucket.map_or(Ok(()), |bucket| bucket.try_scan(None, visit)?)
 }
 
 /// Reads the state of users, roles and the auth switch.
@@ -205,10 +189,10 @@ fn visit(
     mut visit: impl FnMut(BucketKey, &[u8], &[u8]) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let end = Revision::new(last.saturating_add(1), 0).encode();
-    scan_until(keys, Some(&end), |key, value| {
+    keys.try_scan(Some(&end), |key, value| {
         let at = BucketKey::decode(key).map_err(|error| damaged(error.to_string()))?;
         visit(at, key, value)
-    })
+    })?
 }
 
 fn has(bits: &[u8], position: usize) -> bool {

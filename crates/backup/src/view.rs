@@ -1,7 +1,6 @@
 //! Reads keys as they were at a revision, without restoring a cluster, and compares two states.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use ferrite_client::prefix_end;
@@ -79,27 +78,16 @@ pub async fn keys_where(
         let Some(bucket) = tx.bucket(Bucket::Key.name().as_bytes())? else {
             return Ok((keys, None));
         };
-        let mut bad = None;
-        bucket.scan(&[], None, &mut |at, value| {
-            match entry(at, value) {
-                Ok((false, kv)) if is_selected(&kv.key) && !kv.key.is_empty() => {
-                    keys.insert(kv.key.clone(), kv);
-                }
-                Ok((true, kv)) => {
-                    keys.remove(&kv.key);
-                }
-                Ok(_) => {}
-                Err(reason) => {
-                    bad = Some(reason);
-                    return ControlFlow::Break(());
-                }
+        let visited = bucket.try_scan(None, |at, value| {
+            let (is_deleted, kv) = entry(at, value)?;
+            if is_deleted {
+                keys.remove(&kv.key);
+            } else if is_selected(&kv.key) && !kv.key.is_empty() {
+                keys.insert(kv.key.clone(), kv);
             }
-            ControlFlow::Continue(())
+            Ok(())
         })?;
-        match bad {
-            Some(reason) => Err(Error::Snapshot(reason)),
-            None => Ok((keys, None)),
-        }
+        visited.map(|()| (keys, None)).map_err(Error::Snapshot)
     };
     let mut clock = None;
     history

@@ -180,6 +180,26 @@ impl Bucket {
         Ok(())
     }
 
+    /// Like [`Bucket::scan`] from the first key, for a visitor that can fail. Its first error ends the scan and is the inner result.
+    ///
+    /// # Errors
+    /// An I/O error or damage.
+    pub fn try_scan<E>(
+        &self,
+        to: Option<&[u8]>,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+    ) -> Result<Result<(), E>, Error> {
+        let mut visited = Ok(());
+        self.scan(&[], to, &mut |key, value| {
+            visited = visit(key, value);
+            match visited {
+                Ok(()) => ControlFlow::Continue(()),
+                Err(_) => ControlFlow::Break(()),
+            }
+        })?;
+        Ok(visited)
+    }
+
     /// Like [`Bucket::scan`], but in descending order.
     ///
     /// # Errors

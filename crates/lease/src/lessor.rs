@@ -99,37 +99,19 @@ impl Lessor {
     /// The database file is damaged or contains an invalid lease.
     pub fn load(backend: &Backend, ttl_min_seconds: i64) -> Result<Self, ReadError> {
         let mut leases = BTreeMap::new();
-        let mut bad = None;
-        backend
-            .view()
-            .scan(
-                Bucket::Lease,
-                &[],
-                None,
-                &mut |key, value| match leasepb::Lease::decode(value) {
-                    Ok(lease) => {
-                        leases.insert(
-                            lease.id,
-                            Lease {
-                                ttl_seconds: lease.ttl.max(ttl_min_seconds),
-                                remaining_seconds: lease.remaining_ttl,
-                                keys: BTreeSet::new(),
-                            },
-                        );
-                        std::ops::ControlFlow::Continue(())
-                    }
-                    Err(error) => {
-                        bad = Some(format!("bucket lease, key {key:02x?}: {error}"));
-                        std::ops::ControlFlow::Break(())
-                    }
-                },
-            )?;
-        match bad {
-            Some(text) => Err(ReadError(text)),
-            None => Ok(Lessor {
-                shared: View(Arc::new(RwLock::new(leases))),
-            }),
-        }
+        backend.view().decode_all(Bucket::Lease, |_, value| {
+            let stored = leasepb::Lease::decode(value)?;
+            let lease = Lease {
+                ttl_seconds: stored.ttl.max(ttl_min_seconds),
+                remaining_seconds: stored.remaining_ttl,
+                keys: BTreeSet::new(),
+            };
+            leases.insert(stored.id, lease);
+            Ok(())
+        })?;
+        Ok(Lessor {
+            shared: View(Arc::new(RwLock::new(leases))),
+        })
     }
 
     /// A view for readers. It follows every later change, including [`Lessor::replace`].

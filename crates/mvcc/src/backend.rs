@@ -283,6 +283,26 @@ impl View {
         }
     }
 
+    /// Passes every record of a bucket to `decode`, in key order.
+    ///
+    /// # Errors
+    /// The file is unreadable or damaged, or `decode` fails. That error gets the bucket and the key.
+    pub fn decode_all(
+        &self,
+        bucket: Bucket,
+        mut decode: impl FnMut(&[u8], &[u8]) -> Result<(), Box<dyn std::error::Error>>,
+    ) -> Result<(), ReadError> {
+        let mut bad = None;
+        self.scan(bucket, &[], None, &mut |key, value| {
+            let Err(error) = decode(key, value) else {
+                return ControlFlow::Continue(());
+            };
+            bad = Some(format!("bucket {}, key {key:02x?}: {error}", bucket.name()));
+            ControlFlow::Break(())
+        })?;
+        bad.map_or(Ok(()), |text| Err(ReadError(text)))
+    }
+
     /// Visits the keys from `from` (inclusive) to `to` (exclusive, optional) in key order until `visit` breaks.
     ///
     /// # Errors

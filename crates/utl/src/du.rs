@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::Duration;
@@ -73,24 +72,18 @@ fn count(path: &Path, mut tally: UsageTally, timeout: Duration) -> Result<UsageR
         bucket.ok_or_else(|| Error::Content("the database has no bucket \"key\"".into()))?;
     let mut progress = Progress::new("reading revisions", Unit::Count, None);
     let mut sizes = BTreeMap::<Box<[u8]>, Size>::new();
-    let (mut revision, mut invalid) = (0, None);
-    let mut visit = |key: &[u8], value: &[u8]| match status::revision(key, value) {
-        Ok((at, pair)) => {
-            revision = at.revision.main;
-            progress.add(1);
-            if pair.key.starts_with(tally.prefix()) {
-                let size = sizes.entry(pair.key[..].into()).or_default();
-                size.add_version(value.len() as u64, at.tombstone);
-            }
-            ControlFlow::Continue(())
+    let mut revision = 0;
+    let visit = |key: &[u8], value: &[u8]| -> Result<(), Error> {
+        let (at, pair) = status::revision(key, value).map_err(|why| status::bad_revision(&why))?;
+        revision = at.revision.main;
+        progress.add(1);
+        if pair.key.starts_with(tally.prefix()) {
+            let size = sizes.entry(pair.key[..].into()).or_default();
+            size.add_version(value.len() as u64, at.tombstone);
         }
-        Err(reason) => {
-            invalid = Some(status::bad_revision(&reason));
-            ControlFlow::Break(())
-        }
+        Ok(())
     };
-    bucket.scan(&[], None, &mut visit).map_err(&damage)?;
-    invalid.map_or(Ok(()), Err)?;
+    bucket.try_scan(None, visit).map_err(&damage)??;
     for (key, size) in sizes {
         tally.add(&key, size);
     }

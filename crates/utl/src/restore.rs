@@ -419,17 +419,9 @@ impl Restore {
         };
         bucket(Bucket::Meta)?;
         // Check every revision now: a server would not start with one that it cannot decode.
-        let mut bad = None;
-        bucket(Bucket::Key)?
-            .scan(&[], None, &mut |key, value| match revision(key, value) {
-                Ok(_) => ControlFlow::Continue(()),
-                Err(reason) => {
-                    bad = Some(reason);
-                    ControlFlow::Break(())
-                }
-            })
-            .map_err(&damage)?;
-        bad.map_or(Ok(()), |reason| Err(bad_revision(&reason)))
+        let visited =
+            bucket(Bucket::Key)?.try_scan(None, |key, value| revision(key, value).map(drop));
+        visited.map_err(&damage)?.map_err(|why| bad_revision(&why))
     }
 
     /// Replaces the metadata of the old cluster with that of the new member, in one commit.

@@ -1,7 +1,6 @@
 //! `snapshot status`: verifies every page of a snapshot file and describes its content. The file is not changed.
 
 use std::collections::HashSet;
-use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Duration;
 
@@ -59,34 +58,23 @@ pub fn status(path: &Path, timeout: Duration) -> Result<Status, Error> {
         };
         status.hash = crc32c::crc32c_append(status.hash, &name);
         let keys = name == Bucket::Key.name().as_bytes();
-        let mut bad = None;
         bucket
-            .scan(&[], None, &mut |key, value| {
+            .try_scan(None, |key, value| -> Result<(), Error> {
                 status.hash = crc32c::crc32c_append(status.hash, key);
                 status.hash = crc32c::crc32c_append(status.hash, value);
                 if !keys {
-                    return ControlFlow::Continue(());
+                    return Ok(());
                 }
-                match revision(key, value) {
-                    Ok((at, kv)) => {
-                        status.revision = at.revision.main;
-                        if at.tombstone {
-                            living.remove(&kv.key[..]);
-                        } else {
-                            living.insert(Vec::from(kv.key));
-                        }
-                        ControlFlow::Continue(())
-                    }
-                    Err(reason) => {
-                        bad = Some(reason);
-                        ControlFlow::Break(())
-                    }
+                let (at, kv) = revision(key, value).map_err(|why| bad_revision(&why))?;
+                status.revision = at.revision.main;
+                if at.tombstone {
+                    living.remove(&kv.key[..]);
+                } else {
+                    living.insert(Vec::from(kv.key));
                 }
+                Ok(())
             })
-            .map_err(&damage)?;
-        if let Some(reason) = bad {
-            return Err(bad_revision(&reason));
-        }
+            .map_err(&damage)??;
     }
     status.total_keys = living.len();
     Ok(status)
