@@ -722,7 +722,7 @@ impl Applier {
         Ok(Applied {
             request_id,
             outcome: Ok(Response::Members(
-                self.cluster.members.values().map(to_proto).collect(),
+                self.cluster.members.values().map(Into::into).collect(),
             )),
             effects,
             changes: Changes::default(),
@@ -790,17 +790,6 @@ impl Applier {
                 &bucket::downgrade_value(downgrade),
             );
         }
-    }
-}
-
-/// Converts a member for the client API.
-fn to_proto(member: &ferrite_membership::Member) -> pb::Member {
-    pb::Member {
-        id: member.id.0,
-        name: member.name.clone(),
-        peer_urls: member.peer_urls.clone(),
-        client_urls: member.client_urls.clone(),
-        is_learner: member.is_learner,
     }
 }
 

@@ -28,16 +28,7 @@ pub fn column_groups(widths: &[usize], frame: usize, limit: usize) -> Vec<Vec<us
 pub fn render_within(header: &[&str], rows: &[Vec<String>], limit: usize) -> String {
     /// Width of the line and the two spaces at each column.
     const FRAME: usize = 3;
-    let width = |text: &str| text.chars().count();
-    let widths: Vec<usize> = header
-        .iter()
-        .enumerate()
-        .map(|(column, name)| {
-            let cells = rows.iter().filter_map(|row| row.get(column));
-            let cells = cells.map(|cell| width(cell));
-            cells.chain([width(name)]).max().unwrap_or(0)
-        })
-        .collect();
+    let widths = column_widths(header, rows);
     // One character for the line at the end.
     let groups = column_groups(&widths, FRAME, limit.saturating_sub(1));
     let tables = groups.iter().map(|columns| {
@@ -86,19 +77,7 @@ pub fn render(header: &[&str], rows: &[Vec<String>]) -> String {
         .iter()
         .map(|h| h.to_uppercase().replace(['_', '.'], " "))
         .collect();
-    let width = |text: &str| text.chars().count();
-    let widths: Vec<usize> = header
-        .iter()
-        .enumerate()
-        .map(|(column, name)| {
-            rows.iter()
-                .filter_map(|row| row.get(column))
-                .map(|cell| width(cell))
-                .chain([width(name)])
-                .max()
-                .unwrap_or(0)
-        })
-        .collect();
+    let widths = column_widths(&header, rows);
     let rule = |left: char, middle: &str, right: char| {
         let parts: Vec<String> = widths.iter().map(|w| "─".repeat(w + 2)).collect();
         format!("{left}{}{right}\n", parts.join(middle))
@@ -126,6 +105,18 @@ pub fn render(header: &[&str], rows: &[Vec<String>]) -> String {
     }
     out.push_str(&rule('└', "┴", '┘'));
     out
+}
+
+fn width(text: &str) -> usize {
+    text.chars().count()
+}
+
+fn column_widths(header: &[impl AsRef<str>], rows: &[Vec<String>]) -> Vec<usize> {
+    let widths = header.iter().enumerate().map(|(column, name)| {
+        let cells = rows.iter().filter_map(|row| row.get(column));
+        cells.fold(width(name.as_ref()), |most, cell| most.max(width(cell)))
+    });
+    widths.collect()
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ pub use observer::{ClientEvent, Observer};
 pub use prefix::prefix_end;
 pub use tonic::{Code, Status, Streaming};
 pub use urls::check_peer_urls;
-pub use watcher::{WatchEvent, Watcher};
+pub use watcher::{WatchEvent, Watcher, single_watch};
 
 use ferrite_proto::etcdserverpb::{
     AuthenticateRequest, auth_client::AuthClient, cluster_client::ClusterClient,

@@ -82,6 +82,16 @@ fn create(request: &WatchCreateRequest) -> WatchRequest {
     }
 }
 
+/// Returns the request stream of a call with one watch. It stays open until the sender is dropped.
+pub fn single_watch(
+    request: &WatchCreateRequest,
+) -> (mpsc::Sender<WatchRequest>, ReceiverStream<WatchRequest>) {
+    let (sender, queued) = mpsc::channel(1);
+    // Cannot fail: the new channel has capacity for one request.
+    let _sent = sender.try_send(create(request));
+    (sender, ReceiverStream::new(queued))
+}
+
 /// Whether a new stream would fail too.
 fn is_final(status: &Status) -> bool {
     // A status with a source is a transport error, not a server's response.

@@ -45,6 +45,18 @@ pub struct Member {
     pub client_urls: Vec<String>,
 }
 
+impl From<&Member> for ferrite_proto::etcdserverpb::Member {
+    fn from(member: &Member) -> Self {
+        Self {
+            id: member.id.0,
+            name: member.name.clone(),
+            peer_urls: member.peer_urls.clone(),
+            client_urls: member.client_urls.clone(),
+            is_learner: member.is_learner,
+        }
+    }
+}
+
 impl Member {
     /// Encodes the member as etcd's JSON.
     pub fn to_json(&self) -> String {

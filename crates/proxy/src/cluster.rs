@@ -7,13 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ferrite_client::pb::watch_request::RequestUnion;
-use ferrite_client::{Client, describe, pb};
+use ferrite_client::{Client, describe, pb, prefix_end};
 use ferrite_proto::mvccpb::event::EventType;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::call::{self, Caller, SharedKv};
@@ -228,15 +225,6 @@ impl RegistryWatcher {
         }
     }
 
-    fn end(&self) -> Vec<u8> {
-        let mut end = self.prefix.clone().into_bytes();
-        // The prefix ends in a slash, so incrementing its last byte cannot overflow.
-        if let Some(last) = end.last_mut() {
-            *last += 1;
-        }
-        end
-    }
-
     fn put(&self, pair: &ferrite_proto::mvccpb::KeyValue) {
         match serde_json::from_slice::<Entry>(&pair.value) {
             Ok(entry) => {
@@ -252,7 +240,7 @@ impl RegistryWatcher {
     async fn once(&self) -> Result<(), Status> {
         let range = pb::RangeRequest {
             key: self.prefix.clone().into(),
-            range_end: self.end().into(),
+            range_end: prefix_end(self.prefix.as_bytes()),
             serializable: true,
             ..Default::default()
         };
@@ -262,17 +250,14 @@ impl RegistryWatcher {
         found.kvs.iter().for_each(|pair| self.put(pair));
         let create = pb::WatchCreateRequest {
             key: self.namespace.key(self.prefix.as_bytes()),
-            range_end: self.namespace.range_end(&self.end()),
+            range_end: self
+                .namespace
+                .range_end(&prefix_end(self.prefix.as_bytes())),
             start_revision: revision + 1,
             ..Default::default()
         };
-        let create = pb::WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(create)),
-        };
-        let (requests, queued) = mpsc::channel(1);
-        // Cannot fail: the new channel has capacity for one request.
-        let _sent = requests.try_send(create);
-        let opened = self.client.watch().watch(ReceiverStream::new(queued)).await;
+        let (_open, requests) = ferrite_client::single_watch(&create);
+        let opened = self.client.watch().watch(requests).await;
         let mut answers = opened?.into_inner();
         while let Some(response) = answers.message().await? {
             if response.canceled {

@@ -6,11 +6,9 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use ferrite_client::pb::watch_request::RequestUnion;
 use ferrite_client::{Client, pb};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Status};
 
@@ -114,18 +112,13 @@ async fn follow(client: Client, sender: watch::Sender<Option<bool>>) {
 
 /// Runs one watch until it ends. Tells `sender` as soon as the watch shows that there is a leader.
 async fn watch_once(client: &Client, sender: &watch::Sender<Option<bool>>) -> WatchEnd {
-    let (requests, queued) = mpsc::channel(1);
     let create = pb::WatchCreateRequest {
         key: KEY.into(),
         start_revision: REVISION,
         ..Default::default()
     };
-    let create = pb::WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    };
-    // Cannot fail: the new channel has capacity for one request.
-    let _sent = requests.try_send(create);
-    let mut request = Request::new(ReceiverStream::new(queued));
+    let (_open, requests) = ferrite_client::single_watch(&create);
+    let mut request = Request::new(requests);
     let value = MetadataValue::from_static("true");
     request.metadata_mut().insert(REQUIRES, value);
     let Ok(opened) = client.watch().watch(request).await else {

@@ -9,12 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ferrite_client::{Client, Config as ClientConfig};
+use ferrite_client::{Client, Config as ClientConfig, prefix_end};
 use ferrite_membership::{id, parse_initial_cluster};
 use ferrite_proto::etcdserverpb as pb;
 use ferrite_proto::mvccpb;
 use ferrite_tls::ClientTls;
-use pb::watch_request::RequestUnion;
 use tonic::{Request, Status};
 
 use crate::config::discovery::Settings;
@@ -218,7 +217,7 @@ impl Registry<'_> {
     async fn fetch_members(&mut self, own_key: &str, size: usize) -> Result<i64, Failure> {
         let range = pb::RangeRequest {
             key: self.prefix.clone().into(),
-            range_end: self.end().into(),
+            range_end: prefix_end(self.prefix.as_bytes()),
             limit: i64::try_from(MEMBERS_MAX).unwrap_or(i64::MAX),
             ..pb::RangeRequest::default()
         };
@@ -233,16 +232,6 @@ impl Registry<'_> {
             return Err(Failure::Final(DiscoveryError::Full));
         }
         Ok(found.header.map_or(0, |header| header.revision))
-    }
-
-    /// Returns the end of the prefix's range.
-    fn end(&self) -> Vec<u8> {
-        let mut end = self.prefix.clone().into_bytes();
-        // The last character is ASCII, so incrementing it cannot overflow.
-        if let Some(last) = end.last_mut() {
-            *last += 1;
-        }
-        end
     }
 
     fn add(&mut self, pair: &mvccpb::KeyValue) {
@@ -277,18 +266,12 @@ impl Registry<'_> {
         );
         let create = pb::WatchCreateRequest {
             key: self.prefix.clone().into(),
-            range_end: self.end().into(),
+            range_end: prefix_end(self.prefix.as_bytes()),
             start_revision: revision + 1,
             ..pb::WatchCreateRequest::default()
         };
-        let (requests, sent) = tokio::sync::mpsc::channel(1);
-        let create = pb::WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(create)),
-        };
-        // The channel has space for one message, and its receiver exists.
-        let _sent = requests.send(create).await;
-        let requested = tokio_stream::wrappers::ReceiverStream::new(sent);
-        let mut events = self.client.watch().watch(requested).await?.into_inner();
+        let (_open, requests) = ferrite_client::single_watch(&create);
+        let mut events = self.client.watch().watch(requests).await?.into_inner();
         while self.members.len() < size {
             let response = events.message().await?;
             let Some(response) = response.filter(|response| !response.canceled) else {

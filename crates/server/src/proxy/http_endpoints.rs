@@ -6,14 +6,11 @@ use std::time::Duration;
 
 use ::http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use bytes::Bytes;
-use ferrite_client::pb::watch_request::RequestUnion;
 use ferrite_client::{Client, describe, pb};
 use ferrite_metrics::{MetricFamilies, Metrics};
 use ferrite_proxy::call::{self, Caller};
 use ferrite_proxy::services::Services;
 use ferrite_tls::ClientTls;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::scrape;
@@ -156,13 +153,8 @@ async fn watched(own: &Client) {
         key: KEY.into(),
         ..Default::default()
     };
-    let create = pb::WatchRequest {
-        request_union: Some(RequestUnion::CreateRequest(create)),
-    };
-    let (requests, queued) = mpsc::channel(1);
-    // The channel has a capacity of one.
-    let _sent = requests.try_send(create);
-    if let Ok(answers) = own.watch().watch(ReceiverStream::new(queued)).await {
+    let (_open, requests) = ferrite_client::single_watch(&create);
+    if let Ok(answers) = own.watch().watch(requests).await {
         let _said = answers.into_inner().message().await;
     }
 }

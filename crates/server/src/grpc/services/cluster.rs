@@ -27,17 +27,6 @@ pub struct ClusterService {
     pub(crate) member: LocalMember,
 }
 
-/// Converts a member to its client API message.
-pub fn to_proto(member: &ClusterMember) -> Member {
-    Member {
-        id: member.id.0,
-        name: member.name.clone(),
-        peer_urls: member.peer_urls.clone(),
-        client_urls: member.client_urls.clone(),
-        is_learner: member.is_learner,
-    }
-}
-
 /// Parses and sorts the peer URLs of a request.
 fn peer_urls(given: &[String]) -> Result<Vec<String>, Status> {
     match parse_url_list(given.iter().map(String::as_str)) {
@@ -98,7 +87,7 @@ impl Cluster for ClusterService {
         let cluster = self.member.node.published().cluster();
         Ok(Response::new(MemberListResponse {
             header: Some(self.member.header(0)),
-            members: cluster.members.values().map(to_proto).collect(),
+            members: cluster.members.values().map(Member::from).collect(),
         }))
     }
 
@@ -122,7 +111,7 @@ impl Cluster for ClusterService {
             ..ClusterMember::default()
         };
         caller.record().audit(|entry| entry.id("member", id.0));
-        let shown = to_proto(&member);
+        let shown = Member::from(&member);
         let members = self
             .member
             .node
@@ -205,7 +194,7 @@ async fn ask_leader_to_promote(node: &Node, id: u64) -> Option<Result<Vec<Member
     let error = match reply.status.as_u16() {
         200 => {
             let members: Vec<ClusterMember> = serde_json::from_slice(&reply.body).ok()?;
-            return Some(Ok(members.iter().map(to_proto).collect()));
+            return Some(Ok(members.iter().map(Member::from).collect()));
         }
         404 => membership(ferrite_membership::Error::IdNotFound),
         412 if text.contains("in sync") => Error::LearnerNotReady,

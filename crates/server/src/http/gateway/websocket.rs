@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use ::http::header::{
-    CONNECTION, CONTENT_TYPE, COOKIE, ORIGIN, REFERER, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY,
+    CONNECTION, COOKIE, ORIGIN, REFERER, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY,
     SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, UPGRADE,
 };
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
@@ -29,6 +29,7 @@ use super::json_input::JsonInput;
 use super::{JSON_FACTOR, Origin, answer, with_authorization};
 use crate::grpc::services::CallBudget;
 use crate::http::Handler;
+use crate::http::endpoints::plain_text;
 use crate::net::client_listener::UpgradeTask;
 use crate::telemetry::slow_requests::RemoteAddr;
 
@@ -113,19 +114,10 @@ pub fn handshake(
 
 fn refused(status: StatusCode) -> Response<Body> {
     let reason = status.canonical_reason().unwrap_or_default();
-    let mut response = Response::new(Body::new(Full::new(Bytes::from(format!("{reason}\n")))));
-    *response.status_mut() = status;
+    let mut response = plain_text(status, format!("{reason}\n"));
     let headers = response.headers_mut();
-    headers.insert(
-        CONTENT_TYPE,
-        HeaderValue::from_static("text/plain; charset=utf-8"),
-    );
-    headers.insert(
-        "X-Content-Type-Options",
-        HeaderValue::from_static("nosniff"),
-    );
     headers.insert(SEC_WEBSOCKET_VERSION, VERSION);
-    response
+    response.map(|text| Body::new(Full::new(text)))
 }
 
 /// Returns the headers that are passed to the call: the authorization, the origin and the referrer.
