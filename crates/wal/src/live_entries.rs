@@ -13,7 +13,7 @@ pub(crate) struct LiveEntries {
     entries: Vec<Entry>,
     /// The log's own entry at the snapshot's index has another term.
     contradicts_snapshot: bool,
-    /// A leader's snapshot has replaced the log that `entries` continue.
+    /// An entry or a leader's snapshot has replaced the log that `entries` continue.
     is_discarded: bool,
 }
 
@@ -29,21 +29,22 @@ impl LiveEntries {
     }
 
     /// An entry replaces all from its index on, also if the snapshot covers it. After a gap, the error is the last index.
+    ///
+    /// Replaced entries stay until the end, because etcd can read them back and append to them.
     pub(crate) fn push(&mut self, entry: Entry) -> Result<(), LogIndex> {
-        let kept = entry.index.since(self.snapshot_index).saturating_sub(1);
+        self.is_discarded = entry.index <= self.snapshot_index;
+        if self.is_discarded {
+            self.contradicts_snapshot =
+                entry.index == self.snapshot_index && entry.term != self.snapshot_term;
+            return Ok(());
+        }
+        let kept = entry.index.since(self.snapshot_index) - 1;
         let count = self.entries.len() as u64;
         if kept > count {
             return Err(self.snapshot_index + count);
         }
         self.entries.truncate(kept as usize);
-        // This entry has replaced the discarded ones, or shows that the snapshot was never installed.
-        self.is_discarded = false;
-        if entry.index > self.snapshot_index {
-            self.entries.push(entry);
-        } else {
-            self.contradicts_snapshot =
-                entry.index == self.snapshot_index && entry.term != self.snapshot_term;
-        }
+        self.entries.push(entry);
         Ok(())
     }
 

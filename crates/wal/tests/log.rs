@@ -749,3 +749,25 @@ fn discarded_entries_do_not_return_after_a_snapshot() {
         assert_eq!(wal.last_index(), LogIndex(last), "{writes:?}");
     }
 }
+
+/// etcd has read the entries 6 to 9 back and has appended to them. Then a leader has corrected its log.
+#[test]
+fn a_log_that_has_continued_replaced_entries_opens() {
+    let committed = |index| state(Term(4), MemberId(11), LogIndex(index));
+    let of_term = |index, term| entry(LogIndex(index), Term(term), b"");
+    let fs = written(&[
+        (entries(1..=9, 1), committed(2)),
+        (vec![of_term(5, 2)], committed(5)),
+    ]);
+    let from = snapshot(LogIndex(5), Term(2));
+    let (mut wal, ..) = open(&fs).expect("opens");
+    wal.save_snapshot(&from).expect("saves");
+    // Ferrite's writer refuses the gap before entry 10 without this record.
+    wal.save_snapshot(&snapshot(LogIndex(9), Term(1)))
+        .expect("saves");
+    for entry in [of_term(10, 3), of_term(6, 4)] {
+        wal.save(None, &[entry], true).expect("saves");
+    }
+    let read = Wal::read_on(&fs, Path::new(DIR), &from).expect("reads");
+    assert_eq!(read.entries, [of_term(6, 4)]);
+}
