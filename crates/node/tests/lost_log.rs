@@ -67,6 +67,35 @@ fn a_commit_index_beyond_the_last_entry_refuses_the_start() {
 }
 
 #[test]
+fn a_forced_cluster_never_starts_from_a_snapshot_that_its_old_leader_sent() {
+    let disk = disk();
+    let mut crashed = recover_on(&disk, &config(), None).expect("a new member");
+    let (index, term) = (LogIndex(2), Term(1));
+    let received = ferrite_proto::walpb::Snapshot {
+        index,
+        term,
+        conf_state: Some(Default::default()),
+    };
+    crashed.wal.save_snapshot(&received).expect("it is written");
+    drop(crashed);
+    let mut alone = recover_on(&disk, &forced(), None).expect("a new cluster");
+    let state = HardState {
+        commit: index,
+        ..alone.hard_state
+    };
+    let acknowledged = [Entry {
+        index,
+        term,
+        ..Entry::default()
+    }];
+    let saved = alone.wal.save(Some(&state), &acknowledged, true);
+    saved.expect("it is written");
+    drop(alone);
+    let restarted = recover_on(&disk, &config(), None).expect("it starts");
+    assert_eq!(restarted.storage.log().iter().last(), acknowledged.last());
+}
+
+#[test]
 fn a_marked_data_directory_starts_only_as_a_new_cluster() {
     let disk = disk();
     drop(recover_on(&disk, &config(), None).expect("a new member"));

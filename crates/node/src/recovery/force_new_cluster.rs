@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ferrite_membership::Cluster;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType};
-use ferrite_proto::{MemberId, Term};
+use ferrite_proto::{LogIndex, MemberId, Term, walpb};
 use ferrite_wal::Wal;
 use prost::Message as _;
 
@@ -17,6 +17,7 @@ use super::error::StartError;
 /// entries. Keeping an unacknowledged entry breaks no promise; dropping an acknowledged one would.
 pub(super) fn force_new_cluster(
     wal: &mut Wal,
+    start: &walpb::Snapshot,
     recovered: &mut ferrite_wal::Recovered,
     newest: &Cluster,
     member_id: MemberId,
@@ -57,6 +58,14 @@ pub(super) fn force_new_cluster(
             .into(),
         });
     }
+    // A crash can leave the record of a leader's snapshot beyond the commit index. The new cluster will pass that index, and a
+    // start must not install the old cluster's database then. The last record counts, so repeat the one that the log starts from.
+    let mut start = start.clone();
+    if start.index > LogIndex::ZERO {
+        // etcd 3.4 records no membership.
+        start.conf_state.get_or_insert_with(|| newest.conf_state());
+    }
+    wal.save_snapshot(&start)?;
     recovered.hard_state.commit = index;
     recovered.hard_state.term = term;
     wal.save(Some(&recovered.hard_state), &forged, true)?;

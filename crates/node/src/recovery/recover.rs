@@ -602,7 +602,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
     }
     let newest = with_later_changes(&cluster, &recovered.entries, progress.index);
     if config.force_new_cluster {
-        force_new_cluster(&mut wal, &mut recovered, &newest, member_id)?;
+        force_new_cluster(&mut wal, &record, &mut recovered, &newest, member_id)?;
     } else {
         is_own_directory(config, &newest, member_id)?;
     }
