@@ -258,12 +258,6 @@ fn failed(error: &RunError) -> ExitCode {
             return ExitCode::from(MUST_BE_REPLACED);
         }
         RunError::SelfSigned { what, .. } => what,
-        // A configuration error: log it as a warning, which has no stack trace.
-        _ if text.contains("include") && text.contains("--initial-cluster") => {
-            tracing::warn!(error = text, "failed to start");
-            log::flush();
-            return ExitCode::FAILURE;
-        }
         RunError::Descriptors { .. } => {
             "file descriptor limit of etcd process is too low; please set higher"
         }

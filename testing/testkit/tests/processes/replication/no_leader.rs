@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use ferrite_client::{Config, last_failure};
+use ferrite_testkit::calls::error_text;
 use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
 use pb::alarm_request::AlarmAction;
 use tonic::Status;
@@ -11,10 +12,6 @@ use crate::{beside_others, put};
 
 /// Longer than every time limit of the server, the longest of which is seven seconds.
 const CALLERS_LIMIT: Duration = Duration::from_secs(9);
-
-fn words(status: &Status) -> String {
-    last_failure(status).unwrap_or_else(|| status.message().to_owned())
-}
 
 async fn alone_and_asked(kind: ServerKind) {
     let cluster = Cluster::builder()
@@ -149,7 +146,7 @@ async fn alone_and_asked(kind: ServerKind) {
         ),
     );
     assert!(
-        words(&alarms.1).contains("context deadline exceeded"),
+        error_text(&alarms.1).contains("context deadline exceeded"),
         "{kind:?}: {alarms:?}"
     );
 
