@@ -241,7 +241,7 @@ static BACKUP: &[Command<Run>] = &[
     .required(&["prefix", "from"])
     .examples(&[(
         "What changed below app/ in the last hour",
-        "etcdutl backup diff /var/lib/etcd-backup --prefix app/ --from 1h",
+        "etcdutl backup diff /var/lib/etcd-backup-run --prefix app/ --from 1h",
     )]),
     command(
         "get",
@@ -252,7 +252,7 @@ static BACKUP: &[Command<Run>] = &[
     .flags(&backup::flags::GET)
     .examples(&[(
         "A key as it was ten minutes ago",
-        "etcdutl backup get /var/lib/etcd-backup app/config --at 10m",
+        "etcdutl backup get /var/lib/etcd-backup-run app/config --at 10m",
     )]),
     command(
         "list",
@@ -285,7 +285,7 @@ static BACKUP: &[Command<Run>] = &[
     .examples(&[
         (
             "To a folder",
-            "etcdutl backup run /var/lib/etcd-backup --endpoints http://127.0.0.1:2379",
+            "etcdutl backup run /var/lib/etcd-backup-run --endpoints http://127.0.0.1:2379",
         ),
         (
             "To a bucket, with metrics",
@@ -295,18 +295,18 @@ static BACKUP: &[Command<Run>] = &[
     command(
         "undo",
         |call| backup::run(BackupCommand::Undo, call),
-        "Puts keys of the running cluster back to a moment; only writes after the preview are never overwritten",
+        "Puts keys of the running cluster back to a moment, undoing every write up to the preview",
     )
     .usage("<place> {--prefix|--pattern|--namespace} {keys} --at {time} [options]")
     .flags(&backup::flags::UNDO)
     .examples(&[
         (
             "A deleted prefix returns to the running cluster",
-            "etcdutl backup undo /var/lib/etcd-backup --prefix app/ --at 10m",
+            "etcdutl backup undo /var/lib/etcd-backup-run --prefix app/ --at 10m",
         ),
         (
             "A deleted namespace of Kubernetes returns; stop the controller manager first",
-            "etcdutl backup undo /var/lib/etcd-backup --namespace team-a --at 10m",
+            "etcdutl backup undo /var/lib/etcd-backup-run --namespace team-a --at 10m",
         ),
     ]),
     command(
@@ -318,7 +318,7 @@ static BACKUP: &[Command<Run>] = &[
     .flags(&backup::flags::VERIFY)
     .examples(&[(
         "Against the running cluster",
-        "etcdutl backup verify /var/lib/etcd-backup --endpoints http://127.0.0.1:2379",
+        "etcdutl backup verify /var/lib/etcd-backup-run --endpoints http://127.0.0.1:2379",
     )]),
 ];
 

@@ -48,6 +48,7 @@ fn values(flag: Option<&'static Flag>, typed: &str) -> Answer {
     let Some(flag) = flag else { return NOTHING };
     match flag.name {
         "cacert" | "cert" | "key" | "dest-cacert" | "dest-cert" | "dest-key" => FILES,
+        "data-dir" | "program" => FILES,
         "context" => contexts(typed),
         "window" => fixed(&["hour", "minute"], typed),
         "consistency" => fixed(&["l", "s"], typed),
