@@ -7,7 +7,7 @@
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::{Cluster, Member};
-use ferrite_proto::MemberId;
+use ferrite_proto::{MemberId, Revision};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
@@ -56,8 +56,8 @@ impl History {
 }
 
 /// The origin of a log that begins with this revision. A snapshot can have users or leases without any key.
-pub fn origin_of(revision: i64, has_users_or_leases: bool) -> i64 {
-    match revision {
+pub fn origin_of(revision: Revision, has_users_or_leases: bool) -> i64 {
+    match revision.0 {
         EMPTY_REVISION if has_users_or_leases => 0,
         revision => revision,
     }

@@ -13,8 +13,9 @@ use ferrite_node::recovery::recover::{Recovered, check_first_start, recover_on};
 use ferrite_node::{Config, RemoteCluster, StartError};
 use ferrite_proto::raftpb::{Entry, HardState};
 use ferrite_proto::{LogIndex, MemberId, Term};
-use ferrite_wal::fs::Fs as _;
+use ferrite_wal::fs::{Fs as _, OpenMode};
 use ferrite_wal::memfs::MemFs;
+use ferrite_wal::names::snap_name;
 
 const SEGMENT_BYTES: u64 = 4 << 10;
 
@@ -77,8 +78,13 @@ fn a_forced_cluster_never_starts_from_a_snapshot_that_its_old_leader_sent() {
         conf_state: Some(Default::default()),
     };
     crashed.wal.save_snapshot(&received).expect("it is written");
-    drop(crashed);
+    let file = config().snap_dir().join(snap_name(term, index));
+    drop((
+        crashed,
+        disk.fs().open(&file, OpenMode::Create).expect("a disk"),
+    ));
     let mut alone = recover_on(&disk, &forced(), None).expect("a new cluster");
+    assert!(disk.fs().open(&file, OpenMode::Read).is_err());
     let state = HardState {
         commit: index,
         ..alone.hard_state
@@ -105,9 +111,7 @@ fn a_marked_data_directory_starts_only_as_a_new_cluster() {
     let error = refused(recover_on(&disk, &config(), None));
     assert_eq!(error.to_string(), "entries are missing");
     // A crash may leave the file without its content.
-    let file = disk
-        .fs()
-        .open(marker.path(), ferrite_wal::fs::OpenMode::Create);
+    let file = disk.fs().open(marker.path(), OpenMode::Create);
     drop(file.expect("a disk"));
     let error = refused(recover_on(&disk, &config(), None));
     assert!(matches!(error, StartError::LogFault(_)), "{error}");

@@ -1,6 +1,6 @@
 //! Decides which entries after a snapshot still belong to the log. The files also keep those that raft has discarded.
 //!
-//! A discarded entry must never return: the log would end with an old term, and the member would vote for a candidate that lacks
+//! A log must never end with a discarded entry: it would end with an old term, and the member would vote for a candidate that lacks
 //! committed entries.
 
 use ferrite_proto::raftpb::Entry;

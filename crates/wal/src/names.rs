@@ -29,7 +29,7 @@ pub fn snap_db_name(index: LogIndex) -> String {
     format!("{index:016x}{SNAP_DB_SUFFIX}")
 }
 
-fn parse_pair(stem: &str) -> Option<(u64, u64)> {
+pub(crate) fn parse_pair(stem: &str) -> Option<(u64, u64)> {
     let (first, second) = stem.split_once('-')?;
     if first.len() != 16 || second.len() != 16 {
         return None;

@@ -435,7 +435,11 @@ pub(crate) fn read_all(
     let mut metadata: Option<(Vec<u8>, etcdserverpb::Metadata)> = None;
     let mut hard_state = raftpb::HardState::default();
     let mut log = LiveEntries::after(from);
-    let mut matched = false;
+    let mut matched = Err(Error::SnapshotNotFound {
+        dir: dir.into(),
+        index: from.index,
+        term: from.term,
+    });
     loop {
         let item = match reader.next() {
             Ok(Some(item)) => item,
@@ -468,30 +472,24 @@ pub(crate) fn read_all(
             record::CRC => {}
             record::SNAPSHOT => {
                 let found: walpb::Snapshot = item.message("snapshot")?;
-                if found.index == from.index {
-                    if found.term != from.term {
-                        return Err(Error::SnapshotMismatch {
-                            file: item.file.to_path_buf(),
-                            offset: item.offset,
-                            index: from.index,
-                            wanted: from.term,
-                            found: found.term,
-                        });
-                    }
-                    matched = true;
+                // The last record at the index decides: an earlier one may be of a snapshot that was never installed.
+                if (found.index, found.term) == (from.index, from.term) {
+                    matched = Ok(());
                     log.note_snapshot_record(hard_state.commit);
+                } else if found.index == from.index {
+                    matched = Err(Error::SnapshotMismatch {
+                        file: item.file.to_path_buf(),
+                        offset: item.offset,
+                        index: from.index,
+                        wanted: from.term,
+                        found: found.term,
+                    });
                 }
             }
             kind => return Err(unknown(&item, kind)),
         }
     }
-    if !matched {
-        return Err(Error::SnapshotNotFound {
-            dir: dir.into(),
-            index: from.index,
-            term: from.term,
-        });
-    }
+    matched?;
     let Some((metadata_bytes, metadata)) = metadata else {
         return Err(Error::MetadataMissing { dir: dir.into() });
     };
@@ -561,7 +559,12 @@ fn valid_snapshots_in(
     loop {
         match reader.next() {
             Ok(Some(item)) => match item.record.kind {
-                record::SNAPSHOT => snapshots.push(item.message("snapshot")?),
+                record::SNAPSHOT => {
+                    let found: walpb::Snapshot = item.message("snapshot")?;
+                    // A record revokes those from its index on.
+                    snapshots.truncate(snapshots.partition_point(|it| it.index < found.index));
+                    snapshots.push(found);
+                }
                 record::STATE => commit = item.message::<raftpb::HardState>("hard state")?.commit,
                 record::ENTRY | record::METADATA | record::CRC => {}
                 kind => return Err(unknown(&item, kind)),

@@ -14,7 +14,7 @@ use prost::Message;
 
 use crate::error::{Error, io};
 use crate::fs::{Fs, OpenMode, RealFs, read_all};
-use crate::names::{SNAP_DB_SUFFIX, SNAP_SUFFIX};
+use crate::names::{SNAP_DB_SUFFIX, SNAP_SUFFIX, parse_pair};
 pub use crate::names::{snap_db_name, snap_name};
 
 /// The result of a search for a usable snapshot.
@@ -168,6 +168,17 @@ impl SnapDir {
             self.remove(name)?;
         }
         Ok(names)
+    }
+
+    /// Removes the `.snap` files after an index, durably. Received databases stay.
+    pub fn remove_after(&self, index: LogIndex) -> Result<(), Error> {
+        for name in self.names()? {
+            let position = name.strip_suffix(SNAP_SUFFIX).and_then(parse_pair);
+            if position.is_some_and(|(_, at)| at > index.0) {
+                self.remove(&name)?;
+            }
+        }
+        self.fs.sync_dir(&self.dir).map_err(io("sync", &self.dir))
     }
 
     fn remove(&self, name: &str) -> Result<(), Error> {

@@ -771,3 +771,18 @@ fn a_log_that_has_continued_replaced_entries_opens() {
     let read = Wal::read_on(&fs, Path::new(DIR), &from).expect("reads");
     assert_eq!(read.entries, [of_term(6, 4)]);
 }
+
+#[test]
+fn a_record_revokes_those_from_its_index_on() {
+    let committed = state(Term(4), MemberId(11), LogIndex(9));
+    let fs = written(&[(entries(1..=9, 1), committed)]);
+    let (mut wal, ..) = open(&fs).expect("opens");
+    let [unused, own] = [3, 1].map(|term| snapshot(LogIndex(5), Term(term)));
+    for record in [&unused, &start(), &own] {
+        wal.save_snapshot(record).expect("saves");
+    }
+    let read = Wal::read_on(&fs, Path::new(DIR), &own).expect("reads");
+    assert_eq!(read.entries, entries(6..=9, 1));
+    let valid = Wal::valid_snapshots_on(&fs, Path::new(DIR)).expect("reads");
+    assert_eq!(valid, [start(), own]);
+}

@@ -6,6 +6,7 @@ use ferrite_membership::Cluster;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType};
 use ferrite_proto::{LogIndex, MemberId, Term, walpb};
 use ferrite_wal::Wal;
+use ferrite_wal::snap::SnapDir;
 use prost::Message as _;
 
 use super::error::StartError;
@@ -17,11 +18,12 @@ use super::error::StartError;
 /// entries. Keeping an unacknowledged entry breaks no promise; dropping an acknowledged one would.
 pub(super) fn force_new_cluster(
     wal: &mut Wal,
+    snaps: &SnapDir,
     start: &walpb::Snapshot,
     recovered: &mut ferrite_wal::Recovered,
     newest: &Cluster,
-    member_id: MemberId,
 ) -> Result<(), StartError> {
+    let member_id = recovered.metadata.node_id;
     let commit = recovered.hard_state.commit;
     let what = match newest.member(member_id) {
         Some(member) if member.is_learner => Some("a learner"),
@@ -66,6 +68,8 @@ pub(super) fn force_new_cluster(
         start.conf_state.get_or_insert_with(|| newest.conf_state());
     }
     wal.save_snapshot(&start)?;
+    // etcd up to 3.6 starts from the newest file instead.
+    snaps.remove_after(start.index)?;
     recovered.hard_state.commit = index;
     recovered.hard_state.term = term;
     wal.save(Some(&recovered.hard_state), &forged, true)?;

@@ -302,7 +302,7 @@ pub(crate) fn identity(cluster_id: u64, member_id: MemberId) -> Identity {
 fn found(identity: Identity, storage: &MemStorage, applier: &Applier) -> Found {
     let applied_term = applier.progress().term;
     let origin = origin_of(
-        applier.store().current_revision(),
+        applier.store().current_revision().into(),
         applier.auth().view().state().revision() > 1 || !applier.lessor().ids().is_empty(),
     );
     // The first entry of a leader is a normal one.
@@ -488,8 +488,8 @@ pub(crate) fn with_wal_repair<T>(
 }
 
 fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, StartError> {
-    let wal_dir = config.wal_dir();
-    disk.snap_dir(&config.snap_dir()).remove_orphans()?;
+    let (wal_dir, snaps) = (config.wal_dir(), disk.snap_dir(&config.snap_dir()));
+    snaps.remove_orphans()?;
     if !config.no_fsync {
         // After a kill, recent renames may exist only in memory. Recovery relies on these names, so make them
         // durable.
@@ -602,7 +602,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
     }
     let newest = with_later_changes(&cluster, &recovered.entries, progress.index);
     if config.force_new_cluster {
-        force_new_cluster(&mut wal, &record, &mut recovered, &newest, member_id)?;
+        force_new_cluster(&mut wal, &snaps, &record, &mut recovered, &newest)?;
     } else {
         is_own_directory(config, &newest, member_id)?;
     }
