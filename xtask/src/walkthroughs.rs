@@ -31,6 +31,8 @@ fn walkthrough(options: &[&str]) -> Result<()> {
         Command::new(programs.join("ferrite-dev"))
             .arg("walkthrough")
             .args(options)
+            // The machine may be busy. A wait for the election timeout takes at least 900 ms.
+            .args(["--leader-stop-limit=800", "--follower-limit=800"])
             .arg("--bin-dir")
             .arg(&programs),
     )

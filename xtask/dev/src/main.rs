@@ -87,14 +87,14 @@ struct WalkthroughArgs {
     /// Docker: remove containers that have the walkthrough's names
     #[arg(long)]
     force: bool,
-    /// Maximum time without a successful write when the leader is stopped (ms); waiting for an election takes at least 900
-    #[arg(long, value_name = "MS", default_value_t = 800)]
+    /// Maximum time without a successful write when the leader is stopped (ms)
+    #[arg(long, value_name = "MS", default_value_t = 200)]
     leader_stop_limit: u64,
     /// Maximum time without a successful write when the leader is killed (ms)
     #[arg(long, value_name = "MS", default_value_t = 5000)]
     leader_kill_limit: u64,
     /// Maximum time without a successful write when a follower stops (ms)
-    #[arg(long, value_name = "MS", default_value_t = 800)]
+    #[arg(long, value_name = "MS", default_value_t = 500)]
     follower_limit: u64,
     /// Maximum time for `member list` while a member is stopped (ms)
     #[arg(long, value_name = "MS", default_value_t = 1000)]
