@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use ferrite_auth::{AuthInfo, AuthResponse, Checker, Error, Store};
+use ferrite_fixtures as fixtures;
 use ferrite_mvcc::schema::Bucket;
 use ferrite_mvcc::{Backend, MemFile};
 use ferrite_proto::authpb::{Permission, UserAddOptions, permission::Type};
@@ -55,6 +56,14 @@ impl Fixture {
 
     fn role(&mut self, name: &str) -> Result<(), Error> {
         self.store.role_add(name, &self.backend)
+    }
+
+    fn delete_user(&mut self, name: &str) -> Result<(), Error> {
+        self.store.user_delete(name, &self.backend)
+    }
+
+    fn delete_role(&mut self, name: &str) -> Result<(), Error> {
+        self.store.role_delete(name, &self.backend)
     }
 
     fn permit(&mut self, role: &str, kind: Type, key: &str, end: &str) -> Result<(), Error> {
@@ -163,14 +172,8 @@ fn enabling_needs_root_and_the_revision_counts_effective_changes() {
     assert_eq!(f.revoke("root", "x"), Err(Error::RoleNotGranted));
     assert_eq!(f.revoke("x", "x"), Err(Error::UserNotFound));
     assert_eq!(f.forbid("x", "a", ""), Err(Error::RoleNotFound));
-    assert_eq!(
-        f.store.user_delete("x", &f.backend),
-        Err(Error::UserNotFound)
-    );
-    assert_eq!(
-        f.store.role_delete("x", &f.backend),
-        Err(Error::RoleNotFound)
-    );
+    assert_eq!(f.delete_user("x"), Err(Error::UserNotFound));
+    assert_eq!(f.delete_role("x"), Err(Error::RoleNotFound));
     assert_eq!(f.revision(), 4);
 }
 
@@ -178,19 +181,13 @@ fn enabling_needs_root_and_the_revision_counts_effective_changes() {
 fn root_cannot_be_locked_out_while_authentication_is_on() {
     let mut f = Fixture::on();
     f.role("root").unwrap();
-    assert_eq!(
-        f.store.user_delete("root", &f.backend),
-        Err(Error::InvalidManagement)
-    );
-    assert_eq!(
-        f.store.role_delete("root", &f.backend),
-        Err(Error::InvalidManagement)
-    );
+    assert_eq!(f.delete_user("root"), Err(Error::InvalidManagement));
+    assert_eq!(f.delete_role("root"), Err(Error::InvalidManagement));
     assert_eq!(f.revoke("root", "root"), Err(Error::InvalidManagement));
     f.store.disable(&f.backend);
     f.revoke("root", "root").unwrap();
-    f.store.role_delete("root", &f.backend).unwrap();
-    f.store.user_delete("root", &f.backend).unwrap();
+    f.delete_role("root").unwrap();
+    f.delete_user("root").unwrap();
 }
 
 #[test]
@@ -205,18 +202,10 @@ fn permission_grants_are_validated_sorted_and_replaced() {
         f.store.role_grant_permission(&nothing, &f.backend),
         Err(Error::PermissionNotGiven)
     );
-    assert_eq!(
-        f.permit("none", Type::Read, "b", "a"),
-        Err(Error::InvalidManagement)
-    );
-    assert_eq!(
-        f.permit("none", Type::Read, "b", "b"),
-        Err(Error::InvalidManagement)
-    );
-    assert_eq!(
-        f.permit("none", Type::Read, "", "a"),
-        Err(Error::InvalidManagement)
-    );
+    for (key, end) in [("b", "a"), ("b", "b"), ("", "a")] {
+        let outcome = f.permit("none", Type::Read, key, end);
+        assert_eq!(outcome, Err(Error::InvalidManagement), "{key:?} {end:?}");
+    }
     assert_eq!(
         f.permit("none", Type::Read, "a", "b"),
         Err(Error::RoleNotFound)
@@ -279,11 +268,9 @@ fn key_access_depends_on_revision_then_user_then_permissions() {
     f.grant("u", "r").unwrap();
     let state = f.store.view().state();
     let u = who(&f.store, "u");
-    assert_eq!(state.is_range_permitted(&u, b"a", b"c"), Ok(()));
-    assert_eq!(
-        state.is_range_permitted(&u, b"a", b"d"),
-        Err(Error::PermissionDenied)
-    );
+    let read_from_a = |user: &AuthInfo, end: &[u8]| state.is_range_permitted(user, b"a", end);
+    assert_eq!(read_from_a(&u, b"c"), Ok(()));
+    assert_eq!(read_from_a(&u, b"d"), Err(Error::PermissionDenied));
     assert_eq!(
         state.is_put_permitted(&u, b"a"),
         Err(Error::PermissionDenied)
@@ -292,20 +279,11 @@ fn key_access_depends_on_revision_then_user_then_permissions() {
         revision: u.revision - 1,
         ..u.clone()
     };
-    assert_eq!(
-        state.is_range_permitted(&old, b"a", b""),
-        Err(Error::OldRevision)
-    );
+    assert_eq!(read_from_a(&old, b""), Err(Error::OldRevision));
     let nobody = AuthInfo::default();
-    assert_eq!(
-        state.is_range_permitted(&nobody, b"a", b""),
-        Err(Error::UserEmpty)
-    );
+    assert_eq!(read_from_a(&nobody, b""), Err(Error::UserEmpty));
     let ghost = who(&f.store, "ghost");
-    assert_eq!(
-        state.is_range_permitted(&ghost, b"a", b""),
-        Err(Error::PermissionDenied)
-    );
+    assert_eq!(read_from_a(&ghost, b""), Err(Error::PermissionDenied));
     // Requests that need root do not depend on the auth revision.
     assert_eq!(state.is_admin_permitted(&old), Err(Error::PermissionDenied));
     assert_eq!(state.is_admin_permitted(&ghost), Err(Error::UserNotFound));
@@ -341,10 +319,8 @@ fn a_transaction_needs_permission_for_every_operation() {
     let checker = Checker::new(&state, &u, on_lease);
     let denied = Err(Error::PermissionDenied);
     let put = |key: &str, lease, prev_kv| pb::PutRequest {
-        key: key.to_owned().into(),
-        lease,
         prev_kv,
-        ..Default::default()
+        ..fixtures::leased_put(key.to_owned(), "", lease)
     };
     assert_eq!(checker.put(&put("w", 0, false)), Ok(()));
     assert_eq!(
@@ -377,17 +353,8 @@ fn a_transaction_needs_permission_for_every_operation() {
     };
     assert_eq!(checker.delete_range(&delete("w", false)), Ok(()));
     assert_eq!(checker.delete_range(&delete("w", true)), denied);
-    let range = |key: &str| {
-        Request::RequestRange(pb::RangeRequest {
-            key: key.to_owned().into(),
-            ..Default::default()
-        })
-    };
-    let op = |request| {
-        vec![pb::RequestOp {
-            request: Some(request),
-        }]
-    };
+    let range = |key: &str| Request::RequestRange(fixtures::range(key.to_owned(), ""));
+    let op = |request| vec![fixtures::op(request)];
     let compare = |key: &str| {
         vec![pb::Compare {
             key: key.to_owned().into(),
@@ -653,7 +620,7 @@ proptest! {
                 }
                 Change::DeleteUser(u) => {
                     model.users.remove(&u);
-                    f.store.user_delete(&user(u), &f.backend)
+                    f.delete_user(&user(u))
                 }
                 Change::AddRole(r) => {
                     model.roles.entry(r).or_default();
@@ -665,7 +632,7 @@ proptest! {
                             roles.remove(&r);
                         }
                     }
-                    f.store.role_delete(&role(r), &f.backend)
+                    f.delete_role(&role(r))
                 }
                 Change::Grant(u, r) => {
                     if model.roles.contains_key(&r) && let Some(roles) = model.users.get_mut(&u) {

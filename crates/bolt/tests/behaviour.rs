@@ -3,8 +3,9 @@
 
 mod common;
 
-use common::{Rng, clean, content, open, read_all};
+use common::{clean, content, open, read_all};
 use ferrite_bolt::{Db, DiskFile, Error, MemFile, Options, PageFile, check};
+use ferrite_fixtures::Rng;
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -326,7 +327,7 @@ fn keys_as_long_as_eight_pages_make_a_sound_tree() {
         let mut tx = db.begin_write().unwrap();
         let mut bucket = tx.create_bucket_if_missing(b"b").unwrap();
         for _ in 0..20 {
-            let mut key = rng.next().to_be_bytes().to_vec();
+            let mut key = rng.number().to_be_bytes().to_vec();
             key.resize(30_000, 0);
             bucket.put(&key, b"v").unwrap();
         }

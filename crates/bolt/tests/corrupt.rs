@@ -2,8 +2,9 @@
 
 mod common;
 
-use common::{Rng, open, read_all};
+use common::{open, read_all};
 use ferrite_bolt::{Db, Error, MemFile, Options};
+use ferrite_fixtures::Rng;
 use std::sync::Arc;
 
 const PAGE: usize = 4096;
@@ -100,7 +101,7 @@ fn random_damage_is_reported_or_harmless() {
                 let at = page + rng.below(400) as usize;
                 match rng.below(4) {
                     0 => bytes[at] ^= 1 << rng.below(8),
-                    1 => bytes[at] = rng.next() as u8,
+                    1 => bytes[at] = rng.number() as u8,
                     2 => bytes[at] = 0xff,
                     _ => {
                         let from = rng.below((good.len() / PAGE) as u64) as usize * PAGE;

@@ -3,8 +3,9 @@
 
 mod common;
 
-use common::{Model, Rng, clean, content};
+use common::{Model, clean, content};
 use ferrite_bolt::{Db, Error, Fault, MemFile, Options};
+use ferrite_fixtures::Rng;
 use std::sync::Arc;
 
 /// Commits until an operation fails. `states` gets the content after each successful commit, and that of the failed
@@ -62,18 +63,20 @@ fn survives(file: Arc<MemFile>, options: &Options, states: &[Model], what: &str)
     clean(&db);
 }
 
+/// Returns the number of I/O operations of the workload without a fault.
+fn count_operations(options: &Options) -> u64 {
+    let file = Arc::new(MemFile::new());
+    let db = Db::open_on(file.clone(), options.clone()).unwrap();
+    workload(&db, &mut Vec::new()).unwrap();
+    drop(db);
+    file.operations()
+}
+
 #[test]
 fn a_failed_or_torn_io_operation_leaves_a_consistent_file() {
     for store_freelist in [false, true] {
         let options = options(store_freelist);
-        let whole = Arc::new(MemFile::new());
-        let mut states = Vec::new();
-        workload(
-            &Db::open_on(whole.clone(), options.clone()).unwrap(),
-            &mut states,
-        )
-        .unwrap();
-        let operations = whole.operations();
+        let operations = count_operations(&options);
         assert!(operations > 60, "{operations}");
         for fault in [Fault::Fail, Fault::Tear] {
             for n in 0..operations {
@@ -116,14 +119,8 @@ fn a_kill_between_meta_and_sync_and_then_a_power_cut_lose_nothing() {
     // The process was killed before the last sync: the new meta page is visible but not durable. The next process
     // must not reuse pages of the previous commit before it is.
     let options = options(false);
-    let whole = Arc::new(MemFile::new());
-    let mut states = Vec::new();
-    workload(
-        &Db::open_on(whole.clone(), options.clone()).unwrap(),
-        &mut states,
-    )
-    .unwrap();
-    for n in 0..whole.operations() {
+    let operations = count_operations(&options);
+    for n in 0..operations {
         let file = Arc::new(MemFile::new());
         file.fail_at(n, Fault::Fail);
         if let Ok(db) = Db::open_on(file.clone(), options.clone()) {

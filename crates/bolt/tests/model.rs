@@ -3,8 +3,9 @@
 
 mod common;
 
-use common::{Model, Rng, clean, content, open};
+use common::{Model, clean, content, open};
 use ferrite_bolt::{BucketMut, MemFile, Options};
+use ferrite_fixtures::Rng;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ fn value(rng: &mut Rng) -> Vec<u8> {
         1..=5 => rng.below(2000),
         _ => rng.below(120),
     };
-    vec![rng.next() as u8; len as usize]
+    vec![rng.number() as u8; len as usize]
 }
 
 fn compare(bucket: &BucketMut<'_>, model: &Model, rng: &mut Rng) {

@@ -3,8 +3,9 @@
 
 mod common;
 
-use common::{Rng, clean, content};
+use common::{clean, content};
 use ferrite_bolt::{CheckReport, Db, Error, Options, check};
+use ferrite_fixtures::Rng;
 use ferrite_launch::{self as launch, MemberSpec, Process, oracle};
 use ferrite_proto::mvccpb::KeyValue;
 use prost::Message;

@@ -5,11 +5,12 @@ use ferrite_membership::{
     parse_initial_cluster,
 };
 use ferrite_proto::MemberId;
+use ferrite_proto::raftpb::ConfChangeType::*;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
 
-fn member(id: MemberId) -> Member {
+fn member(id: u64) -> Member {
     Member {
-        id,
+        id: MemberId(id),
         peer_urls: vec![format!("http://m{id}:2380")],
         name: format!("m{id}"),
         ..Member::default()
@@ -17,45 +18,41 @@ fn member(id: MemberId) -> Member {
 }
 
 fn three() -> Cluster {
-    Cluster::from_members(9, (1..=3).map(MemberId).map(member))
+    Cluster::from_members(9, (1..=3).map(member))
 }
 
-fn change(kind: ConfChangeType, id: MemberId, context: &str) -> ConfChange {
+fn change(kind: ConfChangeType, id: u64, context: &str) -> ConfChange {
     ConfChange {
         id: 5,
         change_type: kind as i32,
-        node_id: id,
+        node_id: MemberId(id),
         context: context.to_owned().into(),
     }
 }
 
 fn add(member: &Member) -> ConfChange {
     let kind = if member.is_learner {
-        ConfChangeType::ConfChangeAddLearnerNode
+        ConfChangeAddLearnerNode
     } else {
-        ConfChangeType::ConfChangeAddNode
+        ConfChangeAddNode
     };
-    change(kind, member.id, &member.to_json())
+    change(kind, member.id.0, &member.to_json())
 }
 
-fn remove(id: MemberId) -> ConfChange {
-    change(ConfChangeType::ConfChangeRemoveNode, id, "")
+fn remove(id: u64) -> ConfChange {
+    change(ConfChangeRemoveNode, id, "")
 }
 
-fn promote(id: MemberId) -> ConfChange {
+fn promote(id: u64) -> ConfChange {
     change(
-        ConfChangeType::ConfChangeAddNode,
+        ConfChangeAddNode,
         id,
-        &ConfChangeContext::for_promotion(id),
+        &ConfChangeContext::for_promotion(MemberId(id)),
     )
 }
 
 fn update(member: &Member) -> ConfChange {
-    change(
-        ConfChangeType::ConfChangeUpdateNode,
-        member.id,
-        &member.to_json(),
-    )
+    change(ConfChangeUpdateNode, member.id.0, &member.to_json())
 }
 
 #[test]
@@ -64,7 +61,7 @@ fn conf_changes_add_promote_update_and_remove_a_member() {
     let learner = Member {
         is_learner: true,
         name: String::new(),
-        ..member(MemberId(4))
+        ..member(4)
     };
     assert_eq!(
         cluster.apply_conf_change(&add(&learner)),
@@ -78,7 +75,7 @@ fn conf_changes_add_promote_update_and_remove_a_member() {
         )
     );
     assert_eq!(
-        cluster.apply_conf_change(&promote(MemberId(4))),
+        cluster.apply_conf_change(&promote(4)),
         Ok(Change::Promoted(MemberId(4)))
     );
     assert_eq!(
@@ -92,7 +89,7 @@ fn conf_changes_add_promote_update_and_remove_a_member() {
         peer_urls: vec!["http://elsewhere:1".into()],
         is_learner: true,
         name: "x".into(),
-        ..member(MemberId(4))
+        ..member(4)
     };
     let updated = cluster.apply_conf_change(&update(&moved)).expect("updates");
     // Only the URLs change. Name and role stay the same.
@@ -105,18 +102,15 @@ fn conf_changes_add_promote_update_and_remove_a_member() {
     };
     assert_eq!(updated, Change::Updated(expected));
     assert_eq!(
-        cluster.apply_conf_change(&remove(MemberId(4))),
+        cluster.apply_conf_change(&remove(4)),
         Ok(Change::Removed(MemberId(4)))
     );
     assert!(cluster.is_removed(MemberId(4)));
     assert_eq!(
-        cluster.apply_conf_change(&add(&member(MemberId(4)))),
+        cluster.apply_conf_change(&add(&member(4))),
         Err(Error::IdRemoved)
     );
-    assert_eq!(
-        cluster.apply_conf_change(&remove(MemberId(4))),
-        Err(Error::IdRemoved)
-    );
+    assert_eq!(cluster.apply_conf_change(&remove(4)), Err(Error::IdRemoved));
     // Late attributes of a removed member are ignored; those of an unknown member are an error.
     assert_eq!(
         cluster.set_attributes(MemberId(4), "late".into(), vec![]),
@@ -136,33 +130,29 @@ fn refused_conf_changes_change_nothing() {
         ..member(id)
     };
     cluster
-        .apply_conf_change(&add(&learner(MemberId(4))))
+        .apply_conf_change(&add(&learner(4)))
         .expect("the first learner");
     let taken = |id| Member {
         peer_urls: vec!["http://new:1".into(), "http://m2:2380".into()],
         ..member(id)
     };
     let before = cluster.clone();
-    let damaged = change(ConfChangeType::ConfChangeAddNode, MemberId(9), "{");
-    let other = change(
-        ConfChangeType::ConfChangeAddNode,
-        MemberId(9),
-        &member(MemberId(8)).to_json(),
-    );
+    let damaged = change(ConfChangeAddNode, 9, "{");
+    let other = change(ConfChangeAddNode, 9, &member(8).to_json());
     let unknown = ConfChange {
         change_type: 7,
         node_id: MemberId(1),
         ..ConfChange::default()
     };
     for (change, refusal) in [
-        (add(&member(MemberId(1))), Error::IdExists),
-        (add(&taken(MemberId(9))), Error::PeerUrlExists),
-        (update(&taken(MemberId(1))), Error::PeerUrlExists),
-        (add(&learner(MemberId(5))), Error::TooManyLearners),
-        (promote(MemberId(1)), Error::MemberNotLearner),
-        (promote(MemberId(9)), Error::IdNotFound),
-        (remove(MemberId(9)), Error::IdNotFound),
-        (update(&member(MemberId(9))), Error::IdNotFound),
+        (add(&member(1)), Error::IdExists),
+        (add(&taken(9)), Error::PeerUrlExists),
+        (update(&taken(1)), Error::PeerUrlExists),
+        (add(&learner(5)), Error::TooManyLearners),
+        (promote(1), Error::MemberNotLearner),
+        (promote(9), Error::IdNotFound),
+        (remove(9), Error::IdNotFound),
+        (update(&member(9)), Error::IdNotFound),
         (
             other,
             Error::DifferentId {
@@ -181,27 +171,19 @@ fn refused_conf_changes_change_nothing() {
     ));
     assert_eq!(cluster, before);
     // A member may keep its own URLs.
-    assert!(
-        cluster
-            .validate_conf_change(&update(&member(MemberId(2))))
-            .is_ok()
-    );
+    assert!(cluster.validate_conf_change(&update(&member(2))).is_ok());
     cluster.max_learners = 2;
-    assert!(
-        cluster
-            .apply_conf_change(&add(&learner(MemberId(5))))
-            .is_ok()
-    );
+    assert!(cluster.apply_conf_change(&add(&learner(5))).is_ok());
 }
 
 #[test]
 fn strict_checks_count_started_voters() {
     let cluster = |started: &[bool]| {
         let members = (1..).zip(started).map(|(id, started)| match started {
-            true => member(MemberId(id)),
+            true => member(id),
             false => Member {
                 name: String::new(),
-                ..member(MemberId(id))
+                ..member(id)
             },
         });
         Cluster::from_members(1, members)
@@ -296,7 +278,7 @@ fn a_joining_member_adopts_the_ids_of_the_running_cluster() {
     assert_eq!(local.member_ids(), [MemberId(1), MemberId(2), MemberId(3)]);
     assert_eq!(local.member_by_name("y").map(|m| m.id), Some(MemberId(1)));
     assert_eq!(local.id, 9);
-    let mut small = Cluster::from_members(0, [member(MemberId(1))]);
+    let mut small = Cluster::from_members(0, [member(1)]);
     let refusal = small
         .validate_and_assign_ids(&running, &mut initial::same_urls)
         .expect_err("three are not one")
@@ -308,14 +290,7 @@ fn a_joining_member_adopts_the_ids_of_the_running_cluster() {
     for member in running.members.values() {
         assert!(refusal.contains(&member.peer_urls[0]), "{refusal}");
     }
-    let mut wrong = Cluster::from_members(
-        0,
-        [
-            member(MemberId(1)),
-            member(MemberId(2)),
-            member(MemberId(7)),
-        ],
-    );
+    let mut wrong = Cluster::from_members(0, [member(1), member(2), member(7)]);
     let refusal = wrong
         .validate_and_assign_ids(&running, &mut initial::same_urls)
         .expect_err("no match")
@@ -345,10 +320,10 @@ fn the_last_voter_cannot_be_removed() {
     let mut cluster = three();
     let ids: Vec<MemberId> = cluster.members.keys().copied().collect();
     for id in &ids[..2] {
-        cluster.apply_conf_change(&remove(*id)).expect("removed");
+        cluster.apply_conf_change(&remove(id.0)).expect("removed");
     }
     let before = cluster.clone();
-    let last = remove(ids[2]);
+    let last = remove(ids[2].0);
     assert_eq!(cluster.apply_conf_change(&last), Err(Error::LastVoter));
     assert_eq!(cluster, before);
 }

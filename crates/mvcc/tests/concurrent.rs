@@ -8,12 +8,13 @@ use std::sync::{Arc, Barrier};
 
 use bytes::Bytes;
 use common::TestLeases;
+use ferrite_fixtures as fixtures;
 use ferrite_mvcc::kv::{self, RequestError};
 use ferrite_mvcc::schema::Bucket;
 use ferrite_mvcc::{
     Backend, Error, FileView, MemFile, RangeOptions, ReadError, RestoreOptions, Store, Visit,
 };
-use ferrite_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, request_op::Request};
+use ferrite_proto::etcdserverpb::{RangeRequest, TxnRequest, request_op::Request};
 
 /// Number of keys that every transaction sets to the same value. It exceeds one slice of the index.
 const KEYS: usize = 2500;
@@ -170,12 +171,8 @@ fn past(store: &Store) {
 }
 
 fn two_ranges(store: &Store) {
-    let op = |key: &'static str, end: &'static str| RequestOp {
-        request: Some(Request::RequestRange(RangeRequest {
-            key: key.into(),
-            range_end: end.into(),
-            ..RangeRequest::default()
-        })),
+    let op = |key: &'static str, end: &'static str| {
+        fixtures::op(Request::RequestRange(fixtures::range(key, end)))
     };
     let request = TxnRequest {
         success: vec![op("k00000", ""), op("k00001", "l")],
@@ -324,10 +321,8 @@ fn a_read_during_a_compaction_is_consistent_or_refused() {
         let store = Arc::new(Store::restore(backend, &mut leases, options).expect("sound"));
         cell.set(Arc::downgrade(&store)).expect("once");
         let request = RangeRequest {
-            key: "k".into(),
-            range_end: "l".into(),
             revision,
-            ..RangeRequest::default()
+            ..fixtures::range("k", "l")
         };
         let result = kv::range(&store, &request);
         let (expected, header) = match (revision, compacted) {

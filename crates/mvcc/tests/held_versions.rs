@@ -3,17 +3,14 @@
 mod common;
 
 use common::Member;
+use ferrite_fixtures as fixtures;
 use ferrite_mvcc::kv::{self, Selection};
 use ferrite_mvcc::{Error, Pairs, Spill};
 use ferrite_proto::etcdserverpb::RangeRequest;
 use ferrite_proto::mvccpb::KeyValue;
 
 fn range(key: &str, range_end: &str) -> RangeRequest {
-    RangeRequest {
-        key: key.to_owned().into(),
-        range_end: range_end.to_owned().into(),
-        ..RangeRequest::default()
-    }
+    fixtures::range(key.to_owned(), range_end.to_owned())
 }
 
 fn select(member: &Member, request: &RangeRequest) -> Pairs {

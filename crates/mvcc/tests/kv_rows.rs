@@ -4,42 +4,16 @@ mod common;
 
 use bytes::Bytes;
 use common::{Member, TestLeases};
+use ferrite_fixtures::{delete, leased_put, op, put, range};
+use ferrite_mvcc::kv::RequestError::*;
 use ferrite_mvcc::kv::{self, RequestError};
-use ferrite_mvcc::{EventKind, RestoreOptions};
+use ferrite_mvcc::{Changes, EventKind, RestoreOptions};
 use ferrite_proto::etcdserverpb::compare::TargetUnion;
+use ferrite_proto::etcdserverpb::range_request::SortOrder::{self, Ascend, Descend};
+use ferrite_proto::etcdserverpb::range_request::SortTarget;
 use ferrite_proto::etcdserverpb::request_op::Request;
 use ferrite_proto::etcdserverpb::response_op::Response;
 use ferrite_proto::etcdserverpb::*;
-
-fn range(key: &'static str, end: &'static str) -> RangeRequest {
-    RangeRequest {
-        key: key.into(),
-        range_end: end.into(),
-        ..RangeRequest::default()
-    }
-}
-
-fn put(key: &'static str, value: &'static str) -> PutRequest {
-    PutRequest {
-        key: key.into(),
-        value: value.into(),
-        ..PutRequest::default()
-    }
-}
-
-fn delete(key: &'static str, end: &'static str) -> DeleteRangeRequest {
-    DeleteRangeRequest {
-        key: key.into(),
-        range_end: end.into(),
-        prev_kv: false,
-    }
-}
-
-fn op(request: Request) -> RequestOp {
-    RequestOp {
-        request: Some(request),
-    }
-}
 
 fn put_op(key: &'static str) -> RequestOp {
     op(Request::RequestPut(put(key, "v")))
@@ -92,6 +66,32 @@ fn apply(m: &mut Member, request: &TxnRequest) -> Result<TxnResponse, RequestErr
     .map(|(response, _)| response)
 }
 
+fn range_op(key: &'static str, end: &'static str) -> RequestOp {
+    op(Request::RequestRange(range(key, end)))
+}
+
+type Applied<T> = Result<(T, Changes), RequestError>;
+
+fn apply_put(m: &mut Member, request: &PutRequest) -> Applied<PutResponse> {
+    let mut deferred = kv::Deferred::default();
+    kv::apply_put(&m.store, request, &mut m.leases, &mut deferred)
+}
+
+fn apply_delete(m: &mut Member, request: &DeleteRangeRequest) -> Applied<DeleteRangeResponse> {
+    let mut deferred = kv::Deferred::default();
+    kv::apply_delete_range(&m.store, request, &mut m.leases, &mut deferred)
+}
+
+/// Returns a transaction that has only a success branch.
+fn then(success: Vec<RequestOp>) -> TxnRequest {
+    txn(success, Vec::new())
+}
+
+/// Returns a nested transaction with one operation.
+fn nest(only: RequestOp) -> RequestOp {
+    txn_op(vec![only], Vec::new())
+}
+
 #[test]
 fn kv01_ranges_select_the_keys_of_their_interval() {
     let m = member();
@@ -112,7 +112,6 @@ fn kv01_ranges_select_the_keys_of_their_interval() {
 
 #[test]
 fn kv01_02_14_18_invalid_requests_are_refused() {
-    use RequestError::*;
     assert_eq!(kv::check_range(&range("", "")), Err(EmptyKey));
     let sorted = |sort_order, sort_target| RangeRequest {
         sort_order,
@@ -143,7 +142,7 @@ fn kv01_02_14_18_invalid_requests_are_refused() {
         ..put("a", "v")
     };
     assert_eq!(kv::check_put(&ignore_lease), Err(LeaseProvided));
-    let empty_op = txn(vec![RequestOp { request: None }], vec![]);
+    let empty_op = then(vec![RequestOp { request: None }]);
     assert_eq!(kv::check_txn(&empty_op, 128), Err(KeyNotFound));
     let empty_compare = TxnRequest {
         compare: vec![Compare::default()],
@@ -155,26 +154,16 @@ fn kv01_02_14_18_invalid_requests_are_refused() {
 /// KV-17, KB-24: nested transactions may use what their parent leaves of the limit.
 #[test]
 fn kv17_transaction_operations_are_limited() {
-    let flat = |n: usize| {
-        txn(
-            (0..n)
-                .map(|_| op(Request::RequestRange(range("a", ""))))
-                .collect(),
-            vec![],
-        )
-    };
+    let flat = |n: usize| then((0..n).map(|_| range_op("a", "")).collect());
     let nested = |outer: usize, inner: TxnRequest| {
         let mut outer = flat(outer - 1);
         outer.failure.push(op(Request::RequestTxn(inner)));
         outer
     };
     assert_eq!(kv::check_txn(&flat(4), 4), Ok(()));
-    assert_eq!(kv::check_txn(&flat(5), 4), Err(RequestError::TooManyOps));
+    assert_eq!(kv::check_txn(&flat(5), 4), Err(TooManyOps));
     assert_eq!(kv::check_txn(&nested(3, flat(2)), 4), Ok(()));
-    assert_eq!(
-        kv::check_txn(&nested(3, flat(3)), 4),
-        Err(RequestError::TooManyOps)
-    );
+    assert_eq!(kv::check_txn(&nested(3, flat(3)), 4), Err(TooManyOps));
     let compares = TxnRequest {
         compare: vec![
             Compare {
@@ -185,7 +174,7 @@ fn kv17_transaction_operations_are_limited() {
         ],
         ..TxnRequest::default()
     };
-    assert_eq!(kv::check_txn(&compares, 4), Err(RequestError::TooManyOps));
+    assert_eq!(kv::check_txn(&compares, 4), Err(TooManyOps));
 }
 
 /// KV-19: duplicate keys, including those that etcd does not detect.
@@ -196,20 +185,14 @@ fn kv19_duplicate_keys_in_a_transaction_are_refused() {
         vec![put_op("b"), delete_op("a", "c")],
         vec![delete_op("a", "c"), put_op("b")],
         vec![put_op("a"), delete_op("a", "")],
-        vec![put_op("a"), txn_op(vec![put_op("a")], vec![])],
+        vec![put_op("a"), nest(put_op("a"))],
         vec![txn_op(vec![], vec![put_op("a")]), put_op("a")],
         vec![txn_op(vec![put_op("a"), put_op("a")], vec![])],
-        vec![
-            txn_op(vec![put_op("a")], vec![]),
-            txn_op(vec![put_op("a")], vec![]),
-        ],
-        vec![delete_op("a", "b"), txn_op(vec![put_op("a")], vec![])],
-        vec![txn_op(vec![delete_op("a", "")], vec![]), put_op("a")],
+        vec![nest(put_op("a")), nest(put_op("a"))],
+        vec![delete_op("a", "b"), nest(put_op("a"))],
+        vec![nest(delete_op("a", "")), put_op("a")],
         // A delete and a put in two nested transactions on the same level.
-        vec![
-            txn_op(vec![delete_op("a", "")], vec![]),
-            txn_op(vec![put_op("a")], vec![]),
-        ],
+        vec![nest(delete_op("a", "")), nest(put_op("a"))],
         // Ranges that are adjacent or overlap.
         vec![
             delete_op("a", "c"),
@@ -223,7 +206,7 @@ fn kv19_duplicate_keys_in_a_transaction_are_refused() {
     for ops in refused {
         let request = txn(vec![], ops);
         let result = kv::check_txn(&request, 128);
-        assert_eq!(result, Err(RequestError::DuplicateKey), "{request:?}");
+        assert_eq!(result, Err(DuplicateKey), "{request:?}");
     }
     let allowed = [
         vec![put_op("a"), delete_op("b", "z")],
@@ -231,10 +214,7 @@ fn kv19_duplicate_keys_in_a_transaction_are_refused() {
         vec![delete_op("a", "c"), delete_op("b", "d")],
         vec![txn_op(vec![put_op("a")], vec![put_op("a")])],
         // The same in the reverse order.
-        vec![
-            txn_op(vec![put_op("a")], vec![]),
-            txn_op(vec![delete_op("a", "")], vec![]),
-        ],
+        vec![nest(put_op("a")), nest(delete_op("a", ""))],
         // This check treats a range without an end as empty.
         vec![put_op("b"), delete_op("a", "\0")],
         vec![put_op("b"), delete_op("c", "a")],
@@ -242,7 +222,7 @@ fn kv19_duplicate_keys_in_a_transaction_are_refused() {
         vec![delete_op("a", "b"), delete_op("c", "d"), put_op("b")],
     ];
     for ops in allowed {
-        let request = txn(ops, vec![]);
+        let request = then(ops);
         assert_eq!(kv::check_txn(&request, 128), Ok(()), "{request:?}");
     }
 }
@@ -251,40 +231,20 @@ fn kv19_duplicate_keys_in_a_transaction_are_refused() {
 fn kv03_04_05_06_39_ranges_are_limited_filtered_and_sorted() {
     let m = member(); // a: mod 7, create 2, version 2; b: 3; c: 4
     let all = range("\0", "\0");
+    let limited = |limit| RangeRequest {
+        limit,
+        ..all.clone()
+    };
+    let sorted = |target: SortTarget, order: SortOrder, limit| RangeRequest {
+        sort_target: target as i32,
+        sort_order: order as i32,
+        ..limited(limit)
+    };
     let table = [
-        (
-            RangeRequest {
-                limit: 2,
-                ..all.clone()
-            },
-            "ab",
-            true,
-        ),
-        (
-            RangeRequest {
-                limit: 3,
-                ..all.clone()
-            },
-            "abc",
-            false,
-        ),
-        (
-            RangeRequest {
-                limit: -1,
-                ..all.clone()
-            },
-            "abc",
-            false,
-        ),
-        (
-            RangeRequest {
-                limit: 1,
-                sort_order: 2,
-                ..all.clone()
-            },
-            "c",
-            true,
-        ),
+        (limited(2), "ab", true),
+        (limited(3), "abc", false),
+        (limited(-1), "abc", false),
+        (sorted(SortTarget::Key, Descend, 1), "c", true),
         (
             RangeRequest {
                 min_mod_revision: 4,
@@ -296,8 +256,7 @@ fn kv03_04_05_06_39_ranges_are_limited_filtered_and_sorted() {
         (
             RangeRequest {
                 max_mod_revision: 4,
-                limit: 1,
-                ..all.clone()
+                ..limited(1)
             },
             "b",
             true,
@@ -306,74 +265,24 @@ fn kv03_04_05_06_39_ranges_are_limited_filtered_and_sorted() {
             RangeRequest {
                 min_create_revision: 3,
                 max_create_revision: 3,
-                limit: 1,
-                ..all.clone()
+                ..limited(1)
             },
             "b",
             false,
         ),
         // Sorted by value in both directions: 4, 1, 2.
-        (
-            RangeRequest {
-                sort_order: 2,
-                sort_target: 4,
-                ..all.clone()
-            },
-            "acb",
-            false,
-        ),
-        (
-            RangeRequest {
-                sort_order: 1,
-                sort_target: 4,
-                ..all.clone()
-            },
-            "bca",
-            false,
-        ),
-        (
-            RangeRequest {
-                sort_target: 3,
-                ..all.clone()
-            },
-            "bca",
-            false,
-        ),
+        (sorted(SortTarget::Value, Descend, 0), "acb", false),
+        (sorted(SortTarget::Value, Ascend, 0), "bca", false),
+        (sorted(SortTarget::Mod, SortOrder::None, 0), "bca", false),
         // A sort target without an order: the limit applies before the result is sorted.
-        (
-            RangeRequest {
-                sort_target: 1,
-                limit: 1,
-                ..all.clone()
-            },
-            "b",
-            true,
-        ),
-        (
-            RangeRequest {
-                sort_target: 4,
-                limit: 1,
-                ..all.clone()
-            },
-            "b",
-            true,
-        ),
-        (
-            RangeRequest {
-                sort_target: 3,
-                sort_order: 2,
-                limit: 1,
-                ..all.clone()
-            },
-            "a",
-            true,
-        ),
+        (sorted(SortTarget::Version, SortOrder::None, 1), "b", true),
+        (sorted(SortTarget::Value, SortOrder::None, 1), "b", true),
+        (sorted(SortTarget::Mod, Descend, 1), "a", true),
         (
             RangeRequest {
                 count_only: true,
-                limit: 1,
                 min_mod_revision: 7,
-                ..all.clone()
+                ..limited(1)
             },
             "",
             false,
@@ -398,10 +307,7 @@ fn kv07_08_ranges_read_past_revisions() {
         (&b"3"[..], 7)
     );
     assert_eq!(kv::range(&m.store, &at(-3)).unwrap().kvs[0].value, "4");
-    assert_eq!(
-        kv::range(&m.store, &at(8)),
-        Err(RequestError::FutureRevision)
-    );
+    assert_eq!(kv::range(&m.store, &at(8)), Err(FutureRevision));
     assert_eq!(kv::range(&m.store, &at(1)).unwrap().count, 0);
 }
 
@@ -409,17 +315,8 @@ fn kv07_08_ranges_read_past_revisions() {
 fn kv09_keys_only_comes_from_the_index() {
     let mut m = Member::new();
     m.leases.granted.insert(5);
-    let request = PutRequest {
-        lease: 5,
-        ..put("a", "v")
-    };
-    kv::apply_put(
-        &m.store,
-        &request,
-        &mut m.leases,
-        &mut kv::Deferred::default(),
-    )
-    .unwrap();
+    let request = leased_put("a", "v", 5);
+    apply_put(&mut m, &request).unwrap();
     let keys_only = RangeRequest {
         keys_only: true,
         ..range("a", "")
@@ -439,78 +336,52 @@ fn kv09_keys_only_comes_from_the_index() {
 fn kv14_15_puts_keep_or_change_values_and_leases() {
     let mut m = Member::new();
     m.leases.granted.extend([1, 2]);
-    let apply = |m: &mut Member, request: &PutRequest| {
-        kv::apply_put(
-            &m.store,
-            request,
-            &mut m.leases,
-            &mut kv::Deferred::default(),
-        )
-        .map(|(r, c)| (r, c.revision))
-    };
+    let apply =
+        |m: &mut Member, request: &PutRequest| apply_put(m, request).map(|(r, c)| (r, c.revision));
     let missing = PutRequest {
         ignore_value: true,
         ..put("a", "")
     };
-    assert_eq!(apply(&mut m, &missing), Err(RequestError::KeyNotFound));
+    assert_eq!(apply(&mut m, &missing), Err(KeyNotFound));
     let missing = PutRequest {
         ignore_lease: true,
         ..put("a", "v")
     };
-    assert_eq!(apply(&mut m, &missing), Err(RequestError::KeyNotFound));
-    let unknown = PutRequest {
-        lease: 3,
-        ..put("a", "v")
-    };
-    assert_eq!(apply(&mut m, &unknown), Err(RequestError::LeaseNotFound));
+    assert_eq!(apply(&mut m, &missing), Err(KeyNotFound));
+    let unknown = leased_put("a", "v", 3);
+    assert_eq!(apply(&mut m, &unknown), Err(LeaseNotFound));
     assert_eq!(m.store.current_revision(), 1, "refused puts change nothing");
 
-    let (response, _) = apply(
-        &mut m,
-        &PutRequest {
-            lease: 1,
-            prev_kv: true,
-            ..put("a", "1")
-        },
-    )
-    .unwrap();
+    let request = PutRequest {
+        lease: 1,
+        prev_kv: true,
+        ..put("a", "1")
+    };
+    let (response, _) = apply(&mut m, &request).unwrap();
     assert_eq!(
         (response.header.unwrap().revision, response.prev_kv),
         (2, None)
     );
     assert_eq!(m.leases.attached[&b"a"[..]], 1);
-    apply(
-        &mut m,
-        &PutRequest {
-            lease: 2,
-            ..put("a", "2")
-        },
-    )
-    .unwrap();
+    apply(&mut m, &leased_put("a", "2", 2)).unwrap();
     assert_eq!(m.leases.attached[&b"a"[..]], 2, "moved to the new lease");
-    let (response, _) = apply(
-        &mut m,
-        &PutRequest {
-            ignore_lease: true,
-            prev_kv: true,
-            ..put("a", "3")
-        },
-    )
-    .unwrap();
+    let request = PutRequest {
+        ignore_lease: true,
+        prev_kv: true,
+        ..put("a", "3")
+    };
+    let (response, _) = apply(&mut m, &request).unwrap();
     let previous = response.prev_kv.unwrap();
     assert_eq!(
         (&previous.value[..], previous.version, previous.lease),
         (&b"2"[..], 2, 2)
     );
     assert_eq!(m.leases.attached[&b"a"[..]], 2);
-    let (response, _) = apply(
-        &mut m,
-        &PutRequest {
-            ignore_value: true,
-            ..put("a", "")
-        },
-    )
-    .unwrap();
+    let request = PutRequest {
+        ignore_value: true,
+        ..put("a", "")
+    };
+    let (response, _) = apply(&mut m, &request).unwrap();
     assert_eq!(response.prev_kv, None, "read, but not asked for");
     assert!(m.leases.attached.is_empty(), "lease 0 detaches");
     assert_eq!(m.store.get(b"a", 0).unwrap().unwrap().value, "3");
@@ -522,17 +393,8 @@ fn kb23_restart_attaches_to_existing_leases_only() {
     let mut m = Member::new();
     m.leases.granted.extend([1, 2]);
     for (key, lease) in [("a", 1), ("b", 2), ("c", 1)] {
-        let request = PutRequest {
-            lease,
-            ..put(key, "v")
-        };
-        kv::apply_put(
-            &m.store,
-            &request,
-            &mut m.leases,
-            &mut kv::Deferred::default(),
-        )
-        .unwrap();
+        let request = leased_put(key, "v", lease);
+        apply_put(&mut m, &request).unwrap();
     }
     m.delete("c");
     m.commit_all();
@@ -545,13 +407,7 @@ fn kb23_restart_attaches_to_existing_leases_only() {
         ignore_lease: true,
         ..put("b", "w")
     };
-    kv::apply_put(
-        &m.store,
-        &request,
-        &mut m.leases,
-        &mut kv::Deferred::default(),
-    )
-    .unwrap();
+    apply_put(&mut m, &request).unwrap();
     assert_eq!(m.leases.attached, [(b"a".to_vec(), 1)].into());
     assert_eq!(m.store.get(b"b", 0).unwrap().unwrap().lease, 2);
 }
@@ -559,26 +415,14 @@ fn kb23_restart_attaches_to_existing_leases_only() {
 #[test]
 fn kv16_deletes_remove_and_return_their_keys() {
     let mut m = member();
-    let (nothing, changes) = kv::apply_delete_range(
-        &m.store,
-        &delete("x", ""),
-        &mut m.leases,
-        &mut kv::Deferred::default(),
-    )
-    .unwrap();
+    let (nothing, changes) = apply_delete(&mut m, &delete("x", "")).unwrap();
     assert_eq!((nothing.deleted, nothing.header.unwrap().revision), (0, 7));
     assert_eq!((changes.revision, changes.events.len()), (7, 0));
     let request = DeleteRangeRequest {
         prev_kv: true,
         ..delete("a", "c")
     };
-    let (gone, changes) = kv::apply_delete_range(
-        &m.store,
-        &request,
-        &mut m.leases,
-        &mut kv::Deferred::default(),
-    )
-    .unwrap();
+    let (gone, changes) = apply_delete(&mut m, &request).unwrap();
     assert_eq!((gone.deleted, gone.header.unwrap().revision), (2, 8));
     let previous: Vec<_> = gone.prev_kvs.iter().map(|kv| &kv.key[..]).collect();
     assert_eq!(previous, [b"a", b"b"]);
@@ -662,22 +506,16 @@ fn kv21_36_compares_see_the_state_before_the_transaction() {
         ignore_value: true,
         ..put("new", "")
     };
-    let request = txn(
-        vec![
-            put_op("new"),
-            txn_op(vec![op(Request::RequestPut(ignore))], vec![]),
-        ],
-        vec![],
-    );
-    assert_eq!(apply(&mut m, &request), Err(RequestError::KeyNotFound));
-    let unknown_lease = PutRequest {
-        lease: 9,
-        ..put("z", "v")
-    };
+    let request = then(vec![
+        put_op("new"),
+        txn_op(vec![op(Request::RequestPut(ignore))], vec![]),
+    ]);
+    assert_eq!(apply(&mut m, &request), Err(KeyNotFound));
+    let unknown_lease = leased_put("z", "v", 9);
     let bad = || op(Request::RequestPut(unknown_lease.clone()));
     assert_eq!(
-        apply(&mut m, &txn(vec![put_op("y"), bad()], vec![])),
-        Err(RequestError::LeaseNotFound)
+        apply(&mut m, &then(vec![put_op("y"), bad()])),
+        Err(LeaseNotFound)
     );
     assert_eq!(m.store.current_revision(), 7, "nothing was executed");
     assert!(
@@ -692,12 +530,12 @@ fn kv21_36_compares_see_the_state_before_the_transaction() {
     };
     let nested = TxnRequest {
         compare: vec![absent],
-        success: vec![op(Request::RequestRange(range("k", "")))],
+        success: vec![range_op("k", "")],
         failure: vec![],
     };
     let response = apply(
         &mut m,
-        &txn(vec![put_op("k"), op(Request::RequestTxn(nested))], vec![]),
+        &then(vec![put_op("k"), op(Request::RequestTxn(nested))]),
     )
     .unwrap();
     let Some(Response::ResponseTxn(nested)) = &response.responses[1].response else {
@@ -719,16 +557,13 @@ fn kv21_36_compares_see_the_state_before_the_transaction() {
 #[test]
 fn kv22_a_transaction_takes_at_most_one_revision() {
     let mut m = member();
-    let request = txn(
-        vec![
-            op(Request::RequestRange(range("a", ""))),
-            delete_op("x", ""),
-            put_op("p"),
-            delete_op("a", "c"),
-            op(Request::RequestRange(range("a", ""))),
-        ],
-        vec![],
-    );
+    let request = then(vec![
+        range_op("a", ""),
+        delete_op("x", ""),
+        put_op("p"),
+        delete_op("a", "c"),
+        range_op("a", ""),
+    ]);
     let (response, changes) = kv::apply_txn(
         &m.store,
         &request,
@@ -751,7 +586,7 @@ fn kv22_a_transaction_takes_at_most_one_revision() {
     assert_eq!(response.header.unwrap().revision, 8);
     let names: Vec<_> = changes.events.iter().map(|e| &e.kv.key[..]).collect();
     assert_eq!(names, [b"p", b"a", b"b"]);
-    let unchanged = apply(&mut m, &txn(vec![delete_op("x", "")], vec![])).unwrap();
+    let unchanged = apply(&mut m, &then(vec![delete_op("x", "")])).unwrap();
     assert_eq!(unchanged.header.unwrap().revision, 8);
 }
 
@@ -767,22 +602,16 @@ fn kv23_kb13_explicit_revisions_in_a_transaction_are_checked() {
     let mut m = member();
     for revision in [-1, 0, 1, 2, 7] {
         assert!(
-            apply(&mut m, &txn(vec![at(revision)], vec![])).is_ok(),
+            apply(&mut m, &then(vec![at(revision)])).is_ok(),
             "{revision}"
         );
     }
-    assert_eq!(
-        apply(&mut m, &txn(vec![at(-2)], vec![])),
-        Err(RequestError::Compacted)
-    );
-    assert_eq!(
-        apply(&mut m, &txn(vec![at(8)], vec![])),
-        Err(RequestError::FutureRevision)
-    );
+    assert_eq!(apply(&mut m, &then(vec![at(-2)])), Err(Compacted));
+    assert_eq!(apply(&mut m, &then(vec![at(8)])), Err(FutureRevision));
     // The revision that this transaction will create is refused too.
     assert_eq!(
-        apply(&mut m, &txn(vec![put_op("n"), at(8)], vec![])),
-        Err(RequestError::FutureRevision)
+        apply(&mut m, &then(vec![put_op("n"), at(8)])),
+        Err(FutureRevision)
     );
 
     // The result depends neither on the progress of a compaction nor on whether ranges are skipped.
@@ -795,7 +624,7 @@ fn kv23_kb13_explicit_revisions_in_a_transaction_are_checked() {
         for (revision, refused) in [(-1, true), (0, false), (4, true), (5, false)] {
             for skip in [false, true] {
                 let before = m.store.current_revision();
-                let request = txn(vec![put_op("w"), at(revision)], vec![]);
+                let request = then(vec![put_op("w"), at(revision)]);
                 let result = kv::apply_txn(
                     &m.store,
                     &request,
@@ -824,15 +653,11 @@ fn kv24_read_only_transactions_need_no_log_entry() {
         }))
     };
     let table = [
-        (txn(vec![], vec![]), true, true),
+        (then(vec![]), true, true),
         (txn(vec![get(true)], vec![get(true)]), true, true),
         (txn(vec![get(true)], vec![get(false)]), true, false),
         (txn(vec![get(true)], vec![put_op("a")]), false, false),
-        (
-            txn(vec![txn_op(vec![get(true)], vec![])], vec![]),
-            false,
-            false,
-        ),
+        (then(vec![nest(get(true))]), false, false),
     ];
     for (request, readonly, serializable) in table {
         assert_eq!(kv::is_txn_readonly(&request), readonly, "{request:?}");
@@ -848,10 +673,7 @@ fn kv24_read_only_transactions_need_no_log_entry() {
 #[test]
 fn kv25_a_skipped_range_returns_only_a_header() {
     let mut m = member();
-    let request = txn(
-        vec![put_op("p"), op(Request::RequestRange(range("a", "z")))],
-        vec![],
-    );
+    let request = then(vec![put_op("p"), range_op("a", "z")]);
     let (response, _) = kv::apply_txn(&m.store, &request, &mut m.leases, None).unwrap();
     let Some(Response::ResponseRange(skipped)) = &response.responses[1].response else {
         panic!("a range answers a range");
@@ -873,7 +695,7 @@ fn kv29_quota_costs_include_nested_transactions() {
         ],
     );
     assert_eq!(kv::txn_cost(&request), 3 * 258);
-    assert_eq!(kv::txn_cost(&txn(vec![delete_op("a", "")], vec![])), 0);
+    assert_eq!(kv::txn_cost(&then(vec![delete_op("a", "")])), 0);
 }
 
 /// KV-12: a chunk of a streamed range indicates whether there are more keys, without counting them.
@@ -910,24 +732,9 @@ fn dk13_stored_records_have_etcds_bytes() {
     use ferrite_mvcc::schema::{Bucket, BucketKey, Revision};
     let mut m = Member::new();
     m.leases.granted.insert(300);
-    let request = PutRequest {
-        lease: 300,
-        ..put("k", "v")
-    };
-    kv::apply_put(
-        &m.store,
-        &request,
-        &mut m.leases,
-        &mut kv::Deferred::default(),
-    )
-    .unwrap();
-    kv::apply_put(
-        &m.store,
-        &put("k", ""),
-        &mut m.leases,
-        &mut kv::Deferred::default(),
-    )
-    .unwrap();
+    let request = leased_put("k", "v", 300);
+    apply_put(&mut m, &request).unwrap();
+    apply_put(&mut m, &put("k", "")).unwrap();
     m.delete("k");
     m.commit_all();
     use ferrite_mvcc::FileView;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use common::Member;
+use ferrite_fixtures::{self as fixtures, Rng};
 use ferrite_mvcc::kv::{self, RequestError};
 use ferrite_mvcc::{Changes, Error, EventKind, RestoreOptions};
 use ferrite_proto::etcdserverpb::compare::TargetUnion;
@@ -14,25 +15,6 @@ use ferrite_proto::etcdserverpb::request_op::Request;
 use ferrite_proto::etcdserverpb::response_op::Response;
 use ferrite_proto::etcdserverpb::*;
 use ferrite_proto::mvccpb::KeyValue;
-
-/// A small generator, so that a seed gives the same sequence on every platform.
-struct Rng(u64);
-
-impl Rng {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-    fn below(&mut self, n: u64) -> u64 {
-        self.next() % n
-    }
-    fn one_in(&mut self, n: u64) -> bool {
-        self.below(n) == 0
-    }
-}
 
 #[derive(Default)]
 struct Model {
@@ -484,13 +466,13 @@ fn gen_compare(rng: &mut Rng, model: &Model) -> Compare {
 
 fn gen_ops(rng: &mut Rng, model: &Model, serial: &mut u64, depth: u32) -> Vec<RequestOp> {
     (0..rng.below(4))
-        .map(|_| RequestOp {
-            request: Some(match rng.below(if depth > 0 { 7 } else { 5 }) {
+        .map(|_| {
+            fixtures::op(match rng.below(if depth > 0 { 7 } else { 5 }) {
                 0 | 1 => Request::RequestPut(gen_put(rng, serial)),
                 2 => Request::RequestDeleteRange(gen_delete(rng)),
                 3 | 4 => Request::RequestRange(gen_range(rng, model)),
                 _ => Request::RequestTxn(gen_txn(rng, model, serial, depth - 1)),
-            }),
+            })
         })
         .collect()
 }
@@ -764,9 +746,7 @@ fn run(seed: u64, steps: u32) {
 }
 
 fn range_op(rng: &mut Rng, model: &Model) -> RequestOp {
-    RequestOp {
-        request: Some(Request::RequestRange(gen_range(rng, model))),
-    }
+    fixtures::op(Request::RequestRange(gen_range(rng, model)))
 }
 
 #[test]

@@ -35,6 +35,12 @@ fn print_store_throughput() {
             i.wrapping_mul(0x9e37_79b9_7f4a_7c15)
         )
     };
+    let put = |m: &mut Member, i: u64| {
+        let key = name(i.wrapping_mul(7919) % KEYS);
+        let mut txn = m.store.write();
+        txn.put(key.as_bytes(), &value, 0, &mut m.leases);
+        txn.end();
+    };
     // Drop the changes instead of writing them to the file, so that only index and buffers are measured.
     let forget = |m: &Member| {
         if m.store.backend().freeze().is_some() {
@@ -45,14 +51,7 @@ fn print_store_throughput() {
     for pass in ["insert", "update"] {
         let start = Instant::now();
         for i in 0..KEYS {
-            let mut txn = m.store.write();
-            txn.put(
-                name(i.wrapping_mul(7919) % KEYS).as_bytes(),
-                &value,
-                0,
-                &mut m.leases,
-            );
-            txn.end();
+            put(&mut m, i);
             if i % 10_000 == 9_999 {
                 forget(&m);
             }
@@ -115,14 +114,7 @@ fn print_store_throughput() {
 
     let mut m = Member::new();
     for i in 0..KEYS {
-        let mut txn = m.store.write();
-        txn.put(
-            name(i.wrapping_mul(7919) % KEYS).as_bytes(),
-            &value,
-            0,
-            &mut m.leases,
-        );
-        txn.end();
+        put(&mut m, i);
     }
     m.commit_all();
     let file = m.file.clone();

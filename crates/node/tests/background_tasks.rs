@@ -6,12 +6,13 @@ mod common;
 use std::time::{Duration, Instant};
 
 use ferrite_apply::Response;
+use ferrite_fixtures as fixtures;
 use ferrite_membership::version_policy;
 use ferrite_node::background::{tasks, versions};
 use ferrite_node::recovery::recover;
 use ferrite_node::{Config, MaintenanceConfig, Node, OnFatal};
 use ferrite_proto::LogIndex;
-use ferrite_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest};
+use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::membershippb::DowngradeInfoSetRequest;
 
 const TTL: i64 = 3_600;
@@ -85,10 +86,7 @@ async fn left_after_a_change(checkpoints: bool) -> i64 {
     let folder = tempfile::tempdir().expect("a folder");
     let config = config(folder.path(), checkpoints);
     let running = start(&config).await;
-    let request = InternalRaftRequest {
-        lease_grant: Some(LeaseGrantRequest { id: 7, ttl: TTL }),
-        ..InternalRaftRequest::default()
-    };
+    let request = fixtures::lease_grant(7, TTL);
     let granted = running.node.propose(request).await.expect("a lease");
     assert!(matches!(granted, Response::LeaseGrant(_)));
     tokio::time::sleep(Duration::from_secs(6)).await;
@@ -201,10 +199,7 @@ async fn expired_leases_are_revoked_in_limited_passes() {
             granted.expect("no panic").expect("a lease");
         }
         let node = node.clone();
-        let request = InternalRaftRequest {
-            lease_grant: Some(LeaseGrantRequest { id, ttl: 1 }),
-            ..InternalRaftRequest::default()
-        };
+        let request = fixtures::lease_grant(id, 1);
         granting.spawn(async move { node.propose(request).await });
     }
     while let Some(granted) = granting.join_next().await {
@@ -259,10 +254,7 @@ async fn a_snapshot_is_taken_after_snapshot_count_entries() {
     let mut grow_to = async |index: LogIndex| {
         while node.status().committed() < index {
             id += 1;
-            let request = InternalRaftRequest {
-                lease_grant: Some(LeaseGrantRequest { id, ttl: TTL }),
-                ..InternalRaftRequest::default()
-            };
+            let request = fixtures::lease_grant(id, TTL);
             node.propose(request).await.expect("a lease");
         }
         assert_eq!(node.status().committed(), index, "nobody else writes");
@@ -287,13 +279,7 @@ async fn a_snapshot_is_taken_after_snapshot_count_entries() {
     for id in 1_000..1_000 + COUNT + 20 {
         let node = node.clone();
         burst.spawn(async move {
-            let request = InternalRaftRequest {
-                lease_grant: Some(LeaseGrantRequest {
-                    id: id.try_into().expect("a small number"),
-                    ttl: TTL,
-                }),
-                ..InternalRaftRequest::default()
-            };
+            let request = fixtures::lease_grant(id.try_into().expect("a small number"), TTL);
             node.propose(request).await.expect("a lease")
         });
     }

@@ -1,8 +1,9 @@
 //! What the raft stage ties to one term: proposals that are valid only in it, and the mark of an early election.
 
 use bytes::Bytes;
+use ferrite_fixtures as fixtures;
 use ferrite_node::stage::raft::{Effects, Input, Params, Persisted, Proposal, RaftStage};
-use ferrite_proto::raftpb::{ConfState, HardState, Message, MessageType};
+use ferrite_proto::raftpb::{ConfState, HardState, MessageType};
 use ferrite_proto::{MemberId, Term};
 use ferrite_raft::{Config, MemStorage, RawNode};
 
@@ -110,13 +111,7 @@ fn a_term_bound_proposal_is_dropped_without_a_leader() {
 }
 
 fn message(kind: MessageType, from: MemberId, term: Term) -> Input<()> {
-    Input::Peer(Message {
-        msg_type: kind as i32,
-        from,
-        to: MemberId(1),
-        term,
-        ..Message::default()
-    })
+    Input::Peer(fixtures::message(kind, from, MemberId(1), term))
 }
 
 /// The leader extends the leases when it applies its first entry, so it must know of the early election until then.

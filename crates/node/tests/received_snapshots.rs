@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use ferrite_fixtures as fixtures;
 use ferrite_mvcc::Backend;
 use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_node::Config;
@@ -18,9 +19,7 @@ use ferrite_node::stage::log::{Input, LogStage};
 use ferrite_node::stage::raft::PersistJob;
 use ferrite_node::stage::{apply, raft};
 use ferrite_proto::etcdserverpb::Metadata;
-use ferrite_proto::raftpb::{
-    ConfState, Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata,
-};
+use ferrite_proto::raftpb::{ConfState, HardState, Message, MessageType, Snapshot};
 use ferrite_proto::walpb;
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_wal::fs::{Fs as _, OpenMode};
@@ -54,29 +53,15 @@ fn disk(seed: u64) -> (MemFs, Disk) {
 }
 
 fn conf_state() -> ConfState {
-    ConfState {
-        voters: vec![MemberId(1), MemberId(2)],
-        ..ConfState::default()
-    }
+    fixtures::voters([1, 2])
 }
 
 fn snapshot() -> Snapshot {
-    Snapshot {
-        data: b"membership".as_slice().into(),
-        metadata: Some(SnapshotMetadata {
-            conf_state: Some(conf_state()),
-            index: INDEX,
-            term: TERM,
-        }),
-    }
+    fixtures::snapshot(INDEX, TERM, Some(conf_state()), "membership")
 }
 
 fn committed() -> HardState {
-    HardState {
-        term: TERM,
-        vote: MemberId::NONE,
-        commit: INDEX,
-    }
+    fixtures::hard_state(TERM, MemberId::NONE, INDEX)
 }
 
 /// Returns the write job for a leader's snapshot that is followed by one entry. The acknowledgement must wait for
@@ -84,19 +69,11 @@ fn committed() -> HardState {
 fn job() -> PersistJob {
     PersistJob {
         hard_state: Some(committed()),
-        entries: vec![Entry {
-            term: TERM,
-            index: INDEX + 1,
-            ..Entry::default()
-        }],
+        entries: vec![fixtures::entry(INDEX + 1, TERM, "")],
         snapshot: Some(snapshot()),
         responses: vec![Message {
-            msg_type: MessageType::MsgAppResp as i32,
-            from: MemberId(1),
-            to: MemberId(2),
-            term: TERM,
             index: INDEX + 1,
-            ..Message::default()
+            ..fixtures::message(MessageType::MsgAppResp, MemberId(1), MemberId(2), TERM)
         }],
         must_sync: true,
     }

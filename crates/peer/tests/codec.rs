@@ -3,11 +3,12 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
+use ferrite_fixtures::{self as fixtures, Rng};
 use ferrite_peer::codec::{
     DecodeError, MESSAGE_LIMIT, MessageDecoder, MsgAppDecoder, MsgAppEncoder, decode_body,
     encode_message, encode_message_in_parts, is_link_heartbeat, link_heartbeat,
 };
-use ferrite_proto::raftpb::{Entry, Message, MessageType, Snapshot, SnapshotMetadata};
+use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 
 fn hex(text: &str) -> Vec<u8> {
@@ -22,32 +23,18 @@ fn hex(text: &str) -> Vec<u8> {
         .collect()
 }
 
-fn append(
-    term: Term,
-    log_term: Term,
-    index: LogIndex,
-    data: &[&[u8]],
-    commit: LogIndex,
-) -> Message {
+fn append(term: u64, log_term: u64, index: u64, data: &[&[u8]], commit: u64) -> Message {
+    let (term, index) = (Term(term), LogIndex(index));
     Message {
-        msg_type: MessageType::MsgApp as i32,
-        from: MemberId(2),
-        to: MemberId(1),
-        term,
-        log_term,
+        log_term: Term(log_term),
         index,
-        commit,
+        commit: LogIndex(commit),
         entries: data
             .iter()
             .zip((index.0 + 1..).map(LogIndex))
-            .map(|(data, index)| Entry {
-                term,
-                index,
-                data: Bytes::copy_from_slice(data),
-                ..Default::default()
-            })
+            .map(|(data, index)| fixtures::entry(index, term, Bytes::copy_from_slice(data)))
             .collect(),
-        ..Default::default()
+        ..fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), term)
     }
 }
 
@@ -94,28 +81,19 @@ fn an_empty_snapshot_field_is_none() {
 fn msgapp_frames_have_etcds_full_and_short_encodings() {
     let mut encoder = MsgAppEncoder::default();
     let mut out = BytesMut::new();
-    encoder.encode(
-        &append(Term(5), Term(4), LogIndex(7), &[b"ab"], LogIndex(6)),
-        &mut out,
-    );
+    encoder.encode(&append(5, 4, 7, &[b"ab"], 6), &mut out);
     let full =
         hex("02 00000000 00000018 0803 1001 1802 2005 2804 3007 3a08 1005 1808 2202 6162 4006");
     assert_eq!(&out[..], full);
 
     out.clear();
-    encoder.encode(
-        &append(Term(5), Term(5), LogIndex(8), &[b"c", b""], LogIndex(8)),
-        &mut out,
-    );
+    encoder.encode(&append(5, 5, 8, &[b"c", b""], 8), &mut out);
     let short = hex("01 00000000 00000002 00000000 00000007 1005 1809 2201 63 \
          00000000 00000004 1005 180a 00000000 00000008");
     assert_eq!(&out[..], short);
 
     out.clear();
-    encoder.encode(
-        &append(Term(5), Term(5), LogIndex(10), &[], LogIndex(10)),
-        &mut out,
-    );
+    encoder.encode(&append(5, 5, 10, &[], 10), &mut out);
     assert_eq!(
         &out[..],
         hex("01 00000000 00000000 00000000 0000000a"),
@@ -126,8 +104,8 @@ fn msgapp_frames_have_etcds_full_and_short_encodings() {
     assert_eq!(
         got,
         [
-            append(Term(5), Term(4), LogIndex(7), &[b"ab"], LogIndex(6)),
-            append(Term(5), Term(5), LogIndex(8), &[b"c", b""], LogIndex(8))
+            append(5, 4, 7, &[b"ab"], 6),
+            append(5, 5, 8, &[b"c", b""], 8)
         ]
     );
 }
@@ -136,15 +114,9 @@ fn msgapp_frames_have_etcds_full_and_short_encodings() {
 fn large_entries_are_sent_without_a_copy() {
     let large = vec![7; 1 << 20];
     let msgs = [
-        append(Term(5), Term(5), LogIndex(7), &[b"a"], LogIndex(7)),
-        append(
-            Term(5),
-            Term(5),
-            LogIndex(8),
-            &[b"b", &large, b"c", &large],
-            LogIndex(8),
-        ),
-        append(Term(5), Term(5), LogIndex(12), &[b"d"], LogIndex(12)),
+        append(5, 5, 7, &[b"a"], 7),
+        append(5, 5, 8, &[b"b", &large, b"c", &large], 8),
+        append(5, 5, 12, &[b"d"], 12),
     ];
     let (mut encoder, mut whole) = (MsgAppEncoder::default(), BytesMut::new());
     let (mut in_parts, mut parts, mut rest) =
@@ -163,9 +135,9 @@ fn large_entries_are_sent_without_a_copy() {
 #[test]
 fn a_stream_of_only_full_msgapp_frames_is_decoded() {
     let msgs = [
-        append(Term(3), Term(3), LogIndex(1), &[b"x"], LogIndex(1)),
-        append(Term(3), Term(3), LogIndex(2), &[b"y"], LogIndex(2)),
-        append(Term(3), Term(3), LogIndex(3), &[], LogIndex(3)),
+        append(3, 3, 1, &[b"x"], 1),
+        append(3, 3, 2, &[b"y"], 2),
+        append(3, 3, 3, &[], 3),
     ];
     let mut out = BytesMut::new();
     for msg in &msgs {
@@ -176,33 +148,10 @@ fn a_stream_of_only_full_msgapp_frames_is_decoded() {
     short.encode(&msgs[0], &mut BytesMut::new());
     short.encode(&msgs[1], &mut BytesMut::new());
     short.encode(&msgs[2], &mut BytesMut::new());
-    short.encode(
-        &append(Term(3), Term(3), LogIndex(3), &[b"z"], LogIndex(3)),
-        &mut out,
-    );
+    short.encode(&append(3, 3, 3, &[b"z"], 3), &mut out);
     let got = decode_app(&out);
     assert_eq!(&got[..3], msgs);
-    assert_eq!(
-        got[3],
-        append(Term(3), Term(3), LogIndex(3), &[b"z"], LogIndex(3))
-    );
-}
-
-/// A small seeded generator, so that a failure can be repeated.
-struct Rng(u64);
-
-impl Rng {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    fn below(&mut self, n: u64) -> u64 {
-        self.next() % n
-    }
+    assert_eq!(got[3], append(3, 3, 3, &[b"z"], 3));
 }
 
 fn random_messages(rng: &mut Rng) -> Vec<Message> {
@@ -217,16 +166,10 @@ fn random_messages(rng: &mut Rng) -> Vec<Message> {
                 index = index.saturating_sub(rng.below(3));
             }
             let data: Vec<Vec<u8>> = (0..rng.below(4))
-                .map(|_| vec![rng.next() as u8; rng.below(300) as usize])
+                .map(|_| vec![rng.number() as u8; rng.below(300) as usize])
                 .collect();
             let refs: Vec<&[u8]> = data.iter().map(Vec::as_slice).collect();
-            let msg = append(
-                Term(term),
-                Term(log_term),
-                LogIndex(index),
-                &refs,
-                LogIndex(rng.below(100)),
-            );
+            let msg = append(term, log_term, index, &refs, rng.below(100));
             index += refs.len() as u64;
             msg
         })
@@ -278,7 +221,7 @@ fn damaged_streams_end_in_errors_without_panic() {
             for _ in 0..1 + rng.below(4) {
                 let at = rng.below(bytes.len() as u64) as usize;
                 bytes[at] = match rng.below(3) {
-                    0 => rng.next() as u8,
+                    0 => rng.number() as u8,
                     1 => 0xff,
                     _ => bytes[at] ^ (1 << rng.below(8)),
                 };
@@ -314,10 +257,7 @@ fn announced_lengths_are_limited_and_reserve_nothing() {
     assert_eq!(decoder.into_rest(), &b"abc"[..]);
 
     let mut bytes = BytesMut::new();
-    MsgAppEncoder::default().encode(
-        &append(Term(1), Term(1), LogIndex(1), &[], LogIndex(1)),
-        &mut bytes,
-    );
+    MsgAppEncoder::default().encode(&append(1, 1, 1, &[], 1), &mut bytes);
     let mut decoder = MsgAppDecoder::new(MemberId(1), MemberId(2));
     decoder.feed(&bytes);
     decoder.next_message().expect("sound").expect("whole");
@@ -353,14 +293,12 @@ fn announced_lengths_are_limited_and_reserve_nothing() {
 fn decoding_a_snapshot_header_does_not_consume_the_database() {
     let msg = Message {
         msg_type: MessageType::MsgSnap as i32,
-        snapshot: Some(Snapshot {
-            data: Bytes::from_static(b"{}"),
-            metadata: Some(SnapshotMetadata {
-                index: LogIndex(5),
-                term: Term(2),
-                conf_state: None,
-            }),
-        }),
+        snapshot: Some(fixtures::snapshot(
+            LogIndex(5),
+            Term(2),
+            None,
+            Bytes::from_static(b"{}"),
+        )),
         ..Default::default()
     };
     let mut out = BytesMut::new();
@@ -376,14 +314,8 @@ fn decoding_a_snapshot_header_does_not_consume_the_database() {
 fn a_message_in_parts_arrives_whole_and_shares_its_large_data() {
     let large = vec![7; 1 << 20];
     let sent = [
-        append(
-            Term(3),
-            Term(2),
-            LogIndex(9),
-            &[b"small", &large, b"", &large],
-            LogIndex(8),
-        ),
-        append(Term(3), Term(3), LogIndex(13), &[b"small"], LogIndex(9)),
+        append(3, 2, 9, &[b"small", &large, b"", &large], 8),
+        append(3, 3, 13, &[b"small"], 9),
     ];
     let (mut parts, mut out) = (VecDeque::new(), BytesMut::new());
     for message in &sent {

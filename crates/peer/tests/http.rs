@@ -2,11 +2,13 @@
 
 mod common;
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use common::*;
+use ferrite_fixtures as fixtures;
 use ferrite_proto::raftpb::{Message, MessageType};
-use ferrite_proto::{MemberId, Term};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use prost::Message as _;
 
 const PEER_HEADERS: &str =
@@ -61,7 +63,7 @@ fn framed(msg: &Message) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
-    let a = Member::start(MemberId(0xab)).await;
+    let a = Member::start(0xab).await;
     a.node.removed.lock().push(MemberId(0xdead));
     let refused = ["incompatible version\n", "cluster ID mismatch\n"];
     for path in ["/raft", "/raft/snapshot"] {
@@ -81,73 +83,32 @@ async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
         )
         .await;
     }
-    let msg = |from, to| Message {
-        msg_type: MessageType::MsgHeartbeat as i32,
-        from,
-        to,
-        term: Term(1),
-        ..Default::default()
+    let kind = MessageType::MsgHeartbeat;
+    let msg = |from, to| fixtures::message(kind, MemberId(from), MemberId(to), Term(1));
+    let check_post = async |path: &str, body: &[u8], status: u16, text: &str| {
+        check(&a, ("POST", path, PEER_HEADERS, body), (status, text, true)).await;
     };
-    let post = |bytes: Vec<u8>| ("POST", "/raft", PEER_HEADERS, bytes);
-    let cases = [
-        (
-            post(vec![0xff; 5]),
-            (400, "error unmarshalling raft message\n"),
-        ),
-        (
-            post(msg(MemberId(0xdead), MemberId(0xab)).encode_to_vec()),
-            (
-                403,
-                r#"{"message":"cannot process message from removed member"}"#,
-            ),
-        ),
-        (
-            post(msg(MemberId(1), MemberId(2)).encode_to_vec()),
-            (
-                403,
-                r#"{"message":"cannot process message to mismatch member"}"#,
-            ),
-        ),
-        (
-            post(msg(MemberId(1), MemberId(0xab)).encode_to_vec()),
-            (204, ""),
-        ),
-    ];
-    for ((method, path, headers, body), (status, text)) in cases {
-        check(&a, (method, path, headers, &body), (status, text, true)).await;
+    let removed = r#"{"message":"cannot process message from removed member"}"#;
+    let mismatch = r#"{"message":"cannot process message to mismatch member"}"#;
+    for (body, status, text) in [
+        (vec![0xff; 5], 400, "error unmarshalling raft message\n"),
+        (msg(0xdead, 0xab).encode_to_vec(), 403, removed),
+        (msg(1, 2).encode_to_vec(), 403, mismatch),
+        (msg(1, 0xab).encode_to_vec(), 204, ""),
+    ] {
+        check_post("/raft", &body, status, text).await;
     }
     assert_eq!(a.node.received.lock().len(), 1);
-    a.node
-        .full
-        .store(true, std::sync::atomic::Ordering::Relaxed);
-    let body = msg(MemberId(1), MemberId(0xab)).encode_to_vec();
-    check(
-        &a,
-        ("POST", "/raft", PEER_HEADERS, &body),
-        (500, "error processing raft message\n", true),
-    )
-    .await;
-    a.node
-        .full
-        .store(false, std::sync::atomic::Ordering::Relaxed);
+    a.node.full.store(true, Ordering::Relaxed);
+    let body = msg(1, 0xab).encode_to_vec();
+    check_post("/raft", &body, 500, "error processing raft message\n").await;
+    a.node.full.store(false, Ordering::Relaxed);
 
-    let wrong_type = framed(&msg(MemberId(1), MemberId(0xab)));
-    check(
-        &a,
-        ("POST", "/raft/snapshot", PEER_HEADERS, &wrong_type),
-        (400, "wrong raft message type\n", true),
-    )
-    .await;
-    check(
-        &a,
-        ("POST", "/raft/snapshot", PEER_HEADERS, b"abc"),
-        (
-            400,
-            "failed to decode raft message (unexpected EOF)\n",
-            true,
-        ),
-    )
-    .await;
+    let wrong_type = framed(&msg(1, 0xab));
+    let text = "wrong raft message type\n";
+    check_post("/raft/snapshot", &wrong_type, 400, text).await;
+    let text = "failed to decode raft message (unexpected EOF)\n";
+    check_post("/raft/snapshot", b"abc", 400, text).await;
     let long = (65u64 << 20).to_be_bytes();
     let answer = ask(&a, "POST", "/raft/snapshot", PEER_HEADERS, &long).await;
     assert!(
@@ -156,7 +117,10 @@ async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
         "{answer}"
     );
 
-    let stream = "/raft/stream/message/";
+    let check_stream = async |stream: &str, headers: &str, status: u16, text: &str| {
+        let path = format!("/raft/stream/{stream}");
+        check(&a, ("GET", &path, headers, b""), (status, text, true)).await;
+    };
     let to = |id: &str| format!("{PEER_HEADERS}X-Raft-To: {id}\r\n");
     check(
         &a,
@@ -164,63 +128,17 @@ async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
         (405, "Method Not Allowed\n", false),
     )
     .await;
-    check(
-        &a,
-        ("GET", "/raft/stream/message/1", "", b""),
-        (412, refused[0], true),
-    )
-    .await;
-    check(
-        &a,
-        ("GET", "/raft/stream/message/1", OTHER_CLUSTER, b""),
-        (412, refused[1], true),
-    )
-    .await;
-    check(
-        &a,
-        ("GET", "/raft/stream/msgappv2/1", PEER_HEADERS, b""),
-        (404, "invalid path\n", true),
-    )
-    .await;
-    check(
-        &a,
-        ("GET", "/raft/stream/message", PEER_HEADERS, b""),
-        (404, "invalid path\n", true),
-    )
-    .await;
-    check(
-        &a,
-        ("GET", "/raft/stream/message/zz", PEER_HEADERS, b""),
-        (404, "invalid from\n", true),
-    )
-    .await;
-    check(
-        &a,
-        ("GET", "/raft/stream/message/dead", PEER_HEADERS, b""),
-        (410, "removed member\n", true),
-    )
-    .await;
-    check(
-        &a,
-        ("GET", "/raft/stream/message/77", &to("ab"), b""),
-        (404, "error sender not found\n", true),
-    )
-    .await;
+    check_stream("message/1", "", 412, refused[0]).await;
+    check_stream("message/1", OTHER_CLUSTER, 412, refused[1]).await;
+    check_stream("msgappv2/1", PEER_HEADERS, 404, "invalid path\n").await;
+    check_stream("message", PEER_HEADERS, 404, "invalid path\n").await;
+    check_stream("message/zz", PEER_HEADERS, 404, "invalid from\n").await;
+    check_stream("message/dead", PEER_HEADERS, 410, "removed member\n").await;
+    check_stream("message/77", &to("ab"), 404, "error sender not found\n").await;
     a.transport
         .add_peer(MemberId(0x78), &["http://127.0.0.1:1".to_owned()]);
-    let path = format!("{stream}78");
-    check(
-        &a,
-        ("GET", &path, PEER_HEADERS, b""),
-        (412, "to field mismatch\n", true),
-    )
-    .await;
-    check(
-        &a,
-        ("GET", &path, &to("ac"), b""),
-        (412, "to field mismatch\n", true),
-    )
-    .await;
+    check_stream("message/78", PEER_HEADERS, 412, "to field mismatch\n").await;
+    check_stream("message/78", &to("ac"), 412, "to field mismatch\n").await;
 
     check(
         &a,
@@ -249,19 +167,13 @@ async fn invalid_peer_requests_get_etcds_statuses_and_bodies() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_sends_headers_and_heartbeats_and_is_replaced_by_a_newer_one() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let options = Options {
-        read_timeout: Duration::from_millis(600),
-        ..Options::default()
-    };
-    let a = Member::start_with(MemberId(0xab), options).await;
+    let a = Member::start_with(0xab, Options::with_read_timeout_ms(600)).await;
     a.transport
         .add_peer(MemberId(0x78), &["http://127.0.0.1:1".to_owned()]);
     let request = format!(
         "GET /raft/stream/message/78 HTTP/1.1\r\nHost: x\r\n{PEER_HEADERS}X-Raft-To: ab\r\n\r\n"
     );
-    let mut first = tokio::net::TcpStream::connect(a.addr)
-        .await
-        .expect("connect");
+    let mut first = a.dial().await;
     let begun = Instant::now();
     first.write_all(request.as_bytes()).await.expect("written");
     let mut got = Vec::new();
@@ -284,9 +196,7 @@ async fn a_stream_sends_headers_and_heartbeats_and_is_replaced_by_a_newer_one() 
     assert!(head.starts_with("HTTP/1.1 200 OK\r\n") && head.contains("transfer-encoding: chunked"));
     assert!(!head.contains("content-type"), "{head}");
 
-    let mut second = tokio::net::TcpStream::connect(a.addr)
-        .await
-        .expect("connect");
+    let mut second = a.dial().await;
     second.write_all(request.as_bytes()).await.expect("written");
     let closed = tokio::time::timeout(common::WAIT_TIMEOUT, async {
         let mut rest = Vec::new();
@@ -304,20 +214,10 @@ async fn a_stream_sends_headers_and_heartbeats_and_is_replaced_by_a_newer_one() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_and_slow_connections_are_closed() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let options = Options {
-        read_timeout: Duration::from_millis(300),
-        ..Options::default()
-    };
-    let a = Member::start_with(MemberId(0xab), options).await;
-    let mut idle = tokio::net::TcpStream::connect(a.addr)
-        .await
-        .expect("connect");
-    let mut slow = tokio::net::TcpStream::connect(a.addr)
-        .await
-        .expect("connect");
-    let mut body = tokio::net::TcpStream::connect(a.addr)
-        .await
-        .expect("connect");
+    let a = Member::start_with(0xab, Options::with_read_timeout_ms(300)).await;
+    let mut idle = a.dial().await;
+    let mut slow = a.dial().await;
+    let mut body = a.dial().await;
     let head =
         format!("POST /raft HTTP/1.1\r\nHost: x\r\n{PEER_HEADERS}Content-Length: 10\r\n\r\n1234");
     body.write_all(head.as_bytes()).await.expect("written");
@@ -356,19 +256,13 @@ async fn idle_and_slow_connections_are_closed() {
 async fn a_stalled_reader_loses_its_stream() {
     use tokio::io::AsyncWriteExt;
     record_logs();
-    let options = Options {
-        read_timeout: Duration::from_millis(500),
-        ..Options::default()
-    };
-    let a = Member::start_with(MemberId(0xab), options).await;
+    let a = Member::start_with(0xab, Options::with_read_timeout_ms(500)).await;
     a.transport
         .add_peer(MemberId(0x79), &["http://127.0.0.1:1".to_owned()]);
     let request = format!(
         "GET /raft/stream/msgapp/79 HTTP/1.1\r\nHost: x\r\n{PEER_HEADERS}X-Raft-To: ab\r\n\r\n"
     );
-    let mut stream = tokio::net::TcpStream::connect(a.addr)
-        .await
-        .expect("connect");
+    let mut stream = a.dial().await;
     stream.write_all(request.as_bytes()).await.expect("written");
     let writer = [
         ("remote-peer-id", "79"),
@@ -378,18 +272,13 @@ async fn a_stalled_reader_loses_its_stream() {
         log_count(&writer, "established TCP streaming") == 1
     })
     .await;
-    let before = a
-        .node
-        .unreachable
-        .lock()
-        .get(&MemberId(0x79))
-        .copied()
-        .unwrap_or(0);
+    let before = a.unreachable_count(MemberId(0x79));
     let append = Message {
-        entries: vec![ferrite_proto::raftpb::Entry {
-            data: vec![1; 1 << 20].into(),
-            ..Default::default()
-        }],
+        entries: vec![fixtures::entry(
+            LogIndex::ZERO,
+            Term::ZERO,
+            vec![1; 1 << 20],
+        )],
         ..a.message(MessageType::MsgApp, MemberId(0x79))
     };
     a.transport.send(vec![append; 40]);

@@ -5,9 +5,11 @@ mod common;
 use std::time::{Duration, Instant};
 
 use common::*;
+use ferrite_fixtures as fixtures;
 use ferrite_peer::{Dialer, FetchError, get_json};
-use ferrite_proto::raftpb::{Entry, Message, MessageType};
+use ferrite_proto::raftpb::{Message, MessageType::*};
 use ferrite_proto::{LogIndex, MemberId, Term};
+use tokio::net::TcpListener;
 
 fn multi() -> tokio::runtime::Runtime {
     record_logs();
@@ -19,25 +21,27 @@ fn multi() -> tokio::runtime::Runtime {
 }
 
 fn append(from: &Member, to: MemberId, index: LogIndex, size: usize) -> Message {
-    let mut msg = from.message(MessageType::MsgApp, to);
+    let mut msg = from.message(MsgApp, to);
     msg.log_term = Term(3);
     msg.index = index;
-    msg.entries = vec![Entry {
-        term: Term(3),
-        index: index + 1,
-        data: vec![7; size].into(),
-        ..Default::default()
-    }];
+    msg.entries = vec![fixtures::entry(index + 1, Term(3), vec![7; size])];
     msg
+}
+
+/// Returns a listener on a free port, and its URL.
+async fn listen() -> (TcpListener, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let url = format!("http://{}", listener.local_addr().expect("an address"));
+    (listener, url)
 }
 
 #[test]
 fn three_members_exchange_messages_over_streams() {
     multi().block_on(async {
         let (a, b, c) = (
-            Member::start(MemberId(0xa1)).await,
-            Member::start(MemberId(0xa2)).await,
-            Member::start(MemberId(0xa3)).await,
+            Member::start(0xa1).await,
+            Member::start(0xa2).await,
+            Member::start(0xa3).await,
         );
         for (x, y) in [(&a, &b), (&a, &c), (&b, &a), (&b, &c), (&c, &a), (&c, &b)] {
             x.knows(y);
@@ -54,12 +58,12 @@ fn three_members_exchange_messages_over_streams() {
         for i in 0..500u64 {
             batch.push(append(&a, MemberId(0xa2), LogIndex(i), 10));
             batch.push(append(&a, MemberId(0xa3), LogIndex(i), 10));
-            let mut resp = a.message(MessageType::MsgAppResp, MemberId(0xa2));
+            let mut resp = a.message(MsgAppResp, MemberId(0xa2));
             resp.index = LogIndex(i);
             batch.push(resp);
         }
-        batch.push(a.message(MessageType::MsgPreVote, MemberId(0xa3)));
-        batch.push(a.message(MessageType::MsgHeartbeat, MemberId(0xffff)));
+        batch.push(a.message(MsgPreVote, MemberId(0xa3)));
+        batch.push(a.message(MsgHeartbeat, MemberId(0xffff)));
         // Send from a thread without a runtime, like the raft thread.
         let transport = a.transport.clone();
         let expected: Vec<Message> = (0..500)
@@ -70,25 +74,21 @@ fn three_members_exchange_messages_over_streams() {
             .expect("sent");
 
         eventually("all appends", || {
-            b.node.of_type(MessageType::MsgApp).len() == 500
-                && c.node.of_type(MessageType::MsgApp).len() == 500
-                && !c.node.of_type(MessageType::MsgPreVote).is_empty()
-                && !b.node.of_type(MessageType::MsgAppResp).is_empty()
+            b.node.of_type(MsgApp).len() == 500
+                && c.node.of_type(MsgApp).len() == 500
+                && c.has_received(MsgPreVote)
+                && b.has_received(MsgAppResp)
         })
         .await;
-        assert_eq!(
-            b.node.of_type(MessageType::MsgApp),
-            expected,
-            "in order and unchanged"
-        );
-        let resps = b.node.of_type(MessageType::MsgAppResp);
+        assert_eq!(b.node.of_type(MsgApp), expected, "in order and unchanged");
+        let resps = b.node.of_type(MsgAppResp);
         assert_eq!(
             resps.iter().map(|m| m.index).collect::<Vec<_>>(),
             [LogIndex(499)],
             "only the last one"
         );
         assert!(
-            b.node.of_type(MessageType::MsgHeartbeat).is_empty(),
+            b.node.of_type(MsgHeartbeat).is_empty(),
             "link heartbeats stay outside"
         );
 
@@ -117,13 +117,7 @@ fn three_members_exchange_messages_over_streams() {
 #[test]
 fn a_lost_peer_is_logged_at_once_and_repeatedly_until_it_returns() {
     multi().block_on(async {
-        let (a, b) = (
-            Member::start(MemberId(0xb1)).await,
-            Member::start(MemberId(0xb2)).await,
-        );
-        a.knows(&b);
-        b.knows(&a);
-        a.connected(&b).await;
+        let (a, b) = Member::connected_pair(0xb1, 0xb2).await;
         let of_b = [("remote-peer-id", "b2")];
         eventually("a probe", || {
             a.transport.stats().members[0].rtt_seconds.count >= 2
@@ -166,8 +160,7 @@ fn a_lost_peer_is_logged_at_once_and_repeatedly_until_it_returns() {
         .await;
         assert_eq!(a.transport.connected_count(), 0);
 
-        a.transport
-            .send(vec![a.message(MessageType::MsgHeartbeat, MemberId(0xb2))]);
+        a.send(MsgHeartbeat, MemberId(0xb2));
         eventually("unreachable", || {
             a.node.unreachable.lock().contains_key(&MemberId(0xb2))
         })
@@ -190,13 +183,12 @@ fn a_lost_peer_is_logged_at_once_and_repeatedly_until_it_returns() {
 
         let active = || log_count(&[("peer-id", "b2")], "peer became active");
         let before = active();
-        let b = Member::start_at(MemberId(0xb2), addr, Options::default()).await;
+        let b = Member::start_at(0xb2, addr, Options::default()).await;
         b.knows(&a);
         eventually("back", || active() > before).await;
         eventually("a heartbeat gets through", || {
-            a.transport
-                .send(vec![a.message(MessageType::MsgHeartbeat, MemberId(0xb2))]);
-            !b.node.of_type(MessageType::MsgHeartbeat).is_empty()
+            a.send(MsgHeartbeat, MemberId(0xb2));
+            b.has_received(MsgHeartbeat)
         })
         .await;
         assert!(a.transport.stats().members[0].disconnected >= 1);
@@ -208,12 +200,9 @@ fn a_lost_peer_is_logged_at_once_and_repeatedly_until_it_returns() {
 #[test]
 fn a_silent_peer_is_lost_within_the_read_timeout() {
     multi().block_on(async {
-        let a = Member::start(MemberId(0xc1)).await;
+        let a = Member::start(0xc1).await;
         // Accepts connections but never responds, like a suspended process.
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
-            .await
-            .expect("a port");
-        let url = format!("http://{}", listener.local_addr().expect("address"));
+        let (listener, url) = listen().await;
         a.transport.add_peer(MemberId(0xc2), &[url]);
         eventually("a probe that gets no answer is unhealthy", || {
             log_count(
@@ -231,10 +220,8 @@ fn a_silent_peer_is_lost_within_the_read_timeout() {
 fn a_stream_that_falls_silent_is_lost() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     multi().block_on(async {
-        let options = Options { read_timeout: Duration::from_millis(500), ..Options::default() };
-        let a = Member::start_with(MemberId(0xc3), options).await;
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let url = format!("http://{}", listener.local_addr().expect("address"));
+        let a = Member::start_with(0xc3, Options::with_read_timeout_ms(500)).await;
+        let (listener, url) = listen().await;
         tokio::spawn(async move {
             let mut open = Vec::new();
             while let Ok((mut stream, _)) = listener.accept().await {
@@ -260,31 +247,19 @@ fn a_stream_that_falls_silent_is_lost() {
 #[test]
 fn big_appends_do_not_starve_heartbeats() {
     multi().block_on(async {
-        let (a, b) = (
-            Member::start(MemberId(0xd1)).await,
-            Member::start(MemberId(0xd2)).await,
-        );
-        a.knows(&b);
-        b.knows(&a);
-        a.connected(&b).await;
+        let (a, b) = Member::connected_pair(0xd1, 0xd2).await;
         let mut batch: Vec<Message> = (0..100)
             .map(|i| append(&a, MemberId(0xd2), LogIndex(i), 1 << 20))
             .collect();
-        batch.push(a.message(MessageType::MsgHeartbeat, MemberId(0xd2)));
+        batch.push(a.message(MsgHeartbeat, MemberId(0xd2)));
         a.transport.send(batch);
-        eventually("the heartbeat", || {
-            !b.node.of_type(MessageType::MsgHeartbeat).is_empty()
-        })
-        .await;
-        let appends = b.node.of_type(MessageType::MsgApp).len();
+        eventually("the heartbeat", || b.has_received(MsgHeartbeat)).await;
+        let appends = b.node.of_type(MsgApp).len();
         assert!(
             appends < 50,
             "the heartbeat came after {appends} appends of a megabyte"
         );
-        eventually("every append", || {
-            b.node.of_type(MessageType::MsgApp).len() == 100
-        })
-        .await;
+        eventually("every append", || b.node.of_type(MsgApp).len() == 100).await;
         assert!(a.node.unreachable.lock().is_empty());
         a.stop().await;
         b.stop().await;
@@ -294,14 +269,11 @@ fn big_appends_do_not_starve_heartbeats() {
 #[test]
 fn a_full_queue_drops_messages_and_reports_the_peer_unreachable() {
     multi().block_on(async {
-        let a = Member::start(MemberId(0xe1)).await;
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
-            .await
-            .expect("a port");
-        let url = format!("http://{}", listener.local_addr().expect("address"));
+        let a = Member::start(0xe1).await;
+        let (_listener, url) = listen().await;
         a.transport.add_peer(MemberId(0xe2), &[url]);
         let batch: Vec<Message> = (0..300)
-            .map(|_| a.message(MessageType::MsgHeartbeat, MemberId(0xe2)))
+            .map(|_| a.message(MsgHeartbeat, MemberId(0xe2)))
             .collect();
         a.transport.send(batch);
         assert_eq!(
@@ -323,23 +295,13 @@ fn a_full_queue_drops_messages_and_reports_the_peer_unreachable() {
 #[test]
 fn a_removed_member_is_notified_and_its_messages_are_dropped() {
     multi().block_on(async {
-        let (a, b) = (
-            Member::start(MemberId(0xf1)).await,
-            Member::start(MemberId(0xf2)).await,
-        );
+        let (a, b) = (Member::start(0xf1).await, Member::start(0xf2).await);
         a.node.removed.lock().push(MemberId(0xf2));
         b.knows(&a);
-        eventually("410 reaches the removed member", || {
-            b.node
-                .told_removed
-                .load(std::sync::atomic::Ordering::Relaxed)
-        })
-        .await;
+        eventually("410 reaches the removed member", || b.is_told_removed()).await;
         a.knows(&b);
-        a.transport
-            .send(vec![a.message(MessageType::MsgHeartbeat, MemberId(0xf2))]);
-        b.transport
-            .send(vec![b.message(MessageType::MsgHeartbeat, MemberId(0xf1))]);
+        a.send(MsgHeartbeat, MemberId(0xf2));
+        b.send(MsgHeartbeat, MemberId(0xf1));
         tokio::time::sleep(Duration::from_millis(300)).await;
         assert!(a.node.received.lock().is_empty());
         assert!(b.node.received.lock().is_empty());
@@ -354,37 +316,24 @@ fn a_removed_member_is_notified_and_its_messages_are_dropped() {
 #[test]
 fn a_member_that_reaches_the_wrong_peer_is_not_treated_as_removed() {
     multi().block_on(async {
-        let (a, b) = (
-            Member::start(MemberId(0xf3)).await,
-            Member::start(MemberId(0xf4)).await,
-        );
-        let told = |member: &Member| {
-            let told = &member.node.told_removed;
-            told.load(std::sync::atomic::Ordering::Relaxed)
-        };
-        let unreachable = |id: MemberId| {
-            let counts = a.node.unreachable.lock();
-            counts.get(&id).copied().unwrap_or_default()
-        };
+        let (a, b) = (Member::start(0xf3).await, Member::start(0xf4).await);
         // The status is 403 in both cases.
         let mismatch = answering(r#"{"message":"cannot process message to mismatch member"}"#);
         let removed = answering(r#"{"message":"cannot process message from removed member"}"#);
         for (id, url) in [(0xf5, b.url()), (0xf6, mismatch.await)] {
             a.transport.add_peer(MemberId(id), &[url]);
             eventually("the message is refused", || {
-                a.transport
-                    .send(vec![a.message(MessageType::MsgHeartbeat, MemberId(id))]);
-                unreachable(MemberId(id)) > 0
+                a.send(MsgHeartbeat, MemberId(id));
+                a.unreachable_count(MemberId(id)) > 0
             })
             .await;
-            assert!(!told(&a), "{id:x}");
+            assert!(!a.is_told_removed(), "{id:x}");
         }
         assert!(b.node.received.lock().is_empty());
         a.transport.add_peer(MemberId(0xf7), &[removed.await]);
         eventually("the removed member is told", || {
-            a.transport
-                .send(vec![a.message(MessageType::MsgHeartbeat, MemberId(0xf7))]);
-            told(&a)
+            a.send(MsgHeartbeat, MemberId(0xf7));
+            a.is_told_removed()
         })
         .await;
         a.stop().await;
@@ -395,10 +344,7 @@ fn a_member_that_reaches_the_wrong_peer_is_not_treated_as_removed() {
 /// Starts a server that answers every request with status 403 and this body. Returns its URL.
 async fn answering(body: &'static str) -> String {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
-        .await
-        .expect("a port");
-    let url = format!("http://{}", listener.local_addr().expect("an address"));
+    let (listener, url) = listen().await;
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let answer = format!(
@@ -418,21 +364,14 @@ async fn answering(body: &'static str) -> String {
 #[test]
 fn the_second_url_is_used_when_the_first_is_dead() {
     multi().block_on(async {
-        let (a, b) = (
-            Member::start(MemberId(0x101)).await,
-            Member::start(MemberId(0x102)).await,
-        );
+        let (a, b) = (Member::start(0x101).await, Member::start(0x102).await);
         b.knows(&a);
         a.transport
             .add_peer(MemberId(0x102), &["http://127.0.0.1:1".to_owned(), b.url()]);
         a.connected(&b).await;
         a.transport.update_peer(MemberId(0x102), &[b.url()]);
-        a.transport
-            .send(vec![a.message(MessageType::MsgVote, MemberId(0x102))]);
-        eventually("the vote", || {
-            b.node.of_type(MessageType::MsgVote).len() == 1
-        })
-        .await;
+        a.send(MsgVote, MemberId(0x102));
+        eventually("the vote", || b.node.of_type(MsgVote).len() == 1).await;
         a.stop().await;
         b.stop().await;
     });
@@ -441,25 +380,17 @@ fn the_second_url_is_used_when_the_first_is_dead() {
 #[test]
 fn an_unknown_sender_is_answered_as_a_remote() {
     multi().block_on(async {
-        let (a, b) = (
-            Member::start(MemberId(0x111)).await,
-            Member::start(MemberId(0x112)).await,
-        );
+        let (a, b) = (Member::start(0x111).await, Member::start(0x112).await);
         // b does not know a, and learns its URLs from the headers of a's pipeline requests.
         a.knows(&b);
         eventually("a vote by POST", || {
-            a.transport
-                .send(vec![a.message(MessageType::MsgVote, MemberId(0x112))]);
-            !b.node.of_type(MessageType::MsgVote).is_empty()
+            a.send(MsgVote, MemberId(0x112));
+            b.has_received(MsgVote)
         })
         .await;
         assert!(b.transport.peer_ids().is_empty());
-        b.transport
-            .send(vec![b.message(MessageType::MsgVoteResp, MemberId(0x111))]);
-        eventually("the answer", || {
-            !a.node.of_type(MessageType::MsgVoteResp).is_empty()
-        })
-        .await;
+        b.send(MsgVoteResp, MemberId(0x111));
+        eventually("the answer", || a.has_received(MsgVoteResp)).await;
         a.stop().await;
         b.stop().await;
     });
@@ -468,7 +399,7 @@ fn an_unknown_sender_is_answered_as_a_remote() {
 #[test]
 fn json_is_fetched_from_the_first_url_that_answers() {
     multi().block_on(async {
-        let a = Member::start(MemberId(0x121)).await;
+        let a = Member::start(0x121).await;
         let urls = ["http://127.0.0.1:1".to_owned(), a.url()];
         let limit = Duration::from_secs(5);
         let (value, _) =
@@ -488,13 +419,7 @@ fn json_is_fetched_from_the_first_url_that_answers() {
 #[test]
 fn a_member_that_answers_is_probed_every_four_seconds() {
     multi().block_on(async {
-        let (a, b) = (
-            Member::start(MemberId(0xa11)).await,
-            Member::start(MemberId(0xb22)).await,
-        );
-        a.knows(&b);
-        b.knows(&a);
-        a.connected(&b).await;
+        let (a, b) = Member::connected_pair(0xa11, 0xb22).await;
         let probes = || a.transport.stats().members[0].rtt_seconds.count;
         // At first, changes of the connection state trigger probes too.
         let (mut seen, mut since) = (probes(), Instant::now());

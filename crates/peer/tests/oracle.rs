@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use common::*;
+use ferrite_fixtures as fixtures;
 use ferrite_launch::{self as launch, MemberSpec, Process, oracle};
-use ferrite_proto::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
+use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use sha1::{Digest, Sha1};
 use tokio::net::TcpListener;
@@ -108,13 +109,9 @@ fn follower(me: MemberId) -> impl Fn(&Message) -> Vec<Message> {
             _ => return Vec::new(),
         };
         vec![Message {
-            msg_type: kind as i32,
-            from: me,
-            to: msg.from,
-            term: msg.term,
             index: msg.entries.last().map_or(msg.index, |e| e.index),
             context: msg.context.clone(),
-            ..Default::default()
+            ..fixtures::message(kind, me, msg.from, msg.term)
         }]
     }
 }
@@ -238,13 +235,9 @@ async fn snapshots_are_exchanged_with_etcd_in_both_directions() {
     let answer = move |msg: &Message| {
         let answers = ack(msg);
         let resp = |index, reject| Message {
-            msg_type: MessageType::MsgAppResp as i32,
-            from: ferrite_id,
-            to: msg.from,
-            term: msg.term,
             index,
             reject,
-            ..Default::default()
+            ..fixtures::message(MessageType::MsgAppResp, ferrite_id, msg.from, msg.term)
         };
         match MessageType::try_from(msg.msg_type) {
             Ok(MessageType::MsgSnap) => {
@@ -280,7 +273,7 @@ async fn snapshots_are_exchanged_with_etcd_in_both_directions() {
         "membership is in it"
     );
     let index = snapshot.metadata.expect("metadata").index;
-    let snap_dir = pair.ferrite.snap_dir.as_ref().expect("a directory").path();
+    let snap_dir = pair.ferrite.snap_dir.path();
     let db = std::fs::read(snap_dir.join(format!("{index:016x}.snap.db"))).expect("the file");
     assert!(
         db.len() % 4096 == 0 && db.len() >= 16 * 1024,
@@ -302,19 +295,8 @@ async fn snapshots_are_exchanged_with_etcd_in_both_directions() {
     // ignores it.
     *node.source.lock() = Some((db.clone(), db.len() as u64));
     let old = Message {
-        msg_type: MessageType::MsgSnap as i32,
-        from: ferrite_id,
-        to: pair.etcd_id,
-        term: Term(1),
-        snapshot: Some(Snapshot {
-            metadata: Some(SnapshotMetadata {
-                index: LogIndex(1),
-                term: Term(1),
-                conf_state: None,
-            }),
-            ..Default::default()
-        }),
-        ..Default::default()
+        snapshot: Some(fixtures::snapshot(LogIndex(1), Term(1), None, "")),
+        ..fixtures::message(MessageType::MsgSnap, ferrite_id, pair.etcd_id, Term(1))
     };
     pair.ferrite.transport.send(vec![old]);
     eventually("204", || *node.snapshots.lock() == [(pair.etcd_id, true)]).await;

@@ -3,23 +3,18 @@
 mod common;
 
 use std::fs;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use common::*;
-use ferrite_proto::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
+use ferrite_fixtures as fixtures;
+use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use prost::Message as _;
 
 fn snapshot(from: &Member, to: MemberId, index: LogIndex) -> Message {
     let mut msg = from.message(MessageType::MsgSnap, to);
-    msg.snapshot = Some(Snapshot {
-        metadata: Some(SnapshotMetadata {
-            index,
-            term: Term(3),
-            conf_state: None,
-        }),
-        ..Default::default()
-    });
+    msg.snapshot = Some(fixtures::snapshot(index, Term(3), None, ""));
     msg
 }
 
@@ -30,7 +25,7 @@ fn database(len: usize) -> Vec<u8> {
 }
 
 fn files(member: &Member) -> Vec<String> {
-    let dir = member.snap_dir.as_ref().expect("a directory").path();
+    let dir = member.snap_dir.path();
     let mut names: Vec<String> = fs::read_dir(dir)
         .expect("readable")
         .map(|e| {
@@ -45,30 +40,22 @@ fn files(member: &Member) -> Vec<String> {
 }
 
 fn read(member: &Member, name: &str) -> Vec<u8> {
-    fs::read(
-        member
-            .snap_dir
-            .as_ref()
-            .expect("a directory")
-            .path()
-            .join(name),
-    )
-    .expect("a file")
+    fs::read(member.snap_dir.path().join(name)).expect("a file")
+}
+
+fn send_snapshot(from: &Member, to: MemberId, index: LogIndex) {
+    from.transport.send(vec![snapshot(from, to, index)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_snapshots_are_transferred_in_both_directions() {
-    let (a, b) = (
-        Member::start(MemberId(1)).await,
-        Member::start(MemberId(2)).await,
-    );
+    let (a, b) = (Member::start(1).await, Member::start(2).await);
     a.knows(&b);
     b.knows(&a);
     let db = database(7_654_321);
     for (from, to) in [(&a, &b), (&b, &a)] {
         *from.node.source.lock() = Some((db.clone(), db.len() as u64));
-        from.transport
-            .send(vec![snapshot(from, to.id, LogIndex(0x1234))]);
+        send_snapshot(from, to.id, LogIndex(0x1234));
         eventually("the report", || !from.node.snapshots.lock().is_empty()).await;
         assert_eq!(*from.node.snapshots.lock(), [(to.id, true)]);
         assert_eq!(files(to), ["0000000000001234.snap.db"]);
@@ -99,8 +86,7 @@ async fn large_snapshots_are_transferred_in_both_directions() {
 
     // A second database for the same index: the existing file is kept, and the transfer succeeds.
     *a.node.source.lock() = Some((database(10), 10));
-    a.transport
-        .send(vec![snapshot(&a, MemberId(2), LogIndex(0x1234))]);
+    send_snapshot(&a, MemberId(2), LogIndex(0x1234));
     eventually("the second report", || a.node.snapshots.lock().len() == 2).await;
     assert_eq!(a.node.snapshots.lock()[1], (MemberId(2), true));
     assert_eq!(files(&b), ["0000000000001234.snap.db"]);
@@ -112,10 +98,10 @@ async fn large_snapshots_are_transferred_in_both_directions() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_truncated_or_refused_snapshot_is_reported_and_leaves_no_file() {
     record_logs();
-    let a = Member::start(MemberId(1)).await;
-    let b = Member::start(MemberId(2)).await;
+    let a = Member::start(1).await;
+    let b = Member::start(2).await;
     let other_cluster = Member::start_with(
-        MemberId(3),
+        3,
         Options {
             cluster_id: 0xbad,
             ..Options::default()
@@ -127,7 +113,7 @@ async fn a_truncated_or_refused_snapshot_is_reported_and_leaves_no_file() {
         min_version: "4.0.0".into(),
         ..Options::default()
     };
-    let newer = Member::start_with(MemberId(4), newer).await;
+    let newer = Member::start_with(4, newer).await;
     for to in [&b, &other_cluster, &newer] {
         a.knows(to);
     }
@@ -135,15 +121,13 @@ async fn a_truncated_or_refused_snapshot_is_reported_and_leaves_no_file() {
 
     // The file is shorter than announced.
     *a.node.source.lock() = Some((database(3_000_000), 5_000_000));
-    a.transport
-        .send(vec![snapshot(&a, MemberId(2), LogIndex(9))]);
+    send_snapshot(&a, MemberId(2), LogIndex(9));
     expected.push((MemberId(2), false));
     eventually("half a body", || *a.node.snapshots.lock() == expected).await;
 
     *a.node.source.lock() = Some((database(3_000_000), 3_000_000));
     for to in [3, 4] {
-        a.transport
-            .send(vec![snapshot(&a, MemberId(to), LogIndex(9))]);
+        send_snapshot(&a, MemberId(to), LogIndex(9));
         expected.push((MemberId(to), false));
         eventually("a refusal", || *a.node.snapshots.lock() == expected).await;
     }
@@ -156,21 +140,15 @@ async fn a_truncated_or_refused_snapshot_is_reported_and_leaves_no_file() {
         );
     }
     // The receiver's queue is full after the file was saved.
-    b.node
-        .full
-        .store(true, std::sync::atomic::Ordering::Relaxed);
-    a.transport
-        .send(vec![snapshot(&a, MemberId(2), LogIndex(10))]);
+    b.node.full.store(true, Ordering::Relaxed);
+    send_snapshot(&a, MemberId(2), LogIndex(10));
     expected.push((MemberId(2), false));
     eventually("a full queue", || *a.node.snapshots.lock() == expected).await;
-    b.node
-        .full
-        .store(false, std::sync::atomic::Ordering::Relaxed);
+    b.node.full.store(false, Ordering::Relaxed);
     // There is no database to send, or the member is unknown.
     *a.node.source.lock() = None;
     for to in [77, 2] {
-        a.transport
-            .send(vec![snapshot(&a, MemberId(to), LogIndex(11))]);
+        send_snapshot(&a, MemberId(to), LogIndex(11));
         expected.push((MemberId(to), false));
         eventually("nothing to send", || *a.node.snapshots.lock() == expected).await;
     }
@@ -181,24 +159,15 @@ async fn a_truncated_or_refused_snapshot_is_reported_and_leaves_no_file() {
     .await;
     assert!(files(&other_cluster).is_empty() && files(&newer).is_empty());
     assert!(b.node.received.lock().is_empty());
-    assert!(
-        !a.node
-            .told_removed
-            .load(std::sync::atomic::Ordering::Relaxed)
-    );
+    assert!(!a.is_told_removed());
 
     // A member that knows the sender as removed refuses before the database is sent. The sender then stops.
     b.node.removed.lock().push(MemberId(1));
     *a.node.source.lock() = Some((database(3_000_000), 3_000_000));
-    a.transport
-        .send(vec![snapshot(&a, MemberId(2), LogIndex(12))]);
+    send_snapshot(&a, MemberId(2), LogIndex(12));
     expected.push((MemberId(2), false));
     eventually("403", || *a.node.snapshots.lock() == expected).await;
-    assert!(
-        a.node
-            .told_removed
-            .load(std::sync::atomic::Ordering::Relaxed)
-    );
+    assert!(a.is_told_removed());
     assert_eq!(files(&b), ["000000000000000a.snap.db"]);
     // Both sides count each failure. The receiver counts it for the sender if it knows the sender's ID.
     let sent = a.transport.stats().members;
@@ -244,12 +213,8 @@ async fn a_truncated_or_refused_snapshot_is_reported_and_leaves_no_file() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_or_stalled_sender_leaves_no_file() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let options = Options {
-        read_timeout: Duration::from_millis(500),
-        ..Options::default()
-    };
-    let b = Member::start_with(MemberId(2), options).await;
-    let a = Member::start(MemberId(1)).await;
+    let b = Member::start_with(2, Options::with_read_timeout_ms(500)).await;
+    let a = Member::start(1).await;
     let msg = snapshot(&a, MemberId(2), LogIndex(5));
     let mut request = b"POST /raft/snapshot HTTP/1.1\r\nHost: x\r\nX-Server-Version: 3.5.1\r\n\
         X-Min-Cluster-Version: 3.0.0\r\nX-Etcd-Cluster-ID: cafe\r\nContent-Length: 1000000\r\n\r\n"
@@ -258,9 +223,7 @@ async fn a_dead_or_stalled_sender_leaves_no_file() {
     request.extend(msg.encode_to_vec());
     request.extend(database(5000));
 
-    let mut dying = tokio::net::TcpStream::connect(b.addr)
-        .await
-        .expect("connect");
+    let mut dying = b.dial().await;
     dying.write_all(&request).await.expect("written");
     eventually("a temporary file", || {
         files(&b).iter().any(|f| f.starts_with("tmp"))
@@ -269,9 +232,7 @@ async fn a_dead_or_stalled_sender_leaves_no_file() {
     drop(dying);
     eventually("it is removed", || files(&b).is_empty()).await;
 
-    let mut stalling = tokio::net::TcpStream::connect(b.addr)
-        .await
-        .expect("connect");
+    let mut stalling = b.dial().await;
     stalling.write_all(&request).await.expect("written");
     let mut answer = Vec::new();
     let read = stalling.read_to_end(&mut answer);
@@ -289,8 +250,7 @@ async fn a_dead_or_stalled_sender_leaves_no_file() {
     // The next transfer is accepted.
     a.knows(&b);
     *a.node.source.lock() = Some((database(5000), 5000));
-    a.transport
-        .send(vec![snapshot(&a, MemberId(2), LogIndex(5))]);
+    send_snapshot(&a, MemberId(2), LogIndex(5));
     eventually("the next one", || {
         *a.node.snapshots.lock() == [(MemberId(2), true)]
     })
@@ -303,9 +263,9 @@ async fn a_dead_or_stalled_sender_leaves_no_file() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_snapshots_are_delivered_one_at_a_time() {
     let (a, c, b) = (
-        Member::start(MemberId(1)).await,
-        Member::start(MemberId(3)).await,
-        Member::start(MemberId(2)).await,
+        Member::start(1).await,
+        Member::start(3).await,
+        Member::start(2).await,
     );
     // The check takes long enough for the second database to arrive, if it were accepted meanwhile.
     *b.node.look.lock() = Duration::from_secs(1);
@@ -313,9 +273,7 @@ async fn concurrent_snapshots_are_delivered_one_at_a_time() {
         sender.knows(&b);
         let db = database(2_000_000 + index as usize);
         *sender.node.source.lock() = Some((db.clone(), db.len() as u64));
-        sender
-            .transport
-            .send(vec![snapshot(sender, MemberId(2), LogIndex(index))]);
+        send_snapshot(sender, MemberId(2), LogIndex(index));
     }
     eventually("both", || b.node.of_type(MessageType::MsgSnap).len() == 2).await;
     assert_eq!(
@@ -324,7 +282,7 @@ async fn concurrent_snapshots_are_delivered_one_at_a_time() {
     );
     assert_eq!(read(&b, "0000000000000033.snap.db").len(), 2_000_051);
     assert!(
-        !b.node.overlapped.load(std::sync::atomic::Ordering::SeqCst),
+        !b.node.overlapped.load(Ordering::SeqCst),
         "two databases were taken in at the same time"
     );
     for member in [a, b, c] {
@@ -335,15 +293,9 @@ async fn concurrent_snapshots_are_delivered_one_at_a_time() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_request_does_not_leave_a_connected_member_inactive() {
     record_logs();
-    let (a, b) = (
-        Member::start(MemberId(0xf1)).await,
-        Member::start(MemberId(0xf2)).await,
-    );
-    a.knows(&b);
-    b.knows(&a);
-    a.connected(&b).await;
+    let (a, b) = Member::connected_pair(0xf1, 0xf2).await;
     *a.node.source.lock() = Some((database(1_000), 5_000));
-    a.transport.send(vec![snapshot(&a, b.id, LogIndex(9))]);
+    send_snapshot(&a, b.id, LogIndex(9));
     eventually("a failure", || !a.node.snapshots.lock().is_empty()).await;
     eventually("the link", || a.transport.active_since(b.id).is_some()).await;
 }

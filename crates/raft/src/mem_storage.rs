@@ -211,23 +211,17 @@ pub(crate) fn index_and_term(snapshot: &Snapshot) -> (LogIndex, Term) {
 
 #[cfg(test)]
 mod tests {
-    use ferrite_proto::MemberId;
+    use ferrite_fixtures as fixtures;
 
     use super::*;
 
-    fn entry(index: LogIndex, term: Term) -> Entry {
-        Entry {
-            index,
-            term,
-            data: Bytes::from_static(b"12345"),
-            ..Entry::default()
-        }
+    fn entry(index: u64, term: u64) -> Entry {
+        fixtures::entry(LogIndex(index), Term(term), "12345")
     }
 
     fn storage() -> MemStorage {
         let mut s = MemStorage::new();
-        s.append(&[1, 2, 3, 4, 5].map(|i| entry(LogIndex(i), Term(i))))
-            .unwrap();
+        s.append(&[1, 2, 3, 4, 5].map(|i| entry(i, i))).unwrap();
         s.compact(LogIndex(2)).unwrap();
         s
     }
@@ -252,7 +246,7 @@ mod tests {
             Err(StorageError::Unavailable)
         );
         assert_eq!(s.entries(LogIndex(3), LogIndex(6), 0).unwrap().len(), 1);
-        let two = sizes::encoded_size(&[entry(LogIndex(3), Term(3)), entry(LogIndex(4), Term(4))]);
+        let two = sizes::encoded_size(&[entry(3, 3), entry(4, 4)]);
         assert_eq!(s.entries(LogIndex(3), LogIndex(6), two).unwrap().len(), 2);
         assert_eq!(
             s.entries(LogIndex(3), LogIndex(6), u64::MAX).unwrap().len(),
@@ -263,11 +257,9 @@ mod tests {
     #[test]
     fn append_replaces_the_tail_and_refuses_a_gap() {
         let mut s = storage();
-        s.append(&[entry(LogIndex(1), Term(1)), entry(LogIndex(2), Term(2))])
-            .unwrap();
+        s.append(&[entry(1, 1), entry(2, 2)]).unwrap();
         assert_eq!(s.last_index(), LogIndex(5));
-        s.append(&[entry(LogIndex(2), Term(2)), entry(LogIndex(3), Term(6))])
-            .unwrap();
+        s.append(&[entry(2, 2), entry(3, 6)]).unwrap();
         assert_eq!(
             (s.last_index(), s.term(LogIndex(3)), s.bytes()),
             (LogIndex(3), Ok(Term(6)), 5)
@@ -276,16 +268,13 @@ mod tests {
             last_index: LogIndex(3),
             index: LogIndex(5),
         };
-        assert_eq!(s.append(&[entry(LogIndex(5), Term(6))]), Err(gap));
+        assert_eq!(s.append(&[entry(5, 6)]), Err(gap));
     }
 
     #[test]
     fn snapshots_only_move_forward() {
         let mut s = storage();
-        let cs = ConfState {
-            voters: vec![MemberId(1), MemberId(2)],
-            ..ConfState::default()
-        };
+        let cs = fixtures::voters([1, 2]);
         let snap = s
             .create_snapshot(LogIndex(4), Some(cs.clone()), Bytes::from_static(b"x"))
             .unwrap();

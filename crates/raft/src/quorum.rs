@@ -207,11 +207,11 @@ mod tests {
 
     use super::*;
 
-    fn majority(ids: &[MemberId]) -> MajorityConfig {
-        MajorityConfig(ids.iter().copied().collect())
+    fn majority(ids: &[u64]) -> MajorityConfig {
+        MajorityConfig(ids.iter().copied().map(MemberId).collect())
     }
 
-    fn joint(incoming: &[MemberId], outgoing: &[MemberId]) -> JointConfig {
+    fn joint(incoming: &[u64], outgoing: &[u64]) -> JointConfig {
         JointConfig {
             incoming: majority(incoming),
             outgoing: majority(outgoing),
@@ -219,138 +219,53 @@ mod tests {
     }
 
     /// Takes acknowledgements as `(voter, index)`. Other voters have not reported.
-    fn committed(c: &JointConfig, acks: &[(MemberId, LogIndex)]) -> LogIndex {
-        let acks: BTreeMap<MemberId, LogIndex> = acks.iter().copied().collect();
-        c.committed_index(|id| acks.get(&id).copied())
+    fn committed(c: &JointConfig, acks: &[(u64, u64)]) -> u64 {
+        let acks: BTreeMap<u64, u64> = acks.iter().copied().collect();
+        c.committed_index(|id| acks.get(&id.0).copied().map(LogIndex))
+            .0
     }
 
-    fn vote(c: &JointConfig, yes: &[MemberId], no: &[MemberId]) -> VoteResult {
-        let yes = yes.iter().map(|&id| (id, true));
-        let votes = yes.chain(no.iter().map(|&id| (id, false))).collect();
+    fn vote(c: &JointConfig, yes: &[u64], no: &[u64]) -> VoteResult {
+        let yes = yes.iter().map(|&id| (MemberId(id), true));
+        let votes = yes
+            .chain(no.iter().map(|&id| (MemberId(id), false)))
+            .collect();
         c.vote_result(&votes)
     }
 
     #[test]
     fn majority_commits_the_index_most_voters_reach() {
-        assert_eq!(committed(&joint(&[], &[]), &[]), LogIndex::MAX);
+        assert_eq!(committed(&joint(&[], &[]), &[]), u64::MAX);
+        assert_eq!(committed(&joint(&[1], &[]), &[(1, 12)]), 12);
+        assert_eq!(committed(&joint(&[1, 2], &[]), &[(1, 12), (2, 5)]), 5);
+        assert_eq!(committed(&joint(&[1, 2, 3], &[]), &[(1, 12)]), 0);
+        assert_eq!(committed(&joint(&[1, 2, 3], &[]), &[(1, 12), (2, 5)]), 5);
+        let four = joint(&[1, 2, 3, 4], &[]);
+        assert_eq!(committed(&four, &[(1, 9), (2, 9), (3, 7), (4, 8)]), 8);
+        let five = joint(&[1, 2, 3, 4, 5], &[]);
         assert_eq!(
-            committed(&joint(&[MemberId(1)], &[]), &[(MemberId(1), LogIndex(12))]),
-            LogIndex(12)
-        );
-        assert_eq!(
-            committed(
-                &joint(&[MemberId(1), MemberId(2)], &[]),
-                &[(MemberId(1), LogIndex(12)), (MemberId(2), LogIndex(5))]
-            ),
-            LogIndex(5)
-        );
-        assert_eq!(
-            committed(
-                &joint(&[MemberId(1), MemberId(2), MemberId(3)], &[]),
-                &[(MemberId(1), LogIndex(12))]
-            ),
-            LogIndex::ZERO
-        );
-        assert_eq!(
-            committed(
-                &joint(&[MemberId(1), MemberId(2), MemberId(3)], &[]),
-                &[(MemberId(1), LogIndex(12)), (MemberId(2), LogIndex(5))]
-            ),
-            LogIndex(5)
-        );
-        let four = joint(&[MemberId(1), MemberId(2), MemberId(3), MemberId(4)], &[]);
-        assert_eq!(
-            committed(
-                &four,
-                &[
-                    (MemberId(1), LogIndex(9)),
-                    (MemberId(2), LogIndex(9)),
-                    (MemberId(3), LogIndex(7)),
-                    (MemberId(4), LogIndex(8))
-                ]
-            ),
-            LogIndex(8)
-        );
-        let five = joint(
-            &[
-                MemberId(1),
-                MemberId(2),
-                MemberId(3),
-                MemberId(4),
-                MemberId(5),
-            ],
-            &[],
-        );
-        assert_eq!(
-            committed(
-                &five,
-                &[
-                    (MemberId(1), LogIndex(9)),
-                    (MemberId(2), LogIndex(9)),
-                    (MemberId(3), LogIndex(7)),
-                    (MemberId(4), LogIndex(7)),
-                    (MemberId(9), LogIndex(99))
-                ]
-            ),
-            LogIndex(7)
+            committed(&five, &[(1, 9), (2, 9), (3, 7), (4, 7), (9, 99)]),
+            7
         );
     }
 
     #[test]
     fn joint_commits_the_lower_of_both_halves() {
-        let c = joint(
-            &[MemberId(1), MemberId(2), MemberId(3)],
-            &[MemberId(3), MemberId(4), MemberId(5)],
-        );
+        let c = joint(&[1, 2, 3], &[3, 4, 5]);
         let acks = [(1, 10), (2, 10), (3, 2), (4, 3), (5, 4)];
-        assert_eq!(
-            committed(&c, &acks.map(|(id, index)| (MemberId(id), LogIndex(index)))),
-            LogIndex(3)
-        );
-        assert_eq!(
-            committed(
-                &c,
-                &[(MemberId(1), LogIndex(10)), (MemberId(2), LogIndex(10))]
-            ),
-            LogIndex::ZERO
-        );
+        assert_eq!(committed(&c, &acks), 3);
+        assert_eq!(committed(&c, &[(1, 10), (2, 10)]), 0);
     }
 
     #[test]
     fn joint_vote_needs_both_halves() {
-        let c = joint(
-            &[MemberId(1), MemberId(2), MemberId(3)],
-            &[MemberId(3), MemberId(4), MemberId(5)],
-        );
-        assert_eq!(
-            vote(&c, &[MemberId(1), MemberId(2)], &[]),
-            VoteResult::Pending
-        );
-        assert_eq!(
-            vote(
-                &c,
-                &[MemberId(1), MemberId(2), MemberId(4), MemberId(5)],
-                &[]
-            ),
-            VoteResult::Won
-        );
-        assert_eq!(
-            vote(&c, &[MemberId(1), MemberId(3), MemberId(4)], &[]),
-            VoteResult::Won
-        );
-        assert_eq!(
-            vote(&c, &[MemberId(1), MemberId(2)], &[MemberId(4), MemberId(5)]),
-            VoteResult::Lost
-        );
-        assert_eq!(vote(&c, &[], &[MemberId(1), MemberId(2)]), VoteResult::Lost);
+        let c = joint(&[1, 2, 3], &[3, 4, 5]);
+        assert_eq!(vote(&c, &[1, 2], &[]), VoteResult::Pending);
+        assert_eq!(vote(&c, &[1, 2, 4, 5], &[]), VoteResult::Won);
+        assert_eq!(vote(&c, &[1, 3, 4], &[]), VoteResult::Won);
+        assert_eq!(vote(&c, &[1, 2], &[4, 5]), VoteResult::Lost);
+        assert_eq!(vote(&c, &[], &[1, 2]), VoteResult::Lost);
         assert_eq!(vote(&joint(&[], &[]), &[], &[]), VoteResult::Won);
-        assert_eq!(
-            vote(
-                &joint(&[MemberId(1), MemberId(2)], &[]),
-                &[MemberId(1)],
-                &[MemberId(2)]
-            ),
-            VoteResult::Lost
-        );
+        assert_eq!(vote(&joint(&[1, 2], &[]), &[1], &[2]), VoteResult::Lost);
     }
 }

@@ -143,14 +143,12 @@ impl Unstable {
 
 #[cfg(test)]
 mod tests {
+    use ferrite_fixtures as fixtures;
+
     use super::*;
 
     fn entries(range: std::ops::Range<u64>, term: Term) -> Vec<Entry> {
-        let entry = |index| Entry {
-            index,
-            term,
-            ..Entry::default()
-        };
+        let entry = |index| fixtures::entry(index, term, "");
         range.map(LogIndex).map(entry).collect()
     }
 
@@ -158,6 +156,13 @@ mod tests {
         let mut u = Unstable::new(LogIndex(5));
         u.truncate_and_append(entries(5..8, Term(1)));
         u
+    }
+
+    fn id(index: u64, term: u64) -> EntryId {
+        EntryId {
+            term: Term(term),
+            index: LogIndex(index),
+        }
     }
 
     #[test]
@@ -180,24 +185,12 @@ mod tests {
         let mut u = unstable();
         u.accept_in_progress();
         u.truncate_and_append(entries(6..8, Term(2)));
-        u.stable_to(EntryId {
-            term: Term(1),
-            index: LogIndex(7),
-        });
+        u.stable_to(id(7, 1));
         assert_eq!(u.entries.len(), 3, "entry 7 of term 1 is gone");
-        u.stable_to(EntryId {
-            term: Term(1),
-            index: LogIndex(5),
-        });
+        u.stable_to(id(5, 1));
         assert_eq!((u.offset, u.entries.len()), (LogIndex(6), 2));
-        u.stable_to(EntryId {
-            term: Term(2),
-            index: LogIndex(9),
-        });
-        u.stable_to(EntryId {
-            term: Term(1),
-            index: LogIndex(3),
-        });
+        u.stable_to(id(9, 2));
+        u.stable_to(id(3, 1));
         assert_eq!((u.offset, u.entries.len()), (LogIndex(6), 2));
     }
 

@@ -1,36 +1,21 @@
 //! Messages that no correct member sends. They are refused or ignored, and never cause a panic.
 
 use bytes::Bytes;
-use ferrite_proto::raftpb::{
-    ConfState, Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata,
-};
+use ferrite_fixtures::{self as fixtures, voters};
+use ferrite_proto::raftpb::MessageType::*;
+use ferrite_proto::raftpb::{ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::{
     Config, Error, LOCAL_APPEND_THREAD, MemStorage, RawNode, Storage, decode_conf_change,
 };
 
-fn conf(voters: &[MemberId]) -> ConfState {
-    ConfState {
-        voters: voters.to_vec(),
-        ..ConfState::default()
-    }
-}
-
 /// Returns member 1 of a cluster of 1, 2 and 3. Its log has the entries 1 to 5 of term 1, of which 3 are committed.
 fn member(config: Config) -> RawNode<MemStorage> {
-    let mut storage = MemStorage::with_conf_state(conf(&[MemberId(1), MemberId(2), MemberId(3)]));
+    let mut storage = MemStorage::with_conf_state(voters([1, 2, 3]));
     storage
-        .append(
-            &(1..=5)
-                .map(|i| entry(LogIndex(i), Term(1)))
-                .collect::<Vec<_>>(),
-        )
+        .append(&(1..=5).map(|i| entry(i, 1)).collect::<Vec<_>>())
         .unwrap();
-    storage.set_hard_state(HardState {
-        term: Term(1),
-        vote: MemberId::NONE,
-        commit: LogIndex(3),
-    });
+    storage.set_hard_state(fixtures::hard_state(Term(1), MemberId::NONE, LogIndex(3)));
     RawNode::new(
         Config {
             id: MemberId(1),
@@ -41,22 +26,12 @@ fn member(config: Config) -> RawNode<MemStorage> {
     .unwrap()
 }
 
-fn entry(index: LogIndex, term: Term) -> Entry {
-    Entry {
-        index,
-        term,
-        ..Entry::default()
-    }
+fn entry(index: u64, term: u64) -> Entry {
+    fixtures::entry(LogIndex(index), Term(term), "")
 }
 
-fn message(kind: MessageType, term: Term) -> Message {
-    Message {
-        msg_type: kind as i32,
-        to: MemberId(1),
-        from: MemberId(2),
-        term,
-        ..Message::default()
-    }
+fn message(kind: MessageType, term: u64) -> Message {
+    fixtures::message(kind, MemberId(2), MemberId(1), Term(term))
 }
 
 /// Performs the work in the `Ready` and returns the messages to send.
@@ -86,8 +61,7 @@ fn work(raw: &mut RawNode<MemStorage>) -> Vec<Message> {
 fn elect(raw: &mut RawNode<MemStorage>) {
     raw.campaign();
     work(raw);
-    raw.step(message(MessageType::MsgVoteResp, Term(2)))
-        .unwrap();
+    raw.step(message(MsgVoteResp, 2)).unwrap();
     work(raw);
     assert!(raw.is_leader());
 }
@@ -102,12 +76,11 @@ fn is_silent(raw: &mut RawNode<MemStorage>) {
     for _ in 0..50 {
         raw.tick();
     }
-    let mut vote = message(MessageType::MsgVote, Term(9));
+    let mut vote = message(MsgVote, 9);
     (vote.index, vote.log_term) = (LogIndex(99), Term(9));
-    let mut append = message(MessageType::MsgApp, Term(9));
-    (append.index, append.log_term, append.entries) =
-        (LogIndex(5), Term(1), vec![entry(LogIndex(6), Term(9))]);
-    for m in [vote, append, message(MessageType::MsgHeartbeat, Term(9))] {
+    let mut append = message(MsgApp, 9);
+    (append.index, append.log_term, append.entries) = (LogIndex(5), Term(1), vec![entry(6, 9)]);
+    for m in [vote, append, message(MsgHeartbeat, 9)] {
         raw.step(m).unwrap();
     }
     assert_eq!(
@@ -123,10 +96,10 @@ fn a_member_that_lost_acknowledged_entries_stops_responding() {
     let mut raw = member(Config::default());
     work(&mut raw);
     // A vote response that waits for its write is withheld too.
-    let mut vote = message(MessageType::MsgVote, Term(2));
+    let mut vote = message(MsgVote, 2);
     (vote.from, vote.index, vote.log_term) = (MemberId(3), LogIndex(9), Term(1));
     raw.step(vote).unwrap();
-    let mut m = message(MessageType::MsgHeartbeat, Term(2));
+    let mut m = message(MsgHeartbeat, 2);
     m.commit = LogIndex(9);
     let error = Error::CommitOutOfRange {
         commit: LogIndex(9),
@@ -142,12 +115,8 @@ fn a_member_that_lost_acknowledged_entries_stops_responding() {
 fn a_member_whose_committed_entries_conflict_with_the_leader_stops_responding() {
     let mut raw = member(Config::default());
     work(&mut raw);
-    let mut m = message(MessageType::MsgApp, Term(4));
-    (m.index, m.log_term, m.entries) = (
-        LogIndex(3),
-        Term(1),
-        vec![entry(LogIndex(4), Term(4)), entry(LogIndex(5), Term(4))],
-    );
+    let mut m = message(MsgApp, 4);
+    (m.index, m.log_term, m.entries) = (LogIndex(3), Term(1), vec![entry(4, 4), entry(5, 4)]);
     m.commit = LogIndex(5);
     raw.step(m.clone()).unwrap();
     work(&mut raw);
@@ -160,7 +129,7 @@ fn a_member_whose_committed_entries_conflict_with_the_leader_stops_responding() 
         Some((LogIndex(5), false))
     );
     // A later leader has another entry at a committed index, so a quorum has lost the committed one.
-    (m.term, m.entries) = (Term(5), vec![entry(LogIndex(4), Term(5))]);
+    (m.term, m.entries) = (Term(5), vec![entry(4, 5)]);
     let error = Error::CommittedConflict {
         index: LogIndex(4),
         committed: LogIndex(5),
@@ -174,34 +143,20 @@ fn a_member_whose_committed_entries_conflict_with_the_leader_stops_responding() 
 #[test]
 fn malformed_appends_are_refused() {
     let append = |entries: Vec<Entry>| {
-        let mut m = message(MessageType::MsgApp, Term(3));
+        let mut m = message(MsgApp, 3);
         (m.index, m.log_term, m.entries) = (LogIndex(5), Term(1), entries);
         m
     };
     let mut raw = member(Config::default());
-    assert!(
-        refused(raw.step(append(vec![entry(LogIndex(7), Term(2))]))),
-        "a gap"
-    );
-    assert!(
-        refused(raw.step(append(vec![
-            entry(LogIndex(6), Term(2)),
-            entry(LogIndex(6), Term(2))
-        ]))),
-        "twice"
-    );
-    assert!(
-        refused(raw.step(append(vec![
-            entry(LogIndex(6), Term(3)),
-            entry(LogIndex(7), Term(2))
-        ]))),
-        "falling terms"
-    );
-    assert!(
-        refused(raw.step(append(vec![entry(LogIndex(6), Term(4))]))),
-        "newer than its sender"
-    );
-    let mut m = append(vec![entry(LogIndex::ZERO, Term(2))]);
+    for (entries, why) in [
+        (vec![entry(7, 2)], "a gap"),
+        (vec![entry(6, 2), entry(6, 2)], "twice"),
+        (vec![entry(6, 3), entry(7, 2)], "falling terms"),
+        (vec![entry(6, 4)], "newer than its sender"),
+    ] {
+        assert!(refused(raw.step(append(entries))), "{why}");
+    }
+    let mut m = append(vec![entry(0, 2)]);
     m.index = LogIndex::MAX;
     assert!(refused(raw.step(m)), "overflow");
     let mut m = append(vec![]);
@@ -219,60 +174,36 @@ fn malformed_appends_are_refused() {
 #[test]
 fn invalid_snapshots_are_refused_or_ignored() {
     let snap = |index, term, conf_state| {
-        let mut m = message(MessageType::MsgSnap, Term(2));
-        m.snapshot = Some(Snapshot {
-            data: Bytes::new(),
-            metadata: Some(SnapshotMetadata {
-                conf_state,
-                index,
-                term,
-            }),
-        });
+        let mut m = message(MsgSnap, 2);
+        m.snapshot = Some(fixtures::snapshot(
+            LogIndex(index),
+            Term(term),
+            conf_state,
+            "",
+        ));
         m
     };
     let mut raw = member(Config::default());
-    raw.step(message(MessageType::MsgSnap, Term(2))).unwrap();
-    raw.step(snap(LogIndex(9), Term(2), None)).unwrap();
-    raw.step(snap(
-        LogIndex(9),
-        Term(2),
-        Some(conf(&[MemberId(2), MemberId(3)])),
-    ))
-    .unwrap();
+    raw.step(message(MsgSnap, 2)).unwrap();
+    raw.step(snap(9, 2, None)).unwrap();
+    raw.step(snap(9, 2, Some(voters([2, 3])))).unwrap();
     let sent = work(&mut raw);
     assert!(
         sent.iter().all(|m| m.index == LogIndex(3)),
         "answered with what is committed"
     );
     assert!(refused(raw.step(snap(
-        LogIndex::MAX,
-        Term(2),
-        Some(conf(&[MemberId(1), MemberId(2), MemberId(3)]))
+        u64::MAX,
+        2,
+        Some(voters([1, 2, 3]))
     ))));
-    assert!(refused(raw.step(snap(
-        LogIndex(9),
-        Term(3),
-        Some(conf(&[MemberId(1), MemberId(2), MemberId(3)]))
-    ))));
-    assert!(refused(raw.step(snap(
-        LogIndex(9),
-        Term(2),
-        Some(conf(&[MemberId(1), MemberId(1)]))
-    ))));
-    let mut learner_and_voter = conf(&[MemberId(1), MemberId(2)]);
+    assert!(refused(raw.step(snap(9, 3, Some(voters([1, 2, 3]))))));
+    assert!(refused(raw.step(snap(9, 2, Some(voters([1, 1]))))));
+    let mut learner_and_voter = voters([1, 2]);
     learner_and_voter.learners = vec![MemberId(1)];
-    assert!(refused(raw.step(snap(
-        LogIndex(9),
-        Term(2),
-        Some(learner_and_voter)
-    ))));
+    assert!(refused(raw.step(snap(9, 2, Some(learner_and_voter)))));
     assert_eq!(raw.last_index(), LogIndex(5));
-    raw.step(snap(
-        LogIndex(9),
-        Term(2),
-        Some(conf(&[MemberId(1), MemberId(2), MemberId(3)])),
-    ))
-    .unwrap();
+    raw.step(snap(9, 2, Some(voters([1, 2, 3])))).unwrap();
     work(&mut raw);
     assert_eq!(
         (raw.last_index(), raw.storage().last_index()),
@@ -284,13 +215,13 @@ fn invalid_snapshots_are_refused_or_ignored() {
 fn a_leader_ignores_invalid_responses() {
     let mut raw = member(Config::default());
     elect(&mut raw);
-    let mut m = message(MessageType::MsgAppResp, Term(2));
+    let mut m = message(MsgAppResp, 2);
     m.index = LogIndex(99);
     assert!(refused(raw.step(m.clone())), "never sent");
     (m.reject, m.reject_hint, m.log_term) = (true, LogIndex::MAX, Term::MAX);
     raw.step(m).unwrap();
     raw.read_index(Bytes::from_static(b"read"));
-    let mut m = message(MessageType::MsgHeartbeatResp, Term(2));
+    let mut m = message(MsgHeartbeatResp, 2);
     for context in [&[1u8, 2][..], &[255; 8], &[255; 40]] {
         m.context = Bytes::copy_from_slice(context);
         raw.step(m.clone()).unwrap();
@@ -307,7 +238,7 @@ fn undecodable_conf_changes_are_not_appended() {
     elect(&mut raw);
     let last = raw.last_index();
     for kind in [1, 2] {
-        let mut m = message(MessageType::MsgProp, Term::ZERO);
+        let mut m = message(MsgProp, 0);
         m.entries = vec![Entry {
             entry_type: kind,
             data: Bytes::from_static(&[255, 255, 255]),
@@ -315,14 +246,8 @@ fn undecodable_conf_changes_are_not_appended() {
         }];
         assert!(matches!(raw.step(m), Err(Error::ConfChange(_))));
     }
-    assert!(
-        refused(raw.step(message(MessageType::MsgProp, Term::ZERO))),
-        "nothing proposed"
-    );
-    assert!(
-        refused(raw.step(message(MessageType::MsgReadIndex, Term::ZERO))),
-        "nothing asked"
-    );
+    assert!(refused(raw.step(message(MsgProp, 0))), "nothing proposed");
+    assert!(refused(raw.step(message(MsgReadIndex, 0))), "nothing asked");
     assert_eq!(raw.last_index(), last);
 }
 
@@ -330,21 +255,21 @@ fn undecodable_conf_changes_are_not_appended() {
 fn local_and_unknown_message_types_from_peers_are_refused() {
     let mut raw = member(Config::default());
     for kind in [
-        MessageType::MsgHup,
-        MessageType::MsgBeat,
-        MessageType::MsgCheckQuorum,
-        MessageType::MsgUnreachable,
-        MessageType::MsgStorageAppendResp,
-        MessageType::MsgStorageApplyResp,
+        MsgHup,
+        MsgBeat,
+        MsgCheckQuorum,
+        MsgUnreachable,
+        MsgStorageAppendResp,
+        MsgStorageApplyResp,
     ] {
-        assert_eq!(raw.step(message(kind, Term(1))), Err(Error::StepLocalMsg));
+        assert_eq!(raw.step(message(kind, 1)), Err(Error::StepLocalMsg));
     }
-    let mut m = message(MessageType::MsgAppResp, Term(1));
+    let mut m = message(MsgAppResp, 1);
     m.from = MemberId(9);
     assert_eq!(raw.step(m.clone()), Err(Error::StepPeerNotFound));
     m.msg_type = 77;
     assert!(refused(raw.step(m)));
-    let mut m = message(MessageType::MsgVote, Term::MAX);
+    let mut m = message(MsgVote, u64::MAX);
     m.index = LogIndex::MAX;
     assert!(refused(raw.step(m)), "a term that leaves no next one");
 }
@@ -352,11 +277,8 @@ fn local_and_unknown_message_types_from_peers_are_refused() {
 #[test]
 fn inconsistent_stored_state_is_an_error() {
     let start = |change: fn(&mut Config, &mut MemStorage)| {
-        let mut storage =
-            MemStorage::with_conf_state(conf(&[MemberId(1), MemberId(2), MemberId(3)]));
-        storage
-            .append(&[entry(LogIndex(1), Term(1)), entry(LogIndex(2), Term(1))])
-            .unwrap();
+        let mut storage = MemStorage::with_conf_state(voters([1, 2, 3]));
+        storage.append(&[entry(1, 1), entry(2, 1)]).unwrap();
         let mut config = Config {
             id: MemberId(1),
             ..Config::default()
@@ -366,11 +288,7 @@ fn inconsistent_stored_state_is_an_error() {
     };
     assert_eq!(start(|_, _| {}), None);
     let commit = start(|_, s| {
-        s.set_hard_state(HardState {
-            term: Term(1),
-            vote: MemberId::NONE,
-            commit: LogIndex(3),
-        });
+        s.set_hard_state(fixtures::hard_state(Term(1), MemberId::NONE, LogIndex(3)));
     });
     assert!(
         commit
@@ -388,9 +306,7 @@ fn inconsistent_stored_state_is_an_error() {
             .contains("cannot use none as id")
     );
     assert!(start(|c, _| c.election_tick = 1).is_some());
-    assert!(
-        start(|_, s| *s = MemStorage::with_conf_state(conf(&[MemberId(1), MemberId(1)]))).is_some()
-    );
+    assert!(start(|_, s| *s = MemStorage::with_conf_state(voters([1, 1]))).is_some());
 }
 
 /// Messages with random fields, to members in any role, never cause a panic.

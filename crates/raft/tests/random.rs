@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use bytes::Bytes;
+use ferrite_fixtures::{self as fixtures, Rng};
 use ferrite_proto::raftpb::{
     ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeV2, ConfState, Entry, EntryType,
-    HardState, Message, MessageType, Snapshot, SnapshotMetadata,
+    HardState, Message, MessageType, Snapshot,
 };
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::{
@@ -23,27 +24,6 @@ const STEPS_DEFAULT: u64 = 250 * STEPS_A_RUN;
 /// Members have the IDs 1 to MEMBERS. The first few form the initial group.
 const MEMBERS: u64 = 6;
 const START_INDEX: LogIndex = LogIndex(2);
-
-struct Rng(u64);
-
-impl Rng {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-    fn below(&mut self, n: u64) -> u64 {
-        self.next() % n
-    }
-    fn one_in(&mut self, n: u64) -> bool {
-        self.below(n) == 0
-    }
-    fn pick<T: Copy>(&mut self, of: &[T]) -> T {
-        of[self.below(of.len() as u64) as usize]
-    }
-}
 
 /// The state that survives a crash. The core reads its log from here.
 #[derive(Clone)]
@@ -86,14 +66,12 @@ impl Storage for Disk {
         if self.snapshot_busy {
             return Err(StorageError::SnapshotTemporarilyUnavailable);
         }
-        Ok(Snapshot {
-            data: Bytes::new(),
-            metadata: Some(SnapshotMetadata {
-                conf_state: Some(self.conf.clone()),
-                index: self.applied,
-                term: self.log.term(self.applied)?,
-            }),
-        })
+        Ok(fixtures::snapshot(
+            self.applied,
+            self.log.term(self.applied)?,
+            Some(self.conf.clone()),
+            "",
+        ))
     }
 }
 
@@ -144,18 +122,8 @@ impl Sim {
     fn new(seed: u64) -> Self {
         let mut rng = Rng(seed);
         let size = 3 + rng.below(3);
-        let conf = ConfState {
-            voters: (1..=size).map(MemberId).collect(),
-            ..ConfState::default()
-        };
-        let start = Snapshot {
-            data: Bytes::new(),
-            metadata: Some(SnapshotMetadata {
-                conf_state: Some(conf.clone()),
-                index: START_INDEX,
-                term: Term(1),
-            }),
-        };
+        let conf = fixtures::voters(1..=size);
+        let start = fixtures::snapshot(START_INDEX, Term(1), Some(conf.clone()), "");
         let config = Config {
             election_tick: 10,
             heartbeat_tick: 1 + rng.below(3) as usize,
@@ -201,11 +169,8 @@ impl Sim {
             if id <= MemberId(size) {
                 disk.log.apply_snapshot(start.clone()).unwrap();
                 (disk.applied, disk.conf) = (START_INDEX, conf.clone());
-                disk.log.set_hard_state(HardState {
-                    term: Term(1),
-                    vote: MemberId::NONE,
-                    commit: START_INDEX,
-                });
+                disk.log
+                    .set_hard_state(fixtures::hard_state(Term(1), MemberId::NONE, START_INDEX));
             }
             sim.members.insert(
                 id,
@@ -508,11 +473,7 @@ impl Sim {
 
     fn write_one(&mut self, id: MemberId) -> Option<Vec<Message>> {
         let mut m = self.member(id).append_work.pop_front()?;
-        let hs = HardState {
-            term: m.term,
-            vote: m.vote,
-            commit: m.commit,
-        };
+        let hs = fixtures::hard_state(m.term, m.vote, m.commit);
         let hs = (hs != HardState::default()).then_some(hs);
         self.write(id, hs, &m.entries, m.snapshot.take());
         Some(m.responses)
@@ -643,7 +604,7 @@ impl Sim {
     }
 
     fn compact(&mut self, id: MemberId) {
-        let pick = self.rng.next();
+        let pick = self.rng.number();
         if let Some(raw) = self.raw(id) {
             let disk = raw.storage_mut();
             let oldest = disk.log.first_index() - 1;

@@ -3,6 +3,7 @@
 mod common;
 
 use common::{fixture, frames, start};
+use ferrite_fixtures as fixtures;
 use ferrite_proto::raftpb;
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_wal::fs::RealFs;
@@ -46,11 +47,7 @@ fn logs_of_both_versions_are_read() {
         assert_eq!(read.metadata.cluster_id, 0xc873_0d66_636f_f140, "{name}");
         assert_eq!(
             read.hard_state,
-            raftpb::HardState {
-                term: Term(2),
-                vote: MemberId(0x9e73_7feb_b6b9_9eee),
-                commit: LogIndex(commit)
-            },
+            fixtures::hard_state(Term(2), MemberId(0x9e73_7feb_b6b9_9eee), LogIndex(commit)),
             "{name}"
         );
         assert_eq!(read.entries.len(), entries, "{name}");
@@ -127,11 +124,7 @@ fn a_new_log_starts_with_etcds_bytes() {
     // The first entry of these logs is a conf change without fields that etcd 3.5 and 3.7 encode differently.
     let first =
         Wal::read(in_a_directory("etcd-3.5.1-one-member.wal").path(), &start()).expect("reads");
-    let state = raftpb::HardState {
-        term: Term(1),
-        vote: MemberId::NONE,
-        commit: LogIndex(1),
-    };
+    let state = fixtures::hard_state(Term(1), MemberId::NONE, LogIndex(1));
     wal.save(Some(&state), &first.entries[..1], true)
         .expect("saves");
     wal.close().expect("closes");

@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use ferrite_fixtures as fixtures;
 use ferrite_proto::{LogIndex, MemberId, Term};
-use ferrite_proto::{etcdserverpb, raftpb, walpb};
+use ferrite_proto::{etcdserverpb, walpb};
 use ferrite_wal::memfs::MemFs;
 use ferrite_wal::{FileUpkeep, Options, Wal, names};
 
@@ -23,18 +24,9 @@ fn no_flipped_bit_shortens_or_changes_a_log_unnoticed() {
     };
     let mut wal = Wal::create(dir, &metadata, options).expect("a log");
     for index in 1..=6 {
-        let data = vec![b'x'; index as usize * 3].into();
-        let entry = raftpb::Entry {
-            term: Term(2),
-            index: LogIndex(index),
-            data,
-            ..Default::default()
-        };
-        let state = raftpb::HardState {
-            term: Term(2),
-            vote: metadata.node_id,
-            commit: LogIndex(index - 1),
-        };
+        let data = vec![b'x'; index as usize * 3];
+        let entry = fixtures::entry(LogIndex(index), Term(2), data);
+        let state = fixtures::hard_state(Term(2), metadata.node_id, LogIndex(index - 1));
         wal.save(Some(&state), &[entry], true).expect("an append");
     }
     drop(wal);

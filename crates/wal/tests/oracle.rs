@@ -7,9 +7,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use common::{entry, start};
+use ferrite_fixtures as fixtures;
 use ferrite_launch::{self as launch, MemberSpec, Process, oracle};
 use ferrite_proto::LogIndex;
-use ferrite_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
+use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::raftpb::HardState;
 use ferrite_wal::fs::RealFs;
 use ferrite_wal::{Options, Wal, snap};
@@ -68,15 +69,8 @@ impl Etcd {
 }
 
 fn put(id: u64, key: &str, value: &str) -> Vec<u8> {
-    let put = PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        ..PutRequest::default()
-    };
-    let header = RequestHeader {
-        id,
-        ..RequestHeader::default()
-    };
+    let put = fixtures::put(key.to_owned(), value.to_owned());
+    let header = fixtures::header(id);
     InternalRaftRequest {
         header: Some(header),
         put: Some(put),

@@ -7,28 +7,18 @@ use std::path::Path;
 use std::sync::Arc;
 
 use common::{disk, snapshot};
-use ferrite_proto::raftpb::{ConfState, Snapshot, SnapshotMetadata};
-use ferrite_proto::{LogIndex, MemberId, Term};
+use ferrite_fixtures as fixtures;
+use ferrite_proto::raftpb::Snapshot;
+use ferrite_proto::{LogIndex, Term};
 use ferrite_wal::fs::Fs;
 use ferrite_wal::memfs::MemFs;
 use ferrite_wal::snap::{SnapDir, snap_db_name, snap_name};
 
 const DIR: &str = "/data";
 
-fn raft_snapshot(term: Term, index: LogIndex) -> Snapshot {
-    let conf_state = Some(ConfState {
-        voters: vec![MemberId(11)],
-        ..ConfState::default()
-    });
-    let metadata = Some(SnapshotMetadata {
-        conf_state,
-        index,
-        term,
-    });
-    Snapshot {
-        data: vec![b'x'; 2000].into(),
-        metadata,
-    }
+fn raft_snapshot(term: u64, index: u64) -> Snapshot {
+    let conf_state = Some(fixtures::voters([11]));
+    fixtures::snapshot(LogIndex(index), Term(term), conf_state, vec![b'x'; 2000])
 }
 
 fn dir(fs: &MemFs) -> SnapDir {
@@ -39,14 +29,17 @@ fn put(fs: &MemFs, name: &str, bytes: &[u8]) {
     fs.put(&Path::new(DIR).join(name), bytes);
 }
 
+/// Returns the records of a log that knows the snapshots 5 and 6 of term 1.
+fn records() -> [ferrite_proto::walpb::Snapshot; 2] {
+    [5, 6].map(|index| snapshot(LogIndex(index), Term(1)))
+}
+
 #[test]
 fn the_newest_readable_snapshot_known_to_the_log_is_chosen() {
     let fs = disk(1);
     let snaps = dir(&fs);
     for (term, index) in [(1, 10), (2, 20), (2, 30), (3, 25)] {
-        snaps
-            .save(&raft_snapshot(Term(term), LogIndex(index)))
-            .expect("saves");
+        snaps.save(&raft_snapshot(term, index)).expect("saves");
     }
     assert_eq!(snaps.save(&Snapshot::default()).expect("no file"), None);
     assert_eq!(
@@ -67,7 +60,7 @@ fn the_newest_readable_snapshot_known_to_the_log_is_chosen() {
         snapshot(LogIndex(30), Term(2)),
     ];
     let loaded = snaps.load_newest_matching(&known).expect("searches");
-    assert_eq!(loaded.snapshot, Some(raft_snapshot(Term(2), LogIndex(20))));
+    assert_eq!(loaded.snapshot, Some(raft_snapshot(2, 20)));
     assert_eq!(loaded.broken.len(), 2);
     let names = fs.list(Path::new(DIR)).expect("lists");
     assert!(
@@ -83,7 +76,7 @@ fn the_newest_readable_snapshot_known_to_the_log_is_chosen() {
             .load_newest_matching(&[snapshot(LogIndex(25), Term(3))])
             .expect("searches")
             .snapshot,
-        Some(raft_snapshot(Term(3), LogIndex(25)))
+        Some(raft_snapshot(3, 25))
     );
     assert_eq!(
         snaps.load_newest_matching(&[]).expect("searches").snapshot,
@@ -96,9 +89,7 @@ fn old_and_orphaned_snapshot_files_are_deleted() {
     let fs = disk(1);
     let snaps = dir(&fs);
     for index in 1..=7 {
-        snaps
-            .save(&raft_snapshot(Term(1), LogIndex(index)))
-            .expect("saves");
+        snaps.save(&raft_snapshot(1, index)).expect("saves");
         put(&fs, &snap_db_name(LogIndex(index)), b"database");
     }
     for name in ["db", "tmp12345", "db.tmp.99", "tmp.0.snap"] {
@@ -134,28 +125,20 @@ fn an_unreadable_snapshot_file_is_not_renamed() {
     let fs = disk(1);
     let snaps = dir(&fs);
     for index in [5, 6] {
-        snaps
-            .save(&raft_snapshot(Term(1), LogIndex(index)))
-            .expect("saves");
+        snaps.save(&raft_snapshot(1, index)).expect("saves");
     }
     // Listing the directory and opening the file succeed; a later read fails.
     for reads in 1..4 {
         fs.fail_reads(Some((reads, 1)));
         snaps
-            .load_newest_matching(&[
-                snapshot(LogIndex(5), Term(1)),
-                snapshot(LogIndex(6), Term(1)),
-            ])
+            .load_newest_matching(&records())
             .expect_err("it cannot be read");
     }
     let newest = snaps
-        .load_newest_matching(&[
-            snapshot(LogIndex(5), Term(1)),
-            snapshot(LogIndex(6), Term(1)),
-        ])
+        .load_newest_matching(&records())
         .expect("searches")
         .snapshot;
-    assert_eq!(newest, Some(raft_snapshot(Term(1), LogIndex(6))));
+    assert_eq!(newest, Some(raft_snapshot(1, 6)));
 }
 
 #[test]
@@ -165,14 +148,9 @@ fn a_crash_leaves_the_whole_file_or_none() {
         let fs = disk(seed);
         let snaps = dir(&fs);
         fs.fail_after(Some(seed % 7));
-        let saved = snaps.save(&raft_snapshot(Term(1), LogIndex(5))).is_ok();
+        let saved = snaps.save(&raft_snapshot(1, 5)).is_ok();
         fs.crash();
-        let loaded = snaps
-            .load_newest_matching(&[
-                snapshot(LogIndex(5), Term(1)),
-                snapshot(LogIndex(6), Term(1)),
-            ])
-            .expect("searches");
+        let loaded = snaps.load_newest_matching(&records()).expect("searches");
         assert!(loaded.broken.is_empty(), "seed {seed}: {:?}", loaded.broken);
         assert!(
             !saved || loaded.snapshot.is_some(),

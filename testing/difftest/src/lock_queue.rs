@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ferrite_client::pb;
 use ferrite_client::pb::range_request::{SortOrder, SortTarget};
+use ferrite_fixtures as fixtures;
 use ferrite_proto::mvccpb::KeyValue;
 use tokio::task::JoinHandle;
 
@@ -62,11 +63,9 @@ fn queue_request(prefix: &Bytes) -> pb::RangeRequest {
         *last += 1;
     }
     pb::RangeRequest {
-        key: prefix.clone(),
-        range_end: end.into(),
         sort_order: SortOrder::Ascend as i32,
         sort_target: SortTarget::Create as i32,
-        ..Default::default()
+        ..fixtures::range(prefix.clone(), end)
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use ferrite_client::pb;
 use ferrite_client::pb::watch_create_request::FilterType;
 use ferrite_client::pb::watch_request::RequestUnion;
+use ferrite_fixtures as fixtures;
 use ferrite_testkit::ServerKind;
 use tokio::task::JoinHandle;
 
@@ -468,15 +469,8 @@ impl Pair {
             .collect();
         let mut marks: BTreeMap<bytes::Bytes, (i64, i64)> = BTreeMap::new();
         for key in keys {
-            let put = Call::Put(pb::PutRequest {
-                key: key.clone(),
-                value: "mark".into(),
-                ..Default::default()
-            });
-            let delete = Call::DeleteRange(pb::DeleteRangeRequest {
-                key: key.clone(),
-                ..Default::default()
-            });
+            let put = Call::Put(fixtures::put(key.clone(), "mark"));
+            let delete = Call::DeleteRange(fixtures::delete(key.clone(), ""));
             let mut revisions = Vec::new();
             for call in [put, delete] {
                 let answers = self.both(&Step { client: ROOT, call }).await;

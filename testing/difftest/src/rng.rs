@@ -2,22 +2,18 @@
 
 /// A small generator (splitmix64).
 #[derive(Debug, Clone)]
-pub(crate) struct Rng(u64);
+pub(crate) struct Rng(ferrite_fixtures::Rng);
 
 impl Rng {
     /// Creates the generator for one sequence of a run.
     pub fn of(seed: u64, sequence: u64) -> Self {
-        let mut rng = Self(seed);
+        let mut rng = ferrite_fixtures::Rng(seed);
         let mixed = rng.number() ^ sequence.wrapping_mul(0xd134_2543_de82_ef95);
-        Self(mixed)
+        Self(ferrite_fixtures::Rng(mixed))
     }
 
     pub fn number(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.number()
     }
 
     /// Returns a number below `limit`, which must not be 0.

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use ferrite_client::pb;
 use ferrite_client::pb::request_op::Request;
+use ferrite_fixtures as fixtures;
 
 use crate::pair::{Difference, Pair};
 use crate::step::{Call, Step};
@@ -139,11 +140,7 @@ fn simpler_txns(request: &pb::TxnRequest) -> Vec<pb::TxnRequest> {
 }
 
 fn simpler_ranges(request: &pb::RangeRequest) -> Vec<pb::RangeRequest> {
-    let plain = pb::RangeRequest {
-        key: request.key.clone(),
-        range_end: request.range_end.clone(),
-        ..Default::default()
-    };
+    let plain = fixtures::range(request.key.clone(), request.range_end.clone());
     type Change = fn(&mut pb::RangeRequest);
     let changes: [Change; 10] = [
         |range| range.limit = 0,
@@ -169,10 +166,7 @@ fn simpler_ranges(request: &pb::RangeRequest) -> Vec<pb::RangeRequest> {
 
 fn simpler_puts(request: &pb::PutRequest) -> Vec<pb::PutRequest> {
     let mut found = vec![
-        pb::PutRequest {
-            key: request.key.clone(),
-            ..Default::default()
-        },
+        fixtures::put(request.key.clone(), ""),
         pb::PutRequest {
             prev_kv: false,
             ..request.clone()
@@ -193,20 +187,14 @@ mod tests {
     #[test]
     fn shrinking_changes_a_call_and_terminates() {
         let put = pb::PutRequest {
-            key: "k".into(),
-            value: "v".into(),
             prev_kv: true,
+            ..fixtures::put("k", "v")
+        };
+        let op = fixtures::op(Request::RequestPut(put));
+        let nested = fixtures::op(Request::RequestTxn(pb::TxnRequest {
+            success: vec![op.clone()],
             ..Default::default()
-        };
-        let op = pb::RequestOp {
-            request: Some(Request::RequestPut(put)),
-        };
-        let nested = pb::RequestOp {
-            request: Some(Request::RequestTxn(pb::TxnRequest {
-                success: vec![op.clone()],
-                ..Default::default()
-            })),
-        };
+        }));
         let mut call = Call::Txn(pb::TxnRequest {
             compare: vec![pb::Compare::default()],
             success: vec![op, nested],

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use ferrite_apply::{ApplyError, Response};
+use ferrite_fixtures as fixtures;
 use ferrite_mvcc::kv;
 use ferrite_node::handle::decision::internal_request_header;
 use ferrite_node::stage::raft::{Input, Proposal};
@@ -99,12 +100,6 @@ fn got(kvs: &[KeyValue]) -> Vec<(usize, u64, i64)> {
         .collect()
 }
 
-fn op_of(request: Request) -> RequestOp {
-    RequestOp {
-        request: Some(request),
-    }
-}
-
 fn range_of(from: usize, to: usize) -> RangeRequest {
     RangeRequest {
         key: key(from),
@@ -119,11 +114,7 @@ fn range_of(from: usize, to: usize) -> RangeRequest {
 
 fn delete_of(from: usize, to: usize) -> DeleteRangeRequest {
     let range = range_of(from, to);
-    DeleteRangeRequest {
-        key: range.key,
-        range_end: range.range_end,
-        ..DeleteRangeRequest::default()
-    }
+    fixtures::delete(range.key, range.range_end)
 }
 
 impl World {
@@ -363,11 +354,7 @@ impl World {
 
     fn put(&mut self, key: Bytes, letter: char, number: u64) -> PutRequest {
         let size = self.rng.below(200);
-        PutRequest {
-            key,
-            value: Bytes::from(format!("{letter}{number}{}", ".".repeat(size))),
-            ..PutRequest::default()
-        }
+        fixtures::put(key, format!("{letter}{number}{}", ".".repeat(size)))
     }
 
     /// Returns a transaction that compares one or two keys, and puts, deletes and reads a few keys in each branch.
@@ -420,7 +407,7 @@ impl World {
         for (at, key_at) in (from..keys).take(1 + self.rng.below(3)).enumerate() {
             match self.rng.below(if at == 0 { 8 } else { 12 }) {
                 0 => {
-                    ops.push(op_of(Request::RequestDeleteRange(delete_of(
+                    ops.push(fixtures::op(Request::RequestDeleteRange(delete_of(
                         key_at,
                         key_at + 1,
                     ))));
@@ -428,13 +415,13 @@ impl World {
                 }
                 1 => {
                     let (from, to) = self.some_range();
-                    ops.push(op_of(Request::RequestRange(range_of(from, to))));
+                    ops.push(fixtures::op(Request::RequestRange(range_of(from, to))));
                     acts.push(KeyOperation::Get(from, to));
                 }
                 2 if letter == 'w' => {}
                 _ => {
                     let put = self.put(key(key_at), letter, value);
-                    ops.push(op_of(Request::RequestPut(put)));
+                    ops.push(fixtures::op(Request::RequestPut(put)));
                     acts.push(KeyOperation::Put(key_at, value));
                 }
             }

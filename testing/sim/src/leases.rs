@@ -7,8 +7,7 @@ use ferrite_node::background::leases::{EXPIRY_INTERVAL, revoke_request};
 use ferrite_node::state::leader_check::{Claim, LeaderCheck};
 use ferrite_node::state::leases::RenewalOutcome;
 use ferrite_proto::etcdserverpb::{
-    InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseGrantRequest,
-    LeaseRevokeRequest, PutRequest,
+    InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest, PutRequest,
 };
 use ferrite_proto::{MemberId, Term};
 
@@ -126,13 +125,7 @@ impl World {
         for number in 0..many {
             self.book.next += 1;
             let lease = 1_000 + self.book.next;
-            let request = InternalRaftRequest {
-                lease_grant: Some(LeaseGrantRequest {
-                    id: lease,
-                    ttl: ttl_seconds,
-                }),
-                ..InternalRaftRequest::default()
-            };
+            let request = ferrite_fixtures::lease_grant(lease, ttl_seconds);
             if number > 0 {
                 self.stats.count("leases in storms");
                 self.propose_as(member_index, Owner::Member, request, None);

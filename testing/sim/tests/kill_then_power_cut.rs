@@ -4,28 +4,18 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use bytes::Bytes;
+use ferrite_fixtures as fixtures;
 use ferrite_node::stage::log::Input;
 use ferrite_node::stage::raft::PersistJob;
-use ferrite_proto::raftpb::{Entry, HardState};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_sim::member::Member;
 use ferrite_sim::plan::Plan;
 use ferrite_sim::prng::Prng;
 
 fn job(index: LogIndex) -> Input {
-    let entry = |index| Entry {
-        index,
-        term: Term(2),
-        data: Bytes::from(vec![0x11; 300]),
-        ..Entry::default()
-    };
+    let entry = |index| fixtures::entry(index, Term(2), vec![0x11; 300]);
     Input::Persist(PersistJob {
-        hard_state: Some(HardState {
-            term: Term(2),
-            vote: MemberId::NONE,
-            commit: LogIndex(1),
-        }),
+        hard_state: Some(fixtures::hard_state(Term(2), MemberId::NONE, LogIndex(1))),
         entries: vec![entry(index), entry(index + 1)],
         must_sync: true,
         ..PersistJob::default()

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ferrite_fixtures as fixtures;
 use ferrite_membership::{Cluster, parse_initial_cluster};
 use ferrite_node::StartError;
 use ferrite_node::database::fault_marker::Marker;
@@ -12,7 +13,7 @@ use ferrite_node::recovery::recover::recover_on;
 use ferrite_node::stage::raft::{Effects, Input, Proposal};
 use ferrite_node::stage::{apply, log};
 use ferrite_proto::LogIndex;
-use ferrite_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
+use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::raftpb::Message;
 use ferrite_sim::member::{ELECTION_TICKS, Member, initial_cluster, name};
 use ferrite_sim::plan::Plan;
@@ -161,15 +162,8 @@ impl Group {
         self.requests += 1;
         let id = self.requests;
         let request = InternalRaftRequest {
-            header: Some(RequestHeader {
-                id,
-                ..RequestHeader::default()
-            }),
-            put: Some(PutRequest {
-                key: format!("k{id}").into(),
-                value: vec![7; bytes].into(),
-                ..PutRequest::default()
-            }),
+            header: Some(fixtures::header(id)),
+            put: Some(fixtures::put(format!("k{id}"), vec![7; bytes])),
             ..InternalRaftRequest::default()
         };
         let data = Bytes::from(request.encode_to_vec());

@@ -34,6 +34,7 @@ const PROGRAM_CRATES: &[&str] = &[
 const NEVER_SHIPPED: &[&str] = &[
     "testkit",
     "conditions",
+    "fixtures",
     "launch",
     "dev",
     "codegen",

@@ -1,27 +1,10 @@
-//! Shared by the tests: a seeded random generator, and a model of nested buckets that databases are compared with.
+//! Shared by the tests: a model of nested buckets that databases are compared with.
 #![allow(dead_code, reason = "each test binary uses its own part")]
 
 use ferrite_bolt::{Bucket, Db, Error, MemFile, Options, ReadTx};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-
-/// A splitmix64 generator.
-pub struct Rng(pub u64);
-
-impl Rng {
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    pub fn below(&mut self, n: u64) -> u64 {
-        self.next() % n
-    }
-}
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Model {

@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use ferrite_fixtures as fixtures;
 use ferrite_peer::{
     Config, Fallback, Handler, ReceiveError, SnapshotSource, Transport, full_body, serve,
 };
@@ -16,7 +17,7 @@ use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{MemberId, Term};
 use http::Response;
 use parking_lot::Mutex;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -115,7 +116,7 @@ pub struct Member {
     pub addr: SocketAddr,
     pub node: Arc<Node>,
     pub transport: Transport,
-    pub snap_dir: Option<tempfile::TempDir>,
+    pub snap_dir: tempfile::TempDir,
     stop: Option<oneshot::Sender<()>>,
     server: Option<JoinHandle<()>>,
 }
@@ -139,23 +140,36 @@ impl Default for Options {
     }
 }
 
+impl Options {
+    pub fn with_read_timeout_ms(timeout_ms: u64) -> Options {
+        Options {
+            read_timeout: Duration::from_millis(timeout_ms),
+            ..Options::default()
+        }
+    }
+}
+
 impl Member {
-    pub async fn start(id: MemberId) -> Member {
-        Member::start_at(
-            id,
-            "127.0.0.1:0".parse().expect("address"),
-            Options::default(),
-        )
-        .await
+    /// Starts two members and waits for the streams between them.
+    pub async fn connected_pair(a: u64, b: u64) -> (Member, Member) {
+        let (a, b) = (Member::start(a).await, Member::start(b).await);
+        a.knows(&b);
+        b.knows(&a);
+        a.connected(&b).await;
+        (a, b)
     }
 
-    pub async fn start_with(id: MemberId, options: Options) -> Member {
+    pub async fn start(id: u64) -> Member {
+        Member::start_with(id, Options::default()).await
+    }
+
+    pub async fn start_with(id: u64, options: Options) -> Member {
         Member::start_at(id, "127.0.0.1:0".parse().expect("address"), options).await
     }
 
-    pub async fn start_at(id: MemberId, addr: SocketAddr, options: Options) -> Member {
+    pub async fn start_at(id: u64, addr: SocketAddr, options: Options) -> Member {
         let listener = TcpListener::bind(addr).await.expect("a port");
-        Member::on(id, listener, options).await
+        Member::on(MemberId(id), listener, options).await
     }
 
     pub async fn on(id: MemberId, listener: TcpListener, options: Options) -> Member {
@@ -205,7 +219,7 @@ impl Member {
             addr,
             node,
             transport,
-            snap_dir: Some(snap_dir),
+            snap_dir,
             stop: Some(stop),
             server: Some(server),
         }
@@ -213,6 +227,26 @@ impl Member {
 
     pub fn url(&self) -> String {
         format!("http://{}", self.addr)
+    }
+
+    pub async fn dial(&self) -> TcpStream {
+        TcpStream::connect(self.addr).await.expect("connect")
+    }
+
+    pub fn send(&self, msg_type: MessageType, to: MemberId) {
+        self.transport.send(vec![self.message(msg_type, to)]);
+    }
+
+    pub fn has_received(&self, msg_type: MessageType) -> bool {
+        !self.node.of_type(msg_type).is_empty()
+    }
+
+    pub fn unreachable_count(&self, id: MemberId) -> u64 {
+        self.node.unreachable.lock().get(&id).copied().unwrap_or(0)
+    }
+
+    pub fn is_told_removed(&self) -> bool {
+        self.node.told_removed.load(Ordering::Relaxed)
     }
 
     pub fn knows(&self, other: &Member) {
@@ -230,13 +264,7 @@ impl Member {
     }
 
     pub fn message(&self, msg_type: MessageType, to: MemberId) -> Message {
-        Message {
-            msg_type: msg_type as i32,
-            from: self.id,
-            to,
-            term: Term(3),
-            ..Default::default()
-        }
+        fixtures::message(msg_type, self.id, to, Term(3))
     }
 
     /// Waits until both streams to the other member are attached, so that no message uses the pipeline.
@@ -340,7 +368,7 @@ pub fn log_count(fields: &[(&str, &str)], message: &str) -> usize {
 /// Sends the bytes of one HTTP/1.1 request. Returns everything that arrives until the connection ends, as text.
 pub async fn raw(addr: SocketAddr, request: &[u8]) -> String {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let mut stream = tokio::net::TcpStream::connect(addr).await.expect("connect");
+    let mut stream = TcpStream::connect(addr).await.expect("connect");
     stream.write_all(request).await.expect("write");
     let mut answer = Vec::new();
     let read = tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut answer)).await;

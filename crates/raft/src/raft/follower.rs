@@ -93,9 +93,8 @@ impl<S: Storage> Raft<S> {
 
 #[cfg(test)]
 mod tests {
-    use ferrite_proto::raftpb::{
-        ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata,
-    };
+    use ferrite_fixtures as fixtures;
+    use ferrite_proto::raftpb::{Message, MessageType};
     use ferrite_proto::{LogIndex, MemberId, Term};
 
     use crate::{Config, MemStorage, RawNode};
@@ -103,19 +102,8 @@ mod tests {
     #[test]
     fn an_empty_append_is_acknowledged_once_between_heartbeats() {
         let mut storage = MemStorage::new();
-        let conf_state = ConfState {
-            voters: vec![MemberId(1), MemberId(2)],
-            ..ConfState::default()
-        };
-        let metadata = SnapshotMetadata {
-            conf_state: Some(conf_state),
-            index: LogIndex(1),
-            term: Term(1),
-        };
-        let snapshot = Snapshot {
-            metadata: Some(metadata),
-            ..Snapshot::default()
-        };
+        let conf_state = fixtures::voters([1, 2]);
+        let snapshot = fixtures::snapshot(LogIndex(1), Term(1), Some(conf_state), "");
         storage.apply_snapshot(snapshot).expect("an empty log");
         let config = Config {
             id: MemberId(2),
@@ -126,21 +114,13 @@ mod tests {
         };
         let mut follower = RawNode::new(config, storage).expect("a valid configuration");
         let from_leader = |kind: MessageType, index, commit, entries| Message {
-            msg_type: kind as i32,
-            from: MemberId(1),
-            to: MemberId(2),
-            term: Term(1),
             log_term: Term(1),
             index,
             commit,
             entries,
-            ..Message::default()
+            ..fixtures::message(kind, MemberId(1), MemberId(2), Term(1))
         };
-        let entry = Entry {
-            term: Term(1),
-            index: LogIndex(2),
-            ..Entry::default()
-        };
+        let entry = fixtures::entry(LogIndex(2), Term(1), "");
         let append =
             |index, commit, entries| from_leader(MessageType::MsgApp, index, commit, entries);
         let heartbeat = || {

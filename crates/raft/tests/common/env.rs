@@ -5,9 +5,10 @@ use std::collections::VecDeque;
 use std::fmt::Write as _;
 
 use bytes::Bytes;
+use ferrite_fixtures as fixtures;
 use ferrite_proto::raftpb::{
     ConfChange, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState,
-    Entry, EntryType, HardState, Message, MessageType, Snapshot, SnapshotMetadata,
+    Entry, EntryType, HardState, Message, MessageType, Snapshot,
 };
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::{
@@ -279,14 +280,8 @@ impl Env {
                 if index <= 1 {
                     return Err("index must be specified as > 1 due to bootstrap".into());
                 }
-                snapshot = Snapshot {
-                    data: data.clone(),
-                    metadata: Some(SnapshotMetadata {
-                        conf_state: Some(cs.clone()),
-                        index: LogIndex(index),
-                        term: Term(1),
-                    }),
-                };
+                snapshot =
+                    fixtures::snapshot(LogIndex(index), Term(1), Some(cs.clone()), data.clone());
                 log.apply_snapshot(snapshot.clone()).map_err(text)?;
             }
             config.id = MemberId(self.nodes.len() as u64 + 1);
@@ -412,11 +407,7 @@ impl Env {
         };
         let responses = std::mem::take(&mut m.responses);
         let out = format!("Processing:\n{}\n", describe::message(&m));
-        let hs = HardState {
-            term: m.term,
-            vote: m.vote,
-            commit: m.commit,
-        };
+        let hs = fixtures::hard_state(m.term, m.vote, m.commit);
         let hs = (hs != HardState::default()).then_some(hs);
         write(node, hs, &m.entries, m.snapshot)?;
         Ok(out + &self.respond(responses))
@@ -584,14 +575,8 @@ fn apply(node: &mut Node, entries: &[Entry]) -> Result<(), String> {
             let cs = node.raw.apply_conf_change(&change).map_err(text)?;
             (change.context, Some(cs))
         };
-        let snapshot = Snapshot {
-            data: [last.data, update].concat().into(),
-            metadata: Some(SnapshotMetadata {
-                conf_state,
-                index: e.index,
-                term: e.term,
-            }),
-        };
+        let snapshot =
+            fixtures::snapshot(e.index, e.term, conf_state, [last.data, update].concat());
         node.raw.storage_mut().snapshots.push(snapshot);
     }
     Ok(())

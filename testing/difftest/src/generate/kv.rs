@@ -3,6 +3,7 @@
 use ferrite_client::pb;
 use ferrite_client::pb::compare::TargetUnion;
 use ferrite_client::pb::request_op::Request;
+use ferrite_fixtures::{self as fixtures, op};
 
 use super::{Generator, next_prefix};
 use crate::revision::{compacted, now};
@@ -104,11 +105,7 @@ impl Generator {
             REQUEST_BYTES_MAX + 500,
             REQUEST_BYTES_MAX + (512 << 10) + 50,
         ]);
-        Call::Put(pb::PutRequest {
-            key: self.some_key(),
-            value: vec![b'x'; bytes].into(),
-            ..Default::default()
-        })
+        Call::Put(fixtures::put(self.some_key(), vec![b'x'; bytes]))
     }
 
     pub(super) fn range(&mut self) -> pb::RangeRequest {
@@ -306,11 +303,5 @@ fn ignore_nothing(txn: &mut pb::TxnRequest) {
             Some(Request::RequestTxn(txn)) => ignore_nothing(txn),
             _ => {}
         }
-    }
-}
-
-fn op(request: Request) -> pb::RequestOp {
-    pb::RequestOp {
-        request: Some(request),
     }
 }

@@ -11,6 +11,7 @@ mod members;
 mod watch;
 
 use ferrite_client::pb;
+use ferrite_fixtures as fixtures;
 
 use crate::revision::now;
 use crate::rng::Rng;
@@ -79,11 +80,7 @@ pub fn generate(seed: u64, sequence: u64, areas: Areas) -> Vec<Step> {
 
 /// Compares everything that the servers store.
 fn everything() -> Vec<Step> {
-    let all = pb::RangeRequest {
-        key: vec![0].into(),
-        range_end: vec![0].into(),
-        ..Default::default()
-    };
+    let all = fixtures::range(vec![0], vec![0]);
     let calls = [
         Call::Range(all.clone()),
         Call::Range(pb::RangeRequest {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use ferrite_fixtures as fixtures;
 use ferrite_proto::etcdserverpb as pb;
 use prost::Message;
 
@@ -28,11 +29,7 @@ type Keys = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Returns the member's keys and values.
 fn held(single_member: &SingleMember) -> Keys {
-    let all = pb::RangeRequest {
-        key: vec![0].into(),
-        range_end: vec![0].into(),
-        ..pb::RangeRequest::default()
-    };
+    let all = fixtures::range(vec![0], vec![0]);
     match ferrite_mvcc::kv::range(single_member.applier().store(), &all) {
         Ok(found) => found
             .kvs
@@ -147,11 +144,7 @@ fn act(
             let key = vec![b'a' + input.byte() % 8];
             let value = vec![input.byte(); usize::from(step) * 4];
             next.insert(key.clone(), value.clone());
-            request.put = Some(pb::PutRequest {
-                key: key.into(),
-                value: value.into(),
-                ..pb::PutRequest::default()
-            });
+            request.put = Some(fixtures::put(key, value));
         }
         4 => {
             let (from, to) = (b'a' + input.byte() % 8, b'a' + input.byte() % 8);
@@ -175,10 +168,7 @@ fn act(
         _ => return single_member.flush(),
     }
     *id += 1;
-    request.header = Some(pb::RequestHeader {
-        id: *id,
-        ..pb::RequestHeader::default()
-    });
+    request.header = Some(fixtures::header(*id));
     *under_way = Some(next.clone());
     let answer = single_member.propose(*id, request.encode_to_vec())?;
     *under_way = None;

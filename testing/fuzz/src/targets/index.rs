@@ -6,14 +6,13 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
+use ferrite_fixtures as fixtures;
 use ferrite_node::database::disk::Disk;
 use ferrite_node::database::incoming::Incoming;
 use ferrite_node::database::snapshot::{prepare, source};
 use ferrite_peer::SnapshotCheck as _;
 use ferrite_proto::MemberId;
-use ferrite_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest, RangeRequest,
-};
+use ferrite_proto::etcdserverpb::{CompactionRequest, InternalRaftRequest};
 use ferrite_proto::raftpb::Message;
 use ferrite_wal::fs::{Fs as _, OpenMode};
 use ferrite_wal::memfs::MemFs;
@@ -102,18 +101,13 @@ fn write(fs: &MemFs, path: &Path, bytes: &[u8]) {
 /// Puts, deletes and compacts, in several commits.
 fn exercise(member: &mut SingleMember) -> Result<(), single_member::Stopped> {
     for id in 1..=12 {
-        let key = format!("k{}", id % 4).into();
+        let key = format!("k{}", id % 4);
         let mut request = InternalRaftRequest {
             id,
             ..Default::default()
         };
         match id {
-            5 | 11 => {
-                request.delete_range = Some(DeleteRangeRequest {
-                    key,
-                    ..Default::default()
-                })
-            }
+            5 | 11 => request.delete_range = Some(fixtures::delete(key, "")),
             8 => {
                 let revision = member.applier().store().current_revision();
                 request.compaction = Some(CompactionRequest {
@@ -122,13 +116,7 @@ fn exercise(member: &mut SingleMember) -> Result<(), single_member::Stopped> {
                 });
             }
             // The values are so long that the key bucket has pages of its own.
-            _ => {
-                request.put = Some(PutRequest {
-                    key,
-                    value: VALUE.repeat(20).into(),
-                    ..Default::default()
-                })
-            }
+            _ => request.put = Some(fixtures::put(key, VALUE.repeat(20))),
         }
         member.propose(id, prost::Message::encode_to_vec(&request))?;
         if id % 6 == 0 {
@@ -229,11 +217,7 @@ fn receive(fs: &MemFs, message: &Message, body: &[u8], chunk_bytes: usize) -> Re
 fn start(fs: &MemFs) {
     let mut member = must(SingleMember::start(fs, 2));
     let store = member.applier().store();
-    let all = RangeRequest {
-        key: vec![0].into(),
-        range_end: vec![0].into(),
-        ..Default::default()
-    };
+    let all = fixtures::range(vec![0], vec![0]);
     match ferrite_mvcc::kv::range(store, &all) {
         Ok(found) => count("keys", found.kvs.len()),
         Err(error) => feature(&error.to_string()),

@@ -2,10 +2,9 @@
 //! which must not panic.
 
 use bytes::BytesMut;
+use ferrite_fixtures as fixtures;
 use ferrite_peer::codec::{MessageDecoder, MsgAppDecoder, MsgAppEncoder, encode_message};
-use ferrite_proto::raftpb::{
-    ConfState, Entry, HardState, Message, MessageType, Snapshot, SnapshotMetadata,
-};
+use ferrite_proto::raftpb::{Entry, Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::{Config, MemStorage, RawNode, Storage, decode_conf_change};
 
@@ -42,19 +41,12 @@ struct Core {
 
 impl Core {
     fn new() -> Self {
-        let mut storage = MemStorage::with_conf_state(ConfState {
-            voters: vec![MemberId(1), MemberId(2), MemberId(3)],
-            ..ConfState::default()
-        });
+        let mut storage = MemStorage::with_conf_state(fixtures::voters([1, 2, 3]));
         let entries: Vec<Entry> = (1..=5).map(|index| entry(index, 1, b"")).collect();
         storage
             .append(&entries)
             .unwrap_or_else(|error| panic!("an empty log takes entries: {error}"));
-        storage.set_hard_state(HardState {
-            term: Term(1),
-            vote: MemberId::NONE,
-            commit: LogIndex(3),
-        });
+        storage.set_hard_state(fixtures::hard_state(Term(1), MemberId::NONE, LogIndex(3)));
         let config = Config {
             id: MemberId(1),
             check_quorum: true,
@@ -233,22 +225,11 @@ fn messages(bytes: &[u8]) {
 }
 
 fn entry(index: u64, term: u64, data: &[u8]) -> Entry {
-    Entry {
-        index: LogIndex(index),
-        term: Term(term),
-        data: data.to_vec().into(),
-        ..Entry::default()
-    }
+    fixtures::entry(LogIndex(index), Term(term), data.to_vec())
 }
 
 fn message(kind: MessageType, term: u64) -> Message {
-    Message {
-        msg_type: kind as i32,
-        to: MemberId(1),
-        from: MemberId(2),
-        term: Term(term),
-        ..Message::default()
-    }
+    fixtures::message(kind, MemberId(2), MemberId(1), Term(term))
 }
 
 fn append(term: u64, index: u64, entries: &[Entry], commit: u64) -> Message {
@@ -324,17 +305,12 @@ fn message_seeds() -> Vec<Vec<u8>> {
             one.entries = vec![entry(0, 0, b"proposed")];
         }
         if kind == MessageType::MsgSnap {
-            one.snapshot = Some(Snapshot {
-                data: Default::default(),
-                metadata: Some(SnapshotMetadata {
-                    index: LogIndex(9),
-                    term: Term(2),
-                    conf_state: Some(ConfState {
-                        voters: vec![MemberId(1), MemberId(2)],
-                        ..ConfState::default()
-                    }),
-                }),
-            });
+            one.snapshot = Some(fixtures::snapshot(
+                LogIndex(9),
+                Term(2),
+                Some(fixtures::voters([1, 2])),
+                "",
+            ));
         }
         encode_message(&one, &mut all);
         let mut alone = BytesMut::new();

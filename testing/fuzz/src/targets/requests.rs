@@ -1,5 +1,6 @@
 //! Requests of clients, with the checks of the services, and log entries.
 
+use ferrite_fixtures as fixtures;
 use ferrite_mvcc::kv;
 use ferrite_proto::etcdserverpb as pb;
 use prost::Message;
@@ -150,10 +151,7 @@ fn requests(bytes: &[u8]) {
         let Some(mut request) = admitted(kind, piece) else {
             continue;
         };
-        request.header = Some(pb::RequestHeader {
-            id,
-            ..pb::RequestHeader::default()
-        });
+        request.header = Some(fixtures::header(id));
         match single_member.propose(id, request.encode_to_vec()) {
             Ok(Some(Ok(_))) => feature(&format!("done {}", "k".repeat(usize::from(kind % 16)))),
             Ok(Some(Err(error))) => feature(&error.to_string()),
@@ -208,12 +206,7 @@ fn one(out: &mut Vec<u8>, kind: u8, request: &impl Message) {
 }
 
 fn put(key: &str, value: &str, lease: i64) -> pb::PutRequest {
-    pb::PutRequest {
-        key: key.as_bytes().to_vec().into(),
-        value: value.as_bytes().to_vec().into(),
-        lease,
-        ..pb::PutRequest::default()
-    }
+    fixtures::leased_put(key.as_bytes().to_vec(), value.as_bytes().to_vec(), lease)
 }
 
 fn txn() -> pb::TxnRequest {
@@ -231,26 +224,20 @@ fn txn() -> pb::TxnRequest {
         }],
         success: vec![
             operation(put("b", "2", 0)),
-            pb::RequestOp {
-                request: Some(pb::request_op::Request::RequestTxn(inner)),
-            },
+            fixtures::op(pb::request_op::Request::RequestTxn(inner)),
         ],
-        failure: vec![pb::RequestOp {
-            request: Some(pb::request_op::Request::RequestDeleteRange(
-                pb::DeleteRangeRequest {
-                    key: b"a"[..].to_vec().into(),
-                    range_end: b"c"[..].to_vec().into(),
-                    prev_kv: true,
-                },
-            )),
-        }],
+        failure: vec![fixtures::op(pb::request_op::Request::RequestDeleteRange(
+            pb::DeleteRangeRequest {
+                key: b"a"[..].to_vec().into(),
+                range_end: b"c"[..].to_vec().into(),
+                prev_kv: true,
+            },
+        ))],
     }
 }
 
 fn operation(put: pb::PutRequest) -> pb::RequestOp {
-    pb::RequestOp {
-        request: Some(pb::request_op::Request::RequestPut(put)),
-    }
+    fixtures::op(pb::request_op::Request::RequestPut(put))
 }
 
 fn seeds() -> Vec<Vec<u8>> {
@@ -259,19 +246,15 @@ fn seeds() -> Vec<Vec<u8>> {
     one(&mut keys, 0, &put("a", "1", 5));
     one(&mut keys, 3, &txn());
     let range = pb::RangeRequest {
-        key: b"a"[..].to_vec().into(),
-        range_end: vec![0].into(),
         limit: 2,
         revision: 2,
         sort_order: 1,
         sort_target: 4,
-        ..pb::RangeRequest::default()
+        ..fixtures::range("a", vec![0])
     };
     one(&mut keys, 224, &range);
     let reading = pb::TxnRequest {
-        success: vec![pb::RequestOp {
-            request: Some(pb::request_op::Request::RequestRange(range)),
-        }],
+        success: vec![fixtures::op(pb::request_op::Request::RequestRange(range))],
         ..pb::TxnRequest::default()
     };
     one(&mut keys, 225, &reading);
@@ -323,12 +306,7 @@ fn seeds() -> Vec<Vec<u8>> {
 }
 
 fn entry_seeds() -> Vec<Vec<u8>> {
-    let header = |id| {
-        Some(pb::RequestHeader {
-            id,
-            ..pb::RequestHeader::default()
-        })
-    };
+    let header = |id| Some(fixtures::header(id));
     let mut all = Vec::new();
     for request in [
         pb::InternalRaftRequest {
@@ -343,10 +321,7 @@ fn entry_seeds() -> Vec<Vec<u8>> {
         },
         pb::InternalRaftRequest {
             header: header(3),
-            range: Some(pb::RangeRequest {
-                key: b"a"[..].to_vec().into(),
-                ..Default::default()
-            }),
+            range: Some(fixtures::range("a", "")),
             ..Default::default()
         },
         pb::InternalRaftRequest {

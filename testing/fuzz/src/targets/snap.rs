@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use ferrite_fixtures as fixtures;
 use ferrite_membership::v2store;
 use ferrite_proto::{LogIndex, Term};
 use ferrite_proto::{raftpb, snappb, walpb};
@@ -82,14 +83,7 @@ fn run(bytes: &[u8]) {
 }
 
 fn snapshot(data: &[u8]) -> raftpb::Snapshot {
-    raftpb::Snapshot {
-        data: data.to_vec().into(),
-        metadata: Some(raftpb::SnapshotMetadata {
-            index: LogIndex(5),
-            term: Term(1),
-            conf_state: None,
-        }),
-    }
+    fixtures::snapshot(LogIndex(5), Term(1), None, data.to_vec())
 }
 
 fn seeds() -> Vec<Vec<u8>> {

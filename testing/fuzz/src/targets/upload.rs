@@ -3,13 +3,14 @@
 
 use std::path::Path;
 
+use ferrite_fixtures as fixtures;
 use ferrite_node::database::disk::Disk;
 use ferrite_node::database::engine::DatabaseView;
 use ferrite_node::database::incoming::Incoming;
 use ferrite_node::database::metadata::DatabaseMetadata;
 use ferrite_peer::SnapshotCheck as _;
 use ferrite_peer::codec::MessageDecoder;
-use ferrite_proto::raftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
+use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_wal::fs::{Fs, OpenMode, read_all};
 
@@ -36,11 +37,7 @@ fn database() -> &'static (Vec<u8>, u64, u64) {
         let mut single_member =
             SingleMember::start(&fs, 1).unwrap_or_else(|stopped| panic!("it starts: {stopped:?}"));
         for id in 1..30 {
-            let put = ferrite_proto::etcdserverpb::PutRequest {
-                key: format!("k{}", id % 7).into_bytes().into(),
-                value: vec![b'v'; 300].into(),
-                ..Default::default()
-            };
+            let put = fixtures::put(format!("k{}", id % 7).into_bytes(), vec![b'v'; 300]);
             let request = ferrite_proto::etcdserverpb::InternalRaftRequest {
                 id,
                 put: Some(put),
@@ -157,19 +154,8 @@ fn adopt(path: &Path, file: &[u8]) {
 
 fn message(index: u64) -> Message {
     Message {
-        msg_type: MessageType::MsgSnap as i32,
-        to: MemberId(1),
-        from: MemberId(2),
-        term: Term(2),
-        snapshot: Some(Snapshot {
-            data: Default::default(),
-            metadata: Some(SnapshotMetadata {
-                index: LogIndex(index),
-                term: Term(2),
-                conf_state: None,
-            }),
-        }),
-        ..Message::default()
+        snapshot: Some(fixtures::snapshot(LogIndex(index), Term(2), None, "")),
+        ..fixtures::message(MessageType::MsgSnap, MemberId(2), MemberId(1), Term(2))
     }
 }
 

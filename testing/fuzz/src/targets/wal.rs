@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use ferrite_fixtures as fixtures;
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_proto::{etcdserverpb, raftpb, walpb};
 use ferrite_wal::memfs::MemFs;
@@ -87,17 +88,8 @@ fn exercise(fs: &MemFs) {
     let Some(next) = last.0.checked_add(1).map(LogIndex) else {
         return;
     };
-    let entry = raftpb::Entry {
-        index: next,
-        term: Term::MAX,
-        data: vec![7; 100].into(),
-        ..raftpb::Entry::default()
-    };
-    let state = raftpb::HardState {
-        term: Term::MAX,
-        vote: MemberId(1),
-        commit: last,
-    };
+    let entry = fixtures::entry(next, Term::MAX, vec![7; 100]);
+    let state = fixtures::hard_state(Term::MAX, MemberId(1), last);
     if let Err(error) = wal.save(Some(&state), std::slice::from_ref(&entry), true) {
         return feature(&format!("append: {error}"));
     }
@@ -170,27 +162,15 @@ fn segment(bytes: &[u8]) {
 }
 
 fn entry(index: u64, term: u64, data: &[u8]) -> raftpb::Entry {
-    raftpb::Entry {
-        index: LogIndex(index),
-        term: Term(term),
-        data: data.to_vec().into(),
-        ..raftpb::Entry::default()
-    }
+    fixtures::entry(LogIndex(index), Term(term), data.to_vec())
 }
 
 fn record_seeds() -> Vec<Vec<u8>> {
-    let state = |term, commit| raftpb::HardState {
-        term,
-        vote: MemberId(11),
-        commit,
-    };
+    let state = |term, commit| fixtures::hard_state(term, MemberId(11), commit);
     let snapshot = walpb::Snapshot {
         index: LogIndex(2),
         term: Term(1),
-        conf_state: Some(raftpb::ConfState {
-            voters: vec![MemberId(11)],
-            ..raftpb::ConfState::default()
-        }),
+        conf_state: Some(fixtures::voters([11])),
     };
     let mut plain = vec![0, 0, 0];
     for index in 1..6 {
@@ -229,11 +209,7 @@ fn segment_seeds() -> Vec<Vec<u8>> {
     ];
     if let Ok(mut wal) = Wal::create(Path::new(DIR), &metadata, options(&fs)) {
         let entries: Vec<raftpb::Entry> = (1..4).map(|i| entry(i, 1, &[1; 30])).collect();
-        let state = raftpb::HardState {
-            term: Term(1),
-            vote: MemberId(11),
-            commit: LogIndex(2),
-        };
+        let state = fixtures::hard_state(Term(1), MemberId(11), LogIndex(2));
         let written = wal.save(Some(&state), &entries, true);
         let content = fs.content(&Path::new(DIR).join(wal_name(0, LogIndex::ZERO)));
         if let (Ok(()), Some(mut bytes)) = (written, content) {

@@ -2,6 +2,7 @@
 
 use std::io::Read as _;
 
+use ferrite_fixtures as fixtures;
 use ferrite_lifecycle::answer::adopted_history;
 use ferrite_lifecycle::history::Verdict;
 use ferrite_lifecycle::succession::real_urls;
@@ -12,7 +13,7 @@ use ferrite_node::lifecycle::start::Members as _;
 use ferrite_node::recovery::log_fault;
 use ferrite_node::stage::raft::{Input, Proposal};
 use ferrite_node::stage::{apply, commit, log};
-use ferrite_proto::etcdserverpb::{InternalRaftRequest, PutRequest, RequestHeader};
+use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::membershippb::ClusterVersionSetRequest;
 use ferrite_proto::raftpb::{Message, MessageType};
 use prost::Message as _;
@@ -31,10 +32,7 @@ pub(crate) struct Output {
 
 /// The request that writes a key.
 pub(crate) fn put(key: &str) -> InternalRaftRequest {
-    let put = Some(PutRequest {
-        key: key.to_owned().into(),
-        ..PutRequest::default()
-    });
+    let put = Some(fixtures::put(key.to_owned(), ""));
     InternalRaftRequest {
         put,
         ..Default::default()
@@ -45,10 +43,7 @@ impl Running {
     /// Returns the ID of the request.
     pub(crate) fn propose(&mut self, request: InternalRaftRequest) -> u64 {
         let id = self.ids.next();
-        let header = Some(RequestHeader {
-            id,
-            ..RequestHeader::default()
-        });
+        let header = Some(fixtures::header(id));
         let data = InternalRaftRequest { header, ..request }
             .encode_to_vec()
             .into();

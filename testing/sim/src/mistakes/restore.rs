@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ferrite_fixtures as fixtures;
 use ferrite_membership::bootstrap::BOOTSTRAP_TERM;
 use ferrite_membership::{Cluster, bucket, conf_change_for_bootstrap, parse_initial_cluster};
 use ferrite_mvcc::schema::{self, Bucket, Revision};
@@ -11,7 +12,6 @@ use ferrite_node::recovery::directories;
 use ferrite_peer::BoxError;
 use ferrite_proto::etcdserverpb::Metadata;
 use ferrite_proto::mvccpb::KeyValue;
-use ferrite_proto::raftpb::HardState;
 use ferrite_proto::walpb;
 use ferrite_proto::{LogIndex, MemberId};
 use ferrite_wal::Wal;
@@ -71,11 +71,7 @@ pub(super) fn restore(
         cluster_id: cluster.id,
     };
     let (state, options) = (
-        HardState {
-            term,
-            vote: MemberId::NONE,
-            commit: LogIndex(index),
-        },
+        fixtures::hard_state(term, MemberId::NONE, LogIndex(index)),
         disk.wal_options(config, Duration::ZERO),
     );
     let mut wal =
