@@ -1,10 +1,13 @@
-//! The calls that many tests make. Each panics if it fails, and adds no retry or time limit to those of the client.
+//! The calls that many tests make. Each panics if it fails, unless its name begins with `try_`. None adds a retry or
+//! a time limit to those of the client.
 
 use std::time::Duration;
 
 use ferrite_client::{Client, Config, Status, last_failure, pb};
 
 use crate::requests;
+
+type Reply<T> = Result<tonic::Response<T>, Status>;
 
 /// A client of one endpoint, without TLS, whose calls have this time limit.
 pub fn client_with_timeout(endpoint: impl Into<String>, limit: Duration) -> Client {
@@ -68,13 +71,81 @@ pub async fn revoke(client: &Client, id: i64) {
 
 /// The status of the member that answers.
 pub async fn status(client: &Client) -> pb::StatusResponse {
-    let response = client.maintenance().status(pb::StatusRequest {}).await;
-    response.expect("a status").into_inner()
+    try_status(client).await.expect("a status").into_inner()
 }
 
 /// The members that the answering member knows. The read is not linearizable.
 pub async fn members(client: &Client) -> Vec<pb::Member> {
-    let request = pb::MemberListRequest::default();
-    let response = client.cluster().member_list(request).await;
+    let response = try_members(client).await;
     response.expect("the members").into_inner().members
+}
+
+/// Like [`status`], but returns a failure.
+pub async fn try_status(client: &Client) -> Reply<pb::StatusResponse> {
+    client.maintenance().status(pb::StatusRequest {}).await
+}
+
+/// Like [`members`], but returns a failure.
+pub async fn try_members(client: &Client) -> Reply<pb::MemberListResponse> {
+    let request = pb::MemberListRequest::default();
+    client.cluster().member_list(request).await
+}
+
+/// Lists the members linearizably.
+pub async fn try_linearizable_members(client: &Client) -> Reply<pb::MemberListResponse> {
+    let request = pb::MemberListRequest { linearizable: true };
+    client.cluster().member_list(request).await
+}
+
+/// Adds a member. Returns its ID.
+pub async fn add_member(client: &Client, request: pb::MemberAddRequest) -> u64 {
+    let response = client.cluster().member_add(request).await;
+    let added = response.expect("the member is added").into_inner();
+    added.member.expect("a member").id
+}
+
+/// Removes a member.
+pub async fn remove_member(client: &Client, id: u64) {
+    try_remove_member(client, id).await.expect("a removal");
+}
+
+/// Like [`remove_member`], but returns a failure.
+pub async fn try_remove_member(client: &Client, id: u64) -> Reply<pb::MemberRemoveResponse> {
+    let request = pb::MemberRemoveRequest { id };
+    client.cluster().member_remove(request).await
+}
+
+/// Defragments the member that answers.
+pub async fn defragment(client: &Client) {
+    try_defragment(client).await.expect("a defragmentation");
+}
+
+/// Like [`defragment`], but returns a failure.
+pub async fn try_defragment(client: &Client) -> Reply<pb::DefragmentResponse> {
+    let request = pb::DefragmentRequest {};
+    client.maintenance().defragment(request).await
+}
+
+/// Reads a range.
+pub async fn range(client: &Client, request: pb::RangeRequest) -> pb::RangeResponse {
+    let response = client.kv().range(request).await;
+    response.expect("a range").into_inner()
+}
+
+/// Runs a transaction.
+pub async fn txn(client: &Client, request: pb::TxnRequest) -> pb::TxnResponse {
+    let response = client.kv().txn(request).await;
+    response.expect("a transaction").into_inner()
+}
+
+/// Lists, activates or deactivates alarms.
+pub async fn alarm(client: &Client, request: pb::AlarmRequest) -> pb::AlarmResponse {
+    let response = client.maintenance().alarm(request).await;
+    response.expect("the alarms").into_inner()
+}
+
+/// Hashes the keys up to a revision, or up to the newest if it is 0.
+pub async fn try_hash_kv(client: &Client, revision: i64) -> Reply<pb::HashKvResponse> {
+    let request = pb::HashKvRequest { revision };
+    client.maintenance().hash_kv(request).await
 }

@@ -597,12 +597,7 @@ impl Cluster {
         let revision = if revision == 0 { newest } else { revision };
         let mut hashes = Vec::new();
         for member in self.members.iter().filter(|member| member.serving()) {
-            let request = pb::HashKvRequest { revision };
-            let response = self
-                .client(member.index)
-                .maintenance()
-                .hash_kv(request)
-                .await;
+            let response = crate::calls::try_hash_kv(&self.client(member.index), revision).await;
             let response = response
                 .unwrap_or_else(|status| panic!("HashKV of member {}: {status}", member.index))
                 .into_inner();

@@ -32,6 +32,7 @@ mod file_lock;
 mod member;
 mod mixed_load;
 mod name_server;
+mod output;
 mod pki;
 mod ports;
 mod programs;
@@ -54,11 +55,12 @@ pub use file_lock::{lock_file, open_lock_file};
 pub use member::Member;
 pub use mixed_load::{MixedLoad, RequestCounts};
 pub use name_server::NameServer;
+pub use output::{json_lines, sample_value};
 pub use pki::{CertFiles, CertParams, Pki};
 pub use ports::Ports;
 pub use programs::{ServerKind, etcd35, ferrite_program};
 pub use random::Random;
-pub use run::run;
+pub use run::{run, run_ferrite};
 pub use test_process::TestProcess;
 pub use workload::{History, Load, Workload, Write, put_until_accepted};
 
@@ -79,6 +81,15 @@ where
 {
     let found = poll(within, probe).await;
     found.unwrap_or_else(|| panic!("not within {within:?}: {what}"))
+}
+
+/// Like [`eventually`], for a condition without a value and with [`WAIT_TIMEOUT`].
+pub async fn wait_until<Fut: Future<Output = bool>>(what: &str, mut holds: impl FnMut() -> Fut) {
+    let probe = || {
+        let holds = holds();
+        async { holds.await.then_some(()) }
+    };
+    eventually(what, WAIT_TIMEOUT, probe).await;
 }
 
 /// Like [`eventually`], for a condition that a test needs before it begins.

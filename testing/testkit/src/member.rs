@@ -391,6 +391,11 @@ impl Member {
         .await;
     }
 
+    /// Like [`Member::wait_for_log`], with [`crate::WAIT_TIMEOUT`].
+    pub async fn await_log(&self, text: &str) {
+        self.wait_for_log(text, crate::WAIT_TIMEOUT).await;
+    }
+
     /// The end of the log.
     #[must_use]
     pub fn log_tail(&self, bytes: u64) -> String {

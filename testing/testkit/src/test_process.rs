@@ -8,7 +8,7 @@ use std::time::Duration;
 use ferrite_launch::{self as launch, Process};
 use serde_json::Value;
 
-use crate::{WAIT_TIMEOUT, eventually};
+use crate::{eventually, json_lines, wait_until};
 
 /// A running program, and the file with its standard error.
 #[derive(Debug)]
@@ -69,9 +69,7 @@ impl TestProcess {
     #[must_use]
     pub fn lines(&self, message: &str) -> Vec<Value> {
         let log = self.log();
-        let lines = log
-            .lines()
-            .filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let lines = json_lines(&log);
         lines.filter(|line| line["msg"] == message).collect()
     }
 
@@ -80,10 +78,7 @@ impl TestProcess {
     /// # Panics
     /// If that takes too long.
     pub async fn logs(&self, text: &str) {
-        eventually(text, WAIT_TIMEOUT, async || {
-            self.log().contains(text).then_some(())
-        })
-        .await;
+        wait_until(text, async || self.log().contains(text)).await;
     }
 
     /// Sends a signal to the process.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use ferrite_testkit::calls::put;
-use ferrite_testkit::{WAIT_TIMEOUT, eventually};
+use ferrite_testkit::wait_until;
 use http::{Method, Response, StatusCode};
 use http_body_util::BodyExt;
 use s3s::Body;
@@ -48,10 +48,7 @@ async fn a_failing_store_gets_few_retries_and_the_cluster_sends_one_snapshot() {
         last = put(&client, "k", &noise(n, 1 << 20)).await;
     }
     let count = |kind: usize| attempts[kind].load(Ordering::SeqCst);
-    eventually("several attempts", WAIT_TIMEOUT, async || {
-        (count(0) >= 6 && count(1) >= 3).then_some(())
-    })
-    .await;
+    wait_until("several attempts", async || count(0) >= 6 && count(1) >= 3).await;
     let (count, intervals) = (
         count(0),
         begun.elapsed().div_duration_f64(Duration::from_millis(500)),
@@ -87,8 +84,8 @@ async fn a_bucket_receives_at_most_three_times_what_it_keeps() {
     }
     let stored = cluster.scratch().join("s3/etcd/one").display().to_string();
     let stored = Backup::of(&cluster).at(&stored, Vec::new());
-    eventually("small files are merged", WAIT_TIMEOUT, async || {
-        (stored.files("changes-").len() < 10).then_some(())
+    wait_until("small files are merged", async || {
+        stored.files("changes-").len() < 10
     })
     .await;
     running.terminate().await;
@@ -107,10 +104,7 @@ async fn old_snapshots_of_a_cluster_without_writes_are_deleted() {
     let backup = backup.with(&["--full-every=100ms", "--keep=1s"]);
     let _running = backup.start().await;
     let first = backup.files("full-").remove(0);
-    eventually("the first snapshot is deleted", WAIT_TIMEOUT, async || {
-        (!first.exists()).then_some(())
-    })
-    .await;
+    wait_until("the first snapshot is deleted", async || !first.exists()).await;
     assert!(backup.files("full-").len() >= 2);
     assert_eq!(metric(port, "restorable"), 1.0);
     assert_eq!(backup.ok("get", &["k"]), "k\nv\n");

@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use ferrite_testkit::calls::put;
-use ferrite_testkit::{Outcome, WAIT_TIMEOUT, ferrite_program, run};
+use ferrite_testkit::{Outcome, WAIT_TIMEOUT, ferrite_program, run, run_ferrite};
 
 use crate::bucket::Server;
 use crate::tool::{Backup, one_member};
@@ -62,7 +62,7 @@ async fn a_restore_needs_only_the_data_directory() {
         0o600
     );
     let arguments = ["snapshot", "status", database.to_str().expect("UTF-8")];
-    let status = run(&ferrite_program("etcdutl"), &arguments, WAIT_TIMEOUT);
+    let status = run_ferrite("etcdutl", &arguments);
     assert_eq!(status.code(), Some(0), "{status:?}");
 }
 

@@ -9,8 +9,8 @@ use ferrite_backup::run::status::Status;
 use ferrite_backup::run::{self, Settings};
 use ferrite_backup::{Moment, Recipients, Storage};
 use ferrite_testkit::calls::{compact, put};
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb, requests};
-use pb::request_op::Request;
+use ferrite_testkit::pb::request_op::Request;
+use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, requests};
 use tokio::sync::oneshot;
 
 use crate::tool::{Backup, one_member};
@@ -268,10 +268,7 @@ async fn compact_at_the_last_saved_revision(kind: ServerKind) {
         Request::RequestDeleteRange(requests::delete("deleted")),
     ];
     let success = requests.map(requests::op);
-    let txn = pb::TxnRequest {
-        success: success.into(),
-        ..Default::default()
-    };
+    let txn = requests::txn_of_ops(success.into());
     let changed = client.kv().txn(txn).await.expect("a transaction");
     let saved = changed.into_inner().header.expect("a header").revision;
     backup.saved(saved).await;

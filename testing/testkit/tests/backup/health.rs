@@ -8,7 +8,7 @@ use std::path::Path;
 use ferrite_backup::Moment;
 use ferrite_proto::authpb::Permission;
 use ferrite_testkit::calls::{grant, put};
-use ferrite_testkit::{Cluster, Ports, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{Cluster, Ports, WAIT_TIMEOUT, pb, wait_until};
 use serde_json::Value;
 
 use crate::restore_support::{
@@ -45,9 +45,9 @@ pub fn observed(cluster: &Cluster) -> (Backup, u16) {
 
 /// Waits for a status and a text of `/health`.
 pub async fn health(port: u16, status: u16, text: &str) {
-    eventually(text, WAIT_TIMEOUT, async || {
+    wait_until(text, async || {
         let page = page(port, "/health");
-        (page.starts_with(&format!("HTTP/1.1 {status} ")) && page.contains(text)).then_some(())
+        page.starts_with(&format!("HTTP/1.1 {status} ")) && page.contains(text)
     })
     .await;
 }
@@ -77,10 +77,7 @@ async fn failing_snapshots_are_unhealthy() {
     put(&client, "k", "v").await;
     health(port, 503, "there is no full snapshot yet").await;
     assert_eq!(metric(port, "restorable"), 0.0);
-    eventually("the age grows", WAIT_TIMEOUT, async || {
-        (metric(port, "age_seconds") > 1.0).then_some(())
-    })
-    .await;
+    wait_until("the age grows", async || metric(port, "age_seconds") > 1.0).await;
     fs::create_dir(&work).expect("a folder");
     health(port, 200, "saved up to").await;
     assert_eq!(metric(port, "restorable"), 1.0);
@@ -167,8 +164,8 @@ async fn damaged_snapshots_do_not_replace_whole_ones() {
     let work = backup.scratch("missing");
     let backup = backup.with(&["--work-dir", &work]);
     let _running = backup.start_until("is damaged").await;
-    eventually("all damage is found", WAIT_TIMEOUT, async || {
-        (damaged(&backup).len() == fulls.len()).then_some(())
+    wait_until("all damage is found", async || {
+        damaged(&backup).len() == fulls.len()
     })
     .await;
     assert!(whole.exists());
@@ -223,8 +220,8 @@ async fn the_last_changes_of_a_dead_cluster_are_saved_in_time() {
     let running = backup.start().await;
     grant(&client, 7, 600).await;
     let last = attach(&client, "k", 7).await;
-    eventually("the change arrives", WAIT_TIMEOUT, async || {
-        (metric(port, "changes_total") == 1.0).then_some(())
+    wait_until("the change arrives", async || {
+        metric(port, "changes_total") == 1.0
     })
     .await;
     cluster.member(0).kill9();

@@ -10,8 +10,8 @@ use std::time::Duration;
 use ferrite_proto::mvccpb::KeyValue;
 use ferrite_testkit::calls::{compact, get, grant, put};
 use ferrite_testkit::{
-    Client, Cluster, Contents, Random, ServerKind, TestProcess, WAIT_TIMEOUT, dump, eventually, pb,
-    requests,
+    Client, Cluster, Contents, Random, ServerKind, TestProcess, WAIT_TIMEOUT, calls, dump,
+    eventually, pb, requests, wait_until,
 };
 use pb::request_op::Request;
 use prost::Message;
@@ -57,9 +57,7 @@ fn change(random: &mut Random, lease: i64) -> Request {
 }
 
 async fn lease(client: &Client) -> i64 {
-    let request = pb::LeaseGrantRequest { ttl: 600, id: 0 };
-    let granted = client.lease().lease_grant(request).await;
-    granted.expect("a lease").into_inner().id
+    calls::grant(client, 0, 600).await
 }
 
 /// A backup in a folder and one in a bucket, of the same cluster.
@@ -148,7 +146,7 @@ async fn finish(backups: &Backups<'_>, client: &Client) -> Contents {
     }
     for backup in [&backups.folder, &backups.bucket] {
         let flags = ["--endpoints", &backup.endpoints, AS_ROOT];
-        eventually("the backup is equal", WAIT_TIMEOUT, async || {
+        wait_until("the backup is equal", async || {
             // The auth switch needs a snapshot.
             let outcome = backup.outcome("verify", &flags);
             let is_equal = outcome.code() == Some(0);
@@ -156,7 +154,7 @@ async fn finish(backups: &Backups<'_>, client: &Client) -> Contents {
                 is_equal || outcome.stderr.contains("authentication is disabled"),
                 "{outcome:?}"
             );
-            is_equal.then_some(())
+            is_equal
         })
         .await;
     }
@@ -192,17 +190,14 @@ async fn three_restores_work(backups: &Backups<'_>, last: &Contents) {
         assert!(found.pairs == last.pairs, "the keys of a member");
         put(client, "large", &"w".repeat(LARGE_BYTES)).await;
     }
-    eventually("the short lease ends", WAIT_TIMEOUT, async || {
-        get(&clients[0], "short").await.is_none().then_some(())
+    wait_until("the short lease ends", async || {
+        get(&clients[0], "short").await.is_none()
     })
     .await;
     let revision = put(&clients[0], "k", "v").await;
     for client in &clients {
         assert_eq!(get(client, "short").await, None);
-        let hash = client
-            .maintenance()
-            .hash_kv(pb::HashKvRequest { revision })
-            .await;
+        let hash = calls::try_hash_kv(client, revision).await;
         hashes.insert(hash.expect("a hash").into_inner().hash);
     }
     assert_eq!(hashes.len(), 1, "the members are equal");
@@ -234,10 +229,7 @@ async fn exact(kinds: &[ServerKind]) {
         } else {
             vec![requests::op(change(&mut random, owner))]
         };
-        let request = pb::TxnRequest {
-            success: request,
-            ..Default::default()
-        };
+        let request = requests::txn_of_ops(request);
         // While there is no leader, a change may fail or be made unseen. Both are fine here.
         if let Ok(response) = client.kv().txn(request).await {
             let revision = response.into_inner().header.expect("a header").revision;

@@ -6,7 +6,9 @@ use ferrite_backup::history::{History, Target};
 use ferrite_backup::view::{self, Selection};
 use ferrite_backup::{Identities, Storage};
 use ferrite_testkit::calls::{get, put};
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, pb, requests, run};
+use ferrite_testkit::{
+    Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, pb, requests, run, wait_until,
+};
 use serde_json::Value;
 
 use crate::restore_support::noise;
@@ -107,8 +109,8 @@ async fn etcd_and_ferrite_start_on_a_restored_directory() {
         name: "reader".to_owned(),
     };
     client.auth().role_add(role).await.expect("a role");
-    eventually("a snapshot with the role", WAIT_TIMEOUT, async || {
-        (run_process.log().matches("saved a full snapshot").count() == 2).then_some(())
+    wait_until("a snapshot with the role", async || {
+        run_process.log().matches("saved a full snapshot").count() == 2
     })
     .await;
     calls::grant(&client, 7, 600).await;

@@ -111,16 +111,9 @@ pub async fn attach(client: &Client, key: &str, lease: i64) -> i64 {
 
 /// Adds a user with the password of the administrator, and a role.
 pub async fn add_user(client: &Client, name: &str, role: &str) {
-    let user = pb::AuthUserAddRequest {
-        name: name.to_owned(),
-        password: ROOT.1.to_owned(),
-        ..Default::default()
-    };
+    let user = requests::add_user(name, ROOT.1);
     client.auth().user_add(user).await.expect("a user");
-    let granted = pb::AuthUserGrantRoleRequest {
-        user: name.to_owned(),
-        role: role.to_owned(),
-    };
+    let granted = requests::grant_role(name, role);
     let granted = client.auth().user_grant_role(granted).await;
     granted.expect("its role");
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use ferrite_testkit::calls::{compact, get, grant, put, revoke};
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{Client, Cluster, ServerKind, calls, pb, requests, wait_until};
 use tokio::task::JoinSet;
 
 use crate::health::{metric, observed};
@@ -23,12 +23,12 @@ async fn with_users(kind: ServerKind) -> (Cluster, Client) {
 }
 
 async fn snapshots(backup: &Backup, count: usize) {
-    eventually("another snapshot", WAIT_TIMEOUT, async || {
+    wait_until("another snapshot", async || {
         let files = backup.files("full-");
         let stored = files
             .iter()
             .filter(|path| path.extension() == Some("gz".as_ref()));
-        (stored.count() >= count).then_some(())
+        stored.count() >= count
     })
     .await;
 }
@@ -40,13 +40,10 @@ async fn a_restore_fits_into_the_quota_and_has_no_alarm() {
     let builder = || Cluster::builder().extra_args(&quota);
     let cluster = builder().members(1).start().await;
     let client = cluster.client(0);
-    let alarm = |action: pb::alarm_request::AlarmAction| pb::AlarmRequest {
-        action: action.into(),
-        member_id: 7,
-        alarm: pb::AlarmType::Nospace.into(),
-    };
+    let alarm =
+        |action: pb::alarm_request::AlarmAction| requests::alarm(action, 7, pb::AlarmType::Nospace);
     let raised = alarm(pb::alarm_request::AlarmAction::Activate);
-    client.maintenance().alarm(raised).await.expect("an alarm");
+    calls::alarm(&client, raised).await;
     let backup = Backup::of(&cluster);
     let _running = backup.start().await;
     let ended = alarm(pb::alarm_request::AlarmAction::Deactivate);
@@ -144,9 +141,9 @@ async fn every_lease_keeps_its_time_to_live_when_the_cluster_dies() {
             });
         }
         clients.join_all().await;
-        eventually("the changes arrive", WAIT_TIMEOUT, async || {
+        wait_until("the changes arrive", async || {
             let received = metric(port, "changes_total");
-            (received == LEASES as f64).then_some(())
+            received == LEASES as f64
         })
         .await;
         cluster.member(0).kill9();

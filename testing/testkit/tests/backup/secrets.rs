@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use ferrite_testkit::calls::put;
-use ferrite_testkit::{TestProcess, WAIT_TIMEOUT, eventually, ferrite_program, run};
+use ferrite_testkit::{TestProcess, ferrite_program, run_ferrite, wait_until};
 use http::Method;
 
 use crate::bucket::Server;
@@ -32,7 +32,7 @@ fn a_secret_in_the_wrong_argument_is_not_printed() {
         (&["list", "ftp://user:GFPYYSJZ@127.0.0.1/etcd"], "s3://"),
     ] {
         let arguments = [&["backup"], arguments].concat();
-        let outcome = run(&ferrite_program("etcdutl"), &arguments, WAIT_TIMEOUT);
+        let outcome = run_ferrite("etcdutl", &arguments);
         assert!(outcome.stderr.contains(advice), "{outcome:?}");
         assert!(!outcome.text().contains("GFPYYSJZ"), "{outcome:?}");
     }
@@ -131,8 +131,8 @@ async fn an_interrupted_command_leaves_no_database() {
             "",
         )
         .await;
-        eventually("the changes are requested", WAIT_TIMEOUT, async || {
-            (stalled.load(Ordering::SeqCst) > before).then_some(())
+        wait_until("the changes are requested", async || {
+            stalled.load(Ordering::SeqCst) > before
         })
         .await;
         process.signal(libc::SIGINT);

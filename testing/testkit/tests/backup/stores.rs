@@ -5,7 +5,7 @@ use std::fs;
 use std::sync::{Arc, Mutex};
 
 use ferrite_testkit::calls::put;
-use ferrite_testkit::{TestProcess, WAIT_TIMEOUT, eventually};
+use ferrite_testkit::{TestProcess, WAIT_TIMEOUT, eventually, wait_until};
 use http::{Method, StatusCode};
 use serde_json::Value;
 
@@ -75,8 +75,8 @@ async fn the_state_moves_on_before_an_object_has_too_many_versions() {
     });
     let running = backup.start_until("continuing after revision").await;
     let expected = [9, 10].map(|number| format!("state-files/{number:019}.json"));
-    eventually("the state has moved", WAIT_TIMEOUT, async || {
-        (bucket.names("state-files/") == expected).then_some(())
+    wait_until("the state has moved", async || {
+        bucket.names("state-files/") == expected
     })
     .await;
 

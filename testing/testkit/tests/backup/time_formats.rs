@@ -1,7 +1,7 @@
 //! A time that one command prints is valid for every command.
 
 use ferrite_testkit::calls::put;
-use ferrite_testkit::{WAIT_TIMEOUT, eventually};
+use ferrite_testkit::wait_until;
 
 use crate::tool::{Backup, one_member};
 
@@ -11,9 +11,9 @@ async fn every_command_accepts_the_times_that_others_print() {
     let revision = put(&client, "k", "v").await;
     let backup = Backup::of(&cluster);
     let running = backup.start().await;
-    eventually("the backup covers a second", WAIT_TIMEOUT, async || {
+    wait_until("the backup covers a second", async || {
         let span = backup.list().remove(0);
-        (span["from"] != span["to"]).then_some(())
+        span["from"] != span["to"]
     })
     .await;
     let later = put(&client, "other", "v").await;

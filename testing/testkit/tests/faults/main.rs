@@ -318,19 +318,18 @@ async fn swap(
     from: String,
     value: String,
 ) -> bool {
-    let request = pb::TxnRequest {
-        compare: vec![pb::Compare {
+    let request = requests::txn_if(
+        vec![pb::Compare {
             key: key.clone().into(),
             result: pb::compare::CompareResult::Equal.into(),
             target: pb::compare::CompareTarget::Value.into(),
             target_union: Some(pb::compare::TargetUnion::Value(weighty(&from).into())),
             ..pb::Compare::default()
         }],
-        success: vec![requests::op(pb::request_op::Request::RequestPut(
+        vec![requests::op(pb::request_op::Request::RequestPut(
             put_request(&key, &value),
         ))],
-        failure: Vec::new(),
-    };
+    );
     let answer = client.kv().txn(request).await;
     let ended = answer.is_ok().then(|| book.now());
     let outcome = answer.ok().and_then(|answer| {

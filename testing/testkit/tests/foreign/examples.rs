@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use ferrite_testkit::{Cluster, TestProcess, WAIT_TIMEOUT, ferrite_program, run};
+use ferrite_testkit::{Cluster, TestProcess, run_ferrite};
 
 use crate::client;
 
@@ -63,11 +63,7 @@ async fn examples_work(language: Language) {
 
     let etcdctl = |line: &str| {
         let words = format!("--endpoints={} {line}", endpoints[1]);
-        let outcome = run(
-            &ferrite_program("etcdctl"),
-            &words.split(' ').collect::<Vec<_>>(),
-            WAIT_TIMEOUT,
-        );
+        let outcome = run_ferrite("etcdctl", &words.split(' ').collect::<Vec<_>>());
         assert_eq!(outcome.code(), Some(0), "{}", outcome.text());
     };
     let mut words = vec![

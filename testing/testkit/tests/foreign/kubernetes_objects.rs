@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 use ferrite_kubernetes::Object;
-use ferrite_testkit::{Cluster, ControlPlane, WAIT_TIMEOUT, ferrite_program, run};
+use ferrite_testkit::{Cluster, ControlPlane, run_ferrite};
 use serde_json::{Value, json};
 
 const DEFAULT: &str = "/api/v1/namespaces/default";
@@ -17,7 +17,7 @@ fn get(cluster: &Cluster, arguments: &[&str]) -> String {
         arguments,
     ]
     .concat();
-    let outcome = run(&ferrite_program("etcdctl"), &all, WAIT_TIMEOUT);
+    let outcome = run_ferrite("etcdctl", &all);
     assert_eq!(outcome.code(), Some(0), "{outcome:?}");
     outcome.stdout
 }

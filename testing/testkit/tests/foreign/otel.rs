@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::process::{Command, Stdio};
 
-use ferrite_testkit::{Cluster, Ports, Process, WAIT_TIMEOUT, eventually, requests};
+use ferrite_testkit::{Cluster, Ports, Process, requests, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long run, needs go"]
@@ -40,13 +40,11 @@ async fn the_collector_accepts_spans() {
             .await;
         let put = requests::put("k", "");
         cluster.client(0).kv().put(put).await.expect("a put");
-        eventually("the collector prints the span", WAIT_TIMEOUT, async || {
+        wait_until("the collector prints the span", async || {
             let printed = std::fs::read_to_string(&output).unwrap_or_default();
             let service = format!(r#""stringValue":"{protocol}""#);
             let mut exports = printed.lines();
-            exports
-                .any(|line| line.contains(&service) && line.contains("etcdserverpb.KV/Put"))
-                .then_some(())
+            exports.any(|line| line.contains(&service) && line.contains("etcdserverpb.KV/Put"))
         })
         .await;
     }

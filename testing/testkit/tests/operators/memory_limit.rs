@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Client, ClientConfig, Ports, WAIT_TIMEOUT, pb, requests, set_up};
+use ferrite_testkit::{Client, ClientConfig, Ports, WAIT_TIMEOUT, calls, requests, set_up};
 use tokio::task::JoinSet;
 
 use crate::container::Debian;
@@ -28,12 +28,7 @@ async fn read_all(client: Client) {
 }
 
 async fn watch_all(client: Client) {
-    let create = pb::WatchCreateRequest {
-        key: "k".into(),
-        range_end: "l".into(),
-        start_revision: 1,
-        ..Default::default()
-    };
+    let create = requests::watcher("k", "l", 1);
     let request = tokio_stream::once(requests::create_watch(create));
     let responses = client.watch().watch(request).await;
     let mut responses = responses.expect("a stream").into_inner();
@@ -66,7 +61,7 @@ async fn many_connections_get_large_responses_within_the_limit_of_the_control_gr
     let _container = Debian::start(&options, &command);
     let client = connect(&url);
     set_up("the member serves", WAIT_TIMEOUT, async || {
-        client.maintenance().status(pb::StatusRequest {}).await.ok()
+        calls::try_status(&client).await.ok()
     })
     .await;
     for number in 0..KEYS {

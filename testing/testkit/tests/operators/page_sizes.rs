@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use ferrite_bolt::{Db, Options};
-use ferrite_testkit::{Cluster, WAIT_TIMEOUT, Workload, pb};
+use ferrite_testkit::{Cluster, WAIT_TIMEOUT, Workload, calls};
 
 /// Replaces a database by one with the same contents and another page size.
 fn convert(file: &Path, page_size: usize) -> Result<(), Box<dyn std::error::Error>> {
@@ -47,11 +47,7 @@ async fn members_with_three_page_sizes_have_the_same_data() {
         cluster.start_all().await;
         load.wait_for(50).await;
         let client = cluster.client(member.index());
-        client
-            .maintenance()
-            .defragment(pb::DefragmentRequest {})
-            .await
-            .expect("a defragmentation");
+        calls::defragment(&client).await;
         load.wait_for(50).await;
         member.kill9();
         member.start();

@@ -3,7 +3,7 @@
 
 use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::{Entry, Message, MessageType};
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{Cluster, ServerKind, pb, requests, wait_until};
 use prost::Message as _;
 
 use crate::support::wire::{self, Wire};
@@ -23,12 +23,7 @@ fn one_key(key: &str) -> Vec<u8> {
 
 /// A `TxnRequest` that reads and deletes a key if its value is its name. The later key `z` has another value.
 fn transaction(key: &str) -> Vec<u8> {
-    let compare = pb::Compare {
-        target: pb::compare::CompareTarget::Value.into(),
-        key: key.to_owned().into(),
-        target_union: Some(pb::compare::TargetUnion::Value(key.to_owned().into())),
-        ..Default::default()
-    };
+    let compare = requests::value_equals(key, key);
     let compare = [compare.encode_to_vec(), field(64, b"")].concat();
     let (range, delete) = (field(1, &one_key(key)), field(3, &one_key(key)));
     [field(1, &compare), field(2, &range), field(2, &delete)].concat()
@@ -112,9 +107,9 @@ async fn an_empty_range_end_means_one_key_on_every_member() {
     for request in [field(5, &one_key("c")), field(6, &transaction("c"))] {
         put(&client, "c", "c").await;
         // A proposal is lost if the leader changes. Repeating it changes nothing.
-        eventually("the entry is applied", WAIT_TIMEOUT, async || {
+        wait_until("the entry is applied", async || {
             propose(&cluster, &request).await;
-            get(&client, "c").await.is_none().then_some(())
+            get(&client, "c").await.is_none()
         })
         .await;
     }

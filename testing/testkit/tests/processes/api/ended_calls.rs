@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use ferrite_proto::v3lockpb::LockRequest;
 use ferrite_testkit::calls::{client_with_timeout, grant};
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, requests};
+use ferrite_testkit::{
+    Client, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, requests, wait_until,
+};
 
 use crate::limits::fairness::{patient, sample};
 use crate::proxies::grpc_proxy::{Proxy, read, serializable};
@@ -31,8 +33,8 @@ async fn what_timed_out_without_a_leader_is_not_proposed_to_the_next() {
     let client = patient(&cluster, 0);
     grant(&client, 1, 600).await;
     cluster.member(1).pause();
-    eventually("no leader", WAIT_TIMEOUT, async || {
-        (sample(&cluster, 0, "etcd_server_has_leader").await == 0.0).then_some(())
+    wait_until("no leader", async || {
+        sample(&cluster, 0, "etcd_server_has_leader").await == 0.0
     })
     .await;
     let hasty = hasty(cluster.member(0).endpoint());
@@ -88,8 +90,8 @@ async fn a_lock_that_ends_during_the_release_does_not_stay_taken() {
         released = release => assert!(released.is_err(), "the release waits for its sync"),
     }
     member.set_sync_time(Duration::ZERO);
-    eventually("the key is deleted", WAIT_TIMEOUT, async || {
-        get(&client, "l/2").await.is_none().then_some(())
+    wait_until("the key is deleted", async || {
+        get(&client, "l/2").await.is_none()
     })
     .await;
 }
@@ -114,15 +116,15 @@ async fn an_ended_call_does_not_delete_the_key_of_the_holder() {
     let before = index().await;
     member.set_sync_time(Duration::from_secs(2));
     let mut pending = Box::pin(campaign(&client, "second"));
-    let entered = eventually("the first write is applied", WAIT_TIMEOUT, async || {
-        (index().await > before).then_some(())
+    let entered = wait_until("the first write is applied", async || {
+        index().await > before
     });
     tokio::select! {
         _ = &mut pending => panic!("the call needs two writes"),
         () = entered => drop(pending),
     }
-    eventually("the call is cleaned up", WAIT_TIMEOUT, async || {
-        (index().await >= before + 3).then_some(())
+    wait_until("the call is cleaned up", async || {
+        index().await >= before + 3
     })
     .await;
     assert!(get(&client, "l/1").await.is_some());
@@ -150,8 +152,8 @@ async fn a_write_that_times_out_in_raft_leaves_no_contender_and_no_cached_read()
     member.set_sync_time(Duration::ZERO);
     put(&client, "last", "").await;
     assert_eq!(Some(cached().await), get(&client, "k").await);
-    eventually("the contender leaves", WAIT_TIMEOUT, async || {
-        get(&client, "l/2").await.is_none().then_some(())
+    wait_until("the contender leaves", async || {
+        get(&client, "l/2").await.is_none()
     })
     .await;
 }

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use ferrite_testkit::calls::client_with_timeout;
 use ferrite_testkit::{
     Client, Cluster, Ports, Process, ServerKind, WAIT_TIMEOUT, calls, eventually, launch, pb,
-    requests,
+    requests, wait_until,
 };
 use pb::downgrade_request::DowngradeAction as Action;
 use pb::request_op::Request as Op;
@@ -401,21 +401,14 @@ async fn provoke(row: &str, client: &Client, cluster: &Cluster) -> (Code, String
         is_learner,
     };
     let alarm = async |action: i32, alarm: i32| {
-        let request = pb::AlarmRequest {
-            action,
-            member_id: own().await.id,
-            alarm,
-        };
-        client.maintenance().alarm(request).await.unwrap();
+        let request = requests::alarm(action, own().await.id, alarm);
+        calls::alarm(client, request).await;
     };
     let grant = |id, ttl| pb::LeaseGrantRequest { id, ttl };
     let downgrade = async |action: Action, version: &str| {
         // The cluster may not have a version yet (ER-59).
         eventually("the cluster has its version", WAIT_TIMEOUT, async || {
-            let request = pb::DowngradeRequest {
-                action: action as i32,
-                version: version.to_owned(),
-            };
+            let request = requests::downgrade(action, version);
             let answer = client.maintenance().downgrade(request).await;
             let early = (answer.as_ref())
                 .is_err_and(|status| status.message().contains("cluster version not found"));
@@ -439,13 +432,7 @@ async fn provoke(row: &str, client: &Client, cluster: &Cluster) -> (Code, String
         }
         "ER-02 operation" => {
             let success = Vec::from([pb::RequestOp { request: None }]);
-            refused(
-                kv.txn(pb::TxnRequest {
-                    success,
-                    ..Default::default()
-                })
-                .await,
-            )
+            refused(kv.txn(requests::txn_of_ops(success)).await)
         }
         "ER-02 put" => {
             let request = pb::PutRequest {
@@ -500,20 +487,8 @@ async fn provoke(row: &str, client: &Client, cluster: &Cluster) -> (Code, String
             })
             .await,
         ),
-        "ER-10 range" => refused(
-            kv.range(pb::RangeRequest {
-                revision: 999,
-                ..requests::get("k")
-            })
-            .await,
-        ),
-        "ER-10 compact" => refused(
-            kv.compact(pb::CompactionRequest {
-                revision: 999,
-                physical: false,
-            })
-            .await,
-        ),
+        "ER-10 range" => refused(kv.range(requests::get_at("k", 999)).await),
+        "ER-10 compact" => refused(kv.compact(requests::compaction(999)).await),
         "ER-10 hash" => refused(
             maintenance
                 .hash_kv(pb::HashKvRequest { revision: 999 })
@@ -525,26 +500,11 @@ async fn provoke(row: &str, client: &Client, cluster: &Cluster) -> (Code, String
             kv.compact(requests::physical_compaction(revision))
                 .await
                 .unwrap();
-            refused(
-                kv.range(pb::RangeRequest {
-                    revision: 1,
-                    ..requests::get("k")
-                })
-                .await,
-            )
+            refused(kv.range(requests::get_at("k", 1)).await)
         }
-        "ER-09 compact" => refused(
-            kv.compact(pb::CompactionRequest {
-                revision: 1,
-                physical: false,
-            })
-            .await,
-        ),
+        "ER-09 compact" => refused(kv.compact(requests::compaction(1)).await),
         "ER-09 txn" => {
-            let past = Op::RequestRange(pb::RangeRequest {
-                revision: 1,
-                ..requests::get("k")
-            });
+            let past = Op::RequestRange(requests::get_at("k", 1));
             let request = requests::txn([past, Op::RequestPut(put_request("k"))]);
             refused(kv.txn(request).await)
         }
@@ -744,11 +704,7 @@ impl Learner {
         };
         let client = Client::new(ferrite_client::Config::new([new.client_url])).unwrap();
         eventually("the learner knows what it is", WAIT_TIMEOUT, async || {
-            let status = client
-                .maintenance()
-                .status(pb::StatusRequest {})
-                .await
-                .ok()?;
+            let status = calls::try_status(&client).await.ok()?;
             (status.get_ref().is_learner && status.get_ref().leader != 0).then_some(())
         })
         .await;
@@ -793,14 +749,18 @@ async fn several_members(kind: ServerKind) {
     assert_eq!(refused(kv.txn(requests::txn([])).await), no);
     let leases = pb::LeaseLeasesRequest {};
     assert_eq!(refused(at_learner.lease().lease_leases(leases).await), no);
-    let list = pb::MemberListRequest {
-        linearizable: false,
-    };
-    assert_eq!(refused(at_learner.cluster().member_list(list).await), no);
-    let txn_of_reads = requests::txn([Op::RequestRange(pb::RangeRequest {
-        serializable: true,
-        ..requests::get("k")
-    })]);
+    assert_eq!(
+        refused(
+            at_learner
+                .cluster()
+                .member_list(pb::MemberListRequest {
+                    linearizable: false,
+                })
+                .await
+        ),
+        no
+    );
+    let txn_of_reads = requests::txn([Op::RequestRange(requests::serializable_get("k"))]);
     assert_eq!(refused(kv.txn(txn_of_reads).await), no);
     let maintenance = || at_learner.maintenance();
     let hash = pb::HashRequest {};
@@ -833,16 +793,9 @@ async fn several_members(kind: ServerKind) {
     let piece = snapshot.message().await.unwrap().expect("a piece");
     assert!(!piece.blob.is_empty() && piece.header.is_none());
     drop(snapshot);
-    let serializable = pb::RangeRequest {
-        serializable: true,
-        ..requests::get("k")
-    };
+    let serializable = requests::serializable_get("k");
     kv.range(serializable).await.unwrap();
-    let status = at_learner
-        .maintenance()
-        .status(pb::StatusRequest {})
-        .await
-        .unwrap();
+    let status = calls::try_status(&at_learner).await.unwrap();
     assert!(status.get_ref().is_learner);
     // ER-56: a learner cannot become the leader.
     let own = status.into_inner().header;
@@ -869,11 +822,10 @@ async fn several_members(kind: ServerKind) {
     // ER-53: one voter is down, so removing another would cost the quorum.
     cluster.member(other).kill9();
     let gone = format!("{:x}", ids[other]);
-    eventually("the loss of a voter is noticed", WAIT_TIMEOUT, async || {
+    wait_until("the loss of a voter is noticed", async || {
         let log = cluster.member(leader).log();
         log.lines()
             .any(|line| line.contains("peer became inactive") && line.contains(&gone))
-            .then_some(())
     })
     .await;
     let client = cluster.client(leader);
@@ -887,10 +839,7 @@ async fn several_members(kind: ServerKind) {
     // ER-44 and ER-49: without a quorum.
     cluster.member(follower).kill9();
     let answer = eventually("the leader notices", WAIT_TIMEOUT, async || {
-        let mut request = Request::new(pb::RangeRequest {
-            serializable: true,
-            ..requests::get("k")
-        });
+        let mut request = Request::new(requests::serializable_get("k"));
         request
             .metadata_mut()
             .insert("hasleader", AsciiMetadataValue::from_static("true"));
@@ -1005,17 +954,12 @@ async fn response_headers_match_etcds() {
         };
         let answer = client.lease().lease_time_to_live(ask).await.unwrap();
         check(answer.into_inner().header, revision);
-        let list = pb::MemberListRequest { linearizable: true };
-        let answer = client.cluster().member_list(list).await.unwrap();
+        let answer = calls::try_linearizable_members(&client).await.unwrap();
         check(answer.into_inner().header, 0);
         // One watch from a compacted revision, then one for future events.
         let (watches, receiver) = tokio::sync::mpsc::unbounded_channel();
         for start_revision in [1, 0] {
-            let create = pb::WatchCreateRequest {
-                key: "k".into(),
-                start_revision,
-                ..Default::default()
-            };
+            let create = requests::watcher("k", "", start_revision);
             let create = pb::watch_request::RequestUnion::CreateRequest(create);
             let request_union = Some(create);
             watches.send(pb::WatchRequest { request_union }).unwrap();

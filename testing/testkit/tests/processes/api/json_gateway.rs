@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{CertParams, Cluster, Pki, Ports, ServerKind, WAIT_TIMEOUT, eventually};
+use ferrite_testkit::{CertParams, Cluster, Pki, Ports, ServerKind, WAIT_TIMEOUT, wait_until};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -297,9 +297,9 @@ async fn streams_end_on_an_error_or_a_client_disconnect() {
 
     let watchers = async |count: &str| {
         let line = format!("\netcd_debugging_mvcc_watcher_total {count}\n");
-        eventually("so many watchers", WAIT_TIMEOUT, async || {
+        wait_until("so many watchers", async || {
             let page = wire::get(endpoint, "/metrics").await.body;
-            page.contains(&line).then_some(())
+            page.contains(&line)
         })
         .await;
     };

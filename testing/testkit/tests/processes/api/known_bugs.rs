@@ -79,7 +79,7 @@ async fn kb07_one_event_for_each_key_of_a_transaction() {
                 .success
                 .push(requests::op(Op::RequestRange(requests::range("a", "b"))));
         }
-        let response = client.kv().txn(request).await.unwrap().into_inner();
+        let response = calls::txn(&client, request).await;
         last = response.header.unwrap().revision;
     }
     let end = put(&client, "az", "v").await;
@@ -146,7 +146,7 @@ async fn kb23_no_key_stays_on_a_lease_that_is_gone() {
         }
     }
     let left = requests::range("l", "m");
-    let left = client.kv().range(left).await.unwrap().into_inner().kvs;
+    let left = calls::range(&client, left).await.kvs;
     assert!(left.is_empty(), "{left:?}");
 }
 
@@ -160,11 +160,7 @@ async fn fenced(client: &Client, key: &bytes::Bytes, created: i64, value: &str) 
         ..Default::default()
     };
     let write = Op::RequestPut(requests::put("account", value));
-    let request = pb::TxnRequest {
-        compare: Vec::from([held]),
-        success: Vec::from([requests::op(write)]),
-        ..Default::default()
-    };
+    let request = requests::txn_if(Vec::from([held]), Vec::from([requests::op(write)]));
     let answer = client.kv().txn(request).await.expect("a transaction");
     answer.into_inner().succeeded
 }
@@ -189,12 +185,7 @@ async fn kb19_a_transaction_that_compares_the_lock_key_is_fenced() {
             key: locked.key.clone(),
             ..Default::default()
         };
-        let found = client
-            .kv()
-            .range(request)
-            .await
-            .expect("its key")
-            .into_inner();
+        let found = calls::range(&client, request).await;
         (locked.key, found.kvs[0].create_revision)
     };
     for (id, ttl) in [(1, 5), (2, 600)] {

@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use ferrite_testkit::{
-    Client, Cluster, Outcome, ServerKind, WAIT_TIMEOUT, eventually, oracle, pb, requests, run,
+    Client, Cluster, Outcome, ServerKind, WAIT_TIMEOUT, calls, eventually, oracle, pb, requests,
+    run, wait_until,
 };
 use tokio_stream::StreamExt as _;
 
@@ -57,8 +58,8 @@ async fn ids(client: &Client) -> Vec<i64> {
 }
 
 async fn gone(client: &Client, key: &str) {
-    eventually(&format!("{key} is gone"), WAIT_TIMEOUT, async || {
-        get(client, key).await.is_none().then_some(())
+    wait_until(&format!("{key} is gone"), async || {
+        get(client, key).await.is_none()
     })
     .await;
 }
@@ -125,14 +126,7 @@ async fn a_key_is_deleted_after_its_lease_expires_and_not_before() {
 
     // Both keys were deleted in the same revision.
     let request = requests::get("x");
-    let header = client
-        .kv()
-        .range(request)
-        .await
-        .unwrap()
-        .into_inner()
-        .header
-        .unwrap();
+    let header = calls::range(&client, request).await.header.unwrap();
     assert_eq!(
         header.revision,
         first + 2 + 2,
@@ -269,8 +263,8 @@ async fn a_new_leader_restarts_lease_ttls() {
     let next = (old + 1) % 3;
     let client = cluster.client(next);
     grant(&client, 1, 600).await;
-    eventually("the TTL has run for a while", WAIT_TIMEOUT, async || {
-        (left(&client, 1, false).await.ttl <= 596).then_some(())
+    wait_until("the TTL has run for a while", async || {
+        left(&client, 1, false).await.ttl <= 596
     })
     .await;
     let since = Instant::now();
@@ -351,11 +345,11 @@ async fn mass_lease_expiry_does_not_block_writes() {
     }
     // The number of leases after each put.
     let counts = std::sync::Mutex::new(Vec::new());
-    eventually("all leases are revoked", WAIT_TIMEOUT, async || {
+    wait_until("all leases are revoked", async || {
         put_on(&client, 0, "other").await;
         let count = ids(&client).await.len();
         counts.lock().expect("no panic").push(count);
-        (count == 0).then_some(())
+        count == 0
     })
     .await;
     let counts = counts.into_inner().expect("no panic");
@@ -692,11 +686,7 @@ async fn renewing_an_expired_lease_waits_for_its_revocation() {
     let last = *ids(&client).await.last().expect("an expired lease");
     assert_eq!(renew(&client, last).await.expect("an answer"), 0);
     // A serializable read does not wait for a revocation that is in progress.
-    let request = pb::RangeRequest {
-        key: format!("k{last}").into(),
-        serializable: true,
-        ..Default::default()
-    };
+    let request = requests::serializable_get(format!("k{last}"));
     let found = client.kv().range(request).await.expect("a range");
     assert_eq!(found.get_ref().count, 0, "k{last}");
 }

@@ -10,7 +10,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{Client, Cluster, Random, WAIT_TIMEOUT, eventually, pb, requests, soak};
+use ferrite_testkit::{
+    Client, Cluster, Random, WAIT_TIMEOUT, eventually, pb, requests, soak, wait_until,
+};
 use pb::watch_request::RequestUnion;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
@@ -238,10 +240,7 @@ async fn write(client: Client, writer: u64, mut random: Random, stop: Arc<Atomic
             }
             _ => vec![put_op(first, &value)],
         };
-        let txn = pb::TxnRequest {
-            success,
-            ..Default::default()
-        };
+        let txn = requests::txn_of_ops(success);
         let _ = client.kv().txn(txn).await;
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
@@ -354,10 +353,7 @@ async fn a_store_rebuilt_from_watch_events_equals_the_real_store() {
                 let revision = told_by_all(&mirrors) - i64::try_from(random.below(50)).unwrap();
                 if revision > compacted {
                     compacted = revision;
-                    let request = pb::CompactionRequest {
-                        revision,
-                        physical: false,
-                    };
+                    let request = requests::compaction(revision);
                     let _ = cluster.client_all().kv().compact(request).await;
                 }
             }
@@ -377,9 +373,9 @@ async fn a_store_rebuilt_from_watch_events_equals_the_real_store() {
         writer.await.expect("a writer");
     }
     let last = cluster.wait_healthy().await;
-    eventually("everybody is told everything", WAIT_TIMEOUT, async || {
+    wait_until("everybody is told everything", async || {
         assert!(followers.iter().all(|follower| !follower.is_finished()));
-        (told_by_all(&mirrors) >= last).then_some(())
+        told_by_all(&mirrors) >= last
     })
     .await;
     for _ in 0..5 {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Cluster, Member, ServerKind, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{Cluster, Member, ServerKind, WAIT_TIMEOUT, calls, eventually, wait_until};
 
 use crate::{beside_others, http_get, put};
 
@@ -56,23 +56,16 @@ async fn a_partitioned_member_disrupts_the_leader_only_without_pre_vote() {
             .await;
         let (leader, term) = cluster.leader_and_term().await;
         let cut = (leader + 1) % 3;
-        let status = async || {
-            let mut maintenance = cluster.client(cut).maintenance();
-            let status = maintenance.status(pb::StatusRequest {}).await;
-            status.expect("a status").into_inner()
-        };
+        let status = async || calls::status(&cluster.client(cut)).await;
         cluster.partition(&[cut]).await;
-        eventually("it knows no leader", WAIT_TIMEOUT, async || {
-            (status().await.leader == 0).then_some(())
-        })
-        .await;
+        wait_until("it knows no leader", async || status().await.leader == 0).await;
         if pre_vote {
             // Time enough for the member to start an election, if it did.
             tokio::time::sleep(Duration::from_secs(3)).await;
             assert_eq!(status().await.raft_term, term);
         } else {
-            eventually("it stands for election, alone", WAIT_TIMEOUT, async || {
-                (status().await.raft_term > term).then_some(())
+            wait_until("it stands for election, alone", async || {
+                status().await.raft_term > term
             })
             .await;
         }

@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use ferrite_testkit::{
     Cluster, DirSnapshot, Member, Ports, ServerKind, WAIT_TIMEOUT, calls, eventually,
-    ferrite_program, launch, oracle, pb, requests, run,
+    ferrite_program, json_lines, launch, oracle, pb, requests, run, wait_until,
 };
-use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{beside_others, get, put};
@@ -110,9 +109,7 @@ async fn a_config_file_has_the_same_effect_as_in_etcd() {
 fn refusal(program: &Path, arguments: &[String]) -> (Option<i32>, String) {
     let outcome = run(program, arguments, Duration::from_secs(30));
     let text = outcome.text();
-    let logged = text
-        .lines()
-        .filter_map(|line| serde_json::from_str::<Value>(line).ok())
+    let logged = json_lines(&text)
         .find(|line| line["msg"] == "failed to verify flags")
         .and_then(|line| line["error"].as_str().map(str::to_owned));
     let bare = || {
@@ -402,9 +399,7 @@ fn invalid_initial_cluster_settings_get_etcds_errors() {
                 let outcome = run(program, &arguments, Duration::from_secs(30));
                 let text = outcome.text();
                 let _ = std::fs::remove_dir_all(dir.path().join("data"));
-                let error = text
-                    .lines()
-                    .filter_map(|line| serde_json::from_str::<Value>(line).ok())
+                let error = json_lines(&text)
                     .rfind(|line| line["level"] == "fatal" || line["msg"] == "failed to start")
                     .and_then(|line| line["error"].as_str().map(str::to_owned));
                 let error = error.unwrap_or(text);
@@ -473,10 +468,7 @@ async fn request_and_learner_limits_follow_their_flags() {
     let client = cluster.client(0);
     let txn = |operations: usize| {
         let one = requests::op(pb::request_op::Request::RequestRange(requests::get("k")));
-        pb::TxnRequest {
-            success: vec![one; operations],
-            ..Default::default()
-        }
+        requests::txn_of_ops(vec![one; operations])
     };
     client.kv().txn(txn(2)).await.expect("as many as allowed");
     let refused = client.kv().txn(txn(3)).await.expect_err("too many");
@@ -534,10 +526,7 @@ async fn database_commits_follow_the_batch_flags() {
         let key = format!("key-of-{interval}-{limit}");
         put(&client, &key, "v").await;
         if soon {
-            eventually(&key, WAIT_TIMEOUT, async || {
-                in_database(member, &key).then_some(())
-            })
-            .await;
+            wait_until(&key, async || in_database(member, &key)).await;
         } else {
             // Ten times the default interval.
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -573,17 +562,13 @@ async fn max_snapshots_limits_the_snapshot_files() {
         names
     };
     let seen = std::sync::Mutex::new(std::collections::BTreeSet::new());
-    eventually(
-        "five snapshots come and all but two go",
-        WAIT_TIMEOUT,
-        async || {
-            put(&client, "k", "v").await;
-            let now = snapshots();
-            let mut seen = seen.lock().expect("nobody panics with it");
-            seen.extend(now.iter().cloned());
-            (seen.len() >= 5 && now.len() <= 2).then_some(())
-        },
-    )
+    wait_until("five snapshots come and all but two go", async || {
+        put(&client, "k", "v").await;
+        let now = snapshots();
+        let mut seen = seen.lock().expect("nobody panics with it");
+        seen.extend(now.iter().cloned());
+        seen.len() >= 5 && now.len() <= 2
+    })
     .await;
     member.kill9();
     member.start();

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use ferrite_testkit::{Cluster, WAIT_TIMEOUT, ferrite_program, run};
+use ferrite_testkit::{Cluster, run_ferrite};
 
 use crate::{beside_others, get, put};
 
@@ -38,7 +38,7 @@ fn refused(dir: &Path, flags: &[&str]) -> String {
         "--listen-peer-urls=http://127.0.0.1:0",
     ];
     arguments.extend_from_slice(flags);
-    let outcome = run(&ferrite_program("etcd"), &arguments, WAIT_TIMEOUT);
+    let outcome = run_ferrite("etcd", &arguments);
     assert_eq!(outcome.code(), Some(1), "{outcome:?}");
     outcome.text()
 }

@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use ferrite_client::Client;
-use ferrite_testkit::{Cluster, Member, Ports, WAIT_TIMEOUT, Workload, eventually, pb, requests};
+use ferrite_testkit::{
+    Cluster, Member, Ports, WAIT_TIMEOUT, Workload, calls, eventually, pb, requests, wait_until,
+};
 use tokio_stream::StreamExt;
 
 use crate::{beside_others, http_get, put};
@@ -122,10 +124,7 @@ async fn call_everything(clients: &[Client], stop: &AtomicBool) {
             let calls = async {
                 if compacted < OLD_REVISIONS {
                     compacted += COMPACTED_AT_ONCE;
-                    let compact = pb::CompactionRequest {
-                        revision: compacted,
-                        physical: false,
-                    };
+                    let compact = requests::compaction(compacted);
                     let _compacted = client.kv().compact(compact).await;
                 }
                 let grant = pb::LeaseGrantRequest { ttl: 60, id: 0 };
@@ -143,23 +142,17 @@ async fn call_everything(clients: &[Client], stop: &AtomicBool) {
                 };
                 let mut chunks = client.kv().range_stream(range).await?.into_inner();
                 let _chunk = chunks.next().await;
-                let create = pb::WatchCreateRequest {
-                    key: "k".into(),
-                    ..Default::default()
-                };
+                let create = requests::watcher("k", "", 0);
                 let create = tokio_stream::iter([requests::create_watch(create)]);
                 let mut watch = client.watch().watch(create).await?.into_inner();
                 let _created = watch.next().await;
                 if clients.len() == 1 {
-                    let defragment = pb::DefragmentRequest {};
-                    let _defragmented = client.maintenance().defragment(defragment).await;
+                    let _defragmented = calls::try_defragment(client).await;
                     let added = client.cluster().member_add(learner.clone()).await;
                     // There may be one from before the last kill.
-                    let list = pb::MemberListRequest::default();
-                    let members = client.cluster().member_list(list).await?.into_inner();
+                    let members = calls::try_members(client).await?.into_inner();
                     for member in members.members.iter().filter(|one| one.is_learner) {
-                        let remove = pb::MemberRemoveRequest { id: member.id };
-                        let _removed = client.cluster().member_remove(remove).await?;
+                        let _removed = calls::try_remove_member(client, member.id).await?;
                     }
                     let _added = added?;
                 }
@@ -265,17 +258,11 @@ async fn a_cluster_member_killed_at_replication_failpoints_loses_no_write() {
 /// Replaces a member by an empty one with the same URLs. It is not started.
 async fn replace(cluster: &Cluster, member: &Member) {
     let client = cluster.client(cluster.leader().await);
-    let list = pb::MemberListRequest::default();
-    let members = client.cluster().member_list(list).await.expect("members");
-    let members = members.into_inner().members;
+    let members = calls::members(&client).await;
     let url = member.peer_url();
     let old = (members.iter()).find(|one| one.peer_urls.iter().any(|own| own == url));
     member.kill9();
-    let remove = pb::MemberRemoveRequest {
-        id: old.expect("the member is listed").id,
-    };
-    let removed = client.cluster().member_remove(remove).await;
-    removed.expect("the member is removed");
+    calls::remove_member(&client, old.expect("the member is listed").id).await;
     std::fs::remove_dir_all(member.data_dir()).expect("the directory can be removed");
     let add = requests::add_voter(member.peer_url());
     // The ID depends on the URLs and the second, so it may still be that of the removed member.
@@ -352,18 +339,15 @@ async fn a_stalled_stage_shows_in_health_checks_and_metrics() {
         set(&address, point, r#"1*sleep("3s")"#);
         let says = async |path: &str, text: &str| {
             let what = format!("{path} says {text:?} during {point}");
-            eventually(&what, WAIT_TIMEOUT, async || {
+            wait_until(&what, async || {
                 let page = http_get(member.endpoint(), path).await;
-                page.contains(text).then_some(())
+                page.contains(text)
             })
             .await;
         };
         let in_metrics = async {
             let what = format!("the metrics show {stage}");
-            eventually(&what, WAIT_TIMEOUT, async || {
-                (busy_seconds(member, stage).await > 0.2).then_some(())
-            })
-            .await;
+            wait_until(&what, async || busy_seconds(member, stage).await > 0.2).await;
         };
         let health = match name {
             "ok" => r#""health":"true""#,

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ferrite_testkit::{
-    Client, Cluster, DirSnapshot, Member, ServerKind, WAIT_TIMEOUT, eventually, pb, requests,
+    Client, Cluster, DirSnapshot, Member, ServerKind, WAIT_TIMEOUT, calls, eventually, requests,
+    wait_until,
 };
 
 use crate::{beside_others, get, put};
@@ -41,8 +42,7 @@ async fn read(client: &Client) -> Option<Option<String>> {
 }
 
 async fn id_of(client: &Client, member: &Member) -> u64 {
-    let request = pb::MemberListRequest::default();
-    let listed = client.cluster().member_list(request).await.expect("a list");
+    let listed = calls::try_members(client).await.expect("a list");
     let url = member.peer_url();
     let found = listed.into_inner().members.into_iter();
     let found = found.filter(|found| found.peer_urls.iter().any(|own| own == url));
@@ -53,8 +53,7 @@ async fn id_of(client: &Client, member: &Member) -> u64 {
 async fn replace(client: &Client, member: &Member) {
     let id = id_of(client, member).await;
     eventually("the member is removed", WAIT_TIMEOUT, async || {
-        let request = pb::MemberRemoveRequest { id };
-        client.cluster().member_remove(request).await.ok()
+        calls::try_remove_member(client, id).await.ok()
     })
     .await;
     eventually("the member is added", WAIT_TIMEOUT, async || {
@@ -159,10 +158,7 @@ async fn an_emptied_directory_is_refused_until_the_member_is_replaced() {
     replace(&client, victim).await;
     let log = victim.data_dir().join("member/wal");
     victim.start_once_with(&[EXISTING.to_owned()]);
-    eventually("it has a log", WAIT_TIMEOUT, async || {
-        log.is_dir().then_some(())
-    })
-    .await;
+    wait_until("it has a log", async || log.is_dir()).await;
     victim.kill9();
     victim.start_once_with(&[EXISTING.to_owned()]);
     victim.ready(WAIT_TIMEOUT).await;
@@ -206,9 +202,7 @@ async fn a_directory_that_another_process_uses_is_waited_for() {
         alone,
     ];
     second.start_once_with(&same);
-    second
-        .wait_for_log("flocked by another process", WAIT_TIMEOUT)
-        .await;
+    second.await_log("flocked by another process").await;
     put(&cluster.client(0), KEY, "still").await;
     assert!(!second.log_contains("ready to serve client requests"));
     first.terminate().await;
@@ -226,7 +220,7 @@ async fn a_learner_cannot_become_a_cluster_of_its_own() {
     let client = cluster.client(0);
     put(&client, KEY, "yes").await;
     let request = requests::add_learner(learner.peer_url());
-    client.cluster().member_add(request).await.expect("added");
+    calls::add_member(&client, request).await;
     learner.start_once_with(&[EXISTING.to_owned()]);
     learner.ready(WAIT_TIMEOUT).await;
     learner.kill9();

@@ -46,7 +46,7 @@ fn restore(member: &Member, snapshot: &Path, more: &[&str]) {
 
 /// Waits until a member that serves no client names this reason in its log and in `/readyz`.
 async fn waits_for(member: &Member, reason: &str) {
-    member.wait_for_log(reason, WAIT_TIMEOUT).await;
+    member.await_log(reason).await;
     let ready = wire::get(member.endpoint(), "/readyz").await;
     assert!(
         ready.status.contains("503") && ready.body.contains(reason),
@@ -62,10 +62,7 @@ pub(super) async fn late_volumes_stay_apart(cluster: &Cluster) {
     put(&cluster.client(0), "history", "b").await;
     mount(cluster.member(0));
     waits_for(cluster.member(0), ANOTHER_HISTORY).await;
-    cluster
-        .member(1)
-        .wait_for_log(ANOTHER_HISTORY, WAIT_TIMEOUT)
-        .await;
+    cluster.member(1).await_log(ANOTHER_HISTORY).await;
     assert_eq!(
         get(&cluster.client(1), "history").await.as_deref(),
         Some("b")
@@ -186,9 +183,7 @@ async fn a_member_that_bootstraps_under_its_used_id_does_not_vote() {
     let member = cluster.member(0);
     wipe(member);
     member.start();
-    member
-        .wait_for_log("serving peer traffic", WAIT_TIMEOUT)
-        .await;
+    member.await_log("serving peer traffic").await;
     cluster.member(1).start();
     assert!(!member.exit(WAIT_TIMEOUT).await.success());
     assert!(
@@ -213,7 +208,7 @@ async fn a_first_member_that_lists_only_itself_is_warned_and_never_stays_alone()
         add_voter(&cluster, member).await;
     }
     first
-        .wait_for_log("--initial-cluster lists only this member", WAIT_TIMEOUT)
+        .await_log("--initial-cluster lists only this member")
         .await;
 
     // Nothing tells it of the others until they return.
@@ -246,9 +241,7 @@ async fn a_volume_that_is_mounted_under_a_running_member_stays_sound() {
         });
         unmount(member);
         member.start();
-        member
-            .wait_for_log("serving peer traffic", WAIT_TIMEOUT)
-            .await;
+        member.await_log("serving peer traffic").await;
         let dir = member.data_dir();
         std::fs::rename(dir, dir.with_extension(others_are_empty.to_string()))
             .expect("a directory");

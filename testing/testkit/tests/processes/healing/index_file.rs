@@ -1,6 +1,6 @@
 //! The index file: when a start uses it, and when it builds it again.
 
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, calls, pb};
+use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, calls};
 
 use super::{fill, flip, serves_all};
 use crate::{beside_others, get, put};
@@ -25,12 +25,7 @@ async fn a_start_builds_the_index_file_only_if_it_is_missing_damaged_or_behind()
     fill(&cluster.client(0)).await;
     member.kill9();
     assert!(!builds_at_start(&cluster, 0).await, "after a kill");
-    cluster
-        .client(0)
-        .maintenance()
-        .defragment(pb::DefragmentRequest {})
-        .await
-        .expect("a defragmentation");
+    calls::defragment(&cluster.client(0)).await;
     let older = std::fs::read(&index).expect("an index file");
     put(&cluster.client(0), "later", "1").await;
     member.terminate().await;

@@ -3,6 +3,7 @@
 use ferrite_testkit::ServerKind::{Etcd, Ferrite};
 use ferrite_testkit::{
     Cluster, Member, Process, WAIT_TIMEOUT, calls, eventually, ferrite_program, pb, requests,
+    wait_until,
 };
 
 use super::rejoin::{filled_cluster, has_members, id_of, votes_again, wipe};
@@ -89,13 +90,11 @@ async fn a_volume_that_returns_during_a_rejoin_votes_at_once_and_keeps_its_id() 
         &[("GOFAIL_FAILPOINTS", "raftBeforeSave=sleep(600000)")],
         &[],
     );
-    member
-        .wait_for_log("serving peer traffic", WAIT_TIMEOUT)
-        .await;
+    member.await_log("serving peer traffic").await;
     has_members(&cluster, 4, async || {}).await;
     cluster
         .member(0)
-        .wait_for_log("its successor has not caught up", WAIT_TIMEOUT)
+        .await_log("its successor has not caught up")
         .await;
     fill(&cluster.client(0)).await;
     cluster.member(1).kill9();
@@ -203,10 +202,7 @@ async fn a_member_whose_volume_is_late_during_a_downgrade_keeps_its_id() {
     let _shared = beside_others().await;
     let cluster = filled_cluster(Cluster::builder().members(3)).await;
     let (member, id) = (cluster.member(2), id_of(&cluster, 0, 2).await);
-    let request = pb::DowngradeRequest {
-        action: pb::downgrade_request::DowngradeAction::Enable.into(),
-        version: "3.6".into(),
-    };
+    let request = requests::downgrade(pb::downgrade_request::DowngradeAction::Enable, "3.6");
     eventually("the downgrade begins", WAIT_TIMEOUT, async || {
         cluster
             .client(0)
@@ -219,9 +215,7 @@ async fn a_member_whose_volume_is_late_during_a_downgrade_keeps_its_id() {
     unmount(member);
     std::fs::create_dir(member.data_dir()).expect("a mount point");
     member.start();
-    member
-        .wait_for_log("a downgrade is under way", WAIT_TIMEOUT)
-        .await;
+    member.await_log("a downgrade is under way").await;
     mount(member);
     serves_all(&cluster, 2).await;
     assert_eq!(id_of(&cluster, 0, 2).await, id);
@@ -258,9 +252,7 @@ async fn a_member_without_space_beside_its_old_files_keeps_them_and_waits() {
     file.set_len(length - (1 << 20))
         .expect("a megabyte is free");
     member.start();
-    member
-        .wait_for_log("more for the leader's database", WAIT_TIMEOUT)
-        .await;
+    member.await_log("more for the leader's database").await;
     assert!(damaged.exists());
     assert_eq!(id_of(&cluster, 0, 2).await, lost);
     disk.mount("remount,size=400m");
@@ -270,19 +262,14 @@ async fn a_member_without_space_beside_its_old_files_keeps_them_and_waits() {
     let kept = damaged.with_extension("wal.damaged");
     assert!(kept.exists());
     disk.mount("remount,size=150m");
-    eventually("the kept log is removed", WAIT_TIMEOUT, async || {
-        (!kept.exists()).then_some(())
-    })
-    .await;
+    wait_until("the kept log is removed", async || !kept.exists()).await;
 
     let lost = id_of(&cluster, 0, 2).await;
     member.kill9();
     std::fs::remove_dir_all(dir.join("member")).expect("a directory");
     disk.mount("remount,size=60m");
     member.start();
-    member
-        .wait_for_log("more for the leader's database", WAIT_TIMEOUT)
-        .await;
+    member.await_log("more for the leader's database").await;
     assert_eq!(id_of(&cluster, 0, 2).await, lost);
 }
 
@@ -300,11 +287,7 @@ async fn a_removed_member_that_cannot_learn_why_sends_its_clients_away() {
     cluster.move_leader(0).await;
     cluster.member(3).kill9();
     has_members(&cluster, 4, async || {
-        let _refused = cluster
-            .client(0)
-            .cluster()
-            .member_remove(pb::MemberRemoveRequest { id })
-            .await;
+        let _refused = calls::try_remove_member(&cluster.client(0), id).await;
     })
     .await;
     eventually("the client port is closed", WAIT_TIMEOUT, async || {

@@ -16,7 +16,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ferrite_testkit::{
-    Client, Cluster, Member, Outcome, WAIT_TIMEOUT, eventually, ferrite_program, pb, run,
+    Client, Cluster, Member, Outcome, WAIT_TIMEOUT, calls, eventually, pb, requests, run_ferrite,
+    sample_value,
 };
 use tonic::Status;
 
@@ -43,11 +44,7 @@ async fn fill(client: &Client) {
 
 /// Reads a key from the member's own database. A wrong value fails the test.
 async fn read(client: &Client, n: usize) -> Result<(), Status> {
-    let request = pb::RangeRequest {
-        key: key(n).into(),
-        serializable: true,
-        ..Default::default()
-    };
+    let request = requests::serializable_get(key(n));
     let kvs = client.kv().range(request).await?.into_inner().kvs;
     assert!(
         kvs.len() == 1 && kvs[0].value == value(n),
@@ -135,32 +132,23 @@ async fn restart(member: &Member) {
     member.terminate().await;
     member.start();
     member.ready(WAIT_TIMEOUT).await;
-    member.wait_for_log("finished scrub", WAIT_TIMEOUT).await;
+    member.await_log("finished scrub").await;
 }
 
 /// The value of a metric without labels; `None` if the member does not answer.
 async fn metric(member: &Member, name: &str) -> Option<f64> {
     let page = wire::get(member.endpoint(), "/metrics").await.body;
-    page.lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+    sample_value(&page, name)
 }
 
 fn etcdutl(arguments: &[&str], path: &Path) -> Outcome {
     let path = path.to_str().expect("a path");
-    run(
-        &ferrite_program("etcdutl"),
-        &[arguments, &[path]].concat(),
-        WAIT_TIMEOUT,
-    )
+    run_ferrite("etcdutl", &[arguments, &[path]].concat())
 }
 
 /// The entry of a member in the list of the members, as the member at `asked` has it.
 async fn listed(cluster: &Cluster, asked: usize, member: &Member) -> Option<pb::Member> {
-    let list = cluster
-        .client(asked)
-        .cluster()
-        .member_list(pb::MemberListRequest::default())
-        .await;
+    let list = calls::try_members(&cluster.client(asked)).await;
     list.ok()?
         .into_inner()
         .members

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ferrite_testkit::{
-    Cluster, DirSnapshot, Member, Random, WAIT_TIMEOUT, eventually, pb, requests,
+    Cluster, DirSnapshot, Member, Random, WAIT_TIMEOUT, calls, eventually, requests,
 };
 
 use super::{damage_value, fill, listed, segment, serves_all};
@@ -109,7 +109,7 @@ async fn a_rejoin_survives_kills_of_the_member() {
         "published local member",
     ] {
         member.start();
-        member.wait_for_log(step, WAIT_TIMEOUT).await;
+        member.await_log(step).await;
         tokio::time::sleep(Duration::from_millis(random.below(20))).await;
         member.kill9();
     }
@@ -121,11 +121,7 @@ async fn a_rejoin_survives_kills_of_the_member() {
 pub(super) async fn has_members(cluster: &Cluster, count: usize, attempt: impl AsyncFn()) {
     eventually("the membership has changed", WAIT_TIMEOUT, async || {
         attempt().await;
-        let list = cluster
-            .client(1)
-            .cluster()
-            .member_list(pb::MemberListRequest::default())
-            .await;
+        let list = calls::try_members(&cluster.client(1)).await;
         (list.ok()?.into_inner().members.len() == count).then_some(())
     })
     .await;
@@ -137,11 +133,7 @@ async fn remove_last(cluster: &Cluster) {
     let id = id_of(cluster, 0, last).await;
     wipe(cluster.member(last));
     has_members(cluster, last, async || {
-        let _refused = cluster
-            .client(0)
-            .cluster()
-            .member_remove(pb::MemberRemoveRequest { id })
-            .await;
+        let _refused = calls::try_remove_member(&cluster.client(0), id).await;
     })
     .await;
 }
@@ -170,11 +162,7 @@ async fn a_learner_rejoins_if_all_members_are_killed_after_its_removal() {
     cluster.member(0).set_sync_time(WAIT_TIMEOUT);
     learner.start();
     eventually("the lost ID is removed", WAIT_TIMEOUT, async || {
-        let list = cluster
-            .client(1)
-            .cluster()
-            .member_list(pb::MemberListRequest::default())
-            .await;
+        let list = calls::try_members(&cluster.client(1)).await;
         list.ok()?
             .into_inner()
             .members
@@ -206,9 +194,7 @@ async fn two_wiped_members_form_no_cluster_of_their_own() {
         member.start();
     }
     for member in &cluster.members()[1..] {
-        member
-            .wait_for_log("--auto-rejoin waits", WAIT_TIMEOUT)
-            .await;
+        member.await_log("--auto-rejoin waits").await;
     }
     // The way out for a lost quorum: the member with the data continues alone, and refuses the others.
     cluster

@@ -1,7 +1,7 @@
 //! Rejoins beside etcd and Ferrite 0.2.0.
 
 use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite, Ferrite02};
-use ferrite_testkit::{Cluster, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls, eventually};
 
 use super::rejoin::{id_of, votes_again, wipe};
 use super::{fill, serves_all};
@@ -46,11 +46,7 @@ async fn all_agree_on_the_voters_after_two_rejoins(kinds: &[ServerKind]) {
         "etcd gives up its leadership without the others",
         WAIT_TIMEOUT,
         async || {
-            let status = cluster
-                .client(2)
-                .maintenance()
-                .status(pb::StatusRequest {})
-                .await;
+            let status = calls::try_status(&cluster.client(2)).await;
             (status.ok()?.into_inner().leader == 0).then_some(())
         },
     )
@@ -94,10 +90,7 @@ async fn a_member_does_not_ask_a_leader_that_would_mislead_an_old_etcd() {
     let lost = id_of(&cluster, 1, 0).await;
     wipe(cluster.member(0));
     cluster.member(0).start();
-    cluster
-        .member(0)
-        .wait_for_log("one newer than 0.2.0", WAIT_TIMEOUT)
-        .await;
+    cluster.member(0).await_log("one newer than 0.2.0").await;
     cluster.member(1).terminate().await;
     cluster.member(1).start_as(Ferrite);
     votes_again(&cluster, 0, lost).await;

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use ferrite_testkit::ServerKind::{Etcd, Ferrite};
 use ferrite_testkit::{
-    Client, Cluster, Member, Process, WAIT_TIMEOUT, eventually, ferrite_program, pb, requests, run,
+    Client, Cluster, Member, Process, WAIT_TIMEOUT, calls, eventually, pb, requests, run_ferrite,
+    wait_until,
 };
 
 use super::{
@@ -21,28 +22,11 @@ pub(super) const NO_SOURCE: &str = "no other member can repair it";
 
 /// Writes the key `compared` in a transaction that needs a value, on every member.
 pub(super) async fn compare(client: &Client, key: &str, value: &str) {
-    let compare = pb::Compare {
-        key: key.to_owned().into(),
-        target: pb::compare::CompareTarget::Value as i32,
-        target_union: Some(pb::compare::TargetUnion::Value(value.to_owned().into())),
-        ..Default::default()
-    };
+    let compare = requests::value_equals(key, value);
     let write = requests::put("compared", "equal");
     let success = vec![requests::op(pb::request_op::Request::RequestPut(write))];
-    let txn = pb::TxnRequest {
-        compare: vec![compare],
-        success,
-        failure: Vec::new(),
-    };
-    assert!(
-        client
-            .kv()
-            .txn(txn)
-            .await
-            .expect("a response")
-            .into_inner()
-            .succeeded
-    );
+    let txn = requests::txn_if(vec![compare], success);
+    assert!(calls::txn(client, txn).await.succeeded);
 }
 
 /// Stops a member, and checks its files.
@@ -68,16 +52,12 @@ async fn a_member_repairs_a_superseded_revision_while_the_quorum_needs_it() {
     cluster.move_leader(1).await;
     cluster.member(2).kill9();
     damage_value(&database(victim), DAMAGED);
-    eventually("the repair ends between writes", WAIT_TIMEOUT, async || {
+    wait_until("the repair ends between writes", async || {
         put(&client, "meanwhile", "1").await;
-        victim.log_contains(SOUND).then_some(())
+        victim.log_contains(SOUND)
     })
     .await;
-    let request = pb::RangeRequest {
-        key: key(DAMAGED).into(),
-        revision,
-        ..Default::default()
-    };
+    let request = requests::get_at(key(DAMAGED), revision);
     let old = cluster
         .client(0)
         .kv()
@@ -101,7 +81,7 @@ async fn three_members_with_three_bad_pages_repair_each_other() {
     }
     cluster.start_all().await;
     for member in cluster.members() {
-        member.wait_for_log(SOUND, WAIT_TIMEOUT).await;
+        member.await_log(SOUND).await;
         let saved = cluster.scratch().join(format!("{}.db", member.name()));
         let arguments = [
             "--endpoints",
@@ -110,7 +90,7 @@ async fn three_members_with_three_bad_pages_repair_each_other() {
             "save",
             saved.to_str().expect("a path"),
         ];
-        let outcome = run(&ferrite_program("etcdctl"), &arguments, WAIT_TIMEOUT);
+        let outcome = run_ferrite("etcdctl", &arguments);
         assert_eq!(outcome.code(), Some(0), "{}", outcome.text());
         serves_all(&cluster, member.index()).await;
     }
@@ -131,11 +111,9 @@ async fn a_leader_that_may_not_repair_hands_over_and_votes_and_heals_in_a_later_
     cluster.member(2).kill9();
     damage_value(&database(victim), DAMAGED);
     compare(&cluster.client(1), &key(DAMAGED), &value(DAMAGED)).await;
-    victim
-        .wait_for_log("--auto-repair is off; entry", WAIT_TIMEOUT)
-        .await;
-    eventually("the sound member leads", WAIT_TIMEOUT, async || {
-        (cluster.leader().await == 1).then_some(())
+    victim.await_log("--auto-repair is off; entry").await;
+    wait_until("the sound member leads", async || {
+        cluster.leader().await == 1
     })
     .await;
     put(&cluster.client(1), "needs", "both votes").await;
@@ -144,7 +122,7 @@ async fn a_leader_that_may_not_repair_hands_over_and_votes_and_heals_in_a_later_
     assert!(!victim.log_contains(REPAIRED));
 
     victim.start_once_with(&["--auto-repair=true".into(), "--scrub-interval=0".into()]);
-    victim.wait_for_log(REPAIRED, WAIT_TIMEOUT).await;
+    victim.await_log(REPAIRED).await;
     victim.ready(WAIT_TIMEOUT).await;
     assert_eq!(
         crate::get(&cluster.client(0), "compared").await.as_deref(),
@@ -199,7 +177,7 @@ async fn a_leader_that_reads_a_damaged_value_repairs_itself_under_its_id() {
     );
     damage_value(&database(victim), DAMAGED);
     assert!(refuses_range(victim).await);
-    victim.wait_for_log(REPAIRED, WAIT_TIMEOUT).await;
+    victim.await_log(REPAIRED).await;
     serves_all(&cluster, 0).await;
     assert!(victim.log_contains(&key(DAMAGED)));
     assert_eq!(
@@ -222,7 +200,7 @@ async fn a_member_that_meets_damage_in_a_transaction_gets_the_result_of_the_othe
     damage_value(&database(cluster.member(2)), DAMAGED);
     cluster.move_leader(0).await;
     compare(&cluster.client(0), &key(DAMAGED), &value(DAMAGED)).await;
-    cluster.member(2).wait_for_log(REPAIRED, WAIT_TIMEOUT).await;
+    cluster.member(2).await_log(REPAIRED).await;
     serves_all(&cluster, 2).await;
     cluster.hash_kv_all(cluster.wait_healthy().await).await;
 }
@@ -240,10 +218,7 @@ async fn a_member_without_a_database_waits_for_another_one_to_start() {
     cluster.members().iter().for_each(|member| member.kill9());
     std::fs::remove_file(database(cluster.member(0))).expect("a database");
     cluster.member(0).start();
-    cluster
-        .member(0)
-        .wait_for_log(NO_SOURCE, WAIT_TIMEOUT)
-        .await;
+    cluster.member(0).await_log(NO_SOURCE).await;
     cluster.member(1).start();
     serves_all(&cluster, 0).await;
 }
@@ -260,13 +235,11 @@ async fn a_scrub_finds_damage_in_the_database_and_in_the_log() {
     let (first, second) = (cluster.member(0), cluster.member(1));
     restart(first).await;
     damage_value(&database(first), DAMAGED);
-    first.wait_for_log(REPAIRED, WAIT_TIMEOUT).await;
+    first.await_log(REPAIRED).await;
     serves_all(&cluster, 0).await;
     let damaged = segment(second);
     damage_value(&damaged, DAMAGED);
-    second
-        .wait_for_log("removed the damaged segments", WAIT_TIMEOUT)
-        .await;
+    second.await_log("removed the damaged segments").await;
     assert!(!damaged.exists());
     for name in [
         "ferrite_scrub_last_completed_timestamp_seconds",
@@ -305,9 +278,7 @@ async fn a_start_notices_damage_in_a_segment_that_it_does_not_need() {
             .contains("crc mismatch")
     );
     member.start();
-    member
-        .wait_for_log("removed the damaged segments", WAIT_TIMEOUT)
-        .await;
+    member.await_log("removed the damaged segments").await;
     serves_all(&cluster, 0).await;
 }
 
@@ -330,14 +301,14 @@ async fn a_single_member_names_the_damage_and_serves_the_rest() {
             command,
         ]
         .concat();
-        let outcome = run(&ferrite_program("etcdctl"), &arguments, WAIT_TIMEOUT);
+        let outcome = run_ferrite("etcdctl", &arguments);
         assert!(
             outcome.code() != Some(0) && outcome.text().contains("damaged"),
             "{command:?}: {}",
             outcome.text()
         );
     }
-    member.wait_for_log(NO_SOURCE, WAIT_TIMEOUT).await;
+    member.await_log(NO_SOURCE).await;
     assert!(member.log_contains(&key(DAMAGED)) && !saved.exists());
     restart(member).await;
     eventually("the damage is still known", WAIT_TIMEOUT, async || {
@@ -374,7 +345,7 @@ async fn a_member_beside_etcd_keeps_its_damaged_database() {
     restart(member).await;
     damage_value(&database(member), DAMAGED);
     assert!(refuses_range(member).await);
-    member.wait_for_log(NO_SOURCE, WAIT_TIMEOUT).await;
+    member.await_log(NO_SOURCE).await;
     read(&cluster.client(0), 0).await.expect("a sound key");
     assert!(database(member).exists());
 }

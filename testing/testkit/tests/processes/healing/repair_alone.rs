@@ -2,7 +2,7 @@
 
 use ferrite_testkit::ServerKind::Ferrite;
 use ferrite_testkit::calls::compact;
-use ferrite_testkit::{Cluster, WAIT_TIMEOUT, eventually, pb, requests};
+use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls, pb, requests, wait_until};
 
 use super::repair::{DAMAGED, NO_SOURCE, SOUND, compare, stops_sound};
 use super::{
@@ -27,10 +27,8 @@ async fn a_lost_revision_stops_no_commit_compaction_or_restart() {
 
     let client = cluster.client(0);
     let overwrite = pb::PutRequest {
-        key: key(6).into(),
-        value: "newer".into(),
         prev_kv: true,
-        ..Default::default()
+        ..requests::put(key(6), "newer")
     };
     let refused = client
         .kv()
@@ -50,11 +48,11 @@ async fn a_lost_revision_stops_no_commit_compaction_or_restart() {
 
     member.start();
     member.ready(WAIT_TIMEOUT).await;
-    member.wait_for_log(NO_SOURCE, WAIT_TIMEOUT).await;
+    member.await_log(NO_SOURCE).await;
     let client = cluster.client(0);
     assert_eq!(get(&client, &key(6)).await.as_deref(), Some("newer"));
     compact(&client, put(&client, "last", "1").await).await;
-    member.wait_for_log(SOUND, WAIT_TIMEOUT).await;
+    member.await_log(SOUND).await;
     assert_eq!(get(&client, "neighbour").await.as_deref(), Some("sound"));
     stops_sound(member).await;
 }
@@ -78,7 +76,7 @@ async fn a_read_error_that_passes_leaves_no_damage() {
     // This outage lasts for some attempts.
     fail(30, 20);
     assert!(refuses_range(member).await);
-    member.wait_for_log(SOUND, WAIT_TIMEOUT).await;
+    member.await_log(SOUND).await;
     serves_all(&cluster, 0).await;
     assert_eq!(metric(member, "ferrite_database_damaged").await, Some(0.0));
     stops_sound(member).await;
@@ -106,19 +104,13 @@ async fn an_empty_learner_is_no_source() {
     restart(member).await;
     damage_value(&database(member), DAMAGED);
     let add = requests::add_learner(learner.peer_url());
-    cluster
-        .client(0)
-        .cluster()
-        .member_add(add)
-        .await
-        .expect("a learner");
+    calls::add_member(&cluster.client(0), add).await;
     learner.start_once_with(&["--initial-cluster-state=existing".into()]);
-    eventually(
+    wait_until(
         "the member refuses the learner between writes",
-        WAIT_TIMEOUT,
         async || {
             put(&cluster.client(0), "meanwhile", &value(0)).await;
-            member.log_contains("has no data").then_some(())
+            member.log_contains("has no data")
         },
     )
     .await;
@@ -149,10 +141,10 @@ async fn running_with_damage_loses_neither_the_index_file_nor_a_correctable_valu
         .into_iter()
         .for_each(|at| flip(&database(member), at, 0));
     member.start();
-    member.wait_for_log(NO_SOURCE, WAIT_TIMEOUT).await;
+    member.await_log(NO_SOURCE).await;
     member.fail_reads(&member.data_dir().join("member/index"), 20, 6);
-    eventually("the reads have failed", WAIT_TIMEOUT, async || {
-        (member.disk().failed_reads() == 6).then_some(())
+    wait_until("the reads have failed", async || {
+        member.disk().failed_reads() == 6
     })
     .await;
     for _ in 0..6 {
@@ -185,7 +177,7 @@ async fn a_compaction_during_a_read_error_keeps_the_history_after_it() {
         .into_iter()
         .for_each(|at| member.fail_reads(&database(member), at, 12));
     compact(&cluster.client(0), first + 1).await;
-    member.wait_for_log(SOUND, WAIT_TIMEOUT).await;
+    member.await_log(SOUND).await;
     stops_sound(member).await;
 }
 
@@ -206,7 +198,7 @@ async fn members_without_a_source_correct_a_flip_in_a_branch() {
     }
     cluster.start_all().await;
     for member in cluster.members() {
-        member.wait_for_log(SOUND, WAIT_TIMEOUT).await;
+        member.await_log(SOUND).await;
         serves_all(&cluster, member.index()).await;
     }
 }
@@ -226,8 +218,8 @@ async fn a_damaged_leader_hands_over_when_a_member_needs_its_database() {
     damage_value(&database(cluster.member(0)), DAMAGED);
     assert!(refuses_range(cluster.member(0)).await);
     // Lasting damage causes one handover by itself, which must not be the one that helps.
-    eventually("the leader hands over", WAIT_TIMEOUT, async || {
-        (cluster.leader().await == 1).then_some(())
+    wait_until("the leader hands over", async || {
+        cluster.leader().await == 1
     })
     .await;
     cluster.move_leader(0).await;

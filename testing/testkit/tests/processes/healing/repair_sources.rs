@@ -2,7 +2,7 @@
 
 use ferrite_testkit::ServerKind::{Ferrite, Ferrite02};
 use ferrite_testkit::calls::compact;
-use ferrite_testkit::{Cluster, WAIT_TIMEOUT, pb};
+use ferrite_testkit::{Cluster, WAIT_TIMEOUT, calls, pb, requests};
 
 use super::repair::{DAMAGED, REPLACED, SOUND, compare, stops_sound};
 use super::{
@@ -84,14 +84,10 @@ async fn a_member_that_needs_a_revision_which_the_others_have_compacted_takes_th
         put(&client, "large", &"x".repeat(1 << 20)).await;
     }
     compact(&client, put(&client, &key(DAMAGED), &value(DAMAGED)).await).await;
-    client
-        .cluster()
-        .member_remove(pb::MemberRemoveRequest { id })
-        .await
-        .expect("a removal");
+    calls::remove_member(&client, id).await;
     cluster.member(2).kill9();
     victim.start();
-    victim.wait_for_log(REPLACED, WAIT_TIMEOUT).await;
+    victim.await_log(REPLACED).await;
     victim.ready(WAIT_TIMEOUT).await;
     serves_all(&cluster, 0).await;
     assert_eq!(
@@ -105,12 +101,7 @@ async fn a_member_that_needs_a_revision_which_the_others_have_compacted_takes_th
         .await
         .expect("a member")
         .id;
-    cluster
-        .client(0)
-        .cluster()
-        .member_remove(pb::MemberRemoveRequest { id })
-        .await
-        .expect("a removal");
+    calls::remove_member(&cluster.client(0), id).await;
     put(&cluster.client(0), "alone", "1").await;
 }
 
@@ -120,28 +111,21 @@ async fn a_member_that_the_corrupt_alarm_names_is_no_source() {
     let cluster = Cluster::builder().members(3).start().await;
     let [victim, alarmed, sound] = [0, 1, 2].map(|index| cluster.member(index));
     fill(&cluster.client(0)).await;
-    let alarm = pb::AlarmRequest {
-        action: pb::alarm_request::AlarmAction::Activate as i32,
-        member_id: listed(&cluster, 0, alarmed).await.expect("a member").id,
-        alarm: pb::AlarmType::Corrupt as i32,
-    };
-    cluster
-        .client(1)
-        .maintenance()
-        .alarm(alarm)
-        .await
-        .expect("an alarm");
+    let alarm = requests::alarm(
+        pb::alarm_request::AlarmAction::Activate,
+        listed(&cluster, 0, alarmed).await.expect("a member").id,
+        pb::AlarmType::Corrupt,
+    );
+    calls::alarm(&cluster.client(1), alarm).await;
     victim.terminate().await;
     sound.terminate().await;
     // Without the index file, as after a power failure, the start cannot tell which page is damaged.
     damage_value(&database(victim), DAMAGED);
     std::fs::remove_file(victim.data_dir().join("member/index")).expect("an index file");
     victim.start();
-    victim
-        .wait_for_log("is named by the CORRUPT alarm", WAIT_TIMEOUT)
-        .await;
+    victim.await_log("is named by the CORRUPT alarm").await;
     sound.start();
-    victim.wait_for_log(REPLACED, WAIT_TIMEOUT).await;
+    victim.await_log(REPLACED).await;
     victim.ready(WAIT_TIMEOUT).await;
     assert!(
         sound.log_contains("sending the database") && !alarmed.log_contains("sending the database")
@@ -164,20 +148,16 @@ async fn a_member_without_space_for_two_databases_keeps_its_own_and_waits() {
     cluster.start_all().await;
     fill_with_role(&cluster).await;
     damage_value(&database(victim), ROLE);
-    victim
-        .wait_for_log("the disk has no space", WAIT_TIMEOUT)
-        .await;
+    victim.await_log("the disk has no space").await;
     serves_all(&cluster, 0).await;
 
     victim.terminate().await;
     let before = std::fs::read(database(victim)).expect("a database");
     victim.start();
-    victim
-        .wait_for_log("the disk has no space", WAIT_TIMEOUT)
-        .await;
+    victim.await_log("the disk has no space").await;
     assert!(std::fs::read(database(victim)).expect("a database") == before);
     disk.mount("remount,size=400m");
-    victim.wait_for_log(REPLACED, WAIT_TIMEOUT).await;
+    victim.await_log(REPLACED).await;
     serves_all(&cluster, 0).await;
 }
 
@@ -195,7 +175,7 @@ async fn members_of_this_version_and_of_0_2_repair_each_other() {
         restart(member).await;
         damage_value(&database(member), DAMAGED);
         assert!(refuses_range(member).await);
-        member.wait_for_log(REPLACED, WAIT_TIMEOUT).await;
+        member.await_log(REPLACED).await;
         serves_all(&cluster, member.index()).await;
     }
     cluster.hash_kv_all(cluster.wait_healthy().await).await;

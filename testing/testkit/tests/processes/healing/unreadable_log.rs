@@ -2,7 +2,9 @@
 
 use std::process::{Command, Stdio};
 
-use ferrite_testkit::{Builder, Cluster, Member, WAIT_TIMEOUT, eventually, ferrite_program, run};
+use ferrite_testkit::{
+    Builder, Cluster, Member, WAIT_TIMEOUT, eventually, ferrite_program, run_ferrite, wait_until,
+};
 
 use super::{damage_value, fill, head_of, listed, segment, serves_all};
 use crate::beside_others;
@@ -35,16 +37,14 @@ async fn a_scrub_replaces_a_segment_only_if_its_read_error_lasts() {
     let scrubs = || member.log().matches("finished scrub").count();
     member.fail_reads(&bad, IN_RECORDS, 4);
     let before = scrubs();
-    eventually("scrubs meet the error", WAIT_TIMEOUT, async || {
-        (member.disk().failed_reads() == 4 && scrubs() > before + 2).then_some(())
+    wait_until("scrubs meet the error", async || {
+        member.disk().failed_reads() == 4 && scrubs() > before + 2
     })
     .await;
     assert!(bad.exists() && !member.log_contains(NAMED));
 
     member.fail_reads(&bad, IN_RECORDS, LASTING);
-    member
-        .wait_for_log("removed the damaged segments", WAIT_TIMEOUT)
-        .await;
+    member.await_log("removed the damaged segments").await;
     assert!(!bad.exists() && member.log_contains(NAMED));
     member.kill9();
     member.start();
@@ -131,16 +131,14 @@ async fn without_a_quorum_the_replacement_of_a_segment_is_a_visible_wait() {
     assert!(waiting.status.contains("200") && waiting.body.ends_with("\nok\n"));
     assert_eq!(wire::get(url, "/livez").await.body, "ok\n");
     let top = ["top", "--once", "--interval=100ms", "--endpoints", url];
-    eventually("top shows the wait", WAIT_TIMEOUT, async || {
-        let shown = run(&ferrite_program("etcdctl"), &top, WAIT_TIMEOUT).stdout;
-        shown.contains("m0 waits (log): segment").then_some(())
+    wait_until("top shows the wait", async || {
+        let shown = run_ferrite("etcdctl", &top).stdout;
+        shown.contains("m0 waits (log): segment")
     })
     .await;
     assert!(bad.exists());
 
     other.start();
-    member
-        .wait_for_log("removed the damaged segments", WAIT_TIMEOUT)
-        .await;
+    member.await_log("removed the damaged segments").await;
     assert_eq!(ready().await.body, "ok\n");
 }

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use ferrite_testkit::calls::client_with_timeout;
-use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, eventually, pb, requests};
+use ferrite_testkit::{
+    Client, Cluster, WAIT_TIMEOUT, eventually, pb, requests, sample_value, wait_until,
+};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
@@ -15,10 +17,7 @@ const MIB: usize = 1 << 20;
 /// Returns a sample of a member's metrics; 0 if it is absent.
 pub async fn sample(cluster: &Cluster, index: usize, name: &str) -> f64 {
     let page = http_get(cluster.member(index).endpoint(), "/metrics").await;
-    let mut values = page.lines().filter_map(|line| line.strip_prefix(name));
-    values
-        .find_map(|rest| rest.trim().parse().ok())
-        .unwrap_or(0.0)
+    sample_value(&page, name).unwrap_or(0.0)
 }
 
 /// Returns a client with its own connection, whose calls wait long enough for a loaded machine.
@@ -45,9 +44,9 @@ fn flood(client: &Client, count: usize, bytes: usize) -> JoinSet<Result<i64, Sta
 }
 
 async fn wait_until_waiting(cluster: &Cluster, index: usize, bytes: usize) {
-    eventually("the flood waits", WAIT_TIMEOUT, async || {
+    wait_until("the flood waits", async || {
         let waiting = sample(cluster, index, "ferrite_pacing_waiting_bytes").await;
-        (waiting >= bytes as f64).then_some(())
+        waiting >= bytes as f64
     })
     .await;
 }

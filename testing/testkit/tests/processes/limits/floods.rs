@@ -56,9 +56,7 @@ async fn a_connection_flood_evicts_only_idle_connections() {
     let newcomer = cluster.client(0);
     served(&newcomer, "new", 20).await;
     served(&client, "old", 20).await;
-    member
-        .wait_for_log("too many client connections", WAIT_TIMEOUT)
-        .await;
+    member.await_log("too many client connections").await;
     for stream in silent.iter_mut().take(PLACES / 3) {
         assert!(ends(stream).await, "the first lose their places");
     }
@@ -113,9 +111,7 @@ async fn a_connection_that_renews_a_lease_keeps_its_slot() {
         }
         watching.push(other);
     }
-    member
-        .wait_for_log("too many client connections", WAIT_TIMEOUT)
-        .await;
+    member.await_log("too many client connections").await;
     // Renew for longer than an eviction takes.
     for _ in 0..5 {
         tokio::time::sleep(Duration::from_millis(250)).await;
@@ -395,9 +391,7 @@ async fn unread_responses_end_their_connection() {
         }
         served(&client, "beside", 20).await;
     }
-    member
-        .wait_for_log("does not take what it asked for", WAIT_TIMEOUT)
-        .await;
+    member.await_log("does not take what it asked for").await;
     let peak = member.peak_bytes();
     assert!(peak < LIMIT_BYTES, "{peak} bytes");
     assert_eq!(member.exited(), None);

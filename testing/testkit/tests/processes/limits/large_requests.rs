@@ -77,10 +77,7 @@ fn put_op(key: String, value: Vec<u8>, lease: i64) -> pb::RequestOp {
 }
 
 async fn txn(client: &Client, success: Vec<pb::RequestOp>) -> Result<(), tonic::Status> {
-    let txn = pb::TxnRequest {
-        success,
-        ..Default::default()
-    };
+    let txn = requests::txn_of_ops(success);
     client.kv().txn(txn).await.map(drop)
 }
 
@@ -95,13 +92,7 @@ async fn count(client: &Client, text: &str) -> i64 {
         count_only: true,
         ..prefix(text)
     };
-    client
-        .kv()
-        .range(request)
-        .await
-        .expect("a count")
-        .into_inner()
-        .count
+    calls::range(client, request).await.count
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -338,13 +329,7 @@ async fn maximum_size_transactions_and_values_stay_within_the_memory_limit() {
         let most = REQUEST_BYTES_MAX - 64;
         client.kv().put(put(most)).await.expect("the largest value");
         let request = requests::get("value");
-        let found = client
-            .kv()
-            .range(request)
-            .await
-            .expect("it")
-            .into_inner()
-            .kvs;
+        let found = calls::range(&client, request).await.kvs;
         assert!(found[0].value == vec![round as u8; most]);
         let status = client.kv().put(put(REQUEST_BYTES_MAX)).await.unwrap_err();
         assert_eq!(status.message(), "etcdserver: request is too large");

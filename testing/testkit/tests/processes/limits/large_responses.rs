@@ -185,12 +185,8 @@ async fn the_gateway_and_watches_from_history_stay_within_the_limit() {
     let client = connect(&cluster);
     let mut watches = JoinSet::new();
     for _ in 0..WATCH_STREAMS {
-        let create = pb::watch_request::RequestUnion::CreateRequest(pb::WatchCreateRequest {
-            key: "k".into(),
-            range_end: key(300).into(),
-            start_revision: 1,
-            ..Default::default()
-        });
+        let create =
+            pb::watch_request::RequestUnion::CreateRequest(requests::watcher("k", key(300), 1));
         let request = pb::WatchRequest {
             request_union: Some(create),
         };
@@ -216,12 +212,9 @@ async fn watch_with_previous(
     fragment: bool,
 ) -> tonic::Streaming<pb::WatchResponse> {
     let create = pb::watch_request::RequestUnion::CreateRequest(pb::WatchCreateRequest {
-        key: "k".into(),
-        range_end: "l".into(),
         prev_kv: true,
-        start_revision,
         fragment,
-        ..Default::default()
+        ..requests::watcher("k", "l", start_revision)
     });
     let request = tokio_stream::once(pb::WatchRequest {
         request_union: Some(create),

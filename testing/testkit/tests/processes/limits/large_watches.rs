@@ -24,12 +24,9 @@ async fn write_history(client: &Client) {
 
 async fn reads_history(client: &Client, fragment: bool, compressed: bool) {
     let create = pb::WatchCreateRequest {
-        key: "k".into(),
-        range_end: "l".into(),
-        start_revision: 2,
         prev_kv: true,
         fragment,
-        ..Default::default()
+        ..requests::watcher("k", "l", 2)
     };
     let request = requests::create_watch(create);
     let requests = tokio_stream::once(request).chain(tokio_stream::pending());

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use ferrite_proto::v3electionpb::CampaignRequest;
 use ferrite_proto::v3lockpb::LockRequest;
 use ferrite_testkit::calls::{client_with_timeout, grant};
-use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, eventually, pb, requests};
+use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, calls, eventually, pb, requests, wait_until};
 use pb::request_op::Request as Op;
 use tempfile::NamedTempFile;
 use tokio::task::{JoinHandle, JoinSet};
@@ -31,10 +31,7 @@ fn reload(cluster: &Cluster, file: &NamedTempFile, text: &str) {
 }
 
 async fn reaches(cluster: &Cluster, index: usize, name: &str, wanted: f64) {
-    eventually(name, WAIT_TIMEOUT, async || {
-        (sample(cluster, index, name).await == wanted).then_some(())
-    })
-    .await;
+    wait_until(name, async || sample(cluster, index, name).await == wanted).await;
 }
 
 fn put_of(key: &str, bytes: usize) -> pb::PutRequest {
@@ -134,22 +131,13 @@ async fn stored_bytes_are_equal_after_writes_a_received_database_and_a_restart()
     for round in 0..30 {
         let puts = (0..100).map(|n| put_of(&format!("/events/{}/{n}", round % 25), round));
         let puts = puts.map(|put| requests::op(Op::RequestPut(put)));
-        let txn = pb::TxnRequest {
-            success: puts.collect(),
-            ..Default::default()
-        };
+        let txn = requests::txn_of_ops(puts.collect());
         client.kv().txn(txn).await.expect("room");
     }
     delete(&client, "/events/7/7").await;
     put(&client, "/events0", "outside").await;
     let all = requests::range("/events/", "/events0");
-    let pairs = client
-        .kv()
-        .range(all)
-        .await
-        .expect("a range")
-        .into_inner()
-        .kvs;
+    let pairs = calls::range(&client, all).await.kvs;
     let wanted = pairs.iter().map(prost::Message::encoded_len).sum::<usize>() as f64;
     cluster.member(1).kill9();
     for index in [1, 2] {
@@ -190,7 +178,7 @@ async fn an_invalid_file_keeps_the_rules_and_a_reload_releases_waiting_callers()
     let (client, member) = (patient(&cluster, 0), cluster.member(0));
     put(&client, "/a/1", "v").await;
     reload(&cluster, &file, "rules:\n  - name: slow\n    prefx: /a/\n");
-    member.wait_for_log("line 3: ", WAIT_TIMEOUT).await;
+    member.await_log("line 3: ").await;
     assert_eq!(sample(&cluster, 0, "ferrite_limits_file_valid").await, 0.0);
     let waiting = write(&client, "/a/2", 1);
     let waits = "ferrite_limit_waits_total{mode=\"enforce\",rule=\"slow\"}";
@@ -208,9 +196,7 @@ async fn an_invalid_file_keeps_the_rules_and_a_reload_releases_waiting_callers()
         let name = format!("ferrite_limit_{family}_total{{mode=\"log-only\",rule=\"watch\"}}");
         assert_eq!(sample(&cluster, 0, &name).await, count, "{name}");
     }
-    member
-        .wait_for_log("\"mode\":\"log-only\"", WAIT_TIMEOUT)
-        .await;
+    member.await_log("\"mode\":\"log-only\"").await;
     reaches(&cluster, 0, "ferrite_limits_file_valid", 1.0).await;
 
     std::fs::write(&file, "rules:\n  - name: slow\n").expect("written");
@@ -228,11 +214,7 @@ async fn a_rule_for_a_user_spares_others_and_refused_callers_use_no_rate() {
     let (cluster, _file) = limited(1, rules).await;
     let mut auth = patient(&cluster, 0).auth();
     for name in ["root", "007"] {
-        let user = pb::AuthUserAddRequest {
-            name: name.into(),
-            password: "secret".into(),
-            ..Default::default()
-        };
+        let user = requests::add_user(name, "secret");
         auth.user_add(user).await.expect("a user");
         let (user, role) = (name.into(), "root".into());
         let grant = pb::AuthUserGrantRoleRequest { user, role };
@@ -285,7 +267,7 @@ async fn a_request_counts_by_what_it_does_in_any_form() {
         {name: b, prefix: /b/, bytes-per-second: 1kB}]";
     reload(&cluster, &file, rules);
     let member = cluster.member(0);
-    member.wait_for_log("\"rules\":2", WAIT_TIMEOUT).await;
+    member.await_log("\"rules\":2").await;
     let keep = pb::PutRequest {
         ignore_value: true,
         ..put_of("/b/k", 0)
@@ -364,8 +346,8 @@ async fn a_lock_or_campaign_that_ends_while_it_waits_for_a_rate_writes_nothing()
         timed_out.expect_err("it waits for the rate");
         let waited = sample(&cluster, 0, &waits("l")).await;
         let cancelled = tokio::spawn(contend(client.clone(), is_lock, 1));
-        eventually("it waits", WAIT_TIMEOUT, async || {
-            (sample(&cluster, 0, &waits("l")).await > waited).then_some(())
+        wait_until("it waits", async || {
+            sample(&cluster, 0, &waits("l")).await > waited
         })
         .await;
         cancelled.abort();
@@ -380,7 +362,7 @@ async fn a_lock_or_campaign_that_ends_while_it_waits_for_a_rate_writes_nothing()
     .await;
     reload(&cluster, &file, "rules: []");
     let member = cluster.member(0);
-    member.wait_for_log("\"rules\":0", WAIT_TIMEOUT).await;
+    member.await_log("\"rules\":0").await;
     put(&client, "other", "").await;
     assert_eq!(put(&client, "other", "").await, before + 2);
 }

@@ -1,6 +1,6 @@
 //! The memory use of an idle member, of one after unsent responses, and of one whose database is several times larger than its memory limit.
 
-use ferrite_testkit::{Cluster, Member, WAIT_TIMEOUT, eventually, requests};
+use ferrite_testkit::{Cluster, Member, WAIT_TIMEOUT, requests, wait_until};
 use tokio::io::AsyncWriteExt as _;
 
 use crate::{beside_others, get, measuring};
@@ -71,13 +71,13 @@ async fn an_idle_member_returns_the_memory_of_unsent_responses() {
         stream.write_all(request.as_bytes()).await.expect("sent");
         clients.push(stream);
     }
-    eventually("the pieces take memory", WAIT_TIMEOUT, || async {
-        (own_bytes(member) > before + 2 * KEPT_BYTES_MAX).then_some(())
+    wait_until("the pieces take memory", || async {
+        own_bytes(member) > before + 2 * KEPT_BYTES_MAX
     })
     .await;
     drop(clients);
-    eventually("the memory is returned", WAIT_TIMEOUT, || async {
-        (own_bytes(member) < before + KEPT_BYTES_MAX).then_some(())
+    wait_until("the memory is returned", || async {
+        own_bytes(member) < before + KEPT_BYTES_MAX
     })
     .await;
 }

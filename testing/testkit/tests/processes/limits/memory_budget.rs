@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ferrite_client::ferritepb::LoadRequest;
-use ferrite_testkit::{Builder, Cluster, WAIT_TIMEOUT, eventually, pb, requests};
+use ferrite_testkit::{Builder, Cluster, calls, pb, requests, wait_until};
 use pb::request_op::Request;
 use prost::Message as _;
 
@@ -36,11 +36,7 @@ async fn a_stopped_watcher_of_one_key_in_large_transactions_is_counted_and_named
             put_of("small".into(), 2_000),
             put_of("large".into(), 1_000_000),
         ];
-        client
-            .kv()
-            .txn(requests::txn(puts))
-            .await
-            .expect("a transaction");
+        calls::txn(&client, requests::txn(puts)).await;
         if round == 3 {
             assert!(
                 metric(member, "ferrite_memory_used_bytes{share=\"watch_queues\"}").await > 3e6
@@ -78,14 +74,9 @@ async fn paused_streams_with_many_watchers_of_history_stay_within_the_limit() {
         stream.allow(64 << 10).await;
         streams.push(stream);
     }
-    eventually(
-        "the streams hold half of the budget",
-        WAIT_TIMEOUT,
-        async || {
-            (metric(member, "ferrite_memory_used_bytes{share=\"responses\"}").await > 8e6)
-                .then_some(())
-        },
-    )
+    wait_until("the streams hold half of the budget", async || {
+        metric(member, "ferrite_memory_used_bytes{share=\"responses\"}").await > 8e6
+    })
     .await;
     assert_within_limit(&cluster);
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use ferrite_testkit::calls::{client_with_timeout, error_text, grant, status};
-use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, eventually, pb, requests};
+use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, calls, eventually, pb, requests, wait_until};
 use pb::request_op::Request as Op;
 use tokio::task::JoinHandle;
 use tokio_stream::StreamExt as _;
@@ -24,20 +24,15 @@ fn client(cluster: &Cluster, patience: Duration) -> Client {
 /// A transaction with one write and many reads, which run when it is applied.
 fn heavy(reads: usize) -> pb::TxnRequest {
     let read = Op::RequestRange(pb::RangeRequest {
-        key: "big/".into(),
-        range_end: "big0".into(),
         limit: 1,
         sort_order: pb::range_request::SortOrder::Descend as i32,
         sort_target: pb::range_request::SortTarget::Value as i32,
         keys_only: true,
-        ..Default::default()
+        ..requests::range("big/", "big0")
     });
     let write = Op::RequestPut(requests::put("written", "v"));
     let all = std::iter::repeat_n(read, reads).chain([write]);
-    pb::TxnRequest {
-        success: all.map(requests::op).collect(),
-        ..Default::default()
-    }
+    requests::txn(all)
 }
 
 /// A single member that accepts this many operations, with keys for them to read. The time limit of proposals grows
@@ -49,10 +44,7 @@ async fn prepared(gates: &str) -> (Cluster, Client) {
         .await;
     let client = client(&cluster, WAIT_TIMEOUT);
     let keys = (0..KEYS).map(|n| Op::RequestPut(requests::put(format!("big/{n:06}"), "v")));
-    let request = pb::TxnRequest {
-        success: keys.map(requests::op).collect(),
-        ..Default::default()
-    };
+    let request = requests::txn(keys);
     client.kv().txn(request).await.expect("keys to read");
     (cluster, client)
 }
@@ -66,7 +58,7 @@ async fn busy(client: &Client, long: Duration) -> JoinHandle<Result<(), Status>>
     let mut each = Duration::MAX;
     for _ in 0..TIMES {
         let begin = Instant::now();
-        client.kv().txn(measure.clone()).await.expect("a measure");
+        calls::txn(client, measure.clone()).await;
         each = each.min(begin.elapsed() / MEASURE);
     }
     eprintln!("a read takes {each:?}");
@@ -75,8 +67,8 @@ async fn busy(client: &Client, long: Duration) -> JoinHandle<Result<(), Status>>
     let before = status(client).await.raft_applied_index;
     let working = client.clone();
     let work = tokio::spawn(async move { working.kv().txn(request).await.map(drop) });
-    eventually("it is committed", WAIT_TIMEOUT, async || {
-        (status(client).await.raft_index > before).then_some(())
+    wait_until("it is committed", async || {
+        status(client).await.raft_index > before
     })
     .await;
     work
@@ -170,10 +162,7 @@ async fn revoked_in_overload(gates: &str) -> Result<(), Status> {
     let request = pb::LeaseGrantRequest { id: 9, ttl: 600 };
     let grant = client.lease().lease_grant(request).await.map(drop);
     assert_eq!(refused(grant).await, too_many);
-    let request = pb::CompactionRequest {
-        revision: 1,
-        physical: false,
-    };
+    let request = requests::compaction(1);
     let compaction = client.kv().compact(request).await.map(drop);
     assert_eq!(refused(compaction).await, too_many);
     assert!(!work.is_finished(), "the entry was applied too soon");
@@ -193,12 +182,7 @@ async fn revoked_in_overload(gates: &str) -> Result<(), Status> {
     assert!(taken >= BACKLOG_MAX - 10, "{taken} taken");
     // Afterwards the member works normally.
     put(&client, "k", "after").await;
-    let request = pb::LeaseRevokeRequest { id: 8 };
-    client
-        .lease()
-        .lease_revoke(request)
-        .await
-        .expect("a revocation");
+    calls::revoke(&client, 8).await;
     outcome
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Client, Cluster, Member, WAIT_TIMEOUT, calls, eventually, pb, requests};
+use ferrite_testkit::{Client, Cluster, Member, calls, pb, requests, sample_value, wait_until};
 use prost::Message;
 use tokio::net::TcpStream;
 
@@ -50,11 +50,8 @@ impl Reader {
 
 pub fn watch(key: &str, range_end: &str, start_revision: i64, prev_kv: bool) -> pb::WatchRequest {
     let create = pb::WatchCreateRequest {
-        key: key.to_owned().into(),
-        range_end: range_end.to_owned().into(),
-        start_revision,
         prev_kv,
-        ..Default::default()
+        ..requests::watcher(key, range_end, start_revision)
     };
     requests::create_watch(create)
 }
@@ -82,9 +79,7 @@ pub async fn fill(client: &Client, keys: usize, value_bytes: usize) -> i64 {
 /// Returns the value of the sample with this name and these labels.
 pub async fn metric(member: &Member, sample: &str) -> f64 {
     let page = http_get(member.endpoint(), "/metrics").await;
-    let value = page
-        .lines()
-        .find_map(|line| line.strip_prefix(sample)?.trim().parse().ok());
+    let value = sample_value(&page, sample);
     value.unwrap_or_else(|| panic!("no sample {sample}"))
 }
 
@@ -106,11 +101,9 @@ async fn lists_transactions_and_live_events_pass_watchers_that_catch_up_slowly()
                 }
             });
         }
-        eventually(
-            "the watchers hold half of the budget",
-            WAIT_TIMEOUT,
-            async || (metric(member, RESPONSES).await > 16e6).then_some(()),
-        )
+        wait_until("the watchers hold half of the budget", async || {
+            metric(member, RESPONSES).await > 16e6
+        })
         .await;
         let found = client.kv().range(all_keys()).await.expect("a list");
         assert_eq!(found.get_ref().kvs.len(), keys);
@@ -120,7 +113,7 @@ async fn lists_transactions_and_live_events_pass_watchers_that_catch_up_slowly()
             ..all_keys()
         };
         let request = requests::txn([pb::request_op::Request::RequestRange(empty)]);
-        client.kv().txn(request).await.expect("a transaction");
+        calls::txn(&client, request).await;
         let mut live = Reader::open(member, WATCH, &[watch("live", "", 0, false)]).await;
         put(&client, "live", &"v".repeat(1_000_000)).await;
         live.read(1_000_000).await;
@@ -177,8 +170,8 @@ async fn compactions_free_all_but_the_revisions_of_stopped_responses() {
     let found = pb::RangeResponse::decode(&body[4..]).expect("a response");
     assert!(found.kvs.len() == 100 && found.kvs.iter().all(|pair| pair.version == 1));
     drop(watcher);
-    eventually("the revisions are removed", WAIT_TIMEOUT, async || {
-        (metric(member, HELD).await == 0.0).then_some(())
+    wait_until("the revisions are removed", async || {
+        metric(member, HELD).await == 0.0
     })
     .await;
 }
@@ -196,7 +189,7 @@ async fn stopped_responses_at_many_revisions_do_not_fill_the_quota() {
         calls::compact(&client, revision).await;
     }
     let line = "ended the responses that still read compacted revisions";
-    member.wait_for_log(line, WAIT_TIMEOUT).await;
+    member.await_log(line).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -36,9 +36,7 @@ async fn automatic_defrag_shrinks_the_file_and_clears_the_alarm() {
         put(0).await.ok()
     })
     .await;
-    let mut maintenance = client.maintenance();
-    let status = maintenance.status(pb::StatusRequest::default()).await;
-    let status = status.expect("the status").into_inner();
+    let status = calls::status(&client).await;
     assert!(
         status.db_size < QUOTA_BYTES / 10,
         "{} bytes",
@@ -72,11 +70,7 @@ async fn the_alarm_of_a_removed_member_is_cleared() {
     .await;
     put(0).await.expect_err("the alarm stops all writes");
     cluster.move_leader(0).await;
-    let request = pb::MemberRemoveRequest {
-        id: alarm.member_id,
-    };
-    let removed = cluster.client(0).cluster().member_remove(request).await;
-    removed.expect("the member is removed");
+    calls::remove_member(&cluster.client(0), alarm.member_id).await;
     eventually("writes are accepted again", WAIT_TIMEOUT, async || {
         put(0).await.ok()
     })

@@ -4,20 +4,22 @@ use std::time::Duration;
 
 use ferrite_testkit::calls::{client_with_timeout, compact, grant, status};
 use ferrite_testkit::{
-    Client, Cluster, Member, Ports, Random, ServerKind, WAIT_TIMEOUT, Workload, eventually,
-    ferrite_program, oracle, pb, requests, run,
+    Client, Cluster, Member, Ports, Random, ServerKind, WAIT_TIMEOUT, Workload, calls, eventually,
+    oracle, pb, requests, run, run_ferrite, wait_until,
 };
 use pb::alarm_request::AlarmAction;
 use pb::downgrade_request::DowngradeAction;
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
 
-use crate::{beside_others, get, put};
+use crate::support::open_read_only;
+use crate::{beside_others, get, http_get, put};
 
 async fn defragment(client: &Client) -> pb::DefragmentResponse {
-    let request = pb::DefragmentRequest {};
-    let response = client.maintenance().defragment(request).await;
-    response.expect("a defragmentation").into_inner()
+    calls::try_defragment(client)
+        .await
+        .expect("a defragmentation")
+        .into_inner()
 }
 
 async fn alarm(
@@ -26,11 +28,7 @@ async fn alarm(
     member_id: u64,
     kind: pb::AlarmType,
 ) -> Vec<(u64, pb::AlarmType)> {
-    let request = pb::AlarmRequest {
-        action: action as i32,
-        member_id,
-        alarm: kind as i32,
-    };
+    let request = requests::alarm(action, member_id, kind);
     let response = client.maintenance().alarm(request).await;
     let response = response.expect("alarms are served").into_inner();
     response
@@ -95,11 +93,7 @@ async fn a_defragmentation_frees_space_while_requests_are_served() {
     assert_eq!(cluster.hash_kv_all(revision).await, hash);
     assert!(leftovers(member).is_empty());
 
-    let printed = run(
-        &ferrite_program("etcdctl"),
-        &["--endpoints", member.endpoint(), "defrag"],
-        WAIT_TIMEOUT,
-    );
+    let printed = run_ferrite("etcdctl", &["--endpoints", member.endpoint(), "defrag"]);
     assert_eq!(printed.code(), Some(0), "{}", printed.text());
     let finished = format!(
         "Finished defragmenting etcd member[{}]. took ",
@@ -139,12 +133,7 @@ async fn kill_9_in_a_defragmentation_loses_nothing() {
     let mut caught = 0;
     for _ in 0..6 {
         let client = cluster.client(0);
-        let defragmenting = tokio::spawn(async move {
-            client
-                .maintenance()
-                .defragment(pb::DefragmentRequest {})
-                .await
-        });
+        let defragmenting = tokio::spawn(async move { calls::try_defragment(&client).await });
         tokio::time::sleep(Duration::from_millis(random.below(60))).await;
         member.kill9();
         caught += usize::from(!leftovers(member).is_empty());
@@ -327,10 +316,7 @@ async fn is_corrupt(kind: ServerKind) -> Vec<String> {
     note("delete", client.kv().delete_range(delete).await.err());
     let txn = requests::txn([pb::request_op::Request::RequestPut(put)]);
     note("txn", client.kv().txn(txn).await.err());
-    let compaction = pb::CompactionRequest {
-        revision,
-        physical: false,
-    };
+    let compaction = requests::compaction(revision);
     note("compact", client.kv().compact(compaction).await.err());
     let grant = pb::LeaseGrantRequest { id: 8, ttl: 60 };
     note("grant", client.lease().lease_grant(grant).await.err());
@@ -371,10 +357,7 @@ async fn downgrade(
     action: DowngradeAction,
     version: &str,
 ) -> Result<String, (Code, String)> {
-    let request = pb::DowngradeRequest {
-        action: action as i32,
-        version: version.to_owned(),
-    };
+    let request = requests::downgrade(action, version);
     match client.maintenance().downgrade(request).await {
         Ok(response) => {
             let response = response.into_inner();
@@ -385,34 +368,19 @@ async fn downgrade(
     }
 }
 
-/// The body of an HTTP answer; empty without an answer.
-fn over_http(url: &str) -> String {
-    use std::io::{Read as _, Write as _};
-    let rest = url.trim_start_matches("http://");
-    let (host, path) = rest.split_once('/').expect("a path");
-    let ask = || -> std::io::Result<String> {
-        let mut stream = std::net::TcpStream::connect(host)?;
-        stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
-        write!(stream, "GET /{path} HTTP/1.0\r\nHost: {host}\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(answer)
-    };
-    let answer = ask().unwrap_or_default();
-    answer
-        .split_once("\r\n\r\n")
-        .map_or_else(String::new, |(_, body)| body.to_owned())
+/// The body of a page, or an empty text without an answer in time.
+async fn over_http(endpoint: &str, path: &str) -> String {
+    let page = tokio::time::timeout(WAIT_TIMEOUT, http_get(endpoint, path));
+    page.await.unwrap_or_default()
 }
 
 async fn version_becomes(member: &Member, cluster: &str, storage: &str) {
     let wanted = format!(
         "{{\"etcdserver\":\"3.7.5\",\"etcdcluster\":\"{cluster}\",\"storage\":\"{storage}\"}}"
     );
-    eventually(
-        &format!("the version is {wanted}"),
-        WAIT_TIMEOUT,
-        async || (over_http(&format!("{}/version", member.endpoint())) == wanted).then_some(()),
-    )
+    wait_until(&format!("the version is {wanted}"), async || {
+        over_http(member.endpoint(), "/version").await == wanted
+    })
     .await;
 }
 
@@ -443,10 +411,7 @@ async fn a_downgrade_is_validated_enabled_and_cancelled() {
             );
         }
     }
-    let request = pb::DowngradeRequest {
-        action: 9,
-        version: "3.6".into(),
-    };
+    let request = requests::downgrade(9, "3.6");
     let unknown = client
         .maintenance()
         .downgrade(request)
@@ -463,8 +428,8 @@ async fn a_downgrade_is_validated_enabled_and_cancelled() {
         downgrade(&client, Validate, "3.6.12").await,
         Ok("3.7".into())
     );
-    let enabled = format!("{}/downgrade/enabled", member.peer_url());
-    assert_eq!(over_http(&enabled), "false");
+    let enabled = async || over_http(member.peer_url(), "/downgrade/enabled").await;
+    assert_eq!(enabled().await, "false");
     let snapshots = || {
         std::fs::read_dir(member.data_dir().join("member/snap"))
             .expect("a folder")
@@ -484,7 +449,7 @@ async fn a_downgrade_is_validated_enabled_and_cancelled() {
             "a bad target is told first"
         );
     }
-    assert_eq!(over_http(&enabled), "true");
+    assert_eq!(enabled().await, "true");
     version_becomes(member, "3.6.0", "3.6.0").await;
     let info = status(&client).await.downgrade_info.expect("it is told");
     assert_eq!(
@@ -499,36 +464,18 @@ async fn a_downgrade_is_validated_enabled_and_cancelled() {
         )
     );
     // An older program reads the log from this snapshot on.
-    eventually("a .snap file is written", WAIT_TIMEOUT, async || {
-        (snapshots() > 0).then_some(())
-    })
-    .await;
+    wait_until("a .snap file is written", async || snapshots() > 0).await;
 
     // Only members with the target version may join now.
     let mut ports = Ports::default();
-    let peer = format!("http://127.0.0.1:{}", ports.take());
-    let listen = format!("http://127.0.0.1:{}", ports.take());
+    let spec = ports.member("late");
+    let peer = spec.peer_url.clone();
     let request = requests::add_learner(&peer);
-    let added = client
-        .cluster()
-        .member_add(request)
-        .await
-        .expect("a learner");
-    let late = added.into_inner().member.expect("a member").id;
-    let joining = run(
-        &ferrite_program("etcd"),
-        &[
-            "--name=late",
-            &format!("--data-dir={}", cluster.scratch().join("late").display()),
-            &format!("--initial-cluster=m0={},late={peer}", member.peer_url()),
-            "--initial-cluster-state=existing",
-            &format!("--listen-peer-urls={peer}"),
-            &format!("--initial-advertise-peer-urls={peer}"),
-            &format!("--listen-client-urls={listen}"),
-            &format!("--advertise-client-urls={listen}"),
-        ],
-        WAIT_TIMEOUT,
-    );
+    let late = calls::add_member(&client, request).await;
+    let mut flags = spec.flags(&cluster.scratch().join("late"));
+    let initial = format!("--initial-cluster=m0={},late={peer}", member.peer_url());
+    flags.extend([initial, "--initial-cluster-state=existing".to_owned()]);
+    let joining = run_ferrite("etcd", &flags);
     assert_eq!(joining.code(), Some(1), "{}", joining.text());
     assert!(
         joining
@@ -538,12 +485,7 @@ async fn a_downgrade_is_validated_enabled_and_cancelled() {
         joining.text()
     );
 
-    let request = pb::MemberRemoveRequest { id: late };
-    client
-        .cluster()
-        .member_remove(request)
-        .await
-        .expect("a removal");
+    calls::remove_member(&client, late).await;
 
     // The downgrade is part of the cluster's state and survives a restart, as does the storage version.
     member.terminate().await;
@@ -662,7 +604,7 @@ async fn the_periodic_corruption_check_reports_a_member_with_different_data() {
         .await
         .expect_err("refused");
     assert_eq!(refused.code(), Code::DataLoss);
-    let health = over_http(&format!("{}/health", cluster.member(2).endpoint()));
+    let health = over_http(cluster.member(2).endpoint(), "/health").await;
     assert!(health.contains("ALARM CORRUPT"), "{health}");
 }
 
@@ -752,11 +694,7 @@ async fn snapshot_of(kind: ServerKind) {
     let restored = |file: &std::path::Path, to: &str| {
         let to = format!("--data-dir={}", cluster.scratch().join(to).display());
         let file = file.to_str().expect("a name");
-        run(
-            &ferrite_program("etcdutl"),
-            &["snapshot", "restore", file, &to],
-            WAIT_TIMEOUT,
-        )
+        run_ferrite("etcdutl", &["snapshot", "restore", file, &to])
     };
     let bytes = [&whole[..], &digest.blob].concat();
     std::fs::write(&file, &bytes).expect("a file");
@@ -791,12 +729,8 @@ async fn etcd_streams_a_snapshot_in_the_same_format() {
 fn hash_of_file(member: &Member) -> u32 {
     use std::ops::ControlFlow;
 
-    let options = ferrite_bolt::Options {
-        read_only: true,
-        ..ferrite_bolt::Options::default()
-    };
     let file = member.data_dir().join("member/snap/db");
-    let database = ferrite_bolt::Db::open(&file, options).expect("a database");
+    let database = open_read_only(&file);
     let tx = database.begin_read().expect("a reader");
     let mut crc = 0;
     for name in tx.buckets().expect("buckets") {
@@ -849,9 +783,9 @@ async fn hash_covers_the_database_and_is_equal_on_all_members() {
         .await
     };
     // The hash includes the cluster version, which is set some time after the start.
-    eventually("the version is decided", WAIT_TIMEOUT, async || {
-        let version = over_http(&format!("{}/version", cluster.member(0).endpoint()));
-        (!version.contains("3.0.0") && !version.contains("not_decided")).then_some(())
+    wait_until("the version is decided", async || {
+        let version = over_http(cluster.member(0).endpoint(), "/version").await;
+        !version.contains("3.0.0") && !version.contains("not_decided")
     })
     .await;
     let before = alike().await;

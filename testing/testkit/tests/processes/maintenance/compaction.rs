@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use ferrite_testkit::calls::client_with_timeout;
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, pb, requests};
+use ferrite_testkit::{
+    Client, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, json_lines, pb, requests,
+    wait_until,
+};
 
 use crate::{beside_others, put};
 
@@ -26,10 +29,9 @@ async fn write_history(client: &Client) -> i64 {
 /// The log lines of a member with this message, as JSON.
 fn lines(cluster: &Cluster, index: usize, message: &str) -> Vec<serde_json::Value> {
     let log = cluster.member(index).log();
-    (log.lines()
-        .filter_map(|line| serde_json::from_str(line).ok()))
-    .filter(|line: &serde_json::Value| line["msg"] == message)
-    .collect()
+    json_lines(&log)
+        .filter(|line: &serde_json::Value| line["msg"] == message)
+        .collect()
 }
 
 /// Compacts after each period up to the revision that was current one period before, and logs the same messages as
@@ -60,8 +62,8 @@ async fn every_period(kind: ServerKind) {
     assert!(revision > first && revision <= newest, "{line}");
     assert!(!lines(&cluster, 0, "starting auto periodic compaction").is_empty());
     // Without new revisions there is nothing to compact.
-    eventually("the last of them goes", WAIT_TIMEOUT, async || {
-        (compacted(&client).await == newest).then_some(())
+    wait_until("the last of them goes", async || {
+        compacted(&client).await == newest
     })
     .await;
     eventually("and it is logged", WAIT_TIMEOUT, async || {
@@ -139,18 +141,11 @@ async fn a_slow_compaction_resumes_after_a_kill() {
         .await;
     let client = cluster.client(0);
     let newest = write_history(&client).await;
-    let request = pb::CompactionRequest {
-        revision: newest,
-        physical: false,
-    };
+    let request = requests::compaction(newest);
     client.kv().compact(request).await.expect("a compaction");
     assert_eq!(compacted(&client).await, newest, "at once, for readers");
     // The compaction is recorded on disk now, and at least twenty pauses away from its end.
-    let flushed = client
-        .maintenance()
-        .defragment(pb::DefragmentRequest {})
-        .await;
-    flushed.expect("a defragmentation");
+    calls::defragment(&client).await;
     const FINISHED: &str = "finished scheduled compaction";
     assert!(lines(&cluster, 0, FINISHED).is_empty());
     cluster.member(0).kill9();
@@ -158,7 +153,7 @@ async fn a_slow_compaction_resumes_after_a_kill() {
     let client = cluster.client(0);
     assert_eq!(compacted(&client).await, newest);
     let member = cluster.member(0);
-    member.wait_for_log(FINISHED, WAIT_TIMEOUT).await;
+    member.await_log(FINISHED).await;
     let line = &lines(&cluster, 0, FINISHED)[0];
     assert_eq!(line["compact-revision"], newest);
     // Zero selects the defaults. With the pauses above, this compaction would outlast the timeout of the call.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, calls, eventually, pb, requests};
+use ferrite_testkit::{Client, Cluster, calls, pb, requests, wait_until};
 use tonic::Code;
 
 use crate::{beside_others, put};
@@ -25,14 +25,14 @@ async fn compacted_pages_do_not_count_as_in_use() {
         client.kv().put(request).await.expect("a put");
     }
     let revision = put(&client, "last", "v").await;
-    eventually("the writes reach the file", WAIT_TIMEOUT, async || {
-        (in_use(&client).await > 3 << 20).then_some(())
+    wait_until("the writes reach the file", async || {
+        in_use(&client).await > 3 << 20
     })
     .await;
     calls::compact(&client, revision).await;
     // This must happen without another write.
-    eventually("the file is mostly free", WAIT_TIMEOUT, async || {
-        (in_use(&client).await < 1 << 20).then_some(())
+    wait_until("the file is mostly free", async || {
+        in_use(&client).await < 1 << 20
     })
     .await;
 }
@@ -61,7 +61,7 @@ async fn a_full_database_raises_one_alarm() {
         writer.await.expect("a writer ends");
     }
     let raising = "message exceeded backend quota; raising alarm";
-    cluster.member(0).wait_for_log(raising, WAIT_TIMEOUT).await;
+    cluster.member(0).await_log(raising).await;
     // The log lines are written asynchronously; after the process has ended, all of them are there.
     cluster.member(0).terminate().await;
     assert_eq!(cluster.member(0).log().matches(raising).count(), 1);

@@ -1,16 +1,13 @@
 //! All members give the same hash at every revision, also at and between compactions.
 
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, pb, requests};
+use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, requests};
 
 use crate::{beside_others, put};
 use ServerKind::{Etcd, Ferrite};
 
 /// The hash and the compacted revision that it reports, or the error.
 async fn hash(client: &Client, revision: i64) -> Result<(u32, i64), String> {
-    let response = client
-        .maintenance()
-        .hash_kv(pb::HashKvRequest { revision })
-        .await;
+    let response = calls::try_hash_kv(client, revision).await;
     let response = response.map_err(|status| status.message().to_owned())?;
     Ok((response.get_ref().hash, response.get_ref().compact_revision))
 }
@@ -35,7 +32,7 @@ async fn wait_for_etcd(cluster: &Cluster, compacted: i64) {
         .filter(|member| member.kind() == Etcd)
     {
         let stored = format!(r#""revision":{compacted},"compact-revision""#);
-        member.wait_for_log(&stored, WAIT_TIMEOUT).await;
+        member.await_log(&stored).await;
         eventually("etcd has the hash", WAIT_TIMEOUT, async || {
             let found = hash(&cluster.client(member.index()), compacted).await.ok();
             found.filter(|(_, previous)| *previous < compacted)

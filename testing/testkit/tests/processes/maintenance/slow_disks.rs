@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, Workload, calls, eventually, pb};
+use ferrite_testkit::{
+    Client, Cluster, WAIT_TIMEOUT, Workload, calls, eventually, pb, requests, wait_until,
+};
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 
@@ -60,7 +62,7 @@ async fn background_work_pauses_only_while_clients_write() {
     };
     let load = Workload::new().value_bytes(10_000).start(&cluster);
     load.wait_for(300).await;
-    eventually("each kind of work pauses", WAIT_TIMEOUT, async || {
+    wait_until("each kind of work pauses", async || {
         calls::compact(&client, put(&client, "k", "v").await).await;
         defragment(&client).await;
         save_snapshot(&client).await;
@@ -68,12 +70,12 @@ async fn background_work_pauses_only_while_clients_write() {
         for work in ["compaction", "defragmentation", "transfer"] {
             counts.push(pauses(work).await);
         }
-        counts.iter().all(|count| *count > 0.0).then_some(())
+        counts.iter().all(|count| *count > 0.0)
     })
     .await;
     drop(load.stop().await);
-    eventually("the load is gone", WAIT_TIMEOUT, async || {
-        (sample(&cluster, 0, "ferrite_pacing_load").await < 1e-4).then_some(())
+    wait_until("the load is gone", async || {
+        sample(&cluster, 0, "ferrite_pacing_load").await < 1e-4
     })
     .await;
     let before = pauses("defragmentation").await;
@@ -107,11 +109,7 @@ async fn a_physical_compaction_does_not_wait_for_later_compactions() {
     let revision = write_garbage().await;
     let later_ones = async {
         eventually("the first one is applied", WAIT_TIMEOUT, async || {
-            let read = pb::RangeRequest {
-                key: "k".into(),
-                revision: revision - 1,
-                ..Default::default()
-            };
+            let read = requests::get_at("k", revision - 1);
             client.kv().range(read).await.err()
         })
         .await;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use ferrite_testkit::ServerKind::{self, Etcd, Etcd36, Ferrite};
 use ferrite_testkit::{
-    Builder, CertParams, Cluster, NameServer, Outcome, Pki, Ports, WAIT_TIMEOUT, Workload,
-    eventually, ferrite_program, pb, put_until_accepted, run,
+    Builder, CertParams, Cluster, NameServer, Outcome, Pki, Ports, WAIT_TIMEOUT, Workload, calls,
+    eventually, pb, put_until_accepted, run, run_ferrite, wait_until,
 };
 
 use crate::beside_others;
@@ -54,34 +54,30 @@ pub(super) fn new_url() -> String {
 pub(super) async fn etcdctl(cluster: &Cluster, at: usize, command: &str) -> Outcome {
     let line = format!("--endpoints={} {command}", cluster.member(at).endpoint());
     let outcome = tokio::task::spawn_blocking(move || {
-        run(
-            &ferrite_program("etcdctl"),
-            &line.split(' ').collect::<Vec<_>>(),
-            WAIT_TIMEOUT,
-        )
+        run_ferrite("etcdctl", &line.split(' ').collect::<Vec<_>>())
     });
     outcome.await.expect("etcdctl runs")
 }
 
 /// Gives an order, again if an election or a slow member is in its way.
 pub(super) async fn order(cluster: &Cluster, at: usize, command: &str) {
-    eventually(command, WAIT_TIMEOUT, async || {
-        (etcdctl(cluster, at, command).await.code() == Some(0)).then_some(())
+    wait_until(command, async || {
+        etcdctl(cluster, at, command).await.code() == Some(0)
     })
     .await;
 }
 
 async fn is_refused(cluster: &Cluster, at: usize, command: &str, reason: &str) {
-    eventually(reason, WAIT_TIMEOUT, async || {
+    wait_until(reason, async || {
         let outcome = etcdctl(cluster, at, command).await;
         assert_ne!(outcome.code(), Some(0), "{command}");
-        outcome.stderr.contains(reason).then_some(())
+        outcome.stderr.contains(reason)
     })
     .await;
 }
 
 pub(super) async fn says(cluster: &Cluster, at: usize, text: &str) {
-    cluster.member(at).wait_for_log(text, WAIT_TIMEOUT).await;
+    cluster.member(at).await_log(text).await;
 }
 
 pub(super) async fn members_until(
@@ -90,11 +86,7 @@ pub(super) async fn members_until(
     holds: impl Fn(&[pb::Member]) -> bool,
 ) -> Vec<pb::Member> {
     eventually("the members are as expected", WAIT_TIMEOUT, async || {
-        let list = cluster
-            .client(at)
-            .cluster()
-            .member_list(pb::MemberListRequest { linearizable: true })
-            .await;
+        let list = calls::try_linearizable_members(&cluster.client(at)).await;
         Some(list.ok()?.into_inner().members).filter(|it| holds(it))
     })
     .await
@@ -269,7 +261,7 @@ async fn a_spare_replaces_a_dead_voter_and_a_leaver_needs_an_order() {
         cluster.member(1).data_dir(),
     ];
     assert!(
-        run(&ferrite_program("etcdutl"), &arguments, WAIT_TIMEOUT)
+        run_ferrite("etcdutl", &arguments)
             .stderr
             .contains("a running member")
     );

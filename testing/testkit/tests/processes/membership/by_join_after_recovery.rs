@@ -2,7 +2,7 @@
 
 use ferrite_testkit::ServerKind::Ferrite;
 use ferrite_testkit::{
-    Cluster, WAIT_TIMEOUT, eventually, ferrite_program, pb, put_until_accepted, run,
+    Cluster, WAIT_TIMEOUT, eventually, pb, put_until_accepted, run, run_ferrite,
 };
 
 use super::by_join::{
@@ -17,7 +17,7 @@ fn recover(cluster: &Cluster, index: usize) {
         "--data-dir".as_ref(),
         cluster.member(index).data_dir(),
     ];
-    let outcome = run(&ferrite_program("etcdutl"), &arguments, WAIT_TIMEOUT);
+    let outcome = run_ferrite("etcdutl", &arguments);
     assert_eq!(outcome.code(), Some(0), "{}", outcome.stderr);
 }
 

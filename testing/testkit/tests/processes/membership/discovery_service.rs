@@ -7,8 +7,8 @@ use std::time::Duration;
 use ferrite_client::{Client, Config};
 use ferrite_proto::authpb::permission::Type;
 use ferrite_testkit::{
-    CertParams, Cluster, Pki, Ports, Process, ServerKind, TestProcess, WAIT_TIMEOUT, eventually,
-    launch, pb, run,
+    CertParams, Cluster, Pki, Ports, Process, ServerKind, TestProcess, WAIT_TIMEOUT, calls,
+    eventually, launch, run, wait_until,
 };
 use tempfile::TempDir;
 
@@ -82,26 +82,18 @@ async fn meet(service: ServerKind, count: usize) {
     let clients: Vec<Client> = members.iter().map(|flags| client_of(flags)).collect();
     for client in &clients {
         eventually("it has a leader", WAIT_TIMEOUT, async || {
-            let mut stub = client.maintenance();
-            let status = stub.status(pb::StatusRequest::default());
-            let status = status.await.ok()?.into_inner();
+            let status = calls::try_status(client).await.ok()?.into_inner();
             (status.leader != 0).then_some(())
         })
         .await;
     }
     put(&clients[0], "k", "v").await;
     let wanted: Vec<String> = (0..count).map(|index| format!("d{index}")).collect();
-    eventually("every member has its name", WAIT_TIMEOUT, async || {
-        let list = pb::MemberListRequest::default();
-        let list = clients[0]
-            .cluster()
-            .member_list(list)
-            .await
-            .expect("members");
-        let members = list.into_inner().members.into_iter();
+    wait_until("every member has its name", async || {
+        let members = calls::members(&clients[0]).await.into_iter();
         let mut names: Vec<String> = members.map(|member| member.name).collect();
         names.sort();
-        (names == wanted).then_some(())
+        names == wanted
     })
     .await;
     for client in &clients {
@@ -112,9 +104,7 @@ async fn meet(service: ServerKind, count: usize) {
     running.push(start(members.last().expect("a member")));
     let client = clients.last().expect("a client");
     eventually("it is back", WAIT_TIMEOUT, async || {
-        let mut stub = client.maintenance();
-        let status = stub.status(pb::StatusRequest::default());
-        status.await.ok()
+        calls::try_status(client).await.ok()
     })
     .await;
     let late = arguments("late", discovery.dir.path(), &mut discovery.ports, &meeting);
@@ -185,9 +175,7 @@ async fn members_wait_for_a_late_discovery_service() {
     discovery.service.member(0).start();
     let client = client_of(&flags);
     eventually("it serves", WAIT_TIMEOUT * 2, async || {
-        let mut stub = client.maintenance();
-        let status = stub.status(pb::StatusRequest::default());
-        status.await.ok()
+        calls::try_status(&client).await.ok()
     })
     .await;
 }
@@ -292,9 +280,7 @@ async fn meet_by_invitation(kind: ServerKind) {
         let _running = start(&flags);
         let client = client_of(&flags);
         eventually("it serves", WAIT_TIMEOUT, async || {
-            let mut stub = client.maintenance();
-            let status = stub.status(pb::StatusRequest::default());
-            status
+            calls::try_status(&client)
                 .await
                 .ok()
                 .filter(|status| status.get_ref().leader != 0)

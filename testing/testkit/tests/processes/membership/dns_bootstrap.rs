@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ferrite_client::{Client, Config};
 use ferrite_testkit::{
-    CertParams, NameServer, Pki, Ports, Process, ServerKind, WAIT_TIMEOUT, eventually, launch, pb,
-    run,
+    CertParams, NameServer, Pki, Ports, Process, ServerKind, WAIT_TIMEOUT, calls, eventually,
+    launch, run, wait_until,
 };
 use tempfile::TempDir;
 
@@ -51,17 +51,14 @@ fn client_of(member: &Planned) -> Client {
 /// Waits until the member has a leader.
 async fn leads(client: &Client) {
     eventually("it has a leader", WAIT_TIMEOUT, async || {
-        let mut stub = client.maintenance();
-        let status = stub.status(pb::StatusRequest::default()).await;
+        let status = calls::try_status(client).await;
         (status.ok()?.into_inner().leader != 0).then_some(())
     })
     .await;
 }
 
 async fn names(client: &Client) -> Vec<String> {
-    let list = pb::MemberListRequest::default();
-    let list = client.cluster().member_list(list).await.expect("members");
-    let members = list.into_inner().members.into_iter();
+    let members = calls::members(client).await.into_iter();
     let mut names: Vec<String> = members.map(|member| member.name).collect();
     names.sort();
     names
@@ -90,8 +87,8 @@ async fn found(service: &str, more: &[&str]) {
     for client in &clients {
         assert_eq!(get(client, "k").await.as_deref(), Some("v"));
     }
-    eventually("each has its name", WAIT_TIMEOUT, async || {
-        (names(&clients[1]).await == ["a", "b", "c"]).then_some(())
+    wait_until("each has its name", async || {
+        names(&clients[1]).await == ["a", "b", "c"]
     })
     .await;
     // An existing member restarts without DNS.

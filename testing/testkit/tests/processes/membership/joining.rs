@@ -4,7 +4,9 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 use ferrite_testkit::calls::{client_with_timeout, error_text};
-use ferrite_testkit::{Builder, Client, Cluster, WAIT_TIMEOUT, Workload, eventually, pb};
+use ferrite_testkit::{
+    Builder, Client, Cluster, WAIT_TIMEOUT, Workload, calls, eventually, pb, wait_until,
+};
 
 use crate::{beside_others, get, put};
 
@@ -63,10 +65,10 @@ async fn a_learner_that_serves_clients_can_be_promoted() {
     assert!(said.contains(not_ready), "{said}");
     join(&cluster, &[0, 1], 1).await;
     // The leader commits alone, so the learner can serve before its acknowledgement has arrived.
-    eventually("it is promoted", WAIT_TIMEOUT, async || {
+    wait_until("it is promoted", async || {
         let said = promote(&cluster, 0, id).await;
         assert!(said.is_empty() || said.contains(not_ready), "{said}");
-        said.is_empty().then_some(())
+        said.is_empty()
     })
     .await;
     let unknown = promote(&cluster, 0, 7).await;
@@ -84,7 +86,7 @@ async fn a_promotion_is_refused_for_a_voter_that_never_started_and_without_a_lea
     // One member of two is no quorum, so the leader steps down.
     eventually("the leader steps down", WAIT_TIMEOUT, async || {
         let client = client(&cluster, 0);
-        let status = client.maintenance().status(pb::StatusRequest {}).await;
+        let status = calls::try_status(&client).await;
         let status = status.ok()?.into_inner();
         (status.leader == 0).then_some(())
     })

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use ferrite_testkit::calls::{client_with_timeout, error_text};
 use ferrite_testkit::{
-    Client, Cluster, ServerKind, WAIT_TIMEOUT, Workload, eventually, pb, requests,
+    Client, Cluster, ServerKind, WAIT_TIMEOUT, Workload, calls, eventually, pb, requests,
 };
 use tonic::Code;
 
@@ -89,17 +89,15 @@ async fn leave(cluster: &Cluster, live: &mut Vec<usize>, index: usize) {
     let id = id_of(cluster, live[0], index).await.expect("a member");
     let client = hasty(cluster, live[0]);
     let asked = Instant::now();
-    eventually("a member may go", WAIT_TIMEOUT, async || {
-        match client
-            .cluster()
-            .member_remove(pb::MemberRemoveRequest { id })
-            .await
-        {
+    eventually(
+        "a member may go",
+        WAIT_TIMEOUT,
+        async || match calls::try_remove_member(&client, id).await {
             Ok(_) => Some(()),
             Err(status) if error_text(&status).contains("member not found") => Some(()),
             Err(_) => None,
-        }
-    })
+        },
+    )
     .await;
     let status = cluster.member(index).exit(WAIT_TIMEOUT).await;
     assert_eq!(status.code(), Some(0), "member {index}");
@@ -355,8 +353,9 @@ async fn updated(kind: ServerKind) {
             .ok()
     })
     .await;
-    let request = pb::MemberListRequest { linearizable: true };
-    let list = client.cluster().member_list(request).await.expect("a list");
+    let list = calls::try_linearizable_members(&client)
+        .await
+        .expect("a list");
     assert_eq!(
         [
             header(added.header),

@@ -86,18 +86,14 @@ async fn fill(client: &Client) -> (i64, i64, Vec<i64>) {
     }
     // A transaction with several operations makes one revision.
     let put_op = |key: &str, value: &str| requests::put_op(key, value);
-    let request = pb::TxnRequest {
-        compare: vec![],
-        success: vec![
-            put_op("t1", "a"),
-            put_op("t2", "b"),
-            requests::op(pb::request_op::Request::RequestDeleteRange(
-                requests::delete_range("k5", "k7"),
-            )),
-        ],
-        failure: vec![],
-    };
-    client.kv().txn(request).await.expect("a txn");
+    let request = requests::txn_of_ops(vec![
+        put_op("t1", "a"),
+        put_op("t2", "b"),
+        requests::op(pb::request_op::Request::RequestDeleteRange(
+            requests::delete_range("k5", "k7"),
+        )),
+    ]);
+    calls::txn(client, request).await;
     put(client, "empty", "").await;
     calls::compact(client, compacted).await;
     delete(client, "k1").await;
@@ -145,11 +141,7 @@ async fn takeover(end: End, snapshot_count: Option<u64>) {
     }
     assert_eq!(before, after);
     // Compacted revisions stay compacted.
-    let request = pb::RangeRequest {
-        key: "k1".into(),
-        revision: compacted - 1,
-        ..Default::default()
-    };
+    let request = requests::get_at("k1", compacted - 1);
     let refused = client.kv().range(request).await.expect_err("compacted");
     assert!(
         refused

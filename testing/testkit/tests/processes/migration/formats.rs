@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use ferrite_bolt::{Db, Options};
 use ferrite_proto::LogIndex;
 use ferrite_proto::{authpb, etcdserverpb, raftpb, walpb};
 use ferrite_testkit::{Client, Cluster, ServerKind, calls, pb, requests};
 use ferrite_wal::Wal;
 use prost::Message as _;
 
+use crate::support::open_read_only;
 use crate::{beside_others, put};
 
 /// The lines `bucket key value` of the blocks marked `store`; `''` is empty, everything else is hexadecimal.
@@ -64,13 +64,10 @@ async fn script(client: &Client) {
         .expect("a put");
     let request = requests::delete("k");
     kv.delete_range(request).await.expect("a deletion");
-    let request = pb::TxnRequest {
-        success: vec![
-            op(requests::leased_put("a", "1", 0)),
-            op(requests::leased_put("b", "2", 0)),
-        ],
-        ..Default::default()
-    };
+    let request = requests::txn_of_ops(vec![
+        op(requests::leased_put("a", "1", 0)),
+        op(requests::leased_put("b", "2", 0)),
+    ]);
     kv.txn(request).await.expect("a transaction");
     let request = requests::physical_compaction(2);
     kv.compact(request).await.expect("a compaction");
@@ -90,32 +87,21 @@ async fn script(client: &Client) {
     auth.role_grant_permission(request)
         .await
         .expect("a permission");
-    let request = pb::AuthUserAddRequest {
-        name: "alice".to_owned(),
-        options: Some(authpb::UserAddOptions { no_password: true }),
-        ..Default::default()
-    };
+    let request = requests::add_user_without_password("alice");
     auth.user_add(request).await.expect("a user");
-    let request = pb::AuthUserGrantRoleRequest {
-        user: "alice".to_owned(),
-        role: "reader".to_owned(),
-    };
+    let request = requests::grant_role("alice", "reader");
     auth.user_grant_role(request).await.expect("a grant");
-    let request = pb::AlarmRequest {
-        action: pb::alarm_request::AlarmAction::Activate.into(),
-        member_id: 7,
-        alarm: pb::AlarmType::Nospace.into(),
-    };
-    client.maintenance().alarm(request).await.expect("an alarm");
+    let request = requests::alarm(
+        pb::alarm_request::AlarmAction::Activate,
+        7,
+        pb::AlarmType::Nospace,
+    );
+    calls::alarm(client, request).await;
 }
 
 /// The contents of all buckets.
 fn pairs(file: &Path) -> BTreeMap<(String, Vec<u8>), Vec<u8>> {
-    let options = Options {
-        read_only: true,
-        ..Options::default()
-    };
-    let db = Db::open(file, options).expect("a database");
+    let db = open_read_only(file);
     let tx = db.begin_read().expect("a view");
     let mut found = BTreeMap::new();
     for bucket in ferrite_mvcc::schema::Bucket::ALL {
@@ -223,18 +209,9 @@ async fn snap_files_after_changes(kind: ServerKind) -> Vec<(LogIndex, bool)> {
     let mut ports = ferrite_testkit::Ports::default();
     let learner = requests::add_learner(format!("http://127.0.0.1:{}", ports.take()));
     write_up_to(35).await;
-    let added = client
-        .cluster()
-        .member_add(learner)
-        .await
-        .expect("a learner");
-    let id = added.into_inner().member.expect("a member").id;
+    let id = calls::add_member(&client, learner).await;
     write_up_to(57).await;
-    let removed = client
-        .cluster()
-        .member_remove(pb::MemberRemoveRequest { id })
-        .await;
-    removed.expect("a removal");
+    calls::remove_member(&client, id).await;
     write_up_to(69).await;
     cluster.member(0).terminate().await;
 

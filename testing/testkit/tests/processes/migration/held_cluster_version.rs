@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, Workload, dump, eventually, pb};
+use ferrite_testkit::{
+    Cluster, ServerKind, WAIT_TIMEOUT, Workload, dump, eventually, pb, requests, wait_until,
+};
 
 use crate::{beside_others, put};
 use ServerKind::{Etcd35, Ferrite};
@@ -23,9 +25,9 @@ async fn versions(cluster: &Cluster, index: usize) -> (String, String) {
 async fn at(cluster: &Cluster, version: &str) {
     for index in 0..cluster.members().len() {
         let what = format!("member {index} and its database are at {version}");
-        eventually(&what, WAIT_TIMEOUT, async || {
+        wait_until(&what, async || {
             let found = versions(cluster, index).await;
-            (found.0 == version && found.1 == version).then_some(())
+            found.0 == version && found.1 == version
         })
         .await;
     }
@@ -82,16 +84,12 @@ async fn a_downgrade_from_3_7_lets_etcd_3_5_rejoin() {
         cluster.wait_healthy().await;
     }
     let first = cluster.member(0);
-    first
-        .wait_for_log("above the one to be held", WAIT_TIMEOUT)
-        .await;
+    first.await_log("above the one to be held").await;
     for (target, version) in [("3.6", "3.6.0"), ("3.5", "3.5.0")] {
         let client = cluster.client_all();
         eventually("a downgrade begins", WAIT_TIMEOUT, async || {
-            let request = pb::DowngradeRequest {
-                action: pb::downgrade_request::DowngradeAction::Enable.into(),
-                version: target.to_owned(),
-            };
+            let request =
+                requests::downgrade(pb::downgrade_request::DowngradeAction::Enable, target);
             match client.maintenance().downgrade(request).await {
                 Ok(_) => Some(()),
                 // The previous downgrade is still being completed.
@@ -104,7 +102,7 @@ async fn a_downgrade_from_3_7_lets_etcd_3_5_rejoin() {
         })
         .await;
         at(&cluster, version).await;
-        eventually("the downgrade is over", WAIT_TIMEOUT, async || {
+        wait_until("the downgrade is over", async || {
             let statuses = cluster.statuses().await;
             let over = |status: &pb::StatusResponse| {
                 status
@@ -112,7 +110,7 @@ async fn a_downgrade_from_3_7_lets_etcd_3_5_rejoin() {
                     .as_ref()
                     .is_none_or(|info| !info.enabled)
             };
-            (statuses.len() == 3 && statuses.iter().all(|(_, status)| over(status))).then_some(())
+            statuses.len() == 3 && statuses.iter().all(|(_, status)| over(status))
         })
         .await;
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use ferrite_testkit::{
     Client, Cluster, Load, MixedLoad, Random, RequestCounts, ServerKind, WAIT_TIMEOUT, Workload,
-    eventually, pb, soak,
+    calls, eventually, pb, requests, soak,
 };
 use tokio::sync::OwnedRwLockWriteGuard;
 
@@ -239,11 +239,7 @@ impl Under {
         let members = u64::try_from(self.cluster.members().len()).unwrap_or(1);
         let index = usize::try_from(random.below(members)).unwrap_or(0);
         let client = self.cluster.client(index);
-        let request = pb::AlarmRequest {
-            action: action.into(),
-            member_id: 7,
-            alarm: pb::AlarmType::Nospace.into(),
-        };
+        let request = requests::alarm(action, 7, pb::AlarmType::Nospace);
         eventually("an alarm is set", LONG, async || {
             client.maintenance().alarm(request).await.ok()
         })
@@ -321,10 +317,7 @@ impl Under {
             }
             Blow::Defragment => {
                 let client = self.cluster.client(index);
-                let _slow = client
-                    .maintenance()
-                    .defragment(pb::DefragmentRequest {})
-                    .await;
+                let _slow = calls::try_defragment(&client).await;
             }
         }
         self.writes(30).await;

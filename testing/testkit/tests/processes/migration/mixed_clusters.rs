@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ferrite_testkit::{
-    Cluster, Ports, ServerKind, WAIT_TIMEOUT, Workload, eventually, pb, requests,
+    Cluster, Ports, ServerKind, WAIT_TIMEOUT, Workload, calls, eventually, pb, requests,
 };
 
 use crate::support::killed_member::kill_under_load;
@@ -288,10 +288,7 @@ async fn followers_forward_requests_to_the_leader_in_a_mixed_cluster() {
                 Ok(added) => added.into_inner().member.map(|member| member.id),
                 // The members must have been connected for a while. A call without an answer may have succeeded.
                 Err(_) => {
-                    let request = pb::MemberListRequest { linearizable: true };
-                    let list = client
-                        .cluster()
-                        .member_list(request)
+                    let list = calls::try_linearizable_members(&client)
                         .await
                         .ok()?
                         .into_inner();
@@ -314,14 +311,15 @@ async fn followers_forward_requests_to_the_leader_in_a_mixed_cluster() {
             refused.message().contains("in sync with leader"),
             "{who}: {refused}"
         );
-        eventually("it is removed", WAIT_TIMEOUT, async || {
-            let request = pb::MemberRemoveRequest { id: learner };
-            match client.cluster().member_remove(request).await {
+        eventually(
+            "it is removed",
+            WAIT_TIMEOUT,
+            async || match calls::try_remove_member(&client, learner).await {
                 Ok(_) => Some(()),
                 Err(status) if status.message().contains("not found") => Some(()),
                 Err(_) => None,
-            }
-        })
+            },
+        )
         .await;
     }
     cluster.hash_kv_all(0).await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ferrite_proto::authpb;
 use ferrite_testkit::{
     Builder, Client, Cluster, Contents, Ports, ServerKind, WAIT_TIMEOUT, Workload, calls, dump,
-    eventually, pb, requests,
+    eventually, pb, requests, wait_until,
 };
 
 use crate::beside_others;
@@ -76,10 +76,7 @@ async fn fill(client: &Client) -> i64 {
             name: role.to_owned(),
         };
         auth.role_add(request).await.expect("a role");
-        let request = pb::AuthUserGrantRoleRequest {
-            user: name.to_owned(),
-            role: role.to_owned(),
-        };
+        let request = requests::grant_role(name, role);
         auth.user_grant_role(request).await.expect("a grant");
     }
     let request = pb::AuthRoleGrantPermissionRequest {
@@ -194,12 +191,12 @@ async fn leases_users_roles_and_alarms(hands: Hands) {
     let (cluster, newest) = one(Cluster::builder(), hands).await;
     let client = cluster.client(0);
     for member_id in [7, 8] {
-        let request = pb::AlarmRequest {
-            action: pb::alarm_request::AlarmAction::Activate.into(),
+        let request = requests::alarm(
+            pb::alarm_request::AlarmAction::Activate,
             member_id,
-            alarm: pb::AlarmType::Nospace.into(),
-        };
-        client.maintenance().alarm(request).await.expect("an alarm");
+            pb::AlarmType::Nospace,
+        );
+        calls::alarm(&client, request).await;
     }
     let before = everything(&client, newest).await;
     assert_eq!(before.0.alarms, [(7, 1), (8, 1)]);
@@ -209,16 +206,12 @@ async fn leases_users_roles_and_alarms(hands: Hands) {
     let ferrite = cluster.client(0);
     assert_eq!(before, everything(&ferrite, newest).await);
     for member_id in [7, 8] {
-        let request = pb::AlarmRequest {
-            action: pb::alarm_request::AlarmAction::Deactivate.into(),
+        let request = requests::alarm(
+            pb::alarm_request::AlarmAction::Deactivate,
             member_id,
-            alarm: pb::AlarmType::Nospace.into(),
-        };
-        ferrite
-            .maintenance()
-            .alarm(request)
-            .await
-            .expect("disarmed");
+            pb::AlarmType::Nospace,
+        );
+        calls::alarm(&ferrite, request).await;
     }
     hand_on(&cluster, newest, hands).await;
 }
@@ -363,8 +356,11 @@ async fn a_learner(hands: Hands) {
         .expect("a member")
         .id;
     hand_on(&cluster, newest, hands).await;
-    let request = pb::MemberListRequest { linearizable: true };
-    let list = root(&cluster, 0).await.cluster().member_list(request).await;
+    let list = root(&cluster, 0)
+        .await
+        .cluster()
+        .member_list(pb::MemberListRequest { linearizable: true })
+        .await;
     let list = list.expect("a list").into_inner().members;
     assert!(
         list.iter()
@@ -408,10 +404,7 @@ async fn a_directory_with_a_partly_received_snapshot_is_served() {
             names.any(|name| name.starts_with("tmp") || name.ends_with(".snap.db"))
         };
         member.start();
-        eventually("a database is coming in", WAIT_TIMEOUT, async || {
-            coming().then_some(())
-        })
-        .await;
+        wait_until("a database is coming in", async || coming()).await;
         member.kill9();
         member.start_as_with(second, &[]);
         member.ready(WAIT_TIMEOUT).await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ferrite_testkit::{
     CertFiles, CertParams, Client, ClientConfig, Cluster, Load, Outcome, Pki, Ports, ServerKind,
-    WAIT_TIMEOUT, Workload, dump, ferrite_program, pb, run,
+    WAIT_TIMEOUT, Workload, calls, dump, ferrite_program, pb, requests, run,
 };
 
 use crate::beside_others;
@@ -229,27 +229,14 @@ async fn an_unsafe_takeover_is_refused_and_changes_nothing() {
     let outcome = manager.exchange("step", 0, "etcd", &[]).await;
     refused(&outcome, "serves again, but by version 3.5.1");
     // An active alarm.
-    let alarm = |action: pb::alarm_request::AlarmAction| pb::AlarmRequest {
-        action: action.into(),
-        member_id: 7,
-        alarm: pb::AlarmType::Nospace.into(),
-    };
+    let alarm =
+        |action: pb::alarm_request::AlarmAction| requests::alarm(action, 7, pb::AlarmType::Nospace);
     let raise = alarm(pb::alarm_request::AlarmAction::Activate);
-    cluster
-        .client(0)
-        .maintenance()
-        .alarm(raise)
-        .await
-        .expect("raised");
+    calls::alarm(&cluster.client(0), raise).await;
     let outcome = manager.exchange("step", 0, "ferrite", &quick).await;
     refused(&outcome, "an alarm is on: NOSPACE");
     let disarm = alarm(pb::alarm_request::AlarmAction::Deactivate);
-    cluster
-        .client(0)
-        .maintenance()
-        .alarm(disarm)
-        .await
-        .expect("disarmed");
+    calls::alarm(&cluster.client(0), disarm).await;
     // The member already runs etcd.
     let outcome = manager.exchange("back", 0, "etcd", &quick).await;
     refused(&outcome, "runs 3.5.1 already");

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use ferrite_testkit::{
     CertParams, Client, ClientConfig, Cluster, Pki, Ports, ServerKind, TestProcess,
-    ferrite_program, pb, run,
+    ferrite_program, json_lines, pb, run,
 };
-use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{beside_others, get, put};
@@ -33,6 +32,16 @@ async fn started(
         ready,
     )
     .await
+}
+
+/// The flags of a member that advertises the URLs on which it listens.
+fn url_flags(client: &str, peer: &str) -> Vec<String> {
+    vec![
+        format!("--listen-client-urls={client}"),
+        format!("--advertise-client-urls={client}"),
+        format!("--listen-peer-urls={peer}"),
+        format!("--initial-advertise-peer-urls={peer}"),
+    ]
 }
 
 fn client(endpoint: &str) -> Client {
@@ -63,13 +72,7 @@ async fn ipv4_and_ipv6_wildcard_addresses_can_be_listened_on() {
 async fn a_port_chosen_by_the_system_is_logged() {
     let _turn = beside_others().await;
     let dir = tempfile::tempdir().expect("a folder");
-    let arguments = [
-        "--listen-client-urls=http://127.0.0.1:0",
-        "--advertise-client-urls=http://127.0.0.1:0",
-        "--listen-peer-urls=http://127.0.0.1:0",
-        "--initial-advertise-peer-urls=http://127.0.0.1:0",
-    ]
-    .map(str::to_owned);
+    let arguments = url_flags("http://127.0.0.1:0", "http://127.0.0.1:0");
     let member = started(Ferrite, &dir, &arguments, &[]).await;
     let served = member.lines("serving client traffic insecurely; this is strongly discouraged!");
     let address = served[0]["address"]
@@ -130,13 +133,8 @@ async fn members_and_clients_connect_over_unix_sockets() {
     let socket = format!("unix://{}", dir.path().join("localhost:2379").display());
     let mut ports = Ports::default();
     let peer = format!("http://127.0.0.1:{}", ports.take());
-    let service = [
-        format!("--listen-client-urls={socket}"),
-        format!("--advertise-client-urls={socket}"),
-        format!("--listen-peer-urls={peer}"),
-        format!("--initial-advertise-peer-urls={peer}"),
-        format!("--initial-cluster=default={peer}"),
-    ];
+    let mut service = url_flags(&socket, &peer);
+    service.push(format!("--initial-cluster=default={peer}"));
     let _service = started(Ferrite, &dir, &service, &[]).await;
     // The name of the socket file includes what looks like a port.
     assert!(dir.path().join("localhost:2379").exists());
@@ -156,17 +154,12 @@ async fn members_and_clients_connect_over_unix_sockets() {
     assert!(ctl(&["member", "list"]).contains(&socket));
     assert_eq!(ctl(&["put", "/_etcd/registry/t/_config/size", "1"]), "OK\n");
     let other = tempfile::tempdir().expect("a folder");
-    let [port, peer] = [ports.take(), ports.take()];
-    let met = [
-        format!("--discovery-endpoints={socket}"),
-        "--discovery-token=t".to_owned(),
-        format!("--listen-client-urls=http://127.0.0.1:{port}"),
-        format!("--advertise-client-urls=http://127.0.0.1:{port}"),
-        format!("--listen-peer-urls=http://127.0.0.1:{peer}"),
-        format!("--initial-advertise-peer-urls=http://127.0.0.1:{peer}"),
-    ];
+    let spec = ports.member("default");
+    let mut met = url_flags(&spec.client_url, &spec.peer_url);
+    met.push(format!("--discovery-endpoints={socket}"));
+    met.push("--discovery-token=t".to_owned());
     let _met = started(Ferrite, &other, &met, &[]).await;
-    put(&client(&format!("127.0.0.1:{port}")), "k", "v").await;
+    put(&client(&spec.client_url), "k", "v").await;
 }
 
 /// The exit code and the logged error of a start that must fail.
@@ -177,9 +170,7 @@ fn refused(program: &Path, dir: &TempDir, arguments: &[String]) -> (Option<i32>,
     let outcome = run(program, &arguments, Duration::from_secs(30));
     let _ = std::fs::remove_dir_all(data);
     let text = outcome.text();
-    let error = text
-        .lines()
-        .filter_map(|line| serde_json::from_str::<Value>(line).ok())
+    let error = json_lines(&text)
         .filter(|line| line["level"] != "info")
         .filter_map(|line| line["error"].as_str().map(str::to_owned))
         .next_back();
@@ -194,12 +185,10 @@ async fn invalid_addresses_get_etcds_errors() {
     let mut ports = Ports::default();
     let [port, peer, metrics] = [ports.take(), ports.take(), ports.take()];
     let plain = |scheme: &str| {
-        vec![
-            format!("--listen-client-urls={scheme}://127.0.0.1:{port}"),
-            format!("--advertise-client-urls={scheme}://127.0.0.1:{port}"),
-            format!("--listen-peer-urls=http://127.0.0.1:{peer}"),
-            format!("--initial-advertise-peer-urls=http://127.0.0.1:{peer}"),
-        ]
+        url_flags(
+            &format!("{scheme}://127.0.0.1:{port}"),
+            &format!("http://127.0.0.1:{peer}"),
+        )
     };
     let with = |more: &str| [plain("http"), vec![more.to_owned()]].concat();
     for (arguments, words, in_351) in [
@@ -320,12 +309,10 @@ async fn the_etcd_verify_setting_is_accepted() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut ports = Ports::default();
     let [port, peer] = [ports.take(), ports.take()];
-    let arguments = [
-        format!("--listen-client-urls=http://127.0.0.1:{port}"),
-        format!("--advertise-client-urls=http://127.0.0.1:{port}"),
-        format!("--listen-peer-urls=http://127.0.0.1:{peer}"),
-        format!("--initial-advertise-peer-urls=http://127.0.0.1:{peer}"),
-    ];
+    let arguments = url_flags(
+        &format!("http://127.0.0.1:{port}"),
+        &format!("http://127.0.0.1:{peer}"),
+    );
     let variables = [("ETCD_VERIFY", "all")];
     let member = started(Ferrite, &dir, &arguments, &variables).await;
     put(&client(&format!("127.0.0.1:{port}")), "k", "v").await;

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, pb, requests};
+use ferrite_testkit::{
+    Client, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, pb, requests, wait_until,
+};
 use tokio_stream::StreamExt as _;
 
 use crate::{beside_others, get, http_get, measuring, put};
@@ -31,19 +33,19 @@ async fn leader_changes(cluster: &Cluster) -> Vec<f64> {
 /// Waits until each of the three members has two streams to each other member, and two from it.
 async fn wait_for_streams(cluster: &Cluster) {
     for member in cluster.members() {
-        eventually("all streams are open", WAIT_TIMEOUT, async || {
+        wait_until("all streams are open", async || {
             let log = member.log();
             let opened = log.matches("established TCP streaming connection").count();
             let closed = log.matches(STREAM_LOST).count() + log.matches("closed TCP").count();
-            (opened >= closed + 8).then_some(())
+            opened >= closed + 8
         })
         .await;
     }
 }
 
 async fn wait_for_lost_streams(cluster: &Cluster, member: usize, count: usize) {
-    eventually("the streams end", WAIT_TIMEOUT, async || {
-        (cluster.member(member).log().matches(STREAM_LOST).count() >= count).then_some(())
+    wait_until("the streams end", async || {
+        cluster.member(member).log().matches(STREAM_LOST).count() >= count
     })
     .await;
 }
@@ -69,10 +71,10 @@ async fn a_forwarded_put_whose_response_is_lost_is_applied_once() {
     let failures = "etcd_network_peer_sent_failures_total";
     let before = metric(&cluster, follower, failures).await;
     cluster.heal();
-    eventually("the POST fails", WAIT_TIMEOUT, async || {
+    wait_until("the POST fails", async || {
         let value = get(&cluster.client(leader), "k").await;
         assert_eq!(value.as_deref(), Some("second value"));
-        (metric(&cluster, follower, failures).await > before).then_some(())
+        metric(&cluster, follower, failures).await > before
     })
     .await;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ferrite_proto::v3lockpb::LockRequest;
 use ferrite_testkit::pb::watch_request::RequestUnion;
-use ferrite_testkit::{Cluster, Ports, ServerKind, WAIT_TIMEOUT, calls, eventually, pb};
+use ferrite_testkit::{Cluster, Ports, ServerKind, WAIT_TIMEOUT, calls, pb, requests, wait_until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -45,8 +45,8 @@ async fn read_until(stream: &mut TcpStream, text: &str) -> Vec<u8> {
 }
 
 async fn until_watchers(cluster: &Cluster, count: f64) {
-    eventually("the number of watchers", WAIT_TIMEOUT, async || {
-        (sample(cluster, 0, "etcd_debugging_mvcc_watcher_total").await == count).then_some(())
+    wait_until("the number of watchers", async || {
+        sample(cluster, 0, "etcd_debugging_mvcc_watcher_total").await == count
     })
     .await;
 }
@@ -115,10 +115,7 @@ async fn a_watch_outlives_the_input_of_its_client_but_not_the_client() {
 
     let dir = tempfile::tempdir().expect("a directory");
     let proxy = Proxy::start(ServerKind::Ferrite, &dir, &[member], &[]).await;
-    let create = RequestUnion::CreateRequest(pb::WatchCreateRequest {
-        key: "w".into(),
-        ..Default::default()
-    });
+    let create = RequestUnion::CreateRequest(requests::watcher("w", "", 0));
     let only = tokio_stream::once(pb::WatchRequest {
         request_union: Some(create),
     });
@@ -147,8 +144,8 @@ async fn a_lock_goes_to_a_client_that_still_reads_and_not_to_one_that_has_left()
     let held = client.lock().lock(LockRequest { name, lease }).await;
     held.expect("the lock");
     let until_queued = async |is_queued: bool| {
-        eventually("the queue changes", WAIT_TIMEOUT, async || {
-            (get(&client, "l/2").await.is_some() == is_queued).then_some(())
+        wait_until("the queue changes", async || {
+            get(&client, "l/2").await.is_some() == is_queued
         })
         .await;
     };

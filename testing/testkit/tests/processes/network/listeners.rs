@@ -7,8 +7,8 @@ use std::time::Duration;
 use ferrite_testkit::health::HealthCheckRequest;
 use ferrite_testkit::tls::{ClientTls, TlsInfo};
 use ferrite_testkit::{
-    CertParams, Cluster, Pki, Ports, Process, ServerKind, WAIT_TIMEOUT, eventually,
-    ferrite_program, pb, run,
+    CertParams, Cluster, Pki, Ports, Process, ServerKind, WAIT_TIMEOUT, calls, eventually,
+    ferrite_program, pb, requests, run_ferrite, wait_until,
 };
 use socket2::{Domain, Socket, Type};
 use tokio::io::AsyncReadExt;
@@ -155,7 +155,7 @@ async fn health_endpoints_name_failed_checks_and_reasons() {
     assert!(!some.body.contains("non_learner"), "{some:?}");
     cluster
         .member(0)
-        .wait_for_log("some health checks cannot be excluded", WAIT_TIMEOUT)
+        .await_log("some health checks cannot be excluded")
         .await;
     let post = asked(endpoint, "POST", "/readyz", "Content-Length: 0\r\n").await;
     assert_eq!(post.status, "HTTP/1.1 405 Method Not Allowed");
@@ -177,9 +177,9 @@ async fn health_endpoints_name_failed_checks_and_reasons() {
         health.body.starts_with(r#"{"health":"false","reason":"R"#) && health.body.ends_with('\n'),
         "{health:?}"
     );
-    eventually("it says so", WAIT_TIMEOUT, async || {
+    wait_until("it says so", async || {
         let health = wire::get(endpoint, "/health").await;
-        (health.body == "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n").then_some(())
+        health.body == "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n"
     })
     .await;
     let alone = wire::get(endpoint, "/health?serializable=true").await;
@@ -213,16 +213,8 @@ async fn health_checks_report_alarms_and_learners() {
         .expect("a header")
         .member_id;
     let alarm = async |action, alarm| {
-        let request = pb::AlarmRequest {
-            action: action as i32,
-            member_id,
-            alarm: alarm as i32,
-        };
-        client
-            .maintenance()
-            .alarm(request)
-            .await
-            .expect("the alarm");
+        let request = requests::alarm(action, member_id, alarm);
+        calls::alarm(&client, request).await;
     };
     use pb::AlarmType::{Corrupt, Nospace};
     use pb::alarm_request::AlarmAction::{Activate, Deactivate};
@@ -549,8 +541,8 @@ async fn http_and_grpc_can_have_separate_addresses() {
         );
     }
     assert!(!log.contains("Running http and grpc server on single port"));
-    let outcome = run(
-        &ferrite_program("etcd"),
+    let outcome = run_ferrite(
+        "etcd",
         &[
             format!("--data-dir={}", cluster.scratch().join("none").display()),
             format!("--listen-client-urls={http}"),
@@ -558,7 +550,6 @@ async fn http_and_grpc_can_have_separate_addresses() {
             format!("--listen-client-http-urls={http}"),
             format!("--listen-peer-urls=http://127.0.0.1:{}", ports.take()),
         ],
-        WAIT_TIMEOUT,
     );
     assert_eq!(outcome.code(), Some(1));
     assert!(
@@ -650,10 +641,7 @@ async fn metrics_can_have_a_separate_address() {
         .extra_args_at(0, &flags)
         .build();
     cluster.member(0).start();
-    cluster
-        .member(0)
-        .wait_for_log("serving metrics", WAIT_TIMEOUT)
-        .await;
+    cluster.member(0).await_log("serving metrics").await;
     let health = wire::get(&clear, "/health").await;
     assert_eq!(
         health.body,
@@ -706,14 +694,14 @@ async fn metrics_can_have_a_separate_address() {
     assert_eq!(Answer::of(&answer).body, "ok\n");
     cluster.member(1).start();
     cluster.member(0).ready(WAIT_TIMEOUT).await;
-    eventually("all is well", WAIT_TIMEOUT, async || {
-        (wire::get(&clear, "/readyz").await.body == "ok\n").then_some(())
+    wait_until("all is well", async || {
+        wire::get(&clear, "/readyz").await.body == "ok\n"
     })
     .await;
     assert!(cluster.member(0).terminate().await.code().is_none());
 
-    let outcome = run(
-        &ferrite_program("etcd"),
+    let outcome = run_ferrite(
+        "etcd",
         &[
             format!("--data-dir={}", dir.path().join("none").display()),
             format!("--listen-client-urls=http://127.0.0.1:{}", ports.take()),
@@ -721,7 +709,6 @@ async fn metrics_can_have_a_separate_address() {
             format!("--listen-peer-urls=http://127.0.0.1:{}", ports.take()),
             format!("--listen-metrics-urls={encrypted}"),
         ],
-        WAIT_TIMEOUT,
     );
     assert_eq!(outcome.code(), Some(1));
     assert!(
@@ -740,11 +727,7 @@ async fn debug_pages_show_state_and_no_password() {
     let endpoint = member.endpoint();
     let client = cluster.client(0);
     put(&client, "a-secret-key", "a-secret-value").await;
-    let add = pb::AuthUserAddRequest {
-        name: "root".into(),
-        password: "a-secret-password".into(),
-        ..Default::default()
-    };
+    let add = requests::add_user("root", "a-secret-password");
     client.auth().user_add(add).await.expect("a user");
     let login = pb::AuthenticateRequest {
         name: "root".into(),
@@ -859,30 +842,24 @@ async fn signals_dump_state_and_reload_without_an_exit() {
     let member = cluster.member(0);
     put(&cluster.client(0), "a", "v").await;
     member.signal(libc::SIGQUIT);
-    member.wait_for_log("what is going on", WAIT_TIMEOUT).await;
+    member.await_log("what is going on").await;
     // The log thread may still run after it has answered the put, so its state is not compared.
     for part in ["queue apply: 0 wait", "raft: StateLeader", " wal: "] {
-        member.wait_for_log(part, WAIT_TIMEOUT).await;
+        member.await_log(part).await;
     }
     member.signal(libc::SIGHUP);
-    member
-        .wait_for_log("the certificates can be used", WAIT_TIMEOUT)
-        .await;
+    member.await_log("the certificates can be used").await;
     let good = std::fs::read(&cert_files.cert).expect("a certificate");
     std::fs::write(&cert_files.cert, "half a certif").expect("written");
     member.signal(libc::SIGHUP);
-    member
-        .wait_for_log("the certificates cannot be used", WAIT_TIMEOUT)
-        .await;
+    member.await_log("the certificates cannot be used").await;
     put(&cluster.client(0), "b", "v").await;
     std::fs::write(&cert_files.cert, good).expect("written");
     let other = pki.issue("other", &CertParams::hosts(&["127.0.0.1"]));
     std::fs::copy(&other.key, &cert_files.key).expect("copied");
     std::fs::copy(&other.cert, &cert_files.cert).expect("copied");
     member.signal(libc::SIGHUP);
-    member
-        .wait_for_log("read changed certificate files", WAIT_TIMEOUT)
-        .await;
+    member.await_log("read changed certificate files").await;
     put(&cluster.client(0), "c", "v").await;
 }
 
@@ -926,7 +903,7 @@ async fn systemd_is_notified_when_the_member_serves() {
     assert_eq!(&said[..count], b"READY=1");
     put(&cluster.client(0), "k", "v").await;
     let lines = "successfully notified init daemon";
-    cluster.member(0).wait_for_log(lines, WAIT_TIMEOUT).await;
+    cluster.member(0).await_log(lines).await;
 
     let nobody = Cluster::builder()
         .variable("NOTIFY_SOCKET", "/nonexistent/socket")
@@ -934,7 +911,7 @@ async fn systemd_is_notified_when_the_member_serves() {
         .await;
     nobody
         .member(0)
-        .wait_for_log("failed to notify systemd for readiness", WAIT_TIMEOUT)
+        .await_log("failed to notify systemd for readiness")
         .await;
     put(&nobody.client(0), "k", "v").await;
 }
@@ -1045,16 +1022,12 @@ async fn peer_connections_use_the_advertised_address_as_source() {
     drop(plain);
     let address = outside_address().expect("this test needs a network address besides loopback");
     let _far = start("far", &address.to_string());
-    eventually(
-        "a call from the advertised address",
-        WAIT_TIMEOUT,
-        async || {
-            let (mut stream, from) = other.accept().await.expect("accepted");
-            let mut first = [0];
-            let _gone = stream.read(&mut first).await;
-            (from.ip() == address).then_some(())
-        },
-    )
+    wait_until("a call from the advertised address", async || {
+        let (mut stream, from) = other.accept().await.expect("accepted");
+        let mut first = [0];
+        let _gone = stream.read(&mut first).await;
+        from.ip() == address
+    })
     .await;
 }
 
@@ -1101,11 +1074,7 @@ async fn grpc_health_knows_only_the_empty_service_name() {
             1
         );
         // Without the feature gate the health service ignores a defragmentation.
-        client
-            .maintenance()
-            .defragment(pb::DefragmentRequest {})
-            .await
-            .expect("defragmented");
+        calls::defragment(&client).await;
         let more = tokio::time::timeout(Duration::from_millis(300), whole.message()).await;
         assert!(more.is_err(), "{kind:?}: {more:?}");
     }

@@ -1,6 +1,6 @@
 //! The HTTP paths of the peer port other than raft messages: the same requests to etcd and Ferrite.
 
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, requests};
+use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, requests, wait_until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -106,9 +106,9 @@ async fn answers(kind: ServerKind) -> Vec<(String, Answer)> {
     calls::compact(&client, 4).await;
     let peer = cluster.member(0).peer_url();
     // etcd publishes its client URLs a moment after it starts to serve.
-    eventually("it is published", WAIT_TIMEOUT, async || {
+    wait_until("it is published", async || {
         let members = ask(peer, "GET", "/members", "", "").await;
-        members.body.contains("clientURLs").then_some(())
+        members.body.contains("clientURLs")
     })
     .await;
     let status = calls::status(&client).await;

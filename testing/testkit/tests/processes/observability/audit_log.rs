@@ -9,7 +9,8 @@ use ferrite_proto::authpb::permission::Type;
 use ferrite_proto::v3lockpb::LockRequest;
 use ferrite_testkit::calls::grant;
 use ferrite_testkit::{
-    CertParams, Client, Cluster, Pki, WAIT_TIMEOUT, eventually, ferrite_program, pb, requests, run,
+    CertParams, Client, Cluster, Pki, WAIT_TIMEOUT, calls, eventually, pb, requests, run,
+    run_ferrite, wait_until,
 };
 use pb::request_op::Request as Op;
 use serde_json::{Value, json};
@@ -90,23 +91,19 @@ async fn change_keys(client: &Client) {
         success: vec![requests::op(Op::RequestPut(put_of(b"not-taken", 0)))],
         failure: vec![requests::op(Op::RequestTxn(nested))],
     };
-    client.kv().txn(txn.clone()).await.expect("a transaction");
+    calls::txn(client, txn.clone()).await;
     let unchanged = pb::TxnRequest {
         failure: vec![],
         ..txn
     };
-    client.kv().txn(unchanged).await.expect("a transaction");
+    calls::txn(client, unchanged).await;
     let delete = pb::DeleteRangeRequest {
         key: "/noisy/".into(),
         range_end: "/z".into(),
         prev_kv: true,
     };
     client.kv().delete_range(delete).await.expect("a delete");
-    client
-        .lease()
-        .lease_revoke(pb::LeaseRevokeRequest { id: 0xab })
-        .await
-        .expect("revoked");
+    calls::revoke(client, 0xab).await;
     grant(client, 0xcd, 4).await;
     client
         .lock()
@@ -208,8 +205,7 @@ async fn logins_and_refusals_name_the_user_but_no_secret() {
         .expect_err("no permission");
     anonymous.kv().range(range).await.expect_err("no user");
     assert!(!watch(&app, "/private/w").await);
-    app.cluster()
-        .member_remove(pb::MemberRemoveRequest { id: 0xf })
+    calls::try_remove_member(&app, 0xf)
         .await
         .expect_err("not root");
     app.kv().put(put_of(b"", 0)).await.expect_err("no key");
@@ -294,10 +290,7 @@ async fn reads_can_be_added_and_the_file_is_rotated() {
 
     std::fs::rename(&path, dir.path().join("moved")).expect("renamed");
     cluster.member(0).signal(libc::SIGHUP);
-    eventually("a new file", WAIT_TIMEOUT, async || {
-        path.exists().then_some(())
-    })
-    .await;
+    wait_until("a new file", async || path.exists()).await;
     put(&client, "before-the-end", "").await;
     cluster.member(0).terminate().await;
     assert!(
@@ -413,7 +406,7 @@ async fn every_expired_key_has_a_line_while_leadership_moves() {
     .await;
     cluster.move_leader((leader + 1) % 3).await;
     member.set_sync_time(Duration::ZERO);
-    eventually("a line for each key", WAIT_TIMEOUT, async || {
+    wait_until("a line for each key", async || {
         let texts = paths
             .each_ref()
             .map(|path| std::fs::read_to_string(path).expect("a log"));
@@ -421,7 +414,7 @@ async fn every_expired_key_has_a_line_while_leadership_moves() {
         let expiries = text
             .lines()
             .filter(|line| line.contains(r#""LeaseExpire","result":"OK","ops""#));
-        (expiries.count() == written.iter().filter(|it| **it).count()).then_some(())
+        expiries.count() == written.iter().filter(|it| **it).count()
     })
     .await;
 }
@@ -442,11 +435,7 @@ fn a_member_does_not_start_without_its_audit_log() {
             "--advertise-client-urls=http://127.0.0.1:0",
             "--listen-peer-urls=http://127.0.0.1:0",
         ];
-        let outcome = run(
-            &ferrite_program("etcd"),
-            &[&[&data_dir[..], flag][..], &urls].concat(),
-            WAIT_TIMEOUT,
-        );
+        let outcome = run_ferrite("etcd", &[&[&data_dir[..], flag][..], &urls].concat());
         assert!(
             outcome.code() == Some(1) && outcome.stderr.contains(message),
             "{}",

@@ -6,8 +6,8 @@ use ferrite_client::ferritepb::{LoadRequest, LoadResponse, UsageRequest};
 use ferrite_client::{Code, prefix_end};
 use ferrite_testkit::ServerKind::{Etcd, Ferrite};
 use ferrite_testkit::{
-    CertParams, Client, Cluster, Outcome, Pki, WAIT_TIMEOUT, calls, eventually, ferrite_program,
-    pb, requests, run,
+    CertParams, Client, Cluster, Outcome, Pki, WAIT_TIMEOUT, calls, eventually, pb, requests,
+    run_ferrite, wait_until,
 };
 
 use serde_json::{Value, json};
@@ -21,11 +21,7 @@ fn ctl(cluster: &Cluster, member: usize, arguments: &[&str]) -> Outcome {
         "--endpoints",
         cluster.member(member).endpoint(),
     ];
-    run(
-        &ferrite_program("etcdctl"),
-        &[&connection, arguments].concat(),
-        WAIT_TIMEOUT,
-    )
+    run_ferrite("etcdctl", &[&connection, arguments].concat())
 }
 
 #[track_caller]
@@ -57,11 +53,8 @@ async fn load(client: &Client) -> LoadResponse {
 async fn fill(client: &Client) {
     for batch in 0..15 {
         let put = |number| requests::put_op(format!("/app/small/{batch}/{number}"), "");
-        let txn = pb::TxnRequest {
-            success: (0..100).map(put).collect(),
-            ..Default::default()
-        };
-        client.kv().txn(txn).await.expect("a transaction");
+        let txn = requests::txn_of_ops((0..100).map(put).collect());
+        calls::txn(client, txn).await;
     }
     put(client, "/app/large/one", &"x".repeat(300_000)).await;
     put(client, "/app/large/one", &"x".repeat(100_000)).await;
@@ -113,7 +106,7 @@ async fn du_agrees_between_the_index_a_snapshot_and_a_data_directory() {
     let du = || parsed(&ctl(&cluster, 0, &[&["du"][..], &flags].concat()));
     let du_of = |path: &std::path::Path| {
         let arguments = [&["du", path.to_str().expect("text")][..], &flags].concat();
-        parsed(&run(&ferrite_program("etcdutl"), &arguments, WAIT_TIMEOUT))
+        parsed(&run_ferrite("etcdutl", &arguments))
     };
     let snapshot = cluster.scratch().join("snapshot.db");
     ctl(
@@ -191,7 +184,7 @@ async fn the_alarm_names_the_three_largest_prefixes() {
     let too_large = requests::put("k", vec![0; 1_400_000]);
     client.kv().put(too_large).await.expect_err("no space");
     let expected = r#""largest-prefixes":"\"/registry/events/\": 1 keys, 1.0 kB live, 100 kB history; \"/registry/pods/\": 1 keys, 40 kB live, 0 B history; \"/registry/nodes/\": 1 keys, 20 kB live, 0 B history""#;
-    cluster.member(0).wait_for_log(expected, WAIT_TIMEOUT).await;
+    cluster.member(0).await_log(expected).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -286,11 +279,7 @@ async fn a_slow_write_shows_where_it_waited() {
     cluster.member(0).set_sync_time(SYNC);
     put(&client, "slow", "value").await;
     cluster.member(0).set_sync_time(Duration::ZERO);
-    let future = pb::RangeRequest {
-        key: "failing".into(),
-        revision: 1000,
-        ..Default::default()
-    };
+    let future = requests::get_at("failing", 1000);
     client
         .kv()
         .range(future)
@@ -377,10 +366,7 @@ async fn a_watcher_that_does_not_read_is_shown_with_its_lag() {
         "{served:?}"
     );
     drop(stream);
-    eventually("no watcher", WAIT_TIMEOUT, async || {
-        (watched().await.watchers == 0).then_some(())
-    })
-    .await;
+    wait_until("no watcher", async || watched().await.watchers == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,7 +16,7 @@ async fn lines_of_a_full_disk_go_to_standard_error() {
         .await;
     let member = cluster.member(0);
     let text = "the log file cannot be written; lines go to standard error";
-    member.wait_for_log(text, WAIT_TIMEOUT).await;
+    member.await_log(text).await;
     assert!(member.logs("No space left on device"));
 }
 

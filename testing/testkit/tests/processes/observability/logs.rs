@@ -8,7 +8,8 @@ use std::process::{Command, Stdio};
 
 use ferrite_client::{Client, Config};
 use ferrite_testkit::{
-    Cluster, Ports, Process, WAIT_TIMEOUT, eventually, ferrite_program, launch, pb, requests, run,
+    Cluster, Ports, Process, WAIT_TIMEOUT, calls, eventually, ferrite_program, json_lines, launch,
+    pb, requests, run, wait_until,
 };
 use serde_json::Value;
 
@@ -188,10 +189,7 @@ async fn the_startup_banner_lists_every_setting() {
         .start()
         .await;
     let log = etcd.member(0).log();
-    let etcd: Vec<Value> = log
-        .lines()
-        .filter_map(|line| serde_json::from_str(line).ok())
-        .collect();
+    let etcd: Vec<Value> = json_lines(&log).collect();
     let etcd = with_message(&etcd, "starting an etcd server");
     for key in [
         "heartbeat-interval",
@@ -226,23 +224,16 @@ async fn values_never_appear_in_the_log() {
     let client = cluster.client(0);
     put(&client, "k", SECRET).await;
     assert_eq!(get(&client, "k").await.as_deref(), Some(SECRET));
-    let compare = pb::Compare {
-        key: "k".into(),
-        result: 0,
-        target: pb::compare::CompareTarget::Value as i32,
-        target_union: Some(pb::compare::TargetUnion::Value(SECRET.into())),
-        ..Default::default()
-    };
+    let compare = requests::value_equals("k", SECRET);
     let write = requests::put("k2", SECRET);
-    let txn = pb::TxnRequest {
-        compare: vec![compare],
-        success: vec![requests::op(pb::request_op::Request::RequestPut(write))],
-        failure: Vec::new(),
-    };
+    let txn = requests::txn_if(
+        vec![compare],
+        vec![requests::op(pb::request_op::Request::RequestPut(write))],
+    );
     let answer = client.kv().txn(txn).await.expect("a transaction");
     assert!(answer.into_inner().succeeded);
     let member = cluster.member(0);
-    member.wait_for_log("request stats", WAIT_TIMEOUT).await;
+    member.await_log("request stats").await;
     member.terminate().await;
     assert!(!member.log_contains(SECRET), "a value was logged");
 }
@@ -261,8 +252,7 @@ async fn log_outputs_and_format_follow_their_flags() {
     // At this log level the server does not report that it is ready.
     let client = cluster.client(0);
     eventually("it serves", WAIT_TIMEOUT, async || {
-        let status = pb::StatusRequest::default();
-        client.maintenance().status(status).await.ok()
+        calls::try_status(&client).await.ok()
     })
     .await;
     member.terminate().await;
@@ -297,14 +287,10 @@ async fn a_full_log_file_is_rotated() {
         ])
         .build();
     cluster.member(0).start();
-    eventually(
-        "the new file says that it is ready",
-        WAIT_TIMEOUT,
-        async || {
-            let log = std::fs::read_to_string(&path).unwrap_or_default();
-            (log.starts_with('{') && log.contains("ready to serve")).then_some(())
-        },
-    )
+    wait_until("the new file says that it is ready", async || {
+        let log = std::fs::read_to_string(&path).unwrap_or_default();
+        log.starts_with('{') && log.contains("ready to serve")
+    })
     .await;
     eventually("only a compressed old file", WAIT_TIMEOUT, async || {
         let names = std::fs::read_dir(dir.path()).expect("a folder");
@@ -352,9 +338,9 @@ async fn sighup_reopens_the_log_file_and_reloads_the_level() {
         .expect("it starts");
     let child = Process(child);
     let says = async |text: &str| {
-        eventually(text, WAIT_TIMEOUT, async || {
+        wait_until(text, async || {
             let text_so_far = std::fs::read_to_string(&log).unwrap_or_default();
-            text_so_far.contains(text).then_some(())
+            text_so_far.contains(text)
         })
         .await;
     };
@@ -369,10 +355,10 @@ async fn sighup_reopens_the_log_file_and_reloads_the_level() {
     child.signal(libc::SIGHUP).expect("it runs");
     std::fs::write(&file, format!("{settings}log-level: debug\n")).expect("a file");
     // Signals that arrive while one is handled may count as one.
-    eventually("the level is debug", WAIT_TIMEOUT, async || {
+    wait_until("the level is debug", async || {
         child.signal(libc::SIGHUP).expect("it runs");
         let text = std::fs::read_to_string(&log).unwrap_or_default();
-        text.contains("\"to\":\"debug\"").then_some(())
+        text.contains("\"to\":\"debug\"")
     })
     .await;
     assert!(first.contains("\"to\":\"error\""), "{first}");
@@ -388,13 +374,11 @@ async fn sighup_does_not_stop_the_member() {
     let cluster = Cluster::builder().start().await;
     let member = cluster.member(0);
     member.signal(libc::SIGHUP);
-    eventually("the signal is noted", WAIT_TIMEOUT, async || {
-        member.log_contains("received SIGHUP").then_some(())
+    wait_until("the signal is noted", async || {
+        member.log_contains("received SIGHUP")
     })
     .await;
-    let status = pb::StatusRequest::default();
-    let answered = cluster.client(0).maintenance().status(status).await;
-    answered.expect("it goes on");
+    calls::status(&cluster.client(0)).await;
 }
 
 /// A pipe holds 64 KiB. Further lines wait, but the server does not.
@@ -421,8 +405,7 @@ async fn a_blocked_log_output_does_not_block_requests() {
     let mut unread = child.stderr.take().expect("a pipe");
     let client = Client::new(Config::new([endpoint])).expect("a client");
     eventually("it serves", WAIT_TIMEOUT, async || {
-        let status = pb::StatusRequest::default();
-        client.maintenance().status(status).await.ok()
+        calls::try_status(&client).await.ok()
     })
     .await;
     let filled = std::time::Instant::now();

@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 
 use ferrite_testkit::pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use ferrite_testkit::pb::request_op::Request as Op;
-use ferrite_testkit::{Client, Cluster, Member, ServerKind, WAIT_TIMEOUT, eventually};
+use ferrite_testkit::{Client, Cluster, Member, ServerKind, WAIT_TIMEOUT, eventually, wait_until};
 use ferrite_testkit::{calls, pb, requests};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -216,10 +216,7 @@ async fn work(client: &Client, member: &Member, mut step: impl AsyncFnMut(&str))
         .expect("a deletion");
     step("deletions").await;
     calls::grant(client, 7, 100).await;
-    let leased = pb::PutRequest {
-        lease: 7,
-        ..requests::put("leased", "v")
-    };
+    let leased = requests::leased_put("leased", "v", 7);
     kv.put(leased).await.expect("a put");
     step("a lease with a key").await;
     let (renewals, asked) = tokio::sync::mpsc::channel(1);
@@ -239,18 +236,13 @@ async fn work(client: &Client, member: &Member, mut step: impl AsyncFnMut(&str))
     let revoke = pb::LeaseRevokeRequest { id: 7 };
     client.lease().lease_revoke(revoke).await.expect("revoked");
     step("a lease that is renewed and revoked").await;
-    let transaction = pb::TxnRequest {
-        compare: vec![compare("k1"), compare("k0")],
-        success: vec![requests::put_op("k4", "a"), range_op("k1")],
-        ..Default::default()
-    };
+    let transaction = requests::txn_if(
+        vec![compare("k1"), compare("k0")],
+        vec![requests::put_op("k4", "a"), range_op("k1")],
+    );
     kv.txn(transaction).await.expect("a transaction");
     step("a transaction").await;
-    let transaction = pb::TxnRequest {
-        compare: vec![compare("k1")],
-        success: vec![range_op("k0"), range_op("k1")],
-        ..Default::default()
-    };
+    let transaction = requests::txn_if(vec![compare("k1")], vec![range_op("k0"), range_op("k1")]);
     kv.txn(transaction).await.expect("a transaction");
     step("a transaction that only reads").await;
     let compaction = requests::physical_compaction(4);
@@ -432,14 +424,10 @@ async fn the_same_requests_give_the_same_metrics_as_in_etcd() {
     let mut pages = Vec::new();
     for cluster in [&etcd, &ferrite] {
         // Waits until the member has published itself, which is a write.
-        eventually(
-            "the cluster's version is decided",
-            WAIT_TIMEOUT,
-            async || {
-                let page = Page::of(cluster.member(0));
-                (page.sum("etcd_cluster_version", &["3."]) > 0.0).then_some(())
-            },
-        )
+        wait_until("the cluster's version is decided", async || {
+            let page = Page::of(cluster.member(0));
+            page.sum("etcd_cluster_version", &["3."]) > 0.0
+        })
         .await;
         let mut steps = vec![("start".to_owned(), Page::settled(cluster.member(0)).await)];
         let member = cluster.member(0);
@@ -606,12 +594,12 @@ async fn watch_metrics_follow_open_and_closed_watches() {
 /// counts.
 async fn late_heartbeats(leader: &Member) -> f64 {
     const LATE: &str = "leader failed to send out heartbeat on time; took too long, leader is overloaded likely from slow disk";
-    eventually("heartbeats are late", WAIT_TIMEOUT, async || {
+    wait_until("heartbeats are late", async || {
         leader.pause();
         tokio::time::sleep(std::time::Duration::from_millis(400)).await;
         leader.resume();
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-        leader.log_contains(LATE).then_some(())
+        leader.log_contains(LATE)
     })
     .await;
     let counted = |page: &Page| page.value("etcd_server_heartbeat_send_failures_total");
@@ -1032,11 +1020,7 @@ async fn health_alarms_and_refused_promotions_are_counted() {
         let (head, _) = ask(member, path, "");
         assert!(head.contains(" 200 "), "{head}");
     }
-    let alarm = |action| pb::AlarmRequest {
-        action,
-        member_id: 0xabc,
-        alarm: pb::AlarmType::Corrupt as i32,
-    };
+    let alarm = |action| requests::alarm(action, 0xabc, pb::AlarmType::Corrupt);
     let mut maintenance = client.maintenance();
     maintenance.alarm(alarm(1)).await.expect("an alarm");
     for (path, ends) in [("/health", " 503 "), ("/readyz", " 503 ")] {
@@ -1082,11 +1066,7 @@ async fn storage_and_apply_metrics_follow_the_workload() {
     let before = Page::of(member);
     put(&client, "k", &"v".repeat(100_000)).await;
     get(&client, "k").await;
-    let future = pb::RangeRequest {
-        key: "k".into(),
-        revision: 1_000,
-        ..Default::default()
-    };
+    let future = requests::get_at("k", 1_000);
     let refused = client.kv().range(future).await;
     refused.expect_err("nobody has been there");
     let after = Page::of(member);
@@ -1095,7 +1075,7 @@ async fn storage_and_apply_metrics_follow_the_workload() {
     let ranges = "etcd_server_range_duration_seconds_count";
     assert_eq!(grown(&format!("{ranges}{{success=\"true\"}}")), 1.0);
     assert_eq!(grown(&format!("{ranges}{{success=\"false\"}}")), 1.0);
-    eventually("sizes are those of the status", WAIT_TIMEOUT, async || {
+    wait_until("sizes are those of the status", async || {
         let status = calls::status(&client).await;
         let page = Page::of(member);
         let commits = |part: &str| {
@@ -1103,14 +1083,12 @@ async fn storage_and_apply_metrics_follow_the_workload() {
             page.value(&name)
         };
         let all = page.value("etcd_disk_backend_commit_duration_seconds_count");
-        let same = page.value("etcd_mvcc_db_total_size_in_bytes") == status.db_size as f64
-            && page.value("etcd_mvcc_db_total_size_in_use_in_bytes")
-                == status.db_size_in_use as f64
+        page.value("etcd_mvcc_db_total_size_in_bytes") == status.db_size as f64
+            && page.value("etcd_mvcc_db_total_size_in_use_in_bytes") == status.db_size_in_use as f64
             && status.db_size > 100_000
             && all > 0.0
             && commits("write_") == all
-            && commits("spill_") == all;
-        same.then_some(())
+            && commits("spill_") == all
     })
     .await;
 }
@@ -1131,14 +1109,9 @@ async fn a_learner_is_shown_as_one_until_it_is_promoted() {
     let id = added.expect("the new one").id;
     let both = format!("{alone},{}={}", second.name(), second.peer_url());
     second.start_once_with(&[both, "--initial-cluster-state=existing".to_owned()]);
-    second
-        .wait_for_log("ready to serve client requests", WAIT_TIMEOUT)
-        .await;
+    second.await_log("ready to serve client requests").await;
     let is_learner = || Page::of(second).value("etcd_server_is_learner");
-    eventually("it knows that it is one", WAIT_TIMEOUT, async || {
-        (is_learner() == 1.0).then_some(())
-    })
-    .await;
+    wait_until("it knows that it is one", async || is_learner() == 1.0).await;
     let promoted = "etcd_server_learner_promote_successes";
     assert_eq!(Page::of(first).value(promoted), 0.0);
     eventually("it is promoted", WAIT_TIMEOUT, async || {
@@ -1147,10 +1120,7 @@ async fn a_learner_is_shown_as_one_until_it_is_promoted() {
     })
     .await;
     assert_eq!(Page::of(first).value(promoted), 1.0);
-    eventually("it knows that, too", WAIT_TIMEOUT, async || {
-        (is_learner() == 0.0).then_some(())
-    })
-    .await;
+    wait_until("it knows that, too", async || is_learner() == 0.0).await;
 }
 
 /// ME-11, LG-08: linearizable reads without a leader.
@@ -1170,13 +1140,12 @@ async fn reads_without_a_leader_are_counted_and_logged() {
         let _answer = client.kv().range(request).await;
     };
     let counted = async {
-        eventually("a slow read is counted", WAIT_TIMEOUT, async || {
+        wait_until("a slow read is counted", async || {
             let page = Page::of(member);
             // The read has failed and is not repeated.
             let counted = |name| page.value(name) >= 1.0;
-            (counted("etcd_server_slow_read_indexes_total")
-                && counted("etcd_server_read_indexes_failed_total"))
-            .then_some(())
+            counted("etcd_server_slow_read_indexes_total")
+                && counted("etcd_server_read_indexes_failed_total")
         })
         .await;
     };
@@ -1189,7 +1158,7 @@ async fn reads_without_a_leader_are_counted_and_logged() {
     }
     // The log tells operators what the member waits for.
     member
-        .wait_for_log("1 of 3 members are reached, 2 are needed", WAIT_TIMEOUT)
+        .await_log("1 of 3 members are reached, 2 are needed")
         .await;
 }
 
@@ -1205,16 +1174,13 @@ async fn only_the_new_cluster_version_is_exported_after_an_upgrade() {
         let sample = format!("etcd_cluster_version{{cluster_version=\"{of}\"}}");
         Page::of(member).value(&sample)
     };
-    eventually("it is held", WAIT_TIMEOUT, async || {
-        (version("3.6") == 1.0).then_some(())
-    })
-    .await;
+    wait_until("it is held", async || version("3.6") == 1.0).await;
     assert_eq!(version("3.7"), 0.0);
     member.terminate().await;
     member.start();
     member.ready(WAIT_TIMEOUT).await;
-    eventually("it rises", WAIT_TIMEOUT, async || {
-        (version("3.7") == 1.0 && version("3.6") == 0.0).then_some(())
+    wait_until("it rises", async || {
+        version("3.7") == 1.0 && version("3.6") == 0.0
     })
     .await;
 }

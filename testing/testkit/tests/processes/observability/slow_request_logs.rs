@@ -66,17 +66,9 @@ async fn talk(client: &Client) {
         Op::RequestRange(range_of("k")),
         Op::RequestRange(range_of("q")),
     ]);
-    let read_only = pb::TxnRequest {
-        success: reads,
-        ..Default::default()
-    };
+    let read_only = requests::txn_of_ops(reads);
     kv.txn(read_only).await.unwrap();
-    let compare = pb::Compare {
-        target: pb::compare::CompareTarget::Value as i32,
-        key: "k".into(),
-        target_union: Some(pb::compare::TargetUnion::Value("secret".into())),
-        ..Default::default()
-    };
+    let compare = requests::value_equals("k", "secret");
     let write = pb::TxnRequest {
         compare: vec![compare],
         success: ops([Op::RequestPut(put_of("t"))]),
@@ -268,7 +260,7 @@ async fn fast_calls_are_logged_at_debug_level_only() {
                 "{kind:?}"
             );
         } else {
-            client.kv().range(range_of("k")).await.unwrap();
+            calls::range(&client, range_of("k")).await;
             assert!(!cluster.member(0).log_contains("request stats"));
         }
     }

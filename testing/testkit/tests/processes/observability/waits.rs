@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use ferrite_testkit::tls::{ClientTls, TlsInfo};
-use ferrite_testkit::{
-    CertParams, Cluster, Pki, Ports, WAIT_TIMEOUT, eventually, ferrite_program, run,
-};
+use ferrite_testkit::{CertParams, Cluster, Pki, Ports, WAIT_TIMEOUT, run_ferrite, wait_until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::support::wire::{self, Answer};
@@ -16,21 +14,13 @@ const METRIC: &str = "ferrite_member_waiting{";
 
 fn top(endpoint: &str, more: &[&str]) -> String {
     let arguments = ["top", "--once", "--interval=100ms", "--endpoints", endpoint];
-    run(
-        &ferrite_program("etcdctl"),
-        &[&arguments, more].concat(),
-        WAIT_TIMEOUT,
-    )
-    .stdout
+    run_ferrite("etcdctl", &[&arguments, more].concat()).stdout
 }
 
 /// Starts the first member, and returns when its addresses are bound.
 async fn start_alone(cluster: &Cluster) {
     cluster.member(0).start();
-    cluster
-        .member(0)
-        .wait_for_log("starting an etcd server", WAIT_TIMEOUT)
-        .await;
+    cluster.member(0).await_log("starting an etcd server").await;
 }
 
 async fn get_over_tls(url: &str, tls: &ClientTls, path: &str) -> Option<Answer> {
@@ -75,11 +65,9 @@ async fn a_wait_during_the_start_is_shown_until_it_ends() {
     );
 
     cluster.start_all().await;
-    eventually(
-        "the member is ready without a wait",
-        WAIT_TIMEOUT,
-        async || (wire::get(url, "/readyz").await.body == "ok\n").then_some(()),
-    )
+    wait_until("the member is ready without a wait", async || {
+        wire::get(url, "/readyz").await.body == "ok\n"
+    })
     .await;
     assert!(!wire::get(url, "/metrics").await.body.contains(METRIC));
 }

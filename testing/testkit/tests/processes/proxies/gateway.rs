@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ferrite_testkit::{
     Client, ClientConfig, Cluster, NameServer, Outcome, Ports, ServerKind, TestProcess,
-    WAIT_TIMEOUT, eventually, pb, requests, run,
+    WAIT_TIMEOUT, calls, eventually, requests, run,
 };
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -92,8 +92,7 @@ async fn clients_reach_a_cluster_that_loses_members() {
     for at in 0..6 {
         let client = gateway.client();
         put(&client, "k", &at.to_string()).await;
-        let mut stub = client.maintenance();
-        let status = stub.status(pb::StatusRequest::default()).await;
+        let status = calls::try_status(&client).await;
         let header = status.expect("a status").into_inner().header;
         seen.insert(header.expect("a header").member_id);
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use ferrite_testkit::pb::watch_request::RequestUnion;
 use ferrite_testkit::{
     CertParams, Client, ClientConfig, Cluster, NameServer, Pki, Ports, ServerKind, TestProcess,
-    WAIT_TIMEOUT, calls, eventually, ferrite_program, oracle, pb, requests, run,
+    WAIT_TIMEOUT, calls, eventually, ferrite_program, oracle, pb, requests, run, wait_until,
 };
 use tempfile::TempDir;
 use tokio::sync::mpsc;
@@ -79,10 +79,7 @@ fn all() -> pb::RangeRequest {
 }
 
 pub(crate) fn serializable(key: &str) -> pb::RangeRequest {
-    pb::RangeRequest {
-        serializable: true,
-        ..requests::get(key)
-    }
+    requests::serializable_get(key)
 }
 
 pub(crate) async fn read(client: &Client, request: pb::RangeRequest) -> Vec<(String, String)> {
@@ -158,10 +155,8 @@ async fn conversation(client: &Client) -> Vec<String> {
     };
     let mut kv = client.kv();
     let put = |key: &str, value: &str, prev_kv: bool| pb::PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
         prev_kv,
-        ..Default::default()
+        ..requests::put(key, value)
     };
     for (key, value) in [("a", "1"), ("b", "2"), ("c", "3"), ("a", "4")] {
         let answer = kv.put(put(key, value, true)).await;
@@ -189,14 +184,8 @@ async fn conversation(client: &Client) -> Vec<String> {
             sort_order: pb::range_request::SortOrder::Descend as i32,
             ..all()
         },
-        pb::RangeRequest {
-            revision: 3,
-            ..requests::get("a")
-        },
-        pb::RangeRequest {
-            revision: 9_999,
-            ..requests::get("a")
-        },
+        requests::get_at("a", 3),
+        requests::get_at("a", 9_999),
         requests::get("none"),
     ] {
         let answer = kv.range(request).await.map(|answer| {
@@ -206,23 +195,16 @@ async fn conversation(client: &Client) -> Vec<String> {
         say("range", answer);
     }
     use pb::request_op::Request::{RequestDeleteRange, RequestPut, RequestRange, RequestTxn};
-    let compare = |value: &str| pb::Compare {
-        result: pb::compare::CompareResult::Equal as i32,
-        target: pb::compare::CompareTarget::Value as i32,
-        key: "a".into(),
-        target_union: Some(pb::compare::TargetUnion::Value(value.to_owned().into())),
-        ..Default::default()
-    };
+    let compare = |value: &str| requests::value_equals("a", value);
     for value in ["4", "5"] {
         let txn = pb::TxnRequest {
             compare: vec![compare(value)],
             success: vec![
                 requests::op(RequestRange(requests::get("a"))),
                 requests::op(RequestPut(put("a", "5", true))),
-                requests::op(RequestTxn(pb::TxnRequest {
-                    success: vec![requests::op(RequestRange(requests::get("b")))],
-                    ..Default::default()
-                })),
+                requests::op(RequestTxn(requests::txn_of_ops(vec![requests::op(
+                    RequestRange(requests::get("b")),
+                )]))),
             ],
             failure: vec![requests::op(RequestDeleteRange(pb::DeleteRangeRequest {
                 key: "b".into(),
@@ -343,10 +325,7 @@ async fn conversation(client: &Client) -> Vec<String> {
         .member_promote(pb::MemberPromoteRequest { id: 1 })
         .await;
     say("promote", promote.map(|_| String::new()));
-    let members = client
-        .cluster()
-        .member_list(pb::MemberListRequest::default())
-        .await;
+    let members = calls::try_members(client).await;
     say(
         "members",
         members.map(|answer| {
@@ -363,10 +342,7 @@ async fn conversation(client: &Client) -> Vec<String> {
         "alarms",
         alarms.map(|a| format!("{:?}", a.into_inner().alarms)),
     );
-    let status = client
-        .maintenance()
-        .status(pb::StatusRequest::default())
-        .await;
+    let status = calls::try_status(client).await;
     say(
         "status",
         status.map(|a| (a.into_inner().leader != 0).to_string()),
@@ -512,9 +488,9 @@ async fn a_hundred_watchers_of_a_range_share_one_upstream_watcher() {
         };
         assert_eq!(watch.revisions(wanted.len()).await, wanted);
     }
-    eventually("they are one", WAIT_TIMEOUT, async || {
+    wait_until("they are one", async || {
         let page = http_get(endpoint, "/metrics").await;
-        (figure(&page, "etcd_debugging_mvcc_watcher_total") == Some(1.0)).then_some(())
+        figure(&page, "etcd_debugging_mvcc_watcher_total") == Some(1.0)
     })
     .await;
     let third = put(&direct, "k", "3").await;
@@ -536,9 +512,9 @@ async fn a_hundred_watchers_of_a_range_share_one_upstream_watcher() {
     }
     let kept = ranges.split_off(10);
     drop(ranges);
-    eventually("eleven ranges are left", WAIT_TIMEOUT, async || {
+    wait_until("eleven ranges are left", async || {
         let page = http_get(endpoint, "/metrics").await;
-        (figure(&page, "etcd_debugging_mvcc_watcher_total") == Some(11.0)).then_some(())
+        figure(&page, "etcd_debugging_mvcc_watcher_total") == Some(11.0)
     })
     .await;
     for (at, watch) in kept.into_iter().enumerate() {
@@ -551,9 +527,9 @@ async fn a_hundred_watchers_of_a_range_share_one_upstream_watcher() {
     assert_eq!(figure(&page, streams), Some(1.0));
     // When the last client watch ends, the proxy ends its watch at the member.
     drop(watches);
-    eventually("none is left", WAIT_TIMEOUT, async || {
+    wait_until("none is left", async || {
         let page = http_get(endpoint, "/metrics").await;
-        (figure(&page, "etcd_debugging_mvcc_watcher_total") == Some(0.0)).then_some(())
+        figure(&page, "etcd_debugging_mvcc_watcher_total") == Some(0.0)
     })
     .await;
 }
@@ -725,10 +701,7 @@ async fn a_proxy_discovers_further_members() {
     let client = proxy.client();
     let seen = std::sync::Mutex::new(BTreeSet::new());
     eventually("all members are asked", WAIT_TIMEOUT, async || {
-        let status = client
-            .maintenance()
-            .status(pb::StatusRequest::default())
-            .await;
+        let status = calls::try_status(&client).await;
         let header = status.ok()?.into_inner().header?;
         let mut seen = seen.lock().expect("one test");
         seen.insert(header.member_id);
@@ -837,10 +810,7 @@ async fn members_check_users_and_no_client_reads_anothers_responses() {
         name: "root".into(),
     };
     auth.role_add(root).await.expect("a role");
-    let granted = pb::AuthUserGrantRoleRequest {
-        user: "root".into(),
-        role: "root".into(),
-    };
+    let granted = requests::grant_role("root", "root");
     auth.user_grant_role(granted).await.expect("granted");
     put(&direct, "secret", "s").await;
     auth.auth_enable(pb::AuthEnableRequest {})
@@ -893,16 +863,13 @@ async fn registered_proxies_list_each_other() {
     let all: BTreeSet<String> = proxies.iter().map(|proxy| proxy.address.clone()).collect();
     for proxy in &proxies {
         let client = proxy.client();
-        eventually("all are listed", WAIT_TIMEOUT, async || {
-            (listed(&client).await == all).then_some(())
-        })
-        .await;
+        wait_until("all are listed", async || listed(&client).await == all).await;
     }
     // A stopped proxy disappears from the list when its lease expires.
     let gone = proxies.remove(0).address.clone();
     let client = proxies[0].client();
-    eventually("it is forgotten", WAIT_TIMEOUT, async || {
-        (!listed(&client).await.contains(&gone)).then_some(())
+    wait_until("it is forgotten", async || {
+        !listed(&client).await.contains(&gone)
     })
     .await;
 }
@@ -933,9 +900,9 @@ async fn http_endpoints_report_the_cluster_and_the_proxy() {
     let profile = http_get(&proxy.address, "/debug/pprof/goroutine").await;
     assert!(profile.contains("serving proxy"), "{profile}");
     cluster.member(0).kill9();
-    eventually("it is not well", WAIT_TIMEOUT, async || {
+    wait_until("it is not well", async || {
         let page = http_get(&proxy.address, "/health").await;
-        (page.contains("\"false\"") && page.contains("GET ERROR:")).then_some(())
+        page.contains("\"false\"") && page.contains("GET ERROR:")
     })
     .await;
     assert_eq!(

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ferrite_testkit::{
-    Client, Cluster, Random, ServerKind, WAIT_TIMEOUT, calls, eventually, pb, requests,
+    Client, Cluster, Random, ServerKind, WAIT_TIMEOUT, calls, eventually, pb, requests, wait_until,
 };
 use pb::request_op::Request::{RequestDeleteRange, RequestRange, RequestTxn};
 use tokio::sync::Mutex;
@@ -33,13 +33,7 @@ fn version_is(key: &str, version: i64) -> pb::Compare {
 }
 
 fn value_is(key: &str, value: &str) -> pb::Compare {
-    pb::Compare {
-        result: pb::compare::CompareResult::Equal as i32,
-        target: pb::compare::CompareTarget::Value as i32,
-        key: key.to_owned().into(),
-        target_union: Some(pb::compare::TargetUnion::Value(value.to_owned().into())),
-        ..Default::default()
-    }
+    requests::value_equals(key, value)
 }
 
 /// The ownership key for this key, as stored in the cluster.
@@ -59,10 +53,10 @@ async fn leases(direct: &Client) -> Vec<i64> {
 
 /// Reads a key until this proxy owns it.
 async fn acquire(client: &Client, direct: &Client, key: &str, lease: i64) {
-    eventually("the key is acquired", WAIT_TIMEOUT, async || {
+    wait_until("the key is acquired", async || {
         get(client, key).await;
         let found = leasing_key(direct, &format!("own/{key}")).await;
-        (found == Some((String::new(), lease))).then_some(())
+        found == Some((String::new(), lease))
     })
     .await;
 }
@@ -108,20 +102,17 @@ async fn a_proxy_serves_owned_keys_while_the_members_are_down() {
         assert_eq!(left.into_inner().granted_ttl, 60, "{kind:?}");
         put(&direct, "deep/k", "v").await;
         for key in ["k", "missing"] {
-            eventually("the key is acquired", WAIT_TIMEOUT, async || {
+            wait_until("the key is acquired", async || {
                 get(&client, key).await;
                 let found = leasing_key(&direct, &format!("deep/own/{key}")).await;
-                (found == Some((String::new(), lease))).then_some(())
+                found == Some((String::new(), lease))
             })
             .await;
         }
         // A write of the owner, and a key that disappears with the lease of another client.
         put(&client, "k", "w").await;
         calls::grant(&client, 5, 60).await;
-        let leased = pb::PutRequest {
-            lease: 5,
-            ..requests::put("leased", "x")
-        };
+        let leased = requests::leased_put("leased", "x", 5);
         client.kv().put(leased).await.expect("put");
         assert_eq!(get(&client, "leased").await.as_deref(), Some("x"));
         assert_eq!(leasing_key(&direct, "deep/own/leased").await, None);
@@ -249,10 +240,7 @@ async fn a_write_revokes_the_ownership_of_its_key() {
                         Some("new")
                     }
                     4 => {
-                        let inner = pb::TxnRequest {
-                            success: vec![new],
-                            ..Default::default()
-                        };
+                        let inner = requests::txn_of_ops(vec![new]);
                         let txn = pb::TxnRequest {
                             compare: vec![value_is(&key, "something else")],
                             failure: vec![requests::op(RequestTxn(inner))],
@@ -263,10 +251,7 @@ async fn a_write_revokes_the_ownership_of_its_key() {
                         Some("new")
                     }
                     5 => {
-                        let txn = pb::TxnRequest {
-                            success: vec![gone],
-                            ..Default::default()
-                        };
+                        let txn = requests::txn_of_ops(vec![gone]);
                         kv.txn(txn).await.expect("committed");
                         None
                     }
@@ -294,13 +279,11 @@ async fn a_write_revokes_the_ownership_of_its_key() {
     for key in &keys {
         acquire(first, &direct, key, *lease).await;
     }
-    let txn = pb::TxnRequest {
-        success: keys
-            .iter()
+    let txn = requests::txn_of_ops(
+        keys.iter()
             .map(|key| requests::put_op(key, "all"))
             .collect(),
-        ..Default::default()
-    };
+    );
     let (_, _, second, _) = &proxies[1];
     second.kv().txn(txn).await.expect("committed");
     for key in &keys {
@@ -385,9 +368,9 @@ async fn no_proxy_returns_a_value_older_than_an_acknowledged_write() {
         });
     }
     let since = std::time::Instant::now();
-    eventually("enough reads", WAIT_TIMEOUT, async || {
+    wait_until("enough reads", async || {
         let is_long_enough = since.elapsed() > Duration::from_secs(5);
-        (is_long_enough && reads.load(Ordering::Relaxed) > 100).then_some(())
+        is_long_enough && reads.load(Ordering::Relaxed) > 100
     })
     .await;
     stop.store(true, Ordering::Relaxed);
@@ -443,9 +426,9 @@ async fn a_write_waits_for_a_paused_owner_but_not_for_a_stopped_one() {
         put(&writer, "k", "new").await;
         writer
     });
-    eventually("the owner is asked", WAIT_TIMEOUT, async || {
+    wait_until("the owner is asked", async || {
         let found = leasing_key(&direct, "own/k").await;
-        (found == Some(("REVOKE".to_owned(), lease))).then_some(())
+        found == Some(("REVOKE".to_owned(), lease))
     })
     .await;
     assert_eq!(get(&direct, "k").await.as_deref(), Some("old"));
@@ -459,8 +442,8 @@ async fn a_write_waits_for_a_paused_owner_but_not_for_a_stopped_one() {
     let revoke = pb::LeaseRevokeRequest { id: lease };
     direct.lease().lease_revoke(revoke).await.expect("revoked");
     put(&writer, "l", "new").await;
-    eventually("it is heard of", WAIT_TIMEOUT, async || {
-        (get(&client, "l").await.as_deref() == Some("new")).then_some(())
+    wait_until("it is heard of", async || {
+        get(&client, "l").await.as_deref() == Some("new")
     })
     .await;
     let lease = eventually("another session", WAIT_TIMEOUT, async || {
@@ -480,16 +463,9 @@ async fn a_write_waits_for_a_paused_owner_but_not_for_a_stopped_one() {
 
     // With authentication on, the members decide who may read a key.
     let mut auth = direct.auth();
-    let root = pb::AuthUserAddRequest {
-        name: "root".into(),
-        password: "pw".into(),
-        ..Default::default()
-    };
+    let root = requests::add_user("root", "pw");
     auth.user_add(root).await.expect("a user");
-    let grant = pb::AuthUserGrantRoleRequest {
-        user: "root".into(),
-        role: "root".into(),
-    };
+    let grant = requests::grant_role("root", "root");
     auth.user_grant_role(grant).await.expect("granted");
     auth.auth_enable(pb::AuthEnableRequest {})
         .await

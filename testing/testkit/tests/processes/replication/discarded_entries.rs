@@ -1,6 +1,6 @@
 //! A restart does not bring back the entries of a deposed leader.
 
-use ferrite_testkit::{Cluster, WAIT_TIMEOUT, eventually, pb, put_until_accepted, requests};
+use ferrite_testkit::{Cluster, WAIT_TIMEOUT, pb, put_until_accepted, requests, wait_until};
 use tokio::task::JoinSet;
 
 use crate::limits::fairness::sample;
@@ -44,8 +44,8 @@ async fn a_deposed_leader_elects_no_member_that_lacks_acknowledged_writes() {
         let request = requests::put("uncommitted", "");
         uncommitted.spawn(async move { kv.put(request).await });
     }
-    eventually("the leader steps down", WAIT_TIMEOUT, async || {
-        (sample(&cluster, leader, "etcd_server_is_leader").await == 0.0).then_some(())
+    wait_until("the leader steps down", async || {
+        sample(&cluster, leader, "etcd_server_is_leader").await == 0.0
     })
     .await;
     uncommitted.shutdown().await;
@@ -56,14 +56,10 @@ async fn a_deposed_leader_elects_no_member_that_lacks_acknowledged_writes() {
     deposed.start_once_with(&["--snapshot-count=1".into()]);
     deposed.ready(WAIT_TIMEOUT).await;
     behind.kill9();
-    eventually(
-        "a snapshot covers the last entry",
-        WAIT_TIMEOUT,
-        async || {
-            put_until_accepted(&client, "acknowledged").await;
-            ends_with_snapshot(&cluster, leader).await.then_some(())
-        },
-    )
+    wait_until("a snapshot covers the last entry", async || {
+        put_until_accepted(&client, "acknowledged").await;
+        ends_with_snapshot(&cluster, leader).await
+    })
     .await;
     deposed.kill9();
     current.kill9();

@@ -4,7 +4,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, Instant};
 
 use ferrite_testkit::{
-    Cluster, WAIT_TIMEOUT, Workload, eventually, pb, put_until_accepted, requests,
+    Cluster, WAIT_TIMEOUT, Workload, calls, pb, put_until_accepted, requests, wait_until,
 };
 use tokio::task::JoinSet;
 
@@ -124,12 +124,7 @@ async fn a_killed_leader_is_replaced_before_the_election_timeout_and_no_request_
 
         for count in 0..60 {
             let request = requests::get(format!("{round}-{count}"));
-            let found = left[0]
-                .kv()
-                .range(request)
-                .await
-                .expect("a read")
-                .into_inner();
+            let found = calls::range(&left[0], request).await;
             assert_eq!(
                 found.kvs[0].version, 1,
                 "put {round}-{count} was applied twice"
@@ -164,8 +159,8 @@ async fn a_closed_listener_and_one_follower_that_is_cut_off_cause_no_election() 
     assert_eq!((pre_votes(cut_off), pre_votes(other)), (0, 0));
 
     cluster.cut_links(&[cut_off], &[leader]).await;
-    eventually("the follower asks for votes", WAIT_TIMEOUT, async || {
-        (pre_votes(cut_off) > 0).then_some(())
+    wait_until("the follower asks for votes", async || {
+        pre_votes(cut_off) > 0
     })
     .await;
     put(&cluster.client(other), "k", "follower cut off").await;
@@ -223,11 +218,7 @@ async fn without_a_quorum_nothing_is_acknowledged_and_service_returns_with_it() 
             "a linearizable read without a quorum"
         );
     }
-    let request = pb::RangeRequest {
-        key: "k".into(),
-        serializable: true,
-        ..Default::default()
-    };
+    let request = requests::serializable_get("k");
     let served = client
         .kv()
         .range(request)
@@ -258,10 +249,7 @@ async fn force_new_cluster_keeps_acknowledged_writes() {
         let header = header.expect("a header");
         (header.cluster_id, header.member_id)
     };
-    let before = client
-        .cluster()
-        .member_list(pb::MemberListRequest::default())
-        .await;
+    let before = calls::try_members(&client).await;
     let before = own(before.expect("a member list").into_inner().header);
     for index in 0..3 {
         cluster.member(index).kill9();
@@ -277,8 +265,7 @@ async fn force_new_cluster_keeps_acknowledged_writes() {
         let found = crate::get(&client, &format!("k{n}")).await;
         assert_eq!(found.as_deref(), Some("v"), "k{n}");
     }
-    let request = pb::MemberListRequest { linearizable: true };
-    let members = client.cluster().member_list(request).await;
+    let members = calls::try_linearizable_members(&client).await;
     let members = members.expect("a member list").into_inner();
     assert_eq!(own(members.header), before, "BG-05: IDs are kept");
     let members = members.members;
@@ -310,9 +297,9 @@ async fn initial_tick_advance_speeds_up_the_first_election() {
             "member {} has gone forward, or had a leader before",
             member.index()
         );
-        eventually(&what, WAIT_TIMEOUT, async || {
+        wait_until(&what, async || {
             let log = member.log();
-            (log.contains(forward) || log.contains("elected leader")).then_some(())
+            log.contains(forward) || log.contains("elected leader")
         })
         .await;
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use ferrite_testkit::calls::grant;
 use ferrite_testkit::{
     CertParams, Client, ClientConfig, Cluster, NameServer, Pki, Ports, ServerKind, TestProcess,
-    WAIT_TIMEOUT, eventually, pb,
+    WAIT_TIMEOUT, calls, eventually, pb, wait_until,
 };
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt as _;
@@ -244,9 +244,9 @@ async fn leases_are_renewed_while_no_name_resolves_and_the_leader_changes() {
     let members = start_with_names(dir.path(), &mut ports, &server).await;
     for (process, _) in &members {
         process.logs("ready to serve client requests").await;
-        eventually("all streams are open", WAIT_TIMEOUT, async || {
+        wait_until("all streams are open", async || {
             let opened = process.lines("established TCP streaming connection with remote peer");
-            (opened.len() >= 8).then_some(())
+            opened.len() >= 8
         })
         .await;
     }
@@ -254,7 +254,7 @@ async fn leases_are_renewed_while_no_name_resolves_and_the_leader_changes() {
     std::fs::write(dir.path().join("hosts"), "").expect("the file");
     for (_, next_leader) in &members {
         eventually("the member leads", WAIT_TIMEOUT, async || {
-            let status = next_leader.maintenance().status(pb::StatusRequest {}).await;
+            let status = calls::try_status(next_leader).await;
             let status = status.ok()?.into_inner();
             let target_id = status.header?.member_id;
             for (_, client) in &members {

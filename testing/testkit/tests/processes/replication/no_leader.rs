@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use ferrite_client::{Config, last_failure};
 use ferrite_testkit::calls::error_text;
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, eventually, pb};
+use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, pb, requests};
 use pb::alarm_request::AlarmAction;
 use tonic::Status;
 
@@ -28,17 +28,11 @@ async fn alone_and_asked(kind: ServerKind) {
         ids.push(id);
     }
     put(&client, "k", "v").await;
-    let alarm = |action: AlarmAction, alarm: pb::AlarmType| pb::AlarmRequest {
-        action: action as i32,
-        member_id: 123,
-        alarm: alarm as i32,
-    };
+    let alarm = |action: AlarmAction, alarm: pb::AlarmType| requests::alarm(action, 123, alarm);
     let raised = alarm(AlarmAction::Activate, pb::AlarmType::Nospace);
     let raised = client.maintenance().alarm(raised).await;
     raised.expect("an alarm");
-    let members = client
-        .cluster()
-        .member_list(pb::MemberListRequest { linearizable: true })
+    let members = calls::try_linearizable_members(&client)
         .await
         .expect("a list")
         .into_inner()
@@ -63,8 +57,7 @@ async fn alone_and_asked(kind: ServerKind) {
     cluster.member((leader + 2) % 3).kill9();
     // MN-01, MN-11: calls that the member answers by itself.
     let status = eventually("it notices that nobody leads", WAIT_TIMEOUT, async || {
-        let status = client.maintenance().status(pb::StatusRequest {}).await;
-        let status = status.expect("a status").into_inner();
+        let status = calls::status(&client).await;
         (status.leader == 0).then_some(status)
     })
     .await;
@@ -126,10 +119,7 @@ async fn alone_and_asked(kind: ServerKind) {
         timed(
             "remove",
             Box::pin(async {
-                let request = pb::MemberRemoveRequest { id: spare };
-                patient
-                    .cluster()
-                    .member_remove(request)
+                calls::try_remove_member(&patient, spare)
                     .await
                     .expect_err("no quorum")
             })

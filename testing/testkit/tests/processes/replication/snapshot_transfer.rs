@@ -4,9 +4,7 @@ use std::path::Path;
 
 use ferrite_proto::raftpb::{ConfState, Message, MessageType, Snapshot, SnapshotMetadata};
 use ferrite_proto::{LogIndex, MemberId, Term};
-use ferrite_testkit::{
-    Builder, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, pb, requests,
-};
+use ferrite_testkit::{Builder, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, requests};
 use prost::Message as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -61,9 +59,7 @@ async fn changes_from_before_a_received_database_never_reach_it() {
     deleted.expect("a delete");
     leave_behind(&cluster, leader).await;
     cluster.heal();
-    follower
-        .wait_for_log("applied snapshot", WAIT_TIMEOUT)
-        .await;
+    follower.await_log("applied snapshot").await;
     for saved in [first, second] {
         let saved = tokio::time::timeout(WAIT_TIMEOUT, saved).await;
         saved.expect("the snapshot ends").expect("a snapshot");
@@ -91,7 +87,7 @@ async fn transfer_to_last_member(cluster: &Cluster) -> Transfer {
     cluster.partition(&[2]).await;
     leave_behind(cluster, 0).await;
     let (status, database) = eventually("a database at rest", WAIT_TIMEOUT, async || {
-        let status = async || client.maintenance().status(pb::StatusRequest {}).await.ok();
+        let status = async || calls::try_status(&client).await.ok();
         let before = status().await?.into_inner();
         let database = save_snapshot(&client).await;
         let after = status().await?.into_inner();
@@ -192,9 +188,7 @@ async fn a_database_with_a_flipped_bit_in_a_leaf_header_is_refused_and_a_sound_o
 
     let response = transfer.post(follower.peer_url(), &transfer.database).await;
     assert!(response.starts_with("HTTP/1.1 204"), "{response}");
-    follower
-        .wait_for_log("applied snapshot", WAIT_TIMEOUT)
-        .await;
+    follower.await_log("applied snapshot").await;
     follower.kill9();
     cluster.start_all().await;
     cluster.hash_kv_all(0).await;
@@ -209,9 +203,7 @@ async fn raft_snapshots_without_data_and_directories_without_snap_files_are_acce
     let transfer = transfer_to_last_member(&cluster).await;
     let follower = cluster.member(2);
     transfer.post(follower.peer_url(), &transfer.database).await;
-    follower
-        .wait_for_log("applied snapshot", WAIT_TIMEOUT)
-        .await;
+    follower.await_log("applied snapshot").await;
     follower.kill9();
     for member in [0, 1] {
         remove_snap_files(cluster.member(member).data_dir());

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use ferrite_testkit::ServerKind::{self, Etcd, Etcd35, Etcd36, Ferrite, Witness};
 use ferrite_testkit::{
-    Builder, Cluster, Link, Random, WAIT_TIMEOUT, Workload, eventually, ferrite_program, pb,
-    put_until_accepted, run, soak,
+    Builder, Cluster, Link, Random, WAIT_TIMEOUT, Workload, calls, eventually, ferrite_program, pb,
+    put_until_accepted, requests, run, soak, wait_until,
 };
 
 use crate::beside_others;
@@ -25,14 +25,11 @@ async fn has_copies(cluster: &Cluster, copies: usize) {
         format!("ferrite_writes_have_one_copy {}", 2 - copies),
         "etcd_server_has_leader 1".into(),
     ];
-    eventually(&lines[0], WAIT_TIMEOUT, async || {
+    wait_until(&lines[0], async || {
         let page = wire::get(cluster.member(WITNESS).endpoint(), "/metrics")
             .await
             .body;
-        lines
-            .iter()
-            .all(|line| page.lines().any(|it| it == line))
-            .then_some(())
+        lines.iter().all(|line| page.lines().any(|it| it == line))
     })
     .await;
 }
@@ -40,11 +37,7 @@ async fn has_copies(cluster: &Cluster, copies: usize) {
 /// Waits until the third of three voters has this name, and returns it.
 async fn third_voter(cluster: &Cluster, name: &str) -> pb::Member {
     eventually(name, WAIT_TIMEOUT, async || {
-        let list = cluster
-            .client(0)
-            .cluster()
-            .member_list(pb::MemberListRequest { linearizable: true })
-            .await;
+        let list = calls::try_linearizable_members(&cluster.client(0)).await;
         let members = Some(list.ok()?.into_inner().members)
             .filter(|all| all.len() == 3 && all.iter().all(|it| !it.is_learner))?;
         members.into_iter().find(|it| it.name == name)
@@ -98,8 +91,8 @@ async fn writes_survive_the_loss_of_any_machine(a: ServerKind, b: ServerKind) {
                     .body
                     .contains("cannot be elected")
         };
-        eventually("writes go on", WAIT_TIMEOUT, async || {
-            (acknowledged() > before + 40 || is_behind().await).then_some(())
+        wait_until("writes go on", async || {
+            acknowledged() > before + 40 || is_behind().await
         })
         .await;
         cluster.heal();
@@ -167,17 +160,13 @@ async fn the_only_copy_is_neither_removed_nor_passed_over() {
     let revision = put_until_accepted(&cluster.client(0), "key").await;
     has_copies(&cluster, 1).await;
     let id = third_voter(&cluster, "m0").await.id;
-    let removed = cluster
-        .client(0)
-        .cluster()
-        .member_remove(pb::MemberRemoveRequest { id })
-        .await;
+    let removed = calls::try_remove_member(&cluster.client(0), id).await;
     assert!(removed.is_err_and(|status| status.message().contains("unhealthy")));
     put_until_accepted(&cluster.client(0), "key").await;
     cluster.members().iter().for_each(|it| it.kill9());
     cluster.members()[1..].iter().for_each(|it| it.start());
     for member in &cluster.members()[1..] {
-        member.wait_for_log("etcdutl recover", WAIT_TIMEOUT).await;
+        member.await_log("etcdutl recover").await;
     }
     cluster.start_all().await;
     assert!(cluster.wait_healthy().await >= revision);
@@ -233,25 +222,21 @@ async fn a_witness_follows_a_downgrade_and_no_etcd_takes_its_id() {
     let cluster = two_sites(Ferrite, Ferrite).start().await;
     let (third, action) = (
         cluster.member(WITNESS),
-        pb::downgrade_request::DowngradeAction::Enable.into(),
+        pb::downgrade_request::DowngradeAction::Enable,
     );
     third_voter(&cluster, "m2+witness").await;
-    eventually("the witness reports the target", WAIT_TIMEOUT, async || {
+    wait_until("the witness reports the target", async || {
         let _repeated = cluster
             .client(0)
             .maintenance()
-            .downgrade(pb::DowngradeRequest {
-                action,
-                version: "3.6.0".into(),
-            })
+            .downgrade(requests::downgrade(action, "3.6.0"))
             .await;
-        (wire::get(third.peer_url(), "/version")
+        wire::get(third.peer_url(), "/version")
             .await
             .body
             .matches("3.6.0")
             .count()
-            == 2)
-            .then_some(())
+            == 2
     })
     .await;
     third.kill9();
@@ -261,7 +246,7 @@ async fn a_witness_follows_a_downgrade_and_no_etcd_takes_its_id() {
     third.start_as(Etcd36);
     cluster
         .member(leader)
-        .wait_for_log("another program runs", WAIT_TIMEOUT)
+        .await_log("another program runs")
         .await;
     third_voter(&cluster, "m2+witness").await;
     for (program, command) in [
@@ -271,9 +256,9 @@ async fn a_witness_follows_a_downgrade_and_no_etcd_takes_its_id() {
         tool_says(&cluster, program, command, "another program runs").await;
     }
     third.kill9();
-    eventually("the wait ends", WAIT_TIMEOUT, async || {
+    wait_until("the wait ends", async || {
         let page = wire::get(cluster.member(leader).endpoint(), "/readyz").await;
-        (!page.body.contains("another program")).then_some(())
+        !page.body.contains("another program")
     })
     .await;
 }
@@ -282,9 +267,9 @@ async fn tool_says(cluster: &Cluster, program: &str, command: &str, text: &str) 
     let [a, b] = [0, 1].map(|index| cluster.member(index).endpoint());
     let line = format!("{command} --endpoints={a},{b}");
     let words: Vec<&str> = line.split(' ').collect();
-    eventually(&line, WAIT_TIMEOUT, async || {
+    wait_until(&line, async || {
         let outcome = run(&ferrite_program(program), &words, WAIT_TIMEOUT);
-        outcome.text().contains(text).then_some(())
+        outcome.text().contains(text)
     })
     .await;
 }
@@ -322,17 +307,14 @@ async fn a_new_leader_beside_a_witness_can_be_removed() {
     cluster.move_leader(next).await;
     let client = cluster.client(next);
     put_until_accepted(&client, "key").await;
-    let removed = client
-        .cluster()
-        .member_remove(pb::MemberRemoveRequest { id })
-        .await;
+    let removed = calls::try_remove_member(&client, id).await;
     assert!(!removed.is_err_and(|status| status.message().contains("unhealthy")));
     cluster.member(next).exit(WAIT_TIMEOUT).await;
 }
 
 async fn comes_to_lead(cluster: &Cluster, index: usize) {
-    eventually("the preferred member leads", WAIT_TIMEOUT, async || {
-        (cluster.leader().await == index).then_some(())
+    wait_until("the preferred member leads", async || {
+        cluster.leader().await == index
     })
     .await;
 }
@@ -354,10 +336,7 @@ async fn the_leadership_follows_the_priorities(second: ServerKind) {
     cluster.start_all().await;
     comes_to_lead(&cluster, 0).await;
     let count = cluster.member(0).data_dir().join("member/transfers");
-    eventually("the transfer is counted", WAIT_TIMEOUT, async || {
-        count.exists().then_some(())
-    })
-    .await;
+    wait_until("the transfer is counted", async || count.exists()).await;
 
     // Only the member with the priority 0 has the whole log.
     cluster.member(1).kill9();

@@ -97,12 +97,7 @@ async fn requests_that_are_only_in_the_log_keep_their_outcome_or_are_named() {
         put_if(with_value(2, Greater, "v"), &key(50), "ordered"),
         put_if(with_value(50, Equal, "ordered"), &key(51), "dependent"),
     ] {
-        cluster
-            .client(0)
-            .kv()
-            .txn(txn)
-            .await
-            .expect("a transaction");
+        calls::txn(&cluster.client(0), txn).await;
     }
     for line in [
         "put key-003 --ignore-value",
@@ -252,9 +247,7 @@ async fn one_member_of_three_serves_only_when_it_is_forced() {
     zero_head_of_leaf(&database(member.data_dir()), 100);
     assert!(success(salvage(member.data_dir())).contains("waits for a quorum of 3 voters"));
     member.start();
-    member
-        .wait_for_log("cluster ID mismatch", WAIT_TIMEOUT)
-        .await;
+    member.await_log("cluster ID mismatch").await;
     assert_ne!(
         etcdctl(member, "put split brain --command-timeout=1s").code(),
         Some(0)

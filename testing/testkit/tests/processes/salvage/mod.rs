@@ -9,15 +9,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-use ferrite_bolt::{Db, Options};
 use ferrite_proto::mvccpb::KeyValue;
 use ferrite_testkit::{
     Builder, Cluster, Member, Outcome, WAIT_TIMEOUT, dump, ferrite_program, pb, requests, run,
+    run_ferrite,
 };
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use prost::Message;
 
 use crate::put;
+use crate::support::open_read_only;
 
 const SECTOR: usize = 512;
 const PAGE: usize = 4096;
@@ -47,7 +48,7 @@ fn read(path: &Path) -> Vec<u8> {
 }
 
 fn etcdutl(arguments: &[&str]) -> Outcome {
-    run(&ferrite_program("etcdutl"), arguments, WAIT_TIMEOUT)
+    run_ferrite("etcdutl", arguments)
 }
 
 fn etcdctl(member: &Member, line: &str) -> Outcome {
@@ -56,7 +57,7 @@ fn etcdctl(member: &Member, line: &str) -> Outcome {
             .into_iter()
             .chain(line.split(' ')),
     );
-    run(&ferrite_program("etcdctl"), &arguments, WAIT_TIMEOUT)
+    run_ferrite("etcdctl", &arguments)
 }
 
 fn salvage(path: &Path) -> Outcome {
@@ -187,14 +188,7 @@ async fn served(cluster: &Cluster) -> Pairs {
 }
 
 fn records(path: &Path, bucket: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let db = Db::open(
-        path,
-        Options {
-            read_only: true,
-            ..Options::default()
-        },
-    )
-    .expect("a database");
+    let db = open_read_only(path);
     let bucket = db
         .begin_read()
         .and_then(|tx| tx.bucket(bucket.as_bytes()))
@@ -238,11 +232,7 @@ fn compare(key: &str, result: CompareResult, with: TargetUnion) -> pb::Compare {
 fn put_if(compare: pb::Compare, key: &str, value: &str) -> pb::TxnRequest {
     let put = requests::put(key, value);
     let request = Some(pb::request_op::Request::RequestPut(put));
-    pb::TxnRequest {
-        compare: vec![compare],
-        success: vec![pb::RequestOp { request }],
-        failure: Vec::new(),
-    }
+    requests::txn_if(vec![compare], vec![pb::RequestOp { request }])
 }
 
 /// Copies a data directory. The log is linked, because it is large and a salvage does not write to it.

@@ -1,6 +1,6 @@
 //! `etcdutl recover`, which replaces the files of a member as a salvage does.
 
-use ferrite_testkit::{DirSnapshot, ServerKind, calls, eventually};
+use ferrite_testkit::{DirSnapshot, ServerKind, calls, eventually, requests};
 use serde_json::Value;
 
 use super::*;
@@ -83,9 +83,7 @@ async fn a_learner_becomes_a_cluster_from_its_whole_log_and_old_members_stay_out
 
     start(learner, &[]).await;
     behind.start();
-    behind
-        .wait_for_log("cluster ID mismatch", WAIT_TIMEOUT)
-        .await;
+    behind.await_log("cluster ID mismatch").await;
     let client = cluster.client(2);
     assert_eq!(get(&client, "uncommitted").await.as_deref(), Some("3"));
     assert_eq!(put(&client, "new", "4").await, revision + 1_000_000_002);
@@ -117,12 +115,8 @@ async fn refusals_change_nothing_and_the_result_keeps_users_leases_and_its_own_a
     let member_id = cluster.statuses().await[0].1.leader;
     for alarm in [pb::AlarmType::Nospace as i32, pb::AlarmType::Corrupt as i32] {
         let action = pb::alarm_request::AlarmAction::Activate as i32;
-        let request = pb::AlarmRequest {
-            action,
-            member_id,
-            alarm,
-        };
-        client.maintenance().alarm(request).await.expect("an alarm");
+        let request = requests::alarm(action, member_id, alarm);
+        calls::alarm(&client, request).await;
     }
     refusal(&recover(dir, &[&flag, "--timeout=1ms"]), "a running member");
     member.terminate().await;

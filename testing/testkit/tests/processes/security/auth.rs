@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ferrite_client::{Client, Code, Config, Status, pb};
-use ferrite_proto::authpb::{Permission, UserAddOptions, permission::Type};
+use ferrite_proto::authpb::{Permission, permission::Type};
 use ferrite_testkit::calls::client_with_timeout;
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, eventually, requests};
+use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, requests, wait_until};
 use pb::request_op::Request as Op;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Response;
@@ -44,19 +44,12 @@ async fn login(cluster: &Cluster, member: usize, name: &str, password: &str) -> 
 }
 
 pub(crate) async fn add_user(client: &Client, name: &str, password: &str) -> Result<(), Status> {
-    let request = pb::AuthUserAddRequest {
-        name: name.into(),
-        password: password.into(),
-        ..Default::default()
-    };
+    let request = requests::add_user(name, password);
     client.auth().user_add(request).await.map(drop)
 }
 
 pub(crate) async fn grant_role(client: &Client, user: &str, role: &str) -> Result<(), Status> {
-    let request = pb::AuthUserGrantRoleRequest {
-        user: user.into(),
-        role: role.into(),
-    };
+    let request = requests::grant_role(user, role);
     client.auth().user_grant_role(request).await.map(drop)
 }
 
@@ -133,21 +126,17 @@ async fn put(client: &Client, key: &str) -> Result<(), Status> {
 
 async fn put_with(client: &Client, key: &str, lease: i64, prev_kv: bool) -> Result<(), Status> {
     let request = pb::PutRequest {
-        key: key.to_owned().into(),
-        value: "v".into(),
         lease,
         prev_kv,
-        ..Default::default()
+        ..requests::put(key, "v")
     };
     client.kv().put(request).await.map(drop)
 }
 
 fn range_of(key: &str, end: &str, serializable: bool) -> pb::RangeRequest {
     pb::RangeRequest {
-        key: key.to_owned().into(),
-        range_end: end.to_owned().into(),
         serializable,
-        ..Default::default()
+        ..requests::range(key, end)
     }
 }
 
@@ -221,12 +210,7 @@ async fn lease_keys(client: &Client, id: i64, keys: bool) -> Result<usize, Statu
 
 /// Why the server cancelled a new watch; empty if it did not.
 async fn watch(client: &Client, key: &str, end: &str, start: i64) -> Result<String, Status> {
-    let create = pb::WatchCreateRequest {
-        key: key.to_owned().into(),
-        range_end: end.to_owned().into(),
-        start_revision: start,
-        ..Default::default()
-    };
+    let create = requests::watcher(key, end, start);
     let (sender, receiver) = tokio::sync::mpsc::channel(1);
     let request = requests::create_watch(create);
     sender.send(request).await.expect("room for one");
@@ -351,11 +335,7 @@ async fn conversation(cluster: &Cluster) -> Vec<String> {
     });
     say!("add alice", add_user(&free, "alice", "alicepw"));
     say!("grant alice", grant_role(&free, "alice", "r"));
-    let cert = pb::AuthUserAddRequest {
-        name: "cert".into(),
-        options: Some(UserAddOptions { no_password: true }),
-        ..Default::default()
-    };
+    let cert = requests::add_user_without_password("cert");
     say!("add a user without password", async {
         free.auth().user_add(cert).await.map(drop)
     });
@@ -386,8 +366,7 @@ async fn conversation(cluster: &Cluster) -> Vec<String> {
             .map(drop)
     });
     say!("members as nobody", async {
-        let removal = pb::MemberRemoveRequest { id: 1 };
-        free.cluster().member_remove(removal).await.map(drop)
+        calls::try_remove_member(&free, 1).await.map(drop)
     });
     for (name, password) in [
         ("root", "wrong"),
@@ -515,18 +494,10 @@ async fn conversation(cluster: &Cluster) -> Vec<String> {
         alice.maintenance().hash(pb::HashRequest {}).await.map(drop)
     });
     say!("alice hashes keys", async {
-        alice
-            .maintenance()
-            .hash_kv(pb::HashKvRequest { revision: 0 })
-            .await
-            .map(drop)
+        calls::try_hash_kv(&alice, 0).await.map(drop)
     });
     say!("alice defragments", async {
-        alice
-            .maintenance()
-            .defragment(pb::DefragmentRequest {})
-            .await
-            .map(drop)
+        calls::try_defragment(&alice).await.map(drop)
     });
     say!("alice moves the leader", async {
         alice
@@ -544,12 +515,10 @@ async fn conversation(cluster: &Cluster) -> Vec<String> {
         stream.message().await.map(drop)
     });
     say!("alice removes a member", async {
-        let removal = pb::MemberRemoveRequest { id: 1 };
-        alice.cluster().member_remove(removal).await.map(drop)
+        calls::try_remove_member(&alice, 1).await.map(drop)
     });
     say!("alice lists members", async {
-        let list = pb::MemberListRequest { linearizable: true };
-        alice.cluster().member_list(list).await.map(drop)
+        calls::try_linearizable_members(&alice).await.map(drop)
     });
     say!("alice watches", watch(&alice, "a", "c", 0));
     say!("alice watches too much", watch(&alice, "a", "z", 0));
@@ -740,21 +709,11 @@ async fn permission_checks_added_after_etcd_3_5_are_enforced() {
     }
 
     // Calls that every user may make, and calls that only root may make.
-    let status = async |client: &Client| {
-        client
-            .maintenance()
-            .status(pb::StatusRequest {})
-            .await
-            .map(drop)
-    };
+    let status = async |client: &Client| calls::try_status(client).await.map(drop);
     refused(status(&free).await, Code::InvalidArgument, NOBODY);
     status(&user).await.unwrap();
     let alarm = async |client: &Client, action| {
-        let request = pb::AlarmRequest {
-            action,
-            member_id: 1,
-            alarm: 1,
-        };
+        let request = requests::alarm(action, 1, 1);
         client.maintenance().alarm(request).await.map(drop)
     };
     refused(alarm(&free, 0).await, Code::InvalidArgument, NOBODY);
@@ -794,10 +753,7 @@ async fn permission_checks_added_after_etcd_3_5_are_enforced() {
         Code::PermissionDenied,
         DENIED,
     );
-    let members = async |client: &Client| {
-        let list = pb::MemberListRequest { linearizable: true };
-        client.cluster().member_list(list).await.map(drop)
-    };
+    let members = async |client: &Client| calls::try_linearizable_members(client).await.map(drop);
     members(&user).await.unwrap();
     refused(members(&free).await, Code::InvalidArgument, NOBODY);
 
@@ -1034,8 +990,8 @@ async fn jwts_are_valid_across_a_mixed_cluster_until_roles_change() {
     put_with(&root, "leased", 911, false)
         .await
         .expect("a key on it");
-    eventually("the key goes with its lease", WAIT_TIMEOUT, async || {
-        (count(&root, "leased", "").await.expect("a read") == 0).then_some(())
+    wait_until("the key goes with its lease", async || {
+        count(&root, "leased", "").await.expect("a read") == 0
     })
     .await;
 }
@@ -1134,11 +1090,7 @@ async fn populate(clients: &[Client]) {
             .await
             .expect("a grant");
     }
-    let cert = pb::AuthUserAddRequest {
-        name: "cert".into(),
-        options: Some(UserAddOptions { no_password: true }),
-        ..Default::default()
-    };
+    let cert = requests::add_user_without_password("cert");
     next()
         .auth()
         .user_add(cert)
@@ -1196,7 +1148,7 @@ async fn users_survive_kill_9_and_reach_a_late_member_by_snapshot() {
     let before = testimony(&root).await;
     late.start();
     late.ready(WAIT_TIMEOUT).await;
-    late.wait_for_log("applied snapshot", WAIT_TIMEOUT).await;
+    late.await_log("applied snapshot").await;
     in_force(&cluster, 2).await;
     let there = login(&cluster, 2, "root", "rootpw").await;
     assert_eq!(testimony(&there).await, before);
@@ -1287,12 +1239,7 @@ async fn lead(cluster: &Cluster, roots: &[Client], to: usize) {
         let mut target = None;
         let mut leader = None;
         for (index, root) in roots.iter().enumerate() {
-            let status = root
-                .maintenance()
-                .status(pb::StatusRequest {})
-                .await
-                .ok()?
-                .into_inner();
+            let status = calls::try_status(root).await.ok()?.into_inner();
             let id = status.header.as_ref()?.member_id;
             if index == to {
                 target = Some((id, status.leader == id));
@@ -1348,8 +1295,8 @@ async fn a_mixed_cluster_keeps_the_same_users_byte_by_byte() {
         put_with(&roots[leader], &key, id, false)
             .await
             .expect("a key on it");
-        eventually("the key goes with its lease", WAIT_TIMEOUT, async || {
-            (count(&roots[leader], &key, "").await.expect("a read") == 0).then_some(())
+        wait_until("the key goes with its lease", async || {
+            count(&roots[leader], &key, "").await.expect("a read") == 0
         })
         .await;
     }

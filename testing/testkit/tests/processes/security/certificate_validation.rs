@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ferrite_testkit::tls::{ClientTls, TlsInfo};
-use ferrite_testkit::{CertParams, Cluster, Pki, ServerKind, WAIT_TIMEOUT, eventually};
+use ferrite_testkit::{CertParams, Cluster, Pki, ServerKind, wait_until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -80,8 +80,8 @@ async fn certificates_are_valid_for_ferrite_when_they_are_for_etcd() {
                 }
                 continue;
             };
-            eventually("a reason in the log", WAIT_TIMEOUT, || async {
-                (reasons(&member.log()).len() > before).then_some(())
+            wait_until("a reason in the log", || async {
+                reasons(&member.log()).len() > before
             })
             .await;
             let reason = reasons(&member.log()).pop().unwrap_or_default();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ferrite_proto::raftpb::{ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata};
 use ferrite_proto::{LogIndex, MemberId, Term};
-use ferrite_testkit::{Cluster, WAIT_TIMEOUT, eventually, pb, put_until_accepted};
+use ferrite_testkit::{Cluster, WAIT_TIMEOUT, eventually, pb, put_until_accepted, wait_until};
 use prost::Message as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -129,9 +129,7 @@ async fn invalid_peer_messages_are_logged_and_change_nothing() {
     assert!(!answer.starts_with("HTTP/1.1 2"), "{answer}");
     let answer = who.post("/raft", &[0xff; 64]).await;
     assert!(answer.starts_with("HTTP/1.1 400"), "{answer}");
-    member
-        .wait_for_log("failed to unmarshal Raft message", WAIT_TIMEOUT)
-        .await;
+    member.await_log("failed to unmarshal Raft message").await;
     // A message, a stream and a snapshot from another cluster.
     for (path, body) in [
         ("/raft", vec![]),
@@ -144,12 +142,8 @@ async fn invalid_peer_messages_are_logged_and_change_nothing() {
         assert!(answer.starts_with("HTTP/1.1 412"), "{path}: {answer}");
         assert!(answer.contains("cluster ID mismatch"), "{path}: {answer}");
     }
-    member
-        .wait_for_log("request cluster ID mismatch", WAIT_TIMEOUT)
-        .await;
-    member
-        .wait_for_log(&format!("{:x}", foreign.cluster), WAIT_TIMEOUT)
-        .await;
+    member.await_log("request cluster ID mismatch").await;
+    member.await_log(&format!("{:x}", foreign.cluster)).await;
     // Half a snapshot: the announced length is larger than the data.
     let body = who.snapshot(term, index, &members, &[7; 9000]);
     let mut half = who.head("/raft/snapshot", body.len() + 5000);
@@ -164,12 +158,9 @@ async fn invalid_peer_messages_are_logged_and_change_nothing() {
     let files = names();
     send(&who.url, &half, true).await;
     member
-        .wait_for_log("failed to save incoming database snapshot", WAIT_TIMEOUT)
+        .await_log("failed to save incoming database snapshot")
         .await;
-    eventually("half a snapshot is removed", WAIT_TIMEOUT, async || {
-        (names() == files).then_some(())
-    })
-    .await;
+    wait_until("half a snapshot is removed", async || names() == files).await;
     // Complete snapshots with wrong data: garbage, another cluster's database, and a database of another revision
     // than announced.
     let other = Cluster::builder().members(1).start().await;
@@ -187,7 +178,7 @@ async fn invalid_peer_messages_are_logged_and_change_nothing() {
         let answer = who.post("/raft/snapshot", &body).await;
         assert!(answer.starts_with("HTTP/1.1 500"), "{answer}");
         assert!(answer.contains(why), "{answer}");
-        member.wait_for_log(why, WAIT_TIMEOUT).await;
+        member.await_log(why).await;
         assert_eq!(names(), files);
     }
     // ME-18, ME-19: each attempt is counted, with the sender if it is known.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ferrite_testkit::tls::{ClientTls, TlsInfo};
 use ferrite_testkit::{
     CertFiles, CertParams, Cluster, Member, Outcome, Pki, Ports, ServerKind, WAIT_TIMEOUT,
-    Workload, eventually, ferrite_program, oracle, run,
+    Workload, ferrite_program, json_lines, oracle, run, wait_until,
 };
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2;
@@ -183,15 +183,13 @@ async fn in_clear_text(address: &str) -> String {
 /// Waits until the server has logged that it refused a connection because of `why`.
 async fn turned_away(member: &Member, why: &str) {
     let what = format!("\"rejected connection on client endpoint\" because of {why}");
-    eventually(&what, WAIT_TIMEOUT, async || {
+    wait_until(&what, async || {
         let log = member.log();
-        log.lines()
-            .any(|line| {
-                line.contains("rejected connection on client endpoint")
-                    && line.contains("\"remote-addr\":\"127.0.0.1:")
-                    && line.contains(why)
-            })
-            .then_some(())
+        log.lines().any(|line| {
+            line.contains("rejected connection on client endpoint")
+                && line.contains("\"remote-addr\":\"127.0.0.1:")
+                && line.contains(why)
+        })
     })
     .await;
 }
@@ -613,7 +611,7 @@ async fn a_peer_with_a_wrong_certificate_name_is_refused() {
         cluster.member(2).start();
         for index in 0..2 {
             for line in [said, "rejected connection on peer endpoint"] {
-                cluster.member(index).wait_for_log(line, WAIT_TIMEOUT).await;
+                cluster.member(index).await_log(line).await;
             }
         }
         // The other two members still have a quorum.
@@ -769,15 +767,12 @@ fn complaint(program: &Path, flags: &[String]) -> String {
     let outcome = run(program, &arguments, WAIT_TIMEOUT);
     assert_eq!(outcome.code(), Some(1), "{flags:?}: {outcome:?}");
     let text = outcome.text();
-    let line = text
-        .lines()
-        .filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok())
-        .rfind(|line| {
-            let message = line["msg"].as_str().unwrap_or_default();
-            message == "failed to verify flags"
-                || message == "discovery failed"
-                || message.contains("self-signed")
-        });
+    let line = json_lines(&text).rfind(|line| {
+        let message = line["msg"].as_str().unwrap_or_default();
+        message == "failed to verify flags"
+            || message == "discovery failed"
+            || message.contains("self-signed")
+    });
     let line = line.unwrap_or_else(|| panic!("{flags:?}: no complaint in {text}"));
     format!(
         "{}: {}",

@@ -11,13 +11,14 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Duration;
 
-use ferrite_bolt::{Db, Options};
 use ferrite_mvcc::schema::{Bucket, BucketKey, CONSISTENT_INDEX};
 use ferrite_proto::LogIndex;
 use ferrite_proto::{etcdserverpb as pb, raftpb, walpb};
 use ferrite_testkit::{Cluster, Member, ServerKind};
 use ferrite_wal::Wal;
 use prost::Message;
+
+use crate::support::open_read_only;
 
 /// The data directory of a stopped member. Its log must begin with the first entry. The cluster must have seen only
 /// puts, transactions with a put in both branches, and requests that make no revision.
@@ -150,12 +151,8 @@ pub fn newest_in(file: &Path) -> i64 {
 
 /// The applied index and the newest revision in a database; zeros if there is none.
 fn database(file: &Path) -> (u64, i64) {
-    let options = Options {
-        read_only: true,
-        ..Options::default()
-    };
-    let tx = Db::open(file, options)
-        .and_then(|db| db.begin_read())
+    let tx = open_read_only(file)
+        .begin_read()
         .unwrap_or_else(|error| panic!("{}: {error}", file.display()));
     let bucket = |bucket: Bucket| {
         tx.bucket(bucket.name().as_bytes())

@@ -114,10 +114,7 @@ async fn with_users(kind: ServerKind) {
     check("put: size before permission", said, text);
 
     // The permission is checked before the revision.
-    let future = pb::RangeRequest {
-        revision: revision + 100,
-        ..requests::get("k")
-    };
+    let future = requests::get_at("k", revision + 100);
     let said = refused(user.kv().range(future.clone()).await);
     check("range: permission before revision", said, DENIED);
     let own = pb::RangeRequest {
@@ -127,14 +124,8 @@ async fn with_users(kind: ServerKind) {
     let said = refused(user.kv().range(own).await);
     let text = "etcdserver: mvcc: required revision is a future revision";
     check("range: what is permitted", said, text);
-    let compaction = pb::CompactionRequest {
-        revision: revision + 100,
-        physical: false,
-    };
-    let unknown = pb::DowngradeRequest {
-        action: 99,
-        version: "bad".into(),
-    };
+    let compaction = requests::compaction(revision + 100);
+    let unknown = requests::downgrade(99, "bad");
     if kind == ServerKind::Ferrite {
         // etcd 3.5.1 allows these to all users.
         let said = refused(user.kv().compact(compaction).await);
@@ -159,11 +150,7 @@ async fn with_users(kind: ServerKind) {
     let text = "etcdserver: requested lease not found";
     check("put: lease", said, text);
     let alarm = async |action: AlarmAction, alarm: pb::AlarmType| {
-        let request = pb::AlarmRequest {
-            action: action as i32,
-            member_id: 0,
-            alarm: alarm as i32,
-        };
+        let request = requests::alarm(action, 0, alarm);
         root.maintenance().alarm(request).await.expect("alarms");
     };
     alarm(AlarmAction::Activate, pb::AlarmType::Nospace).await;

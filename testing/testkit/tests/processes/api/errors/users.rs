@@ -1,7 +1,7 @@
 //! Errors about users, roles and tokens.
 
 use ferrite_client::pb;
-use ferrite_proto::authpb::{Permission, UserAddOptions};
+use ferrite_proto::authpb::Permission;
 use ferrite_testkit::{Client, Cluster, ServerKind, requests};
 use tonic::Code::{self, *};
 
@@ -297,11 +297,7 @@ async fn provoke(row: &str, world: &mut World<'_>) -> Answer {
             outcome(revoke_role(&root, "user", "role").await)
         }
         "ER-76 disabled twice" => {
-            let request = pb::AuthUserAddRequest {
-                name: "certified".into(),
-                options: Some(UserAddOptions { no_password: true }),
-                ..Default::default()
-            };
+            let request = requests::add_user_without_password("certified");
             root.auth().user_add(request).await.expect("a user");
             grant_role(&root, "root", "root").await.expect("its role");
             // Turning authentication off twice is not an error.

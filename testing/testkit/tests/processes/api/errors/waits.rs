@@ -4,7 +4,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ferrite_client::pb;
 use ferrite_testkit::calls::client_with_timeout;
-use ferrite_testkit::{Client, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, requests};
+use ferrite_testkit::{
+    Client, Cluster, ServerKind, WAIT_TIMEOUT, calls, eventually, requests, wait_until,
+};
 use pb::watch_request::RequestUnion;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::metadata::AsciiMetadataValue;
@@ -39,11 +41,7 @@ async fn lost_with_its_leader(kind: ServerKind) -> Said {
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     let clients = followers.map(|follower| patient(&cluster, follower));
     for client in &clients {
-        client
-            .kv()
-            .range(requests::get("k"))
-            .await
-            .expect("a connection");
+        calls::range(client, requests::get("k")).await;
     }
     cluster.member(leader).pause();
     // The puts must come at most two election timeouts before the new leader, because etcd looks for the cause only
@@ -80,11 +78,7 @@ async fn lost_with_its_followers(kind: ServerKind) -> Said {
         .await;
     let leader = cluster.leader().await;
     let client = patient(&cluster, leader);
-    client
-        .kv()
-        .range(requests::get("k"))
-        .await
-        .expect("a connection");
+    calls::range(&client, requests::get("k")).await;
     let gone = [(leader + 1) % 3, (leader + 2) % 3];
     gone.into_iter()
         .for_each(|member| cluster.member(member).kill9());
@@ -117,11 +111,7 @@ async fn taken_and_left(kind: ServerKind) -> Said {
     let cluster = Cluster::builder().kinds(&[kind, kind, kind]).start().await;
     let leader = cluster.leader().await;
     let client = patient(&cluster, leader);
-    client
-        .kv()
-        .range(requests::get("k"))
-        .await
-        .expect("a connection");
+    calls::range(&client, requests::get("k")).await;
     let gone = [(leader + 1) % 3, (leader + 2) % 3];
     gone.into_iter()
         .for_each(|member| cluster.member(member).kill9());
@@ -184,11 +174,7 @@ async fn transfer(kind: ServerKind) {
     let client = patient(&cluster, leader);
     let follower = patient(&cluster, other);
     put(&client, "k", "v").await;
-    follower
-        .kv()
-        .range(requests::get("k"))
-        .await
-        .expect("a connection");
+    calls::range(&follower, requests::get("k")).await;
     let target_id = ids(&cluster).await[target];
     cluster.member(target).pause();
     let since = Instant::now();
@@ -201,10 +187,7 @@ async fn transfer(kind: ServerKind) {
         })
     };
     let started = "leadership transfer starting";
-    cluster
-        .member(leader)
-        .wait_for_log(started, WAIT_TIMEOUT)
-        .await;
+    cluster.member(leader).await_log(started).await;
     let forwarded = put_at(&follower, "f");
     if kind == ServerKind::Ferrite {
         put(&client, "k", "held").await;
@@ -308,12 +291,7 @@ async fn behind(kind: ServerKind) {
         let status = calls::status(&client).await;
         status.raft_index - status.raft_applied_index
     };
-    eventually(
-        "the slow ones are being applied",
-        WAIT_TIMEOUT,
-        async || (lag().await > 0).then_some(()),
-    )
-    .await;
+    wait_until("the slow ones are being applied", async || lag().await > 0).await;
     let mut flood = tokio::task::JoinSet::new();
     for _ in 0..FLOOD {
         let client = client.clone();
@@ -321,10 +299,7 @@ async fn behind(kind: ServerKind) {
         let alarms = pb::AlarmRequest::default();
         flood.spawn(async move { client.maintenance().alarm(alarms).await });
     }
-    eventually("the member is far behind", WAIT_TIMEOUT, async || {
-        (lag().await > LAG_MAX).then_some(())
-    })
-    .await;
+    wait_until("the member is far behind", async || lag().await > LAG_MAX).await;
     // The refused put returns at once; the others wait.
     let said = refused(client.kv().put(put_request("k")).await);
     let text = "etcdserver: too many requests";
@@ -366,10 +341,7 @@ async fn looks(kind: ServerKind) {
     let client = patient(&cluster, leader);
     calls::grant(&client, 7, 600).await;
     let (watches, receiver) = tokio::sync::mpsc::unbounded_channel();
-    let create = pb::WatchCreateRequest {
-        key: "k".into(),
-        ..Default::default()
-    };
+    let create = requests::watcher("k", "", 0);
     let create = RequestUnion::CreateRequest(create);
     watches
         .send(pb::WatchRequest {
@@ -441,10 +413,7 @@ async fn a_restarted_member_serves_no_client_before_it_has_a_quorum() {
             tokio::net::TcpStream::connect(address).await.ok()
         })
         .await;
-        let serializable = pb::RangeRequest {
-            serializable: true,
-            ..requests::get("k")
-        };
+        let serializable = requests::serializable_get("k");
         let asked = {
             let (endpoint, serializable) = (endpoint.clone(), serializable.clone());
             let path = "/etcdserverpb.KV/Range";

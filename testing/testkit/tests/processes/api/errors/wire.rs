@@ -274,7 +274,7 @@ async fn a_call_ends_at_its_callers_deadline() {
                         let key = format!("many/{batch}/{n}/{m}");
                         pb::request_op::Request::RequestPut(super::put_request(&key))
                     });
-                    client.kv().txn(requests::txn(ops)).await.unwrap();
+                    calls::txn(&client, requests::txn(ops)).await;
                 }
             })
         });
