@@ -69,6 +69,11 @@ pub const fn text(name: &'static str, help: &'static str) -> Flag {
 }
 
 impl Flag {
+    /// Replaces the help.
+    pub const fn with_help(self, help: &'static str) -> Self {
+        Self { help, ..self }
+    }
+
     /// Adds a one-letter name.
     pub const fn short(mut self, letter: char) -> Self {
         self.short = Some(letter);

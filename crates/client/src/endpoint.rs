@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use ferrite_net::url::UrlParts;
+use ferrite_net::url::{UrlParts, split_target};
 use http::uri::Authority;
 
 /// The address of a member's client port, and whether it uses TLS.
@@ -70,10 +70,11 @@ impl Endpoint {
                 security,
             });
         }
-        let (rest, security) = match text.split_once("://") {
-            None => (text, Security::IfConfigured),
-            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (rest, Security::Plain),
-            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (rest, Security::Tls),
+        let (scheme, rest) = split_target(text);
+        let security = match scheme.map(str::to_ascii_lowercase).as_deref() {
+            None => Security::IfConfigured,
+            Some("http") => Security::Plain,
+            Some("https") => Security::Tls,
             Some(_) => return Err("unknown scheme; use http://, https:// or none"),
         };
         let host = UrlParts::after_scheme(rest).host;

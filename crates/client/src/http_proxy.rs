@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ferrite_net::url::UrlParts;
+use ferrite_net::url::{UrlParts, split_target};
 use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -111,7 +111,7 @@ fn contains(network: IpAddr, bits: u32, address: IpAddr) -> bool {
 impl HttpProxy {
     /// Parses `http://user:password@host:port/`. Everything except the host is optional.
     fn parse(text: &str) -> Self {
-        let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
+        let (_, rest) = split_target(text);
         let url = UrlParts::after_scheme(rest);
         let (user, address) = (url.user.strip_suffix('@'), url.host);
         let has_port = address.rfind(':') > address.rfind(']');

@@ -18,6 +18,7 @@ mod connect_error;
 mod dial;
 mod endpoint;
 mod error;
+pub mod flags;
 pub mod http1;
 mod http_proxy;
 pub mod insight;

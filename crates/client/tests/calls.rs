@@ -242,6 +242,16 @@ fn range() -> pb::RangeRequest {
     pb::RangeRequest::default()
 }
 
+async fn failed_put(endpoint: &str, timeout: Duration) -> Status {
+    let client = client(&[endpoint], timeout);
+    client.kv().put(put()).await.unwrap_err()
+}
+
+async fn failed_range(endpoint: &str, timeout: Duration) -> Status {
+    let client = client(&[endpoint], timeout);
+    client.kv().range(range()).await.unwrap_err()
+}
+
 #[tokio::test]
 async fn writes_skip_unresponsive_endpoints() {
     let (_deaf, deaf) = deaf();
@@ -380,20 +390,12 @@ async fn the_last_error_is_reported_when_the_server_ends_the_call_at_its_deadlin
 async fn a_timeout_returns_the_clients_deadline_error() {
     let (_fake, address) = member(Behaviour::Hang).await;
     let start = Instant::now();
-    let status = client(&[&address], SHORT)
-        .kv()
-        .put(put())
-        .await
-        .unwrap_err();
+    let status = failed_put(&address, SHORT).await;
     assert!(start.elapsed() >= SHORT);
     assert!(is_local_deadline(&status));
     assert_eq!(describe(&status), "context deadline exceeded");
 
-    let status = client(&[&closed()], SHORT)
-        .kv()
-        .put(put())
-        .await
-        .unwrap_err();
+    let status = failed_put(&closed(), SHORT).await;
     assert_eq!(describe(&status), "context deadline exceeded");
     let last = last_failure(&status).unwrap();
     assert!(last.contains("refused"), "{last}");
@@ -401,7 +403,7 @@ async fn a_timeout_returns_the_clients_deadline_error() {
     // A deadline of the server itself is not mistaken for the client's.
     let refusal = Status::deadline_exceeded("context deadline exceeded");
     let (_fake, address) = member(Behaviour::Refuse(refusal)).await;
-    let status = client(&[&address], LONG).kv().put(put()).await.unwrap_err();
+    let status = failed_put(&address, LONG).await;
     assert_eq!(
         describe(&status),
         "rpc error: code = DeadlineExceeded desc = context deadline exceeded"
@@ -474,7 +476,7 @@ async fn a_load_balancer_without_a_backend_is_retried() {
         assert_eq!(calls.load(Ordering::SeqCst), 2);
         // A server may have received the write.
         let (calls, address) = scripted(replies).await;
-        let status = client(&[&address], LONG).kv().put(put()).await.unwrap_err();
+        let status = failed_put(&address, LONG).await;
         assert_eq!(status.code(), Code::Unavailable);
         assert!(
             status.message().starts_with("unexpected HTTP status code"),
@@ -563,11 +565,7 @@ async fn a_server_with_another_protocol_is_reported() {
                 tokio::io::AsyncWriteExt::write_all(&mut stream, b"HTTP/1.1 400 Bad\r\n\r\n").await;
         }
     });
-    let status = client(&[&address], SHORT)
-        .kv()
-        .range(range())
-        .await
-        .unwrap_err();
+    let status = failed_range(&address, SHORT).await;
     assert_eq!(describe(&status), "context deadline exceeded");
     assert!(last_failure(&status).unwrap().contains(&address));
 }
@@ -581,11 +579,7 @@ async fn an_invalid_endpoint_is_named_if_no_member_answers() {
         ("https://", "address"),
         ("http://127.0.0.1", "port"),
     ] {
-        let status = client(&[endpoint], SHORT)
-            .kv()
-            .range(range())
-            .await
-            .unwrap_err();
+        let status = failed_range(endpoint, SHORT).await;
         assert_eq!(describe(&status), "context deadline exceeded");
         let why = last_failure(&status).unwrap_or_default();
         assert!(why.contains(endpoint) && why.contains(word), "{why}");

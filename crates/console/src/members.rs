@@ -123,9 +123,9 @@ impl Member {
     /// # Errors
     /// The page is not available.
     pub async fn metrics(&self, names: &[&str]) -> Result<String, Status> {
-        let plain = match self.endpoint.split_once("://") {
-            Some(("http", address)) => Some(address),
-            None if self.client.channel().config().tls.is_none() => Some(&self.endpoint[..]),
+        let plain = match ferrite_net::url::split_target(&self.endpoint) {
+            (Some("http"), address) => Some(address),
+            (None, address) if self.client.channel().config().tls.is_none() => Some(address),
             _ => None,
         };
         let page = match plain {

@@ -1,16 +1,12 @@
 //! The flags that are also read outside the command line: from variables, contexts or standard input.
 
-use ferrite_cli::flags::Kind::{Bool, Duration, Int, List, Text};
+use ferrite_cli::flags::Kind::{Bool, Duration, Int, Text};
 use ferrite_cli::flags::{Flag, flag, switch, text};
+use ferrite_client::flags::{CACERT, CERT, ENDPOINTS, INSECURE, KEY, USER};
 
 /// The flags of every command.
 pub static GLOBAL: [Flag; 22] = [
-    flag(
-        "endpoints",
-        List,
-        "127.0.0.1:2379",
-        "addresses of the members to talk to",
-    ),
+    ENDPOINTS,
     text(
         "context",
         "name of the stored connection to use (see etcdctl context); an empty name means none",
@@ -70,24 +66,15 @@ pub static GLOBAL: [Flag; 22] = [
         "true",
         "accept addresses without TLS from DNS",
     ),
-    switch(
-        "insecure-skip-tls-verify",
-        "do not check the server's certificate (for tests)",
-    ),
-    text("cert", "file with this client's TLS certificate"),
-    text("key", "file with the key of that certificate"),
-    text(
-        "cacert",
-        "file with the authorities that servers' certificates are checked against",
-    ),
+    INSECURE.with_help("do not check the server's certificate (for tests)"),
+    CERT.with_help("file with this client's TLS certificate"),
+    KEY.with_help("file with the key of that certificate"),
+    CACERT.with_help("file with the authorities that servers' certificates are checked against"),
     text(
         "auth-jwt-token",
         "token to authenticate with, instead of a user and a password",
     ),
-    text(
-        "user",
-        "user[:password] to authenticate with; without a password it is asked for",
-    ),
+    USER.with_help("user[:password] to authenticate with; without a password it is asked for"),
     text("password", "the password, if --user holds none"),
     text("discovery-srv", "domain whose SRV records name the members").short('d'),
     text("discovery-srv-name", "service name to put into that query"),

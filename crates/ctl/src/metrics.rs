@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ferrite_client::metrics::fetch;
 use ferrite_client::tls::ClientTls;
-use ferrite_net::url::UrlParts;
+use ferrite_net::url::{UrlParts, split_target};
 
 /// Time limit for fetching the page.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -15,7 +15,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// # Errors
 /// A one-line description of the failure for the user.
 pub async fn page(endpoint: &str, tls: Option<&ClientTls>) -> Result<String, String> {
-    let (scheme, address) = endpoint.split_once("://").unwrap_or(("", endpoint));
+    let (scheme, address) = split_target(endpoint);
+    let scheme = scheme.unwrap_or_default();
     let address = UrlParts::after_scheme(address).host;
     let encrypted = match &scheme.to_ascii_lowercase()[..] {
         "http" => false,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_cli::program::Invocation;
+use ferrite_client::flags::tls_info;
 use ferrite_client::tls::{ClientTls, TlsInfo};
 use ferrite_client::{Client, Config, RetryPolicy, srv};
 use tokio::sync::OnceCell;
@@ -115,7 +116,7 @@ impl Session {
 
     /// Connects to all endpoints.
     pub async fn client(&self) -> Result<Client, Failure> {
-        connect(self.base.clone(), self.members().await?, self.user()).await
+        self.connect_all(self.base.clone()).await
     }
 
     /// Connects to all endpoints, for a command that has a default time limit of its own.
@@ -124,7 +125,7 @@ impl Session {
             call_timeout: Some(self.command_timeout_or(default)),
             ..self.base.clone()
         };
-        connect(config, self.members().await?, self.user()).await
+        self.connect_all(config).await
     }
 
     /// Connects to one endpoint.
@@ -155,7 +156,7 @@ impl Session {
     /// Connects to all endpoints, for a command that waits for the members as long as necessary. Only an explicit
     /// `--command-timeout` limits its calls.
     pub async fn patient_client(&self) -> Result<Client, Failure> {
-        connect(self.patient_config(), self.members().await?, self.user()).await
+        self.connect_all(self.patient_config()).await
     }
 
     /// Like [`Session::patient_client`], for one endpoint.
@@ -166,12 +167,7 @@ impl Session {
 
     /// Connects to all endpoints, without a timeout for calls.
     pub async fn client_without_timeout(&self) -> Result<Client, Failure> {
-        connect(
-            self.config_without_timeout(),
-            self.members().await?,
-            self.user(),
-        )
-        .await
+        self.connect_all(self.config_without_timeout()).await
     }
 
     /// Connects to the destination cluster of `make-mirror` with the `--dest-…` flags, without a timeout for calls.
@@ -181,22 +177,22 @@ impl Session {
         let credentials = credentials(&user, &password, "Destination Password: ")?;
         let mut config = self.config_without_timeout();
         config.token = None;
-        config.tls = encryption(
-            &TlsInfo {
-                cert_file: values.text("dest-cert"),
-                key_file: values.text("dest-key"),
-                trusted_ca_file: values.text("dest-cacert"),
-                ..TlsInfo::default()
-            },
-            values.bool("dest-insecure-transport"),
-            GRPC,
-        )?;
+        let info = TlsInfo {
+            // `--insecure-skip-tls-verify` applies only to the source.
+            insecure_skip_verify: false,
+            ..tls_info(values, "dest-")
+        };
+        config.tls = encryption(&info, values.bool("dest-insecure-transport"), GRPC)?;
         connect(config, vec![endpoint.to_owned()], credentials.as_ref()).await
     }
 
     /// Returns the TLS configuration for a member's HTTP endpoints such as `/metrics`; `None` without TLS.
     pub fn http_tls(&self) -> Result<Option<Arc<ClientTls>>, Failure> {
         tls(&self.values, "http/1.1")
+    }
+
+    async fn connect_all(&self, config: Config) -> Result<Client, Failure> {
+        connect(config, self.members().await?, self.user()).await
     }
 
     fn user(&self) -> Option<&(String, String)> {
@@ -288,19 +284,11 @@ fn tls(values: &ParsedFlags, protocol: &str) -> Result<Option<Arc<ClientTls>>, F
             )));
         }
     }
-    let info = TlsInfo {
-        cert_file: values.text("cert"),
-        key_file: values.text("key"),
-        trusted_ca_file: values.text("cacert"),
-        insecure_skip_verify: values.bool("insecure-skip-tls-verify"),
+    let mut info = tls_info(values, "");
+    if !values.bool("insecure-discovery") {
         // DNS answers are not authenticated, so the discovered hosts need a certificate for the queried domain.
-        server_name: if values.bool("insecure-discovery") {
-            String::new()
-        } else {
-            values.text("discovery-srv")
-        },
-        ..TlsInfo::default()
-    };
+        info.server_name = values.text("discovery-srv");
+    }
     encryption(&info, values.bool("insecure-transport"), protocol)
 }
 

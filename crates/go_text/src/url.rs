@@ -102,6 +102,14 @@ impl<'a> UrlParts<'a> {
     }
 }
 
+/// Splits a gRPC target or a similar address into its scheme, as written, and the rest. Unlike in a URL, the scheme is
+/// optional and only `://` ends it. The test `a_target_needs_no_scheme_unlike_a_url` shows the difference.
+#[must_use]
+pub fn split_target(text: &str) -> (Option<&str>, &str) {
+    text.split_once("://")
+        .map_or((None, text), |(scheme, rest)| (Some(scheme), rest))
+}
+
 /// Splits a text before the first of these characters. The second part is empty if there is none.
 fn split_before<'a>(text: &'a str, characters: &[char]) -> (&'a str, &'a str) {
     text.split_at(text.find(characters).unwrap_or(text.len()))
@@ -119,4 +127,18 @@ fn split_scheme(text: &str) -> Result<(&str, &str), String> {
         }
     }
     Ok(("", text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_target_needs_no_scheme_unlike_a_url() {
+        assert_eq!(split_target("host:1"), (None, "host:1"));
+        assert_eq!(UrlParts::split("host:1").expect("a URL").scheme, "host");
+        assert_eq!(split_target("127.0.0.1:1"), (None, "127.0.0.1:1"));
+        assert!(UrlParts::split("127.0.0.1:1").is_err());
+        assert_eq!(split_target("HTTP://host:1/"), (Some("HTTP"), "host:1/"));
+    }
 }

@@ -40,10 +40,7 @@ impl Watch {
     async fn open_once(client: &Client) -> Self {
         let (requests, receiver) = mpsc::unbounded_channel();
         // etcd sends nothing, not even headers, before the first response. This watcher causes one.
-        let first = requests::create_watch(WatchCreateRequest {
-            watch_id: 77,
-            ..on("nobody writes this")
-        });
+        let first = requests::create_watch(with_id("nobody writes this", 77));
         requests.send(first).unwrap();
         let responses = client
             .watch()
@@ -109,11 +106,28 @@ fn on(key: &str) -> WatchCreateRequest {
     }
 }
 
-fn prefix(key: &str) -> WatchCreateRequest {
-    let mut end = key.as_bytes().to_vec();
-    *end.last_mut().unwrap() += 1;
+fn on_since(key: &str, start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest {
-        range_end: end.into(),
+        start_revision,
+        ..on(key)
+    }
+}
+
+fn with_id(key: &str, watch_id: i64) -> WatchCreateRequest {
+    WatchCreateRequest {
+        watch_id,
+        ..on(key)
+    }
+}
+
+fn with_progress(mut request: WatchCreateRequest) -> WatchCreateRequest {
+    request.progress_notify = true;
+    request
+}
+
+fn prefix(key: &str) -> WatchCreateRequest {
+    WatchCreateRequest {
+        range_end: ferrite_client::prefix_end(key.as_bytes()),
         ..on(key)
     }
 }
@@ -212,19 +226,13 @@ async fn conversation(kind: ServerKind) -> Vec<String> {
     collect(&mut watch, told, 2).await;
     // A start revision in the future.
     let now = put(&client, "other", "").await;
-    watch.create(WatchCreateRequest {
-        start_revision: now + 2,
-        ..on("f")
-    });
+    watch.create(on_since("f", now + 2));
     collect(&mut watch, told, 1).await;
     put(&client, "f", "too early").await;
     put(&client, "f", "in time").await;
     collect(&mut watch, told, 1).await;
     // Rejected requests and chosen IDs.
-    watch.create(WatchCreateRequest {
-        watch_id: 40,
-        ..on("k")
-    });
+    watch.create(with_id("k", 40));
     watch.create(WatchCreateRequest {
         range_end: "k".into(),
         ..on("k")
@@ -236,10 +244,7 @@ async fn conversation(kind: ServerKind) -> Vec<String> {
     watch.cancel(40);
     watch.cancel(99);
     watch.cancel(1);
-    watch.create(WatchCreateRequest {
-        watch_id: 1,
-        ..on("one")
-    });
+    watch.create(with_id("one", 1));
     watch.create(on("auto"));
     for _ in 0..7 {
         collect(&mut watch, told, 1).await;
@@ -263,15 +268,9 @@ async fn conversation(kind: ServerKind) -> Vec<String> {
     delete(&client, "k").await;
     compact(&client, head + 1).await;
     let mut watch = Watch::open(&client).await;
-    watch.create(WatchCreateRequest {
-        start_revision: head,
-        ..on("k")
-    });
+    watch.create(on_since("k", head));
     collect(&mut watch, told, 2).await;
-    watch.create(WatchCreateRequest {
-        start_revision: head + 1,
-        ..on("k")
-    });
+    watch.create(on_since("k", head + 1));
     collect(&mut watch, told, 1).await;
     put(&client, "k", "9").await;
     // The events since the compacted revision and the new one may arrive in one response or in several.
@@ -282,10 +281,7 @@ async fn conversation(kind: ServerKind) -> Vec<String> {
         events.extend(response.events.iter().map(|event| format!("{event:?}")));
     }
     told.extend(events);
-    watch.create(WatchCreateRequest {
-        watch_id: 0,
-        ..on("k")
-    });
+    watch.create(with_id("k", 0));
     collect(&mut watch, told, 1).await;
     watch.cancel(0);
     collect(&mut watch, told, 1).await;
@@ -390,10 +386,7 @@ async fn a_progress_notification_follows_the_events_it_covers() {
     let client = cluster.client(0);
     let mut watch = Watch::open(&client).await;
     watch.progress();
-    watch.create(WatchCreateRequest {
-        start_revision: -1,
-        ..on("k")
-    });
+    watch.create(on_since("k", -1));
     let refused = watch.next().await;
     assert!(refused.created && refused.canceled && refused.watch_id == -1);
     assert_eq!(
@@ -413,11 +406,7 @@ async fn a_progress_notification_follows_the_events_it_covers() {
     }
     // A watcher with a start revision in the future gets no notification, so the other watcher gets its own.
     watch
-        .created(WatchCreateRequest {
-            start_revision: 10_000,
-            progress_notify: true,
-            ..on("future")
-        })
+        .created(with_progress(on_since("future", 10_000)))
         .await;
     watch.progress();
     let progress = watch.next().await;
@@ -427,12 +416,7 @@ async fn a_progress_notification_follows_the_events_it_covers() {
     watch.cancel(1);
     assert!(watch.next().await.canceled);
     // Periodic progress notifications.
-    watch
-        .created(WatchCreateRequest {
-            progress_notify: true,
-            ..on("k")
-        })
-        .await;
+    watch.created(with_progress(on("k"))).await;
     let revision = put(&client, "elsewhere", "").await;
     loop {
         let notice = watch.next().await;
@@ -520,12 +504,7 @@ async fn watch_on_a_member_that_falls_behind(needs_snapshot: bool) {
     let mut watch = Watch::open(&cluster.client(behind)).await;
     let client = cluster.client(leader);
     watch.created(on("k")).await;
-    watch
-        .created(WatchCreateRequest {
-            start_revision: 1000,
-            ..on("k")
-        })
-        .await;
+    watch.created(on_since("k", 1000)).await;
     let now = put(&client, "k", "0").await;
     let mut written = vec![now];
     cluster.partition(&[behind]).await;
@@ -600,16 +579,9 @@ async fn notices_by_the_clock(kind: ServerKind) {
     let revision = put(&client, "elsewhere", "").await;
     let mut watch = Watch::open(&client).await;
     watch.created(on("silent")).await;
-    let waits = WatchCreateRequest {
-        start_revision: revision + 100,
-        progress_notify: true,
-        ..on("future")
-    };
+    let waits = with_progress(on_since("future", revision + 100));
     watch.created(waits).await;
-    let told = WatchCreateRequest {
-        progress_notify: true,
-        ..on("told")
-    };
+    let told = with_progress(on("told"));
     let since = Instant::now();
     let told = watch.created(told).await.watch_id;
     for n in 0..5 {

@@ -23,6 +23,10 @@ fn tls_files() -> TlsFiles {
 }
 
 impl TlsFiles {
+    fn for_host(&self, file: &str, host: &str) -> CertFiles {
+        self.pki.issue(file, &CertParams::hosts(&[host]))
+    }
+
     fn server(&self) -> TlsInfo {
         TlsInfo {
             cert_file: self.server.cert.clone(),
@@ -253,12 +257,8 @@ async fn a_peer_certificate_must_match_the_peer_address() {
     let home: IpAddr = "127.0.0.1".parse().expect("an address");
     let mapped: IpAddr = "::ffff:127.0.0.1".parse().expect("an address");
     let away: IpAddr = "10.1.2.3".parse().expect("an address");
-    let at_home = tls_files
-        .pki
-        .issue("m1", &CertParams::hosts(&["127.0.0.1"]));
-    let by_name = tls_files
-        .pki
-        .issue("m2", &CertParams::hosts(&["localhost"]));
+    let at_home = tls_files.for_host("m1", "127.0.0.1");
+    let by_name = tls_files.for_host("m2", "localhost");
     let nameless = tls_files.pki.issue("m3", &CertParams::common_name("m3"));
     for (cert_files, from, wanted) in [
         (&at_home, home, "let in as None"),
@@ -292,7 +292,7 @@ async fn a_peer_certificate_must_match_the_peer_address() {
         Box::pin(std::future::ready(Ok(names.to_vec())))
     });
     for host in ["m4.example", "*.example"] {
-        let cert_files = tls_files.pki.issue("m4", &CertParams::hosts(&[host]));
+        let cert_files = tls_files.for_host("m4", host);
         let shown = tls_files.client(Some(&cert_files));
         let (said, _) = shake(&named, &shown, "localhost", Some(away)).await;
         assert_eq!(why(said), "let in as None", "{host}");
@@ -347,9 +347,7 @@ async fn changed_certificate_files_are_reloaded() {
     assert_eq!(said().await, good);
 
     // A new pair is used at once. If the pair is incomplete, the last valid one stays in use.
-    let _ = tls_files
-        .pki
-        .issue("server", &CertParams::hosts(&["elsewhere"]));
+    let _ = tls_files.for_host("server", "elsewhere");
     let (_, error) = said().await;
     assert_eq!(
         error.as_deref(),
@@ -357,9 +355,7 @@ async fn changed_certificate_files_are_reloaded() {
             "tls: failed to verify certificate: x509: certificate is valid for elsewhere, not localhost"
         )
     );
-    let _ = tls_files
-        .pki
-        .issue("server", &CertParams::hosts(&["localhost"]));
+    let _ = tls_files.for_host("server", "localhost");
     assert_eq!(said().await, good);
     std::fs::write(&tls_files.server.key, "half").expect("written");
     assert_eq!(said().await, good);
@@ -459,7 +455,7 @@ async fn invalid_handshakes_are_reported() {
 #[test]
 fn invalid_tls_files_get_etcds_errors() {
     let tls_files = tls_files();
-    let other = tls_files.pki.issue("other", &CertParams::hosts(&["x"]));
+    let other = tls_files.for_host("other", "x");
     let said = |cert: &str, key: &str| {
         let info = TlsInfo {
             cert_file: cert.to_owned(),

@@ -1,22 +1,12 @@
 //! The flags that several groups of commands have.
 
-use ferrite_cli::flags::{Flag, Kind, flag, switch, text};
+use ferrite_cli::flags::{Flag, Kind, flag, text};
+pub use ferrite_client::flags::{CACERT, CERT, INSECURE, KEY, USER};
 
 // The connection to a running cluster.
-pub const ENDPOINTS: Flag = flag(
-    "endpoints",
-    Kind::List,
-    "127.0.0.1:2379",
+pub const ENDPOINTS: Flag = ferrite_client::flags::ENDPOINTS.with_help(
     "client endpoints of the members; like the flags for certificates and --user, also read from ETCDCTL_ENDPOINTS and so on",
 );
-pub const CACERT: Flag = text("cacert", "CA certificates for verifying the members (PEM)");
-pub const CERT: Flag = text("cert", "client certificate (PEM)");
-pub const KEY: Flag = text("key", "private key of --cert (PEM)");
-pub const INSECURE: Flag = switch(
-    "insecure-skip-tls-verify",
-    "do not verify the members' certificates",
-);
-pub const USER: Flag = text("user", "name:password of a user with the role root");
 
 /// Flags that can also be set by a variable `ETCDCTL_…`.
 pub static CONNECTION: [Flag; 6] = [CACERT, CERT, ENDPOINTS, INSECURE, KEY, USER];

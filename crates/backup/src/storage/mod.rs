@@ -94,7 +94,7 @@ impl Storage {
             if path.is_empty() {
                 return Err(invalid("the place of a backup is a folder or a URL"));
             }
-            if let Some((scheme, _)) = path.split_once("://") {
+            if let (Some(scheme), _) = ferrite_net::url::split_target(path) {
                 // The URL may contain a password or a signature, which must not be repeated.
                 return Err(Error::Place {
                     place: format!("{scheme}://…"),

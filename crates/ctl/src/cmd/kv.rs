@@ -8,7 +8,7 @@ use ferrite_cli::program::Invocation;
 use ferrite_client::pb::range_request::{SortOrder, SortTarget};
 use ferrite_client::{pb, prefix_end};
 
-use super::{Words, serializable, text};
+use super::{Words, one_word, serializable};
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::go_text::{parse_int, quote};
@@ -280,10 +280,8 @@ pub async fn del(call: &Invocation) -> Result<(), Failure> {
 
 /// `compaction`.
 pub async fn compaction(call: &Invocation) -> Result<(), Failure> {
-    let [revision] = &call.words[..] else {
-        return Err(Failure::args("compaction command needs 1 argument"));
-    };
-    let revision = parse_int(&text(revision), 10).map_err(|e| Failure::new(exit::ERROR, e))?;
+    let revision = one_word(&call.words, "compaction command needs 1 argument")?;
+    let revision = parse_int(&revision, 10).map_err(|e| Failure::new(exit::ERROR, e))?;
     let request = pb::CompactionRequest {
         revision,
         physical: call.values.bool("physical"),

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use ferrite_cli::program::Invocation;
 use ferrite_client::{Client, Status, connect_errors, is_misconfigured, pb};
 
-use super::{Words, text};
+use super::{Words, one_word};
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::go_text::parse_int;
@@ -27,10 +27,8 @@ const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const NOT_FOUND: &str = "etcdserver: requested lease not found";
 
 fn id(words: &Words, missing: &str) -> Result<i64, Failure> {
-    let [word] = words else {
-        return Err(Failure::args(missing));
-    };
-    parse_int(&text(word), 16)
+    let word = one_word(words, missing)?;
+    parse_int(&word, 16)
         .map_err(|e| Failure::args(format!("bad lease ID arg ({e}), expecting ID in Hex")))
 }
 
@@ -52,10 +50,8 @@ fn unanswered(status: Status) -> Failure {
 
 /// `lease grant`.
 pub async fn grant(call: &Invocation) -> Result<(), Failure> {
-    let [ttl] = &call.words[..] else {
-        return Err(Failure::args("lease grant command needs TTL argument"));
-    };
-    let ttl = parse_int(&text(ttl), 10).map_err(|e| Failure::args(format!("bad TTL ({e})")))?;
+    let ttl = one_word(&call.words, "lease grant command needs TTL argument")?;
+    let ttl = parse_int(&ttl, 10).map_err(|e| Failure::args(format!("bad TTL ({e})")))?;
     let request = pb::LeaseGrantRequest { id: 0, ttl };
     let session = &Session::open(call)?;
     let client = session.client().await?;

@@ -8,7 +8,7 @@ use ferrite_client::pb::alarm_request::AlarmAction;
 use ferrite_client::status::member_id;
 use ferrite_client::{describe, pb};
 
-use super::{endpoint, no_words, text};
+use super::{endpoint, no_words, one_word};
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::go_text::{duration, parse_uint};
@@ -19,10 +19,8 @@ const TICK: Duration = Duration::from_millis(250);
 
 /// `move-leader`.
 pub async fn move_leader(call: &Invocation) -> Result<(), Failure> {
-    let [target] = &call.words[..] else {
-        return Err(Failure::args("move-leader command needs 1 argument"));
-    };
-    let target = parse_uint(&text(target), 16).map_err(Failure::args)?;
+    let target = one_word(&call.words, "move-leader command needs 1 argument")?;
+    let target = parse_uint(&target, 16).map_err(Failure::args)?;
     let session = &Session::open(call)?;
     let endpoints = session.members().await?;
     for endpoint in &endpoints {

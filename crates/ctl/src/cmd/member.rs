@@ -4,7 +4,7 @@ use ferrite_cli::program::Invocation;
 use ferrite_client::status::plain_name;
 use ferrite_client::{check_peer_urls, pb};
 
-use super::{Words, serializable, text};
+use super::{Words, one_word, serializable, text};
 use crate::console;
 use crate::exit::{self, Failure};
 use crate::go_text::{parse_uint, quote};
@@ -13,10 +13,8 @@ use crate::session::Session;
 use ferrite_cli::flags::ParsedFlags;
 
 fn id(words: &Words) -> Result<u64, Failure> {
-    let [word] = words else {
-        return Err(Failure::args("member ID is not provided"));
-    };
-    parse_uint(&text(word), 16)
+    let word = one_word(words, "member ID is not provided")?;
+    parse_uint(&word, 16)
         .map_err(|e| Failure::args(format!("bad member ID arg ({e}), expecting ID in Hex")))
 }
 

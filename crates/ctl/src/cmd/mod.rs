@@ -45,6 +45,14 @@ fn no_words(words: &Words, refusal: &str) -> Result<(), Failure> {
     }
 }
 
+/// Returns the only argument as text, or fails with `refusal`.
+fn one_word(words: &Words, refusal: &str) -> Result<String, Failure> {
+    match words {
+        [word] => Ok(text(word)),
+        _ => Err(Failure::args(refusal)),
+    }
+}
+
 /// Replaces the control characters in the text of another process, which a terminal would execute.
 pub fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")

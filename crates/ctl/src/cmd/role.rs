@@ -5,7 +5,7 @@ use ferrite_cli::program::Invocation;
 use ferrite_client::{pb, prefix_end};
 use ferrite_proto::authpb::{Permission, permission};
 
-use super::{Words, no_words, text};
+use super::{Words, no_words, one_word, text};
 use crate::exit::Failure;
 use crate::session::Session;
 use ferrite_cli::flags::ParsedFlags;
@@ -16,12 +16,8 @@ const ZERO: &[u8] = b"\0";
 
 /// Parses the role name, the only argument.
 fn name(words: &Words, command: &str) -> Result<String, Failure> {
-    let [name] = words else {
-        return Err(Failure::args(format!(
-            "role {command} command requires role name as its argument"
-        )));
-    };
-    Ok(text(name))
+    let refusal = format!("role {command} command requires role name as its argument");
+    one_word(words, &refusal)
 }
 
 /// Builds the range from a key, an optional end and the flags.

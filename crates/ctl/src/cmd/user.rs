@@ -4,7 +4,7 @@ use ferrite_cli::program::Invocation;
 use ferrite_client::pb;
 use ferrite_proto::authpb;
 
-use super::{Words, no_words, text};
+use super::{Words, no_words, one_word, text};
 use crate::console;
 use crate::exit::Failure;
 use crate::prompt;
@@ -13,12 +13,8 @@ use ferrite_cli::flags::ParsedFlags;
 
 /// Parses the user name, the only argument.
 fn name(words: &Words, command: &str) -> Result<String, Failure> {
-    let [name] = words else {
-        return Err(Failure::args(format!(
-            "user {command} command requires user name as its argument"
-        )));
-    };
-    Ok(text(name))
+    let refusal = format!("user {command} command requires user name as its argument");
+    one_word(words, &refusal)
 }
 
 /// Parses the user name and the role name.

@@ -109,6 +109,23 @@ impl Printer {
         Ok(())
     }
 
+    /// Prints a response of the KV service, which has every format except `table`.
+    fn emit_kv<M: Message>(
+        self,
+        r: &M,
+        simple: fn(Self, &mut Vec<u8>, &M),
+        fields: fn(Self, &mut String, &M),
+        json: fn(&M) -> String,
+    ) -> Result<(), Failure> {
+        self.emit(
+            Some(&|| r.encode_to_vec()),
+            &|out| simple(self, out, r),
+            Some(&|out| fields(self, out, r)),
+            &|| json(r),
+            None,
+        )
+    }
+
     /// Whether the format is JSON, for a command that prints only text or JSON.
     pub fn wants_json(self) -> Result<bool, Failure> {
         match self.form {
@@ -120,46 +137,22 @@ impl Printer {
 
     /// Prints the response to `put`.
     pub fn put(self, r: &pb::PutResponse) -> Result<(), Failure> {
-        self.emit(
-            Some(&|| r.encode_to_vec()),
-            &|out| simple::put(self, out, r),
-            Some(&|out| fields::put(self, out, r)),
-            &|| json::put(r),
-            None,
-        )
+        self.emit_kv(r, simple::put, fields::put, json::put)
     }
 
     /// Prints the response to `get`.
     pub fn get(self, r: &pb::RangeResponse) -> Result<(), Failure> {
-        self.emit(
-            Some(&|| r.encode_to_vec()),
-            &|out| simple::get(self, out, r),
-            Some(&|out| fields::get(self, out, r)),
-            &|| json::get(r),
-            None,
-        )
+        self.emit_kv(r, simple::get, fields::get, json::get)
     }
 
     /// Prints the response to `del`.
     pub fn del(self, r: &pb::DeleteRangeResponse) -> Result<(), Failure> {
-        self.emit(
-            Some(&|| r.encode_to_vec()),
-            &|out| simple::del(self, out, r),
-            Some(&|out| fields::del(self, out, r)),
-            &|| json::del(r),
-            None,
-        )
+        self.emit_kv(r, simple::del, fields::del, json::del)
     }
 
     /// Prints the response to `txn`.
     pub fn txn(self, r: &pb::TxnResponse) -> Result<(), Failure> {
-        self.emit(
-            Some(&|| r.encode_to_vec()),
-            &|out| simple::txn(self, out, r),
-            Some(&|out| fields::txn(self, out, r)),
-            &|| json::txn(r),
-            None,
-        )
+        self.emit_kv(r, simple::txn, fields::txn, json::txn)
     }
 
     /// Prints the response to `lease grant`.

@@ -5,37 +5,33 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use ferrite_testkit::{Member, ServerKind};
+use ferrite_testkit::{Cluster, ServerKind};
 
 use crate::common::{
-    Run, Running, SERVERS, Terminal, at_each, cluster_of, ferrite_etcdctl, oracle, run,
+    Run, Running, Terminal, at_each, cluster_of, ctl_at, ferrite_etcdctl, run, with_oracle_at_each,
+    without_numbers,
 };
 
 /// Removes the IDs of members, clusters and leases, which differ between the two servers.
 fn without_ids(text: &str) -> String {
-    let mut out = String::new();
-    let mut rest = text;
     let names = ["_id\":", "ClusterID\" : ", "MemberID\" : "];
-    while let Some((at, name)) = names
-        .iter()
-        .filter_map(|n| rest.find(n).map(|at| (at, n)))
-        .min()
-    {
-        let (before, after) = rest.split_at(at + name.len());
-        out.push_str(before);
-        out.push('#');
-        rest = after.trim_start_matches(|c: char| c.is_ascii_digit());
-    }
-    out + rest
+    without_numbers(text, &names)
 }
 
 struct Pair<'a> {
     dir: &'a Path,
-    etcd: &'a Member,
-    ferrite: &'a Member,
+    etcd: Cluster,
+    ferrite: Cluster,
 }
 
-impl Pair<'_> {
+impl<'a> Pair<'a> {
+    /// Starts etcd for etcd's `etcdctl`, and a server of this kind for Ferrite's.
+    fn start(dir: &'a Path, kind: ServerKind) -> Self {
+        let [etcd, ferrite] =
+            [ServerKind::Etcd, kind].map(|kind| cluster_of(kind, 1, &["--bcrypt-cost=4"]));
+        Self { dir, etcd, ferrite }
+    }
+
     #[track_caller]
     fn step(&self, args: &[&str], stdin: &str) -> Run {
         let on = |program: &Path, endpoint: &str| {
@@ -44,9 +40,9 @@ impl Pair<'_> {
         };
         // Runs both at the same time, because starting the programs takes most of the test.
         let (etcd, ferrite) = std::thread::scope(|scope| {
-            let (program, endpoint) = (self.dir.join("etcdctl"), self.etcd.address());
+            let (program, endpoint) = (self.dir.join("etcdctl"), self.etcd.member(0).address());
             let etcd = scope.spawn(move || on(&program, endpoint));
-            let ferrite = on(&ferrite_etcdctl(), self.ferrite.address());
+            let ferrite = on(&ferrite_etcdctl(), self.ferrite.member(0).address());
             (etcd.join().unwrap(), ferrite)
         });
         let mut expected = without_ids(&etcd.stdout);
@@ -78,21 +74,11 @@ impl Pair<'_> {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn user_and_role_commands_match_etcds_etcdctl() {
-    let dir = oracle();
-    for etcd in SERVERS {
-        users_and_roles(&dir, etcd);
-    }
+    with_oracle_at_each(users_and_roles);
 }
 
 fn users_and_roles(dir: &Path, etcd: ServerKind) {
-    let flags = ["--bcrypt-cost=4"];
-    let one = cluster_of(ServerKind::Etcd, 1, &flags);
-    let two = cluster_of(etcd, 1, &flags);
-    let pair = Pair {
-        dir,
-        etcd: one.member(0),
-        ferrite: two.member(0),
-    };
+    let pair = Pair::start(dir, etcd);
     // The output formats depend only on the program, so one server is enough to test them all.
     let forms: &[&str] = if etcd == ServerKind::Etcd {
         &["simple"]
@@ -162,6 +148,15 @@ fn users_and_roles(dir: &Path, etcd: ServerKind) {
         pair.step(&["user", "add", "typed"], stdin);
     }
     pair.step(&["user", "passwd", "typed"], "n\nn\n");
+    let grant = ["role", "grant-permission", "r", "read"];
+    for range in [
+        ["a", "b", "--prefix"],
+        ["a", "b", "--from-key"],
+        ["a", "--prefix", "--from-key"],
+        ["", "--prefix", "--from-key"],
+    ] {
+        pair.step(&[&grant[..], &range].concat(), "");
+    }
     for mistake in [
         &["user", "add"][..],
         &["user", "add", ":x"],
@@ -177,42 +172,6 @@ fn users_and_roles(dir: &Path, etcd: ServerKind) {
         &["role", "list", "x"],
         &["role", "grant-permission", "r", "read"],
         &["role", "grant-permission", "r", "nope", "k"],
-        &[
-            "role",
-            "grant-permission",
-            "r",
-            "read",
-            "a",
-            "b",
-            "--prefix",
-        ],
-        &[
-            "role",
-            "grant-permission",
-            "r",
-            "read",
-            "a",
-            "b",
-            "--from-key",
-        ],
-        &[
-            "role",
-            "grant-permission",
-            "r",
-            "read",
-            "a",
-            "--prefix",
-            "--from-key",
-        ],
-        &[
-            "role",
-            "grant-permission",
-            "r",
-            "read",
-            "",
-            "--prefix",
-            "--from-key",
-        ],
         &["role", "revoke-permission", "r"],
         &["auth", "status", "x"],
         &["auth", "enable", "x"],
@@ -227,21 +186,11 @@ fn users_and_roles(dir: &Path, etcd: ServerKind) {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn users_may_do_what_their_roles_permit() {
-    let dir = oracle();
-    for etcd in SERVERS {
-        logins(&dir, etcd);
-    }
+    with_oracle_at_each(logins);
 }
 
 fn logins(dir: &Path, etcd: ServerKind) {
-    let flags = ["--bcrypt-cost=4"];
-    let one = cluster_of(ServerKind::Etcd, 1, &flags);
-    let two = cluster_of(etcd, 1, &flags);
-    let pair = Pair {
-        dir,
-        etcd: one.member(0),
-        ferrite: two.member(0),
-    };
+    let pair = Pair::start(dir, etcd);
     let root = "--user=root:pw";
     let user = ["--user", "u", "--password", "a:b"];
     for step in [
@@ -287,16 +236,9 @@ fn logins(dir: &Path, etcd: ServerKind) {
         pair.step(step, "new\n");
     }
     // Since 3.6 the permissions of the role root are printed, also for servers that do not send them.
-    let args = [
-        "--endpoints",
-        two.member(0).address(),
-        root,
-        "role",
-        "get",
-        "root",
-    ];
+    let args = [root, "role", "get", "root"];
     assert_eq!(
-        run(&ferrite_etcdctl(), &[], &args, b"").stdout,
+        ctl_at(pair.ferrite.member(0).address(), &args).stdout,
         "Role root\nKV Read:\n\t[, <open ended>\nKV Write:\n\t[, <open ended>\n"
     );
     pair.step(&["--user=root", "get", "k"], "pw\n");
@@ -317,8 +259,7 @@ fn a_long_command(etcd: ServerKind) {
     let cluster = cluster_of(etcd, 1, &["--bcrypt-cost=4", "--auth-token-ttl=1"]);
     let endpoint = cluster.member(0).address();
     let run_ferrite = |args: &[&str]| {
-        let all = [&["--endpoints", endpoint][..], args].concat();
-        let run = run(&ferrite_etcdctl(), &[], &all, b"");
+        let run = ctl_at(endpoint, args);
         assert_eq!(run.code, Some(0), "{args:?} {run:?}");
         run.stdout
     };

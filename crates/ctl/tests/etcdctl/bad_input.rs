@@ -1,9 +1,12 @@
 //! Every error is one line on standard error, after any log lines, with etcd's exit code. Nothing is written to
 //! standard output, and nothing panics.
 
-use ferrite_testkit::{CertParams, Cluster, Pki, ServerKind};
+use ferrite_testkit::{CertParams, Pki, ServerKind};
 
-use crate::common::{Run, cluster_of, ferrite_etcdctl, free_port, oracle, run, without_causes};
+use crate::common::{
+    Run, cluster_of, ctl, ctl_at, ferrite_etcdctl, free_port, oracle, run, tls_cluster,
+    without_causes,
+};
 
 /// Asserts that the program wrote exactly one error line with this text, and its exit code.
 #[track_caller]
@@ -46,7 +49,7 @@ fn unreachable_and_invalid_endpoints_are_named() {
                 command,
             ]
             .concat();
-            let ferrite = run(&ferrite_etcdctl(), &[], &args, b"");
+            let ferrite = ctl(&args);
             // etcd reports every error of a lease command as a connection error.
             let code = if command[0] == "lease" { 2 } else { 1 };
             let (cause, _) = ferrite.stderr.split_once('\n').unwrap();
@@ -68,7 +71,7 @@ fn unreachable_and_invalid_endpoints_are_named() {
             "get",
             "a",
         ];
-        let ferrite = run(&ferrite_etcdctl(), &[], &args, b"");
+        let ferrite = ctl(&args);
         assert!(matches!(ferrite.code, Some(1 | 2)), "{ferrite:?}");
         assert_eq!(
             without_causes(&ferrite.stderr).lines().count(),
@@ -120,24 +123,11 @@ fn missing_permissions_are_named() {
 async fn untrusted_certificates_are_reported() {
     let papers = tempfile::tempdir().unwrap();
     let pki = Pki::new(papers.path(), "ca");
-    let server = pki.issue("server", &CertParams::hosts(&["127.0.0.1"]));
     let client = pki.issue("client", &CertParams::common_name("client"));
     let expired = pki.issue("expired", &CertParams::common_name("client").expired());
     let other = Pki::new(papers.path(), "other");
     let stranger = other.issue("stranger", &CertParams::common_name("client"));
-    let flags = [
-        format!("--cert-file={}", server.cert),
-        format!("--key-file={}", server.key),
-        format!("--trusted-ca-file={}", pki.ca()),
-        "--client-cert-auth".to_owned(),
-    ];
-    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    let cluster = Cluster::builder()
-        .kinds(&[ServerKind::Ferrite])
-        .encrypted_clients(pki.client(Some(&client)))
-        .extra_args(&flags)
-        .start()
-        .await;
+    let cluster = tls_cluster(&pki, &client, &[]).await;
     let to = cluster.member(0).endpoint();
     let get = |authority: &str, paper: &ferrite_testkit::CertFiles, limit: &str| {
         let args = [
@@ -150,7 +140,7 @@ async fn untrusted_certificates_are_reported() {
             "k".to_owned(),
         ];
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
-        run(&ferrite_etcdctl(), &[], &args, b"")
+        ctl(&args)
     };
     let good = get(&pki.ca(), &client, "60s");
     assert_eq!(good.code, Some(0), "{good:?}");
@@ -196,12 +186,12 @@ async fn untrusted_certificates_are_reported() {
             "asks for a client certificate".to_owned(),
         ),
     ] {
-        let args = [&flags[..], &["--command-timeout=1h", "get", "k"]].concat(); says(&run(&ferrite_etcdctl(), &[], &args, b""), &advice, port);
+        let args = [&flags[..], &["--command-timeout=1h", "get", "k"]].concat(); says(&ctl(&args), &advice, port);
     }
 
     // After an error of the client, `top` gives no advice about the cluster.
     let top = ["--endpoints", &plain, "top", "--once", "--interval=100ms"];
-    let top = run(&ferrite_etcdctl(), &[], &top, b"");
+    let top = ctl(&top);
     assert!(top.stdout.contains("speaks TLS: use https://"), "{top:?}");
     assert!(
         !top.stdout.contains("quorum") && !top.stdout.contains("snapshot"),
@@ -223,10 +213,10 @@ async fn untrusted_certificates_are_reported() {
         &["top", "--once", "--interval=100ms", "-w", "json"],
     ]
     .concat();
-    let top = run(&ferrite_etcdctl(), &[], &top, b"");
+    let top = ctl(&top);
     assert!(!top.stdout.contains("\"memoryBytes\":null"), "{top:?}");
     let scale = [&secure[..], &["check", "datascale"]].concat();
-    let scale = run(&ferrite_etcdctl(), &[], &scale, b"");
+    let scale = ctl(&scale);
     let passed = "PASS: Approximate system memory used : ";
     assert!(scale.stdout.contains(passed), "{scale:?}");
 }
@@ -238,14 +228,8 @@ fn an_invalid_snapshot_is_not_saved() {
     let folder = cluster.scratch().join("a-folder");
     std::fs::create_dir(&folder).unwrap();
     let path = folder.to_str().unwrap();
-    let args = [
-        "--endpoints",
-        cluster.member(0).address(),
-        "snapshot",
-        "save",
-        path,
-    ];
-    let saved = run(&ferrite_etcdctl(), &[], &args, b"");
+    let args = ["snapshot", "save", path];
+    let saved = ctl_at(cluster.member(0).address(), &args);
     one_line(&saved, 5, "could not rename");
     assert!(folder.is_dir(), "what was there stays");
     assert!(!cluster.scratch().join("a-folder.part").exists());

@@ -2,7 +2,7 @@
 
 use ferrite_testkit::ServerKind;
 
-use crate::common::{cluster_of, ferrite_etcdctl, oracle, run};
+use crate::common::{cluster_of, ctl_at, ferrite_etcdctl, oracle, run};
 
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
@@ -10,10 +10,7 @@ fn check_perf_and_datascale_report_a_result_and_delete_their_keys() {
     let dir = oracle();
     let cluster = cluster_of(ServerKind::Etcd, 1, &[]);
     let endpoint = cluster.member(0).address();
-    let run_ferrite = |args: &[&str]| {
-        let all = [&["--endpoints", endpoint][..], args].concat();
-        run(&ferrite_etcdctl(), &[], &all, b"")
-    };
+    let run_ferrite = |args: &[&str]| ctl_at(endpoint, args);
     let perf = run_ferrite(&[
         "check",
         "perf",

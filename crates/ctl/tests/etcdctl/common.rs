@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 pub use ferrite_testkit::oracle;
-use ferrite_testkit::{Cluster, Ports, Process, ServerKind, launch};
+use ferrite_testkit::{CertFiles, CertParams, Cluster, Pki, Ports, Process, ServerKind, launch};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
 /// The result of a program.
@@ -46,6 +46,38 @@ pub fn run(program: &Path, env: &[(&str, &str)], args: &[&str], stdin: &[u8]) ->
     }
 }
 
+/// Runs Ferrite's `etcdctl` without variables and input.
+pub fn ctl(args: &[&str]) -> Run {
+    ctl_with(&[], args)
+}
+
+/// Like [`ctl`], with these variables.
+pub fn ctl_with(env: &[(&str, &str)], args: &[&str]) -> Run {
+    run(&ferrite_etcdctl(), env, args, b"")
+}
+
+/// Like [`ctl`], on these endpoints.
+pub fn ctl_at(endpoints: &str, args: &[&str]) -> Run {
+    ctl(&[&["--endpoints", endpoints], args].concat())
+}
+
+/// Replaces the number after each of these names by `#`.
+pub fn without_numbers(text: &str, names: &[&str]) -> String {
+    let mut out = String::new();
+    let mut rest = text;
+    while let Some((at, name)) = names
+        .iter()
+        .filter_map(|n| rest.find(n).map(|at| (at, n)))
+        .min()
+    {
+        let (before, after) = rest.split_at(at + name.len());
+        out.push_str(before);
+        out.push('#');
+        rest = after.trim_start_matches(|c: char| c.is_ascii_digit());
+    }
+    out + rest
+}
+
 /// The path of Ferrite's `etcdctl`.
 pub fn ferrite_etcdctl() -> PathBuf {
     env!("CARGO_BIN_EXE_etcdctl").into()
@@ -53,6 +85,14 @@ pub fn ferrite_etcdctl() -> PathBuf {
 
 /// The servers for a test: etcd's and Ferrite's.
 pub const SERVERS: [ServerKind; 2] = [ServerKind::Etcd, ServerKind::Ferrite];
+
+/// Runs a test on one server after the other. It gets the directory of etcd's programs.
+pub fn with_oracle_at_each(test: fn(&Path, ServerKind)) {
+    let dir = oracle();
+    for server in SERVERS {
+        test(&dir, server);
+    }
+}
 
 /// Runs a test on both servers at the same time, for tests that mostly wait.
 pub fn at_each(test: fn(ServerKind)) {
@@ -143,14 +183,30 @@ pub fn cluster_of(kind: ServerKind, size: usize, flags: &[&str]) -> Cluster {
     cluster.members().iter().for_each(|member| member.start());
     for member in cluster.members() {
         let start = Instant::now();
-        let args = ["--endpoints", member.address(), "endpoint", "health"];
-        while run(&ferrite_etcdctl(), &[], &args, b"").code != Some(0) {
+        while ctl_at(member.address(), &["endpoint", "health"]).code != Some(0) {
             if start.elapsed() > LONG {
                 ferrite_testkit::set_up_timed_out("a new member is healthy", LONG);
             }
         }
     }
     cluster
+}
+
+/// Starts one Ferrite member that requires a client certificate of this CA.
+pub async fn tls_cluster(pki: &Pki, client: &CertFiles, more_flags: &[&str]) -> Cluster {
+    let server = pki.issue("server", &CertParams::hosts(&["127.0.0.1"]));
+    let flags = [
+        &format!("--cert-file={}", server.cert),
+        &format!("--key-file={}", server.key),
+        &format!("--trusted-ca-file={}", pki.ca()),
+        "--client-cert-auth",
+    ];
+    Cluster::builder()
+        .kinds(&[ServerKind::Ferrite])
+        .encrypted_clients(pki.client(Some(client)))
+        .extra_args(&[&flags, more_flags].concat())
+        .start()
+        .await
 }
 
 /// A pseudo-terminal: accepts typed input and returns what is displayed.

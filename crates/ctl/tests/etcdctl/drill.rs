@@ -8,7 +8,9 @@ use std::process::{Command, Stdio};
 
 use ferrite_testkit::{Cluster, Member, ServerKind};
 
-use crate::common::{Run, cluster_of, eventually, ferrite_etcdctl, free_port, run, without_causes};
+use crate::common::{
+    Run, cluster_of, ctl, ctl_at, ctl_with, eventually, ferrite_etcdctl, free_port, without_causes,
+};
 
 /// Kills the processes that a drill has started, which are not children of the test.
 struct Sweep(PathBuf);
@@ -37,30 +39,20 @@ fn drill(cluster: &Cluster, env: &[(&str, &str)], args: &[&str]) -> Run {
     let endpoints: Vec<&str> = cluster.members().iter().map(Member::address).collect();
     let endpoints = endpoints.join(",");
     let all = [&["--endpoints", &endpoints, "drill", "--yes"][..], args].concat();
-    run(&ferrite_etcdctl(), env, &all, b"")
+    ctl_with(env, &all)
+}
+
+fn all_are_healthy(cluster: &Cluster) -> bool {
+    let args = ["endpoint", "health", "--cluster"];
+    let health = ctl_at(cluster.member(0).address(), &args);
+    health.stdout.matches("is healthy").count() == 3
 }
 
 /// Asserts that all members run again and that the drill has deleted its keys.
 fn is_whole(cluster: &Cluster) {
-    eventually("a whole cluster", || {
-        let args = [
-            "--endpoints",
-            cluster.member(0).address(),
-            "endpoint",
-            "health",
-            "--cluster",
-        ];
-        let health = run(&ferrite_etcdctl(), &[], &args, b"");
-        health.stdout.matches("is healthy").count() == 3
-    });
-    let args = [
-        "--endpoints",
-        cluster.member(0).address(),
-        "get",
-        "",
-        "--prefix",
-    ];
-    assert_eq!(run(&ferrite_etcdctl(), &[], &args, b"").stdout, "");
+    eventually("a whole cluster", || all_are_healthy(cluster));
+    let keys = ctl_at(cluster.member(0).address(), &["get", "", "--prefix"]);
+    assert_eq!(keys.stdout, "");
 }
 
 #[test]
@@ -147,17 +139,7 @@ fn an_interrupted_drill_restarts_every_member() {
     assert_eq!(drill.wait().unwrap().code(), Some(130));
     assert!(rest[0].ends_with(" has been started again"), "{rest:?}");
     assert_eq!(rest[1..], ["Error: interrupted"]);
-    eventually("everybody back", || {
-        let args = [
-            "--endpoints",
-            cluster.member(0).address(),
-            "endpoint",
-            "health",
-            "--cluster",
-        ];
-        let health = run(&ferrite_etcdctl(), &[], &args, b"");
-        health.stdout.matches("is healthy").count() == 3
-    });
+    eventually("everybody back", || all_are_healthy(&cluster));
 }
 
 /// Asserts that no write was lost. The members are sorted by ID.
@@ -283,7 +265,7 @@ fn an_impossible_drill_is_refused_before_any_member_is_stopped() {
         } else {
             [&["--endpoints", endpoint][..], args].concat()
         };
-        let run = run(&ferrite_etcdctl(), &[], &all, b"");
+        let run = ctl(&all);
         assert_eq!(
             (run.code, &run.stdout[..]),
             (Some(code), ""),

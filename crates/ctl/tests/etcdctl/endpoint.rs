@@ -2,7 +2,9 @@
 
 use ferrite_testkit::{Member, ServerKind};
 
-use crate::common::{cluster_of, ferrite_etcdctl, oracle, run, without_causes, without_forms};
+use crate::common::{
+    cluster_of, ctl, ctl_at, ferrite_etcdctl, oracle, run, without_causes, without_forms,
+};
 
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
@@ -10,10 +12,7 @@ fn endpoint_commands_print_etcds_fields_and_errors() {
     let dir = oracle();
     let cluster = cluster_of(ServerKind::Etcd, 1, &[]);
     let endpoint = cluster.member(0).address();
-    let run_ferrite = |args: &[&str]| {
-        let all = [&["--endpoints", endpoint][..], args].concat();
-        run(&ferrite_etcdctl(), &[], &all, b"")
-    };
+    let run_ferrite = |args: &[&str]| ctl_at(endpoint, args);
     // The order of the fields. etcd 3.5.1 prints fewer, but in the same order.
     let names = |text: &str| -> Vec<String> {
         let lines = text.lines();
@@ -106,7 +105,7 @@ fn endpoint_commands_print_etcds_fields_and_errors() {
         "endpoint",
         "health",
     ];
-    let health = run(&ferrite_etcdctl(), &[], &args, b"");
+    let health = ctl(&args);
     assert_eq!(health.code, Some(1));
     assert!(
         health.stdout.contains("foo is unhealthy: ")
@@ -163,7 +162,7 @@ fn an_unhealthy_cluster_gets_a_diagnosis() {
             "endpoint",
             "status",
         ];
-        run(&ferrite_etcdctl(), &[], &[&args[..], flags].concat(), b"")
+        ctl(&[&args[..], flags].concat())
     };
     let well = status(&["--cluster"]);
     assert_eq!((well.code, well.stderr.as_str()), (Some(0), ""), "{well:?}");
@@ -195,8 +194,7 @@ fn move_leader_transfers_leadership() {
     let endpoints: Vec<&str> = cluster.members().iter().map(Member::address).collect();
     let endpoints = endpoints.join(",");
     let leader = || {
-        let args = ["--endpoints", &endpoints, "endpoint", "status"];
-        let status = run(&ferrite_etcdctl(), &[], &args, b"").stdout;
+        let status = ctl_at(&endpoints, &["endpoint", "status"]).stdout;
         let rows = status.lines().map(|l| l.split(", ").collect::<Vec<_>>());
         let mut ids: Vec<(bool, String)> =
             rows.map(|r| (r[8] == "true", r[1].to_owned())).collect();

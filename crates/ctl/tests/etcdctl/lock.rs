@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use ferrite_testkit::ServerKind;
 use ferrite_testkit::launch::{SIGINT, SIGTERM};
 
-use crate::common::{Running, SERVERS, cluster_of, eventually, ferrite_etcdctl, oracle, run};
+use crate::common::{
+    Running, cluster_of, ctl, eventually, ferrite_etcdctl, run, with_oracle_at_each,
+};
 
 /// Removes the lease ID at the end of a lock's key, or of every path.
 fn without_lease(text: &str) -> String {
@@ -23,10 +25,7 @@ fn without_lease(text: &str) -> String {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn lock_runs_a_command_like_etcds_etcdctl() {
-    let dir = oracle();
-    for etcd in SERVERS {
-        commands_run_under_the_lock(&dir, etcd);
-    }
+    with_oracle_at_each(commands_run_under_the_lock);
 }
 
 fn commands_run_under_the_lock(dir: &Path, etcd: ServerKind) {
@@ -58,7 +57,7 @@ fn commands_run_under_the_lock(dir: &Path, etcd: ServerKind) {
     }
     let args = ["lock", "l", "sh", "-c", "exit"];
     assert_eq!(
-        run(&ferrite_etcdctl(), &[], &args, b"").stderr,
+        ctl(&args).stderr,
         "Error: unknown shorthand flag: 'c' in -c\nRun 'etcdctl lock --help' for usage.\n"
     );
     // With two nested locks, the command gets the key of the outer one.
@@ -97,10 +96,7 @@ fn commands_run_under_the_lock(dir: &Path, etcd: ServerKind) {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn both_etcdctl_programs_share_one_lock_queue() {
-    let dir = oracle();
-    for etcd in SERVERS {
-        they_stand_in_one_line(&dir, etcd);
-    }
+    with_oracle_at_each(they_stand_in_one_line);
 }
 
 fn they_stand_in_one_line(dir: &Path, etcd: ServerKind) {
@@ -110,7 +106,7 @@ fn they_stand_in_one_line(dir: &Path, etcd: ServerKind) {
     let waiting = |count: usize| {
         let args = [&base[..], &["get", "l/", "--prefix", "--keys-only"]].concat();
         eventually("their places in the line", || {
-            let keys = run(&ferrite_etcdctl(), &[], &args, b"").stdout;
+            let keys = ctl(&args).stdout;
             keys.lines().filter(|l| !l.is_empty()).count() == count
         });
     };
@@ -144,10 +140,7 @@ fn they_stand_in_one_line(dir: &Path, etcd: ServerKind) {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn both_etcdctl_programs_observe_one_election() {
-    let dir = oracle();
-    for etcd in SERVERS {
-        both_see_the_elections(&dir, etcd);
-    }
+    with_oracle_at_each(both_see_the_elections);
 }
 
 fn both_see_the_elections(dir: &Path, etcd: ServerKind) {

@@ -6,13 +6,12 @@ use std::process::{Command, Stdio};
 use ferrite_testkit::{Member, Process, ServerKind};
 
 use crate::common::{
-    Run, Running, SERVERS, Terminal, cluster_of, ferrite_etcdctl, free_port, oracle, run,
-    without_causes,
+    Run, Running, SERVERS, Terminal, cluster_of, ctl_at, ctl_with, ferrite_etcdctl, free_port,
+    oracle, run, without_causes,
 };
 
 fn run_ferrite(member: &Member, args: &[&str]) -> Run {
-    let all = [&["--endpoints", member.address()][..], args].concat();
-    run(&ferrite_etcdctl(), &[], &all, b"")
+    ctl_at(member.address(), args)
 }
 
 #[test]
@@ -193,7 +192,7 @@ fn commands_wait_for_a_member_that_restarts() {
     let limit = ("ETCDCTL_COMMAND_TIMEOUT", "5500ms");
     let args = ["--endpoints", &endpoint, "snapshot", "save", "/dev/null"];
 
-    let limited = run(&ferrite_etcdctl(), &[limit], &args, b"");
+    let limited = ctl_with(&[limit], &args);
     assert_eq!(limited.code, Some(5), "{limited:?}");
     assert!(
         limited

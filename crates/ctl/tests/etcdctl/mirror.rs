@@ -1,19 +1,18 @@
 //! `make-mirror` between two etcd clusters.
 
-use ferrite_testkit::{CertParams, Cluster, Pki, ServerKind};
+use ferrite_testkit::{CertParams, Pki, ServerKind};
 
-use crate::common::{Running, at_each, cluster_of, eventually, ferrite_etcdctl, oracle, run};
+use crate::common::{
+    Running, at_each, cluster_of, ctl, ctl_at, eventually, ferrite_etcdctl, oracle, run,
+    tls_cluster,
+};
 
 fn keys(endpoint: &str) -> String {
-    let args = ["--endpoints", endpoint, "get", "", "--prefix"];
-    run(&ferrite_etcdctl(), &[], &args, b"").stdout
+    ctl_at(endpoint, &["get", "", "--prefix"]).stdout
 }
 
 fn put(endpoint: &str, args: &[&str]) {
-    let all = [&["--endpoints", endpoint][..], args].concat();
-    eventually("a write", || {
-        run(&ferrite_etcdctl(), &[], &all, b"").code == Some(0)
-    });
+    eventually("a write", || ctl_at(endpoint, args).code == Some(0));
 }
 
 #[test]
@@ -64,8 +63,7 @@ fn a_mirror_of_each(etcd: ServerKind) {
 
     // With `--rev`: earlier keys are not copied, and the prefix is kept.
     put(&to, &["del", "", "--prefix"]);
-    let args = ["--endpoints", from, "put", "a/7", "seven", "-w", "fields"];
-    let shown = run(&ferrite_etcdctl(), &[], &args, b"").stdout;
+    let shown = ctl_at(from, &["put", "a/7", "seven", "-w", "fields"]).stdout;
     let revision = shown
         .lines()
         .find_map(|l| l.strip_prefix("\"Revision\" : "));
@@ -75,8 +73,7 @@ fn a_mirror_of_each(etcd: ServerKind) {
     drop(running);
 
     put(from, &["compaction", revision.trim_start_matches("--rev=")]);
-    let args = ["--endpoints", from, "make-mirror", "--rev=2", &to];
-    let run = run(&ferrite_etcdctl(), &[], &args, b"");
+    let run = ctl_at(from, &["make-mirror", "--rev=2", &to]);
     assert_eq!(
         (run.code, run.stderr.as_str()),
         (
@@ -118,22 +115,8 @@ fn errors_equal_those_of_etcds_make_mirror() {
 async fn a_destination_with_tls_and_users_is_written_to() {
     let papers = tempfile::tempdir().unwrap();
     let pki = Pki::new(papers.path(), "ca");
-    let server = pki.issue("server", &CertParams::hosts(&["127.0.0.1"]));
     let client = pki.issue("client", &CertParams::common_name("client"));
-    let flags = [
-        format!("--cert-file={}", server.cert),
-        format!("--key-file={}", server.key),
-        format!("--trusted-ca-file={}", pki.ca()),
-        "--client-cert-auth".to_owned(),
-        "--bcrypt-cost=4".to_owned(),
-    ];
-    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    let target = Cluster::builder()
-        .kinds(&[ServerKind::Ferrite])
-        .encrypted_clients(pki.client(Some(&client)))
-        .extra_args(&flags)
-        .start()
-        .await;
+    let target = tls_cluster(&pki, &client, &["--bcrypt-cost=4"]).await;
     let to = target.member(0).endpoint();
     let papers = [
         format!("--cacert={}", pki.ca()),
@@ -144,7 +127,7 @@ async fn a_destination_with_tls_and_users_is_written_to() {
         let mut all = vec!["--endpoints", to];
         all.extend(papers.iter().map(String::as_str));
         all.extend(args);
-        run(&ferrite_etcdctl(), &[], &all, b"")
+        ctl(&all)
     };
     for args in [
         &["user", "add", "root:secret"][..],
@@ -172,7 +155,7 @@ async fn a_destination_with_tls_and_users_is_written_to() {
     };
     let refused = |args: &[String]| {
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
-        run(&ferrite_etcdctl(), &[], &args, b"")
+        ctl(&args)
     };
     // With a wrong password, or without a user, nothing is written.
     let wrong = refused(&mirror(&["--dest-user=root:wrong"]));

@@ -5,7 +5,10 @@ use std::path::Path;
 
 use ferrite_testkit::ServerKind;
 
-use crate::common::{Run, SERVERS, cluster_of, ferrite_etcdctl, oracle, run, without_forms};
+use crate::common::{
+    Run, cluster_of, ctl, ctl_at, ctl_with, ferrite_etcdctl, oracle, run, with_oracle_at_each,
+    without_forms, without_numbers,
+};
 
 /// Runs one command with both programs.
 fn both(dir: &Path, endpoint: &str, args: &[&str], stdin: &[u8]) -> (Run, Run) {
@@ -32,20 +35,8 @@ fn changes_have_settled(dir: &Path, endpoint: &str) {
 
 /// Removes numbers that grow with every write.
 fn without_revisions(text: &str) -> String {
-    let mut out = String::new();
-    let mut rest = text;
     let names = ["evision\":", "evision\" : ", "version\":", "ersion\" : "];
-    while let Some((at, name)) = names
-        .iter()
-        .filter_map(|n| rest.find(n).map(|at| (at, n)))
-        .min()
-    {
-        let (before, after) = rest.split_at(at + name.len());
-        out.push_str(before);
-        out.push('#');
-        rest = after.trim_start_matches(|c: char| c.is_ascii_digit());
-    }
-    out + rest
+    without_numbers(text, &names)
 }
 
 #[test]
@@ -171,7 +162,7 @@ fn output_matches_etcds_etcdctl() {
         run_ferrite(&["put", "w", "x"], b"");
         run_ferrite(&["put", "d", "x"], b"");
         run_ferrite(&["put", "d2", "x"], b"");
-        let ferrite = run(&ferrite_etcdctl(), &[], &all, b"");
+        let ferrite = ctl(&all);
         assert_eq!(
             without_revisions(&ferrite.stdout),
             without_revisions(&etcd.stdout)
@@ -186,12 +177,7 @@ fn output_matches_etcds_etcdctl() {
             "Error: etcdserver: mvcc: required revision has been compacted\n"
         )
     );
-    let ferrite = run(
-        &ferrite_etcdctl(),
-        &[],
-        &["--endpoints", endpoint, "compact", "4", "--physical"],
-        b"",
-    );
+    let ferrite = ctl_at(endpoint, &["compact", "4", "--physical"]);
     assert_eq!(
         (ferrite.code, ferrite.stdout.as_str()),
         (Some(0), "compacted revision 4\n")
@@ -264,7 +250,7 @@ fn errors_equal_those_of_etcdctl() {
     }
     let args = ["--endpoints=", "get", "a"];
     let etcd = run(&dir.join("etcdctl"), &[], &args, b"");
-    let ferrite = run(&ferrite_etcdctl(), &[], &args, b"");
+    let ferrite = ctl(&args);
     assert_eq!((ferrite.code, &ferrite.stderr), (etcd.code, &etcd.stderr));
     // etcd's program prints these errors twice, with its help.
     for args in [
@@ -282,7 +268,7 @@ fn errors_equal_those_of_etcdctl() {
         &["--nonsense", "get", "foo"],
     ] {
         let etcd = run(&dir.join("etcdctl"), &[], args, b"");
-        let ferrite = run(&ferrite_etcdctl(), &[], args, b"");
+        let ferrite = ctl(args);
         let first = |text: &str| text.lines().next().unwrap_or_default().to_owned();
         assert_eq!(
             (ferrite.code, first(&ferrite.stderr)),
@@ -347,11 +333,7 @@ fn status_and_hashes_are_printed_as_by_etcdctl() {
     let dir = oracle();
     let cluster = cluster_of(ServerKind::Etcd, 1, &[]);
     let endpoint = cluster.member(0).address();
-    let run_ferrite = |args: &[&str]| {
-        let mut all = vec!["--endpoints", endpoint];
-        all.extend(args);
-        run(&ferrite_etcdctl(), &[], &all, b"")
-    };
+    let run_ferrite = |args: &[&str]| ctl_at(endpoint, args);
     let ids = run_ferrite(&["member", "list"]).stdout;
     let id = ids.split(',').next().unwrap().to_owned();
 
@@ -367,7 +349,7 @@ fn status_and_hashes_are_printed_as_by_etcdctl() {
         // A new member still commits to its database, which changes the sizes. Compare while the status stays the same.
         let etcd = || run(&dir.join("etcdctl"), &[], &args, b"").stdout;
         let unchanged = (0..10).find_map(|_| {
-            let (before, printed) = (etcd(), run(&ferrite_etcdctl(), &[], &args, b"").stdout);
+            let (before, printed) = (etcd(), ctl(&args).stdout);
             (etcd() == before).then_some((printed, before))
         });
         let (printed, expected) = unchanged.expect("the status stops changing");
@@ -452,10 +434,7 @@ fn run_status(dir: &Path, file: &Path) -> String {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn member_commands_match_etcds_etcdctl() {
-    let dir = oracle();
-    for etcd in SERVERS {
-        come_and_go(&dir, etcd);
-    }
+    with_oracle_at_each(come_and_go);
 }
 
 fn come_and_go(dir: &Path, etcd: ServerKind) {
@@ -463,9 +442,7 @@ fn come_and_go(dir: &Path, etcd: ServerKind) {
     let endpoint = cluster.member(0).address();
     let run_ferrite = |args: &[&str]| {
         changes_have_settled(dir, endpoint);
-        let mut all = vec!["--endpoints", endpoint];
-        all.extend(args);
-        run(&ferrite_etcdctl(), &[], &all, b"")
+        ctl_at(endpoint, args)
     };
     let peer = crate::common::free_port();
     let urls = format!("--peer-urls=http://127.0.0.1:{peer}");
@@ -492,11 +469,9 @@ fn come_and_go(dir: &Path, etcd: ServerKind) {
         )),
         "{list}"
     );
-    let v2 = run(
-        &ferrite_etcdctl(),
+    let v2 = ctl_with(
         &[("ETCDCTL_API", "2")],
         &["--endpoints", endpoint, "member", "list"],
-        b"",
     );
     assert!(
         v2.stdout.contains(&format!(

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use ferrite_testkit::{Ports, Process};
 
-use crate::common::{Terminal, eventually, ferrite_etcdctl, run};
+use crate::common::{Terminal, ctl, ctl_at, eventually, ferrite_etcdctl, run};
 
 const LIMIT: Duration = Duration::from_secs(20);
 const SERVER: &str = r#"#!/bin/sh
@@ -186,12 +186,7 @@ fn plus_and_minus_change_the_members_of_a_kept_cluster() {
     let (_, endpoints) = export.split_once('=').expect("endpoints");
     let await_voters = |count| {
         eventually(&format!("{count} voters"), || {
-            let list = run(
-                &ferrite_etcdctl(),
-                &[],
-                &["--endpoints", endpoints, "member", "list"],
-                b"",
-            );
+            let list = ctl_at(endpoints, &["member", "list"]);
             list.stdout.matches(", false\n").count() == count
         });
     };
@@ -342,12 +337,7 @@ fn a_terminal_shows_a_status_that_is_updated_in_place() {
 
 #[test]
 fn a_missing_server_is_named() {
-    let outcome = run(
-        &ferrite_etcdctl(),
-        &[],
-        &["playground", "--program=/nonexistent"],
-        b"",
-    );
+    let outcome = ctl(&["playground", "--program=/nonexistent"]);
     assert_eq!(outcome.code, Some(128), "{outcome:?}");
     assert!(
         outcome

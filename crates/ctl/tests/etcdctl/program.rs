@@ -7,7 +7,9 @@ use std::process::{Command, Stdio};
 
 use ferrite_testkit::ServerKind;
 
-use crate::common::{cluster_of, ferrite_etcdctl, free_port, oracle, run, without_causes};
+use crate::common::{
+    cluster_of, ctl, ctl_at, ctl_with, ferrite_etcdctl, free_port, oracle, run, without_causes,
+};
 
 #[test]
 fn version_prints_the_etcd_version_and_ferrites() {
@@ -15,23 +17,18 @@ fn version_prints_the_etcd_version_and_ferrites() {
         "etcdctl version: 3.7.5\nAPI version: 3.7\nFerrite version: {}\n",
         env!("CARGO_PKG_VERSION")
     );
-    let three = run(&ferrite_etcdctl(), &[], &["version"], b"");
+    let three = ctl(&["version"]);
     assert_eq!(
         (three.stdout.as_str(), three.code),
         (expected.as_str(), Some(0))
     );
-    let two = run(
-        &ferrite_etcdctl(),
-        &[("ETCDCTL_API", "2")],
-        &["--version"],
-        b"",
-    );
+    let two = ctl_with(&[("ETCDCTL_API", "2")], &["--version"]);
     assert_eq!(two.stdout, expected);
 }
 
 #[test]
 fn help_is_grouped_and_points_to_the_options() {
-    let help = run(&ferrite_etcdctl(), &[], &[], b"").stdout;
+    let help = ctl(&[]).stdout;
     let mut last = 0;
     for heading in [
         "Key-value commands",
@@ -49,38 +46,30 @@ fn help_is_grouped_and_points_to_the_options() {
     ));
     assert!(!help.contains("--dial-timeout"));
     for args in [&["--help"][..], &["-h"], &["help"]] {
-        assert_eq!(run(&ferrite_etcdctl(), &[], args, b"").stdout, help);
+        assert_eq!(ctl(args).stdout, help);
     }
-    let options = run(&ferrite_etcdctl(), &[], &["options"], b"").stdout;
+    let options = ctl(&["options"]).stdout;
     assert!(options.contains("--dial-timeout duration"));
-    let put = run(&ferrite_etcdctl(), &[], &["put", "--help"], b"").stdout;
+    let put = ctl(&["put", "--help"]).stdout;
     assert!(put.contains("--prev-kv"));
-    assert_eq!(
-        run(&ferrite_etcdctl(), &[], &["help", "put"], b"").stdout,
-        put
-    );
+    assert_eq!(ctl(&["help", "put"]).stdout, put);
 }
 
 #[test]
 fn typos_get_a_suggestion() {
-    let slip = run(&ferrite_etcdctl(), &[], &["pot", "a"], b"");
+    let slip = ctl(&["pot", "a"]);
     assert_eq!(slip.code, Some(1));
     assert_eq!(
         slip.stderr,
         "Error: unknown command \"pot\" for \"etcdctl\"\n\nDid you mean this?\n\tget\n\tput\n\ttop\n\nRun 'etcdctl --help' for usage.\n"
     );
-    let slip = run(
-        &ferrite_etcdctl(),
-        &[],
-        &["put", "--perv-kv", "a", "b"],
-        b"",
-    );
+    let slip = ctl(&["put", "--perv-kv", "a", "b"]);
     assert_eq!(
         slip.stderr,
         "Error: unknown flag: --perv-kv\nDid you mean --prev-kv?\nRun 'etcdctl put --help' for usage.\n"
     );
     // etcd's program prints help here and returns 0, too.
-    let slip = run(&ferrite_etcdctl(), &[], &["member", "lst"], b"");
+    let slip = ctl(&["member", "lst"]);
     assert_eq!(slip.code, Some(0));
     assert!(
         slip.stderr
@@ -101,7 +90,7 @@ fn commands_moved_to_etcdutl_point_to_it() {
         (&["snapshot", "status", "f"], "etcdutl snapshot status"),
         (&["migrate"], "etcdutl migrate"),
     ] {
-        let run = run(&ferrite_etcdctl(), &[], args, b"");
+        let run = ctl(args);
         assert!(run.stderr.contains(now), "{args:?} {run:?}");
         // `etcdctl snapshot restore … && systemctl start etcd` must not start the server.
         assert_eq!(run.code, Some(1), "{args:?}");
@@ -119,7 +108,7 @@ fn an_unreachable_member_gives_a_deadline_error_with_its_cause() {
         "get",
         "a",
     ];
-    let dead = run(&ferrite_etcdctl(), &[("ETCDCTL_API", "3")], &args, b"");
+    let dead = ctl_with(&[("ETCDCTL_API", "3")], &args);
     assert_eq!(dead.code, Some(1));
     let cause = format!(
         "nothing listens at {endpoint}: check --endpoints, and that the member is running\n"
@@ -131,17 +120,9 @@ fn an_unreachable_member_gives_a_deadline_error_with_its_cause() {
     );
     assert!(dead.logs.contains("refused"), "{}", dead.logs);
 
-    let health = run(
-        &ferrite_etcdctl(),
-        &[],
-        &[
-            "--endpoints",
-            &endpoint,
-            "--command-timeout=300ms",
-            "endpoint",
-            "health",
-        ],
-        b"",
+    let health = ctl_at(
+        &endpoint,
+        &["--command-timeout=300ms", "endpoint", "health"],
     );
     assert_eq!(health.code, Some(1));
     assert_eq!(
@@ -163,12 +144,7 @@ fn client_logs_follow_the_log_level() {
         "a",
     ];
     let logs = |level: &str| {
-        let dead = run(
-            &ferrite_etcdctl(),
-            &[("ETCD_CLIENT_DEBUG", level)],
-            &args,
-            b"",
-        );
+        let dead = ctl_with(&[("ETCD_CLIENT_DEBUG", level)], &args);
         assert!(
             dead.stderr.ends_with("Error: context deadline exceeded\n"),
             "{dead:?}"
@@ -196,7 +172,7 @@ fn client_logs_follow_the_log_level() {
 fn environment_variables_set_flags() {
     let args = ["--command-timeout=100ms", "get", "a"];
     let env = [("ETCDCTL_ENDPOINTS", "127.0.0.1:1"), ("ETCDCTL_FOO", "1")];
-    let unknown = run(&ferrite_etcdctl(), &env, &args, b"");
+    let unknown = ctl_with(&env, &args);
     let error = without_causes(&unknown.stderr);
     assert_eq!(error, "Error: context deadline exceeded\n");
     assert!(unknown.logs.contains("127.0.0.1:1"), "{}", unknown.logs);
@@ -208,7 +184,7 @@ fn environment_variables_set_flags() {
         unknown.logs
     );
     let args = ["--endpoints=127.0.0.1:1", "get", "a"];
-    let both = run(&ferrite_etcdctl(), &env, &args, b"");
+    let both = ctl_with(&env, &args);
     assert_eq!(both.code, Some(1));
     assert!(
         both.logs.contains("\"level\":\"fatal\"")
@@ -216,8 +192,7 @@ fn environment_variables_set_flags() {
         "{}",
         both.logs
     );
-    let silent = run(
-        &ferrite_etcdctl(),
+    let silent = ctl_with(
         &[("ETCDCTL_API", "3")],
         &[
             "--endpoints=127.0.0.1:1",
@@ -225,13 +200,11 @@ fn environment_variables_set_flags() {
             "get",
             "a",
         ],
-        b"",
     );
     assert!(!silent.logs.contains("unrecognized"), "{}", silent.logs);
     // An invalid value is ignored, and the default applies.
     let bad = [("ETCDCTL_DIAL_TIMEOUT", "x"), ("ETCDCTL_HEX", "perhaps")];
-    let passed = run(
-        &ferrite_etcdctl(),
+    let passed = ctl_with(
         &bad,
         &[
             "--command-timeout=100ms",
@@ -239,7 +212,6 @@ fn environment_variables_set_flags() {
             "get",
             "a",
         ],
-        b"",
     );
     assert_eq!(
         (without_causes(&passed.stderr), passed.code),
@@ -274,7 +246,7 @@ fn invalid_tls_files_are_reported() {
             "empty string is passed to --cacert option",
         ),
     ] {
-        let run = run(&ferrite_etcdctl(), &[], args, b"");
+        let run = ctl(args);
         assert_eq!(run.code, Some(128));
         assert!(
             run.stderr.starts_with(&format!("Error: {wanted}")) && run.stderr.lines().count() == 1,
@@ -301,12 +273,7 @@ fn an_indented_pem_file_is_called_so() {
         let given = flags.each_ref().map(|(flag, path)| {
             format!("--{flag}={}", if flag == wrong { &indented } else { path })
         });
-        let run = run(
-            &ferrite_etcdctl(),
-            &[],
-            &[&given[0], &given[1], &given[2], "get", "a"],
-            b"",
-        );
+        let run = ctl(&[&given[0], &given[1], &given[2], "get", "a"]);
         assert_eq!(
             run.stderr,
             format!(
@@ -353,14 +320,14 @@ fn version_2_commands_are_pointed_to_version_3() {
         (&["role", "grant", "r", "--path", "/a", "--rw"], "role"),
         (&["--bogus", "cluster-health"], "not defined"),
     ] {
-        let run = run(&ferrite_etcdctl(), &[("ETCDCTL_API", "2")], args, b"");
+        let run = ctl_with(&[("ETCDCTL_API", "2")], args);
         assert_eq!((run.code, run.stdout.as_str()), (Some(1), ""), "{args:?}");
         assert_eq!(run.stderr.lines().count(), 1, "{run:?}");
         assert!(run.stderr.contains(words), "{run:?}");
     }
     let endpoint = format!("http://127.0.0.1:{}", free_port());
     let args = ["--endpoint", &endpoint, "member", "list"];
-    let dead = run(&ferrite_etcdctl(), &[("ETCDCTL_API", "2")], &args, b"");
+    let dead = ctl_with(&[("ETCDCTL_API", "2")], &args);
     assert_eq!((dead.code, dead.stdout.as_str()), (Some(2), ""));
     assert!(
         dead.stderr.starts_with(
@@ -369,7 +336,7 @@ fn version_2_commands_are_pointed_to_version_3() {
         "{dead:?}"
     );
     let args = ["--endpoints", &endpoint, "cluster-health"];
-    let dead = run(&ferrite_etcdctl(), &[("ETCDCTL_API", "2")], &args, b"");
+    let dead = ctl_with(&[("ETCDCTL_API", "2")], &args);
     assert_eq!(
         (dead.code, dead.stdout.as_str()),
         (
@@ -381,7 +348,7 @@ fn version_2_commands_are_pointed_to_version_3() {
 
 #[test]
 fn shells_complete_commands_and_flags() {
-    let script = |shell: &str| run(&ferrite_etcdctl(), &[], &["completion", shell], b"");
+    let script = |shell: &str| ctl(&["completion", shell]);
     for shell in ["bash", "zsh", "fish", "powershell"] {
         let script = script(shell);
         assert_eq!(script.code, Some(0));
@@ -430,10 +397,7 @@ fn shells_complete_commands_and_flags() {
 fn a_streamed_range_prints_like_a_plain_range() {
     // Only Ferrite's server can stream ranges.
     let cluster = cluster_of(ServerKind::Ferrite, 1, &[]);
-    let run_ferrite = |args: &[&str]| {
-        let all = [&["--endpoints", cluster.member(0).address()][..], args].concat();
-        run(&ferrite_etcdctl(), &[], &all, b"")
-    };
+    let run_ferrite = |args: &[&str]| ctl_at(cluster.member(0).address(), args);
     for n in 0..20 {
         let key = format!("k{n}");
         assert_eq!(run_ferrite(&["put", &key, &key.repeat(100)]).code, Some(0));
@@ -515,7 +479,7 @@ fn a_context_stores_how_to_connect() {
     let dead = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
     let with = |env: &[(&str, &str)], args: &[&str]| {
         let home = ("XDG_CONFIG_HOME", home.path().to_str().unwrap());
-        run(&ferrite_etcdctl(), &[&[home][..], env].concat(), args, b"")
+        ctl_with(&[&[home][..], env].concat(), args)
     };
     // The endpoint that a command connects to.
     let target = |env: &[(&str, &str)], args: &[&str]| {
@@ -573,7 +537,7 @@ fn debug_logs_every_step_of_a_connection() {
         "get",
         "k",
     ];
-    let told = run(&ferrite_etcdctl(), &[], &args, b"");
+    let told = ctl(&args);
     let variable = format!("ETCDCTL_ENDPOINTS=[{endpoint}]\n");
     assert!(told.stderr.contains(&variable), "{told:?}");
     for step in ["connecting", "resolved the host", "cannot connect"] {
@@ -599,12 +563,7 @@ fn common_endpoint_spellings_are_accepted() {
         format!("http://{address}?a=b"),
     ] {
         let args = ["--max-recv-bytes=-1", "put", "k", "v"];
-        let put = run(
-            &ferrite_etcdctl(),
-            &[("ETCDCTL_ENDPOINTS", &written)],
-            &args,
-            b"",
-        );
+        let put = ctl_with(&[("ETCDCTL_ENDPOINTS", &written)], &args);
         assert_eq!(put.stdout, "OK\n", "{written}: {put:?}");
     }
 }

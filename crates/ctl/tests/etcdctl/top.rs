@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use ferrite_testkit::{Member, ServerKind};
 use rustix::termios::{Winsize, tcsetwinsize};
 
-use crate::common::{Terminal, cluster_of, eventually, ferrite_etcdctl, run};
+use crate::common::{Terminal, cluster_of, ctl, eventually, ferrite_etcdctl};
 
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
@@ -16,7 +16,7 @@ fn top_shows_every_member_of_a_cluster() {
     let endpoints = endpoints.join(",");
     let top = |more: &[&str]| {
         let args = ["--endpoints", &endpoints, "top", "--interval=100ms"];
-        run(&ferrite_etcdctl(), &[], &[&args[..], more].concat(), b"")
+        ctl(&[&args[..], more].concat())
     };
     let text = top(&["--once"]);
     assert_eq!((text.code, &text.stderr[..]), (Some(0), ""), "{text:?}");
@@ -156,7 +156,7 @@ fn tables_fit_the_terminal() {
     let width = |line: &str| line.trim().replace('\u{fffd}', "").chars().count();
     assert!(screen.lines().all(|line| width(line) <= 80), "{screen}");
     // In a file, the table may have any width.
-    let table = run(&ferrite_etcdctl(), &[], &status, b"").stdout;
+    let table = ctl(&status).stdout;
     assert_eq!(table.matches("ENDPOINT").count(), 1, "{table}");
     assert!(
         table.lines().any(|line| line.chars().count() > 80),
@@ -186,7 +186,7 @@ fn top_reports_unsupported_options() {
             "no member answers",
         ),
     ] {
-        let run = run(&ferrite_etcdctl(), &[], &[&["top"][..], args].concat(), b"");
+        let run = ctl(&[&["top"][..], args].concat());
         assert_eq!(
             (run.code, run.stderr),
             (Some(code), format!("Error: {error}\n")),

@@ -3,12 +3,12 @@
 
 use ferrite_testkit::{CertParams, Cluster, Pki, ServerKind};
 
-use crate::common::{Run, cluster_of, eventually, ferrite_etcdctl, run};
+use crate::common::{Run, cluster_of, ctl_with, eventually};
 
 fn v2(endpoints: &str, args: &[&str]) -> Run {
     let mut all = vec!["--endpoints", endpoints];
     all.extend(args);
-    run(&ferrite_etcdctl(), &[("ETCDCTL_API", "2")], &all, b"")
+    ctl_with(&[("ETCDCTL_API", "2")], &all)
 }
 
 /// Checks the lines; returns the name of the leader.
@@ -224,7 +224,7 @@ async fn other_command_lines_run_as_version_3() {
         let line = format!("--endpoints {} {line}", cluster.member(0).endpoint());
         let words: Vec<&str> = line.split(' ').collect();
         let variables = [variables, &[("ETCDCTL_API", "2")]].concat();
-        let run = run(&ferrite_etcdctl(), &variables, &words, b"");
+        let run = ctl_with(&variables, &words);
         assert_eq!(run.code, Some(0), "{line}: {run:?}");
         assert!(!run.logs.contains("ETCDCTL_API"), "{line}: {run:?}");
         run.stdout + &run.stderr

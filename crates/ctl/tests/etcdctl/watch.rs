@@ -4,7 +4,10 @@ use std::path::Path;
 
 use ferrite_testkit::ServerKind;
 
-use crate::common::{Run, Running, SERVERS, cluster_of, eventually, ferrite_etcdctl, oracle, run};
+use crate::common::{
+    Run, Running, SERVERS, cluster_of, ctl_at, eventually, ferrite_etcdctl, oracle, run,
+    with_oracle_at_each,
+};
 
 /// Converts the output of etcdctl 3.5.1 to that of 3.7.
 fn in_3_7(mut etcd: Run, form: &str) -> Run {
@@ -26,10 +29,7 @@ fn in_3_7(mut etcd: Run, form: &str) -> Run {
 #[test]
 #[ignore = "needs ETCD_ORACLE_DIR"]
 fn watch_history_and_errors_match_etcds_etcdctl() {
-    let dir = oracle();
-    for etcd in SERVERS {
-        both_print_the_same(&dir, etcd);
-    }
+    with_oracle_at_each(both_print_the_same);
 }
 
 fn both_print_the_same(dir: &Path, etcd: ServerKind) {
@@ -51,13 +51,7 @@ fn both_print_the_same(dir: &Path, etcd: ServerKind) {
         ferrite
     };
     let put = |args: &[&str]| {
-        let mut all = vec!["--endpoints", endpoint];
-        all.extend(args);
-        assert_eq!(
-            run(&ferrite_etcdctl(), &[], &all, b"").code,
-            Some(0),
-            "{args:?}"
-        );
+        assert_eq!(ctl_at(endpoint, args).code, Some(0), "{args:?}");
     };
     put(&["put", "a", "old"]);
     put(&["put", "a", "1"]);
@@ -160,10 +154,7 @@ fn nothing_is_missed_or_seen_twice_when_the_member_restarts() {
 fn a_watch_survives_a_restart(etcd: ServerKind) {
     let cluster = cluster_of(etcd, 1, &[]);
     let endpoint = cluster.member(0).address().to_owned();
-    let put = |value: &str| {
-        let args = ["--endpoints", &endpoint, "put", "k", value];
-        run(&ferrite_etcdctl(), &[], &args, b"").code == Some(0)
-    };
+    let put = |value: &str| ctl_at(&endpoint, &["put", "k", value]).code == Some(0);
     assert!(put("before"));
     let args = ["--endpoints", &endpoint, "watch", "-i"];
     let mut watch = Running::start(&ferrite_etcdctl(), &args);
@@ -184,8 +175,7 @@ fn a_watch_survives_a_restart(etcd: ServerKind) {
     cluster.member(0).start();
     eventually("a write after the restart", || put("two"));
     // A put that was answered after its timeout may have been applied more than once.
-    let args = ["--endpoints", &endpoint, "get", "k", "-w", "fields"];
-    let shown = run(&ferrite_etcdctl(), &[], &args, b"").stdout;
+    let shown = ctl_at(&endpoint, &["get", "k", "-w", "fields"]).stdout;
     let version = shown.lines().find_map(|l| l.strip_prefix("\"Version\" : "));
     let version: usize = version.unwrap().parse().unwrap();
     for _ in 2..version {

@@ -276,7 +276,7 @@ pub fn read_log_config(values: &Values) -> Result<LogConfig, String> {
 
 /// Returns the path of a file that is given as a path or a `file://` URL.
 fn sink(name: &str) -> Result<&str, String> {
-    let Some((scheme, rest)) = name.split_once("://") else {
+    let (Some(scheme), rest) = ferrite_net::url::split_target(name) else {
         return Ok(name);
     };
     // A path may contain `://` too.

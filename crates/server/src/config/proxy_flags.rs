@@ -1,33 +1,29 @@
 //! The flags of `etcd gateway start` and `etcd grpc-proxy start`: one table per command, from which the parser, the
 //! help and docs/reference/flags.md are derived. As in etcd, neither reads environment variables or a configuration file.
 
-use ferrite_cli::flags::{Flag, Kind, flag, switch};
+use ferrite_cli::flags::{Flag, Kind, flag, switch, text};
+use ferrite_client::flags::{CACERT, CERT, INSECURE, KEY};
 
-const fn text(name: &'static str, default: &'static str, help: &'static str) -> Flag {
+/// Defines a text flag with a default.
+const fn text_or(name: &'static str, default: &'static str, help: &'static str) -> Flag {
     flag(name, Kind::Text, default, help)
 }
 
-const LISTEN: Flag = text("listen-addr", "127.0.0.1:23790", "Address to listen on.");
+const LISTEN: Flag = text_or("listen-addr", "127.0.0.1:23790", "Address to listen on.");
 const SRV: Flag = text(
     "discovery-srv",
-    "",
     "Domain whose SRV records list the members; without records, --endpoints is used.",
 );
 const SRV_NAME: Flag = text(
     "discovery-srv-name",
-    "",
     "Suffix of the service name in the SRV records: etcd-client-NAME.",
 );
 const INSECURE_DISCOVERY: Flag = switch(
     "insecure-discovery",
     "Accept members from SRV records that have no TLS or cannot be reached.",
 );
-const ENDPOINTS: Flag = flag(
-    "endpoints",
-    Kind::List,
-    "127.0.0.1:2379",
-    "Client endpoints of the members.",
-);
+const ENDPOINTS: Flag =
+    ferrite_client::flags::ENDPOINTS.with_help("Client endpoints of the members.");
 
 /// Flags of `etcd gateway start`.
 pub static GATEWAY: &[Flag] = &[
@@ -37,7 +33,6 @@ pub static GATEWAY: &[Flag] = &[
     INSECURE_DISCOVERY,
     text(
         "trusted-ca-file",
-        "",
         "CA certificates for verifying the members from SRV records (PEM).",
     ),
     ENDPOINTS,
@@ -56,7 +51,6 @@ pub static GRPC_PROXY: &[Flag] = &[
     SRV_NAME,
     text(
         "metrics-addr",
-        "",
         "Additional URL that serves metrics and health.",
     ),
     INSECURE_DISCOVERY,
@@ -83,14 +77,13 @@ pub static GRPC_PROXY: &[Flag] = &[
         "permit-without-stream",
         "Also ping members on connections without calls.",
     ),
-    text(
+    text_or(
         "advertise-client-url",
         "127.0.0.1:23790",
         "Address at which clients reach this proxy; if empty, member lists contain the members instead.",
     ),
     text(
         "resolver-prefix",
-        "",
         "Prefix of the keys under which proxies register; the same for all proxies.",
     ),
     flag(
@@ -101,14 +94,13 @@ pub static GRPC_PROXY: &[Flag] = &[
     ),
     text(
         "namespace",
-        "",
         "Prefix that is added to all keys of clients; they see no other keys.",
     ),
     switch(
         "enable-pprof",
         "Serve /debug/pprof/, which shows the state of every thread.",
     ),
-    text(
+    text_or(
         "data-dir",
         "default.proxy",
         "Directory for the certificates of --auto-tls.",
@@ -149,31 +141,18 @@ pub static GRPC_PROXY: &[Flag] = &[
         "4294967295",
         "Maximum number of concurrent calls on one client connection.",
     ),
-    text(
-        "cert",
-        "",
-        "Client certificate for the members (PEM); it must have no common name.",
-    ),
-    text("key", "", "Private key of --cert (PEM)."),
-    text(
-        "cacert",
-        "",
-        "CA certificates for verifying the members (PEM).",
-    ),
-    switch(
-        "insecure-skip-tls-verify",
-        "Do not verify the members' certificates. For tests only.",
-    ),
-    text("cert-file", "", "Server certificate for clients (PEM)."),
-    text("key-file", "", "Private key of --cert-file (PEM)."),
+    CERT.with_help("Client certificate for the members (PEM); it must have no common name."),
+    KEY.with_help("Private key of --cert (PEM)."),
+    CACERT.with_help("CA certificates for verifying the members (PEM)."),
+    INSECURE.with_help("Do not verify the members' certificates. For tests only."),
+    text("cert-file", "Server certificate for clients (PEM)."),
+    text("key-file", "Private key of --cert-file (PEM)."),
     text(
         "trusted-ca-file",
-        "",
         "CA certificates (PEM); if set, clients must have a certificate from one of them.",
     ),
     text(
         "client-crl-file",
-        "",
         "List of revoked client certificates (DER or PEM).",
     ),
     flag(
@@ -192,14 +171,13 @@ pub static GRPC_PROXY: &[Flag] = &[
         "1",
         "Validity of the certificate of --auto-tls, in years.",
     ),
-    text(
+    text_or(
         "tls-min-version",
         "TLS1.2",
         "Minimum TLS version for clients: TLS1.2 or TLS1.3.",
     ),
     text(
         "tls-max-version",
-        "",
         "Maximum TLS version for clients; the newest if empty.",
     ),
     switch(
@@ -208,7 +186,6 @@ pub static GRPC_PROXY: &[Flag] = &[
     ),
     text(
         "experimental-leasing-prefix",
-        "",
         "Prefix of the keys with which proxies lease other keys; reads of a leased key are served by its proxy.",
     ),
     switch(

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ferrite_cli::flags::ParsedFlags;
+use ferrite_net::url::split_target;
 use ferrite_net::{join_host_port, split_host_port};
 use ferrite_proxy::tcp::{Proxy, Target};
 use futures_util::future::join_all;
@@ -69,9 +70,9 @@ async fn targets(values: &ParsedFlags) -> Result<Vec<Target>, StartError> {
         .list("endpoints")
         .iter()
         .map(|endpoint| {
-            let (address, _) = strip_scheme(endpoint)
-                .split_once('/')
-                .unwrap_or((strip_scheme(endpoint), ""));
+            // A TCP proxy does not need the scheme.
+            let (_, rest) = split_target(endpoint);
+            let (address, _) = rest.split_once('/').unwrap_or((rest, ""));
             match split_host_port(address) {
                 Some(_) => Ok(Target {
                     address: address.to_owned(),
@@ -84,13 +85,6 @@ async fn targets(values: &ParsedFlags) -> Result<Vec<Target>, StartError> {
             }
         })
         .collect()
-}
-
-/// Removes the scheme, which a TCP proxy does not need.
-fn strip_scheme(endpoint: &str) -> &str {
-    endpoint
-        .split_once("://")
-        .map_or(endpoint, |(_, rest)| rest)
 }
 
 /// Rejects an endpoint that is the gateway's own address, which would forward to itself forever.

@@ -6,8 +6,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use ferrite_cli::flags::ParsedFlags;
+use ferrite_client::flags::tls_info;
 use ferrite_client::{Client, ClientEvent, Config, Observer, describe, pb};
 use ferrite_metrics::Metrics;
+use ferrite_net::url::split_target;
 use ferrite_proxy::cluster::Advertised;
 use ferrite_proxy::services::{Services, Settings};
 use ferrite_tls::{
@@ -239,13 +241,7 @@ fn server_tls(values: &ParsedFlags, listen: &str) -> Result<Option<TlsInfo>, Sta
 
 /// Returns the TLS settings for members. With `None`, `https` endpoints are verified with the system's CAs.
 fn client_tls(values: &ParsedFlags) -> Result<Option<TlsInfo>, StartError> {
-    let info = TlsInfo {
-        cert_file: values.text("cert"),
-        key_file: values.text("key"),
-        trusted_ca_file: values.text("cacert"),
-        insecure_skip_verify: values.bool("insecure-skip-tls-verify"),
-        ..TlsInfo::default()
-    };
+    let info = tls_info(values, "");
     if info == TlsInfo::default() {
         return Ok(None);
     }
@@ -399,12 +395,10 @@ fn grpc_limits(values: &ParsedFlags) -> GrpcLimits {
 
 /// Binds a listener for metrics, and returns whether it uses TLS.
 fn metrics_listener(url: &str, can_encrypt: bool) -> Result<(TcpListener, bool), StartError> {
-    let cannot = || StartError::Stderr(format!("cannot parse {url:?}"));
-    let (scheme, address) = url.split_once("://").ok_or_else(cannot)?;
-    let encrypted = match scheme {
-        "http" => false,
-        "https" => true,
-        _ => return Err(cannot()),
+    let (encrypted, address) = match split_target(url) {
+        (Some("http"), address) => (false, address),
+        (Some("https"), address) => (true, address),
+        _ => return Err(StartError::Stderr(format!("cannot parse {url:?}"))),
     };
     if encrypted && !can_encrypt {
         return Err(StartError::Stderr(format!(

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ferrite_client::metrics;
+use ferrite_net::url::split_target;
 use ferrite_tls::ClientTls;
 
 /// Time limit for the response.
@@ -18,11 +19,11 @@ pub(super) async fn fetch(
     encrypted: bool,
     tls: Option<&ClientTls>,
 ) -> Result<Bytes, String> {
-    let (encrypted, address) = match endpoint.split_once("://") {
-        Some(("https", address)) => (true, address),
-        Some(("http", address)) => (false, address),
-        Some((scheme, _)) => return Err(format!("no metrics are fetched by {scheme}://")),
-        None => (encrypted, endpoint),
+    let (encrypted, address) = match split_target(endpoint) {
+        (Some("https"), address) => (true, address),
+        (Some("http"), address) => (false, address),
+        (Some(scheme), _) => return Err(format!("no metrics are fetched by {scheme}://")),
+        (None, address) => (encrypted, address),
     };
     let page = metrics::fetch(address.trim_end_matches('/'), encrypted, tls);
     let page = tokio::time::timeout(FETCH_TIMEOUT, page).await;

@@ -1,16 +1,15 @@
 //! Connects to a running cluster with the settings from flags and from the environment variables of `etcdctl`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_cli::arguments;
 use ferrite_cli::environment::variable;
 use ferrite_cli::flags::ParsedFlags;
-use ferrite_client::{Client, Config, describe};
+use ferrite_client::{Client, describe};
 
 use crate::error::{BAD_ARGS, ERROR, Failure};
 use crate::flags::{CONNECTION, ENDPOINTS};
-use crate::takeover::client_tls;
+use crate::takeover::client_config;
 
 /// Time limit for a call. It is long enough for an election.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,11 +39,9 @@ fn with_variables(values: &ParsedFlags) -> Result<ParsedFlags, Failure> {
 /// A flag is invalid, or the cluster rejects the user.
 pub async fn client(values: &ParsedFlags) -> Result<Client, Failure> {
     let values = &with_variables(values)?;
-    let mut config = Config::new(values.list("endpoints"));
-    config.call_timeout = Some(CALL_TIMEOUT);
+    let mut config = client_config(values, CALL_TIMEOUT)?;
     // `undo` writes values of any size that the cluster has accepted before.
     config.max_send_bytes = usize::MAX;
-    config.tls = client_tls(values)?.map(Arc::new);
     let client = Client::new(config).map_err(|error| Failure::new(BAD_ARGS, error.to_string()))?;
     let user = values.text("user");
     if !user.is_empty() {

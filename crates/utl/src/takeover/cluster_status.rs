@@ -1,6 +1,5 @@
 //! Queries the status of every member of a cluster. It changes nothing except in [`Cluster::move_leader`].
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_cli::flags::ParsedFlags;
@@ -10,7 +9,7 @@ use ferrite_client::{Client, Config, describe, pb};
 use ferrite_membership::Version;
 
 use super::blocker::Blocker;
-use super::peers::{AdvertisedVersions, PeerClient, PeerPortError, client_tls};
+use super::peers::{AdvertisedVersions, PeerClient, PeerPortError, client_config};
 use crate::error::{BAD_ARGS, ERROR, Failure};
 
 /// Time limit for one response of a member.
@@ -21,6 +20,7 @@ const TRIES: usize = 20;
 /// Connection settings of a cluster.
 pub struct Cluster {
     endpoints: Vec<String>,
+    /// The settings of every client, except for its endpoints.
     base: Config,
     peers: PeerClient,
     user: Option<(String, String)>,
@@ -124,9 +124,7 @@ impl Cluster {
     /// A certificate file cannot be read.
     pub fn of(values: &ParsedFlags) -> Result<Self, Failure> {
         let bad = |message: String| Failure::new(BAD_ARGS, message);
-        let mut base = Config::new(Vec::<String>::new());
-        base.call_timeout = Some(ANSWER);
-        base.tls = client_tls(values)?.map(Arc::new);
+        let base = client_config(values, ANSWER)?;
         let peers = PeerClient::of(values)?;
         let user = match values.text("user") {
             user if user.is_empty() => None,
@@ -137,14 +135,9 @@ impl Cluster {
                 Some((name.to_owned(), password.to_owned()))
             }
         };
-        let endpoints = values.list("endpoints");
-        Client::new(Config {
-            endpoints: endpoints.clone(),
-            ..base.clone()
-        })
-        .map_err(|error| bad(error.to_string()))?;
+        Client::new(base.clone()).map_err(|error| bad(error.to_string()))?;
         Ok(Self {
-            endpoints,
+            endpoints: base.endpoints.clone(),
             base,
             peers,
             user,

@@ -4,12 +4,8 @@ use ferrite_cli::flags::{Flag, Kind, flag, switch, text};
 
 use crate::flags::{CACERT, CERT, INSECURE, KEY, USER};
 
-const ENDPOINTS: Flag = flag(
-    "endpoints",
-    Kind::List,
-    "127.0.0.1:2379",
-    "client endpoints of all members",
-);
+const ENDPOINTS: Flag =
+    ferrite_client::flags::ENDPOINTS.with_help("client endpoints of all members");
 const PEER_CACERT: Flag = text(
     "peer-cacert",
     "CA certificates for verifying the members' peer ports (PEM); --cacert if not set",

@@ -29,7 +29,7 @@ use crate::error::{BAD_ARGS, ERROR, Failure};
 use crate::offline;
 use blocker::Blocker;
 use cluster_status::{Cluster, ClusterStatus, MemberStatus};
-pub use peers::{client_tls, dialer};
+pub use peers::{client_config, dialer};
 use steps::{Commands, Step};
 
 /// The subcommands.

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ferrite_cli::flags::ParsedFlags;
+use ferrite_client::Config;
+use ferrite_client::flags::tls_info;
 use ferrite_client::tls::{ClientTls, TlsError, TlsInfo};
 use ferrite_membership::Version;
 use ferrite_peer::{
@@ -13,25 +15,6 @@ use ferrite_peer::{
 };
 
 use crate::error::{BAD_ARGS, Failure};
-
-/// Names of the flags for the CA file, the certificate and its key.
-#[derive(Clone, Copy)]
-struct TlsFlagNames {
-    ca: &'static str,
-    certificate: &'static str,
-    key: &'static str,
-}
-
-const CLIENT: TlsFlagNames = TlsFlagNames {
-    ca: "cacert",
-    certificate: "cert",
-    key: "key",
-};
-const PEER: TlsFlagNames = TlsFlagNames {
-    ca: "peer-cacert",
-    certificate: "peer-cert",
-    key: "peer-key",
-};
 
 /// The response to `/version` on the peer port.
 #[derive(Clone, Copy, Debug)]
@@ -69,16 +52,18 @@ pub struct PeerClient {
     used: String,
 }
 
-/// Builds the TLS configuration for client ports; `None` if no flag sets one.
+/// Builds the configuration for client ports from the flags for endpoints and TLS.
 ///
 /// # Errors
 /// A file is invalid. The message names its flag.
-pub fn client_tls(values: &ParsedFlags) -> Result<Option<ClientTls>, Failure> {
-    let info = info(values, CLIENT)?;
-    if info == TlsInfo::default() {
-        return Ok(None);
+pub fn client_config(values: &ParsedFlags, call_timeout: Duration) -> Result<Config, Failure> {
+    let mut config = Config::new(values.list("endpoints"));
+    config.call_timeout = Some(call_timeout);
+    let info = info(values, "")?;
+    if info != TlsInfo::default() {
+        config.tls = Some(Arc::new(tls(&info, ["cacert", "cert", "key"], &["h2"])?));
     }
-    tls(&info, [CLIENT.ca, CLIENT.certificate, CLIENT.key], &["h2"]).map(Some)
+    Ok(config)
 }
 
 /// Connects with this configuration to URLs that ask for TLS, and without it to others.
@@ -94,24 +79,24 @@ impl PeerClient {
     /// # Errors
     /// A file is invalid. The message names its flag.
     pub fn of(values: &ParsedFlags) -> Result<Self, Failure> {
-        let client = info(values, CLIENT)?;
-        let mut info = info(values, PEER)?;
-        let mut names = PEER;
+        let client = info(values, "")?;
+        let mut info = info(values, "peer-")?;
+        let (mut ca, mut cert, mut key) = ("peer-cacert", "peer-cert", "peer-key");
         if info.trusted_ca_file.is_empty() {
             info.trusted_ca_file = client.trusted_ca_file;
-            names.ca = CLIENT.ca;
+            ca = "cacert";
         }
         if info.cert_file.is_empty() {
             (info.cert_file, info.key_file) = (client.cert_file, client.key_file);
-            (names.certificate, names.key) = (CLIENT.certificate, CLIENT.key);
+            (cert, key) = ("cert", "key");
         }
-        let tls = tls(&info, [names.ca, names.certificate, names.key], &[])?;
+        let tls = tls(&info, [ca, cert, key], &[])?;
         let authorities = if info.insecure_skip_verify {
             "any, by --insecure-skip-tls-verify".to_owned()
         } else {
-            used(&info.trusted_ca_file, names.ca, PEER.ca, "the system's")
+            used(&info.trusted_ca_file, ca, "peer-cacert", "the system's")
         };
-        let shown = used(&info.cert_file, names.certificate, PEER.certificate, "none");
+        let shown = used(&info.cert_file, cert, "peer-cert", "none");
         Ok(Self {
             dialer: dialer(tls),
             used: format!("CAs: {authorities}; client certificate: {shown}"),
@@ -173,25 +158,21 @@ impl PeerClient {
     }
 }
 
-fn info(values: &ParsedFlags, names: TlsFlagNames) -> Result<TlsInfo, Failure> {
-    let info = TlsInfo {
-        trusted_ca_file: values.text(names.ca),
-        cert_file: values.text(names.certificate),
-        key_file: values.text(names.key),
-        insecure_skip_verify: values.bool("insecure-skip-tls-verify"),
-        ..TlsInfo::default()
-    };
+fn info(values: &ParsedFlags, prefix: &str) -> Result<TlsInfo, Failure> {
+    let info = tls_info(values, prefix);
     if info.cert_file.is_empty() == info.key_file.is_empty() {
         return Ok(info);
     }
     let (given, missing) = if info.key_file.is_empty() {
-        (names.certificate, names.key)
+        ("cert", "key")
     } else {
-        (names.key, names.certificate)
+        ("key", "cert")
     };
     Err(Failure::new(
         BAD_ARGS,
-        format!("--{given} is given without --{missing}: a certificate and its key go together"),
+        format!(
+            "--{prefix}{given} is given without --{prefix}{missing}: a certificate and its key go together"
+        ),
     ))
 }
 

@@ -9,7 +9,7 @@ use ferrite_mvcc::schema::Revision;
 use ferrite_proto::{LogIndex, Term};
 use ferrite_wal::{Wal, snap};
 
-use crate::common::{make_database, make_snapshot, pairs, s, utl};
+use crate::common::{Outcome, make_database, make_snapshot, pairs, s, utl};
 
 struct Folder(tempfile::TempDir);
 
@@ -30,6 +30,11 @@ impl Folder {
         make_snapshot(Path::new(&database), Path::new(&snapshot));
         snapshot
     }
+}
+
+fn restore_to(file: &str, data_dir: &str, flags: &[&str]) -> Outcome {
+    let command = ["snapshot", "restore", file, "--data-dir", data_dir];
+    utl(&[&command, flags].concat())
 }
 
 #[test]
@@ -103,12 +108,7 @@ fn a_restored_data_directory_has_the_new_cluster_identity() {
     let folder = Folder::new();
     let snapshot = folder.snapshot();
     let data = folder.path("data");
-    let outcome = utl(&[
-        "snapshot",
-        "restore",
-        &snapshot,
-        "--data-dir",
-        &data,
+    let flags = [
         "--name",
         "b",
         "--initial-cluster",
@@ -117,7 +117,8 @@ fn a_restored_data_directory_has_the_new_cluster_identity() {
         "http://h2:2",
         "--initial-cluster-token",
         "t",
-    ]);
+    ];
+    let outcome = restore_to(&snapshot, &data, &flags);
     assert_eq!(
         outcome.err.matches("added member").count(),
         3,
@@ -163,16 +164,8 @@ fn a_revision_bump_leaves_a_gap_and_marks_it_compacted() {
     let folder = Folder::new();
     let snapshot = folder.snapshot();
     let data = folder.path("data");
-    let outcome = utl(&[
-        "snapshot",
-        "restore",
-        &snapshot,
-        "--data-dir",
-        &data,
-        "--bump-revision",
-        "1000",
-        "--mark-compacted",
-    ]);
+    let flags = ["--bump-revision", "1000", "--mark-compacted"];
+    let outcome = restore_to(&snapshot, &data, &flags);
     assert!(outcome.err.contains("bumping latest revision\t{\"latest-revision\": 102, \"bump-amount\": 1000, \"new-latest-revision\": 1102}"), "{outcome:?}");
     assert!(
         outcome
@@ -194,16 +187,8 @@ fn a_revision_bump_leaves_a_gap_and_marks_it_compacted() {
     assert!(hash.ends_with(", 1102, 1102\n"), "{hash}");
 
     let far = u64::MAX.to_string();
-    let refused = utl(&[
-        "snapshot",
-        "restore",
-        &snapshot,
-        "--data-dir",
-        &folder.path("far"),
-        "--bump-revision",
-        &far,
-        "--mark-compacted",
-    ]);
+    let flags = ["--bump-revision", &far, "--mark-compacted"];
+    let refused = restore_to(&snapshot, &folder.path("far"), &flags);
     assert!(
         refused
             .fails(1)
@@ -286,15 +271,7 @@ fn another_programs_database_is_refused() {
     tx.commit().unwrap();
     drop(db);
     let data = folder.path("data");
-    let message = utl(&[
-        "snapshot",
-        "restore",
-        &path,
-        "--skip-hash-check",
-        "--data-dir",
-        &data,
-    ])
-    .fails(1);
+    let message = restore_to(&path, &data, &["--skip-hash-check"]).fails(1);
     assert_eq!(
         message,
         format!("{path} is no database of etcd: it has no bucket \"meta\"")
@@ -306,15 +283,7 @@ fn sparse(folder: &Folder) -> (String, String) {
     let made = folder.path("made.db");
     make_database(Path::new(&made), 3000, 1000);
     let data = folder.path("data");
-    utl(&[
-        "snapshot",
-        "restore",
-        &made,
-        "--skip-hash-check",
-        "--data-dir",
-        &data,
-    ])
-    .ok();
+    restore_to(&made, &data, &["--skip-hash-check"]).ok();
     let database = format!("{data}/member/snap/db");
     let db = Db::open(&database, Options::default()).unwrap();
     let mut tx = db.begin_write().unwrap();
@@ -416,7 +385,7 @@ fn migrate_moves_the_storage_version() {
     let folder = Folder::new();
     let snapshot = folder.snapshot();
     let data = folder.path("data");
-    utl(&["snapshot", "restore", &snapshot, "--data-dir", &data]).ok();
+    restore_to(&snapshot, &data, &[]).ok();
     let database = format!("{data}/member/snap/db");
     let to = |target: &str, more: &[&str]| {
         let base = ["migrate", "--data-dir", &data, "--target-version", target];
