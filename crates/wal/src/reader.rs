@@ -561,8 +561,13 @@ fn valid_snapshots_in(
             Ok(Some(item)) => match item.record.kind {
                 record::SNAPSHOT => {
                     let found: walpb::Snapshot = item.message("snapshot")?;
-                    // A record revokes those from its index on.
-                    snapshots.truncate(snapshots.partition_point(|it| it.index < found.index));
+                    // A repeated index revokes the records since its first one. A lower index alone does not: etcd can write the
+                    // record of its own snapshot after that of a leader's.
+                    if snapshots.last().is_some_and(|it| it.index >= found.index)
+                        && let Some(at) = snapshots.iter().rposition(|it| it.index == found.index)
+                    {
+                        snapshots.truncate(at);
+                    }
                     snapshots.push(found);
                 }
                 record::STATE => commit = item.message::<raftpb::HardState>("hard state")?.commit,

@@ -773,16 +773,34 @@ fn a_log_that_has_continued_replaced_entries_opens() {
 }
 
 #[test]
-fn a_record_revokes_those_from_its_index_on() {
+fn only_a_repeated_record_revokes_those_between() {
     let committed = state(Term(4), MemberId(11), LogIndex(9));
     let fs = written(&[(entries(1..=9, 1), committed)]);
     let (mut wal, ..) = open(&fs).expect("opens");
     let [unused, own] = [3, 1].map(|term| snapshot(LogIndex(5), Term(term)));
-    for record in [&unused, &start(), &own] {
+    let late = snapshot(LogIndex(3), Term(1));
+    for record in [&unused, &start(), &own, &late] {
         wal.save_snapshot(record).expect("saves");
     }
     let read = Wal::read_on(&fs, Path::new(DIR), &own).expect("reads");
     assert_eq!(read.entries, entries(6..=9, 1));
     let valid = Wal::valid_snapshots_on(&fs, Path::new(DIR)).expect("reads");
-    assert_eq!(valid, [start(), own]);
+    assert_eq!(valid, [start(), own, late]);
+}
+
+#[test]
+fn a_snapshot_that_was_never_installed_hides_no_lost_entries() {
+    let committed = state(Term(1), MemberId(11), LogIndex(2));
+    let fs = written(&[(entries(1..=3, 1), committed)]);
+    let reaches = |index| {
+        let damaged = ferrite_wal::verify(&fs, Path::new(DIR), LogIndex(index), &mut || ());
+        damaged.expect("reads").is_empty()
+    };
+    let received = snapshot(LogIndex(50), Term(2));
+    let reopened = || open(&fs).expect("opens").0;
+    reopened().save_snapshot(&received).expect("saves");
+    assert!(reaches(50));
+    let saved = reopened().save(None, &entries(4..=5, 1), true);
+    saved.expect("saves");
+    assert!(reaches(5) && !reaches(6));
 }
