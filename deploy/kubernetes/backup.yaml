@@ -32,7 +32,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: etcd-bind-6fb5d843
+  name: etcd-bind-833d7301
   labels:
     app: etcd-bind
     app.kubernetes.io/component: bind

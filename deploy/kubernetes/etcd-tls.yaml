@@ -211,7 +211,7 @@ metadata:
     app.kubernetes.io/name: ferrite
     app.kubernetes.io/version: 0.3.0
   annotations:
-    ferrite/values: "24cc40d8c284acf0"
+    ferrite/values: "061bf26b63f4f71a"
 spec:
   serviceName: etcd-peers
   replicas: 3
@@ -530,7 +530,7 @@ spec:
             - --name=etcd
             - --pki=/etc/etcd/pki
             - --members=3
-            - --values-digest=24cc40d8c284acf0
+            - --values-digest=061bf26b63f4f71a
           env:
             - name: ETCDCTL_API
               value: "3"

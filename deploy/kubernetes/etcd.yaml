@@ -198,7 +198,7 @@ metadata:
     app.kubernetes.io/name: ferrite
     app.kubernetes.io/version: 0.3.0
   annotations:
-    ferrite/values: "86727771948b4422"
+    ferrite/values: "6778bd62f65c6c80"
 spec:
   serviceName: etcd-peers
   replicas: 3
@@ -471,7 +471,7 @@ spec:
             - control
             - --name=etcd
             - --members=3
-            - --values-digest=86727771948b4422
+            - --values-digest=6778bd62f65c6c80
           env:
             - name: ETCDCTL_API
               value: "3"
