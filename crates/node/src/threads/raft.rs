@@ -144,7 +144,8 @@ impl RaftThread {
 
     /// Returns the input for a tick, and schedules the next one.
     fn begin_tick(&mut self, now: Instant) -> Input<ReadWaiter> {
-        let stalled = self.links.sync_timer.age(now) > self.election_timeout;
+        // Take the time at which the tick was due: a pause of the whole process is no fault of the disk.
+        let stalled = self.links.sync_timer.age(self.next_tick) > self.election_timeout;
         if stalled && !self.stalled_before {
             tracing::warn!(
                 age = ?self.links.sync_timer.age(now),

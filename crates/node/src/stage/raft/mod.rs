@@ -50,8 +50,6 @@ pub use unconfirmed::Proposal;
 /// Most membership changes held back while there is no leader; further ones are refused. They have no time limit:
 /// each stays until its caller is dropped.
 const HELD_CHANGES_MAX: usize = 64;
-/// Most proposals of followers, of up to 1 MiB each, held back while leadership is being transferred. Further ones are lost.
-const HELD_FORWARDED_MAX: usize = 64;
 
 /// A job that the log stage has completed. Jobs complete in order.
 #[derive(Debug, Default)]
@@ -283,6 +281,8 @@ pub struct RaftStage<R> {
     held: VecDeque<Held>,
     held_changes: VecDeque<ConfChange>,
     held_forwarded: Vec<Message>,
+    /// Their cost, in bytes.
+    held_forwarded_cost: u64,
     proposals: Vec<Proposal>,
     unconfirmed: Unconfirmed,
     unsent: Unsent,
@@ -318,6 +318,7 @@ impl<R> RaftStage<R> {
             held: VecDeque::new(),
             held_changes: VecDeque::new(),
             held_forwarded: Vec::new(),
+            held_forwarded_cost: 0,
             proposals: Vec::new(),
             unconfirmed: Unconfirmed::default(),
             unsent: Unsent::default(),
@@ -378,9 +379,7 @@ impl<R> RaftStage<R> {
             Input::Peer(message)
                 if message.msg_type() == MessageType::MsgProp && self.is_transferring() =>
             {
-                if self.held_forwarded.len() < HELD_FORWARDED_MAX {
-                    self.held_forwarded.push(message);
-                }
+                self.hold_forwarded(message);
             }
             Input::Peer(message) => {
                 if self.note_witness(&message)

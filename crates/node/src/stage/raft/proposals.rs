@@ -1,12 +1,18 @@
 //! Passes proposals to the core, holds them back while there is no leader, and finds those that were lost with one.
 
 use ferrite_injected_bugs::injected_bug;
-use ferrite_proto::raftpb::{ConfChange, ConfChangeType};
+use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Message};
+use prost::Message as _;
 
 use super::{Effects, Input, Proposal, RaftStage};
+use crate::pacing::constants::WINDOW_BYTES;
+use crate::pacing::fair_queue::cost;
 
 /// Most proposals held back while there is no leader. Beyond this the oldest is dropped, and its client times out.
 const HELD_PROPOSALS_MAX: usize = 5_000;
+/// Highest cost of the forwarded proposals held back during a transfer of leadership: the windows of four followers.
+/// If the transfer fails, the clients of further ones time out.
+const HELD_FORWARDED_BYTES_MAX: u64 = 4 * WINDOW_BYTES;
 /// Most bytes of proposals in one raft message. etcd uses the same limit for one append.
 const PROPOSAL_BATCH_BYTES_MAX: usize = 1 << 20;
 
@@ -41,10 +47,18 @@ impl<R> RaftStage<R> {
         effects
     }
 
+    pub(super) fn hold_forwarded(&mut self, message: Message) {
+        if self.held_forwarded_cost < HELD_FORWARDED_BYTES_MAX {
+            self.held_forwarded_cost += cost(message.encoded_len());
+            self.held_forwarded.push(message);
+        }
+    }
+
     /// Handles what followers have forwarded during a transfer of leadership. After a successful one raft ignores it, because
     /// it belongs to the old term; the followers propose it again.
     pub(super) fn release_forwarded(&mut self, effects: &mut Effects<R>) {
         if !self.held_forwarded.is_empty() && !self.is_transferring() {
+            self.held_forwarded_cost = 0;
             for message in std::mem::take(&mut self.held_forwarded) {
                 self.step_message(message, effects);
             }

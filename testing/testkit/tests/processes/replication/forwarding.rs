@@ -357,3 +357,31 @@ async fn a_follower_that_has_stood_still_loses_no_write() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_forwarded_during_a_failed_transfer_of_leadership_succeed() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().members(3).election_ms(3_000);
+    let cluster = builder.start().await;
+    let leader = cluster.leader().await;
+    let [follower, target] = [1, 2].map(|it| (leader + it) % 3);
+    let header = calls::status(&cluster.client(target)).await.header;
+    let target_id = header.expect("a header").member_id;
+    cluster.member(target).kill9();
+    let mut maintenance = cluster.client(leader).maintenance();
+    let request = pb::MoveLeaderRequest { target_id };
+    let transfer = tokio::spawn(async move { maintenance.move_leader(request).await });
+    let leader = cluster.member(leader);
+    leader.await_log("leadership transfer starting").await;
+    let mut config = ClientConfig::new([cluster.member(follower).endpoint()]);
+    config.call_timeout = Some(WAIT_TIMEOUT);
+    let (client, mut writes) = (Client::new(config).expect("a client"), JoinSet::new());
+    for _ in 0..300 {
+        let client = client.clone();
+        writes.spawn(async move { put(&client, "key", "").await });
+        // Each write travels in a message of its own.
+        tokio::time::sleep(Duration::from_millis(3)).await;
+    }
+    assert_eq!(writes.join_all().await.into_iter().max(), Some(301));
+    transfer.abort();
+}
