@@ -79,8 +79,8 @@ fn verify_segment(
     // A gap is detected only where `last` is exact: in the first segment, or after an entry. In the name of a later
     // segment, etcd may have written too low an index.
     let mut is_last_exact = segments[0].seq == 0;
-    // The highest snapshot record after the last entry.
-    let mut snapshot = LogIndex::ZERO;
+    // The indexes of the snapshot records after the last entry.
+    let mut snapshots = Vec::new();
     let end = loop {
         let item = match reader.next() {
             Ok(Some(item)) if *item.file == *path => item,
@@ -94,10 +94,8 @@ fn verify_segment(
             record::ENTRY => {
                 let index = item.entry(&state)?.index;
                 // An entry up to its index shows that a leader's snapshot was never installed.
-                if index > snapshot {
-                    last = last.max(snapshot);
-                }
-                snapshot = LogIndex::ZERO;
+                let installed = snapshots.drain(..).filter(|it| *it < index);
+                last = installed.fold(last, LogIndex::max);
                 if std::mem::replace(&mut is_last_exact, true) && index > last.saturating_add(1) {
                     return Err(Error::SliceOutOfRange {
                         file: path,
@@ -109,9 +107,7 @@ fn verify_segment(
                 last = last.max(index);
             }
             record::STATE => state = item.hard_state(&state)?,
-            record::SNAPSHOT => {
-                snapshot = snapshot.max(item.message::<walpb::Snapshot>("snapshot")?.index)
-            }
+            record::SNAPSHOT => snapshots.push(item.message::<walpb::Snapshot>("snapshot")?.index),
             kind => return Err(reader::unknown(&item, kind)),
         }
         bytes += item.record.data.len();
@@ -120,7 +116,7 @@ fn verify_segment(
             pause();
         }
     };
-    let last = last.max(snapshot);
+    let last = snapshots.into_iter().fold(last, LogIndex::max);
     match end {
         Ok(()) | Err(Error::UnexpectedEof { .. })
             if segments.len() == 1 && last >= durable_index =>

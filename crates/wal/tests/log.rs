@@ -803,4 +803,10 @@ fn a_snapshot_that_was_never_installed_hides_no_lost_entries() {
     let saved = reopened().save(None, &entries(4..=5, 1), true);
     saved.expect("saves");
     assert!(reaches(5) && !reaches(6));
+    // After another such crash, the member installs an older snapshot.
+    reopened().save_snapshot(&received).expect("saves");
+    let (mut wal, older) = (reopened(), snapshot(LogIndex(30), Term(1)));
+    wal.save_snapshot(&older).expect("saves");
+    wal.save(None, &entries(31..=31, 1), true).expect("saves");
+    assert!(reaches(31) && !reaches(32));
 }
