@@ -116,6 +116,8 @@ fn verify_segment(
             pause();
         }
     };
+    // A snapshot was installed only if the hard state or the database has reached it.
+    snapshots.retain(|it| *it <= state.commit.max(durable_index));
     let last = snapshots.into_iter().fold(last, LogIndex::max);
     match end {
         Ok(()) | Err(Error::UnexpectedEof { .. })

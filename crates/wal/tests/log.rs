@@ -807,6 +807,7 @@ fn a_snapshot_that_was_never_installed_hides_no_lost_entries() {
     reopened().save_snapshot(&received).expect("saves");
     let (mut wal, older) = (reopened(), snapshot(LogIndex(30), Term(1)));
     wal.save_snapshot(&older).expect("saves");
+    assert!(reaches(30) && !reaches(31));
     wal.save(None, &entries(31..=31, 1), true).expect("saves");
     assert!(reaches(31) && !reaches(32));
 }
