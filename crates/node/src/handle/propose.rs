@@ -22,15 +22,22 @@ const BACKLOG_MAX: u64 = 5_000;
 const PRIORITY_BACKLOG_MAX: u64 = 2 * BACKLOG_MAX;
 
 impl Node {
-    /// Whether so many committed entries are not applied yet that this proposal is refused. The limit is higher for
-    /// requests that free resources.
-    pub fn exceeds_backlog(&self, request: &InternalRaftRequest) -> bool {
+    /// Refuses a proposal if too many committed entries wait to be applied. The limit is higher for requests that free
+    /// resources.
+    ///
+    /// # Errors
+    /// [`Error::TooManyRequests`].
+    pub fn check_backlog(&self, request: &InternalRaftRequest) -> Result<(), Error> {
         let most = if self.has_priority(request) {
             PRIORITY_BACKLOG_MAX
         } else {
             BACKLOG_MAX
         };
-        self.backlog() > most
+        if self.backlog() > most {
+            self.metrics().pacing_refusals.inc();
+            return Err(Error::TooManyRequests);
+        }
+        Ok(())
     }
 
     fn has_priority(&self, request: &InternalRaftRequest) -> bool {
@@ -71,12 +78,10 @@ impl Node {
             request.alarm.is_some() || request.compaction.is_some() || self.has_priority(&request);
         let connection = connection.filter(|_| !is_urgent);
         // Encode the request before the first await: it is a large struct that the future should not hold.
-        let taken = if self.exceeds_backlog(&request) {
-            Err(Error::TooManyRequests)
-        } else {
+        let taken = self.check_backlog(&request).map(|()| {
             let asked = RequestMetricGuard::new(self, operation(&request));
-            Ok((asked, self.proposal(&mut request)))
-        };
+            (asked, self.proposal(&mut request))
+        });
         async move {
             let (asked, proposal) = taken?;
             observe(ProposalStage::Commit, asked.started);
@@ -174,16 +179,17 @@ impl Node {
         let waiter = WaiterGuard { node: self, id };
         let is_refused = mailbox::submit(&self.0.links.raft, input).is_err();
         async move {
-            if is_refused {
-                return Err(Error::TooManyRequests);
-            }
             let outcome = match timeout {
+                _ if is_refused => Err(Error::TooManyRequests),
                 None => answer.await.unwrap_or(Err(Error::Stopped)),
                 Some(timeout) => match tokio::time::timeout(timeout, answer).await {
                     Ok(answered) => answered.unwrap_or(Err(Error::Stopped)),
                     Err(_) => Err(self.timeout_cause(started)),
                 },
             };
+            if matches!(outcome, Err(Error::TooManyRequests)) {
+                self.metrics().pacing_refusals.inc();
+            }
             drop(waiter);
             outcome
         }

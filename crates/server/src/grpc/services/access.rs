@@ -214,9 +214,7 @@ impl LocalMember {
         mut request: InternalRaftRequest,
     ) -> Result<Applied, Error> {
         // Check this before the token, as in etcd.
-        if self.node.exceeds_backlog(&request) {
-            return Err(Error::TooManyRequests);
-        }
+        self.node.check_backlog(&request)?;
         caller.record().enter(Stage::Auth);
         if let Some(auth_info) = self.auth_info(caller).await? {
             request.header = Some(RequestHeader {

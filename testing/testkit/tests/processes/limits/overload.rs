@@ -10,6 +10,7 @@ use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
 
 use crate::api::errors::wire;
+use crate::limits::fairness::sample;
 use crate::{measuring, put};
 
 /// The number of keys that each read of a slow transaction sorts.
@@ -180,6 +181,8 @@ async fn revoked_in_overload(gates: &str) -> Result<(), Status> {
         }
     }
     assert!(taken >= BACKLOG_MAX - 10, "{taken} taken");
+    let refusals = 6_000 - taken + 2 + u64::from(outcome.is_err());
+    assert!(sample(&cluster, 0, "ferrite_pacing_refusals_total").await >= refusals as f64);
     // Afterwards the member works normally.
     put(&client, "k", "after").await;
     calls::revoke(&client, 8).await;
