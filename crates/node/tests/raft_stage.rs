@@ -1,11 +1,14 @@
-//! What the raft stage ties to one term: proposals that are valid only in it, and the mark of an early election.
+//! What the raft stage ties to one term: proposals that are valid only in it or wait for a transfer, and the mark of an early election.
 
 use bytes::Bytes;
 use ferrite_fixtures as fixtures;
 use ferrite_node::stage::raft::{Effects, Input, Params, Persisted, Proposal, RaftStage};
-use ferrite_proto::raftpb::{ConfState, HardState, MessageType};
-use ferrite_proto::{MemberId, Term};
+use ferrite_proto::raftpb::{
+    ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState, MessageType,
+};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::{Config, MemStorage, RawNode};
+use prost::Message as _;
 
 type Stage = RaftStage<()>;
 
@@ -66,6 +69,12 @@ fn settle(stage: &mut Stage, input: Input<()>) -> Effects<()> {
     all
 }
 
+fn tick() -> Input<()> {
+    Input::Tick {
+        disk_stalled: false,
+    }
+}
+
 fn propose(term: Term, id: u64) -> Input<()> {
     let data = Bytes::from(format!("request {id}"));
     let proposal = Proposal { id, data };
@@ -83,12 +92,7 @@ fn a_leader_accepts_a_term_bound_proposal_only_in_that_term() {
     let early = settle(&mut stage, propose(Term::ZERO, 1));
     assert_eq!(early.dropped, [1], "nobody leads");
     for _ in 0..100 {
-        settle(
-            &mut stage,
-            Input::Tick {
-                disk_stalled: false,
-            },
-        );
+        settle(&mut stage, tick());
     }
     assert!(stage.leadership().is_leader);
     let term = stage.leadership().term;
@@ -118,9 +122,6 @@ fn message(kind: MessageType, from: MemberId, term: Term) -> Input<()> {
 #[test]
 fn an_election_stays_early_while_its_first_commit_is_late() {
     let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
-    let tick = || Input::Tick {
-        disk_stalled: false,
-    };
     settle(
         &mut stage,
         message(MessageType::MsgHeartbeat, MemberId(3), Term(1)),
@@ -147,4 +148,97 @@ fn an_election_stays_early_while_its_first_commit_is_late() {
         message(MessageType::MsgHeartbeat, MemberId(2), Term(3)),
     );
     assert!(!stage.leadership().is_early);
+}
+
+/// Member 1 leads, and transfers the leadership to member 2, which does not respond.
+fn transferring() -> Stage {
+    let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+    for input in [
+        message(MessageType::MsgHeartbeat, MemberId(3), Term(1)),
+        Input::Stopped(MemberId(3)),
+        message(MessageType::MsgPreVoteResp, MemberId(2), Term(2)),
+        message(MessageType::MsgVoteResp, MemberId(2), Term(2)),
+        Input::TransferLeader(MemberId(2)),
+    ] {
+        settle(&mut stage, input);
+    }
+    assert_eq!(stage.core().basic_status().lead_transferee, MemberId(2));
+    stage
+}
+
+fn forward(entry: Entry) -> Input<()> {
+    let mut message = fixtures::message(MessageType::MsgProp, MemberId(2), MemberId(1), Term(2));
+    message.entries.push(entry);
+    Input::Peer(message)
+}
+
+/// Lets the transfer time out, handles `next` in the same step, and returns the data of the new entries.
+fn fail_transfer(stage: &mut Stage, next: Input<()>) -> Vec<Bytes> {
+    let alive = message(MessageType::MsgHeartbeatResp, MemberId(2), Term(2));
+    let ticks = (0..10).map(|_| tick());
+    let effects = stage.step([alive].into_iter().chain(ticks).chain([next]));
+    let entries = effects.persist.iter().flat_map(|job| &job.entries);
+    entries.map(|entry| entry.data.clone()).collect()
+}
+
+fn removal_of(node_id: MemberId) -> ConfChange {
+    ConfChange {
+        change_type: ConfChangeType::ConfChangeRemoveNode as i32,
+        node_id,
+        ..ConfChange::default()
+    }
+}
+
+fn numbered(number: u32) -> Entry {
+    Entry {
+        data: number.to_string().into(),
+        ..Entry::default()
+    }
+}
+
+#[test]
+fn forwarded_proposals_keep_their_order_through_a_failed_transfer() {
+    let mut stage = transferring();
+    let held = stage.step((0..300).map(numbered).map(forward));
+    assert!(held.persist.is_empty());
+    let expected: Vec<_> = (0..=300).map(|it| numbered(it).data).collect();
+    assert_eq!(fail_transfer(&mut stage, forward(numbered(300))), expected);
+}
+
+#[test]
+fn a_failed_transfer_does_not_let_the_leader_with_the_only_copy_be_removed() {
+    let mut stage = transferring();
+    let kind = MessageType::MsgHeartbeatResp;
+    let mut from_witness = fixtures::message(kind, MemberId(3), MemberId(1), Term(2));
+    from_witness.commit = LogIndex::MAX;
+    let removal = Entry {
+        entry_type: EntryType::EntryConfChange as i32,
+        data: removal_of(MemberId(1)).encode_to_vec().into(),
+        ..Entry::default()
+    };
+    stage.step([Input::Peer(from_witness), forward(removal)]);
+    assert_eq!(fail_transfer(&mut stage, forward(numbered(1))), ["1"]);
+}
+
+#[test]
+fn each_transfer_holds_64_mib_of_forwarded_proposals() {
+    let mut stage = transferring();
+    let large = Entry {
+        data: vec![0; 1 << 20].into(),
+        ..Entry::default()
+    };
+    for _ in 0..2 {
+        stage.step(std::iter::repeat_n(large.clone(), 70).map(forward));
+        let next = Input::TransferLeader(MemberId(2));
+        assert_eq!(fail_transfer(&mut stage, next).len(), 64);
+    }
+}
+
+/// Changes that waited would all have been checked against one membership, and together they could cost the quorum.
+#[test]
+fn a_leader_refuses_a_membership_change_during_a_transfer() {
+    let mut stage = transferring();
+    let change = Input::ProposeConfChange(removal_of(MemberId(3)));
+    assert_eq!(stage.step([change]).dropped.len(), 1);
+    assert!(fail_transfer(&mut stage, tick()).is_empty());
 }

@@ -183,6 +183,8 @@ pub struct Running {
     pub log: Unfinished<log::Effects>,
     /// When it started.
     pub log_since: u64,
+    /// Decides whether that write has stalled.
+    pub stall_detector: raft::StallDetector,
     /// The database commit in progress.
     pub commit: Unfinished<commit::Effects>,
     /// The next timeout of the apply stage, if it is scheduled.
@@ -395,6 +397,7 @@ impl Member {
             apply_due: false,
             log: Unfinished::Idle,
             log_since: 0,
+            stall_detector: raft::StallDetector::new(ELECTION_TICKS),
             commit: Unfinished::Idle,
             turn_at: None,
             applied: AppliedIndex::new(applied),

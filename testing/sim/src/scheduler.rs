@@ -321,14 +321,12 @@ impl World {
         if !self.is_current_run(member_index, life) {
             return;
         }
-        let stalled_after = TICK_US * member::ELECTION_TICKS as u64;
-        let disk_stalled = self.members[member_index]
-            .running
-            .as_ref()
-            .is_some_and(|running| {
-                !matches!(running.log, member::Unfinished::Idle)
-                    && self.now - running.log_since > stalled_after
-            });
+        let running = self.members[member_index].running.as_mut();
+        let disk_stalled = running.is_some_and(|running| {
+            let is_writing = !matches!(running.log, member::Unfinished::Idle);
+            let write = is_writing.then_some(running.log_since);
+            running.stall_detector.tick(write)
+        });
         self.push_raft(member_index, Input::Tick { disk_stalled });
         let length = self.rng.range(TICK_US * 97 / 100, TICK_US * 103 / 100);
         let length = self.members[member_index].clock.world(length);

@@ -23,7 +23,7 @@ use crate::recovery::assemble::READ_RETRY_MS;
 use crate::recovery::log_fault;
 use crate::stage::apply::Input as ApplyInput;
 use crate::stage::log::Input as LogInput;
-use crate::stage::raft::{Effects, Input, RaftStage, ReadFailure};
+use crate::stage::raft::{Effects, Input, RaftStage, ReadFailure, StallDetector};
 use crate::state::ReadWaiter;
 use crate::state::status::{Leadership, RaftStatus};
 
@@ -35,8 +35,7 @@ pub struct RaftThread {
     transport: Transport,
     /// Length of a tick.
     tick: Duration,
-    /// A sync that takes longer than this counts as a stalled disk.
-    election_timeout: Duration,
+    stall_detector: StallDetector,
     /// A linearizable read fails if no quorum confirms it within this time.
     read_timeout: Duration,
     /// Checks whether heartbeats are sent on time.
@@ -130,7 +129,7 @@ impl RaftThread {
             stage,
             transport,
             tick: config.tick,
-            election_timeout: config.election_timeout(),
+            stall_detector: StallDetector::new(config.election_ticks),
             read_timeout: config.request_timeout(),
             heartbeats: HeartbeatMonitor::new(config.tick),
             marker,
@@ -144,8 +143,7 @@ impl RaftThread {
 
     /// Returns the input for a tick, and schedules the next one.
     fn begin_tick(&mut self, now: Instant) -> Input<ReadWaiter> {
-        // Take the time at which the tick was due: a pause of the whole process is no fault of the disk.
-        let stalled = self.links.sync_timer.age(self.next_tick) > self.election_timeout;
+        let stalled = self.stall_detector.tick(self.links.sync_timer.began());
         if stalled && !self.stalled_before {
             tracing::warn!(
                 age = ?self.links.sync_timer.age(now),

@@ -46,11 +46,16 @@ impl SyncTimer {
         self.since.store(0, Ordering::Release);
     }
 
+    /// When the write or sync in progress began, in microseconds since the origin.
+    pub fn began(&self) -> Option<u64> {
+        Some(self.since.load(Ordering::Acquire)).filter(|since| *since > 0)
+    }
+
     /// Age at `now` of the write or sync in progress.
     pub fn age(&self, now: Instant) -> Duration {
-        match self.since.load(Ordering::Acquire) {
-            0 => Duration::ZERO,
-            since => now
+        match self.began() {
+            None => Duration::ZERO,
+            Some(since) => now
                 .saturating_duration_since(self.origin)
                 .saturating_sub(Duration::from_micros(since)),
         }

@@ -6,6 +6,7 @@
 
 mod addresses;
 mod catch_up;
+mod disk_stall;
 mod early_votes;
 mod leadership;
 mod priority;
@@ -45,6 +46,7 @@ use unsent::Unsent;
 use witness::Witnesses;
 
 pub use catch_up::CatchUpLimits;
+pub use disk_stall::StallDetector;
 pub use unconfirmed::Proposal;
 
 /// Most membership changes held back while there is no leader; further ones are refused. They have no time limit:
@@ -281,7 +283,7 @@ pub struct RaftStage<R> {
     held: VecDeque<Held>,
     held_changes: VecDeque<ConfChange>,
     held_forwarded: Vec<Message>,
-    /// Their cost, in bytes.
+    /// The cost of `held_forwarded`, in bytes.
     held_forwarded_cost: u64,
     proposals: Vec<Proposal>,
     unconfirmed: Unconfirmed,
@@ -356,6 +358,7 @@ impl<R> RaftStage<R> {
         let mut effects = Effects::default();
         for input in inputs {
             self.handle_input(input, &mut effects);
+            self.release_forwarded(&mut effects);
         }
         self.flush_proposals(&mut effects);
         self.flush_reads();
@@ -376,17 +379,15 @@ impl<R> RaftStage<R> {
 
     fn handle_input(&mut self, input: Input<R>, effects: &mut Effects<R>) {
         match input {
-            Input::Peer(message)
-                if message.msg_type() == MessageType::MsgProp && self.is_transferring() =>
-            {
-                self.hold_forwarded(message);
-            }
             Input::Peer(message) => {
                 if self.note_witness(&message)
                     && self.note_priority(&message)
                     && self.early_votes.admits(&message)
                 {
-                    self.receive(message, effects);
+                    match message.msg_type() {
+                        MessageType::MsgProp => self.receive_forwarded(message, effects),
+                        _ => self.receive(message, effects),
+                    }
                 }
             }
             Input::Propose(proposal) => self.proposals.push(proposal),

@@ -2,6 +2,7 @@
 
 use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Message};
+use ferrite_witness::wire;
 use prost::Message as _;
 
 use super::{Effects, Input, Proposal, RaftStage};
@@ -47,7 +48,18 @@ impl<R> RaftStage<R> {
         effects
     }
 
-    pub(super) fn hold_forwarded(&mut self, message: Message) {
+    /// Passes the proposals of a follower to the core, or holds them back during a transfer of leadership.
+    pub(super) fn receive_forwarded(&mut self, message: Message, effects: &mut Effects<R>) {
+        if self.is_transferring() {
+            return self.hold_forwarded(message);
+        }
+        let is_own_removal = |entry| wire::removes(entry, self.params.id);
+        if !(message.entries.iter().any(is_own_removal) && self.is_indispensable()) {
+            self.receive(message, effects);
+        }
+    }
+
+    fn hold_forwarded(&mut self, message: Message) {
         if self.held_forwarded_cost < HELD_FORWARDED_BYTES_MAX {
             self.held_forwarded_cost += cost(message.encoded_len());
             self.held_forwarded.push(message);
@@ -55,12 +67,12 @@ impl<R> RaftStage<R> {
     }
 
     /// Handles what followers have forwarded during a transfer of leadership. After a successful one raft ignores it, because
-    /// it belongs to the old term; the followers propose it again.
+    /// it belongs to the old term; the followers propose their writes again.
     pub(super) fn release_forwarded(&mut self, effects: &mut Effects<R>) {
         if !self.held_forwarded.is_empty() && !self.is_transferring() {
             self.held_forwarded_cost = 0;
             for message in std::mem::take(&mut self.held_forwarded) {
-                self.step_message(message, effects);
+                self.receive_forwarded(message, effects);
             }
         }
     }
@@ -108,7 +120,6 @@ impl<R> RaftStage<R> {
     }
 
     pub(super) fn flush_proposals(&mut self, effects: &mut Effects<R>) {
-        self.release_forwarded(effects);
         if !self.knows_leader() || self.is_transferring() {
             for proposal in self.proposals.drain(..) {
                 if self.held.len() >= HELD_PROPOSALS_MAX {

@@ -83,15 +83,6 @@ impl<R> RaftStage<R> {
                 false => IMPOSTOR_TIMEOUTS * self.params.election_ticks,
             };
         }
-        if message.msg_type() == MessageType::MsgProp
-            && message
-                .entries
-                .iter()
-                .any(|it| wire::removes(it, self.params.id))
-            && self.is_indispensable()
-        {
-            return false;
-        }
         if !wire::is_from_witness(message) || self.witnesses.is_ignored {
             return !self.witnesses.ids.contains(&message.from);
         }

@@ -4,8 +4,10 @@ use std::time::{Duration, Instant};
 
 use ferrite_testkit::{
     Cluster, Random, WAIT_TIMEOUT, Workload, eventually, put_until_accepted, requests, soak,
+    wait_until,
 };
 
+use crate::limits::fairness::{patient, sample};
 use crate::{get, measuring, put};
 
 /// Longer than an election.
@@ -170,4 +172,27 @@ async fn pauses_around_the_election_timeout_serve_nothing_stale() {
     let history = load.stop().await;
     eprintln!("{pauses} pauses");
     history.check(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pause_during_a_sync_is_no_stalled_disk() {
+    let _turn = measuring().await;
+    let builder = Cluster::builder().election_ms(3_000);
+    let cluster = builder.sync_time(Duration::ZERO).start().await;
+    let (client, member) = (patient(&cluster, 0), cluster.member(0));
+    member.set_sync_time(PAUSE + Duration::from_millis(500));
+    let pause = async {
+        wait_until("the write is proposed", async || {
+            sample(&cluster, 0, "etcd_server_proposals_pending").await > 0.0
+        })
+        .await;
+        member.pause();
+        // The signal can make the sync begin again.
+        member.set_sync_time(Duration::from_millis(500));
+        tokio::time::sleep(PAUSE).await;
+        member.resume();
+    };
+    tokio::join!(put(&client, "k", ""), pause);
+    let warning = "the disk of the write-ahead log does not answer";
+    assert!(!member.log().contains(warning));
 }
