@@ -44,8 +44,8 @@ async fn what_timed_out_without_a_leader_is_not_proposed_to_the_next() {
         .put(requests::put("k", ""))
         .await
         .expect_err("no leader");
-    // Takes longer than a tick, at which the member drops what no client waits for.
-    hasty
+    // Takes many ticks, at each of which the member drops what no client waits for.
+    client_with_timeout(cluster.member(0).endpoint(), Duration::from_secs(1))
         .kv()
         .put(requests::put("x", ""))
         .await

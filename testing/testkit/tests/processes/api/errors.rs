@@ -696,6 +696,8 @@ impl Learner {
             members.member_add(request.clone()).await.ok()
         })
         .await;
+        // The learner may get the list of members from any of them, so all must have applied the addition.
+        cluster.wait_healthy().await;
         let mut command = launch::command(kind.server());
         command.args(cluster.join_flags(&new));
         let learner = Self {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ferrite_testkit::{Cluster, Member, ServerKind, WAIT_TIMEOUT, calls, eventually, wait_until};
 
+use crate::maintenance::slow_disks::save_snapshot;
 use crate::{beside_others, http_get, put};
 
 /// The server looks for old segments every thirty seconds.
@@ -27,6 +28,8 @@ async fn catchup_entries_decide_between_log_and_snapshot_catch_up() {
         for n in 0..400 {
             put(&client, &format!("k{n}"), "v").await;
         }
+        // The leader shortens its log after a commit of the database.
+        save_snapshot(&client).await;
         follower.start();
         follower.ready(WAIT_TIMEOUT).await;
         let revision = cluster.wait_healthy().await;

@@ -294,6 +294,8 @@ async fn a_new_member_killed_at_every_snapshot_failpoint_catches_up() {
     for name in RECEIVED_SNAPSHOT {
         let member = cluster.member((cluster.leader().await + 1) % 3);
         replace(&cluster, member).await;
+        // The new member takes the list of the first member that answers.
+        cluster.wait_healthy().await;
         let panics = format!("{name}=panic");
         member.start_once_in(&[("GOFAIL_FAILPOINTS", &panics)], &existing);
         member.exit(WAIT_TIMEOUT).await;

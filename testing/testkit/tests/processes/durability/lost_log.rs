@@ -50,7 +50,7 @@ async fn id_of(client: &Client, member: &Member) -> u64 {
 }
 
 /// Removes a member and adds it again with a new ID, as soon as the cluster allows it.
-async fn replace(client: &Client, member: &Member) {
+async fn replace(cluster: &Cluster, client: &Client, member: &Member) {
     let id = id_of(client, member).await;
     eventually("the member is removed", WAIT_TIMEOUT, async || {
         calls::try_remove_member(client, id).await.ok()
@@ -61,6 +61,8 @@ async fn replace(client: &Client, member: &Member) {
         client.cluster().member_add(request).await.ok()
     })
     .await;
+    // The new member takes the list of the first member that answers.
+    cluster.wait_healthy().await;
 }
 
 /// One member is down, the two others acknowledge a write, and one of these restarts from an older copy. Then the
@@ -121,7 +123,7 @@ async fn a_directory_that_went_back(kinds: &[ServerKind]) {
     assert!(line.contains(&id), "{line}");
     // The marker file must not disturb tools that read the directory.
     assert!(victim.data_dir().join("member/log-fault").is_file());
-    replace(&client, victim).await;
+    replace(&cluster, &client, victim).await;
     std::fs::remove_dir_all(victim.data_dir()).expect("the data directory can be removed");
     victim.start_once_with(&[EXISTING.to_owned()]);
     victim.ready(WAIT_TIMEOUT).await;
@@ -148,6 +150,8 @@ async fn an_emptied_directory_is_refused_until_the_member_is_replaced() {
     let cluster = Cluster::builder().members(3).start().await;
     let client = cluster.client(0);
     put(&client, KEY, "yes").await;
+    // Each member must know that the victim has been started.
+    cluster.wait_healthy().await;
     let victim = cluster.member(2);
     victim.kill9();
     std::fs::remove_dir_all(victim.data_dir()).expect("the data directory can be removed");
@@ -155,7 +159,7 @@ async fn an_emptied_directory_is_refused_until_the_member_is_replaced() {
     ends_with(victim, 1, "has been started before").await;
     assert!(!victim.data_dir().exists(), "something was written");
     // A member that was just added starts normally, even if it was killed before it received any data.
-    replace(&client, victim).await;
+    replace(&cluster, &client, victim).await;
     let log = victim.data_dir().join("member/wal");
     victim.start_once_with(&[EXISTING.to_owned()]);
     wait_until("it has a log", async || log.is_dir()).await;

@@ -196,6 +196,7 @@ async fn a_member_that_meets_damage_in_a_transaction_gets_the_result_of_the_othe
     let _shared = beside_others().await;
     let cluster = Cluster::builder().members(3).start().await;
     fill(&cluster.client(0)).await;
+    cluster.wait_healthy().await;
     restart(cluster.member(2)).await;
     damage_value(&database(cluster.member(2)), DAMAGED);
     cluster.move_leader(0).await;

@@ -111,6 +111,8 @@ pub(super) async fn three_voters(builder: Builder) -> Cluster {
     let cluster = builder.build();
     start(&cluster, &[0, 1, 2], &["--auto-init"]);
     vote(&cluster, &[0, 1, 2]).await;
+    // The other members may not have applied the membership yet.
+    cluster.wait_healthy().await;
     cluster
 }
 

@@ -8,6 +8,7 @@ use ferrite_testkit::{
     Builder, Client, Cluster, WAIT_TIMEOUT, Workload, calls, eventually, pb, wait_until,
 };
 
+use crate::maintenance::slow_disks::save_snapshot;
 use crate::{beside_others, get, put};
 
 /// A client of one member that soon gives up retrying.
@@ -178,6 +179,8 @@ async fn members_talk_over_unix_sockets() {
     let load = Workload::new().writers(8).through(0).start(&cluster);
     load.wait_for(400).await;
     let history = load.stop().await;
+    // The leader shortens its log after a commit of the database.
+    save_snapshot(&cluster.client(0)).await;
     cluster.member(2).start();
     cluster.member(2).ready(WAIT_TIMEOUT).await;
     history.check(&cluster).await;

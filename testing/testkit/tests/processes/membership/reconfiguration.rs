@@ -73,6 +73,10 @@ async fn add(cluster: &Cluster, live: &[usize], index: usize, is_learner: bool) 
 /// Starts an added member with an empty data directory.
 async fn join(cluster: &Cluster, live: &mut Vec<usize>, index: usize) {
     add(cluster, live, index, false).await;
+    // The new member takes the list of the first member that answers. A single member has lost its quorum.
+    if live.len() > 1 {
+        cluster.wait_healthy().await;
+    }
     live.push(index);
     let member = cluster.member(index);
     if member.data_dir().exists() {
@@ -249,6 +253,8 @@ async fn promoted(kinds: [ServerKind; 4], leader: usize, asked: usize) {
         (refused.code(), refused.message()),
         (Code::NotFound, "etcdserver: member not found")
     );
+    // The learner takes the list of the first member that answers.
+    cluster.wait_healthy().await;
     live.push(3);
     let all = cluster.initial_cluster(live);
     let learner = cluster.member(3);
@@ -271,11 +277,14 @@ async fn promoted(kinds: [ServerKind; 4], leader: usize, asked: usize) {
     let voters = answer.members.iter().filter(|member| !member.is_learner);
     assert_eq!(voters.count(), 4);
     assert_eq!(cluster.leader().await, leader);
-    let again = client.cluster().member_promote(promotion).await;
-    assert_eq!(
-        again.map_err(|status| error_text(&status)).err().as_deref(),
-        Some("etcdserver: can only promote a learner member")
-    );
+    // The leader first checks the progress, also that of a voter.
+    let again = eventually("the new voter is in sync", WAIT_TIMEOUT, async || {
+        let again = client.cluster().member_promote(promotion).await;
+        let text = error_text(&again.expect_err("it is a voter"));
+        (!text.contains("in sync")).then_some(text)
+    })
+    .await;
+    assert_eq!(again, "etcdserver: can only promote a learner member");
     cluster.wait_healthy().await;
 }
 

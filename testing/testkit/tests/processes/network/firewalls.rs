@@ -31,7 +31,7 @@ async fn leader_changes(cluster: &Cluster) -> Vec<f64> {
 }
 
 /// Waits until each of the three members has two streams to each other member, and two from it.
-async fn wait_for_streams(cluster: &Cluster) {
+pub async fn wait_for_streams(cluster: &Cluster) {
     for member in cluster.members() {
         wait_until("all streams are open", async || {
             let log = member.log();

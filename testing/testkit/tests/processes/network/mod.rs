@@ -2,7 +2,7 @@
 
 mod address_families;
 mod addresses;
-mod firewalls;
+pub mod firewalls;
 mod half_close;
 mod http_proxy;
 mod listeners;

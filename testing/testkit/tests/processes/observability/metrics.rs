@@ -264,6 +264,11 @@ async fn work(client: &Client, member: &Member, mut step: impl AsyncFnMut(&str))
         .expect("a snapshot")
         .into_inner();
     while copy.message().await.expect("a piece").is_some() {}
+    // A snapshot may be counted after the end of its stream.
+    shows("the snapshot is counted", member, |page| {
+        page.value("etcd_disk_backend_snapshot_duration_seconds_count") >= 1.0
+    })
+    .await;
     step("maintenance").await;
     let role = pb::AuthRoleAddRequest { name: "r".into() };
     client.auth().role_add(role).await.expect("a role");

@@ -11,6 +11,8 @@ use ferrite_testkit::{
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt as _;
 
+use crate::limits::fairness::patient;
+use crate::network::firewalls::wait_for_streams;
 use crate::proxies::grpc_proxy::Proxy;
 use crate::{STABLE_ELECTION_MS, beside_others, measuring, put};
 
@@ -305,6 +307,7 @@ async fn requests_that_could_not_leave_are_sent_again_and_the_failure_is_logged(
             .matches("lost TCP streaming connection")
             .count()
     };
+    wait_for_streams(&cluster).await;
     let lost_before = lost();
     let requests = async {
         // The follower loses the four streams with the leader, and the two that the third member has opened.
@@ -373,14 +376,12 @@ async fn writes_forwarded_during_a_failed_transfer_of_leadership_succeed() {
     let transfer = tokio::spawn(async move { maintenance.move_leader(request).await });
     let leader = cluster.member(leader);
     leader.await_log("leadership transfer starting").await;
-    let mut config = ClientConfig::new([cluster.member(follower).endpoint()]);
-    config.call_timeout = Some(WAIT_TIMEOUT);
-    let (client, mut writes) = (Client::new(config).expect("a client"), JoinSet::new());
+    let (client, mut writes) = (patient(&cluster, follower), JoinSet::new());
     for _ in 0..300 {
-        let client = client.clone();
-        writes.spawn(async move { put(&client, "key", "").await });
-        // Each write travels in a message of its own.
-        tokio::time::sleep(Duration::from_millis(3)).await;
+        let writer = client.clone();
+        writes.spawn(async move { put(&writer, "key", "").await });
+        // A round trip between the writes spreads them over many messages.
+        calls::status(&client).await;
     }
     assert_eq!(writes.join_all().await.into_iter().max(), Some(301));
     transfer.abort();

@@ -937,6 +937,8 @@ async fn jwts_are_valid_across_a_mixed_cluster_until_roles_change() {
         .await;
     cluster.leader().await;
     populate(&[cluster.client(1)]).await;
+    // A member ignores tokens until it has turned authentication on. A login there waits for that.
+    login(&cluster, 2, "root", "rootpw").await;
     for from in 0..3 {
         let root = token(&cluster.client(from), "root", "rootpw")
             .await
@@ -1277,6 +1279,10 @@ async fn a_mixed_cluster_keeps_the_same_users_byte_by_byte() {
     for (from, client) in clients.iter().enumerate() {
         let given = token(client, "root", "rootpw").await.expect("a token");
         for to in 0..3 {
+            if cluster.member(to).kind() == Etcd {
+                // etcd can refuse a token whose login it has not applied. A later login there follows that one in the log.
+                login(&cluster, to, "root", "rootpw").await;
+            }
             let there = with_token(&cluster, to, &given);
             put(&there, "shared")
                 .await
@@ -1309,6 +1315,8 @@ async fn a_mixed_cluster_keeps_the_same_users_byte_by_byte() {
     enable(&clients[2]).await.expect("on");
     let again = login(&cluster, 1, "root", "rootpw").await;
     assert_eq!(revision(&again).await, (true, told.revision.1 + 1));
+    // The first member must also apply both changes before it stops. A login there waits for that.
+    login(&cluster, 0, "root", "rootpw").await;
     for member in cluster.members() {
         member.terminate().await;
     }
@@ -1372,6 +1380,8 @@ async fn a_token_from_the_future_is_refused_and_one_from_a_member_ahead_is_not()
     let leader = cluster.leader().await;
     let behind = (leader + 1) % 3;
     switch_on(&cluster.client(leader)).await;
+    // A member ignores tokens until it has turned authentication on. A login there waits for that.
+    login(&cluster, behind, "root", "rootpw").await;
     let given = token(&cluster.client(leader), "root", "rootpw").await;
     let given = given.expect("a token");
     let (letters, index) = given.split_once('.').expect("letters and an index");

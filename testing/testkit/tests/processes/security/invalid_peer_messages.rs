@@ -104,8 +104,8 @@ async fn invalid_peer_messages_are_logged_and_change_nothing() {
     let leader = cluster.leader().await;
     let victim = (leader + 1) % 3;
     let member = cluster.member(victim);
-    let before = statuses(&cluster).await;
     let hash = cluster.hash_kv_all(0).await;
+    let before = statuses(&cluster).await;
     let who = Who {
         url: member.peer_url().to_owned(),
         cluster: before[0].header.as_ref().expect("a header").cluster_id,
@@ -226,6 +226,8 @@ async fn an_entry_of_an_unknown_kind_ends_the_member_and_changes_no_data() {
     let leader = cluster.leader().await;
     let victim = (leader + 1) % 3;
     let member = cluster.member(victim);
+    // A status has the commit index, which is the end of the log only after the member has caught up.
+    cluster.wait_healthy().await;
     let status = statuses(&cluster).await;
     let who = Who {
         url: member.peer_url().to_owned(),
