@@ -189,6 +189,7 @@ async fn a_pause_during_a_sync_is_no_stalled_disk() {
         member.pause();
         // The signal can make the sync begin again.
         member.set_sync_time(Duration::from_millis(500));
+        // The pause is the fault under test: it lasts one election timeout.
         tokio::time::sleep(PAUSE).await;
         member.resume();
     };
