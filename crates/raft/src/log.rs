@@ -12,12 +12,14 @@ use crate::unstable::Unstable;
 pub(crate) use crate::unstable::EntryId;
 
 /// The log. Always `applied <= applying <= committed <= last_index`.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct RaftLog<S> {
     pub(crate) storage: S,
     pub(crate) unstable: Unstable,
     /// Entries up to this index are durable on a quorum.
     pub(crate) committed: LogIndex,
+    /// Committed entries after this index are neither applied nor announced to followers.
+    pub(crate) commit_limit: LogIndex,
     /// Entries up to this index were returned for applying.
     pub(crate) applying: LogIndex,
     /// Entries up to this index were reported as applied.
@@ -40,6 +42,7 @@ impl<S: Storage> RaftLog<S> {
             unstable: Unstable::new(last + 1),
             storage,
             committed: first - 1,
+            commit_limit: LogIndex::MAX,
             applying: first - 1,
             applied: first - 1,
             max_applying_size,
@@ -226,12 +229,17 @@ impl<S: Storage> RaftLog<S> {
         self.unstable.snapshot.is_some()
     }
 
+    /// The commit index as far as it may take effect.
+    pub(crate) fn released_commit(&self) -> LogIndex {
+        self.committed.min(self.commit_limit)
+    }
+
     /// The last index that may be applied. With `allow_unstable`, entries need not be durable on this member.
     fn max_appliable(&self, allow_unstable: bool) -> LogIndex {
         if allow_unstable {
-            return self.committed;
+            return self.released_commit();
         }
-        self.committed.min(self.unstable.offset - 1)
+        self.released_commit().min(self.unstable.offset - 1)
     }
 
     pub(crate) fn has_next_committed(&self, allow_unstable: bool) -> bool {
@@ -333,23 +341,21 @@ impl<S: Storage> RaftLog<S> {
         Ok(entries)
     }
 
-    /// Whether an entry in `[lo, hi)` satisfies the predicate. Reads the entries in pages.
-    pub(crate) fn any(
+    /// The indexes of the entries from `lo` on that satisfy the predicate. Reads the entries in pages.
+    pub(crate) fn find_from(
         &self,
         mut lo: LogIndex,
-        hi: LogIndex,
         predicate: impl Fn(&Entry) -> bool,
-    ) -> Result<bool, StorageError> {
-        while lo < hi {
-            let page = self.slice(lo, hi, self.max_applying_size)?;
+    ) -> Result<Vec<LogIndex>, StorageError> {
+        let mut found = Vec::new();
+        while lo <= self.last_index() {
+            let page = self.entries(lo, self.max_applying_size)?;
             if page.is_empty() {
                 return Err(StorageError::Unavailable);
             }
-            if page.iter().any(&predicate) {
-                return Ok(true);
-            }
+            found.extend(page.iter().filter(|e| predicate(e)).map(|e| e.index));
             lo += page.len() as u64;
         }
-        Ok(false)
+        Ok(found)
     }
 }

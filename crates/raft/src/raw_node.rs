@@ -19,6 +19,7 @@ use crate::storage::{Storage, StorageError};
 use crate::tracker::{self, Progress};
 
 /// One member of a raft group. It belongs to a single thread.
+#[derive(Clone, Debug)]
 pub struct RawNode<S: Storage> {
     raft: Raft<S>,
     async_storage_writes: bool,
@@ -99,14 +100,17 @@ impl<S: Storage> RawNode<S> {
         self.raft.step(m)
     }
 
-    /// Activates a committed change and returns the new configuration. Do not call it for a change that the
-    /// application refuses (or set its node ID to 0), nor for one that an installed snapshot already includes. While
-    /// a received snapshot waits for its installation, its configuration is already active and stays so.
+    /// Activates the committed change at `index` and returns the new configuration. Do not call it for a change that
+    /// the application refuses (or set its node ID to 0). A change that a received snapshot includes has no effect.
     ///
     /// # Errors
     /// `ConfChange` if the change does not fit the configuration. Nothing changes in that case.
-    pub fn apply_conf_change(&mut self, change: &impl ConfChangeLike) -> Result<ConfState, Error> {
-        self.raft.apply_conf_change(&change.to_v2())
+    pub fn apply_conf_change(
+        &mut self,
+        index: LogIndex,
+        change: &impl ConfChangeLike,
+    ) -> Result<ConfState, Error> {
+        self.raft.apply_conf_change(index, &change.to_v2())
     }
 
     /// Handles a message from another member, or the response to storage work.
@@ -280,6 +284,12 @@ impl<S: Storage> RawNode<S> {
         self.raft.limit_appends(ids, index);
     }
 
+    /// Keeps the commit of the entries after `index` from taking effect: they are not returned for applying, and a
+    /// leader does not announce them as committed.
+    pub fn limit_commit(&mut self, index: LogIndex) {
+        self.raft.limit_commit(index);
+    }
+
     /// The highest position that a quorum has reached, if each member has this one.
     pub fn reached_by_quorum<P: Copy + Ord + From<u64>>(
         &self,
@@ -384,6 +394,12 @@ impl<S: Storage> RawNode<S> {
     #[must_use]
     pub fn config(&self) -> &tracker::Config {
         &self.raft.trk.config
+    }
+
+    /// The active configuration includes every change up to this index, and no later one.
+    #[must_use]
+    pub fn config_index(&self) -> LogIndex {
+        self.raft.config_index
     }
 
     /// The progress of each member, sorted by ID. Only meaningful while this member leads. Nothing is copied.

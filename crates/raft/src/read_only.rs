@@ -14,13 +14,13 @@ use crate::config::ReadOnlyOption;
 use crate::quorum::{JointConfig, Unconfirmed};
 
 /// A read request, with the commit index at its arrival.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct WaitingRead {
     pub(crate) request: Message,
     pub(crate) index: LogIndex,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ReadOnly {
     pub(crate) option: ReadOnlyOption,
     acks: BTreeMap<MemberId, u64>,

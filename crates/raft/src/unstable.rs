@@ -15,7 +15,7 @@ pub(crate) struct EntryId {
     pub(crate) index: LogIndex,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Unstable {
     /// A snapshot that replaces the log, until it is installed.
     pub(crate) snapshot: Option<Snapshot>,

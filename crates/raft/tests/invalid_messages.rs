@@ -48,7 +48,7 @@ fn work(raw: &mut RawNode<MemStorage>) -> Vec<Message> {
         raw.storage_mut().append(&rd.entries).unwrap();
         for e in &rd.committed_entries {
             if let Ok(change) = decode_conf_change(e) {
-                let _ = raw.apply_conf_change(&change);
+                let _ = raw.apply_conf_change(e.index, &change);
             }
         }
         sent.extend(rd.messages);

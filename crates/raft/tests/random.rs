@@ -521,7 +521,7 @@ impl Sim {
                 // Every member refuses the same changes. Its configuration then stays unchanged, which is checked
                 // below.
                 let before = raw.storage().conf.clone();
-                let changed = raw.apply_conf_change(&change).unwrap_or(before);
+                let changed = raw.apply_conf_change(e.index, &change).unwrap_or(before);
                 // While a snapshot waits for its installation, the core has a newer configuration than the state
                 // machine.
                 let expected = self.confs.entry(e.index).or_insert_with(|| changed.clone());

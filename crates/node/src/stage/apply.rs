@@ -497,7 +497,10 @@ impl ApplyStage {
         let mut hold = false;
         for effect in applied.effects {
             match effect {
-                Effect::ConfChange(change) => effects.raft.push(RaftInput::ConfChange(change)),
+                Effect::ConfChange(change) => {
+                    let index = self.applier.progress().index;
+                    effects.raft.push(RaftInput::ConfChange(index, change));
+                }
                 Effect::Membership(change) => {
                     effects.membership.push(change);
                     self.publish_cluster(effects);

@@ -19,19 +19,26 @@ pub(super) fn keeps_term_and_vote(before: HardState, after: HardState) {
 pub(super) fn needs_no_sync(message: &Message) {
     let kind = message.msg_type();
     invariant!(
-        !matches!(kind, MessageType::MsgAppResp | MessageType::MsgVoteResp),
+        !matches!(
+            kind,
+            MessageType::MsgAppResp | MessageType::MsgVote | MessageType::MsgVoteResp
+        ),
         "{kind:?} is sent without the log"
     );
 }
 
-/// Durable before acknowledged: the log has a granted vote, or a later term.
+/// Durable before acknowledged: the log has a granted vote, a candidate's vote for itself, or a later term.
 #[track_caller]
 pub(super) fn vote_is_logged(message: &Message, logged: HardState) {
-    let Message { to, term, .. } = *message;
-    let is_vote = message.msg_type() == MessageType::MsgVoteResp && !message.reject;
+    let candidate = match message.msg_type() {
+        MessageType::MsgVote => message.from,
+        MessageType::MsgVoteResp if !message.reject => message.to,
+        _ => return,
+    };
+    let term = message.term;
     invariant!(
-        !is_vote || term < logged.term || (term, to) == (logged.term, logged.vote),
-        "the vote for {to:x} in term {term} is not in {logged:?}"
+        term < logged.term || (term, candidate) == (logged.term, logged.vote),
+        "the vote for {candidate:x} in term {term} is not in {logged:?}"
     );
 }
 

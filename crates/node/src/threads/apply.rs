@@ -206,7 +206,7 @@ impl ApplyThread {
         let mut raft = effects.raft;
         if raft
             .iter()
-            .any(|input| matches!(input, Input::ConfChange(_)))
+            .any(|input| matches!(input, Input::ConfChange(..)))
         {
             self.raft.push_all(std::mem::take(&mut raft));
         }

@@ -73,13 +73,13 @@ impl Worker for RaftThread {
         }
         let counts = inputs
             .iter()
-            .any(|input| matches!(input, Input::Tick { .. } | Input::ConfChange(_)));
+            .any(|input| matches!(input, Input::Tick { .. } | Input::ConfChange(..)));
         let before = self.stage.leadership();
         let is_waiting = |id| self.links.waiters.is_waiting(id);
         let effects = self.stage.step_for_clients(inputs.drain(..), is_waiting);
         let log_bytes = self.stage.core().storage().bytes();
         (self.links.memory.log).set(usize::try_from(log_bytes).unwrap_or(usize::MAX));
-        self.note_election(before, &effects.send);
+        self.note_election(before, &effects);
         self.note_snapshots(&effects.send);
         self.note_leadership(before, now);
         self.record_metrics(before, &effects, now);
@@ -175,9 +175,11 @@ impl RaftThread {
     }
 
     /// Logs the start of an election with etcd's messages, because operators search for them.
-    fn note_election(&mut self, before: Leadership, sent: &[Message]) {
+    fn note_election(&mut self, before: Leadership, effects: &Effects<ReadWaiter>) {
         let id = self.stage.core().id();
-        let first = |kind: MessageType| sent.iter().find(|m| m.msg_type == kind as i32);
+        let after_sync = effects.persist.iter().flat_map(|job| &job.responses);
+        let sent = effects.send.iter().chain(after_sync);
+        let first = |kind: MessageType| sent.clone().find(|m| m.msg_type == kind as i32);
         let starting = |term: Term| {
             tracing::info!(target: "raft", "{id:x} is starting a new election at term {term}");
         };

@@ -34,6 +34,14 @@ impl<S: Storage> Raft<S> {
         }
     }
 
+    pub(crate) fn limit_commit(&mut self, index: LogIndex) {
+        let before = self.log.released_commit();
+        self.log.commit_limit = index;
+        if self.state == StateRole::Leader && self.log.released_commit() > before {
+            self.bcast_append();
+        }
+    }
+
     /// Calls `f` for every other member, sorted by ID.
     pub(super) fn for_each_peer(&mut self, mut f: impl FnMut(&mut Self, MemberId)) {
         let mut id = NONE;
@@ -81,7 +89,7 @@ impl<S: Storage> Raft<S> {
             return self.maybe_send_snapshot(to);
         };
         entries.truncate(entries.partition_point(|entry| entry.index <= limit));
-        let commit = self.log.committed;
+        let commit = self.log.released_commit();
         pr.sent_entries(entries.len(), sizes::payload_size(&entries));
         pr.sent_commit(commit);
         let mut m = new_message(MessageType::MsgApp, to);
@@ -130,7 +138,7 @@ impl<S: Storage> Raft<S> {
             ProgressState::Snapshot => {}
             ProgressState::Replicate => pr.inflights.free_up_to(m.index),
         }
-        let can_bump = pr.can_bump_commit(self.log.committed);
+        let can_bump = pr.can_bump_commit(self.log.released_commit());
         let matched = pr.matched;
         if self.maybe_commit() {
             self.release_pending_reads();

@@ -1,5 +1,6 @@
 //! Activates a new configuration.
 
+use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::raftpb::{ConfChangeV2, ConfState};
 use ferrite_proto::{LogIndex, MemberId};
 
@@ -15,12 +16,20 @@ use crate::tracker::{Config, ProgressMap};
 
 impl<S: Storage> Raft<S> {
     /// Applies a committed change. A refused change has no effect, equally on all members.
-    pub(crate) fn apply_conf_change(&mut self, change: &ConfChangeV2) -> Result<ConfState, Error> {
-        // A snapshot's configuration is active as soon as it is received, and no entries are returned for applying
-        // until the snapshot is installed. So this change was returned earlier, and the snapshot includes it.
-        if self.log.has_snapshot() {
+    pub(crate) fn apply_conf_change(
+        &mut self,
+        index: LogIndex,
+        change: &ConfChangeV2,
+    ) -> Result<ConfState, Error> {
+        // A snapshot's configuration is active as soon as it is received. The caller may still be applying older entries.
+        let is_included = match injected_bug!("old-change-after-snapshot") {
+            true => self.log.has_snapshot(),
+            false => index <= self.config_index,
+        };
+        if is_included {
             return Ok(self.trk.conf_state());
         }
+        self.config_index = self.config_index.max(index);
         let changer = Changer {
             tracker: &self.trk,
             last_index: self.log.last_index(),

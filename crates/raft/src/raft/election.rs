@@ -62,20 +62,23 @@ impl<S: Storage> Raft<S> {
 
     /// Starts a campaign, unless this member must not.
     pub(crate) fn hup(&mut self, campaign: Campaign) {
-        if self.state == StateRole::Leader
-            || !self.promotable()
-            || self.has_unapplied_conf_changes()
-        {
+        if self.state == StateRole::Leader || !self.promotable() {
             return;
         }
-        self.campaign(campaign);
-    }
-
-    /// Whether committed configuration changes are not applied yet. A leader must know its configuration. An
-    /// unreadable log counts as true.
-    fn has_unapplied_conf_changes(&self) -> bool {
-        let (lo, hi) = (self.log.applied + 1, self.log.committed + 1);
-        self.log.any(lo, hi, is_conf_change).unwrap_or(true)
+        let Ok(changes) = self.log.find_from(self.log.applied + 1, is_conf_change) else {
+            return;
+        };
+        // A leader appends a change only after the previous one is committed. A torn write can keep both entries without
+        // that commit index, and the quorums of configurations that are two changes apart need not overlap.
+        if let [.., previous, _] = changes[..]
+            && !self.cfg.disable_conf_change_validation
+        {
+            self.log.committed = self.log.committed.max(previous);
+        }
+        // A candidate must have applied every committed change.
+        if changes.first().is_none_or(|it| *it > self.log.committed) {
+            self.campaign(campaign);
+        }
     }
 
     fn campaign(&mut self, campaign: Campaign) {

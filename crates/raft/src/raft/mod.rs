@@ -31,12 +31,15 @@ use crate::tracker::ProgressTracker;
 
 pub(crate) use election::Campaign;
 
+#[derive(Clone, Debug)]
 pub(crate) struct Raft<S> {
     pub(crate) id: MemberId,
     pub(crate) term: Term,
     pub(crate) vote: MemberId,
     pub(crate) log: RaftLog<S>,
     pub(crate) trk: ProgressTracker,
+    /// The configuration includes every change up to this index, and no later one.
+    pub(crate) config_index: LogIndex,
     pub(crate) state: StateRole,
     pub(crate) lead: MemberId,
     pub(crate) lead_transferee: MemberId,
@@ -100,6 +103,7 @@ impl<S: Storage> Raft<S> {
             id: cfg.id,
             term,
             vote,
+            config_index: log.applied,
             log,
             trk,
             state: StateRole::Follower,

@@ -103,7 +103,7 @@ impl<S: Storage> Raft<S> {
             ));
         }
         self.log.restore(snapshot, index);
-        self.trk = trk;
+        (self.trk, self.config_index) = (trk, index);
         self.switch_to_config(config, progress);
         Ok(true)
     }

@@ -572,7 +572,7 @@ fn apply(node: &mut Node, entries: &[Entry]) -> Result<(), String> {
             (e.data.clone(), held)
         } else {
             let change = decode_conf_change(e).map_err(text)?;
-            let cs = node.raw.apply_conf_change(&change).map_err(text)?;
+            let cs = node.raw.apply_conf_change(e.index, &change).map_err(text)?;
             (change.context, Some(cs))
         };
         let snapshot =

@@ -112,7 +112,7 @@ impl Core {
             for entry in &ready.committed_entries {
                 feature("committed");
                 if let Ok(change) = decode_conf_change(entry)
-                    && let Err(error) = self.raw.apply_conf_change(&change)
+                    && let Err(error) = self.raw.apply_conf_change(entry.index, &change)
                 {
                     feature(&error.to_string());
                 }

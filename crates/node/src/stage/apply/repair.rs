@@ -296,7 +296,9 @@ fn change_membership<R>(entry: &Entry, cluster: &mut Cluster, effects: &mut Effe
             Ok(done) => effects.membership.push(done),
             Err(_) => change.node_id = MemberId::NONE,
         }
-        effects.raft.push(RaftInput::ConfChange(change));
+        effects
+            .raft
+            .push(RaftInput::ConfChange(entry.index, change));
         effects.raft.push(RaftInput::Membership(
             entry.index,
             Arc::new(cluster.clone()),

@@ -14,7 +14,7 @@ pub struct CatchUpLimits {
 }
 
 /// A member that needs the entries after an index.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Follower {
     index: LogIndex,
     /// Ticks without progress; `None` during the transfer.
@@ -22,7 +22,7 @@ struct Follower {
 }
 
 /// The members that are catching up, by ID.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct CatchUp(BTreeMap<MemberId, Follower>);
 
 impl CatchUp {

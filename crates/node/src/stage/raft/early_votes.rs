@@ -12,7 +12,7 @@ use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_witness::wire::EARLY_CAMPAIGN as MARK;
 
 /// The period in which a former leader may still run although this member takes part in elections.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct EarlyVotes {
     election_ticks: usize,
     ticks_left: usize,

@@ -6,6 +6,7 @@
 
 mod addresses;
 mod catch_up;
+mod changes;
 mod disk_stall;
 mod early_votes;
 mod leadership;
@@ -21,7 +22,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ferrite_injected_bugs::injected_bug;
+use ferrite_injected_bugs::{injected_bug, invariant};
 use ferrite_lifecycle::join::addresses::Addresses;
 use ferrite_membership::Cluster;
 use ferrite_proto::raftpb::{
@@ -36,6 +37,7 @@ use ferrite_raft::{
 use super::invariants;
 use crate::state::status::Leadership;
 use catch_up::CatchUp;
+use changes::UnstoredChanges;
 use early_votes::EarlyVotes;
 use priority::Priorities;
 use proposals::Held;
@@ -54,7 +56,7 @@ pub use unconfirmed::Proposal;
 const HELD_CHANGES_MAX: usize = 64;
 
 /// A job that the log stage has completed. Jobs complete in order.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Persisted {
     /// The hard state that was written, if any.
     pub hard_state: Option<HardState>,
@@ -67,7 +69,7 @@ pub struct Persisted {
 }
 
 /// A job for the log stage. Jobs are written in order.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct PersistJob {
     /// The new hard state, if it changed.
     pub hard_state: Option<HardState>,
@@ -77,12 +79,12 @@ pub struct PersistJob {
     pub snapshot: Option<Snapshot>,
     /// Messages to peers and to raft itself that may be sent only after an fsync has covered this job.
     pub responses: Vec<Message>,
-    /// Whether the job requires an fsync: it has entries, or a new term or vote.
+    /// Whether the job requires an fsync: it has entries, a new term or vote, or the commit of a membership change.
     pub must_sync: bool,
 }
 
 /// Committed and locally durable entries for the apply stage.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct ApplyJob {
     /// The entries, in log order.
     pub entries: Vec<Entry>,
@@ -91,7 +93,7 @@ pub struct ApplyJob {
 }
 
 /// Inputs of the stage. `R` is the type of a waiting linearizable read.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub enum Input<R> {
     /// A message from another member.
     Peer(Message),
@@ -123,8 +125,8 @@ pub enum Input<R> {
     Applied(Vec<Message>),
     /// The proposal with this ID is applied, but its client gets the response later.
     AppliedUnanswered(u64),
-    /// A committed membership change was applied. If it was refused, its node ID is 0.
-    ConfChange(ConfChange),
+    /// The membership change at this index was applied. If it was refused, its node ID is 0.
+    ConfChange(LogIndex, ConfChange),
     /// The membership after the change or the database with this index.
     Membership(LogIndex, Arc<Cluster>),
     /// The database file is durable up to this index. The log before it may be released, and a raft snapshot may use
@@ -272,12 +274,14 @@ pub struct Params {
 }
 
 /// The state of the stage; see the module documentation.
+#[derive(Debug, Clone)]
 pub struct RaftStage<R> {
     raw: RawNode<MemStorage>,
     params: Params,
     last_hard_state: HardState,
     /// A hard state in which only the commit index has changed. It needs no sync, so it goes to the log with the next job.
     deferred: Option<HardState>,
+    unstored_changes: UnstoredChanges,
     leadership: Leadership,
     last_leader: MemberId,
     held: VecDeque<Held>,
@@ -304,7 +308,11 @@ pub struct RaftStage<R> {
 
 impl<R> RaftStage<R> {
     /// Starts with a core whose storage holds the recovered log.
-    pub fn new(raw: RawNode<MemStorage>, hard_state: HardState, params: Params) -> Self {
+    pub fn new(mut raw: RawNode<MemStorage>, hard_state: HardState, params: Params) -> Self {
+        let mut unstored_changes = UnstoredChanges::default();
+        unstored_changes.note_entries(raw.storage().log());
+        unstored_changes.note_stored(hard_state.commit);
+        raw.limit_commit(unstored_changes.commit_limit());
         let read_context = params.first_read_context;
         RaftStage {
             raw,
@@ -315,6 +323,7 @@ impl<R> RaftStage<R> {
             priorities: Priorities::default(),
             witnesses: Witnesses::default(),
             deferred: None,
+            unstored_changes,
             leadership: Leadership::default(),
             last_leader: MemberId::NONE,
             held: VecDeque::new(),
@@ -343,6 +352,12 @@ impl<R> RaftStage<R> {
     /// Read access to the core, for example to the progress of followers.
     pub fn core(&self) -> &RawNode<MemStorage> {
         &self.raw
+    }
+
+    /// The core, for a model checker that begins elections without counting ticks.
+    #[cfg(feature = "simulated-disk")]
+    pub fn core_mut(&mut self) -> &mut RawNode<MemStorage> {
+        &mut self.raw
     }
 
     /// Returns a job for the commit index that the log has not got yet. Call it before the member stops.
@@ -428,23 +443,24 @@ impl<R> RaftStage<R> {
                 self.find_lost(effects);
             }
             Input::AppliedUnanswered(id) => self.unconfirmed.retain(|other| other != id),
-            Input::ConfChange(change) => {
-                // Members that have all moved need every voter that they know after their restart.
-                if self.addresses.is_some() {
-                    self.deferred = None;
-                    effects.persist.push(PersistJob {
-                        hard_state: Some(self.last_hard_state),
-                        must_sync: true,
-                        ..PersistJob::default()
-                    });
-                }
-                if let Err(error) = self.raw.apply_conf_change(&change) {
+            Input::ConfChange(index, change) => {
+                let stored = self.raw.storage().hard_state().commit;
+                invariant!(
+                    index <= stored,
+                    "the membership change {index} is applied, and the log has the commit index {stored}"
+                );
+                if let Err(error) = self.raw.apply_conf_change(index, &change) {
                     effects
                         .rejected_messages
                         .push(format!("a committed membership change: {error}"));
                 }
             }
-            Input::Membership(index, cluster) => self.note_membership(index, &cluster),
+            Input::Membership(index, cluster) => {
+                effects
+                    .rejected_messages
+                    .extend(self.compare_membership(index, &cluster));
+                self.note_membership(index, &cluster);
+            }
             Input::DatabaseDurable { index, conf_state } => self.durable(index, conf_state),
             Input::TransferLeader(to) => self.transfer_to(to),
             Input::TransferDebt(ticks) => self.set_transfer_debt(ticks),
@@ -488,6 +504,7 @@ impl<R> RaftStage<R> {
     fn persisted(&mut self, done: Persisted, effects: &mut Effects<R>) {
         if let Some(hard_state) = done.hard_state {
             self.raw.storage_mut().set_hard_state(hard_state);
+            self.unstored_changes.note_stored(hard_state.commit);
         }
         if done.snapshot.is_some() {
             // The snapshot may contain them.
@@ -512,6 +529,7 @@ impl<R> RaftStage<R> {
                 effects.send.push(message);
             }
         }
+        self.raw.limit_commit(self.unstored_changes.commit_limit());
     }
 
     fn durable(&mut self, index: LogIndex, conf_state: ConfState) {
@@ -569,6 +587,9 @@ impl<R> RaftStage<R> {
         for state in ready.read_states {
             self.read_confirmed(state.index, &state.request_ctx, effects);
         }
+        // A candidate that lost its term in a crash would campaign for it again, with another log, and count the old votes.
+        // So its requests wait for the job with its own vote, which follows them in this list.
+        let mut vote_requests = Vec::new();
         for mut message in ready.messages {
             self.early_votes.mark(&mut message);
             self.state_priority(&mut message);
@@ -583,7 +604,10 @@ impl<R> RaftStage<R> {
                 self.catch_up.begin_transfer(message.to, metadata.index);
             }
             match message.to {
-                LOCAL_APPEND_THREAD => effects.persist.extend(self.persist_job(message)),
+                LOCAL_APPEND_THREAD => {
+                    message.responses.append(&mut vote_requests);
+                    effects.persist.extend(self.persist_job(message));
+                }
                 LOCAL_APPLY_THREAD => {
                     let last = message.entries.last().map_or(LogIndex::ZERO, |it| it.index);
                     invariants::applied_is_logged(
@@ -594,6 +618,11 @@ impl<R> RaftStage<R> {
                         entries: message.entries,
                         responses: message.responses,
                     });
+                }
+                _ if message.msg_type() == MessageType::MsgVote
+                    && !injected_bug!("lead-before-own-vote") =>
+                {
+                    vote_requests.push(message);
                 }
                 _ => {
                     invariants::needs_no_sync(&message);
@@ -615,7 +644,12 @@ impl<R> RaftStage<R> {
                 commit: message.commit,
             });
         let mut must_sync = !message.entries.is_empty() || message.snapshot.is_some();
+        self.unstored_changes.note_entries(&message.entries);
+        self.raw.limit_commit(self.unstored_changes.commit_limit());
         if let Some(state) = &hard_state {
+            must_sync |= self
+                .unstored_changes
+                .needs_sync(self.last_hard_state.commit, state.commit);
             invariants::keeps_term_and_vote(self.last_hard_state, *state);
             must_sync |=
                 state.term != self.last_hard_state.term || state.vote != self.last_hard_state.vote;

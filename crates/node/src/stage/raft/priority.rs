@@ -21,7 +21,7 @@ fn code(priority: u64) -> u64 {
 }
 
 /// For how long a member has answered and kept up.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Standing {
     /// The encoded priority that it has stated.
     code: u64,
@@ -42,7 +42,7 @@ impl Standing {
 }
 
 /// What one member knows about priorities.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Priorities {
     now: usize,
     /// For a follower: the priority of its leader, and its own progress.

@@ -17,6 +17,7 @@ const HELD_FORWARDED_BYTES_MAX: u64 = 4 * WINDOW_BYTES;
 /// Most bytes of proposals in one raft message. etcd uses the same limit for one append.
 const PROPOSAL_BATCH_BYTES_MAX: usize = 1 << 20;
 
+#[derive(Debug, Clone)]
 pub(super) struct Held {
     proposal: Proposal,
     ticks: usize,

@@ -9,7 +9,9 @@ use super::{Effects, RaftStage, ReadFailure};
 /// Most read-index rounds in flight. Reads that arrive meanwhile share the next round.
 const READ_ROUNDS_MAX: usize = 2;
 
+#[derive(Debug, Clone)]
 pub(super) struct ReadRound<R> {
+    /// The context of its first request. Every later context confirms it too.
     context: u64,
     waiters: Vec<R>,
     ticks_waited: usize,
@@ -20,12 +22,18 @@ impl<R> RaftStage<R> {
         if self.unsent_reads.is_empty() || self.rounds.len() >= READ_ROUNDS_MAX {
             return;
         }
-        self.read_context = self.read_context.wrapping_add(1);
+        self.request_read_index();
         self.rounds.push_back(ReadRound {
             context: self.read_context,
             waiters: std::mem::take(&mut self.unsent_reads),
             ticks_waited: 0,
         });
+    }
+
+    /// Each request has a new context, also a repeated one. A leader of etcd up to 3.6 matches acknowledgements by their
+    /// context: an old one would confirm the repetition, and every read that the leader has queued before it.
+    fn request_read_index(&mut self) {
+        self.read_context = self.read_context.wrapping_add(1);
         self.raw.read_index(context_bytes(self.read_context));
     }
 
@@ -86,11 +94,10 @@ impl<R> RaftStage<R> {
                 .reads_failed
                 .push((ReadFailure::TimedOut, waiters.unwrap_or_default()));
         }
-        for round in &self.rounds {
-            if round.ticks_waited.is_multiple_of(retry) {
-                effects.reads_retried.push(round.context);
-                self.raw.read_index(context_bytes(round.context));
-            }
+        let is_due = |round: &&ReadRound<R>| round.ticks_waited.is_multiple_of(retry);
+        if let Some(round) = self.rounds.iter().find(is_due) {
+            effects.reads_retried.push(round.context);
+            self.request_read_index();
         }
     }
 }

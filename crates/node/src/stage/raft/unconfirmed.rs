@@ -25,7 +25,7 @@ pub struct Proposal {
 }
 
 /// The proposals of this member's clients, in the order in which they were made.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Unconfirmed {
     proposals: VecDeque<(Term, Proposal)>,
     bytes: usize,

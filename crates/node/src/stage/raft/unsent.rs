@@ -15,7 +15,7 @@ use prost::Message as _;
 use super::{Effects, RaftStage};
 
 /// What was returned since the last tick. Waiting for the tick keeps a member without a connection from spinning.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Unsent {
     /// The term and the data of each request.
     requests: BTreeSet<(Term, Bytes)>,

@@ -14,7 +14,7 @@ use super::RaftStage;
 const IMPOSTOR_TIMEOUTS: usize = 3;
 
 /// What the stage knows about witnesses. There are two only while one replaces the other.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Witnesses {
     pub(super) ids: BTreeSet<MemberId>,
     /// The gate, and its term.

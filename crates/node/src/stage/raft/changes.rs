@@ -1,0 +1,60 @@
+//! A membership change takes effect only when this member's log has a commit index that covers it.
+//!
+//! A start takes the membership from the database, which may be older than the last change. A member that had lost the
+//! commit index would then wait for the vote of a member that has applied its removal and left. So the core neither applies
+//! such a change nor tells the followers of its commit before the sync.
+
+use std::collections::BTreeSet;
+
+use ferrite_injected_bugs::injected_bug;
+use ferrite_membership::Cluster;
+use ferrite_proto::LogIndex;
+use ferrite_proto::raftpb::{Entry, EntryType};
+
+use super::RaftStage;
+
+/// The indexes of the membership changes after the commit index on disk.
+#[derive(Debug, Clone, Default)]
+pub(super) struct UnstoredChanges(BTreeSet<LogIndex>);
+
+impl UnstoredChanges {
+    /// Notes entries that the log gets. They replace those from their first index on.
+    pub(super) fn note_entries(&mut self, entries: &[Entry]) {
+        if let Some(first) = entries.first() {
+            self.0.retain(|index| *index < first.index);
+        }
+        let is_change = |entry: &&Entry| entry.entry_type != EntryType::EntryNormal as i32;
+        let changes = entries.iter().filter(is_change);
+        self.0.extend(changes.map(|entry| entry.index));
+    }
+
+    /// Notes a commit index that the log stage has written. It was synced if [`Self::needs_sync`] said so.
+    pub(super) fn note_stored(&mut self, commit: LogIndex) {
+        self.0.retain(|index| *index > commit);
+    }
+
+    /// Whether a commit index that grows from `before` to `after` covers another change.
+    pub(super) fn needs_sync(&self, before: LogIndex, after: LogIndex) -> bool {
+        (self.0.iter()).any(|index| before < *index && *index <= after)
+            && !injected_bug!("apply-change-before-commit-is-stored")
+    }
+
+    /// The last index that may take effect.
+    pub(super) fn commit_limit(&self) -> LogIndex {
+        match self.0.first() {
+            Some(first) if !injected_bug!("apply-change-before-commit-is-stored") => *first - 1,
+            _ => LogIndex::MAX,
+        }
+    }
+}
+
+impl<R> RaftStage<R> {
+    /// Describes a difference between the core's membership and the one that was applied at `index`. A database from another
+    /// member can contradict its raft snapshot, so this is no assertion.
+    pub(super) fn compare_membership(&self, index: LogIndex, applied: &Cluster) -> Option<String> {
+        let (counted, applied) = (self.raw.config().conf_state(), applied.conf_state());
+        (self.raw.config_index() <= index && counted != applied).then(|| {
+            format!("the membership at entry {index} is {applied:?}, and raft counts {counted:?}")
+        })
+    }
+}
