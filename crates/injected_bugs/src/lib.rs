@@ -3,6 +3,8 @@
 //! `injected_bug!("name")` stands where the bug would be. Without the feature `on` it is the constant `false`, and the compiler
 //! removes the code behind it. With the feature, only threads that called [`enable`] have the bug. A release build of `etcd` with
 //! the feature does not compile.
+//!
+//! `rare_branch!("name")` stands in a branch that only a rare order of events reaches, so that the simulator can show that it gets there.
 
 /// Whether this build can inject bugs.
 pub const ON: bool = cfg!(feature = "on");
@@ -12,6 +14,16 @@ pub const ON: bool = cfg!(feature = "on");
 macro_rules! injected_bug {
     ($name:literal) => {
         $crate::is_enabled($name)
+    };
+}
+
+/// Counts that this branch was reached. It does nothing in programs that ship.
+///
+/// The simulator's tests read the names from the source, and fail if no seed reaches one of them.
+#[macro_export]
+macro_rules! rare_branch {
+    ($name:literal) => {
+        $crate::count_rare_branch($name)
     };
 }
 
@@ -41,14 +53,21 @@ mod enabled {
 
     /// Does nothing in this build.
     pub fn enable(_name: Option<&'static str>) {}
+
+    /// Does nothing in this build.
+    #[inline(always)]
+    pub const fn count_rare_branch(_name: &'static str) {}
 }
 
 #[cfg(feature = "on")]
 mod enabled {
-    use std::cell::Cell;
+    use std::cell::{Cell, RefCell};
+    use std::collections::BTreeMap;
 
     std::thread_local! {
         static ENABLED: Cell<Option<&'static str>> = const { Cell::new(None) };
+        /// How often this thread has reached each rare branch.
+        pub static RARE_BRANCHES: RefCell<BTreeMap<&'static str, u64>> = const { RefCell::new(BTreeMap::new()) };
     }
 
     /// Whether this thread has this bug.
@@ -67,6 +86,13 @@ mod enabled {
     pub fn enable(name: Option<&'static str>) {
         ENABLED.set(name);
     }
+
+    /// Counts a rare branch on this thread.
+    pub fn count_rare_branch(name: &'static str) {
+        RARE_BRANCHES.with_borrow_mut(|counts| *counts.entry(name).or_default() += 1);
+    }
 }
 
-pub use enabled::{enable, is_any_enabled, is_enabled};
+#[cfg(feature = "on")]
+pub use enabled::RARE_BRANCHES;
+pub use enabled::{count_rare_branch, enable, is_any_enabled, is_enabled};
