@@ -24,6 +24,7 @@ mod reader;
 pub mod record;
 mod repair;
 pub mod snap;
+mod snapshot_records;
 mod verify;
 mod wal;
 

@@ -14,6 +14,7 @@ use crate::live_entries::LiveEntries;
 use crate::names::parse_wal_name;
 use crate::read_errors::{is_eio, read_once, read_with_retries};
 use crate::record::{self, FRAME_BYTES, Record};
+use crate::snapshot_records::SnapshotRecords;
 
 /// Bytes read at once. A larger record is read in one piece.
 const READ_BYTES: usize = 256 * 1024;
@@ -42,6 +43,8 @@ pub(crate) struct Tail {
     pub metadata: Vec<u8>,
     /// Index of the last entry, or of the snapshot that the log was opened from if that is larger.
     pub last_index: LogIndex,
+    /// The highest index of a snapshot record that waits for its commit index.
+    pub waiting_snapshot: Option<LogIndex>,
 }
 
 /// A segment of a log.
@@ -435,6 +438,7 @@ pub(crate) fn read_all(
     let mut metadata: Option<(Vec<u8>, etcdserverpb::Metadata)> = None;
     let mut hard_state = raftpb::HardState::default();
     let mut log = LiveEntries::after(from);
+    let mut records = SnapshotRecords::at(from.index);
     let mut matched = Err(Error::SnapshotNotFound {
         dir: dir.into(),
         index: from.index,
@@ -451,6 +455,7 @@ pub(crate) fn read_all(
             record::ENTRY => {
                 let entry = item.entry(&hard_state)?;
                 let index = entry.index;
+                records.push_entry(index, entry.term);
                 log.push(entry).map_err(|last| Error::SliceOutOfRange {
                     file: item.file.to_path_buf(),
                     offset: item.offset,
@@ -458,7 +463,10 @@ pub(crate) fn read_all(
                     last,
                 })?;
             }
-            record::STATE => hard_state = item.hard_state(&hard_state)?,
+            record::STATE => {
+                hard_state = item.hard_state(&hard_state)?;
+                records.push_commit(hard_state.commit);
+            }
             record::METADATA => match &metadata {
                 Some((bytes, _)) if bytes != item.record.data => {
                     return Err(Error::MetadataConflict {
@@ -485,6 +493,7 @@ pub(crate) fn read_all(
                         found: found.term,
                     });
                 }
+                records.push_record(found);
             }
             kind => return Err(unknown(&item, kind)),
         }
@@ -501,6 +510,7 @@ pub(crate) fn read_all(
         crc,
         metadata: metadata_bytes,
         last_index,
+        waiting_snapshot: records.highest_waiting(),
     };
     Ok((
         Recovered {
@@ -512,7 +522,7 @@ pub(crate) fn read_all(
     ))
 }
 
-/// Snapshot records up to the commit index of the log's last hard state, oldest first.
+/// The snapshot records from which the log can be read to its end, oldest first.
 pub(crate) fn valid_snapshots(fs: &dyn Fs, dir: &Path) -> Result<Vec<walpb::Snapshot>, Error> {
     valid_snapshots_in(fs, dir, &segments(fs, dir)?)
 }
@@ -530,7 +540,7 @@ pub(crate) fn metadata(fs: &dyn Fs, dir: &Path) -> Option<etcdserverpb::Metadata
     })
 }
 
-/// The last snapshot record up to that commit index. Reads only as many segments from the end of the log as that takes.
+/// The highest snapshot record that counts. Reads only as many segments from the end of the log as that takes.
 pub(crate) fn newest_valid_snapshot(
     fs: &dyn Fs,
     dir: &Path,
@@ -554,32 +564,30 @@ fn valid_snapshots_in(
     segments: &[SegmentName],
 ) -> Result<Vec<walpb::Snapshot>, Error> {
     let mut reader = LogReader::open(fs, dir, segments)?;
-    let mut snapshots: Vec<walpb::Snapshot> = Vec::new();
-    let mut commit = LogIndex::ZERO;
+    let mut records = SnapshotRecords::at(segments.first().map_or(LogIndex::ZERO, |it| it.index));
+    let mut state = raftpb::HardState::default();
     loop {
-        match reader.next() {
-            Ok(Some(item)) => match item.record.kind {
-                record::SNAPSHOT => {
-                    let found: walpb::Snapshot = item.message("snapshot")?;
-                    // A repeated index revokes the records since its first one. A lower index alone does not: etcd can write the
-                    // record of its own snapshot after that of a leader's.
-                    if snapshots.last().is_some_and(|it| it.index >= found.index)
-                        && let Some(at) = snapshots.iter().rposition(|it| it.index == found.index)
-                    {
-                        snapshots.truncate(at);
-                    }
-                    snapshots.push(found);
-                }
-                record::STATE => commit = item.message::<raftpb::HardState>("hard state")?.commit,
-                record::ENTRY | record::METADATA | record::CRC => {}
-                kind => return Err(unknown(&item, kind)),
-            },
-            Ok(None) | Err(Error::UnexpectedEof { .. }) => break,
+        let item = match reader.next() {
+            Ok(Some(item)) => item,
+            Ok(None) | Err(Error::UnexpectedEof { .. }) => {
+                return Ok(records.into_starting_points());
+            }
             Err(error) => return Err(error),
+        };
+        match item.record.kind {
+            record::ENTRY => {
+                let entry = item.entry(&state)?;
+                records.push_entry(entry.index, entry.term);
+            }
+            record::STATE => {
+                state = item.hard_state(&state)?;
+                records.push_commit(state.commit);
+            }
+            record::SNAPSHOT => records.push_record(item.message("snapshot")?),
+            record::METADATA | record::CRC => {}
+            kind => return Err(unknown(&item, kind)),
         }
     }
-    snapshots.retain(|snapshot| snapshot.index <= commit);
-    Ok(snapshots)
 }
 
 pub(crate) fn unknown(item: &Item<'_>, kind: i64) -> Error {

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use ferrite_proto::LogIndex;
-use ferrite_proto::{raftpb, walpb};
+use ferrite_proto::{LogIndex, raftpb};
 
 use crate::error::Error;
 use crate::fs::Fs;
 use crate::reader::{self, LogReader, SegmentName};
 use crate::record;
+use crate::snapshot_records::SnapshotRecords;
 
 /// The caller may pause after this many bytes of records.
 const PAUSE_BYTES: usize = 1 << 20;
@@ -69,18 +69,13 @@ fn verify_segment(
 ) -> Result<(), Error> {
     let path = dir.join(&segments[0].name);
     let mut reader = LogReader::open(fs, dir, segments)?;
-    let (mut state, mut last, mut bytes) = (
-        raftpb::HardState::default(),
-        segments[0].index.saturating_sub(1),
-        0,
-    );
+    let (mut state, mut bytes) = (raftpb::HardState::default(), 0);
+    let mut records = SnapshotRecords::at(segments[0].index);
     // A segment begins with these records, and has them only there.
     let mut leading = [record::CRC, record::METADATA].into_iter();
-    // A gap is detected only where `last` is exact: in the first segment, or after an entry. In the name of a later
+    // A gap is detected only where the last index is exact: in the first segment, or after an entry. In the name of a later
     // segment, etcd may have written too low an index.
     let mut is_last_exact = segments[0].seq == 0;
-    // The indexes of the snapshot records after the last entry.
-    let mut snapshots = Vec::new();
     let end = loop {
         let item = match reader.next() {
             Ok(Some(item)) if *item.file == *path => item,
@@ -92,11 +87,9 @@ fn verify_segment(
             kind if expected == Some(kind) => {}
             kind if expected.is_some() => return Err(reader::unknown(&item, kind)),
             record::ENTRY => {
-                let index = item.entry(&state)?.index;
-                // An entry up to its index shows that a leader's snapshot was never installed.
-                let installed = snapshots.drain(..).filter(|it| *it < index);
-                last = installed.fold(last, LogIndex::max);
-                if std::mem::replace(&mut is_last_exact, true) && index > last.saturating_add(1) {
+                let raftpb::Entry { index, term, .. } = item.entry(&state)?;
+                let gap = records.push_entry(index, term);
+                if let (true, Some(last)) = (std::mem::replace(&mut is_last_exact, true), gap) {
                     return Err(Error::SliceOutOfRange {
                         file: path,
                         offset: item.offset,
@@ -104,10 +97,12 @@ fn verify_segment(
                         last,
                     });
                 }
-                last = last.max(index);
             }
-            record::STATE => state = item.hard_state(&state)?,
-            record::SNAPSHOT => snapshots.push(item.message::<walpb::Snapshot>("snapshot")?.index),
+            record::STATE => {
+                state = item.hard_state(&state)?;
+                records.push_commit(state.commit);
+            }
+            record::SNAPSHOT => records.push_record(item.message("snapshot")?),
             kind => return Err(reader::unknown(&item, kind)),
         }
         bytes += item.record.data.len();
@@ -116,15 +111,9 @@ fn verify_segment(
             pause();
         }
     };
-    // A snapshot was installed only if the hard state or the database has reached it.
-    snapshots.retain(|it| *it <= state.commit.max(durable_index));
-    let last = snapshots.into_iter().fold(last, LogIndex::max);
+    let (is_complete, last) = (records.reach(durable_index), records.last());
     match end {
-        Ok(()) | Err(Error::UnexpectedEof { .. })
-            if segments.len() == 1 && last >= durable_index =>
-        {
-            Ok(())
-        }
+        Ok(()) | Err(Error::UnexpectedEof { .. }) if segments.len() == 1 && is_complete => Ok(()),
         Ok(()) => Err(Error::Malformed {
             file: path,
             offset: reader.position().0,

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use ferrite_injected_bugs::injected_bug;
+use ferrite_injected_bugs::{injected_bug, rare_branch};
 use ferrite_proto::LogIndex;
 use ferrite_proto::{etcdserverpb, raftpb, walpb};
 use prost::Message;
@@ -54,6 +54,8 @@ pub struct Wal {
     hard_state: raftpb::HardState,
     /// Index of the last saved entry, or of the last snapshot if that is larger.
     last_index: LogIndex,
+    /// The highest index of a snapshot record that had no commit index when the log was opened.
+    waiting_snapshot: Option<LogIndex>,
     crc: u32,
     seq: u64,
     /// Locked segments, oldest first. The last one is the tail.
@@ -206,6 +208,7 @@ impl Wal {
             metadata,
             hard_state: *hard_state,
             last_index,
+            waiting_snapshot: None,
             crc,
             seq: 0,
             held: vec![held],
@@ -293,6 +296,7 @@ impl Wal {
             metadata: end.metadata,
             hard_state: recovered.hard_state,
             last_index: end.last_index,
+            waiting_snapshot: end.waiting_snapshot,
             crc: end.crc,
             seq: last.seq,
             held,
@@ -327,12 +331,12 @@ impl Wal {
         reader::metadata(&RealFs, dir)
     }
 
-    /// Snapshot records up to the commit index of the log's last hard state, oldest first. Changes nothing on disk.
+    /// The snapshot records from which the log can be read to its end, oldest first. Changes nothing on disk.
     pub fn valid_snapshots_on(fs: &dyn Fs, dir: &Path) -> Result<Vec<walpb::Snapshot>, Error> {
         reader::valid_snapshots(fs, dir)
     }
 
-    /// The newest snapshot record up to the commit index of the last hard state. Reads only the end of the log.
+    /// The snapshot record from which a member starts. Reads only the end of the log.
     /// [`verify`](crate::verify()) finds damage in the segments before that record.
     pub fn newest_valid_snapshot(dir: &Path) -> Result<Option<walpb::Snapshot>, Error> {
         Wal::newest_valid_snapshot_on(&RealFs, dir)
@@ -404,6 +408,16 @@ impl Wal {
         self.append(record::SNAPSHOT, snapshot)?;
         self.last_index = self.last_index.max(snapshot.index);
         self.sync()
+    }
+
+    /// Revokes the snapshot records that a crash has left without their commit index, if there are any. `start` is the record that
+    /// the log was opened from. It is repeated, so it is also the last one, from which etcd starts.
+    pub fn revoke_waiting_snapshots(&mut self, start: &walpb::Snapshot) -> Result<(), Error> {
+        if self.waiting_snapshot.take() > Some(self.hard_state.commit) {
+            rare_branch!("a start revokes a snapshot record");
+            self.save_snapshot(start)?;
+        }
+        Ok(())
     }
 
     /// Makes everything appended so far durable.

@@ -321,15 +321,11 @@ fn an_uncommitted_snapshot_is_not_a_starting_point() {
         })
     ));
     wal.save(None, &entries(10..=10, 1), true).expect("saves");
-    let valid = || {
-        Wal::valid_snapshots_on(&fs, Path::new(DIR))
-            .expect("reads")
-            .len()
-    };
-    assert_eq!(valid(), 1);
+    let valid = || Wal::valid_snapshots_on(&fs, Path::new(DIR)).expect("reads");
+    assert_eq!(valid(), [start()]);
     wal.save(Some(&state(Term(1), MemberId(11), LogIndex(9))), &[], true)
         .expect("saves");
-    assert_eq!(valid(), 2);
+    assert_eq!(valid(), [snapshot(LogIndex(9), Term(1))]);
 }
 
 #[test]
@@ -770,22 +766,6 @@ fn a_log_that_has_continued_replaced_entries_opens() {
     }
     let read = Wal::read_on(&fs, Path::new(DIR), &from).expect("reads");
     assert_eq!(read.entries, [of_term(6, 4)]);
-}
-
-#[test]
-fn only_a_repeated_record_revokes_those_between() {
-    let committed = state(Term(4), MemberId(11), LogIndex(9));
-    let fs = written(&[(entries(1..=9, 1), committed)]);
-    let (mut wal, ..) = open(&fs).expect("opens");
-    let [unused, own] = [3, 1].map(|term| snapshot(LogIndex(5), Term(term)));
-    let late = snapshot(LogIndex(3), Term(1));
-    for record in [&unused, &start(), &own, &late] {
-        wal.save_snapshot(record).expect("saves");
-    }
-    let read = Wal::read_on(&fs, Path::new(DIR), &own).expect("reads");
-    assert_eq!(read.entries, entries(6..=9, 1));
-    let valid = Wal::valid_snapshots_on(&fs, Path::new(DIR)).expect("reads");
-    assert_eq!(valid, [start(), own, late]);
 }
 
 #[test]

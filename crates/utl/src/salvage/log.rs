@@ -41,16 +41,8 @@ impl Log {
         records.drain(..records.len().saturating_sub(SNAPSHOTS_MAX));
         let longest = records
             .iter()
-            .filter_map(|record| Log::read_from(dir, Some(record.clone())).ok())
-            .find(|log| !records.iter().any(|record| log.is_discarded_by(record)));
+            .find_map(|record| Log::read_from(dir, Some(record.clone())).ok());
         longest.map_or_else(|| Log::read_from(dir, None), Ok)
-    }
-
-    /// Whether this is the record of a leader's snapshot that has replaced these entries.
-    fn is_discarded_by(&self, record: &walpb::Snapshot) -> bool {
-        self.entries
-            .iter()
-            .any(|it| it.index == record.index && it.term != record.term)
     }
 
     /// Reads the entries after a snapshot record. `None` stands for the newest one, with which a member starts.

@@ -1,0 +1,116 @@
+//! Decides which snapshot records of a log count. The start, the verification and the tools all take their answer from here.
+//!
+//! A crash can come between the record of a leader's snapshot and its commit index. The old log then continues, and passes
+//! that index later. So:
+//!
+//! 1. A record waits until a commit index covers it. From then on it counts, whatever follows.
+//! 2. A later record without a higher index revokes a waiting one, unless the log jumps to the index of the waiting one next.
+//!    etcd can write the record of its own snapshot between that of a leader's and its commit index.
+
+use ferrite_proto::{LogIndex, Term, walpb};
+
+struct Waiting {
+    record: walpb::Snapshot,
+    is_revoked: bool,
+}
+
+/// Takes the records of consecutive segments in the order in which they were written.
+pub(crate) struct SnapshotRecords {
+    commit: LogIndex,
+    /// The highest index that the log has reached.
+    last: LogIndex,
+    /// The first index of each term in the entries since the last jump, ascending.
+    terms: Vec<(LogIndex, Term)>,
+    waiting: Vec<Waiting>,
+    /// See [`SnapshotRecords::into_starting_points`].
+    starting_points: Vec<walpb::Snapshot>,
+}
+
+impl SnapshotRecords {
+    /// Begins at a segment with this index in its name.
+    pub(crate) fn at(first: LogIndex) -> Self {
+        SnapshotRecords {
+            commit: LogIndex::ZERO,
+            last: first.saturating_sub(1),
+            terms: Vec::new(),
+            waiting: Vec::new(),
+            starting_points: Vec::new(),
+        }
+    }
+
+    /// Takes an entry. Returns the index after which entries are missing, if no snapshot explains that.
+    pub(crate) fn push_entry(&mut self, index: LogIndex, term: Term) -> Option<LogIndex> {
+        let gap = (!self.reach(index.saturating_sub(1))).then_some(self.last);
+        self.last = self.last.max(index);
+        self.waiting.retain(|it| !it.is_revoked);
+        while self.terms.pop_if(|(first, _)| *first >= index).is_some() {}
+        if self.terms.last().is_none_or(|(_, last)| *last != term) {
+            self.terms.push((index, term));
+        }
+        gap
+    }
+
+    /// Takes the commit index of a hard state.
+    pub(crate) fn push_commit(&mut self, commit: LogIndex) {
+        self.reach(commit);
+        self.commit = commit;
+        self.count_covered();
+    }
+
+    pub(crate) fn push_record(&mut self, record: walpb::Snapshot) {
+        for earlier in &mut self.waiting {
+            earlier.is_revoked |= earlier.record.index >= record.index;
+        }
+        self.waiting.push(Waiting {
+            record,
+            is_revoked: false,
+        });
+        self.count_covered();
+    }
+
+    /// Takes the proof that the member was at this index. Returns whether entries or a snapshot have led there.
+    pub(crate) fn reach(&mut self, index: LogIndex) -> bool {
+        if index > self.last
+            && let Some(installed) = self.waiting.iter_mut().rfind(|it| it.record.index == index)
+        {
+            installed.is_revoked = false;
+            self.last = index;
+            self.terms.clear();
+        }
+        index <= self.last
+    }
+
+    /// The highest index that the log has reached.
+    pub(crate) fn last(&self) -> LogIndex {
+        self.last
+    }
+
+    /// The highest index of a record that would count if a commit index covered it.
+    pub(crate) fn highest_waiting(&self) -> Option<LogIndex> {
+        let waiting = self.waiting.iter().filter(|it| !it.is_revoked);
+        waiting.map(|it| it.record.index).max()
+    }
+
+    /// The records that count, by ascending index, from the last one on that has replaced the log.
+    pub(crate) fn into_starting_points(self) -> Vec<walpb::Snapshot> {
+        self.starting_points
+    }
+
+    fn count_covered(&mut self) {
+        let commit = self.commit;
+        let covered = self.waiting.extract_if(.., |it| it.record.index <= commit);
+        for Waiting { record, .. } in covered.filter(|it| !it.is_revoked) {
+            let points = &mut self.starting_points;
+            if points.last().is_some_and(|it| it.index > record.index) {
+                continue;
+            }
+            let is_repeated = points.pop_if(|it| it.index == record.index).is_some();
+            let own = self.terms.iter().rfind(|(first, _)| *first <= record.index);
+            if !is_repeated && own.is_none_or(|(_, term)| *term != record.term) {
+                points.clear();
+            }
+            self.last = self.last.max(record.index);
+            points.push(record);
+        }
+    }
+}
