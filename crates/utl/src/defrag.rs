@@ -27,7 +27,7 @@ const FILL: f64 = 1.0;
 /// Defragments the database of a data directory.
 ///
 /// # Errors
-/// The database is missing, in use or damaged, or an I/O error occurred. The old file is then unchanged.
+/// The database is missing, in use or damaged, or an I/O error occurred. The file is then the old one, or the complete copy.
 pub fn defrag(data_dir: &Path, timeout: Duration) -> Result<(), Error> {
     rewrite(&database_of(data_dir), timeout).map_err(|source| Error::Defrag {
         path: data_dir.to_owned(),

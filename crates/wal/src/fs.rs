@@ -45,7 +45,7 @@ pub trait Fs: Send + Sync {
     fn open(&self, path: &Path, how: OpenMode) -> io::Result<Box<dyn LogFile>>;
     /// Lists the names in a directory, sorted.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
-    /// Renames a file or directory and replaces an existing target.
+    /// Renames a file or directory and replaces an existing target. After an error, the rename may have taken effect.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file.
     fn remove_file(&self, path: &Path) -> io::Result<()>;

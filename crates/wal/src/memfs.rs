@@ -3,8 +3,8 @@
 //!
 //! It serves simulators and crash tests. After a crash, data survives in whole 512-byte sectors. Names that were
 //! created, renamed or removed survive in order up to some point, unless their directory was synced. A countdown
-//! makes the n-th modifying operation fail, which may still write a part of its data. Another countdown makes a
-//! number of reads fail.
+//! makes the n-th modifying operation fail, which may still write a part of its data, or rename its file. Another
+//! countdown makes a number of reads fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -92,6 +92,8 @@ struct State {
     next_id: FileId,
     /// Modifying operations left before one fails.
     countdown: Option<u64>,
+    /// The next rename to this path takes effect and reports an error.
+    bad_rename: Option<PathBuf>,
     /// Read operations left before some fail, and how many of them fail.
     bad_reads: Option<(u64, u64)>,
     failed_reads: u64,
@@ -191,6 +193,7 @@ impl MemFs {
             pending: Vec::new(),
             next_id: 1,
             countdown: None,
+            bad_rename: None,
             bad_reads: None,
             failed_reads: 0,
             free_bytes: None,
@@ -205,9 +208,15 @@ impl MemFs {
     }
 
     /// Lets this many modifying operations (write, sync, resize, rename, create, remove) succeed, and all later ones
-    /// fail. `None` removes the limit.
+    /// fail. `None` removes the limit. Ends [`MemFs::fail_rename_to`].
     pub fn fail_after(&self, operations: Option<u64>) {
-        self.state().countdown = operations;
+        let mut state = self.state();
+        (state.countdown, state.bad_rename) = (operations, None);
+    }
+
+    /// Lets the next rename to this path take effect and report an error. All other operations succeed.
+    pub fn fail_rename_to(&self, path: &Path) {
+        self.state().bad_rename = Some(path.into());
     }
 
     /// Lets `after` read operations (read, length, list, open of an existing file) succeed and the `fail` next ones
@@ -257,6 +266,7 @@ impl MemFs {
         let mut state = self.state();
         state.run += 1;
         state.countdown = None;
+        state.bad_rename = None;
         state.bad_reads = None;
         let ids: Vec<FileId> = state.inodes.keys().copied().collect();
         for id in ids {
@@ -304,6 +314,7 @@ impl MemFs {
         let mut state = self.state();
         state.run += 1;
         state.countdown = None;
+        state.bad_rename = None;
         state.bad_reads = None;
         state.pending.clear();
         state.names = copy.names.clone();
@@ -548,9 +559,14 @@ impl Fs for MemFs {
         if !state.names.files.contains_key(from) && !state.names.dirs.contains(from) {
             return Err(not_found());
         }
-        state.check_write_fault()?;
-        state.rename_pending(NameChange::Rename(from.into(), to.into()));
-        Ok(())
+        let answer = state.check_write_fault();
+        if answer.is_ok() || state.random() & 1 == 0 {
+            state.rename_pending(NameChange::Rename(from.into(), to.into()));
+        }
+        match state.bad_rename.take_if(|path| path == to) {
+            Some(_) => Err(io::Error::other("injected failure")),
+            None => answer,
+        }
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {

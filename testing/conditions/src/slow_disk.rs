@@ -1,4 +1,4 @@
-//! Delays each `fsync` and `fdatasync` of a process, and makes chosen calls of `pread` fail.
+//! Delays each `fsync` and `fdatasync` of a process, and makes chosen calls of `pread` and `rename` fail.
 //!
 //! A seccomp filter makes the kernel report these calls to a thread of this process, which lets each call continue after
 //! the chosen time. A preloaded library could not do that for etcd, because Go makes its system calls itself. The filter
@@ -14,17 +14,25 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
 use crate::read_faults::ReadFaults;
+use crate::rename_fault::{RENAME, RenameFault};
 
 /// A command for the launcher thread, and the channel for its result.
 type Launch = (Command, mpsc::Sender<io::Result<Child>>);
+
+/// The calls that fail.
+#[derive(Debug, Default)]
+struct Faults {
+    reads: ReadFaults,
+    rename: Option<RenameFault>,
+}
 
 /// Starts processes whose syncs take longer by a chosen time. Syncs of several threads wait side by side.
 #[derive(Debug)]
 pub struct SlowDisk {
     launcher: mpsc::Sender<Launch>,
     sync_us: Arc<AtomicU64>,
-    /// `None` if the filter does not report reads.
-    read_faults: Option<Arc<Mutex<ReadFaults>>>,
+    /// `None` if the filter reports neither reads nor renames.
+    faults: Option<Arc<Mutex<Faults>>>,
 }
 
 impl SlowDisk {
@@ -36,7 +44,7 @@ impl SlowDisk {
         Self::start(sync_time, false)
     }
 
-    /// Like [`SlowDisk::new`], for [`SlowDisk::fail_reads`]. Each read takes two more context switches.
+    /// Like [`SlowDisk::new`], for [`SlowDisk::fail_reads`] and [`SlowDisk::fail_rename`]. Each read takes two more context switches.
     ///
     /// # Errors
     /// As for [`SlowDisk::new`].
@@ -58,11 +66,11 @@ impl SlowDisk {
         let disk = SlowDisk {
             launcher,
             sync_us: Arc::default(),
-            read_faults: reports_reads.then(Arc::default),
+            faults: reports_reads.then(Arc::default),
         };
         disk.set_sync_time(sync_time);
         let sync_us = Arc::clone(&disk.sync_us);
-        let faults = disk.read_faults.clone().unwrap_or_default();
+        let faults = disk.faults.clone().unwrap_or_default();
         thread("slow-disk").spawn(move || answer_calls(&notifications, &sync_us, &faults))?;
         Ok(disk)
     }
@@ -78,19 +86,29 @@ impl SlowDisk {
     /// # Errors
     /// The file cannot be opened, or the disk was not created by [`SlowDisk::with_faulty_reads`].
     pub fn fail_reads(&self, file: &Path, offset: u64, times: u64) -> io::Result<()> {
-        let faults = self
-            .read_faults
-            .as_ref()
-            .ok_or(io::ErrorKind::Unsupported)?;
-        lock(faults).set(file, offset, times)
+        let faults = self.faults.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+        lock(faults).reads.set(file, offset, times)
+    }
+
+    /// Lets the next rename of `from` take effect and report `EIO`. `to` is the name that the process gives it.
+    ///
+    /// # Errors
+    /// The disk was not created by [`SlowDisk::with_faulty_reads`].
+    pub fn fail_rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let faults = self.faults.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+        lock(faults).rename = Some(RenameFault {
+            from: from.into(),
+            to: to.into(),
+        });
+        Ok(())
     }
 
     /// Number of reads that have failed.
     #[must_use]
     pub fn failed_reads(&self) -> u64 {
-        self.read_faults
+        self.faults
             .as_ref()
-            .map_or(0, |faults| lock(faults).failed)
+            .map_or(0, |faults| lock(faults).reads.failed)
     }
 
     /// Starts a process on this disk. Its parent is a thread that ends when the disk is dropped.
@@ -104,7 +122,7 @@ impl SlowDisk {
     }
 }
 
-fn lock(faults: &Mutex<ReadFaults>) -> MutexGuard<'_, ReadFaults> {
+fn lock(faults: &Mutex<Faults>) -> MutexGuard<'_, Faults> {
     faults.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -120,6 +138,7 @@ fn install_filter(reports_reads: bool) -> io::Result<OwnedFd> {
     let mut program = [
         // The number of the system call is at offset 0.
         instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
+        instruction(compare, RENAME.0 as u32, if reports_reads { 4 } else { 0 }),
         instruction(
             compare,
             libc::SYS_pread64 as u32,
@@ -149,8 +168,8 @@ fn install_filter(reports_reads: bool) -> io::Result<OwnedFd> {
     }
 }
 
-/// Answers each read at once, and each sync when it is due. Returns when the launcher and all its processes have ended.
-fn answer_calls(notifications: &OwnedFd, sync_us: &AtomicU64, faults: &Mutex<ReadFaults>) {
+/// Answers each read and rename at once, and each sync when it is due. Returns when the launcher and all its processes have ended.
+fn answer_calls(notifications: &OwnedFd, sync_us: &AtomicU64, faults: &Mutex<Faults>) {
     let mut waiting: VecDeque<(Instant, u64)> = VecDeque::new();
     loop {
         let events = poll(notifications, waiting.front().map(|(due, _)| *due));
@@ -158,8 +177,12 @@ fn answer_calls(notifications: &OwnedFd, sync_us: &AtomicU64, faults: &Mutex<Rea
             let due = Instant::now() + Duration::from_micros(sync_us.load(Ordering::Relaxed));
             match receive(notifications) {
                 Some(call) if libc::c_long::from(call.data.nr) == libc::SYS_pread64 => {
-                    let error = lock(faults).fails(&call).then_some(libc::EIO);
+                    let error = lock(faults).reads.fails(&call).then_some(libc::EIO);
                     resume(notifications, call.id, error);
+                }
+                Some(call) if libc::c_long::from(call.data.nr) == RENAME.0 => {
+                    let executed = lock(faults).rename.take_if(|it| it.execute(&call));
+                    resume(notifications, call.id, executed.map(|_| libc::EIO));
                 }
                 Some(call) => {
                     let position = waiting.partition_point(|(other, _)| *other <= due);

@@ -11,6 +11,7 @@ use ferrite_node::stage::{apply, commit};
 use ferrite_proto::LogIndex;
 
 use crate::member::{Call, Step, name};
+use crate::plan::Fault;
 use crate::world::{Event, World};
 
 /// Most commits until a snapshot can be saved: one in progress, one with the caller's changes, and one that may begin
@@ -81,6 +82,7 @@ impl World {
             _ => true,
         });
         for ticket in copies {
+            self.maybe_fail_rename(member_index);
             self.push_commit(member_index, commit::Input::Defragment { ticket });
         }
         for applied in saved {
@@ -93,6 +95,18 @@ impl World {
                 self.fail(format!("a snapshot of {}: {reason}", name(member_index)));
             }
             self.members[member_index].disk.fail_reads(failures);
+        }
+    }
+
+    /// Lets the rename at the end of a defragmentation take effect and report an error, in runs whose writes may fail.
+    fn maybe_fail_rename(&mut self, member_index: usize) {
+        if self.faults_ended_at.is_none()
+            && matches!(self.plan.fault(&mut self.rng), Fault::CrashAtWrite)
+        {
+            let member = &mut self.members[member_index];
+            member.disk.fail_rename_to(&member.config.database());
+            member.armed.writes = true;
+            self.stats.count("failing renames armed");
         }
     }
 

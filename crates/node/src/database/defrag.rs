@@ -5,11 +5,13 @@
 //! nothing to catch up with at the end, and memory use does not grow with the file. The old file stays the database
 //! until the new one is complete, durable and renamed over it: a crash at any point leaves one whole file.
 
+use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use ferrite_bolt::Error as BoltError;
 use ferrite_failpoints::failpoint;
+use ferrite_injected_bugs::injected_bug;
 use ferrite_mvcc::Batch;
 use ferrite_mvcc::schema::Bucket;
 
@@ -34,8 +36,8 @@ pub enum DefragError {
     /// The old file is unchanged and stays the database.
     #[error("{0}; the database file is as it was")]
     Aborted(String),
-    /// The rename may or may not survive a power loss, so it is unknown which file has the name: the member must
-    /// stop.
+    /// The rename was attempted. One that reports an error may have taken effect, and one without a sync of the directory may
+    /// not survive a power loss. So it is unknown which file has the name: the member must stop.
     #[error("{0}")]
     RenameUncertain(String),
 }
@@ -191,21 +193,21 @@ impl Defrag {
         old: &Engine,
         options: DatabaseOptions,
     ) -> Result<Engine, DefragError> {
-        self.commit_again().map_err(kept)?;
-        if !options.no_sync {
-            self.new.db().make_durable().map_err(kept)?;
+        let completed = self.commit_again().and_then(|()| match options.no_sync {
+            true => Ok(()),
+            false => self.new.db().make_durable(),
+        });
+        if let Err(error) = completed {
+            self.abandon(disk);
+            return Err(kept(error));
         }
         failpoint("defragBeforeRename");
-        disk.fs().rename(&self.temporary, database).map_err(kept)?;
-        if let Some(folder) = database.parent() {
-            disk.fs().sync_dir(folder).map_err(|error| {
-                DefragError::RenameUncertain(format!("syncing {}: {error}", folder.display()))
-            })?;
-        }
-        let uncertain = |error: BoltError| DefragError::RenameUncertain(error.to_string());
-        self.new.take_index(old).map_err(uncertain)?;
-        // Pages that the last commit freed count as free only after the next transaction has begun.
-        drop(self.new.db().begin_write().map_err(kept)?);
+        self.replace(disk, database, old).map_err(|error| {
+            if injected_bug!("failed-rename-keeps-database") {
+                return kept(error);
+            }
+            DefragError::RenameUncertain(format!("renaming the defragmented copy: {error}"))
+        })?;
         let (size, before) = (self.new.db().size(), old.db().size());
         tracing::info!(
             path = %database.display(),
@@ -215,6 +217,18 @@ impl Defrag {
             "finished defragmenting directory"
         );
         Ok(self.new)
+    }
+
+    /// Does everything from the rename on. No error of it means that the old file is still the database.
+    fn replace(&self, disk: &Disk, database: &Path, old: &Engine) -> io::Result<()> {
+        disk.rename(&self.temporary, database)?;
+        self.new.take_index(old).map_err(io::Error::other)?;
+        // Pages that the last commit freed count as free only after the next transaction has begun.
+        self.new
+            .db()
+            .begin_write()
+            .map(drop)
+            .map_err(io::Error::other)
     }
 
     /// Makes one more commit without a change. The older of the file's two meta pages still describes an unfinished

@@ -109,8 +109,9 @@ pub struct HistoryFile {
     no_fsync: bool,
     presence: Arc<Presence>,
     record: Mutex<Record>,
-    /// The record on disk. This lock is held during a write, so that readers of `record` never wait for the disk.
-    saved: Mutex<Option<Record>>,
+    /// What the file may hold: the last saved record, and those whose writes have failed since. This lock is held during a
+    /// write, so that readers of `record` never wait for the disk.
+    saved: Mutex<Vec<Option<Record>>>,
     /// This run began before the first entry of a leader.
     sees_beginning: bool,
     is_untouched: watch::Sender<bool>,
@@ -149,7 +150,7 @@ impl HistoryFile {
                 identity,
                 has_joined,
             }),
-            saved: Mutex::new(saved),
+            saved: Mutex::new(vec![saved]),
             sees_beginning,
             is_untouched: watch::Sender::new(is_untouched),
         };
@@ -198,12 +199,15 @@ impl HistoryFile {
         let mut saved = self.saved.lock();
         let mut record = *self.record.lock();
         record.identity.history = record.identity.history.completed_by(known);
-        if *saved != Some(record) {
-            match self
-                .check_in_place(*saved)
-                .and_then(|()| self.write(&self.path, record))
-            {
-                Ok(()) => *saved = Some(record),
+        if *saved != [Some(record)] {
+            let written = self.check_in_place(&saved).and_then(|()| {
+                if !saved.contains(&Some(record)) {
+                    saved.push(Some(record));
+                }
+                self.write(&self.path, record)
+            });
+            match written {
+                Ok(()) => *saved = vec![Some(record)],
                 Err(error) => {
                     tracing::warn!(path = %self.path.display(), %error, "cannot write the history file")
                 }
@@ -228,16 +232,17 @@ impl HistoryFile {
             true => Err(io::Error::other(
                 "a restore that has never run stays usable",
             )),
-            false => self.check_in_place(*self.saved.lock()),
+            false => self.check_in_place(&self.saved.lock()),
         }
     }
 
     /// Fails if the path leads to another data directory than at the start, because a volume was mounted over it.
-    fn check_in_place(&self, saved: Option<Record>) -> io::Result<()> {
-        let is_replaced = match read_record(&self.disk, &self.path) {
-            Ok(Some(found)) => saved.is_some_and(|saved| saved != found),
-            _ => saved.is_some() && matches!(self.disk.exists(&self.path), Ok(false)),
+    fn check_in_place(&self, saved: &[Option<Record>]) -> io::Result<()> {
+        let differs = match read_record(&self.disk, &self.path) {
+            Ok(Some(found)) => !saved.contains(&Some(found)),
+            _ => matches!(self.disk.exists(&self.path), Ok(false)),
         };
+        let is_replaced = differs && !saved.contains(&None);
         match is_replaced {
             true => Err(io::Error::other(
                 "another data directory is mounted there; restart this member",
