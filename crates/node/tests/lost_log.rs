@@ -6,16 +6,18 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ferrite_apply::{Effect, StateError};
+use ferrite_lifecycle::history::History;
 use ferrite_membership::{Cluster, Member};
+use ferrite_mvcc::schema::Bucket;
 use ferrite_node::database::disk::Disk;
 use ferrite_node::database::fault_marker::Marker;
 use ferrite_node::recovery::recover::{Recovered, check_first_start, recover_on};
 use ferrite_node::{Config, RemoteCluster, StartError};
 use ferrite_proto::raftpb::{Entry, HardState};
 use ferrite_proto::{LogIndex, MemberId, Term};
-use ferrite_wal::fs::{Fs as _, OpenMode};
+use ferrite_wal::fs::{Fs as _, OpenMode, read_all};
 use ferrite_wal::memfs::MemFs;
-use ferrite_wal::names::snap_name;
+use ferrite_wal::names::{snap_name, wal_name};
 
 const SEGMENT_BYTES: u64 = 4 << 10;
 
@@ -99,6 +101,50 @@ fn a_forced_cluster_never_starts_from_a_snapshot_that_its_old_leader_sent() {
     drop(alone);
     let restarted = recover_on(&disk, &config(), None).expect("it starts");
     assert_eq!(restarted.storage.log().iter().last(), acknowledged.last());
+}
+
+#[test]
+fn a_refused_force_new_cluster_changes_no_file() {
+    let disk = disk();
+    let first = recover_on(&disk, &config(), None).expect("a new member");
+    // The store is loaded after the forced entries are known.
+    let backend = first.applier.backend();
+    backend.put(Bucket::Lease, &[0; 8], b"\xff");
+    let batch = backend.freeze().expect("changes");
+    first.engine.commit(&batch).expect("a commit");
+    drop(first);
+    let segment = config().wal_dir().join(wal_name(0, LogIndex::ZERO));
+    let records = || {
+        let mut bytes = read_all(&**disk.fs(), &segment).expect("a segment");
+        while bytes.pop_if(|byte| *byte == 0).is_some() {}
+        bytes
+    };
+    let (file, before) = (
+        config().snap_dir().join(snap_name(Term(1), LogIndex(2))),
+        records(),
+    );
+    drop(disk.fs().open(&file, OpenMode::Create).expect("a disk"));
+    let error = refused(recover_on(&disk, &forced(), None));
+    assert!(matches!(error, StartError::Damaged(_)), "{error}");
+    assert!(disk.exists(&file).expect("a disk"));
+    assert!(records() == before);
+}
+
+#[test]
+fn a_failed_rename_of_the_history_file_does_not_prevent_the_marker() {
+    let fs = MemFs::new(1);
+    fs.create_dir_all(&config().snap_dir()).expect("folders");
+    let disk = Disk::with_fs(Arc::new(fs.clone()), SEGMENT_BYTES);
+    let member = recover_on(&disk, &config(), None).expect("a new member");
+    fs.fail_rename_to(&config().member_dir().join("history"));
+    member.history.complete(History {
+        origin: None,
+        mark: Some(7),
+    });
+    let marker = Marker::of_running(&disk, &config(), &member.history);
+    marker
+        .write("entries are missing")
+        .expect("the same data directory");
 }
 
 #[test]

@@ -17,8 +17,8 @@ use ferrite_node::recovery::assemble::assemble;
 use ferrite_node::recovery::recover::recover_on;
 use ferrite_node::stage::log::{Input, LogStage};
 use ferrite_node::stage::raft::PersistJob;
-use ferrite_node::stage::{apply, raft};
-use ferrite_proto::etcdserverpb::Metadata;
+use ferrite_node::stage::{apply, commit, raft};
+use ferrite_proto::etcdserverpb::{InternalRaftRequest, Metadata};
 use ferrite_proto::raftpb::{ConfState, HardState, Message, MessageType, Snapshot};
 use ferrite_proto::walpb;
 use ferrite_proto::{LogIndex, MemberId, Term};
@@ -26,6 +26,7 @@ use ferrite_wal::fs::{Fs as _, OpenMode};
 use ferrite_wal::memfs::MemFs;
 use ferrite_wal::snap::snap_db_name;
 use ferrite_wal::{Recovered, Wal};
+use prost::Message as _;
 
 const SEGMENT_BYTES: u64 = 4 << 10;
 const TERM: Term = Term(2);
@@ -249,6 +250,25 @@ fn a_start_installs_the_recorded_snapshot_database_or_reports_it_missing() {
         Err(error) => error.to_string(),
     };
     assert!(refused.contains("holds applied index 9"), "{refused}");
+    // So is that of a cluster with the same index and term, but other members.
+    let other = database(&disk, &received, INDEX);
+    let backend = Backend::new(other.view().expect("a view"));
+    backend.put(
+        Bucket::Members,
+        b"1",
+        br#"{"id":1,"peerURLs":["http://a:1"]}"#,
+    );
+    other
+        .commit(&backend.freeze().expect("changes"))
+        .expect("a commit");
+    drop(other);
+    let refused = recover_on(&disk, &config, None)
+        .err()
+        .expect("a refusal")
+        .to_string();
+    assert!(refused.contains("without member 2"), "{refused}");
+    fs.remove_file(&received)
+        .expect("the file is not installed");
     drop(database(&disk, &received, INDEX));
     let again = recover_on(&disk, &config, None).expect("a member");
     assert_eq!(again.applier.progress().index, INDEX);
@@ -281,4 +301,53 @@ fn a_member_reports_installing_until_the_snapshot_is_loaded() {
     let (effects, installing) = step(apply::Input::Installed(view));
     assert!(!installing);
     assert_eq!(effects.progress.map(|progress| progress.index), Some(INDEX));
+}
+
+/// The member is at revision 2, and each fetched database at revision 1.
+#[test]
+fn a_repair_without_entries_to_replay_refuses_a_database_that_lacks_revisions() {
+    for skips in [false, true] {
+        let ((_fs, disk), config, now) = (disk(1), config(), Instant::now());
+        let recovered = recover_on(&disk, &config, None).expect("a member");
+        let mut stages = assemble::<()>(&config, recovered, 1, 1 << 32, now).expect("stages");
+        let mut step = |input| {
+            let effects = stages
+                .apply
+                .step::<()>(input, || now, |_| false, |_, _, _| {});
+            (
+                effects.expect("it goes on").commit,
+                stages.apply.applier().progress().index,
+            )
+        };
+        let put = |index| {
+            let request = InternalRaftRequest {
+                header: Some(fixtures::header(index)),
+                put: Some(fixtures::put("k", "v")),
+                ..InternalRaftRequest::default()
+            };
+            apply::Input::Apply(raft::ApplyJob {
+                entries: vec![fixtures::entry(
+                    LogIndex(index),
+                    TERM,
+                    request.encode_to_vec(),
+                )],
+                ..raft::ApplyJob::default()
+            })
+        };
+        // The stage stops after the first entry, and can only skip the second.
+        step(apply::Input::Repair(apply::Order::Retain(1)));
+        step(put(1));
+        step(put(2));
+        let index = LogIndex(1 + u64::from(skips));
+        drop(database(&disk, &config.files().fetched_database(), index));
+        let (mut inputs, _) = step(apply::Input::Repair(apply::Order::Replace(index)));
+        let effects = stages.commit.step(inputs.pop().expect("a replacement"));
+        let Some(report @ commit::Report::NotReplaced(_)) = effects.expect("it goes on").report
+        else {
+            panic!("the database is installed");
+        };
+        step(apply::Input::Report(report));
+        let (_, applied) = step(put(3));
+        assert_eq!(applied, LogIndex(if skips { 1 } else { 3 }));
+    }
 }

@@ -56,9 +56,8 @@ impl Temporary {
         }
     }
 
-    /// Syncs the file and renames it to its final name. Returns the duration of the sync. If a file with that name
-    /// exists, it is equally valid and is kept. Its name may not be durable yet, so the directory is synced in either
-    /// case.
+    /// Syncs the file and renames it to its final name. Returns the duration of the sync. A file with that name
+    /// is replaced: it may be that of another cluster, from before `--force-new-cluster`.
     fn keep_as(
         mut self,
         dir: &Path,
@@ -68,11 +67,8 @@ impl Temporary {
         let started = Instant::now();
         self.file.sync_all()?;
         let synced = started.elapsed();
-        let target = dir.join(name);
-        if !target.try_exists()? {
-            fs::rename(&self.path, &target)?;
-            self.kept = true;
-        }
+        fs::rename(&self.path, dir.join(name))?;
+        self.kept = true;
         sync_dir(dir)?;
         Ok(synced)
     }

@@ -84,13 +84,13 @@ async fn large_snapshots_are_transferred_in_both_directions() {
         (1, 1)
     );
 
-    // A second database for the same index: the existing file is kept, and the transfer succeeds.
+    // A second database for the same index: it replaces the first.
     *a.node.source.lock() = Some((database(10), 10));
     send_snapshot(&a, MemberId(2), LogIndex(0x1234));
     eventually("the second report", || a.node.snapshots.lock().len() == 2).await;
     assert_eq!(a.node.snapshots.lock()[1], (MemberId(2), true));
     assert_eq!(files(&b), ["0000000000001234.snap.db"]);
-    assert_eq!(read(&b, "0000000000001234.snap.db").len(), db.len());
+    assert_eq!(read(&b, "0000000000001234.snap.db").len(), 10);
     a.stop().await;
     b.stop().await;
 }

@@ -29,7 +29,16 @@ pub fn snap_db_name(index: LogIndex) -> String {
     format!("{index:016x}{SNAP_DB_SUFFIX}")
 }
 
-pub(crate) fn parse_pair(stem: &str) -> Option<(u64, u64)> {
+/// The index in the name of a `.snap` file or of a received database; `None` for any other name.
+pub(crate) fn parse_snap_index(name: &str) -> Option<LogIndex> {
+    let index = match name.strip_suffix(SNAP_DB_SUFFIX) {
+        Some(stem) => parse_hex(stem)?,
+        None => parse_pair(name.strip_suffix(SNAP_SUFFIX)?)?.1,
+    };
+    Some(LogIndex(index))
+}
+
+fn parse_pair(stem: &str) -> Option<(u64, u64)> {
     let (first, second) = stem.split_once('-')?;
     if first.len() != 16 || second.len() != 16 {
         return None;

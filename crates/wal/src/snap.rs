@@ -14,7 +14,7 @@ use prost::Message;
 
 use crate::error::{Error, io};
 use crate::fs::{Fs, OpenMode, RealFs, read_all};
-use crate::names::{SNAP_DB_SUFFIX, SNAP_SUFFIX, parse_pair};
+use crate::names::{SNAP_DB_SUFFIX, SNAP_SUFFIX, parse_snap_index};
 pub use crate::names::{snap_db_name, snap_name};
 
 /// The result of a search for a usable snapshot.
@@ -142,13 +142,15 @@ impl SnapDir {
     }
 
     /// Removes the oldest `.snap` files and, counted separately, the oldest `.snap.db` files, until `max` of each are
-    /// left (0 keeps all). Returns the removed names.
-    pub fn purge(&self, max: usize) -> Result<Vec<String>, Error> {
+    /// left (0 keeps all). Files beyond the index that the database has `applied` stay and are not counted: their installation
+    /// may be queued. Returns the removed names.
+    pub fn purge(&self, max: usize, applied: LogIndex) -> Result<Vec<String>, Error> {
         let mut removed = Vec::new();
         if max == 0 {
             return Ok(removed);
         }
-        let names = self.fs.list(&self.dir).map_err(io("list", &self.dir))?;
+        let mut names = self.fs.list(&self.dir).map_err(io("list", &self.dir))?;
+        names.retain(|name| parse_snap_index(name) <= Some(applied));
         for suffix in [SNAP_SUFFIX, SNAP_DB_SUFFIX] {
             let of_kind: Vec<&String> =
                 names.iter().filter(|name| name.ends_with(suffix)).collect();
@@ -170,14 +172,18 @@ impl SnapDir {
         Ok(names)
     }
 
-    /// Removes the `.snap` files after an index, durably. Received databases stay.
-    pub fn remove_after(&self, index: LogIndex) -> Result<(), Error> {
-        for name in self.names()? {
-            let position = name.strip_suffix(SNAP_SUFFIX).and_then(parse_pair);
-            if position.is_some_and(|(_, at)| at > index.0) {
-                self.remove(&name)?;
-            }
+    /// Removes all received databases, and the `.snap` files beyond the index that the database has `applied`, durably. No
+    /// installation may be in progress.
+    pub fn remove_uninstalled(&self, applied: LogIndex) -> Result<(), Error> {
+        let mut names = self.fs.list(&self.dir).map_err(io("list", &self.dir))?;
+        names.retain(|name| {
+            parse_snap_index(name)
+                .is_some_and(|index| index > applied || name.ends_with(SNAP_DB_SUFFIX))
+        });
+        if names.is_empty() {
+            return Ok(());
         }
+        names.iter().try_for_each(|name| self.remove(name))?;
         self.fs.sync_dir(&self.dir).map_err(io("sync", &self.dir))
     }
 

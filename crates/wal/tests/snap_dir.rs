@@ -99,8 +99,11 @@ fn old_and_orphaned_snapshot_files_are_deleted() {
         snaps.remove_orphans().expect("removes"),
         ["db.tmp.99", "tmp.0.snap", "tmp12345"]
     );
-    assert_eq!(snaps.purge(0).expect("keeps all"), Vec::<String>::new());
-    let removed = snaps.purge(4).expect("purges");
+    assert_eq!(
+        snaps.purge(0, LogIndex(7)).expect("keeps all"),
+        Vec::<String>::new()
+    );
+    let removed = snaps.purge(4, LogIndex(7)).expect("purges");
     assert_eq!(
         removed,
         [
@@ -117,6 +120,20 @@ fn old_and_orphaned_snapshot_files_are_deleted() {
         fs.content(&Path::new(DIR).join("db")).is_some(),
         "the database stays"
     );
+}
+
+#[test]
+fn a_purge_keeps_the_files_of_queued_installations() {
+    let fs = disk(1);
+    let snaps = dir(&fs);
+    for index in [2, 3, 8, 9] {
+        snaps.save(&raft_snapshot(1, index)).expect("saves");
+    }
+    for index in [8, 9] {
+        put(&fs, &snap_db_name(LogIndex(index)), b"database");
+    }
+    let removed = snaps.purge(1, LogIndex(3)).expect("purges");
+    assert_eq!(removed, [snap_name(Term(1), LogIndex(2))]);
 }
 
 /// Only damaged files are renamed. A file that cannot be read now may be valid.

@@ -8,7 +8,7 @@ use ferrite_membership::version_policy::{ServerTooOld, UnsupportedStorage};
 use ferrite_membership::{Cluster, Version, bucket};
 use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_mvcc::{FileView, ReadError};
-use ferrite_proto::{LogIndex, Term};
+use ferrite_proto::{LogIndex, MemberId, Term, walpb};
 
 use crate::state::version::{check_program, check_storage};
 
@@ -26,6 +26,17 @@ pub enum Incompatible {
         "storage {0}: a newer program has changed the layout of the database; start this member with that program, and downgrade the cluster first"
     )]
     Storage(#[from] UnsupportedStorage),
+}
+
+/// How a database differs from the raft snapshot that it is named after.
+#[derive(Debug, thiserror::Error)]
+pub enum OtherSnapshot {
+    /// It has applied another entry last.
+    #[error("holds applied index {} of term {}", .0.index, .0.term)]
+    Position(AppliedPosition),
+    /// It lacks this member.
+    #[error("is that of a cluster without member {0:x}")]
+    Membership(MemberId),
 }
 
 /// The metadata in the database file.
@@ -111,6 +122,24 @@ impl DatabaseMetadata {
             check_program(version)?;
         }
         Ok(())
+    }
+
+    /// Checks that this is the database of a raft snapshot. After `--force-new-cluster`, two clusters can have the same index
+    /// and term, but not the same members. Databases of etcd 3.4 hold neither a term nor members.
+    ///
+    /// # Errors
+    /// [`OtherSnapshot`].
+    pub fn check_snapshot(&self, record: &walpb::Snapshot) -> Result<(), OtherSnapshot> {
+        let AppliedPosition { index, term } = self.progress;
+        if index != record.index || ![Term::ZERO, record.term].contains(&term) {
+            return Err(OtherSnapshot::Position(self.progress));
+        }
+        let mut ids =
+            (record.conf_state.iter()).flat_map(|it| it.voters.iter().chain(&it.learners));
+        match ids.find(|id| self.cluster.member(**id).is_none()) {
+            Some(id) if !self.cluster.members.is_empty() => Err(OtherSnapshot::Membership(*id)),
+            _ => Ok(()),
+        }
     }
 
     /// The cluster version.

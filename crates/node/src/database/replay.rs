@@ -21,6 +21,8 @@ pub struct Replay {
     pub cluster: Arc<Cluster>,
     /// Its revision after the last entry.
     pub revision: Revision,
+    /// Whether the member has skipped entries after that revision. The fetched database may then have a higher one.
+    pub has_skipped: bool,
 }
 
 /// Why a fetched database cannot reach the member's state.
@@ -44,7 +46,7 @@ pub enum ReplayError {
 }
 
 impl Replay {
-    /// Applies the entries in one commit.
+    /// Applies the entries in one commit, and compares the revisions. It does that also if there are no entries.
     ///
     /// # Errors
     /// [`ReplayError`]. The database must then not be used.
@@ -75,8 +77,11 @@ impl Replay {
             applier.apply(entry, |_| false)?;
         }
         let revision = Revision(applier.store().current_revision());
-        if revision != self.revision {
+        if revision < self.revision || (revision > self.revision && !self.has_skipped) {
             return Err(ReplayError::Diverged(revision, self.revision));
+        }
+        if self.entries.is_empty() {
+            return Ok(());
         }
         applier.save_consistent_index();
         if let Some(batch) = applier.backend().freeze() {

@@ -4,25 +4,20 @@ use std::collections::BTreeSet;
 
 use ferrite_membership::Cluster;
 use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType};
-use ferrite_proto::{LogIndex, MemberId, Term, walpb};
-use ferrite_wal::Wal;
-use ferrite_wal::snap::SnapDir;
+use ferrite_proto::{MemberId, Term};
 use prost::Message as _;
 
 use super::error::StartError;
 
 /// Marks the whole log as committed, then appends committed entries that remove
-/// every other member.
+/// every other member. Changes only `recovered`, and returns the new entries, which the caller must save with the hard state.
 ///
 /// Entries beyond the commit index may have been acknowledged, because the commit index is persisted later than the
 /// entries. Keeping an unacknowledged entry breaks no promise; dropping an acknowledged one would.
 pub(super) fn force_new_cluster(
-    wal: &mut Wal,
-    snaps: &SnapDir,
-    start: &walpb::Snapshot,
     recovered: &mut ferrite_wal::Recovered,
     newest: &Cluster,
-) -> Result<(), StartError> {
+) -> Result<Vec<Entry>, StartError> {
     let member_id = recovered.metadata.node_id;
     let commit = recovered.hard_state.commit;
     let what = match newest.member(member_id) {
@@ -60,19 +55,8 @@ pub(super) fn force_new_cluster(
             .into(),
         });
     }
-    // A crash can leave the record of a leader's snapshot beyond the commit index. The new cluster will pass that index, and a
-    // start must not install the old cluster's database then. The last record counts, so repeat the one that the log starts from.
-    let mut start = start.clone();
-    if start.index > LogIndex::ZERO {
-        // etcd 3.4 records no membership.
-        start.conf_state.get_or_insert_with(|| newest.conf_state());
-    }
-    wal.save_snapshot(&start)?;
-    // etcd up to 3.6 starts from the newest file instead.
-    snaps.remove_after(start.index)?;
     recovered.hard_state.commit = index;
     recovered.hard_state.term = term;
-    wal.save(Some(&recovered.hard_state), &forged, true)?;
-    recovered.entries.extend(forged);
-    Ok(())
+    recovered.entries.extend_from_slice(&forged);
+    Ok(forged)
 }

@@ -9,6 +9,7 @@ pub(crate) mod error;
 mod force_new_cluster;
 pub mod log_fault;
 pub mod lost_log;
+mod received;
 pub mod recover;
 mod resolve;
 pub mod witness;

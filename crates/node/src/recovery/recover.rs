@@ -10,8 +10,9 @@
 //! | entries synced, not applied | log ahead of `db` | both: later entries are applied once committed |
 //! | database commit | `db` ahead of the log's commit index | the database: what it has applied is committed |
 //! | `.snap` written, no log record | an orphaned `.snap` | the log: a `.snap` without a record is ignored |
-//! | received database renamed to `<i>.snap.db`, no record | an orphan | the log: the file is ignored, later purged |
-//! | log record of a received snapshot | `db` behind, `<i>.snap.db` exists | the received file is renamed over `db` |
+//! | received database renamed to `<i>.snap.db`, no record | an orphan | the log: the file is removed |
+//! | log record of a received snapshot | no commit index covers it | the old log: the record is revoked, its files are removed |
+//! | commit index of that record | `db` behind, `<i>.snap.db` exists | the received file is renamed over `db` |
 //! | received database renamed over `db` | `db` at the snapshot's index | the database, then the log after it |
 //!
 //! If the log lacks entries that the database has applied or that the log's own commit index covers, no crash
@@ -23,6 +24,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use ferrite_apply::{AppliedPosition, Applier, Lessor};
+use ferrite_injected_bugs::rare_branch;
 use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::flags::{Taken, check_unused};
 use ferrite_lifecycle::history::{History, forced_origin, origin_of};
@@ -37,13 +39,13 @@ use ferrite_proto::raftpb::{
 use ferrite_proto::walpb;
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_raft::MemStorage;
-use ferrite_wal::{Wal, snap};
+use ferrite_wal::Wal;
 use prost::Message;
 
 use super::error::{StartError, io};
 use super::force_new_cluster::force_new_cluster;
 use super::log_fault::LogFault;
-use super::resolve;
+use super::{received, resolve};
 use crate::config::Config;
 use crate::database::disk::Disk;
 use crate::database::engine::{DatabaseView, Engine};
@@ -487,25 +489,29 @@ pub(crate) fn with_wal_repair<T>(
     }
 }
 
+/// After a kill or a failed rename, recent names may exist only in memory. Recovery relies on them, so this makes them durable.
+fn sync_names(disk: &Disk, config: &Config) -> Result<(), StartError> {
+    let (wal_dir, snap_dir) = (config.wal_dir(), config.snap_dir());
+    if let Some(parent) = wal_dir.parent() {
+        match disk.fs().sync_dir(parent) {
+            // The parent directory existed before this member and belongs to another user.
+            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {}
+            synced => synced.map_err(io("sync the folder", parent))?,
+        }
+    }
+    for folder in [&*wal_dir, &*snap_dir] {
+        disk.fs()
+            .sync_dir(folder)
+            .map_err(io("sync the folder", folder))?;
+    }
+    Ok(())
+}
+
 fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, StartError> {
     let (wal_dir, snaps) = (config.wal_dir(), disk.snap_dir(&config.snap_dir()));
     snaps.remove_orphans()?;
     if !config.no_fsync {
-        // After a kill, recent renames may exist only in memory. Recovery relies on these names, so make them
-        // durable.
-        let snap_dir = config.snap_dir();
-        if let Some(parent) = wal_dir.parent() {
-            match disk.fs().sync_dir(parent) {
-                // The parent directory existed before this member and belongs to another user.
-                Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {}
-                synced => synced.map_err(io("sync the folder", parent))?,
-            }
-        }
-        for folder in [&*wal_dir, &*snap_dir] {
-            disk.fs()
-                .sync_dir(folder)
-                .map_err(io("sync the folder", folder))?;
-        }
+        sync_names(disk, config)?;
     }
     let record = with_wal_repair(disk, &wal_dir, || {
         Wal::newest_valid_snapshot_on(&**disk.fs(), &wal_dir)
@@ -514,15 +520,10 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
     let mut engine = engine;
     let mut facts = read_metadata(config, &engine)?;
     if record.index > facts.progress.index {
-        engine =
-            install_received_database(disk, config, engine, record.index, facts.progress.index)?;
+        drop(engine);
+        received::install(disk, config, &record, facts.progress.index)?;
+        engine = open_engine(disk, config)?;
         facts = read_metadata(config, &engine)?;
-        if facts.progress.index != record.index {
-            return Err(StartError::Damaged(format!(
-                "the file received for snapshot {} holds applied index {}",
-                record.index, facts.progress.index
-            )));
-        }
     }
     facts.check_versions()?;
     engine = defragment_at_start(disk, config, engine)?;
@@ -583,6 +584,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
             progress.term = term_of(&recovered.entries, progress.index).unwrap_or(record.term);
         }
         if recovered.hard_state.commit < progress.index {
+            rare_branch!("a start finds the database ahead of the commit index");
             // Persist the commit index now. The next start ignores a snapshot record beyond the log's last commit
             // index, although the segments before that record may be gone by then.
             recovered.hard_state.commit = progress.index;
@@ -601,11 +603,12 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         )?;
     }
     let newest = with_later_changes(&cluster, &recovered.entries, progress.index);
-    if config.force_new_cluster {
-        force_new_cluster(&mut wal, &snaps, &record, &mut recovered, &newest)?;
+    let forged = if config.force_new_cluster {
+        Some(force_new_cluster(&mut recovered, &newest)?)
     } else {
         is_own_directory(config, &newest, member_id)?;
-    }
+        None
+    };
     if record.index > LogIndex::ZERO || !cluster.members.is_empty() {
         let snapshot = Snapshot {
             metadata: Some(SnapshotMetadata {
@@ -633,12 +636,14 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         progress,
         from_elsewhere,
     )?;
+    let found = found(identity(cluster_id, member_id), &storage, &applier);
+    let history = open_history(disk, config, found)?;
+    received::discard_others(&mut wal, &snaps, &record, &applier)?;
+    if let Some(forged) = forged {
+        wal.save(Some(&recovered.hard_state), &forged, true)?;
+    }
     Ok(Recovered {
-        history: open_history(
-            disk,
-            config,
-            found(identity(cluster_id, member_id), &storage, &applier),
-        )?,
+        history,
         disk: disk.clone(),
         wal,
         member_id,
@@ -719,33 +724,6 @@ pub(crate) fn term_of(entries: &[Entry], index: LogIndex) -> Option<Term> {
         .iter()
         .find(|entry| entry.index == index)
         .map(|entry| entry.term)
-}
-
-/// Replaces the database by a newer one that was received with a snapshot.
-fn install_received_database(
-    disk: &Disk,
-    config: &Config,
-    engine: Engine,
-    index: LogIndex,
-    applied: LogIndex,
-) -> Result<Engine, StartError> {
-    let received = config.snap_dir().join(snap::snap_db_name(index));
-    if !disk.exists(&received).map_err(io("open", &received))? {
-        return Err(StartError::SnapshotMissing {
-            path: config.database(),
-            applied,
-            index,
-            missing: received,
-        });
-    }
-    tracing::info!(
-        "snapshot-index" = index.0,
-        "Recovering from snapshot backend"
-    );
-    drop(engine);
-    disk.install_database(&received, &config.files())
-        .map_err(io("rename over the database", &received))?;
-    open_engine(disk, config)
 }
 
 /// Restores the membership that the database lacks, from the `.snap` file and the log.

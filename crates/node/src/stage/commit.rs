@@ -13,7 +13,7 @@ use bytes::Bytes;
 use ferrite_apply::AppliedPosition;
 use ferrite_bolt::CommitStats;
 use ferrite_failpoints::failpoint;
-use ferrite_injected_bugs::{injected_bug, invariant};
+use ferrite_injected_bugs::{injected_bug, invariant, rare_branch};
 use ferrite_membership::{Cluster, v2store};
 use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_mvcc::{Backend, Batch, FileView as _};
@@ -188,6 +188,9 @@ impl CommitStage {
             }
             Input::InstallApplied => {
                 self.defragmentation.installing = false;
+                if !self.defragmentation.waiting.is_empty() {
+                    rare_branch!("a defragmentation waits for an installation");
+                }
                 self.begin_rewrite()
             }
             Input::Defragment { ticket } => {
@@ -299,15 +302,13 @@ impl CommitStage {
     }
 
     fn replace(&mut self, replay: &Replay) -> Result<Effects, String> {
-        if !replay.entries.is_empty() {
-            let (path, index) = (self.files.fetched_database(), self.files.fetched_index());
-            let fetched = self.disk.open_database(&path, index, self.database_options);
-            if let Err(error) = fetched
-                .map_err(ReplayError::from)
-                .and_then(|fetched| replay.run(&fetched))
-            {
-                return Ok(Report::NotReplaced(error.to_string()).into());
-            }
+        let (path, index) = (self.files.fetched_database(), self.files.fetched_index());
+        let fetched = self.disk.open_database(&path, index, self.database_options);
+        if let Err(error) = fetched
+            .map_err(ReplayError::from)
+            .and_then(|fetched| replay.run(&fetched))
+        {
+            return Ok(Report::NotReplaced(error.to_string()).into());
         }
         self.install(Disk::install_fetched)
     }
@@ -413,7 +414,7 @@ impl CommitStage {
         self.bytes_since_snapshot = 0;
         if self.max_snapshots > 0 {
             self.snaps
-                .purge(self.max_snapshots)
+                .purge(self.max_snapshots, index)
                 .map_err(|error| error.to_string())?;
         }
         tracing::info!("snapshot-index" = index.0, "saved snapshot to disk");
@@ -434,6 +435,7 @@ impl CommitStage {
         state.installing = true;
         state.waiting.append(&mut state.current);
         if let Some(rewrite) = state.rewrite.take() {
+            rare_branch!("an installation ends a defragmentation");
             rewrite.abandon(&self.disk);
         }
         rename(&self.disk, &self.files)

@@ -16,9 +16,9 @@ use ferrite_node::database::fault_marker;
 use ferrite_node::database::history_file::read_record;
 use ferrite_node::database::metadata::DatabaseMetadata;
 use ferrite_node::files::DatabaseFiles;
-use ferrite_proto::LogIndex;
 use ferrite_proto::etcdserverpb::AlarmType;
 use ferrite_proto::raftpb::{ConfChange, EntryType};
+use ferrite_proto::{LogIndex, walpb};
 use ferrite_wal::names::snap_db_name;
 use prost::Message;
 
@@ -102,7 +102,9 @@ impl Directories {
         let received = path.with_file_name(snap_db_name(log.start.index));
         if verified(&path)? < log.start.index.0 && received.exists() {
             verified(&received)?;
-            path = received;
+            if is_database_of(&received, &log.start, timeout)? {
+                path = received;
+            }
         }
         Ok(file::open_read_only(&path, timeout)?)
     }
@@ -132,6 +134,13 @@ impl Directories {
             }),
         }
     }
+}
+
+/// Whether a sound file holds the state of this raft snapshot.
+fn is_database_of(path: &Path, record: &walpb::Snapshot, timeout: Duration) -> Result<bool, Error> {
+    let db = file::open_read_only(path, timeout)?;
+    let view = DatabaseView::open(&db).map_err(Error::database(path))?;
+    Ok(DatabaseMetadata::read(&view).is_ok_and(|it| it.check_snapshot(record).is_ok()))
 }
 
 /// A stopped member with sound files.

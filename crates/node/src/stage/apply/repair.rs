@@ -111,7 +111,7 @@ impl ApplyStage {
                     entries: Vec::new(),
                     bytes_left,
                 });
-                self.repair.status.lock().retained_after = Some(self.applier.progress().index);
+                self.repair.status.lock().retained_after = Some(self.taken().index);
             }
             Order::Release => {
                 self.release();
@@ -138,13 +138,20 @@ impl ApplyStage {
             }
             Report::Rewritten(outcome) => outcome,
             Report::NotReplaced(reason) => {
-                self.waiting = BlockedOn::Nothing;
+                // `retry` ends this wait, unless entries were skipped.
+                self.waiting = BlockedOn::Repair;
                 self.release();
                 Err(reason)
             }
         };
         self.repair.status.lock().outcome = Some(outcome);
         self.retry(effects);
+    }
+
+    /// The last entry that this stage has applied or skipped.
+    fn taken(&self) -> AppliedPosition {
+        let skipped = self.repair.skipped.as_ref();
+        skipped.map_or(self.applier.progress(), |(position, _)| *position)
     }
 
     fn release(&mut self) {
@@ -178,15 +185,10 @@ impl ApplyStage {
         let Some(index) = self.repair.fetched else {
             return;
         };
-        let applied = self.applier.progress();
-        if is_stuck && applied.index < index {
+        if is_stuck && self.taken().index < index {
             self.skip_through(index, effects);
         }
-        let progress = self
-            .repair
-            .skipped
-            .as_ref()
-            .map_or(applied, |(position, _)| *position);
+        let progress = self.taken();
         if progress.index < index {
             return;
         }
@@ -201,6 +203,7 @@ impl ApplyStage {
             config: self.applier.config().clone(),
             cluster: Arc::clone(&self.cluster),
             revision: Revision(self.applier.store().current_revision()),
+            has_skipped: self.repair.skipped.is_some(),
         }));
         self.waiting = BlockedOn::Install {
             progress,
@@ -257,7 +260,7 @@ impl ApplyStage {
     }
 
     /// Ends the repair after any installation: what was held or retained belongs to the old file.
-    pub(super) fn end_repair<R>(&mut self, effects: &mut Effects<R>) {
+    pub(super) fn end_repair<R>(&mut self, now: Instant, effects: &mut Effects<R>) {
         let status = Arc::clone(&self.repair.status);
         let ended = std::mem::replace(
             &mut self.repair,
@@ -271,9 +274,8 @@ impl ApplyStage {
         }
         if ended.skipped.is_some() {
             // A leader has missed the grants in the skipped entries.
-            effects
-                .leases
-                .push(LeaseChange::FirstCommitInTerm(self.applier.progress().term));
+            let change = LeaseChange::FirstCommitInTerm(self.applier.progress().term);
+            self.publisher.leases.follow(change, now);
         }
         let mut status = ended.status.lock();
         let outcome = ended.fetched.map(|_| Ok(())).or(status.outcome.take());

@@ -3,6 +3,7 @@
 mod crash;
 mod data_directories;
 pub mod failpoints;
+mod file_names;
 mod lost_log;
 mod one_member;
 mod soak;
