@@ -5,11 +5,14 @@
 //! batches. A compacted watcher receives nothing more, but keeps its ID. If a stream's queue is full, the watcher
 //! becomes unsynced at exactly the revision that did not fit. Its stream then sends the queued events before it
 //! reads history. If all queues together are too large, the streams that are furthest behind lose their queues, and read history too.
+//!
+//! The store is ahead of the published revision while a batch of entries is applied, and so are watchers that read it. A progress
+//! notification for a whole stream is never behind what that stream has sent: it waits for the publication, and history does not pass it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use ferrite_injected_bugs::injected_bug;
+use ferrite_injected_bugs::{injected_bug, invariant};
 use ferrite_mvcc::{Changes, Event};
 use thiserror::Error;
 
@@ -289,6 +292,10 @@ struct Stream {
     woken: bool,
     /// Whether history comes before the queue next. They take turns, so that neither starves the other.
     history_first: bool,
+    /// The highest revision of the store that a watcher has reached by its creation or by history.
+    reached: i64,
+    /// Number of progress notifications for the whole stream in the queue.
+    queued_progress: usize,
 }
 
 /// All watchers of a member.
@@ -441,9 +448,10 @@ impl Registry {
         let mut withdrawn = false;
         stream.queue.retain(|queued| match queued.delivery {
             Delivery::Progress { revision, .. } if queued.watcher.is_none() => {
-                let holds = state == State::Synced && create.start_revision <= revision;
+                let holds = create.start_revision == 0 && current <= revision;
                 if !holds {
                     withdrawn = true;
+                    stream.queued_progress -= 1;
                     self.pending.remove(&queued.delivery);
                 }
                 holds
@@ -455,6 +463,7 @@ impl Registry {
             false => Vec::new(),
         };
         stream.watchers.insert(id, number);
+        stream.reached = stream.reached.max(current);
         if create.progress_notify {
             stream.notices.insert(id, true);
         }
@@ -585,7 +594,7 @@ impl Registry {
         let Some(stream) = self.streams.get_mut(id) else {
             return;
         };
-        stream.queued_bytes = 0;
+        (stream.queued_bytes, stream.queued_progress) = (0, 0);
         for queued in std::mem::take(&mut stream.queue) {
             self.pending.remove(&queued.delivery);
             let number = queued.watcher;
@@ -709,6 +718,10 @@ impl Registry {
         let Some(stream) = self.streams.get(id.0) else {
             return;
         };
+        if revision < stream.reached && !injected_bug!("progress-behind-history") {
+            self.pending_progress.insert(id, stream.reached);
+            return;
+        }
         let behind = !stream.behind.is_empty() && !injected_bug!("progress-while-behind");
         let started = |number: &u32| {
             self.watchers
@@ -770,6 +783,7 @@ impl Registry {
         if stream.queue.len() >= self.limits.responses_of(stream) {
             return;
         }
+        stream.queued_progress += usize::from(watcher.is_none());
         if let Some(watcher) = watcher.and_then(|number| self.watchers.get_mut(number)) {
             watcher.queued += 1;
         }
@@ -802,7 +816,11 @@ impl Registry {
         };
         stream.woken = false;
         let history_first = std::mem::replace(&mut stream.history_first, false);
-        if history_first && let Some(plan) = self.plan(id) {
+        let may_pass = stream.queued_progress == 0 || injected_bug!("history-passes-progress");
+        if history_first
+            && may_pass
+            && let Some(plan) = self.plan(id)
+        {
             return Work::CatchUp(plan);
         }
         let Some(stream) = self.streams.get_mut(id.0) else {
@@ -823,6 +841,15 @@ impl Registry {
         for queued in stream.queue.drain(..count) {
             stream.queued_bytes -= queued.bytes;
             self.pending.remove(&queued.delivery);
+            if let (None, &Delivery::Progress { revision, .. }) = (queued.watcher, &queued.delivery)
+            {
+                stream.queued_progress -= 1;
+                invariant!(
+                    revision >= stream.reached,
+                    "progress {revision} follows revision {}",
+                    stream.reached
+                );
+            }
             if let Some(watcher) = queued
                 .watcher
                 .and_then(|number| self.watchers.get_mut(number))
@@ -962,6 +989,7 @@ impl Registry {
                 });
             }
             stream.behind.remove(&(reader.next, number));
+            stream.reached = stream.reached.max(next - 1);
             watcher.next = watcher
                 .next
                 .max(next + i64::from(injected_bug!("catch-up-skips")));

@@ -160,6 +160,40 @@ fn progress_follows_its_events_and_waits_for_the_published_revision() {
     assert_eq!(told(&mut registry, stream), ["0@8:k", "-1@8"]);
 }
 
+/// Delivers the next batch of history, which has one event of `key` for each revision up to the store's.
+fn read_history(registry: &mut Registry, stream: StreamId, key: &str, current: i64) {
+    let Work::CatchUp(plan) = registry.take(stream, Allowance::default()) else {
+        panic!("history comes next");
+    };
+    let events = (plan.from()..=current).map(|at| event(key, at)).collect();
+    registry.deliver_history(plan.into_page(events, current + 1, current));
+}
+
+#[test]
+fn progress_is_not_behind_the_history_that_was_sent() {
+    let mut registry = Registry::new(Limits::default(), 5);
+    let stream = registry.open();
+    registry.create(stream, &create("k", 2), 5).unwrap();
+    registry.request_progress(stream, 6);
+    read_history(&mut registry, stream, "k", 8);
+    (6..=8).for_each(|revision| publish(&mut registry, revision, &["k"]));
+    assert_eq!(told(&mut registry, stream), ["-1@8"]);
+}
+
+#[test]
+fn history_does_not_pass_a_queued_progress_notification() {
+    let mut registry = Registry::new(Limits::default(), 5);
+    let stream = registry.open();
+    registry.create(stream, &create("k", 0), 5).unwrap();
+    publish(&mut registry, 6, &["k"]);
+    let taken = registry.take(stream, Allowance::default());
+    assert!(matches!(taken, Work::Deliver(_)));
+    registry.request_progress(stream, 6);
+    registry.snapshot_installed(9);
+    assert_eq!(told(&mut registry, stream), ["-1@6"]);
+    read_history(&mut registry, stream, "k", 9);
+}
+
 /// KB-05: a queued progress notification must not apply to a watcher that was created later.
 #[test]
 fn a_queued_progress_response_does_not_cover_later_watchers() {
