@@ -44,22 +44,17 @@ pub struct AppliedPosition {
     pub term: Term,
 }
 
-/// Changes to the simple tokens. Each member has its own tokens; they are not replicated.
+/// A new simple token. Each member keeps its tokens in memory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum TokenChange {
-    /// This token and index identify the user in later requests.
-    Assigned {
-        /// The user.
-        user: String,
-        /// The random part of the token.
-        prefix: String,
-        /// The index that completes the token.
-        index: LogIndex,
-    },
-    /// All tokens of this user are invalid.
-    DroppedUser(String),
-    /// All tokens are invalid.
-    DroppedAll,
+pub struct AssignedToken {
+    /// The user that the token identifies in later requests.
+    pub user: String,
+    /// The random part of the token.
+    pub prefix: String,
+    /// The index that completes the token.
+    pub index: LogIndex,
+    /// The auth revision at the assignment.
+    pub auth_revision: u64,
 }
 
 /// An action that the node must perform after an entry.
@@ -86,8 +81,8 @@ pub enum Effect {
     },
     /// A lease was revoked, and its keys were deleted.
     LeaseRevoked(i64),
-    /// Tokens were assigned or dropped.
-    Tokens(TokenChange),
+    /// A user got a token.
+    TokenAssigned(AssignedToken),
     /// The request changes nothing. The text describes it for the log.
     Ignored(String),
 }
@@ -172,7 +167,7 @@ impl Applier {
     }
 
     /// Replaces the whole state by the database of a raft snapshot. Readers see either the old or the new state,
-    /// never a mixture. Returns further actions, in order.
+    /// never a mixture. `publish` gets the new alarms. It runs before any reader can read the new keys.
     ///
     /// # Errors
     /// The database file is damaged. The state is then unchanged.
@@ -181,19 +176,25 @@ impl Applier {
         file: Arc<dyn FileView>,
         cluster: Cluster,
         progress: AppliedPosition,
-    ) -> Result<Vec<Effect>, ReadError> {
+        publish: impl FnOnce(&Alarms),
+    ) -> Result<(), ReadError> {
         let incoming = Backend::new(Arc::clone(&file));
         let mut lessor = Lessor::load(&incoming, self.config.lease_ttl_min_seconds)?;
         let alarms = Alarms::load(&incoming)?;
         let auth = AuthStore::load(&incoming)?;
-        self.store
-            .install(file, &mut lessor)
-            .map_err(|error| ReadError(error.to_string()))?;
+        let loaded = self.store.load(file, &mut lessor);
+        let loaded = loaded.map_err(|error| ReadError(error.to_string()))?;
+        self.store.install(loaded, || {
+            if !injected_bug!("users-stay-at-install") {
+                self.auth.replace(&auth);
+            }
+            self.lessor.replace(lessor);
+            publish(&alarms);
+        });
         self.alarms = alarms;
-        self.lessor.replace(lessor);
         self.cluster = cluster;
         self.progress = progress;
-        Ok(self.replace_auth(&auth))
+        Ok(())
     }
 
     /// Reads what [`Applier::install`] reads in `file`, except the revisions, and changes nothing.
@@ -624,6 +625,8 @@ impl Applier {
         let Some(keys) = self.lessor.keys(id) else {
             return Err(ApplyError::LeaseNotFound);
         };
+        // The lease goes first: no reader may find it with a part of its keys, or after their deletion.
+        self.lessor.remove(id, &self.backend);
         if !keys.is_empty() && !injected_bug!("revoke-leaves-keys") {
             let mut txn = self.store.write();
             for key in &keys {
@@ -631,7 +634,6 @@ impl Applier {
             }
             self.changes = txn.end();
         }
-        self.lessor.remove(id, &self.backend);
         effects.push(Effect::LeaseRevoked(id));
         let header = Some(self.header());
         Ok(Response::LeaseRevoke(

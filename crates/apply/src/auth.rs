@@ -6,7 +6,7 @@ use ferrite_membership::Version;
 use ferrite_proto::LogIndex;
 use ferrite_proto::etcdserverpb::InternalRaftRequest;
 
-use crate::applier::{Applier, Effect, TokenChange};
+use crate::applier::{Applier, AssignedToken, Effect};
 use crate::error::ApplyError;
 use crate::response::Response;
 
@@ -82,7 +82,6 @@ impl Applier {
         {
             return Some(Err(error.into()));
         }
-        let mut tokens = |change| effects.push(Effect::Tokens(change));
         let token_index = match self.cluster().version {
             Some(version) if version >= PREVIOUS_INDEX_TOKENS_SINCE => index - 1,
             _ => index,
@@ -92,9 +91,7 @@ impl Applier {
         let outcome = if request.auth_enable.is_some() {
             store.enable(backend).map(done)
         } else if request.auth_disable.is_some() {
-            if store.disable(backend) {
-                tokens(TokenChange::DroppedAll);
-            }
+            store.disable(backend);
             Ok(AuthResponse::Done)
         } else if request.auth_status.is_some() {
             Ok(store.status())
@@ -104,30 +101,25 @@ impl Applier {
                 user,
                 prefix,
                 index,
-                ..
+                revision,
             }) = &answer
             {
-                tokens(TokenChange::Assigned {
+                effects.push(Effect::TokenAssigned(AssignedToken {
                     user: user.clone(),
                     prefix: prefix.clone(),
                     index: LogIndex(*index),
-                });
+                    auth_revision: *revision,
+                }));
             }
             answer
         } else if let Some(asked) = &request.auth_user_add {
             store.user_add(asked, index.0, backend).map(done)
         } else if let Some(asked) = &request.auth_user_delete {
-            let outcome = store.user_delete(&asked.name, backend);
-            if outcome.is_ok() {
-                tokens(TokenChange::DroppedUser(asked.name.clone()));
-            }
-            outcome.map(done)
+            store.user_delete(&asked.name, backend).map(done)
         } else if let Some(asked) = &request.auth_user_change_password {
-            let outcome = store.user_change_password(asked, index.0, backend);
-            if outcome.is_ok() {
-                tokens(TokenChange::DroppedUser(asked.name.clone()));
-            }
-            outcome.map(done)
+            store
+                .user_change_password(asked, index.0, backend)
+                .map(done)
         } else if let Some(asked) = &request.auth_user_grant_role {
             store.user_grant_role(asked, backend).map(done)
         } else if let Some(asked) = &request.auth_user_get {
@@ -156,19 +148,5 @@ impl Applier {
             Ok(answer) => Ok(Response::Auth { revision, answer }),
             Err(error) => Err(error.into()),
         })
-    }
-
-    /// The tokens that become invalid when a raft snapshot replaces the users.
-    pub(crate) fn replace_auth(&mut self, incoming: &ferrite_auth::Store) -> Vec<Effect> {
-        if injected_bug!("users-stay-at-install") {
-            return Vec::new();
-        }
-        let dropped = self.auth.replace(incoming);
-        let changes = if self.auth.view().enabled() {
-            dropped.into_iter().map(TokenChange::DroppedUser).collect()
-        } else {
-            vec![TokenChange::DroppedAll]
-        };
-        changes.into_iter().map(Effect::Tokens).collect()
     }
 }

@@ -14,10 +14,10 @@ mod response;
 
 pub use alarms::{Alarms, MemberAlarm};
 pub use applier::{
-    Applied, AppliedPosition, Applier, Config, Effect, StateError, TokenChange, conf_state_json,
+    Applied, AppliedPosition, Applier, AssignedToken, Config, Effect, StateError, conf_state_json,
 };
 pub use error::ApplyError;
-pub use ferrite_auth::{AuthResponse as AuthAnswer, ROOT, View as AuthView};
+pub use ferrite_auth::{AuthResponse as AuthAnswer, ROOT, State as AuthState, View as AuthView};
 pub use ferrite_lease::{Lessor, View as LeaseView};
 pub use operation::operation;
 pub use response::Response;

@@ -1,6 +1,7 @@
 //! The current users and roles, whether authentication is enabled, and the permission checks.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -72,12 +73,26 @@ pub struct Credentials {
 }
 
 /// The auth state at one revision.
-#[derive(Debug, Clone, Default)]
+#[derive(Clone, Default)]
 pub struct State {
     pub(crate) enabled: bool,
     pub(crate) revision: u64,
     pub(crate) users: BTreeMap<String, Arc<User>>,
     pub(crate) roles: BTreeMap<String, authpb::Role>,
+    /// For each user, the auth revision before which its simple tokens are invalid. Like the tokens, it is not stored.
+    pub(crate) tokens_from: BTreeMap<String, u64>,
+}
+
+/// Shows only what is replicated.
+impl fmt::Debug for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("State")
+            .field("enabled", &self.enabled)
+            .field("revision", &self.revision)
+            .field("users", &self.users)
+            .field("roles", &self.roles)
+            .finish_non_exhaustive()
+    }
 }
 
 impl State {
@@ -89,6 +104,13 @@ impl State {
     /// The auth revision, which increases with every change of users and roles.
     pub fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// Whether a simple token that a user got at this auth revision is valid. A token ends with its user, with the user's
+    /// password, and when authentication is disabled. It thus ends in the same step in which the auth revision changes.
+    pub fn accepts_token(&self, user: &str, assigned_at: u64) -> bool {
+        self.users.contains_key(user)
+            && (self.tokens_from.get(user)).is_none_or(|from| assigned_at >= *from)
     }
 
     /// Returns the password hash of a user.

@@ -85,6 +85,7 @@ impl Store {
                 revision,
                 users,
                 roles,
+                tokens_from: BTreeMap::new(),
             }),
         })
     }
@@ -101,24 +102,21 @@ impl Store {
         &self.view
     }
 
-    /// Takes over the users and roles of `other`. Returns the users whose tokens become invalid: those that were
-    /// deleted or have another password, or all users if authentication is now disabled.
-    pub fn replace(&mut self, other: &Store) -> Vec<String> {
+    /// Takes over the users and roles of `other`. Only the tokens of users with the same password stay valid, and only if
+    /// authentication is enabled.
+    pub fn replace(&mut self, other: &Store) {
         let before = self.view.state();
-        let after = other.view.state();
-        self.view.set((*after).clone());
-        before
-            .users
-            .iter()
-            .filter(|(name, user)| {
-                !after.enabled
-                    || after
-                        .users
-                        .get(*name)
-                        .is_none_or(|now| now.record.password != user.record.password)
-            })
-            .map(|(name, _)| name.clone())
-            .collect()
+        let mut after = (*other.view.state()).clone();
+        let tokens_from = after.users.iter().map(|(name, user)| {
+            let known = before.users.get(name).filter(|_| after.enabled);
+            let from = match known.is_some_and(|it| it.record.password == user.record.password) {
+                true => before.tokens_from.get(name).copied().unwrap_or(0),
+                false => after.revision,
+            };
+            (name.clone(), from)
+        });
+        after.tokens_from = tokens_from.collect();
+        self.view.set(after);
     }
 
     /// Enables authentication. The auth revision does not change.
@@ -148,6 +146,8 @@ impl Store {
                 state.enabled = false;
                 backend.put(Bucket::Auth, ENABLED_KEY, &[0]);
                 next_revision(state, backend);
+                let names = state.users.keys().cloned();
+                state.tokens_from = names.map(|name| (name, state.revision)).collect();
             }
             was
         })
@@ -222,6 +222,7 @@ impl Store {
             };
             put_user(state, record, backend);
             next_revision(state, backend);
+            (state.tokens_from).insert(request.name.clone(), state.revision);
             Ok(())
         })
     }
@@ -236,6 +237,7 @@ impl Store {
                 return Err(Error::InvalidManagement);
             }
             state.users.remove(name).ok_or(Error::UserNotFound)?;
+            state.tokens_from.remove(name);
             backend.delete(Bucket::AuthUsers, name.as_bytes());
             next_revision(state, backend);
             Ok(())
@@ -267,6 +269,7 @@ impl Store {
             };
             put_user(state, record, backend);
             next_revision(state, backend);
+            (state.tokens_from).insert(request.name.clone(), state.revision);
             Ok(())
         })
     }

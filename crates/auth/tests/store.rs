@@ -497,7 +497,7 @@ fn records_have_etcds_bytes() {
 }
 
 #[test]
-fn restoring_a_snapshot_reports_the_users_whose_tokens_are_invalid() {
+fn a_snapshot_ends_the_tokens_of_the_users_that_it_changes() {
     let mut f = Fixture::on();
     for name in ["gone", "same", "changed"] {
         f.add(name).unwrap();
@@ -516,11 +516,44 @@ fn restoring_a_snapshot_reports_the_users_whose_tokens_are_invalid() {
         .user_change_password(&request, 1, &other.backend)
         .unwrap();
     let view = f.store.view().clone();
-    assert_eq!(f.store.replace(&other.store), ["changed", "gone"]);
+    let assigned_at = view.revision();
+    let is_valid = |name| view.state().accepts_token(name, assigned_at);
+    f.store.replace(&other.store);
+    assert_eq!(
+        ["gone", "same", "changed"].map(is_valid),
+        [false, true, false]
+    );
+    assert!(view.state().accepts_token("changed", view.revision()));
     assert_eq!(view.state().credentials("changed").unwrap().hashed, "new");
-    let off = Fixture::new();
-    assert_eq!(f.store.replace(&off.store).len(), 4, "everybody's");
-    assert!(!view.enabled());
+    other.store.disable(&other.backend);
+    f.store.replace(&other.store);
+    assert!(!view.enabled() && !is_valid("same"));
+}
+
+#[test]
+fn tokens_end_with_their_user_its_password_and_authentication() {
+    let mut f = Fixture::on();
+    let names = ["returns", "changed", "same"];
+    for name in names {
+        f.add(name).unwrap();
+    }
+    let view = f.store.view().clone();
+    let assigned_at = view.revision();
+    let is_valid = |name| view.state().accepts_token(name, assigned_at);
+    f.store.user_delete("returns", &f.backend).unwrap();
+    assert_eq!(names.map(is_valid), [false, true, true]);
+    f.add("returns").unwrap();
+    let request = pb::AuthUserChangePasswordRequest {
+        name: "changed".into(),
+        hashed_password: "bmV3".into(),
+        ..Default::default()
+    };
+    (f.store.user_change_password(&request, 1, &f.backend)).unwrap();
+    assert_eq!(names.map(is_valid), [false, false, true]);
+    f.store.disable(&f.backend);
+    f.store.enable(&f.backend).unwrap();
+    assert_eq!(names.map(is_valid), [false; 3]);
+    assert!(view.state().accepts_token("same", view.revision()));
 }
 
 #[test]

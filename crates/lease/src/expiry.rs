@@ -219,6 +219,12 @@ impl Expiry {
         })
     }
 
+    /// Whether this member tracks the lease, and its deadline has passed.
+    pub fn is_expired(&self, id: i64, now: Duration) -> bool {
+        let timer = self.primary.as_ref().and_then(|it| it.timers.get(&id));
+        timer.is_some_and(|timer| timer.deadline <= now)
+    }
+
     /// When the next lease is due; `None` if there is none.
     pub fn next_due(&self) -> Option<Duration> {
         Some(self.primary.as_ref()?.queue.first()?.0)

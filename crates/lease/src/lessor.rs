@@ -158,7 +158,7 @@ impl Lessor {
         self.shared.keys(id)
     }
 
-    /// Removes a lease. Its keys must be deleted already.
+    /// Removes a lease. The caller deletes its keys.
     pub fn remove(&mut self, id: i64, backend: &Backend) {
         let removed = self.shared.0.write().remove(&id);
         if removed.is_some() {

@@ -136,16 +136,19 @@ impl Backend {
         true
     }
 
-    /// Replaces everything by `file` after a raft snapshot was installed, and discards all pending changes.
-    pub fn replace(&self, file: Arc<dyn FileView>) {
+    /// Replaces everything by `file` after a raft snapshot was installed. Returns the old data with its pending changes.
+    pub fn replace(&self, file: Arc<dyn FileView>) -> Backend {
         let mut shared = self.shared.write();
-        let old = (
-            std::mem::take(&mut shared.live),
-            shared.frozen.take(),
-            std::mem::replace(&mut shared.file, file),
-        );
+        let old = Shared {
+            live: std::mem::take(&mut shared.live),
+            frozen: shared.frozen.take(),
+            file: std::mem::replace(&mut shared.file, file),
+            poisoned: shared.poisoned,
+        };
         drop(shared);
-        drop(old);
+        Backend {
+            shared: Arc::new(RwLock::new(old)),
+        }
     }
 
     /// Replaces the file by `file`, which has the same content, for example after defragmentation.

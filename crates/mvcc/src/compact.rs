@@ -29,7 +29,7 @@ const RELEASED_BATCHES: usize = 64;
 /// sorting them takes about 2 ms, during which the apply thread does nothing else.
 const RELEASED_MAX: usize = 1 << 16;
 
-/// Most different needs for which a compaction holds versions. It compares each version with all of them under the lock of the index.
+/// Most different needs that a compaction compares with each version, under the lock of the index. Further ones are joined.
 const NEEDS_MAX: usize = 1024;
 
 /// Bytes of pairs after which a step copies no more.
@@ -99,8 +99,10 @@ impl Store {
     pub fn review_held_versions(&self) -> io::Result<()> {
         let mut writer = self.writer.lock();
         let compacted = self.compact_revision();
+        let unused = (self.state.write().retired).take_if(|old| !old.has_readers(&self.pins));
+        drop(unused);
         if writer.compactions.is_empty()
-            && self.holds_versions()
+            && self.state.read().index.held.len() > 0
             && !is_subset(&writer.needs, &self.overtaken_needs(compacted))
         {
             writer.compactions.push_back(Compaction {
@@ -111,24 +113,20 @@ impl Store {
         writer.spill_failure.take().map_or(Ok(()), Err)
     }
 
-    /// Whether versions that a compaction has passed are kept for readers.
+    /// Whether versions that a compaction or an installed snapshot has passed are kept for readers.
     pub fn holds_versions(&self) -> bool {
-        self.state.read().index.held.len() > 0
+        let state = self.state.read();
+        state.index.held.len() > 0 || state.retired.is_some()
     }
 
     fn overtaken_needs(&self, compacted: i64) -> Vec<Need> {
-        self.pins.overtaken(self.state.read().kept_from, compacted)
-    }
-
-    /// Makes the readers of at least the first `count` needs fail, and removes these needs.
-    fn end_oldest(&self, needs: &mut Vec<Need>, count: usize) {
-        let Some(last) = needs.iter().take(count).next_back() else {
-            return;
-        };
-        let kept_from = last.replaced_after + 1;
-        self.state.write().kept_from = kept_from;
-        let ended = needs.partition_point(|need| need.replaced_after < kept_from);
-        needs.drain(..ended);
+        let mut needs = self.pins.overtaken(self.state.read().kept_from, compacted);
+        if needs.len() > NEEDS_MAX {
+            let joined = needs.drain(NEEDS_MAX - 1..).reduce(Need::joined);
+            needs.extend(joined);
+            needs.sort_unstable();
+        }
+        needs
     }
 
     /// Whether a compaction is unfinished.
@@ -167,9 +165,7 @@ impl Store {
         let revision = compaction.revision;
         if matches!(compaction.phase, Phase::NotStarted) {
             // Later pins need nothing that this compaction removes.
-            let mut current = self.overtaken_needs(revision);
-            let excess = current.len().saturating_sub(NEEDS_MAX);
-            self.end_oldest(&mut current, excess);
+            let current = self.overtaken_needs(revision);
             compaction.phase = match is_subset(needs, &current) {
                 true => Phase::Garbage,
                 false => Phase::Held(None),

@@ -61,7 +61,7 @@ impl EventValues<'_> {
     /// A put that its own transaction has replaced is not found.
     fn find(&self, event: &Event) -> Result<Option<Entry>, Error> {
         let (kv, state) = (&event.kv, self.store.state.read());
-        self.pin.check(&state)?;
+        let (state, _) = self.pin.locate(&state, &self.store.backend)?;
         let version = state.index.version_at(&kv.key, kv.mod_revision);
         let own = version.filter(|it| {
             event.kind == EventKind::Put && (it.main, it.version) == (kv.mod_revision, kv.version)

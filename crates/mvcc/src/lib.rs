@@ -64,7 +64,7 @@ pub use previous_values::PreviousValues;
 pub use range::{RangeOptions, RangeResult};
 pub use revision_batch::RevisionBatch;
 pub use spill::{CreateSpillFile, Spill, SpillFile};
-pub use store::{LeaseAttachments, NoLeases, RestoreOptions, Store, StoreStats};
+pub use store::{LeaseAttachments, Loaded, NoLeases, RestoreOptions, Store, StoreStats};
 pub use summary::{REVISION_MAX, Summary, VisitSummary};
 pub use version::Version;
 pub use write::{Changes, Event, EventKind, WriteTxn};

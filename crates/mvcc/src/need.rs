@@ -50,6 +50,24 @@ impl Need {
         }
     }
 
+    /// Returns a need that covers all versions of both.
+    pub(crate) fn joined(self, other: Need) -> Need {
+        let end = |(key, range_end): &(Bytes, Bytes)| match KeyRange::new(key, range_end) {
+            KeyRange::Key(key) => Some(end_after(key)),
+            KeyRange::Until(..) => Some(range_end.clone()),
+            KeyRange::From(_) => None,
+        };
+        let ends = end(&self.keys).zip(end(&other.keys));
+        let end = ends.map_or(Bytes::from_static(&[0]), |(one, two)| one.max(two));
+        Need {
+            replaced_after: self.replaced_after.min(other.replaced_after),
+            replaced_by: self.replaced_by.max(other.replaced_by),
+            written_by: self.written_by.max(other.written_by),
+            keys: (self.keys.0.min(other.keys.0), end),
+            reads_pairs: self.reads_pairs || other.reads_pairs,
+        }
+    }
+
     /// Whether the reader needs the version of `key` with these main revisions.
     pub(crate) fn covers(&self, key: &[u8], written: i64, replaced: i64) -> bool {
         self.replaced_after < replaced

@@ -64,7 +64,7 @@ impl Walk {
         visit: impl FnMut(&Arc<[u8]>, &Version) -> bool,
     ) -> Result<bool, Error> {
         let state = store.state.read();
-        pin.check(&state)?;
+        let (state, _) = pin.locate(&state, &store.backend)?;
         let span = KeyRange::new(&self.key, &self.range_end);
         self.resume = (state.index).walk(span, &self.resume, self.end, SLICE_KEYS, visit);
         Ok(self.resume.is_some())
@@ -239,7 +239,7 @@ pub(crate) fn read_stored(
     let mut copies = Vec::new();
     let file = {
         let state = store.state.read();
-        pin.check(&state)?;
+        let (state, backend) = pin.locate(&state, &store.backend)?;
         let held = &state.index.held;
         if held.copied_bytes() > 0 {
             copies.extend(
@@ -251,7 +251,7 @@ pub(crate) fn read_stored(
         let keys = entries
             .iter()
             .map(|(_, version)| version.revision().encode());
-        store.backend.buffered(Bucket::Key, keys, &mut buffered)
+        backend.buffered(Bucket::Key, keys, &mut buffered)
     };
     let mut copies = copies.into_iter();
     let read = |((key, version), buffered): (&Entry, Option<Bytes>)| {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use crate::backend::Backend;
 use crate::error::Error;
 use crate::need::{Need, end_after};
 use crate::state::State;
@@ -32,6 +33,12 @@ impl Pins {
         }
     }
 
+    /// Whether [`Pins::overtaken`] would return a need.
+    pub(crate) fn has_overtaken(&self, kept_from: i64, compacted: i64) -> bool {
+        let pins = self.0.lock();
+        (pins.keys()).any(|it| (kept_from..compacted).contains(&it.replaced_after))
+    }
+
     /// Returns the needs of the readers that a compaction at `compacted` has passed and that can still read, the oldest first.
     pub(crate) fn overtaken(&self, kept_from: i64, compacted: i64) -> Vec<Need> {
         let pins = self.0.lock();
@@ -49,7 +56,20 @@ pub(crate) struct Pin {
 }
 
 impl Pin {
-    /// Checks that these versions are still there. The member may have needed their space, or installed a snapshot.
+    /// Returns the state and the data that have these versions: the current ones, or those before an installed snapshot.
+    pub(crate) fn locate<'a>(
+        &self,
+        state: &'a State,
+        backend: &'a Backend,
+    ) -> Result<(&'a State, &'a Backend), Error> {
+        let (state, backend) = match &state.retired {
+            Some(old) if self.need.replaced_after < old.until => (&old.state, &old.backend),
+            _ => (state, backend),
+        };
+        self.check(state).map(|()| (state, backend))
+    }
+
+    /// Checks that `state` has these versions. The member may have needed their space.
     pub(crate) fn check(&self, state: &State) -> Result<(), Error> {
         match self.need.replaced_after < state.kept_from {
             true => Err(Error::Compacted),

@@ -82,7 +82,7 @@ impl PreviousValues<'_> {
             return Ok(None);
         }
         let state = self.store.state.read();
-        self.pin.check(&state)?;
+        let (state, _) = self.pin.locate(&state, &self.store.backend)?;
         let version = state.index.version_at(key, revision);
         let live = version.filter(|version| !version.tombstone);
         Ok(live.map(|version| (key.into(), *version)))

@@ -48,6 +48,7 @@ pub(crate) fn scan(view: &View, epoch: u64) -> Result<Restored, Error> {
             compacted,
             kept_from: compacted,
             epoch,
+            retired: None,
         },
         unfinished: scheduled > finished,
     })

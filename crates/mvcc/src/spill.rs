@@ -2,10 +2,12 @@
 //!
 //! These pairs cannot stay in the database. etcd counts the records of a key to compute its version, so that an old record before
 //! a gap would give it wrong versions. The copies go into temporary files, each of which is closed with its last needed copy.
-//! The space of a copy is reused, so that a stopped reader holds no more than its own copies.
+//! The space of a copy is reused, so that a stopped reader holds no more than its own copies. While the disk takes no copies, a
+//! limited number of bytes stays in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -41,6 +43,8 @@ pub struct Spill {
     pub create: CreateSpillFile,
     /// Largest size of all files together, in bytes.
     pub bytes_max: u64,
+    /// Largest size of the copies that stay in memory because the disk is full or has failed, in bytes.
+    pub memory_bytes_max: usize,
 }
 
 impl Default for Spill {
@@ -48,6 +52,7 @@ impl Default for Spill {
         Spill {
             create: Box::new(|| Ok(Arc::new(InMemory::default()))),
             bytes_max: u64::MAX,
+            memory_bytes_max: 0,
         }
     }
 }
@@ -58,10 +63,29 @@ pub(crate) struct SpillWriter {
     pub(crate) spill: Spill,
     /// The files with their lengths, the oldest first. The copies own them.
     files: Vec<(Weak<OpenFile>, u64)>,
+    /// The size of the copies in memory, in bytes.
+    memory_bytes: Arc<AtomicUsize>,
 }
 
 impl SpillWriter {
     pub(crate) fn write(&mut self, pair: &[u8]) -> io::Result<SpilledPair> {
+        let error = match self.write_to_file(pair) {
+            Ok(extent) => return Ok(SpilledPair(Arc::new(Place::File(extent)))),
+            Err(error) => error,
+        };
+        let needed = self.memory_bytes.load(Ordering::Relaxed) + memory_of(pair);
+        if error.kind() == io::ErrorKind::FileTooLarge || needed > self.spill.memory_bytes_max {
+            return Err(error);
+        }
+        (self.memory_bytes).fetch_add(memory_of(pair), Ordering::Relaxed);
+        Ok(SpilledPair(Arc::new(Place::Memory(MemoryCopy {
+            // A slice would keep its page in memory.
+            pair: Bytes::copy_from_slice(pair),
+            total: Arc::clone(&self.memory_bytes),
+        }))))
+    }
+
+    fn write_to_file(&mut self, pair: &[u8]) -> io::Result<Extent> {
         self.files.retain(|(file, _)| file.strong_count() > 0);
         let length = pair.len() as u64;
         let reused = self.files.iter().find_map(|(file, _)| {
@@ -76,14 +100,15 @@ impl SpillWriter {
             length,
         };
         extent.file.bytes.write(offset, pair)?;
-        Ok(SpilledPair(Arc::new(extent)))
+        Ok(extent)
     }
 
     /// Returns a place at the end of the files.
     fn grow(&mut self, length: u64) -> io::Result<(Arc<OpenFile>, u64)> {
         let total: u64 = self.files.iter().map(|(_, length)| length).sum();
         if total + length > self.spill.bytes_max {
-            return Err(io::Error::other("the copies would exceed the quota"));
+            let reason = "the copies would exceed the quota";
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, reason));
         }
         let newest = self.files.pop_if(|(_, length)| *length < FILE_BYTES);
         let (file, offset) = match newest.and_then(|(file, end)| Some((file.upgrade()?, end))) {
@@ -154,15 +179,40 @@ impl Drop for Extent {
     }
 }
 
+/// A copy that the disk did not take.
+struct MemoryCopy {
+    pair: Bytes,
+    total: Arc<AtomicUsize>,
+}
+
+fn memory_of(pair: &[u8]) -> usize {
+    size_of::<Place>() + pair.len()
+}
+
+impl Drop for MemoryCopy {
+    fn drop(&mut self) {
+        (self.total).fetch_sub(memory_of(&self.pair), Ordering::Relaxed);
+    }
+}
+
+enum Place {
+    File(Extent),
+    Memory(MemoryCopy),
+}
+
 /// The place of a copy.
 #[derive(Clone)]
-pub(crate) struct SpilledPair(Arc<Extent>);
+pub(crate) struct SpilledPair(Arc<Place>);
 
 impl SpilledPair {
     /// Reads the pair of `version`. If the copy is lost, the version is simply compacted: the database is not damaged.
     pub(crate) fn read(&self, version: &Version) -> Result<Bytes, Error> {
+        let extent = match &*self.0 {
+            Place::File(extent) => extent,
+            Place::Memory(copy) => return Ok(copy.pair.clone()),
+        };
         let mut pair = vec![0; version.stored_bytes()];
-        match self.0.file.bytes.read(self.0.offset, &mut pair) {
+        match extent.file.bytes.read(extent.offset, &mut pair) {
             Ok(()) if crc32c::crc32c(&pair) == version.checksum => Ok(pair.into()),
             _ => Err(Error::Compacted),
         }

@@ -1,7 +1,9 @@
 //! The state that readers share with the writer. Readers lock it for one slice of keys at a time.
 
+use crate::backend::Backend;
 use crate::error::Error;
 use crate::index::Index;
+use crate::pin::Pins;
 
 /// Maximum number of keys checked under one lock, which takes some tens of microseconds.
 pub(crate) const SLICE_KEYS: usize = 1024;
@@ -17,9 +19,45 @@ pub(crate) struct State {
     pub(crate) kept_from: i64,
     /// Changes when the whole state is replaced.
     pub(crate) epoch: u64,
+    /// An earlier state that unfinished responses still read.
+    pub(crate) retired: Option<Box<Retired>>,
+}
+
+/// A state that an installed database has replaced. That database was compacted beyond the versions that some readers need.
+pub(crate) struct Retired {
+    pub(crate) state: State,
+    pub(crate) backend: Backend,
+    /// The compacted revision of that database. Readers from this revision on do not use the retired state.
+    pub(crate) until: i64,
+}
+
+impl Retired {
+    pub(crate) fn has_readers(&self, pins: &Pins) -> bool {
+        pins.has_overtaken(self.state.kept_from, self.until)
+    }
 }
 
 impl State {
+    /// Keeps the state that this one has replaced, if readers need it. Only one state is kept, so that stopped clients cannot
+    /// exhaust memory. Returns what is not kept.
+    pub(crate) fn retire(
+        &mut self,
+        mut state: State,
+        backend: Backend,
+        pins: &Pins,
+    ) -> Option<Box<Retired>> {
+        self.retired = state.retired.take();
+        let old = Box::new(Retired {
+            state,
+            backend,
+            until: self.compacted,
+        });
+        match old.has_readers(pins) {
+            true => self.retired.replace(old),
+            false => Some(old),
+        }
+    }
+
     /// Checks that a read at `revision` can continue.
     pub(crate) fn check_readable(&self, revision: i64) -> Result<(), Error> {
         if revision < self.compacted {

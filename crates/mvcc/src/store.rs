@@ -15,7 +15,6 @@ use crate::error::Error;
 use crate::file::FileView;
 use crate::hash_scan::{HashCache, HashScan};
 use crate::held::HeldId;
-use crate::index::Index;
 use crate::need::Need;
 use crate::pin::Pins;
 use crate::released::Released;
@@ -169,6 +168,12 @@ pub(crate) struct Writer {
     pub(crate) spill_failure: Option<std::io::Error>,
 }
 
+/// A database that is ready for [`Store::install`].
+pub struct Loaded {
+    restored: Restored,
+    file: Arc<dyn FileView>,
+}
+
 /// The store, shared by the apply thread and readers.
 pub struct Store {
     pub(crate) backend: Backend,
@@ -195,16 +200,12 @@ impl Store {
         leases: &mut dyn LeaseAttachments,
         options: RestoreOptions,
     ) -> Result<Self, Error> {
-        let restored = scan(&backend.view(), 0)?;
+        let Restored { state, unfinished } = scan(&backend.view(), 0)?;
+        attach_keys(&state, leases);
+        let (current, compacted) = (state.current, state.compacted);
         let store = Self {
             backend,
-            state: RwLock::new(State {
-                index: Index::default(),
-                current: 1,
-                compacted: -1,
-                kept_from: -1,
-                epoch: 0,
-            }),
+            state: RwLock::new(state),
             writer: Mutex::new(Writer {
                 compactions: VecDeque::new(),
                 needs: Vec::new(),
@@ -215,76 +216,52 @@ impl Store {
             pins: Arc::default(),
             options,
             counters: StoreCounters::default(),
-            current: AtomicI64::new(1),
-            compacted: AtomicI64::new(-1),
+            current: AtomicI64::new(current),
+            compacted: AtomicI64::new(compacted),
         };
-        store.adopt(restored, leases, None);
+        store.writer.lock().compactions = store.resumed_compaction(unfinished);
         Ok(store)
     }
 
-    /// Rebuilds everything from the backend after [`Backend::replace`]. Reads between the two calls may fail;
-    /// [`Store::install`] does both in one step. `leases` has the same meaning as there.
+    /// Scans the database of a raft snapshot while readers use the old state. `leases` are the leases of the snapshot, without
+    /// any attached keys.
     ///
     /// # Errors
-    /// The same as for [`Store::restore`]. The old state is then kept.
-    pub fn reload(&self, leases: &mut dyn LeaseAttachments) -> Result<(), Error> {
-        let epoch = self.state.read().epoch + 1;
-        let restored = scan(&self.backend.view(), epoch)?;
-        self.adopt(restored, leases, None);
-        Ok(())
-    }
-
-    /// Installs a raft snapshot: scans `file` while readers use the old state, then replaces the state in one step
-    /// and discards all pending changes. `leases` are the leases of the snapshot, without any attached keys.
-    ///
-    /// # Errors
-    /// The same as for [`Store::restore`]. The old state is then kept.
-    pub fn install(
+    /// The same as for [`Store::restore`].
+    pub fn load(
         &self,
         file: Arc<dyn FileView>,
         leases: &mut dyn LeaseAttachments,
-    ) -> Result<(), Error> {
+    ) -> Result<Loaded, Error> {
         let epoch = self.state.read().epoch + 1;
         let restored = scan(&Backend::new(file.clone()).view(), epoch)?;
-        self.adopt(restored, leases, Some(file));
-        Ok(())
+        attach_keys(&restored.state, leases);
+        Ok(Loaded { restored, file })
     }
 
-    fn adopt(
-        &self,
-        restored: Restored,
-        leases: &mut dyn LeaseAttachments,
-        file: Option<Arc<dyn FileView>>,
-    ) {
+    /// Replaces the state in one step, and discards all pending changes. `beside` replaces what belongs to the same state: it runs
+    /// before any reader can read the new keys, and must not read them itself.
+    pub fn install(&self, loaded: Loaded, beside: impl FnOnce()) {
         let mut writer = self.writer.lock();
-        let (current, compacted) = (restored.state.current, restored.state.compacted);
-        {
-            let mut state = self.state.write();
-            if let Some(file) = file {
-                self.backend.replace(file);
-            }
-            let prefix_sizes = state.index.prefix_sizes.uncounted();
-            *state = restored.state;
-            state.index.prefix_sizes = prefix_sizes;
-            self.publish(current, compacted);
-        }
+        let Restored { state, unfinished } = loaded.restored;
+        let unused = {
+            let mut current = self.state.write();
+            let backend = self.backend.replace(loaded.file);
+            let old = std::mem::replace(&mut *current, state);
+            current.index.prefix_sizes = old.index.prefix_sizes.uncounted();
+            self.publish(current.current, current.compacted);
+            beside();
+            current.retire(old, backend, &self.pins)
+        };
+        // Freeing an index takes long, so readers must not wait for it.
+        drop(unused);
         self.count_prefixes();
-        writer.compactions.clear();
-        if restored.unfinished && self.options.resume_compaction {
-            writer.compactions.push_back(Compaction::resumed(compacted));
-        }
-        // The keys of one lease are attached together, while they are in the processor's cache.
-        let state = self.state.read();
-        let mut leased: Vec<_> = state.index.leased_keys().collect();
-        leased.sort_by_key(|(_, lease)| *lease);
-        for slice in leased.chunks(SLICE_KEYS) {
-            // These reads load the keys into the cache side by side. `Arc::clone` would wait for one key after the other.
-            let counts = slice.iter().map(|(key, _)| Arc::strong_count(key));
-            std::hint::black_box(counts.sum::<usize>());
-            for (key, lease) in slice {
-                leases.attach(*lease, Arc::clone(key));
-            }
-        }
+        writer.compactions = self.resumed_compaction(unfinished);
+    }
+
+    fn resumed_compaction(&self, is_unfinished: bool) -> VecDeque<Compaction> {
+        let resumes = is_unfinished && self.options.resume_compaction;
+        VecDeque::from_iter(resumes.then(|| Compaction::resumed(self.compact_revision())))
     }
 
     /// Updates the copies. `state` must be locked for writing.
@@ -356,6 +333,21 @@ impl Store {
             txns: self.counters.txns.get(),
             put_bytes: self.counters.put_bytes.get(),
             compacted: self.counters.compacted.get(),
+        }
+    }
+}
+
+/// Attaches the existing keys to their leases.
+fn attach_keys(state: &State, leases: &mut dyn LeaseAttachments) {
+    // The keys of one lease are attached together, while they are in the processor's cache.
+    let mut leased: Vec<_> = state.index.leased_keys().collect();
+    leased.sort_by_key(|(_, lease)| *lease);
+    for slice in leased.chunks(SLICE_KEYS) {
+        // These reads load the keys into the cache side by side. `Arc::clone` would wait for one key after the other.
+        let counts = slice.iter().map(|(key, _)| Arc::strong_count(key));
+        std::hint::black_box(counts.sum::<usize>());
+        for (key, lease) in slice {
+            leases.attach(*lease, Arc::clone(key));
         }
     }
 }

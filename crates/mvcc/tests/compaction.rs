@@ -322,30 +322,24 @@ fn an_installed_snapshot_replaces_the_store() {
     other.store.compact(20).unwrap();
     other.commit_all();
 
-    for by_install in [true, false] {
-        let mut m = Member::new();
-        m.put("gone", "x");
-        m.freeze();
-        m.put("gone too", "x");
-        m.leases.granted.insert(9);
-        m.leases.attached.clear();
-        let file = Arc::new(other.file.clone());
-        if by_install {
-            m.store.install(file, &mut m.leases).unwrap();
-        } else {
-            m.store.backend().replace(file);
-            m.store.reload(&mut m.leases).unwrap();
-        }
-        assert_eq!(m.store.backend().pending(), (0, 0));
-        assert_eq!(m.store.current_revision(), 52);
-        assert_eq!(m.store.compact_revision(), 20);
-        assert_eq!(m.leases.attached, other.leases.attached);
-        assert_eq!(m.store.hash_kv(30), other.store.hash_kv(30));
-        let all = m.store.range(b"\0", b"\0", at(0)).unwrap();
-        assert_eq!(all, other.store.range(b"\0", b"\0", at(0)).unwrap());
-        assert!(m.store.compaction_pending());
-        m.finish_compactions();
-    }
+    let mut m = Member::new();
+    m.put("gone", "x");
+    m.freeze();
+    m.put("gone too", "x");
+    m.leases.granted.insert(9);
+    m.leases.attached.clear();
+    let file = Arc::new(other.file.clone());
+    let loaded = m.store.load(file, &mut m.leases).unwrap();
+    m.store.install(loaded, || ());
+    assert_eq!(m.store.backend().pending(), (0, 0));
+    assert_eq!(m.store.current_revision(), 52);
+    assert_eq!(m.store.compact_revision(), 20);
+    assert_eq!(m.leases.attached, other.leases.attached);
+    assert_eq!(m.store.hash_kv(30), other.store.hash_kv(30));
+    let all = m.store.range(b"\0", b"\0", at(0)).unwrap();
+    assert_eq!(all, other.store.range(b"\0", b"\0", at(0)).unwrap());
+    assert!(m.store.compaction_pending());
+    m.finish_compactions();
 }
 
 /// Damage is reported and never causes a panic.

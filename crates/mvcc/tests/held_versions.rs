@@ -2,6 +2,8 @@
 
 mod common;
 
+use std::sync::Arc;
+
 use common::Member;
 use ferrite_fixtures as fixtures;
 use ferrite_mvcc::kv::{self, Selection};
@@ -113,6 +115,71 @@ fn readers_end_when_their_copies_find_no_room_and_the_room_comes_back() {
         review(&member);
         assert_eq!(member.store.stats().garbage, 0);
     }
+}
+
+#[test]
+fn copies_stay_in_memory_while_the_disk_is_full() {
+    let mut member = Member::new();
+    member.store.set_spill(Spill {
+        create: Box::new(|| Err(std::io::ErrorKind::StorageFull.into())),
+        memory_bytes_max: 1_500,
+        ..Spill::default()
+    });
+    for (bytes, fits) in [(1_000, true), (2_000, false), (1_000, true)] {
+        member.put("k", &"v".repeat(bytes));
+        let pairs = select(&member, &range("k", ""));
+        member.put("k", "last");
+        compact(&member);
+        assert_eq!(member.store.review_held_versions().is_ok(), fits);
+        let length = read(&member, pairs).map(|pairs| pairs[0].value.len());
+        assert_eq!(length.ok(), fits.then_some(bytes));
+        review(&member);
+    }
+}
+
+#[test]
+fn a_compaction_passes_any_number_of_responses() {
+    let mut member = Member::new();
+    let key = |number: usize| format!("k{}", number % 7);
+    let readers = (0..1_100).map(|number| {
+        member.put(&key(number), &number.to_string());
+        select(&member, &range(&key(number), ""))
+    });
+    let readers: Vec<_> = readers.collect();
+    compact(&member);
+    for (number, pairs) in readers.into_iter().enumerate() {
+        assert_eq!(read(&member, pairs).unwrap()[0].value, number.to_string());
+    }
+    review(&member);
+    assert!(!member.store.holds_versions());
+}
+
+#[test]
+fn a_response_outlasts_an_installed_database_that_lacks_its_revision() {
+    let (mut member, mut leader) = (Member::new(), Member::new());
+    let mut readers = Vec::new();
+    for value in ["copied", "buffered"] {
+        leader.put("k", value);
+        member.put("k", value);
+        readers.push((select(&member, &range("k", "")), value));
+        compact(&member);
+    }
+    leader.put("k", "new");
+    compact(&leader);
+    leader.commit_all();
+    for _ in 0..2 {
+        let file = Arc::new(leader.file.clone());
+        let loaded = member.store.load(file, &mut member.leases).unwrap();
+        member.store.install(loaded, || ());
+        review(&member);
+    }
+    readers.push((select(&member, &range("k", "")), "new"));
+    for (pairs, value) in readers {
+        assert_eq!(read(&member, pairs).unwrap()[0].value, value);
+    }
+    assert!(member.store.holds_versions());
+    review(&member);
+    assert!(!member.store.holds_versions());
 }
 
 #[test]

@@ -565,7 +565,8 @@ fn disturb(rng: &mut Rng, m: &mut Member) {
             m.commit_all();
             let file = std::sync::Arc::new(m.file.clone());
             m.leases.attached.clear();
-            m.store.install(file, &mut m.leases).expect("sound");
+            let loaded = m.store.load(file, &mut m.leases).expect("sound");
+            m.store.install(loaded, || ());
         }
         _ => {}
     }

@@ -101,6 +101,11 @@ impl Budget {
         self.bytes(Share::Log) + self.bytes(Share::Transfer)
     }
 
+    /// Compacted pairs that responses need while the disk has no room for them. They live in what the shares leave.
+    pub fn held_bytes(self) -> usize {
+        self.bytes(Share::Responses) / 2
+    }
+
     /// Writes that wait for their turn, and likewise those that wait for a rate. Neither kind can take the whole share of requests.
     pub fn waiting_bytes(self) -> u64 {
         self.bytes(Share::Requests) as u64 / 2

@@ -279,6 +279,7 @@ impl World {
             .filter(|_| !self.plan.compares_revisions)
             .map(|op| self.history.begins(op, now));
         let id = self.expect(member_index, owner, None, op);
+        self.book.history.proposes(id, &request, now);
         request.header = Some(self.header(member_index, owner, id));
         if let Some(running) = &mut self.members[member_index].running {
             running.waiting.insert(id);
@@ -305,6 +306,7 @@ impl World {
         mut request: InternalRaftRequest,
     ) -> u64 {
         let id = self.request_id(member_index);
+        self.book.history.proposes(id, &request, self.now);
         // With authentication, a member's own requests run as root, like the operator's.
         request.header = Some(self.header(member_index, Owner::Operator, id));
         let data = Bytes::from(request.encode_to_vec());
@@ -459,7 +461,9 @@ impl World {
             InternalRead::LeasePass {
                 member_index: of, ..
             } => *of != member_index,
-            InternalRead::Renewal { .. } | InternalRead::Token { .. } => true,
+            InternalRead::Renewal { .. }
+            | InternalRead::Lease { .. }
+            | InternalRead::Token { .. } => true,
         });
     }
 
@@ -504,6 +508,7 @@ impl World {
         let Some(request) = self.pending.remove(&id) else {
             return;
         };
+        self.lease_answered(id, answer);
         let quota = self.plan.quota_bytes.is_some();
         // A write takes effect although its response needs an unreadable pair.
         let is_unreadable = answer
@@ -559,9 +564,17 @@ impl World {
                     claim,
                 } => {
                     if self.term_after_read(member_index, claim).is_some() {
-                        self.renew(client, member_index, lease);
+                        self.renew(client, member_index, lease, None);
                     }
                 }
+                InternalRead::Lease {
+                    renewer,
+                    lease,
+                    began_us,
+                } => match renewer {
+                    Some(client) => self.renew(client, member_index, lease, Some(began_us)),
+                    None => self.tell_time_to_live(member_index, lease, began_us),
+                },
             }
             return;
         }

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use ferrite_apply::TokenChange;
 use ferrite_mvcc::schema;
 use ferrite_node::Event as NodeEvent;
 use ferrite_node::database::fault_marker::Marker;
@@ -13,6 +12,7 @@ use ferrite_node::stage::{apply, commit, log, raft};
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 
+use crate::between_entries::ClientView;
 use crate::injected_bug::InjectedBug;
 use crate::member::{Running, Unfinished, name};
 use crate::model::CommitEvents;
@@ -20,6 +20,11 @@ use crate::world::{Event, Stage, World};
 
 /// A member defragments its database after a commit whose index is a multiple of this number.
 const REWRITE_EVERY: u64 = 5;
+
+/// A batch of the apply stage goes on for up to this long after a step, in this many of a thousand cases. A slow batch goes on in
+/// half of the cases.
+const SLOW_BATCH_US: u64 = 30_000;
+const SLOW_BATCHES_PER_MILLE: u64 = 20;
 
 /// A removed member stops this long after it has learned of its removal.
 const LEAVES_AFTER_US: u64 = 1_000_000;
@@ -85,7 +90,7 @@ impl World {
         let Some(at) = running.stages.apply.deadline() else {
             return;
         };
-        if running.turn_at.is_none_or(|known| at < known) {
+        if running.batch_effects.is_empty() && running.turn_at.is_none_or(|known| at < known) {
             running.turn_at = Some(at);
             let wait = self.until(member_index, at);
             self.schedule(member_index, Stage::Turn, wait, wait + 100);
@@ -166,6 +171,9 @@ impl World {
         let seen = running.stages.raft.leadership();
         // Publish the state before any message is sent.
         running.status.publish(&seen, now);
+        for job in &effects.persist {
+            running.leases.note_appended(&job.entries);
+        }
         let leads = seen.is_leader.then_some(seen.term);
         let core = running.stages.raft.core();
         let counted = before.is_leader
@@ -483,27 +491,86 @@ impl World {
         };
         running.apply_due = false;
         let inputs = std::mem::take(&mut running.apply_in);
-        let now = self.instant(member_index);
+        let per_mille = match running.batch_effects.is_empty() {
+            true => SLOW_BATCHES_PER_MILLE,
+            false => 500,
+        };
+        let is_slow = self.faults_ended_at.is_none() && self.rng.per_mille(per_mille);
         for input in inputs {
-            let Some(running) = self.running(member_index) else {
-                return;
-            };
-            let waiting = &running.waiting;
-            match running
-                .stages
-                .apply
-                .step(input, || now, |id| waiting.contains(&id), |_, _, _| {})
-            {
-                Ok(effects) => self.execute_apply(member_index, effects),
-                Err(reason) => self.cannot_apply(member_index, &reason),
+            self.step_apply(member_index, input);
+            if is_slow {
+                self.step_watchers_at(member_index);
+            } else {
+                self.end_batch(member_index);
             }
         }
+        if is_slow && let Some(running) = self.running(member_index) {
+            running.apply_due = true;
+            self.stats.count("slow batches");
+            return self.schedule(member_index, Stage::Apply, 5, SLOW_BATCH_US);
+        }
+        self.end_batch(member_index);
         self.turn(member_index);
+    }
+
+    /// Runs one step of the apply stage, and checks what clients can see after each entry. The effects wait for the end of the batch.
+    fn step_apply(&mut self, member_index: usize, input: apply::Input) {
+        let now = self.instant(member_index);
+        let Some(running) = self.members[member_index].running.as_mut() else {
+            return;
+        };
+        let (view, model) = (ClientView::of(&running.stages.apply), &self.model);
+        let (mut checked, mut assigned) = (Ok(()), Vec::new());
+        let after_entry = |operation: Option<_>, _, _| {
+            if checked.is_ok() {
+                checked = view.check(model);
+            }
+            assigned.extend(operation.and(model.token_at(view.index().0)).cloned());
+        };
+        let waiting = &running.waiting;
+        let stage = &mut running.stages.apply;
+        let effects = match stage.step(input, || now, |id| waiting.contains(&id), after_entry) {
+            Ok(effects) => effects,
+            Err(reason) => return self.cannot_apply(member_index, &reason),
+        };
+        if effects.replace_peers {
+            checked = checked.and_then(|()| view.check(model));
+            running.compacted_in_database = stage.applier().store().compact_revision();
+            running.from_database = stage.applier().progress().index;
+            for (_, moved) in running.tokens_seen.values_mut() {
+                *moved = true;
+            }
+        }
+        (running.tokens_seen).extend(assigned.into_iter().map(|prefix| (prefix, (now, false))));
+        let has_applied = effects.progress.is_some();
+        running.batch_effects.push(effects);
+        if has_applied {
+            // The checker's own reads must not fail.
+            let bad = self.members[member_index].disk.fail_reads(None);
+            checked = checked
+                .and_then(|()| self.check_applied(member_index))
+                .and_then(|()| self.check_compaction_hash(member_index));
+            self.members[member_index].disk.fail_reads(bad);
+        }
+        if let Err(reason) = checked {
+            self.fail(format!("{}: {reason}", name(member_index)));
+        }
+    }
+
+    fn end_batch(&mut self, member_index: usize) {
+        let life = self.members[member_index].run;
+        let running = self.running(member_index);
+        for effects in running.map_or(Vec::new(), |it| std::mem::take(&mut it.batch_effects)) {
+            if self.is_current_run(member_index, life) {
+                self.execute_apply(member_index, effects);
+            }
+        }
     }
 
     fn turn(&mut self, member_index: usize) {
         let now = self.instant(member_index);
-        let Some(running) = self.running(member_index) else {
+        let running = self.running(member_index);
+        let Some(running) = running.filter(|it| it.batch_effects.is_empty()) else {
             return;
         };
         let effects = running.stages.apply.handle_timeout(|| now);
@@ -519,45 +586,7 @@ impl World {
         }
     }
 
-    fn execute_apply(&mut self, member_index: usize, mut effects: apply::Effects<u64>) {
-        if effects.replace_peers
-            && let Some(running) = self.running(member_index)
-        {
-            running.compacted_in_database =
-                running.stages.apply.applier().store().compact_revision();
-        }
-        if effects.progress.is_some() {
-            // The checker's own reads must not fail.
-            let bad = self.members[member_index].disk.fail_reads(None);
-            let checked = self.check_applied(member_index);
-            if let Err(reason) = checked.and_then(|()| self.check_compaction_hash(member_index)) {
-                self.fail(format!("{}: {reason}", name(member_index)));
-            }
-            self.members[member_index].disk.fail_reads(bad);
-        }
-        let now = self.instant(member_index);
-        if let Some(running) = self.running(member_index)
-            && !effects.leases.is_empty()
-        {
-            running.leases.follow(&effects.leases, now);
-        }
-        if let Some(running) = self.running(member_index) {
-            if effects.replace_peers {
-                for (_, moved) in running.tokens_seen.values_mut() {
-                    *moved = true;
-                }
-                running.from_database = running.stages.apply.applier().progress().index;
-            }
-            for change in &effects.tokens {
-                if let TokenChange::Assigned { prefix, .. } = change {
-                    running.tokens_seen.insert(prefix.clone(), (now, false));
-                }
-            }
-            if !effects.tokens.is_empty() {
-                let changes = std::mem::take(&mut effects.tokens);
-                running.tokens.follow(changes, now);
-            }
-        }
+    fn execute_apply(&mut self, member_index: usize, effects: apply::Effects<u64>) {
         for (id, answer) in &effects.answers {
             if !self.continue_or_crash(member_index) {
                 return;

@@ -21,6 +21,9 @@ impl World {
             }
         }
         self.check_watchers();
+        if let Err(reason) = self.book.history.check() {
+            self.fail(reason);
+        }
         for (id, op) in std::mem::take(&mut self.book.unanswered) {
             if let Some(outcome) = self.model.outcome(id) {
                 // A rejected request has no position in the order, so try it last.

@@ -177,6 +177,9 @@ impl World {
             self.after(paused - self.now, event);
             return;
         }
+        if self.members[member_index].running.is_some() && self.rng.per_mille(200) {
+            self.read_for_lease(member_index, lease, None);
+        }
         let now = self.instant(member_index);
         let Some(running) = &self.members[member_index].running else {
             return;
@@ -191,7 +194,7 @@ impl World {
                 if is_replaced {
                     self.fail(format!("{member_index} renews lease {lease} in term {term}, although it was replaced during a stall of {silence:?}"));
                 }
-                self.renew(client, member_index, lease);
+                self.renew(client, member_index, lease, None);
             }
             LeaderCheck::NeedsQuorum(claim) => {
                 if is_replaced {
@@ -222,14 +225,74 @@ impl World {
         claim.after_read(&self.members[member_index].running.as_ref()?.status)
     }
 
-    /// The member has confirmed that it leads, and renews the lease.
-    pub(crate) fn renew(&mut self, client: usize, member_index: usize, lease: i64) {
+    /// After a grant or a revocation, the client sometimes asks every member about the lease at once.
+    pub(crate) fn lease_answered(&mut self, id: u64, answer: &ProposalResult) {
+        let lease = self.book.history.answers(id, answer, self.now);
+        let Some(lease) = lease.filter(|_| self.rng.per_mille(300)) else {
+            return;
+        };
+        for member_index in 0..self.members.len() {
+            let event = Event::Renew {
+                client: 0,
+                member_index,
+                lease,
+            };
+            // An operation follows another one only if it begins after its end.
+            self.after(1, event);
+        }
+    }
+
+    /// Begins the linearizable read that an answer about a lease needs.
+    fn read_for_lease(&mut self, member_index: usize, lease: i64, renewer: Option<usize>) {
+        let (id, began_us) = (self.request_id(member_index), self.now);
+        let reading = InternalRead::Lease {
+            renewer,
+            lease,
+            began_us,
+        };
+        self.reading.insert(id, reading);
+        self.linearizable(member_index, id);
+    }
+
+    pub(crate) fn tell_time_to_live(&mut self, member_index: usize, lease: i64, began_us: u64) {
+        let now = self.instant(member_index);
+        if let Some(running) = &self.members[member_index].running
+            && let Ok(found) = running.leases.time_to_live(lease, true, now)
+        {
+            self.stats.count("remaining times told");
+            (self.book.history).finds(lease, found.is_some(), began_us, self.now);
+        }
+    }
+
+    /// The member has confirmed that it leads, and renews the lease. `read_us` is the start of a linearizable read that has ended.
+    pub(crate) fn renew(
+        &mut self,
+        client: usize,
+        member_index: usize,
+        lease: i64,
+        read_us: Option<u64>,
+    ) {
         let now = self.instant(member_index);
         let Some(running) = &self.members[member_index].running else {
             return;
         };
-        match running.leases.try_renew(lease, now) {
+        let began_us = read_us.unwrap_or(self.now);
+        match running.leases.try_renew(lease, read_us.is_some(), now) {
+            RenewalOutcome::NeedsRead => {
+                self.stats.count("renewals that needed a read");
+                self.read_for_lease(member_index, lease, Some(client));
+            }
+            RenewalOutcome::NotFound => {
+                self.stats.count("renewals refused");
+                self.book.history.finds(lease, false, began_us, self.now);
+            }
             RenewalOutcome::Renewed(_) => {
+                // With FastLeaseKeepAlive, a leader that is cut off goes on renewing, as in etcd. It cannot know what its
+                // successor revokes.
+                let last_term = self.model.term(self.model.last_index());
+                if read_us.is_some() || last_term <= Some(running.status.term().0) {
+                    self.book.history.finds(lease, true, began_us, self.now);
+                }
                 let noted = running.leases.has_checkpoint(lease);
                 let now_us = self.now;
                 if !noted {
@@ -250,9 +313,8 @@ impl World {
                         Some(Asked::Clear(id, lease, now_us, (member_index, now)));
                 }
             }
-            // An expired lease that is not revoked yet returns the same as a revoked one, so the client learns
-            // nothing.
-            RenewalOutcome::Expired(_) | RenewalOutcome::NotPrimary | RenewalOutcome::NotFound => {
+            // The client gets no answer from this attempt.
+            RenewalOutcome::Expired(_) | RenewalOutcome::NotPrimary => {
                 self.stats.count("renewals refused");
             }
         }

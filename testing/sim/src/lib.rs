@@ -6,6 +6,7 @@
 //! check every step, and `history` checks what clients have seen. [`injected_bug`] contains bugs that these
 //! checkers must find. Some seeds run `mistakes` instead, in which disks are lost and operators err, and some `two_sites`.
 
+mod between_entries;
 mod clients;
 mod clock;
 mod damage;
@@ -16,6 +17,7 @@ mod final_check;
 mod firewall;
 mod history;
 pub mod injected_bug;
+mod lease_history;
 mod leases;
 mod log_scrub;
 mod maintenance;

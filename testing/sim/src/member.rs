@@ -179,6 +179,8 @@ pub struct Running {
     pub raft_due: bool,
     /// A run of the apply stage is scheduled.
     pub apply_due: bool,
+    /// The effects of a slow batch of the apply stage, which wait for its end.
+    pub batch_effects: Vec<apply::Effects<u64>>,
     /// The log write in progress.
     pub log: Unfinished<log::Effects>,
     /// When it started.
@@ -215,7 +217,7 @@ pub struct Running {
     /// The watchers.
     pub hub: WatchHub,
     /// The simple tokens.
-    pub tokens: Tokens,
+    pub tokens: Arc<Tokens>,
     /// The checker's own record of these tokens: when each was assigned or last used, and whether a database was
     /// installed since, which may have removed it.
     pub tokens_seen: BTreeMap<String, (Instant, bool)>,
@@ -285,6 +287,7 @@ impl Member {
             plan,
         );
         config.new_cluster = member_index < members;
+        config.maintenance.fast_lease_keep_alive = !seed.is_multiple_of(4);
         let snap_dir = config.snap_dir();
         disk.create_dir_all(&snap_dir)
             .map_err(|error| error.to_string())?;
@@ -361,14 +364,6 @@ impl Member {
         let applied = recovered.applier.progress().index;
         let revision = recovered.applier.store().current_revision();
         let compacted_in_database = recovered.applier.store().compact_revision();
-        let status = Arc::new(Status::new(now));
-        let leases = Arc::new(LeaseManager::new(
-            recovered.applier.lessor().view(),
-            Arc::clone(&status),
-            self.config.election_timeout(),
-            self.config.maintenance.lease_checkpoint_interval,
-            now,
-        ));
         let hub = WatchHub::new(
             Arc::clone(recovered.applier.store()),
             WatchLimits {
@@ -383,6 +378,7 @@ impl Member {
         stages
             .apply
             .limit_buffers(plan.batch_bytes, plan.batch_bytes.saturating_mul(2));
+        let publisher = stages.apply.publisher().clone();
         self.running = Some(Running {
             durable_max: stages.log.durable_index(),
             stages,
@@ -395,6 +391,7 @@ impl Member {
             commit_in: VecDeque::new(),
             raft_due: false,
             apply_due: false,
+            batch_effects: Vec::new(),
             log: Unfinished::Idle,
             log_since: 0,
             stall_detector: raft::StallDetector::new(ELECTION_TICKS),
@@ -409,10 +406,10 @@ impl Member {
             revision,
             led: None,
             durable_members: durable_members.into_iter().collect(),
-            status,
-            leases,
+            status: publisher.status,
+            leases: publisher.leases,
             hub,
-            tokens: Tokens::new(self.config.token_ttl),
+            tokens: publisher.tokens,
             tokens_seen: BTreeMap::new(),
             from_database: applied,
             compacted_in_database,
@@ -459,7 +456,7 @@ impl Member {
     }
 
     /// Saves a received database like the transport: under a temporary name, then check, fsync, rename and fsync of
-    /// the directory. An existing file is kept.
+    /// the directory. An existing file is replaced.
     ///
     /// # Errors
     /// The I/O error, or one of the kind `InvalidData` if the check refuses the database.
@@ -481,11 +478,7 @@ impl Member {
         file.write_at(0, &database[start..])?;
         check.finish(&temporary).map_err(refused)?;
         file.sync()?;
-        let target = self.received(index);
-        if !self.faulty_disk.exists(&target)? {
-            fs.rename(&temporary, &target)?;
-        }
-        fs.sync_dir(&folder)
+        self.faulty_disk.rename(&temporary, &self.received(index))
     }
 }
 

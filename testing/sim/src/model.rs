@@ -75,6 +75,19 @@ struct Committed {
     commit_term: u64,
 }
 
+/// What clients can see after an entry, in short.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Visible {
+    /// The revision of the keys.
+    pub revision: i64,
+    /// Number of leases.
+    pub leases: usize,
+    /// Number of alarms.
+    pub alarms: usize,
+    /// Whether authentication is enabled, and the auth revision.
+    pub auth: (bool, u64),
+}
+
 /// Consequences of an entry for other clients than the one that requested it.
 #[derive(Debug, Default)]
 pub struct CommitEvents {
@@ -102,6 +115,12 @@ pub struct Model {
     auth: Auth,
     /// ID → whether it is a learner.
     members: BTreeMap<MemberId, bool>,
+    /// The members after each change, by its index.
+    memberships: BTreeMap<u64, BTreeMap<MemberId, bool>>,
+    /// The state after each entry.
+    visible: Vec<Visible>,
+    /// The random part of each token, by the index of the entry that assigned it.
+    tokens: BTreeMap<u64, String>,
     removed: BTreeSet<MemberId>,
     version: Option<ClusterVersion>,
     downgrade: Option<String>,
@@ -120,6 +139,9 @@ impl Default for Model {
             alarms: BTreeSet::new(),
             auth: Auth::default(),
             members: BTreeMap::new(),
+            memberships: BTreeMap::from([(0, BTreeMap::new())]),
+            visible: Vec::new(),
+            tokens: BTreeMap::new(),
             removed: BTreeSet::new(),
             version: None,
             downgrade: None,
@@ -163,6 +185,23 @@ impl Model {
     /// The members, and whether each is a learner.
     pub fn members(&self) -> &BTreeMap<MemberId, bool> {
         &self.members
+    }
+
+    /// The members at an index; `None` if it is not committed.
+    pub fn members_at(&self, index: u64) -> Option<&BTreeMap<MemberId, bool>> {
+        let (_, members) = self.memberships.range(..=index).next_back()?;
+        (index <= self.last_index()).then_some(members)
+    }
+
+    /// The state after an entry; `None` if it is not committed.
+    pub fn visible_at(&self, index: u64) -> Option<Visible> {
+        let at = usize::try_from(index.checked_sub(1)?).ok()?;
+        self.visible.get(at).copied()
+    }
+
+    /// The random part of the token that an entry has assigned.
+    pub fn token_at(&self, index: u64) -> Option<&String> {
+        self.tokens.get(&index)
     }
 
     /// Whether this member was removed.
@@ -274,13 +313,20 @@ impl Model {
             data: entry.data.clone(),
             commit_term: before.max(term),
         });
-        if entry.entry_type == EntryType::EntryConfChange as i32 {
+        let events = if entry.entry_type == EntryType::EntryConfChange as i32 {
             self.reconfigure(entry)
         } else if entry.data.is_empty() {
             Ok(CommitEvents::default())
         } else {
             self.execute(entry)
-        }
+        };
+        self.visible.push(Visible {
+            revision: self.revision,
+            leases: self.leases.len(),
+            alarms: self.alarms.len(),
+            auth: (self.auth.enabled(), self.auth.revision()),
+        });
+        events
     }
 
     /// Allows a request ID to be used again, if the earlier request with this ID was applied up to this index.
@@ -346,6 +392,7 @@ impl Model {
                 }
             }
         };
+        self.memberships.insert(entry.index.0, self.members.clone());
         let outcome = Outcome {
             refused: refused.map(str::to_owned),
             ..self.done(false, 0)
@@ -454,6 +501,9 @@ impl Model {
             news.revoked = Some((revoke.id, header.id));
             Ok(self.done(count > 0, 0))
         } else if let Some(done) = self.auth.execute(request, header, self.log.len() as u64) {
+            if let (Ok(()), Some(login)) = (&done, &request.authenticate) {
+                (self.tokens).insert(self.last_index(), login.simple_token.clone());
+            }
             done.map(|()| self.done(false, 0))
         } else {
             Err("a request that the simulator does not make".into())

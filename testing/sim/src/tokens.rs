@@ -81,8 +81,10 @@ impl World {
         if !view.enabled() {
             return;
         }
+        let auth = view.state();
         let here = TokenContext {
-            applied: running.stages.apply.applier().progress().index,
+            applied: running.stages.apply.publisher().state.position().index,
+            auth: &auth,
             committed: running.status.committed(),
             quorum_confirmed: asked,
         };

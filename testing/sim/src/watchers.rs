@@ -1,6 +1,6 @@
 //! Watchers, and the checks of etcd's guarantees: a watcher receives every event of its range exactly once, in the
 //! order of revisions, and the events of a revision together. A progress notification follows all events up to its
-//! revision. Watchers move to another member when their member fails, and some are slow.
+//! revision, and is behind none that was sent. Watchers move to another member when their member fails, and some are slow.
 
 use ferrite_mvcc::EventKind;
 use ferrite_node::state::watch_hub::{Step, WatchStream};
@@ -39,6 +39,23 @@ impl World {
         }
         let steps = 1 + self.rng.below(4);
         self.take(watcher, steps);
+    }
+
+    /// Lets the watchers of a member act while its store is ahead of what it has published to them.
+    pub(crate) fn step_watchers_at(&mut self, member_index: usize) {
+        for watcher in 0..self.watchers.len() {
+            let Some((at, life, stream)) = &self.watchers[watcher].stream else {
+                continue;
+            };
+            if *at != member_index || !self.is_current_run(*at, *life) {
+                continue;
+            }
+            if self.rng.per_mille(500) {
+                stream.request_progress();
+            } else {
+                self.take(watcher, 4);
+            }
+        }
     }
 
     fn open(&mut self, watcher: usize) {
@@ -202,8 +219,11 @@ impl World {
                         "progress up to {revision} is promised and {missing:?} was not told"
                     ));
                 }
+                if revision + 1 < next {
+                    return Err(format!("progress {revision} follows revision {}", next - 1));
+                }
                 self.stats.count("progress told");
-                self.watchers[watcher].next = next.max(revision + 1);
+                self.watchers[watcher].next = revision + 1;
             }
             Delivery::Compacted {
                 compact_revision, ..

@@ -15,6 +15,7 @@ use ferrite_proto::{LogIndex, MemberId, Term};
 
 use crate::history::History;
 use crate::injected_bug::InjectedBug;
+use crate::lease_history::LeaseHistory;
 use crate::member::Member;
 use crate::model::Model;
 use crate::plan::{Plan, Stats};
@@ -225,6 +226,12 @@ pub(crate) enum InternalRead {
         lease: i64,
         claim: Claim,
     },
+    /// Answers a request about a lease: the renewal of a client, or else one for the remaining time.
+    Lease {
+        renewer: Option<usize>,
+        lease: i64,
+        began_us: u64,
+    },
 }
 
 /// A client and its lease.
@@ -258,6 +265,7 @@ pub(crate) struct ExpectedLease {
 #[derive(Debug, Default)]
 pub(crate) struct LeaseChecker {
     pub clients: Vec<LeaseClient>,
+    pub(crate) history: LeaseHistory,
     pub(crate) next: i64,
     pub(crate) held: BTreeMap<i64, ExpectedLease>,
     /// Revocations in progress by request ID: the lease, the time of the decision, the member and its term.

@@ -125,6 +125,13 @@ pub fn revoke_request(id: i64) -> InternalRaftRequest {
 }
 
 async fn revoke(node: &Node, term: Term, id: i64) {
+    // A client may have revoked the lease meanwhile, and granted another one with its ID.
+    if let Some(index) = node.leases().pending_revocation(id) {
+        let _stopped = node.wait_applied_index(index).await;
+    }
+    if !node.leases().is_expired(id, Instant::now()) {
+        return;
+    }
     let observer = node.expiry_observer();
     match node.propose_in_term(term, revoke_request(id)).await {
         Ok(Response::LeaseRevoke(response, keys)) => {

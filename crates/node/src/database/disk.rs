@@ -132,11 +132,7 @@ impl Disk {
     /// The temporary files for compacted pairs that responses need. A simulated disk has none.
     pub fn spill(&self, config: &Config) -> Option<Spill> {
         let fs = Arc::clone(self.real.as_ref()?);
-        Some(spill_files::in_directory(
-            fs,
-            config.snap_dir(),
-            config.quota_bytes,
-        ))
+        Some(spill_files::of(fs, config))
     }
 
     /// Whether the file exists.

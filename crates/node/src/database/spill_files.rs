@@ -7,13 +7,16 @@ use std::sync::Arc;
 use ferrite_mvcc::{Spill, SpillFile};
 use ferrite_wal::fs::{Fs, LogFile, OpenMode};
 
+use crate::config::Config;
+
 /// The name of a file until it is open. At start, a member removes files whose names begin with `db.tmp`.
 const NAME: &str = "db.tmp.held";
 /// Bytes of the disk that these files leave free: four segments of the log.
 const RESERVE_BYTES: u64 = 256 << 20;
 
-/// Returns files in `directory` that are together at most as large as the quota.
-pub(super) fn in_directory(fs: Arc<dyn Fs>, directory: PathBuf, quota_bytes: Option<u64>) -> Spill {
+/// Returns files beside the database that are together at most as large as the quota.
+pub(super) fn of(fs: Arc<dyn Fs>, config: &Config) -> Spill {
+    let directory = config.snap_dir();
     let create = move || -> io::Result<Arc<dyn SpillFile>> {
         let path = directory.join(NAME);
         let file = fs.open(&path, OpenMode::Create)?;
@@ -23,7 +26,8 @@ pub(super) fn in_directory(fs: Arc<dyn Fs>, directory: PathBuf, quota_bytes: Opt
     };
     Spill {
         create: Box::new(create),
-        bytes_max: quota_bytes.unwrap_or(u64::MAX),
+        bytes_max: config.quota_bytes.unwrap_or(u64::MAX),
+        memory_bytes_max: config.budget().held_bytes(),
     }
 }
 

@@ -17,21 +17,10 @@ use super::forward::Attempts;
 use crate::channel::failpoint::failpoint_in_call;
 use crate::error::Error;
 use crate::state::leader_check::LeaderCheck;
-use crate::state::leases::LeaseManager;
+use crate::state::leases::{LeaseManager, TimeToLive};
 
 /// HTTP path to which requests for the remaining time are forwarded.
 pub const INTERNAL_PATH: &str = "/leases/internal";
-
-/// The remaining time of a lease.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TimeToLive {
-    /// Remaining TTL in whole seconds; 0 or less if the lease has expired but is not revoked yet.
-    pub remaining_seconds: i64,
-    /// Granted TTL in seconds.
-    pub granted_seconds: i64,
-    /// The keys attached to the lease, if they were requested.
-    pub keys: Vec<Bytes>,
-}
 
 impl Node {
     /// The lease manager of this member.
@@ -121,34 +110,18 @@ impl Node {
         }
     }
 
-    /// The remaining time of a lease as this member knows it. The value is valid only on the leader.
+    /// The remaining time of a lease after a linearizable read. Only the leader knows it.
     ///
     /// # Errors
-    /// [`Error::LeaderChanged`] when this member does not lead; [`Error::AppliedIndexTimeout`], [`Error::Stopped`].
+    /// [`Error::LeaderChanged`] when this member does not lead; [`Error::AppliedIndexTimeout`], [`Error::Timeout`],
+    /// [`Error::Stopped`].
     pub async fn local_lease_time_to_live(
         &self,
         id: i64,
         keys: bool,
     ) -> Result<Option<TimeToLive>, Error> {
-        self.wait_applied().await?;
+        self.read_leases().await?;
         failpoint_in_call("beforeLookupWhenLeaseTimeToLive").await;
-        let leases = &self.0.links.leases;
-        let Some(lives) = leases.view.ttl(id) else {
-            return Ok(None);
-        };
-        let keys = if keys {
-            let keys = leases.view.keys(id).unwrap_or_default();
-            keys.into_iter()
-                .map(|key| Bytes::from(key.into_vec()))
-                .collect()
-        } else {
-            Vec::new()
-        };
-        let remaining = leases.remaining_seconds(id, Instant::now())?;
-        Ok(remaining.map(|remaining_seconds| TimeToLive {
-            remaining_seconds,
-            granted_seconds: lives.ttl_seconds,
-            keys,
-        }))
+        self.leases().time_to_live(id, keys, Instant::now())
     }
 }

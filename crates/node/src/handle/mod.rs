@@ -185,7 +185,7 @@ impl Node {
 
     /// Index of the last applied entry.
     pub fn applied_index(&self) -> LogIndex {
-        self.0.links.applied.get()
+        self.published().position().index
     }
 
     /// Age of the log write in progress; zero if there is none.

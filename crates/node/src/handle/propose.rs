@@ -45,7 +45,11 @@ impl Node {
     }
 
     fn backlog(&self) -> u64 {
-        self.0.links.status.committed().since(self.applied_index())
+        self.0
+            .links
+            .status
+            .committed()
+            .since(self.0.links.applied.get())
     }
 
     /// Proposes a request and waits until this member has applied it.

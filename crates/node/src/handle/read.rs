@@ -47,6 +47,12 @@ impl Node {
         }
     }
 
+    /// A linearizable read for a request about leases. As in etcd, it fails early if this member is far behind.
+    pub(super) async fn read_leases(&self) -> Result<(), Error> {
+        self.wait_applied().await?;
+        self.linearizable().await
+    }
+
     /// Waits until every entry committed before the call is applied on this member.
     ///
     /// # Errors

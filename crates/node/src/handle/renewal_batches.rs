@@ -18,7 +18,8 @@ use crate::error::Error;
 const SENDERS_MAX: usize = 4;
 /// A request takes no further renewals once it has this many. The leader answers them within milliseconds.
 const BATCH_RENEWALS: usize = 4_096;
-/// Stands for a TTL in a response if the lease has expired and is not revoked yet. The follower asks again.
+/// Stands for a TTL in a response if the lease has expired and is not revoked yet, or if the leader has not applied its grant. The
+/// follower asks again.
 const UNDECIDED: i64 = -1;
 
 /// The renewals that wait for a request.
@@ -139,8 +140,11 @@ impl Node {
         };
         let mut renewals: Vec<_> = ids.into_iter().map(Renewal::new).collect();
         self.prepare_for_peer().await?;
-        // The other leases of the batch must not wait for the revocation of an expired one.
-        let _expired = self.renew_unexpired(&mut renewals).await?;
+        // The other leases of the batch must not wait for the revocation of an expired one, nor fail with an unknown one.
+        match self.renew_unexpired(&mut renewals).await {
+            Ok(_) | Err(Error::AppliedIndexTimeout) => {}
+            Err(error) => return Err(error),
+        }
         let ttls = renewals
             .iter()
             .map(|renewal| renewal.ttl.unwrap_or(UNDECIDED));

@@ -52,6 +52,13 @@ impl Renewal {
     }
 }
 
+/// What the open renewals wait for.
+#[derive(Default)]
+struct Waits {
+    needs_read: bool,
+    expired: Vec<oneshot::Receiver<()>>,
+}
+
 fn count_open(renewals: &[Renewal]) -> usize {
     renewals.iter().filter(|renewal| renewal.is_open()).count()
 }
@@ -77,15 +84,6 @@ impl Node {
         if self.status().is_leader() {
             if !self.confirms_leadership().await {
                 return Err(Error::NotPrimary);
-            }
-            // A lease may be committed but not applied yet.
-            let view = &self.0.links.leases.view;
-            if !self.0.config.maintenance.fast_lease_keep_alive
-                || renewals
-                    .iter()
-                    .any(|renewal| view.ttl(renewal.id).is_none())
-            {
-                self.wait_applied().await?;
             }
             match self.renew_locally(renewals).await {
                 Err(Error::NotPrimary) => {}
@@ -184,7 +182,6 @@ impl Node {
     /// Waits until this member may answer the renewals that another one has forwarded.
     pub(super) async fn prepare_for_peer(&self) -> Result<(), Error> {
         failpoint_in_call("beforeServeHTTPLeaseRenew").await;
-        self.wait_applied().await?;
         match self.confirms_leadership().await {
             true => Ok(()),
             false => Err(Error::NotPrimary),
@@ -210,18 +207,30 @@ impl Node {
         &self,
         renewals: &mut [Renewal],
     ) -> Result<Vec<oneshot::Receiver<()>>, Error> {
+        let mut waits = self.try_renewals(renewals, false).await?;
+        if waits.needs_read {
+            // Boxed, so that the futures of all other renewals stay small.
+            Box::pin(self.read_as_leader()).await?;
+            waits = Box::pin(self.try_renewals(renewals, true)).await?;
+        }
+        Ok(waits.expired)
+    }
+
+    /// Answers the open renewals that need not wait. Every lease is extended before the first one waits.
+    async fn try_renewals(&self, renewals: &mut [Renewal], has_read: bool) -> Result<Waits, Error> {
         let leases = &self.0.links.leases;
-        let (mut renewed, mut expired) = (Vec::new(), Vec::new());
+        let (mut renewed, mut waits) = (Vec::new(), Waits::default());
         for renewal in renewals.iter_mut().filter(|renewal| renewal.is_open()) {
-            match leases.try_renew(renewal.id, Instant::now()) {
+            match leases.try_renew(renewal.id, has_read, Instant::now()) {
+                RenewalOutcome::NeedsRead => waits.needs_read = true,
                 RenewalOutcome::NotFound => renewal.ttl = Some(0),
                 RenewalOutcome::NotPrimary => return Err(Error::NotPrimary),
-                RenewalOutcome::Expired(gone) => expired.push(gone),
+                RenewalOutcome::Expired(gone) => waits.expired.push(gone),
                 RenewalOutcome::Renewed(ttl) => renewed.push((renewal, ttl)),
             }
         }
         if renewed.is_empty() {
-            return Ok(expired);
+            return Ok(waits);
         }
         self.metrics().lease_renewed.add(renewed.len() as u64);
         failpoint_in_call("beforeCheckpointInLeaseRenew").await;
@@ -234,7 +243,18 @@ impl Node {
         for (renewal, ttl) in renewed {
             renewal.ttl = Some(ttl);
         }
-        Ok(expired)
+        Ok(waits)
+    }
+
+    /// Completes a linearizable read, unless another member takes over.
+    async fn read_as_leader(&self) -> Result<(), Error> {
+        match self
+            .while_led_by(self.0.member_id, self.read_leases())
+            .await
+        {
+            None | Some(Err(Error::LeaderChanged)) => Err(Error::NotPrimary),
+            Some(read) => read,
+        }
     }
 
     /// Clears the checkpointed remaining TTLs of renewed leases, so that the next leader starts from the full TTL.

@@ -8,6 +8,7 @@ use ferrite_lifecycle::succession::real_urls;
 use ferrite_membership::{Cluster, Member};
 use ferrite_peer::{Handler, Transport};
 use ferrite_proto::MemberId;
+use ferrite_proto::etcdserverpb::AlarmType;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -101,6 +102,7 @@ impl Node {
             member_id,
             warn_apply: config.warn_apply,
             compacting: None,
+            alarms: links.published.alarms(AlarmType::None),
             on_fatal: on_fatal.clone(),
         };
         let own = raft.clone();

@@ -17,6 +17,7 @@ use crate::stage::compaction;
 use crate::stage::log::LogStage;
 use crate::stage::pacer::Pacer;
 use crate::stage::raft::{CatchUpLimits, Params, RaftStage};
+use crate::state::publisher::Publisher;
 
 /// Write a `.snap` file after this many times `Budget::log_bytes` of database changes, even if fewer than
 /// `snapshot_count` entries were applied.
@@ -118,8 +119,10 @@ pub fn assemble<R>(
         defragmentation: DefragQueue::default(),
     };
     let pacer = Pacer::new(Arc::clone(&config.metrics), now);
+    let publisher = Publisher::new(config, &recovered.applier, now);
     let apply = ApplyStage::new(
         recovered.applier,
+        publisher,
         recovered.history,
         ApplyParams {
             snap_dir: config.snap_dir(),

@@ -1,8 +1,10 @@
 //! The apply stage: owns the replicated state, decides the responses to clients, and groups changes into batches for
 //! the database.
 //!
-//! The order of effects is: publish the new state (the store does that for each entry), answer clients and release
-//! readers, then notify raft. While a snapshot is being installed, or while too many changes wait to be written, all
+//! The stage itself publishes the whole state after each entry; see [`Publisher`]. Its effects follow the batch: answer clients
+//! and release readers, then notify raft.
+//!
+//! While a snapshot is being installed, or while too many changes wait to be written, all
 //! other inputs are held back in their order. From the decision to install a database until its end, no batch goes to the
 //! commit stage: the buffered changes belong to the old file.
 
@@ -15,10 +17,9 @@ use std::time::{Duration, Instant};
 
 use ferrite_apply::{
     Alarms, Applied, AppliedPosition, Applier, ApplyError, Effect, Response, StateError,
-    TokenChange,
 };
 use ferrite_failpoints::failpoint;
-use ferrite_injected_bugs::{injected_bug, invariant};
+use ferrite_injected_bugs::{injected_bug, invariant, rare_branch};
 use ferrite_membership::version_policy::STORAGE_VERSION_SINCE;
 use ferrite_membership::{Change, Cluster, Version};
 use ferrite_metrics::Operation;
@@ -36,6 +37,7 @@ use crate::database::engine::DatabaseView;
 use crate::database::history_file::HistoryFile;
 use crate::database::metadata::DatabaseMetadata;
 use crate::state::leases::LeaseChange;
+use crate::state::publisher::Publisher;
 use crate::state::version;
 use crate::state::watch_hub::WatchChange;
 use crate::state::{Event, ProposalResult};
@@ -69,20 +71,18 @@ pub enum Input {
 
 /// The effects of one step, to be executed in the order of the fields. `R` is the same type as in the raft stage.
 pub struct Effects<R> {
-    /// Publish this membership.
+    /// The membership, if it has changed.
     pub cluster: Option<Arc<Cluster>>,
-    /// Publish these alarms.
+    /// The alarms, if they may have changed.
     pub alarms: Option<Alarms>,
     /// Connect to and disconnect from members.
     pub membership: Vec<Change>,
     /// A snapshot replaced the whole membership: compare all connections with it.
     pub replace_peers: bool,
-    /// Publish the applied position. Readers that wait for it are released after the replies.
+    /// The applied position. Readers that wait for it are released after the replies.
     pub progress: Option<AppliedPosition>,
-    /// Changes for the lease manager, in order.
+    /// The changes of leases, for the metrics.
     pub leases: Vec<LeaseChange>,
-    /// Tokens that were created or revoked, in order. Execute these before any reply.
-    pub tokens: Vec<TokenChange>,
     /// Replies to clients, by request ID.
     pub answers: Vec<(u64, ProposalResult)>,
     /// Events for the rest of the server.
@@ -110,7 +110,6 @@ impl<R> Default for Effects<R> {
             replace_peers: false,
             progress: None,
             leases: Vec::new(),
-            tokens: Vec::new(),
             answers: Vec::new(),
             events: Vec::new(),
             watch: Vec::new(),
@@ -176,6 +175,7 @@ fn succeeded(applied: &Applied) -> bool {
 pub struct ApplyStage {
     history: Arc<HistoryFile>,
     applier: Applier,
+    publisher: Publisher,
     /// The last published membership.
     cluster: Arc<Cluster>,
     params: Params,
@@ -203,6 +203,7 @@ impl ApplyStage {
     /// Continues from a recovered state.
     pub fn new(
         applier: Applier,
+        publisher: Publisher,
         history: Arc<HistoryFile>,
         params: Params,
         pacer: Pacer,
@@ -226,6 +227,7 @@ impl ApplyStage {
             due_snapshots: Vec::new(),
             repair: RepairState::default(),
             applier,
+            publisher,
             params,
         }
     }
@@ -238,6 +240,11 @@ impl ApplyStage {
     /// Read access to the state.
     pub fn applier(&self) -> &Applier {
         &self.applier
+    }
+
+    /// Where the stage publishes the rest of the state.
+    pub fn publisher(&self) -> &Publisher {
+        &self.publisher
     }
 
     /// Overrides the size limits of the buffers. Only for simulators, whose batches are small.
@@ -264,8 +271,8 @@ impl ApplyStage {
     }
 
     /// Handles one input. `clock` is read between requests to measure each. `answered_here` tells whether a client of
-    /// this member waits for a request ID. `seen` is called for every applied entry with its operation, its success
-    /// and its duration.
+    /// this member waits for a request ID. `seen` is called after every entry is applied and published, with its
+    /// operation, its success and its duration.
     ///
     /// # Errors
     /// Why the member must stop.
@@ -283,6 +290,9 @@ impl ApplyStage {
             Input::Committed(_) | Input::Installed(_) | Input::Repair(_) | Input::Report(_)
         );
         if self.is_blocked() && !may_unblock {
+            if self.is_installing() {
+                rare_branch!("an input waits for an installation");
+            }
             self.held.push_back(input);
         } else {
             self.handle_input(input, now, &clock, &answered_here, &mut seen, &mut effects)?;
@@ -436,12 +446,14 @@ impl ApplyStage {
             if took > self.params.warn_apply {
                 super::slow_requests::warn_of_entry(entry, &applied, took, self.params.warn_apply);
             }
-            seen(applied.operation, succeeded(&applied), took);
+            let (operation, success) = (applied.operation, succeeded(&applied));
             let has_attributes = applied.effects.contains(&Effect::ClusterAttributes);
             if has_attributes {
                 (self.history).note_change(&self.cluster, self.applier.cluster(), &entry.data);
             }
             self.outcome(applied, now, answered_here, effects)?;
+            self.publisher.state.set_position(self.applier.progress());
+            seen(operation, success, took);
             if has_attributes || entry.entry_type != NORMAL_ENTRY {
                 effects.raft.push(RaftInput::Membership(
                     entry.index,
@@ -455,10 +467,14 @@ impl ApplyStage {
                 break;
             }
         }
+        if injected_bug!("deadlines-follow-batch") {
+            (effects.leases.iter()).for_each(|change| self.publisher.leases.follow(*change, now));
+        }
         self.dirty(now);
         self.history.note_applied(self.applier.progress().term);
         effects.progress = Some(self.applier.progress());
         if done < job.entries.len() {
+            rare_branch!("a batch of entries is interrupted");
             let ApplyJob {
                 mut entries,
                 responses,
@@ -520,22 +536,25 @@ impl ApplyStage {
                 }
                 Effect::FirstCommitInTerm => {
                     let term = self.applier.progress().term;
-                    effects.leases.push(LeaseChange::FirstCommitInTerm(term));
+                    self.publish_lease(LeaseChange::FirstCommitInTerm(term), now, effects);
                     effects.events.push(Event::FirstCommitInTerm);
                 }
                 Effect::LeaseGranted { id, ttl_seconds } => {
-                    effects
-                        .leases
-                        .push(LeaseChange::Granted { id, ttl_seconds });
+                    self.publish_lease(LeaseChange::Granted { id, ttl_seconds }, now, effects);
                 }
-                Effect::LeaseRevoked(id) => effects.leases.push(LeaseChange::Revoked(id)),
-                Effect::Tokens(change) => effects.tokens.push(change),
+                Effect::LeaseRevoked(id) => {
+                    self.publish_lease(LeaseChange::Revoked(id), now, effects)
+                }
+                Effect::TokenAssigned(token) => self.publisher.tokens.add(token, now),
                 Effect::Ignored(what) => {
                     tracing::warn!(request = what, "passed over a request of the version-2 API")
                 }
             }
         }
         if let Ok(Response::Alarm(_)) = &applied.outcome {
+            self.publisher
+                .state
+                .set_alarms(self.applier.alarms().clone());
             effects.alarms = Some(self.applier.alarms().clone());
         }
         if let Ok(Response::Compaction(_, physical)) = &applied.outcome {
@@ -587,7 +606,15 @@ impl ApplyStage {
 
     fn publish_cluster<R>(&mut self, effects: &mut Effects<R>) {
         self.cluster = Arc::new(self.applier.cluster().clone());
+        self.publisher.state.set_cluster(Arc::clone(&self.cluster));
         effects.cluster = Some(Arc::clone(&self.cluster));
+    }
+
+    fn publish_lease<R>(&self, change: LeaseChange, now: Instant, effects: &mut Effects<R>) {
+        if !injected_bug!("deadlines-follow-batch") {
+            self.publisher.leases.follow(change, now);
+        }
+        effects.leases.push(change);
     }
 
     fn dirty(&mut self, now: Instant) {
@@ -604,6 +631,7 @@ impl ApplyStage {
             self.freeze(now, effects);
         }
         if self.committing && self.applier.backend().pending().1 >= self.params.buffer_bytes_max {
+            rare_branch!("apply waits for the commit stage");
             self.waiting = BlockedOn::Commit;
         }
     }
@@ -611,7 +639,11 @@ impl ApplyStage {
     /// Passes the buffered changes to the commit stage, unless that stage is busy with a commit or an installation. This is
     /// the only way by which changes reach the database file.
     fn freeze<R>(&mut self, now: Instant, effects: &mut Effects<R>) {
-        if self.committing || (self.is_installing() && !injected_bug!("flush-during-install")) {
+        if self.committing {
+            return;
+        }
+        if self.is_installing() && !injected_bug!("flush-during-install") {
+            rare_branch!("a flush waits for an installation");
             return;
         }
         self.freeze_at = None;
@@ -691,6 +723,9 @@ impl ApplyStage {
             .params
             .snap_dir
             .join(ferrite_wal::snap::snap_db_name(progress.index));
+        if self.committing {
+            rare_branch!("an installation begins during a commit");
+        }
         effects.commit.push(CommitInput::Install { received });
         self.waiting = BlockedOn::Install {
             progress,
@@ -722,17 +757,16 @@ impl ApplyStage {
             max_learners: before.max_learners,
             ..found.cluster(before.id)
         };
-        let changed = self
-            .applier
-            .install(view, cluster, progress)
-            .map_err(|error| error.to_string())?;
-        for effect in changed {
-            if let Effect::Tokens(change) = effect {
-                effects.tokens.push(change);
-            }
-        }
+        let (state, members) = (&self.publisher.state, Arc::new(cluster.clone()));
+        let publish = |alarms: &Alarms| {
+            state.set_cluster(members);
+            state.set_alarms(alarms.clone());
+            state.set_position(progress);
+        };
+        let installed = self.applier.install(view, cluster, progress, publish);
+        installed.map_err(|error| error.to_string())?;
         tracing::info!("applySnapshot: opened snapshot backend");
-        self.end_repair(effects);
+        self.end_repair(now, effects);
         self.waiting = BlockedOn::Nothing;
         self.committing = false;
         self.freeze_at = None;

@@ -55,6 +55,7 @@ impl Schedule {
     pub(super) fn restart(&mut self, store: &Store, now: Instant) {
         *self = Schedule::new(self.settings, self.pacer.clone());
         self.due = store.compaction_pending().then_some(now);
+        self.review_due = store.holds_versions().then_some(now + HELD_POLL);
     }
 
     /// Schedules a compaction that was just applied.

@@ -1,8 +1,9 @@
-//! The state that the apply thread publishes for other threads: membership, alarms and the applied position.
+//! The state that the apply stage publishes for other threads: membership, alarms and the applied position.
 
 use std::sync::Arc;
 
 use ferrite_apply::{Alarms, AppliedPosition, Applier};
+use ferrite_injected_bugs::invariant;
 use ferrite_membership::Cluster;
 use ferrite_proto::etcdserverpb::{AlarmMember, AlarmType};
 use parking_lot::RwLock;
@@ -33,7 +34,11 @@ impl AppliedState {
     }
 
     pub(crate) fn set_position(&self, position: AppliedPosition) {
-        *self.position.write() = position;
+        let before = std::mem::replace(&mut *self.position.write(), position);
+        invariant!(
+            before.index <= position.index,
+            "the applied position goes back from {before:?} to {position:?}"
+        );
     }
 
     /// The membership.

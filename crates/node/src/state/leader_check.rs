@@ -24,12 +24,18 @@ pub enum LeaderCheck {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Claim {
     term: Term,
+    /// The silences of the raft stage that the read follows.
+    stalls: u64,
 }
 
 impl Claim {
     /// Returns the term if the member still leads in it. The read proves nothing by itself: it also succeeds on a follower.
     pub fn after_read(self, status: &Status) -> Option<Term> {
-        (status.is_leader() && status.term() == self.term).then_some(self.term)
+        let leads = status.is_leader() && status.term() == self.term;
+        if leads {
+            status.confirm(self.stalls);
+        }
+        leads.then_some(self.term)
     }
 }
 
@@ -38,11 +44,11 @@ impl LeaderCheck {
     pub fn for_renewal(status: &Status, now: Instant, tick: Duration) -> Self {
         // Read this first: the step that ends a silence may also end the leadership.
         let is_fresh = status.is_fresh(now, tick) || injected_bug!("stalled-leader-renews");
-        let term = status.term();
+        let (term, stalls) = (status.term(), status.stalls());
         match (status.is_leader(), is_fresh) {
             (false, _) => LeaderCheck::Refused,
             (true, true) => LeaderCheck::Confirmed(term),
-            (true, false) => LeaderCheck::NeedsQuorum(Claim { term }),
+            (true, false) => LeaderCheck::NeedsQuorum(Claim { term, stalls }),
         }
     }
 
@@ -51,7 +57,7 @@ impl LeaderCheck {
         match term {
             None => LeaderCheck::Refused,
             Some(term) if injected_bug!("expire-when-deposed") => LeaderCheck::Confirmed(term),
-            Some(term) => LeaderCheck::NeedsQuorum(Claim { term }),
+            Some(term) => LeaderCheck::NeedsQuorum(Claim { term, stalls: 0 }),
         }
     }
 }
@@ -82,7 +88,10 @@ mod tests {
             )
         };
         let renewal = |ticks| LeaderCheck::for_renewal(&status, start + TICK * ticks, TICK);
-        let claim = Claim { term: Term(2) };
+        let claim = Claim {
+            term: Term(2),
+            stalls: 0,
+        };
         publish(Term(2), true);
         assert_eq!(renewal(1), LeaderCheck::Confirmed(Term(2)));
         assert_eq!(renewal(10), LeaderCheck::NeedsQuorum(claim));

@@ -1,18 +1,26 @@
 //! The deadlines of leases. Only the leader tracks them, in memory. Renewals never go through the log.
+//!
+//! The leader may be behind a follower that has answered a client, and may have a successor. So it reports a lease as missing, or
+//! renews one that its log revokes, only after a linearizable read.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use ferrite_apply::LeaseView;
 use ferrite_injected_bugs::injected_bug;
 use ferrite_lease::{CHECKPOINTS_MAX, Expiry, Renewal};
-use ferrite_proto::Term;
 use ferrite_proto::etcdserverpb::LeaseCheckpoint;
+use ferrite_proto::raftpb::Entry;
+use ferrite_proto::{LogIndex, Term};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
+use super::applied_state::AppliedState;
+use super::revocations::{Revocations, revoked_by};
 use super::status::Status;
+use crate::config::Config;
 use crate::error::Error;
 
 /// Most leases revoked by one check.
@@ -37,7 +45,11 @@ pub enum LeaseChange {
 /// Tracks the deadlines of all leases, and the clients that wait for an expired lease to be revoked.
 pub struct LeaseManager {
     pub(crate) view: LeaseView,
+    applied: Arc<AppliedState>,
     status: Arc<Status>,
+    /// The feature gate FastLeaseKeepAlive. Without it, every renewal needs a linearizable read.
+    renews_without_read: bool,
+    revocations: Mutex<Revocations>,
     /// A new leader extends every lease by this time, and by twice as much after an early election.
     election_timeout: Duration,
     origin: Instant,
@@ -56,6 +68,17 @@ struct State {
     checkpointed: BTreeMap<i64, Instant>,
 }
 
+/// The remaining time of a lease.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TimeToLive {
+    /// Remaining TTL in whole seconds; 0 or less if the lease has expired but is not revoked yet.
+    pub remaining_seconds: i64,
+    /// Granted TTL in seconds.
+    pub granted_seconds: i64,
+    /// The keys attached to the lease, if they were requested.
+    pub keys: Vec<Bytes>,
+}
+
 /// The result of a renewal.
 #[derive(Debug)]
 pub enum RenewalOutcome {
@@ -63,6 +86,8 @@ pub enum RenewalOutcome {
     Renewed(i64),
     /// The lease does not exist.
     NotFound,
+    /// The state of this member may be too old for an answer. Try again after a linearizable read.
+    NeedsRead,
     /// This member is not the leader.
     NotPrimary,
     /// The lease has expired but is not revoked yet. The channel closes when it is revoked or when another leader
@@ -72,17 +97,21 @@ pub enum RenewalOutcome {
 
 impl LeaseManager {
     /// Creates a manager for the leases of `view`, without deadlines.
-    pub fn new(
+    pub(super) fn new(
         view: LeaseView,
+        applied: Arc<AppliedState>,
         status: Arc<Status>,
-        election_timeout: Duration,
-        checkpoint_interval: Option<Duration>,
+        config: &Config,
         now: Instant,
     ) -> Self {
+        let checkpoint_interval = config.maintenance.lease_checkpoint_interval;
         LeaseManager {
             view,
+            applied,
             status,
-            election_timeout,
+            renews_without_read: config.maintenance.fast_lease_keep_alive,
+            revocations: Mutex::default(),
+            election_timeout: config.election_timeout(),
             origin: now,
             state: Mutex::new(State {
                 expiry: checkpoint_interval.map_or_else(Expiry::default, Expiry::with_checkpoints),
@@ -104,43 +133,54 @@ impl LeaseManager {
         leads || injected_bug!("expire-when-deposed")
     }
 
-    /// Updates the deadlines after entries were applied.
-    pub fn follow(&self, changes: &[LeaseChange], now: Instant) {
+    /// Notes the revocations among entries that raft has appended. Call it before the next step of raft, which may commit them.
+    pub fn note_appended(&self, entries: &[Entry]) {
+        if !self.status.is_leader() || injected_bug!("renewal-passes-revocation") {
+            return;
+        }
+        for entry in entries {
+            if let Some(id) = revoked_by(entry) {
+                let applied = self.applied.position().index;
+                self.revocations.lock().add(id, entry.index, applied);
+            }
+        }
+    }
+
+    /// Updates the deadlines after an entry was applied.
+    pub(crate) fn follow(&self, change: LeaseChange, now: Instant) {
         let now = self.clock(now);
         let mut state = self.state.lock();
-        for change in changes {
-            match *change {
-                LeaseChange::FirstCommitInTerm(term) => {
-                    state.checkpointed.clear();
-                    if self.leads_in(Some(term)) {
-                        let leases: Vec<(i64, i64)> = self
-                            .view
-                            .all()
-                            .into_iter()
-                            .map(|(id, lives)| (id, lives.remaining_ttl_seconds()))
-                            .collect();
-                        let timeout = self.election_timeout;
-                        if self.status.is_early() && !injected_bug!("early-leader-ends-leases") {
-                            state.expiry.promote_early(term, now, timeout * 2, &leases);
-                        } else {
-                            state.expiry.promote(term, now, timeout, &leases);
-                        }
-                        // A new term extends expired leases: let the waiting renewals try again.
-                        state.expired_waiters.clear();
-                        self.wake.notify_one();
+        match change {
+            LeaseChange::FirstCommitInTerm(term) => {
+                state.checkpointed.clear();
+                if self.leads_in(Some(term)) {
+                    let leases: Vec<(i64, i64)> = self
+                        .view
+                        .all()
+                        .into_iter()
+                        .map(|(id, lives)| (id, lives.remaining_ttl_seconds()))
+                        .collect();
+                    let timeout = self.election_timeout;
+                    if self.status.is_early() && !injected_bug!("early-leader-ends-leases") {
+                        state.expiry.promote_early(term, now, timeout * 2, &leases);
+                    } else {
+                        state.expiry.promote(term, now, timeout, &leases);
                     }
+                    // A new term extends expired leases: let the waiting renewals try again.
+                    state.expired_waiters.clear();
+                    self.wake.notify_one();
                 }
-                LeaseChange::Granted { id, ttl_seconds } => {
-                    if state.expiry.granted(id, ttl_seconds, now) {
-                        self.wake.notify_one();
-                    }
+            }
+            LeaseChange::Granted { id, ttl_seconds } => {
+                if state.expiry.granted(id, ttl_seconds, now) {
+                    self.wake.notify_one();
                 }
-                LeaseChange::Revoked(id) => {
-                    state.expiry.revoked(id);
-                    state.checkpointed.remove(&id);
-                    // Dropping the senders wakes them.
-                    state.expired_waiters.remove(&id);
-                }
+            }
+            LeaseChange::Revoked(id) => {
+                state.expiry.revoked(id);
+                state.checkpointed.remove(&id);
+                // Dropping the senders wakes them.
+                state.expired_waiters.remove(&id);
             }
         }
     }
@@ -203,23 +243,27 @@ impl LeaseManager {
         }
     }
 
-    /// Tries to renew a lease with the deadlines of this member.
-    pub fn try_renew(&self, id: i64, now: Instant) -> RenewalOutcome {
-        let Some(lives) = self.view.ttl(id) else {
-            return if self.leads_in(self.state.lock().expiry.term()) {
-                RenewalOutcome::NotFound
-            } else {
-                RenewalOutcome::NotPrimary
-            };
-        };
+    /// Tries to renew a lease with the deadlines of this member. `has_read` tells whether a linearizable read has ended since
+    /// the request arrived. The deadline moves even if the answer needs such a read.
+    pub fn try_renew(&self, id: i64, has_read: bool, now: Instant) -> RenewalOutcome {
+        // This comes first, so that the leases and their deadlines are at least as new.
+        let may_renew =
+            has_read || (self.renews_without_read && self.pending_revocation(id).is_none());
+        let lives = self.view.ttl(id);
         let now = self.clock(now);
         let mut state = self.state.lock();
         if !self.leads_in(state.expiry.term()) {
             return RenewalOutcome::NotPrimary;
         }
-        match state.expiry.renew(id, lives.ttl_seconds, now) {
-            Renewal::Renewed => RenewalOutcome::Renewed(lives.ttl_seconds),
-            Renewal::NotFound => RenewalOutcome::NotFound,
+        let ttl_seconds = lives.map_or(0, |lives| lives.ttl_seconds);
+        match lives.map_or(Renewal::NotFound, |_| {
+            state.expiry.renew(id, ttl_seconds, now)
+        }) {
+            Renewal::Renewed if may_renew => RenewalOutcome::Renewed(ttl_seconds),
+            Renewal::NotFound if has_read || injected_bug!("lease-missing-without-read") => {
+                RenewalOutcome::NotFound
+            }
+            Renewal::Renewed | Renewal::NotFound => RenewalOutcome::NeedsRead,
             Renewal::NotPrimary => RenewalOutcome::NotPrimary,
             Renewal::Expired => {
                 let (sender, receiver) = oneshot::channel();
@@ -231,16 +275,45 @@ impl LeaseManager {
         }
     }
 
-    /// The remaining TTL of a lease in whole seconds; `None` if it has no deadline.
+    /// The remaining time of a lease; `None` if it does not exist. Call it after a linearizable read.
     ///
     /// # Errors
     /// [`Error::LeaderChanged`] if this member does not track the deadlines.
-    pub(crate) fn remaining_seconds(&self, id: i64, now: Instant) -> Result<Option<i64>, Error> {
+    pub fn time_to_live(
+        &self,
+        id: i64,
+        with_keys: bool,
+        now: Instant,
+    ) -> Result<Option<TimeToLive>, Error> {
+        let keys = match with_keys {
+            true => self.view.keys(id),
+            false => Some(Vec::new()),
+        };
+        let (Some(keys), Some(lives)) = (keys, self.view.ttl(id)) else {
+            return Ok(None);
+        };
         let state = self.state.lock();
         if !self.leads_in(state.expiry.term()) {
             return Err(Error::LeaderChanged);
         }
-        Ok(state.expiry.remaining_seconds(id, self.clock(now)))
+        let remaining = state.expiry.remaining_seconds(id, self.clock(now));
+        drop(state);
+        Ok(remaining.map(|remaining_seconds| TimeToLive {
+            remaining_seconds,
+            granted_seconds: lives.ttl_seconds,
+            keys: keys.into_iter().map(Bytes::from).collect(),
+        }))
+    }
+
+    /// The index of the last entry that revokes a lease, unless it is applied.
+    pub(crate) fn pending_revocation(&self, id: i64) -> Option<LogIndex> {
+        let applied = self.applied.position().index;
+        self.revocations.lock().last(id).filter(|at| *at > applied)
+    }
+
+    /// Whether a lease has a deadline that has passed.
+    pub(crate) fn is_expired(&self, id: i64, now: Instant) -> bool {
+        self.state.lock().expiry.is_expired(id, self.clock(now))
     }
 
     /// IDs of all leases. On the leader they are sorted by deadline, on other members in no particular order.

@@ -2,11 +2,13 @@
 //!
 //! Every member that applies the same authentication request assigns the same token to the user. Each member tracks
 //! on its own when a token was last used. Tokens are not stored on disk.
+//!
+//! The users and roles decide whether a token has ended, so that no token outlasts the rights under which it was assigned.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use ferrite_apply::TokenChange;
+use ferrite_apply::{AssignedToken, AuthState};
 use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::LogIndex;
 use parking_lot::Mutex;
@@ -18,6 +20,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 struct Token {
     user: String,
     index: LogIndex,
+    auth_revision: u64,
     ends: Instant,
 }
 
@@ -28,11 +31,13 @@ struct State {
     sweep_at: Option<Instant>,
 }
 
-/// What the caller knows about the log when it looks up a token.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TokenContext {
+/// What the caller knows when it looks up a token.
+#[derive(Debug, Clone, Copy)]
+pub struct TokenContext<'a> {
     /// The applied index of this member.
     pub applied: LogIndex,
+    /// The users and roles, read after the applied index.
+    pub auth: &'a AuthState,
     /// The commit index that this member knows of.
     pub committed: LogIndex,
     /// True after a linearizable read for this request: everything committed before it is applied here.
@@ -69,32 +74,24 @@ impl Tokens {
         }
     }
 
-    /// Applies the changes of applied entries.
-    pub fn follow(&self, changes: Vec<TokenChange>, now: Instant) {
+    /// Adds the token of an applied entry.
+    pub(crate) fn add(&self, assigned: AssignedToken, now: Instant) {
+        // Authentication with other token types assigns no string.
+        if assigned.prefix.is_empty() {
+            return;
+        }
         let mut state = self.state.lock();
         if state.sweep_at.is_none_or(|at| at <= now) {
             state.sweep_at = Some(now + SWEEP_INTERVAL);
             state.tokens.retain(|_, token| token.ends > now);
         }
-        for change in changes {
-            match change {
-                // Authentication with other token types assigns no string.
-                TokenChange::Assigned { prefix, .. } if prefix.is_empty() => {}
-                TokenChange::Assigned {
-                    user,
-                    prefix,
-                    index,
-                } => {
-                    let ends = now + self.ttl;
-                    state.tokens.insert(prefix, Token { user, index, ends });
-                }
-                TokenChange::DroppedUser(_) if injected_bug!("tokens-outlive-users") => {}
-                TokenChange::DroppedUser(user) => {
-                    state.tokens.retain(|_, token| token.user != user);
-                }
-                TokenChange::DroppedAll => state.tokens.clear(),
-            }
-        }
+        let token = Token {
+            user: assigned.user,
+            index: assigned.index,
+            auth_revision: assigned.auth_revision,
+            ends: now + self.ttl,
+        };
+        state.tokens.insert(assigned.prefix, token);
     }
 
     /// Looks up a token. If its index is not applied here yet, the result says what the caller must wait for first:
@@ -103,7 +100,7 @@ impl Tokens {
         &self,
         prefix: &str,
         index: LogIndex,
-        here: TokenContext,
+        here: TokenContext<'_>,
         now: Instant,
     ) -> TokenLookup {
         if here.applied < index && !here.quorum_confirmed && !injected_bug!("tokens-do-not-wait") {
@@ -113,7 +110,11 @@ impl Tokens {
                 TokenLookup::WaitQuorum
             };
         }
-        match self.user_of(prefix, index, now) {
+        let accepts = |token: &Token| {
+            here.auth.accepts_token(&token.user, token.auth_revision)
+                || injected_bug!("tokens-outlive-users")
+        };
+        match self.user_of(prefix, index, accepts, now) {
             Some(user) => TokenLookup::User(user),
             // Members that behave like etcd 3.5.3 or later put the previous index into the token. The entry that
             // assigned it may thus not be applied here yet, but it is after a linearizable read.
@@ -126,11 +127,17 @@ impl Tokens {
     ///
     /// The index in the token is that of the entry that assigned it, or the previous one. This depends on the etcd
     /// version, and a cluster may contain several.
-    pub fn user_of(&self, prefix: &str, index: LogIndex, now: Instant) -> Option<String> {
+    fn user_of(
+        &self,
+        prefix: &str,
+        index: LogIndex,
+        accepts: impl Fn(&Token) -> bool,
+        now: Instant,
+    ) -> Option<String> {
         let mut state = self.state.lock();
         let token = state.tokens.get_mut(prefix)?;
         let over = token.ends <= now && !injected_bug!("tokens-live-for-ever");
-        if over || index.0.abs_diff(token.index.0) > 1 {
+        if over || !accepts(token) || index.0.abs_diff(token.index.0) > 1 {
             return None;
         }
         token.ends = now + self.ttl;
@@ -144,11 +151,12 @@ mod tests {
 
     const TTL: Duration = Duration::from_secs(300);
 
-    fn assigned(user: &str, prefix: &str) -> TokenChange {
-        TokenChange::Assigned {
-            user: user.into(),
+    fn assigned(prefix: &str) -> AssignedToken {
+        AssignedToken {
+            user: "u".into(),
             prefix: prefix.into(),
             index: LogIndex(7),
+            auth_revision: 2,
         }
     }
 
@@ -156,48 +164,32 @@ mod tests {
     fn a_used_token_does_not_expire() {
         let start = Instant::now();
         let tokens = Tokens::new(TTL);
-        tokens.follow(vec![assigned("u", "abc")], start);
+        tokens.add(assigned("abc"), start);
+        let is_valid = |prefix, index, now| {
+            let user = tokens.user_of(prefix, LogIndex(index), |_| true, now);
+            user.as_deref() == Some("u")
+        };
         let almost = start + TTL - Duration::from_millis(1);
-        assert_eq!(
-            tokens.user_of("abc", LogIndex(7), almost).as_deref(),
-            Some("u")
-        );
-        assert_eq!(
-            tokens
-                .user_of("abc", LogIndex(6), almost + Duration::from_secs(1))
-                .as_deref(),
-            Some("u")
-        );
-        assert_eq!(
-            tokens.user_of("abc", LogIndex(9), almost),
-            None,
-            "another index"
-        );
-        assert_eq!(tokens.user_of("abd", LogIndex(7), almost), None);
+        assert!(is_valid("abc", 7, almost));
+        assert!(is_valid("abc", 6, almost + Duration::from_secs(1)));
+        assert!(!is_valid("abc", 9, almost), "another index");
+        assert!(!is_valid("abd", 7, almost));
         let over = almost + Duration::from_secs(1) + TTL;
-        assert_eq!(tokens.user_of("abc", LogIndex(7), over), None);
+        assert!(!is_valid("abc", 7, over));
         // Expired tokens are removed when the next one is added.
-        tokens.follow(vec![assigned("v", "xyz")], over);
+        tokens.add(assigned("xyz"), over);
         assert_eq!(tokens.state.lock().tokens.len(), 1);
     }
 
     #[test]
-    fn tokens_end_with_their_user_and_with_authentication() {
+    fn a_token_needs_its_user_and_its_letters() {
         let now = Instant::now();
         let tokens = Tokens::new(TTL);
-        tokens.follow(
-            vec![assigned("u", "a"), assigned("v", "b"), assigned("w", "")],
-            now,
-        );
-        tokens.follow(vec![TokenChange::DroppedUser("u".into())], now);
-        assert_eq!(tokens.user_of("a", LogIndex(7), now), None);
-        assert_eq!(tokens.user_of("b", LogIndex(7), now).as_deref(), Some("v"));
-        assert_eq!(
-            tokens.user_of("", LogIndex(7), now),
-            None,
-            "no letters, no token"
-        );
-        tokens.follow(vec![TokenChange::DroppedAll], now);
-        assert_eq!(tokens.user_of("b", LogIndex(7), now), None);
+        tokens.add(assigned("a"), now);
+        tokens.add(assigned(""), now);
+        let user = |prefix, accepts| tokens.user_of(prefix, LogIndex(7), |_| accepts, now);
+        assert_eq!(user("a", true).as_deref(), Some("u"));
+        assert_eq!(user("a", false), None);
+        assert_eq!(user("", true), None);
     }
 }

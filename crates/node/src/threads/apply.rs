@@ -11,7 +11,7 @@ use ferrite_metrics::{Metrics, Operation};
 use ferrite_mvcc::CompactionProgress;
 use ferrite_peer::Transport;
 use ferrite_proto::MemberId;
-use ferrite_proto::etcdserverpb::AlarmType;
+use ferrite_proto::etcdserverpb::{AlarmMember, AlarmType};
 
 use super::links::Links;
 use super::raft::RaftThread;
@@ -63,6 +63,8 @@ pub struct ApplyThread {
     pub warn_apply: Duration,
     /// The compaction in progress: when it began, and the total duration of its batches.
     pub compacting: Option<(Instant, Duration)>,
+    /// The raised alarms, as the log has reported them.
+    pub alarms: Vec<AlarmMember>,
     /// Called when the member must stop.
     pub on_fatal: OnFatal,
 }
@@ -150,9 +152,9 @@ impl ApplyThread {
     }
 
     /// Logs each alarm that was raised or disarmed.
-    fn tell_alarms(&self, now: &Alarms) {
-        let before = self.links.published.alarms(AlarmType::None);
-        let now = now.list(AlarmType::None);
+    fn tell_alarms(&mut self, now: &Alarms) {
+        let before = std::mem::replace(&mut self.alarms, now.list(AlarmType::None));
+        let now = &self.alarms;
         let new = now.iter().filter(|alarm| !before.contains(alarm));
         for alarm in new {
             tracing::warn!(
@@ -170,16 +172,14 @@ impl ApplyThread {
         }
     }
 
-    fn execute(&self, effects: Effects<ReadWaiter>) {
+    fn execute(&mut self, effects: Effects<ReadWaiter>) {
         let cluster = effects.cluster;
         if let Some(cluster) = &cluster {
             set_version_metric(&self.links.metrics, cluster);
-            self.links.published.set_cluster(Arc::clone(cluster));
         }
         if let Some(alarms) = effects.alarms {
             self.tell_alarms(&alarms);
             set_alarm_metrics(&self.links.metrics, &alarms);
-            self.links.published.set_alarms(alarms);
         }
         for change in &effects.membership {
             self.follow_membership(change);
@@ -188,17 +188,10 @@ impl ApplyThread {
             replace_peers(&self.transport, cluster);
         }
         if let Some(progress) = effects.progress {
-            self.links.published.set_position(progress);
             let answered = effects.answers.iter().map(|(id, _)| *id);
             self.links.commit_times.applied(progress.index, answered);
         }
-        if !effects.leases.is_empty() {
-            self.count_leases(&effects.leases);
-            self.links.leases.follow(&effects.leases, Instant::now());
-        }
-        if !effects.tokens.is_empty() {
-            self.links.tokens.follow(effects.tokens, Instant::now());
-        }
+        self.count_leases(&effects.leases);
         // First take the clients out of the registry: the raft thread proposes again what a client still waits for once its
         // entry would have been applied. Then notify raft, and the clients last: the caller of a membership change may request
         // the next one at once, and raft refuses it until it knows that the last one is applied.

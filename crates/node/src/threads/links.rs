@@ -86,28 +86,21 @@ impl Links {
         now: Instant,
     ) -> Self {
         let applier = stages.apply.applier();
-        let status = Arc::new(Status::new(now));
-        let leases = LeaseManager::new(
-            applier.lessor().view(),
-            Arc::clone(&status),
-            config.election_timeout(),
-            config.maintenance.lease_checkpoint_interval,
-            now,
-        );
+        let publisher = stages.apply.publisher().clone();
         let watch_limits = ferrite_watch::Limits::within(config.budget().bytes(Share::WatchQueues));
         Links {
             raft: Queue::new(RAFT_QUEUE_MAX),
             wal: Queue::new(usize::MAX),
             apply: Queue::new(usize::MAX),
             commit: Queue::new(usize::MAX),
-            status,
-            published: Arc::new(AppliedState::new(applier)),
+            status: publisher.status,
+            published: publisher.state,
             applied: Arc::new(AppliedIndex::new(applier.progress().index)),
             waiters: Arc::default(),
             commit_times: Arc::default(),
             defragmentations: Arc::default(),
-            leases: Arc::new(leases),
-            tokens: Arc::new(Tokens::new(config.token_ttl)),
+            leases: publisher.leases,
+            tokens: publisher.tokens,
             hub: WatchHub::new(Arc::clone(applier.store()), watch_limits),
             memory: Arc::default(),
             engine: Arc::clone(&stages.commit.engine),

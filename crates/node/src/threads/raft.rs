@@ -325,6 +325,9 @@ impl RaftThread {
             }
             self.transport.send(effects.send);
         }
+        for job in &effects.persist {
+            self.links.leases.note_appended(&job.entries);
+        }
         if !effects.persist.is_empty() {
             self.links
                 .wal

@@ -158,23 +158,22 @@ impl Authenticator {
         if !auth.enabled() {
             return Ok(None);
         }
-        let revision = auth.revision();
         if let Some(token) = caller.token() {
             let found = match &*self.tokens {
                 TokenProvider::Off => None,
-                TokenProvider::Simple => simple_token_user(node, token)
-                    .await?
-                    .map(|user| (user, revision)),
+                TokenProvider::Simple => simple_token_user(node, token).await?,
                 TokenProvider::Jwt(jwt) => jwt.verify(token, unix_seconds()),
             };
             return match found {
                 Some((username, revision)) => Ok(Some(AuthInfo { username, revision })),
+                // The token has ended together with authentication.
+                None if !auth.enabled() => Ok(None),
                 None => Err(refused(AuthError::InvalidToken)),
             };
         }
         Ok(caller.certificate.as_ref().map(|name| AuthInfo {
             username: name.0.to_string(),
-            revision,
+            revision: auth.revision(),
         }))
     }
 
@@ -284,15 +283,18 @@ fn split_simple(token: &str) -> Option<(&str, u64)> {
     Some((prefix, index.parse().ok().filter(|_| digits)?))
 }
 
-/// Returns the user of a simple token. Waits until this member has applied enough to know it.
-async fn simple_token_user(node: &Node, token: &str) -> Result<Option<String>, Error> {
+/// Returns the user of a simple token, and the auth revision at which it is valid. Waits until this member has applied enough to know it.
+async fn simple_token_user(node: &Node, token: &str) -> Result<Option<(String, u64)>, Error> {
     let Some((prefix, index)) = split_simple(token) else {
         return Ok(None);
     };
     let mut asked = false;
     loop {
+        let applied = node.applied_index();
+        let auth = node.auth().state();
         let context = TokenContext {
-            applied: node.applied_index(),
+            applied,
+            auth: &auth,
             committed: node.status().committed(),
             quorum_confirmed: asked,
         };
@@ -300,7 +302,7 @@ async fn simple_token_user(node: &Node, token: &str) -> Result<Option<String>, E
             .tokens()
             .lookup(prefix, LogIndex(index), context, Instant::now())
         {
-            TokenLookup::User(user) => return Ok(Some(user)),
+            TokenLookup::User(user) => return Ok(Some((user, auth.revision()))),
             TokenLookup::Invalid => return Ok(None),
             TokenLookup::WaitApplied => node.wait_applied_index(LogIndex(index)).await?,
             TokenLookup::WaitQuorum => {

@@ -55,6 +55,11 @@ impl Auth {
         self.enabled
     }
 
+    /// The auth revision.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
     /// Whether a token that the entry `given` assigned to this user was invalidated by a later one.
     pub fn token_ended(&self, user: &str, given: u64, applied: u64) -> bool {
         self.ends.iter().any(|(at, whose)| {

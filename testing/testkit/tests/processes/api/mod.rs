@@ -6,4 +6,5 @@ pub mod errors;
 mod json_gateway;
 mod known_bugs;
 mod leases;
+mod slow_apply;
 mod watch_guarantees;

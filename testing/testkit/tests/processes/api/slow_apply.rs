@@ -1,0 +1,286 @@
+//! What clients see of a member whose apply stage is behind the others, or in the middle of a batch.
+
+use std::time::Duration;
+
+use ferrite_conditions::Link;
+use ferrite_testkit::{Client, Cluster, WAIT_TIMEOUT, calls, eventually, pb, requests, wait_until};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::{Code, Status, Streaming};
+
+use crate::durability::failpoints;
+use crate::security::auth::{CHEAP, change_password, switch_on, token, with_token};
+use crate::{STABLE_ELECTION_MS, beside_others, get, put};
+
+const TTL: i64 = 600;
+const FOR_EVER: &str = r#"sleep("600s")"#;
+
+/// Returns three members, the leader and a follower.
+async fn three_members() -> (Cluster, usize, usize) {
+    let builder = Cluster::builder().members(3).partitionable();
+    let builder = builder.election_ms(STABLE_ELECTION_MS).extra_args(&[CHEAP]);
+    let cluster = builder.variable("GOFAIL_HTTP", "127.0.0.1:0").start().await;
+    let leader = cluster.leader().await;
+    (cluster, leader, (leader + 1) % 3)
+}
+
+/// Sets what a member does before each entry.
+async fn before_entries(cluster: &Cluster, member: usize, terms: &str) {
+    let address = failpoints::address(cluster.member(member)).await;
+    failpoints::set(&address, "beforeApplyOneEntryNormal", terms);
+}
+
+/// Returns the links of a member, which can be cut later when it answers no request for its ID.
+async fn links_of(cluster: &Cluster, member: usize) -> Vec<Link> {
+    let mut links = Vec::new();
+    for other in [1, 2].map(|step| (member + step) % 3) {
+        links.push(cluster.link(member, other).await);
+        links.push(cluster.link(other, member).await);
+    }
+    links
+}
+
+async fn renew(client: &Client, id: i64) -> Result<i64, Status> {
+    let request = tokio_stream::iter([pb::LeaseKeepAliveRequest { id }]);
+    let mut responses = client.lease().lease_keep_alive(request).await?.into_inner();
+    Ok(responses.message().await?.expect("a response").ttl)
+}
+
+async fn time_to_live(client: &Client, id: i64) -> Result<i64, Status> {
+    let request = pb::LeaseTimeToLiveRequest { id, keys: false };
+    let response = client.lease().lease_time_to_live(request).await?;
+    Ok(response.into_inner().ttl)
+}
+
+/// Returns the first answer to a renewal. A member that is far behind may fail before.
+async fn renewed_ttl(client: &Client, id: i64) -> i64 {
+    let answer = async || renew(client, id).await.ok();
+    eventually("the renewal is answered", WAIT_TIMEOUT, answer).await
+}
+
+/// Waits until the store of a member has this key.
+async fn wait_for_key(client: &Client, key: &str) {
+    wait_until("the key is applied", async || {
+        let found = calls::range(client, requests::serializable_get(key)).await;
+        !found.kvs.is_empty()
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn renewals_follow_what_a_follower_has_acknowledged() {
+    let _turn = beside_others().await;
+    let (cluster, leader, follower) = three_members().await;
+    let (slow, quick) = (cluster.client(leader), cluster.client(follower));
+    before_entries(&cluster, leader, r#"sleep("300ms")"#).await;
+    for (id, client) in [(1, &slow), (2, &quick)] {
+        calls::grant(&quick, id, TTL).await;
+        assert_eq!(renewed_ttl(client, id).await, TTL);
+        calls::revoke(&quick, id).await;
+        assert_eq!(renewed_ttl(client, id).await, 0);
+    }
+    // A lease that the leader knows waits for no entry.
+    calls::grant(&slow, 3, TTL).await;
+    before_entries(&cluster, leader, FOR_EVER).await;
+    put(&quick, "k", "v").await;
+    for client in [&slow, &quick] {
+        assert_eq!(renew(client, 3).await.expect("a renewal"), TTL);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_lease_has_its_deadline_in_the_middle_of_a_batch() {
+    let _turn = beside_others().await;
+    let (cluster, leader, follower) = three_members().await;
+    let (slow, quick) = (cluster.client(leader), cluster.client(follower));
+    // The leader applies only what it has synced. The entries that arrive during one sync form a batch.
+    let address = failpoints::address(cluster.member(leader)).await;
+    failpoints::set(&address, "walBeforeSync", r#"1*sleep("1s")"#);
+    let terms = format!(r#"3*sleep("1ms")->{FOR_EVER}"#);
+    before_entries(&cluster, leader, &terms).await;
+    put(&quick, "first", "v").await;
+    calls::grant(&quick, 1, TTL).await;
+    put(&quick, "granted", "v").await;
+    put(&quick, "never applied", "v").await;
+    wait_for_key(&slow, "granted").await;
+    assert_eq!(renew(&slow, 1).await.expect("a renewal"), TTL);
+    let listed = slow.lease().lease_leases(pb::LeaseLeasesRequest {}).await;
+    assert_eq!(listed.expect("a list").get_ref().leases.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn an_expiry_spares_a_new_lease_with_the_same_id() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().members(3);
+    let cluster = builder.variable("GOFAIL_HTTP", "127.0.0.1:0").start().await;
+    let leader = cluster.leader().await;
+    let (slow, quick) = (cluster.client(leader), cluster.client((leader + 1) % 3));
+    calls::grant(&slow, 1, 2).await;
+    let overdue = Instant::now() + Duration::from_millis(2_500);
+    // The leader finds the lease expired after the first entry, and before the next ones.
+    let terms = r#"1*sleep("3500ms")->1*sleep("500ms")"#;
+    before_entries(&cluster, leader, terms).await;
+    put(&quick, "first", "v").await;
+    sleep_until(overdue).await;
+    let revoke = pb::LeaseRevokeRequest { id: 1 };
+    let _maybe_expired = quick.lease().lease_revoke(revoke).await;
+    calls::grant(&quick, 1, TTL).await;
+    put(&quick, "granted", "v").await;
+    wait_for_key(&slow, "granted").await;
+    assert!(time_to_live(&slow, 1).await.expect("an answer") > 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_was_replaced_during_a_pause_answers_nothing_about_leases() {
+    let _turn = beside_others().await;
+    let cluster = Cluster::builder().members(3).partitionable().start().await;
+    let leader = cluster.leader().await;
+    let (old, other) = (cluster.client(leader), cluster.client((leader + 1) % 3));
+    calls::grant(&old, 1, TTL).await;
+    let links = links_of(&cluster, leader).await;
+    cluster.member(leader).pause();
+    cluster.relays().cut(links);
+    ferrite_testkit::put_until_accepted(&other, "k").await;
+    calls::revoke(&other, 1).await;
+    calls::grant(&other, 2, TTL).await;
+    cluster.member(leader).resume();
+    calls::status(&old).await;
+    let asked = async {
+        tokio::select! {
+            Ok(ttl) = renew(&old, 1) => panic!("TTL {ttl} for a revoked lease"),
+            Ok(ttl) = renew(&old, 2) => panic!("TTL {ttl} for an unknown lease"),
+            Ok(ttl) = time_to_live(&old, 2) => panic!("{ttl} s remain of an unknown lease"),
+            else => {}
+        }
+    };
+    let steps_down = wait_until("the leader steps down", async || {
+        calls::status(&old).await.leader == 0
+    });
+    tokio::select! {
+        () = asked => {}
+        () = steps_down => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_token_ends_with_its_password_in_the_middle_of_a_batch() {
+    let _turn = beside_others().await;
+    let (cluster, leader, follower) = three_members().await;
+    let anonymous = cluster.client(leader);
+    let links = links_of(&cluster, follower).await;
+    switch_on(&anonymous).await;
+    let old = token(&anonymous, "root", "rootpw").await.expect("a token");
+    let stale = with_token(&cluster, follower, &old);
+    assert_eq!(get(&stale, "k").await, None);
+
+    cluster.relays().cut(links);
+    let changed = change_password(&with_token(&cluster, leader, &old), "root", "new").await;
+    changed.expect("a new password");
+    let new = token(&anonymous, "root", "new").await.expect("a token");
+    let root = with_token(&cluster, leader, &new);
+    put(&root, "k", "secret").await;
+    put(&root, "never applied", "v").await;
+    let terms = format!(r#"3*sleep("1ms")->{FOR_EVER}"#);
+    before_entries(&cluster, follower, &terms).await;
+    cluster.heal();
+
+    let read = async || match stale.kv().range(requests::serializable_get("k")).await {
+        Ok(found) => {
+            assert_eq!(found.get_ref().kvs, [], "the old token reads a later write");
+            false
+        }
+        Err(status) => status.code() == Code::Unauthenticated,
+    };
+    wait_until("the old token is refused", read).await;
+    let written = stale.kv().put(requests::put("k", "stale")).await;
+    assert_eq!(
+        written.expect_err("a refusal").code(),
+        Code::Unauthenticated
+    );
+    wait_for_key(&with_token(&cluster, follower, &new), "k").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn the_status_follows_each_entry_of_a_batch() {
+    let _turn = beside_others().await;
+    let (cluster, leader, follower) = three_members().await;
+    let (slow, quick) = (cluster.client(follower), cluster.client(leader));
+    put(&slow, "first", "v").await;
+    let before = calls::status(&slow).await.raft_applied_index;
+    cluster.partition(&[follower]).await;
+    put(&quick, "k", "v").await;
+    let raise = pb::alarm_request::AlarmAction::Activate;
+    calls::alarm(&quick, requests::alarm(raise, 1, pb::AlarmType::Nospace)).await;
+    calls::delete(&quick, "k").await;
+    calls::delete(&quick, "first").await;
+    let terms = format!(r#"3*sleep("1ms")->{FOR_EVER}"#);
+    before_entries(&cluster, follower, &terms).await;
+    cluster.heal();
+    wait_until("the status shows three more entries", async || {
+        let status = calls::status(&slow).await;
+        let has_alarm = status.errors.iter().any(|it| it.contains("NOSPACE"));
+        has_alarm && status.raft_applied_index == before + 3
+    })
+    .await;
+}
+
+async fn next(responses: &mut Streaming<pb::WatchResponse>) -> pb::WatchResponse {
+    let response = timeout(WAIT_TIMEOUT, responses.message()).await;
+    let response = response.expect("a response in time").expect("no error");
+    response.expect("the stream goes on")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn progress_is_not_behind_the_events_that_a_watcher_has_read_from_history() {
+    let _turn = beside_others().await;
+    let (cluster, leader, follower) = three_members().await;
+    let (slow, quick) = (cluster.client(follower), cluster.client(leader));
+    let first = put(&slow, "k", "v").await;
+    let (requests, queue) = mpsc::unbounded_channel();
+    let send = |request| requests.send(request).expect("an open stream");
+    send(requests::watch("other", 0));
+    let opened = slow
+        .watch()
+        .watch(UnboundedReceiverStream::new(queue))
+        .await;
+    let mut responses = opened.expect("a stream").into_inner();
+    assert!(next(&mut responses).await.created);
+    let progress = pb::WatchRequest {
+        request_union: Some(pb::watch_request::RequestUnion::ProgressRequest(
+            pb::WatchProgressRequest {},
+        )),
+    };
+
+    cluster.partition(&[follower]).await;
+    for key in ["k", "early", "k", "late", "last"] {
+        put(&quick, key, "v").await;
+    }
+    let pause = r#"2*sleep("1ms")->1*sleep("1s")->1*sleep("1ms")->1*sleep("1s")"#;
+    before_entries(&cluster, follower, pause).await;
+    cluster.heal();
+    wait_for_key(&slow, "early").await;
+    send(progress);
+    wait_for_key(&slow, "late").await;
+    send(requests::watch("k", first));
+    wait_for_key(&slow, "last").await;
+
+    let mut told = 0;
+    loop {
+        let response = next(&mut responses).await;
+        let revision = response.header.expect("a header").revision;
+        if response.events.is_empty() && !response.created {
+            let is_behind = response.watch_id == -1 && revision < told;
+            assert!(!is_behind, "progress {revision} follows revision {told}");
+            return;
+        }
+        let last = response.events.last().and_then(|it| it.kv.as_ref());
+        told = last.map_or(told, |pair| pair.mod_revision);
+    }
+}
