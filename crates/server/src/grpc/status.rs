@@ -34,6 +34,12 @@ pub fn watch_ended(error: &WatchError) -> Status {
     }
 }
 
+/// The status of an executed write whose response cannot be completed. The cause is not named: clients take its usual code and
+/// text to mean that nothing was executed.
+pub fn response_lost() -> Status {
+    Status::unavailable("etcdserver: the request was executed, but its response is incomplete")
+}
+
 /// Like [`deadline_exceeded`], for a range that was partly read.
 pub fn range_deadline_exceeded() -> Status {
     let text = format!(

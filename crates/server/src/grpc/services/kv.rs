@@ -218,7 +218,7 @@ impl KvService {
             return Err(unexpected_response());
         };
         response.header = self.member.complete_header(response.header);
-        Ok(PartialResponse::new(response, deferred))
+        Ok(PartialResponse::of_write(response, deferred))
     }
 
     /// Executes a delete.
@@ -246,7 +246,7 @@ impl KvService {
             return Err(unexpected_response());
         };
         response.header = self.member.complete_header(response.header);
-        Ok(PartialResponse::new(response, deferred))
+        Ok(PartialResponse::of_write(response, deferred))
     }
 
     /// Executes a transaction.
@@ -277,7 +277,7 @@ impl KvService {
                 ..InternalRaftRequest::default()
             };
             match self.member.propose(&caller, request).await?.into_parts() {
-                (Applied::Txn(response), deferred) => PartialResponse::new(response, deferred),
+                (Applied::Txn(response), deferred) => PartialResponse::of_write(response, deferred),
                 _ => return Err(unexpected_response()),
             }
         };

@@ -127,12 +127,49 @@ pub struct PartialResponse<M> {
     pub message: M,
     /// The pairs; none for most responses.
     pub deferred: Deferred,
+    effect: Effect,
+}
+
+/// What a request has done before its response is sent.
+#[derive(Clone, Copy)]
+enum Effect {
+    None,
+    Written,
+}
+
+impl Effect {
+    /// Returns the status for a response that has failed for this cause.
+    fn failure(self, cause: Status) -> Status {
+        match self {
+            Effect::None => cause,
+            Effect::Written => {
+                tracing::warn!(
+                    error = cause.message(),
+                    "failed to send the response to an executed write"
+                );
+                status::response_lost()
+            }
+        }
+    }
 }
 
 impl<M: Segmented> PartialResponse<M> {
-    /// Creates the response.
+    /// Creates the response to a read.
     pub fn new(message: M, deferred: Deferred) -> Self {
-        PartialResponse { message, deferred }
+        PartialResponse {
+            message,
+            deferred,
+            effect: Effect::None,
+        }
+    }
+
+    /// Creates the response to a write that was executed. None of its errors says otherwise.
+    pub fn of_write(message: M, deferred: Deferred) -> Self {
+        PartialResponse {
+            message,
+            deferred,
+            effect: Effect::Written,
+        }
     }
 
     /// The size of the whole message in bytes, apart from the longer length prefixes of nested messages.
@@ -151,7 +188,9 @@ impl<M: Segmented> PartialResponse<M> {
         let budget = CallBudget::default();
         let mut pieces = Pieces::new(&budget, None, drop);
         pieces.piece.reserve(self.size());
-        send(self.into_segments(), store, &budget, &mut pieces).await?;
+        let effect = self.effect;
+        let sent = send(self.into_segments(), store, &budget, &mut pieces).await;
+        sent.map_err(|cause| effect.failure(cause))?;
         let decoded = M::decode(Bytes::from(pieces.piece));
         decoded.map_err(|error| status::request(&RequestError::Damaged(error.to_string())))
     }
@@ -188,14 +227,15 @@ impl<M: Segmented> PartialResponse<M> {
         // This memory grows with the request. As a part of the send budget, it would let the call's sorts pass those that wait.
         let held = self.message.encoded_len() + self.deferred.memory();
         let reservation = budget.memory().map(|memory| memory.count_request(held));
-        let segments = self.into_segments();
-        let length = response_length(length_of(&segments))?;
+        let (effect, segments) = (self.effect, self.into_segments());
+        let length = response_length(length_of(&segments)).map_err(|it| effect.failure(it))?;
         let frames = ResponseStream::new(|mut frames| async move {
             let mut pieces = Pieces::new(&budget, Some(&mut frames), |piece| {
                 Frame::data(piece.into())
             });
             put_prefix(&mut pieces.piece, length);
             let outcome = send(segments, &store, &budget, &mut pieces).await;
+            let outcome = outcome.map_err(|cause| effect.failure(cause));
             drop(reservation);
             frames.send(trailers(outcome)?).await;
             Ok(())

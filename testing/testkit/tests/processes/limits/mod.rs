@@ -10,4 +10,5 @@ mod memory;
 mod memory_budget;
 mod overload;
 mod slow_readers;
+mod slow_writers;
 mod small_messages;

@@ -14,7 +14,7 @@ const RESPONSES: &str = "ferrite_memory_used_bytes{share=\"responses\"}";
 pub const TXN: &str = "/etcdserverpb.KV/Txn";
 
 /// A connection with one call, whose response arrives only as far as the test allows.
-pub struct Reader(Wire<TcpStream>);
+pub struct Reader(pub Wire<TcpStream>);
 
 impl Reader {
     /// Sends the messages, and returns when the first bytes of the response have arrived.
