@@ -44,20 +44,19 @@ struct Transfer {
 }
 
 impl Transfer {
+    /// Ends the transfer first: raft may answer the report with the next `MsgSnap` at once.
     fn report(&mut self, ok: bool) {
         if !std::mem::replace(&mut self.reported, true) {
-            self.peer.core.handler.report_snapshot(self.peer.id, ok);
+            let core = &self.peer.core;
+            self.peer.sending_snapshot.store(false, Ordering::Release);
+            core.sending_snapshots.fetch_sub(1, Ordering::AcqRel);
+            core.handler.report_snapshot(self.peer.id, ok);
         }
     }
 }
 
 impl Drop for Transfer {
     fn drop(&mut self) {
-        self.peer.sending_snapshot.store(false, Ordering::Release);
-        self.peer
-            .core
-            .sending_snapshots
-            .fetch_sub(1, Ordering::AcqRel);
         self.report(false);
     }
 }
