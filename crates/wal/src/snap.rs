@@ -141,25 +141,26 @@ impl SnapDir {
         Ok(loaded)
     }
 
-    /// Removes the oldest `.snap` files and, counted separately, the oldest `.snap.db` files, until `max` of each are
-    /// left (0 keeps all). Files beyond the index that the database has `applied` stay and are not counted: their installation
-    /// may be queued. Returns the removed names.
-    pub fn purge(&self, max: usize, applied: LogIndex) -> Result<Vec<String>, Error> {
-        let mut removed = Vec::new();
+    /// Removes the oldest `.snap` files until `max` are left (0 keeps all). Files beyond the index of the `newest` record stay
+    /// and are not counted: their records may follow. Returns the removed names.
+    pub fn purge(&self, max: usize, newest: LogIndex) -> Result<Vec<String>, Error> {
         if max == 0 {
-            return Ok(removed);
+            return Ok(Vec::new());
         }
         let mut names = self.fs.list(&self.dir).map_err(io("list", &self.dir))?;
-        names.retain(|name| parse_snap_index(name) <= Some(applied));
-        for suffix in [SNAP_SUFFIX, SNAP_DB_SUFFIX] {
-            let of_kind: Vec<&String> =
-                names.iter().filter(|name| name.ends_with(suffix)).collect();
-            for name in of_kind.iter().take(of_kind.len().saturating_sub(max)) {
-                self.remove(name)?;
-                removed.push((*name).clone());
-            }
-        }
-        Ok(removed)
+        names.retain(|name| name.ends_with(SNAP_SUFFIX) && parse_snap_index(name) <= Some(newest));
+        names.truncate(names.len().saturating_sub(max));
+        names.iter().try_for_each(|name| self.remove(name))?;
+        Ok(names)
+    }
+
+    /// Removes the received databases up to the index that the database has `applied`. The installation of a later one may be queued.
+    pub fn release_received(&self, applied: LogIndex) -> Result<(), Error> {
+        let mut names = self.fs.list(&self.dir).map_err(io("list", &self.dir))?;
+        names.retain(|name| {
+            name.ends_with(SNAP_DB_SUFFIX) && parse_snap_index(name).is_some_and(|it| it <= applied)
+        });
+        names.iter().try_for_each(|name| self.remove(name))
     }
 
     /// Removes incomplete files that a crash left: `tmp*` and `db.tmp*`. Returns the removed names.

@@ -350,6 +350,16 @@ impl Wal {
         reader::newest_valid_snapshot(fs, dir)
     }
 
+    /// Makes the end of a log durable without opening it. After a kill, it may exist only in memory.
+    pub fn sync_on(fs: &dyn Fs, dir: &Path) -> Result<(), Error> {
+        let Some(last) = reader::segments(fs, dir)?.pop() else {
+            return Ok(());
+        };
+        let path = dir.join(last.name);
+        let file = fs.open(&path, OpenMode::Write).map_err(io("open", &path))?;
+        file.sync().map_err(io("sync", &path))
+    }
+
     /// Removes a torn tail from the last segment and keeps a copy of the segment as `<name>.broken`. Any other damage
     /// is returned as an error and left unchanged.
     pub fn repair_on(fs: &dyn Fs, dir: &Path) -> Result<(), Error> {

@@ -110,9 +110,6 @@ fn old_and_orphaned_snapshot_files_are_deleted() {
             snap_name(Term(1), LogIndex(1)),
             snap_name(Term(1), LogIndex(2)),
             snap_name(Term(1), LogIndex(3)),
-            snap_db_name(LogIndex(1)),
-            snap_db_name(LogIndex(2)),
-            snap_db_name(LogIndex(3))
         ]
     );
     assert_eq!(snaps.names().expect("lists").len(), 4);
@@ -129,11 +126,17 @@ fn a_purge_keeps_the_files_of_queued_installations() {
     for index in [2, 3, 8, 9] {
         snaps.save(&raft_snapshot(1, index)).expect("saves");
     }
-    for index in [8, 9] {
+    for index in [3, 8, 9] {
         put(&fs, &snap_db_name(LogIndex(index)), b"database");
     }
     let removed = snaps.purge(1, LogIndex(3)).expect("purges");
     assert_eq!(removed, [snap_name(Term(1), LogIndex(2))]);
+    snaps.release_received(LogIndex(3)).expect("removes");
+    let is_kept = |index| {
+        fs.content(&Path::new(DIR).join(snap_db_name(LogIndex(index))))
+            .is_some()
+    };
+    assert_eq!([3, 8, 9].map(is_kept), [false, true, true]);
 }
 
 /// Only damaged files are renamed. A file that cannot be read now may be valid.

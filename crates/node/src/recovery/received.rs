@@ -48,6 +48,8 @@ pub(super) fn install(
         .check_snapshot(record)
         .map_err(|error| refused(&error))?;
     drop((view, db));
+    // The commit index that makes the record count must survive whenever the rename does.
+    Wal::sync_on(&**disk.fs(), &config.wal_dir())?;
     rare_branch!("a start installs a received database");
     tracing::info!(
         "snapshot-index" = index.0,
