@@ -253,6 +253,7 @@ fn a_start_installs_the_recorded_snapshot_database_or_reports_it_missing() {
     // So is that of a cluster with the same index and term, but other members.
     let other = database(&disk, &received, INDEX);
     let backend = Backend::new(other.view().expect("a view"));
+    backend.put(Bucket::Meta, schema::STORAGE_VERSION.as_bytes(), b"3.6.0");
     backend.put(
         Bucket::Members,
         b"1",
@@ -273,6 +274,28 @@ fn a_start_installs_the_recorded_snapshot_database_or_reports_it_missing() {
     let again = recover_on(&disk, &config, None).expect("a member");
     assert_eq!(again.applier.progress().index, INDEX);
     assert!(!is_there(&fs, &received), "it has the other name now");
+}
+
+/// A kill leaves the commit index of the record in memory, and the power fails during the next start.
+#[test]
+fn a_start_installs_a_database_only_after_its_commit_index_is_durable() {
+    for (seed, operations) in (1..=4).flat_map(|seed| (0..20).map(move |it| (seed * 2, it))) {
+        let ((fs, disk), config) = (disk(seed), config());
+        let mut wal = recover_on(&disk, &config, None).expect("a member").wal;
+        drop(database(
+            &disk,
+            &config.snap_dir().join(snap_db_name(INDEX)),
+            INDEX,
+        ));
+        wal.save_snapshot(&record()).expect("written");
+        wal.save(Some(&committed()), &[], false).expect("written");
+        drop(wal);
+        fs.fail_after(Some(operations));
+        drop(recover_on(&disk, &config, None));
+        fs.crash();
+        let error = recover_on(&disk, &config, None).err();
+        assert!(error.is_none(), "{seed} {operations}: {error:?}");
+    }
 }
 
 /// ME-05: the state that the metric for a snapshot installation shows.

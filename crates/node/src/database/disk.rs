@@ -168,7 +168,7 @@ impl Disk {
     /// Renames a file; the new name is durable on return.
     ///
     /// # Errors
-    /// The I/O error of the rename or of the directory sync.
+    /// The I/O error of the rename or of the directory sync. The file may then have either name, also after a crash.
     pub fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.fs.rename(from, to)?;
         match to.parent() {

@@ -6,9 +6,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use ferrite_apply::Applier;
 use ferrite_bolt::CopyCheck;
 use ferrite_injected_bugs::injected_bug;
+use ferrite_membership::{Cluster, v2store};
 use ferrite_mvcc::{Backend, NoLeases, RestoreOptions, Store};
 use ferrite_peer::SnapshotCheck;
 use ferrite_proto::raftpb::Message;
@@ -18,6 +20,7 @@ use ferrite_wal::fs::{LogFile, OpenMode};
 use super::disk::Disk;
 use super::engine::DatabaseView;
 use super::index_file::Location;
+use super::members;
 use super::metadata::DatabaseMetadata;
 use super::snapshot::Manifest;
 use crate::config::{Config, DatabaseOptions};
@@ -30,6 +33,8 @@ pub struct Incoming {
     member_id: MemberId,
     /// The applied index that the raft message promises.
     applied: LogIndex,
+    /// The version-2 store in that message.
+    v2_store: Bytes,
     manifest: Option<Manifest>,
     index: Location,
     index_file: Option<Box<dyn LogFile>>,
@@ -59,6 +64,7 @@ impl Incoming {
             options: config.database_options(),
             member_id,
             applied: metadata.map_or(LogIndex::ZERO, |metadata| metadata.index),
+            v2_store: (message.snapshot.as_ref()).map_or_else(Bytes::new, |it| it.data.clone()),
             manifest,
             index: disk.index_at(config.files().received_index()),
             index_file: None,
@@ -92,7 +98,8 @@ impl Incoming {
         Ok(())
     }
 
-    fn check_metadata(&self, view: &DatabaseView) -> Result<(), String> {
+    /// Returns the membership that the database has, and the one that it must have.
+    fn check_metadata(&self, view: &DatabaseView) -> Result<(Cluster, Cluster), String> {
         let facts = DatabaseMetadata::read(view).map_err(damaged)?;
         if facts.progress.index != self.applied {
             return Err(format!(
@@ -101,7 +108,12 @@ impl Incoming {
             ));
         }
         facts.check_versions().map_err(|error| error.to_string())?;
-        let cluster = facts.cluster(0);
+        let is_reliable = facts.has_reliable_members() || self.v2_store.is_empty();
+        let stored = facts.cluster(0);
+        let cluster = match is_reliable {
+            true => stored.clone(),
+            false => members::corrected(&stored, v2store::decode(&self.v2_store).map_err(damaged)?),
+        };
         // Databases of etcd 3.4 hold no members.
         if !cluster.members.is_empty() && cluster.member(self.member_id).is_none() {
             return Err(format!(
@@ -109,11 +121,12 @@ impl Incoming {
                 self.member_id
             ));
         }
-        Ok(())
+        Ok((stored, cluster))
     }
 
-    /// Builds the index file, and checks that the store can be loaded from it. The stamp lets the installation use it.
-    fn build_index(&self, file: &Path) -> Result<(), String> {
+    /// Builds the index file, checks that the store can be loaded from it, and corrects the members. The stamp lets the
+    /// installation use the index file.
+    fn prepare(&self, file: &Path, stored: &Cluster, cluster: &Cluster) -> Result<(), String> {
         // Otherwise the received checksums would be taken over, although no page was compared with them.
         self.index.remove();
         let engine = self
@@ -122,9 +135,8 @@ impl Incoming {
             .map_err(damaged)?;
         let backend = Backend::new(engine.view().map_err(damaged)?);
         Store::restore(backend, &mut NoLeases, RestoreOptions::default()).map_err(damaged)?;
-        engine
-            .db()
-            .rewrite_stamp()
+        members::replace(&engine, stored, cluster)
+            .and_then(|()| engine.db().rewrite_stamp())
             .map_err(|error| error.to_string())
     }
 }
@@ -153,7 +165,7 @@ impl SnapshotCheck for Incoming {
     fn finish(self: Box<Self>, file: &Path) -> Result<(), String> {
         let db = self.disk.open_read_only(file).map_err(damaged)?;
         let view = DatabaseView::open(&db).map_err(damaged)?;
-        self.check_metadata(&view)?;
+        let (stored, cluster) = self.check_metadata(&view)?;
         // With another page size, the check of the pages may have compared none.
         let is_verified = self.pages.is_some()
             && self.manifest.is_some_and(|manifest| {
@@ -168,6 +180,6 @@ impl SnapshotCheck for Incoming {
             return Err(damaged(problem));
         }
         drop(db);
-        self.build_index(file)
+        self.prepare(file, &stored, &cluster)
     }
 }

@@ -4,7 +4,7 @@
 use std::ops::ControlFlow;
 
 use ferrite_apply::AppliedPosition;
-use ferrite_membership::version_policy::{ServerTooOld, UnsupportedStorage};
+use ferrite_membership::version_policy::{STORAGE_VERSION_SINCE, ServerTooOld, UnsupportedStorage};
 use ferrite_membership::{Cluster, Version, bucket};
 use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_mvcc::{FileView, ReadError};
@@ -125,7 +125,7 @@ impl DatabaseMetadata {
     }
 
     /// Checks that this is the database of a raft snapshot. After `--force-new-cluster`, two clusters can have the same index
-    /// and term, but not the same members. Databases of etcd 3.4 hold neither a term nor members.
+    /// and term, but not the same members. Databases of etcd 3.4 hold no term.
     ///
     /// # Errors
     /// [`OtherSnapshot`].
@@ -137,9 +137,15 @@ impl DatabaseMetadata {
         let mut ids =
             (record.conf_state.iter()).flat_map(|it| it.voters.iter().chain(&it.learners));
         match ids.find(|id| self.cluster.member(**id).is_none()) {
-            Some(id) if !self.cluster.members.is_empty() => Err(OtherSnapshot::Membership(*id)),
+            Some(id) if self.has_reliable_members() => Err(OtherSnapshot::Membership(*id)),
             _ => Ok(()),
         }
+    }
+
+    /// Whether no etcd before 3.6 can have written the members. Otherwise the version-2 store decides.
+    pub fn has_reliable_members(&self) -> bool {
+        let newest = self.storage_version.max(self.cluster.version);
+        !self.cluster.members.is_empty() && newest >= Some(STORAGE_VERSION_SINCE)
     }
 
     /// The cluster version.

@@ -52,7 +52,7 @@ use crate::database::engine::{DatabaseView, Engine};
 use crate::database::fault_marker::Marker;
 use crate::database::history_file::{Found, HistoryFile, read_identity};
 use crate::database::metadata::DatabaseMetadata;
-use crate::database::{damage, defrag};
+use crate::database::{damage, defrag, members};
 use crate::pacing::constants::ZEROING_PAUSE;
 use crate::state::ids::IdGenerator;
 
@@ -410,14 +410,7 @@ fn create(
         max_learners: config.max_learners,
         ..Cluster::default()
     };
-    let applier = build_applier(
-        config,
-        &engine,
-        own,
-        empty,
-        AppliedPosition::default(),
-        false,
-    )?;
+    let applier = build_applier(config, &engine, own, empty, AppliedPosition::default())?;
     Ok(Recovered {
         history: open_history(
             disk,
@@ -538,7 +531,8 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
     let member_id = recovered.metadata.node_id;
     let cluster_id = recovered.metadata.cluster_id;
     let mut progress = facts.progress;
-    let mut cluster = Cluster {
+    let has_reliable_members = facts.has_reliable_members();
+    let stored = Cluster {
         max_learners: config.max_learners,
         ..facts.cluster(cluster_id)
     };
@@ -591,17 +585,17 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
             wal.save(Some(&recovered.hard_state), &[], true)?;
         }
     }
-    let from_elsewhere = cluster.members.is_empty() && progress.index > LogIndex::ZERO;
-    if from_elsewhere {
-        cluster = membership_from_log(
+    let cluster = match has_reliable_members || progress.index == LogIndex::ZERO {
+        true => stored.clone(),
+        false => membership_from_log(
             disk,
             config,
             &record,
             &recovered.entries,
             progress.index,
-            cluster,
-        )?;
-    }
+            &stored,
+        )?,
+    };
     let newest = with_later_changes(&cluster, &recovered.entries, progress.index);
     let forged = if config.force_new_cluster {
         Some(force_new_cluster(&mut recovered, &newest)?)
@@ -628,14 +622,11 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
     }
     append(&mut storage, &recovered.entries)?;
     storage.set_hard_state(recovered.hard_state);
-    let applier = build_applier(
-        config,
-        &engine,
-        member_id,
-        cluster,
-        progress,
-        from_elsewhere,
-    )?;
+    members::replace(&engine, &stored, &cluster).map_err(|source| StartError::Database {
+        path: config.database(),
+        source,
+    })?;
+    let applier = build_applier(config, &engine, member_id, cluster, progress)?;
     let found = found(identity(cluster_id, member_id), &storage, &applier);
     let history = open_history(disk, config, found)?;
     received::discard_others(&mut wal, &snaps, &record, &applier)?;
@@ -726,27 +717,24 @@ pub(crate) fn term_of(entries: &[Entry], index: LogIndex) -> Option<Term> {
         .map(|entry| entry.term)
 }
 
-/// Restores the membership that the database lacks, from the `.snap` file and the log.
+/// Returns the membership that etcd 3.5 starts with: that of the `.snap` file and the log. Without that file, the `stored` one stays.
 pub(crate) fn membership_from_log(
     disk: &Disk,
     config: &Config,
     record: &walpb::Snapshot,
     entries: &[Entry],
     applied: LogIndex,
-    empty: Cluster,
+    stored: &Cluster,
 ) -> Result<Cluster, StartError> {
-    let mut cluster = empty;
+    let mut cluster = Cluster::default();
     if record.index > LogIndex::ZERO {
         let found = disk
             .snap_dir(&config.snap_dir())
             .load_newest_matching(std::slice::from_ref(record))?;
-        if let Some(snapshot) = found.snapshot {
-            let decoded = v2store::decode(&snapshot.data)?;
-            cluster = Cluster {
-                id: cluster.id,
-                max_learners: cluster.max_learners,
-                ..decoded
-            };
+        match found.snapshot.filter(|it| !it.data.is_empty()) {
+            Some(snapshot) => cluster = v2store::decode(&snapshot.data)?,
+            None if !stored.members.is_empty() => return Ok(stored.clone()),
+            None => {}
         }
     }
     for entry in entries.iter().take_while(|entry| entry.index <= applied) {
@@ -755,7 +743,13 @@ pub(crate) fn membership_from_log(
                 let change = ConfChange::decode(entry.data.clone()).map_err(|error| {
                     StartError::Damaged(format!("log entry {}: {error}", entry.index))
                 })?;
-                // A change that was refused when it was applied is refused again.
+                // A change that was refused when it was applied is refused again, also if `--max-learners` has changed since.
+                let id = change.node_id;
+                cluster.max_learners = match stored.member(id).is_some() || stored.is_removed(id) {
+                    true => usize::MAX,
+                    false if stored.members.is_empty() => config.max_learners,
+                    false => 0,
+                };
                 let _refused = cluster.apply_conf_change(&change);
             }
             Ok(EntryType::EntryNormal) => {
@@ -764,7 +758,7 @@ pub(crate) fn membership_from_log(
             _ => {}
         }
     }
-    Ok(cluster)
+    Ok(members::corrected(stored, cluster))
 }
 
 /// The membership after all changes that the log holds beyond the applied index.
@@ -786,7 +780,6 @@ fn build_applier(
     member_id: MemberId,
     cluster: Cluster,
     progress: AppliedPosition,
-    persist_membership: bool,
 ) -> Result<Applier, StartError> {
     let view = engine.view().map_err(|source| StartError::Database {
         path: config.database(),
@@ -807,7 +800,7 @@ fn build_applier(
         lease_ttl_min_seconds: lease_ttl_min_seconds(config),
         lease_checkpoint_persist: config.maintenance.lease_checkpoint_persist,
     };
-    let applier = Applier::new(
+    Applier::new(
         applier_config,
         backend,
         Arc::new(store),
@@ -815,11 +808,7 @@ fn build_applier(
         lessor,
         progress,
     )
-    .map_err(damaged)?;
-    if persist_membership {
-        applier.persist_membership();
-    }
-    Ok(applier)
+    .map_err(damaged)
 }
 
 /// The shortest lease TTL: one and a half election timeouts, rounded up to whole seconds.

@@ -88,7 +88,7 @@ fn read_log(
     };
     Ok((
         request,
-        membership_from_log(disk, config, record, &log.entries, LogIndex::MAX, empty)?,
+        membership_from_log(disk, config, record, &log.entries, LogIndex::MAX, &empty)?,
     ))
 }
 
