@@ -6,6 +6,7 @@
 use std::sync::mpsc;
 
 use ferrite_mvcc::{Backend, NoLeases, RestoreOptions, Store};
+use ferrite_node::database::engine::DatabaseView;
 use ferrite_node::database::metadata::DatabaseMetadata;
 use ferrite_node::stage::{apply, commit};
 use ferrite_proto::LogIndex;
@@ -133,9 +134,33 @@ impl World {
         }
     }
 
+    /// Checks that a commit has reached the file that a start would open. Only a failed operation can part the two.
+    fn check_named_file(&mut self, member_index: usize, index: LogIndex) {
+        let member = &self.members[member_index];
+        if !member.armed.writes || member.flipped {
+            return;
+        }
+        let failures = member.disk.fail_reads(None);
+        let view = (member.faulty_disk.open_read_only(&member.config.database()))
+            .and_then(|db| DatabaseView::open(&db));
+        let found = view
+            .ok()
+            .and_then(|view| DatabaseMetadata::read(&view).ok());
+        member.disk.fail_reads(failures);
+        if found.is_some_and(|it| it.progress.index < index) {
+            let member = name(member_index);
+            self.fail(format!(
+                "{member} commits index {index} to a file without a name"
+            ));
+        }
+    }
+
     /// Follows a step of the commit stage: ends defragmentations, and checks that no call waits for too many commits and
     /// that no old batch reaches an installed database.
     pub(crate) fn follow_commit(&mut self, member_index: usize, effects: &commit::Effects) {
+        if let Some(index) = effects.committed {
+            self.check_named_file(member_index, index);
+        }
         let Some(running) = &mut self.members[member_index].running else {
             return;
         };
