@@ -2,15 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use ferrite_apply::{AuthView, LeaseView};
 use ferrite_mvcc::Store;
 use ferrite_node::stage::apply::ApplyStage;
 use ferrite_node::state::publisher::Publisher;
+use ferrite_node::state::tokens::{TokenContext, TokenLookup};
 use ferrite_proto::LogIndex;
 use ferrite_proto::etcdserverpb::AlarmType;
 
 use crate::model::{Model, Visible};
+use crate::world::Token;
 
 /// The handles through which the serving threads read while the apply stage runs.
 pub(crate) struct ClientView {
@@ -36,6 +39,36 @@ impl ClientView {
         self.published.state.position().index
     }
 
+    /// Checks that no token is accepted after the entry that ends it.
+    pub(crate) fn check_tokens(
+        &self,
+        model: &Model,
+        tokens: &[&Token],
+        now: Instant,
+    ) -> Result<(), String> {
+        let (applied, auth) = (self.index(), self.auth.state());
+        let here = TokenContext {
+            applied,
+            auth: &auth,
+            committed: applied,
+            quorum_confirmed: true,
+        };
+        let outlives = |token: &&&Token| {
+            let lookup = || (self.published.tokens).lookup(&token.prefix, token.index, here, now);
+            model
+                .auth()
+                .token_ended(&token.user, token.entry, applied.0)
+                && lookup() != TokenLookup::Invalid
+        };
+        match tokens.iter().find(outlives) {
+            Some(token) => Err(format!(
+                "accepts {token:?} at index {applied}, after its end"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the revision, the leases, the alarms, the rights and the members.
     pub(crate) fn check(&self, model: &Model) -> Result<(), String> {
         let (index, state) = (self.index().0, &self.published.state);
         let Some(wanted) = model.visible_at(index) else {

@@ -16,7 +16,7 @@ use crate::between_entries::ClientView;
 use crate::injected_bug::InjectedBug;
 use crate::member::{Running, Unfinished, name};
 use crate::model::CommitEvents;
-use crate::world::{Event, Stage, World};
+use crate::world::{Event, Stage, Token, World};
 
 /// A member defragments its database after a commit whose index is a multiple of this number.
 const REWRITE_EVERY: u64 = 5;
@@ -79,6 +79,20 @@ impl World {
         running.apply_in.push_back(input);
         if !std::mem::replace(&mut running.apply_due, true) {
             self.schedule(member_index, Stage::Apply, 5, 3_000);
+        }
+    }
+
+    /// Lets the apply stage of a member fall behind the others, if it is idle.
+    pub(crate) fn delay_apply(&mut self, member_index: usize) {
+        if let Some(running) = self.running(member_index)
+            && !std::mem::replace(&mut running.apply_due, true)
+        {
+            self.schedule(
+                member_index,
+                Stage::Apply,
+                SLOW_BATCH_US,
+                10 * SLOW_BATCH_US,
+            );
         }
     }
 
@@ -515,15 +529,26 @@ impl World {
 
     /// Runs one step of the apply stage, and checks what clients can see after each entry. The effects wait for the end of the batch.
     fn step_apply(&mut self, member_index: usize, input: apply::Input) {
+        if matches!(input, apply::Input::Installed(_)) {
+            self.queue_progress_at(member_index);
+        }
         let now = self.instant(member_index);
         let Some(running) = self.members[member_index].running.as_mut() else {
             return;
         };
         let (view, model) = (ClientView::of(&running.stages.apply), &self.model);
+        // An installed database does not tell which tokens have ended between its entries.
+        let is_tracked = |token: &&Token| {
+            let seen = running.tokens_seen.get(&token.prefix);
+            seen.is_some_and(|(_, moved)| !moved) && !matches!(input, apply::Input::Installed(_))
+        };
+        let tokens: Vec<&Token> = self.tokens.iter().filter(is_tracked).collect();
         let (mut checked, mut assigned) = (Ok(()), Vec::new());
         let after_entry = |operation: Option<_>, _, _| {
             if checked.is_ok() {
-                checked = view.check(model);
+                checked = view
+                    .check(model)
+                    .and_then(|()| view.check_tokens(model, &tokens, now));
             }
             assigned.extend(operation.and(model.token_at(view.index().0)).cloned());
         };

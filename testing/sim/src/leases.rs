@@ -45,6 +45,7 @@ impl World {
                     lease_revoke: Some(LeaseRevokeRequest { id: lease }),
                     ..InternalRaftRequest::default()
                 };
+                self.sometimes_delay_leader();
                 self.ask(member_index, client, request, Asked::Other);
             } else {
                 self.after(pause, Event::LeaseClient(client));
@@ -119,7 +120,18 @@ impl World {
         self.book.clients[client].asked = Some(asked(id));
     }
 
+    /// Lets a follower answer the next request before the leader has applied it.
+    fn sometimes_delay_leader(&mut self) {
+        if let Some(leader) = self.leader()
+            && self.faults_ended_at.is_none()
+            && self.rng.per_mille(400)
+        {
+            self.delay_apply(leader);
+        }
+    }
+
     fn grant(&mut self, member_index: usize, client: usize) {
+        self.sometimes_delay_leader();
         let many = if self.rng.per_mille(60) { 40 } else { 1 };
         let ttl_seconds = self.rng.range(1, 9) as i64;
         for number in 0..many {
@@ -132,7 +144,7 @@ impl World {
                 continue;
             }
             let id = self.propose_as(member_index, Owner::Lease(client), request, None);
-            let rounds = self.rng.range(0, 12);
+            let rounds = self.rng.range(0, 15).saturating_sub(3);
             let held = &mut self.book.clients[client];
             held.asked = Some(Asked::Grant(id, lease));
             held.ttl_seconds = ttl_seconds.max(2);
@@ -228,7 +240,7 @@ impl World {
     /// After a grant or a revocation, the client sometimes asks every member about the lease at once.
     pub(crate) fn lease_answered(&mut self, id: u64, answer: &ProposalResult) {
         let lease = self.book.history.answers(id, answer, self.now);
-        let Some(lease) = lease.filter(|_| self.rng.per_mille(300)) else {
+        let Some(lease) = lease.filter(|_| self.rng.per_mille(500)) else {
             return;
         };
         for member_index in 0..self.members.len() {

@@ -41,27 +41,52 @@ impl World {
         self.take(watcher, steps);
     }
 
-    /// Lets the watchers of a member act while its store is ahead of what it has published to them.
+    fn watchers_at(&self, member_index: usize) -> Vec<usize> {
+        let is_there = |watcher: &usize| {
+            let stream = self.watchers[*watcher].stream.as_ref();
+            stream
+                .is_some_and(|(at, life, _)| *at == member_index && self.is_current_run(*at, *life))
+        };
+        (0..self.watchers.len()).filter(is_there).collect()
+    }
+
+    fn request_progress(&self, watcher: usize) {
+        if let Some((_, _, stream)) = &self.watchers[watcher].stream {
+            stream.request_progress();
+        }
+    }
+
+    /// Lets the watchers of a member act while its store is ahead of what it has published to them. Some begin again a few
+    /// revisions earlier, so that they read history.
     pub(crate) fn step_watchers_at(&mut self, member_index: usize) {
-        for watcher in 0..self.watchers.len() {
-            let Some((at, life, stream)) = &self.watchers[watcher].stream else {
-                continue;
-            };
-            if *at != member_index || !self.is_current_run(*at, *life) {
-                continue;
-            }
-            if self.rng.per_mille(500) {
-                stream.request_progress();
-            } else {
+        for watcher in self.watchers_at(member_index) {
+            if self.rng.per_mille(600) {
                 self.take(watcher, 4);
+                continue;
             }
+            let next = &mut self.watchers[watcher].next;
+            *next = (*next - 3).max(1);
+            self.open_at(watcher, member_index);
+            self.request_progress(watcher);
+        }
+    }
+
+    /// Leaves a progress notification in the queues of a member's watchers, at a moment when history has its turn next.
+    pub(crate) fn queue_progress_at(&mut self, member_index: usize) {
+        for watcher in self.watchers_at(member_index) {
+            self.request_progress(watcher);
+            self.take(watcher, 1);
+            self.request_progress(watcher);
         }
     }
 
     fn open(&mut self, watcher: usize) {
-        let Some(member_index) = self.some_running() else {
-            return;
-        };
+        if let Some(member_index) = self.some_running() {
+            self.open_at(watcher, member_index);
+        }
+    }
+
+    fn open_at(&mut self, watcher: usize, member_index: usize) {
         let life = self.members[member_index].run;
         let Some(running) = &self.members[member_index].running else {
             return;
