@@ -6,14 +6,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use ferrite_apply::Applier;
 use ferrite_bolt::CopyCheck;
 use ferrite_injected_bugs::injected_bug;
-use ferrite_membership::{Cluster, v2store};
+use ferrite_membership::Cluster;
 use ferrite_mvcc::{Backend, NoLeases, RestoreOptions, Store};
 use ferrite_peer::SnapshotCheck;
-use ferrite_proto::raftpb::Message;
+use ferrite_proto::raftpb::{Message, Snapshot};
 use ferrite_proto::{LogIndex, MemberId};
 use ferrite_wal::fs::{LogFile, OpenMode};
 
@@ -33,8 +32,8 @@ pub struct Incoming {
     member_id: MemberId,
     /// The applied index that the raft message promises.
     applied: LogIndex,
-    /// The version-2 store in that message.
-    v2_store: Bytes,
+    /// The raft snapshot in that message.
+    snapshot: Snapshot,
     manifest: Option<Manifest>,
     index: Location,
     index_file: Option<Box<dyn LogFile>>,
@@ -64,7 +63,7 @@ impl Incoming {
             options: config.database_options(),
             member_id,
             applied: metadata.map_or(LogIndex::ZERO, |metadata| metadata.index),
-            v2_store: (message.snapshot.as_ref()).map_or_else(Bytes::new, |it| it.data.clone()),
+            snapshot: message.snapshot.clone().unwrap_or_default(),
             manifest,
             index: disk.index_at(config.files().received_index()),
             index_file: None,
@@ -108,11 +107,14 @@ impl Incoming {
             ));
         }
         facts.check_versions().map_err(|error| error.to_string())?;
-        let is_reliable = facts.has_reliable_members() || self.v2_store.is_empty();
+        let is_reliable = facts.has_reliable_members() || self.snapshot.data.is_empty();
         let stored = facts.cluster(0);
         let cluster = match is_reliable {
             true => stored.clone(),
-            false => members::corrected(&stored, v2store::decode(&self.v2_store).map_err(damaged)?),
+            false => members::corrected(
+                &stored,
+                members::of_snapshot(&self.snapshot).map_err(damaged)?,
+            ),
         };
         // Databases of etcd 3.4 hold no members.
         if !cluster.members.is_empty() && cluster.member(self.member_id).is_none() {

@@ -4,11 +4,27 @@
 //! can be empty, lack promotions and new URLs, or hold the members from before a restore. Raft would count a wrong quorum with them.
 
 use ferrite_bolt::Error as BoltError;
-use ferrite_membership::{Cluster, bucket};
+use ferrite_membership::{Cluster, bucket, v2store};
 use ferrite_mvcc::Backend;
 use ferrite_mvcc::schema::Bucket;
+use ferrite_proto::raftpb::Snapshot;
 
 use super::engine::Engine;
+
+/// Returns the membership in a raft snapshot. Raft's configuration says which members are learners: etcd lists a learner as a
+/// voter after an update of its URLs.
+///
+/// # Errors
+/// The version-2 store is malformed.
+pub fn of_snapshot(snapshot: &Snapshot) -> Result<Cluster, ferrite_membership::Error> {
+    let mut cluster = v2store::decode(&snapshot.data)?;
+    if let Some(state) = (snapshot.metadata.as_ref()).and_then(|it| it.conf_state.as_ref()) {
+        for member in cluster.members.values_mut() {
+            member.is_learner |= state.learners.contains(&member.id);
+        }
+    }
+    Ok(cluster)
+}
 
 /// Returns what a database has `stored`, with the members of the version-2 store at the same index.
 pub fn corrected(stored: &Cluster, mut v2: Cluster) -> Cluster {

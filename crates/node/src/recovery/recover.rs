@@ -29,7 +29,7 @@ use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::flags::{Taken, check_unused};
 use ferrite_lifecycle::history::{History, forced_origin, origin_of};
 use ferrite_membership::{
-    Cluster, Member, conf_change_for_bootstrap, initial, parse_initial_cluster, v2store,
+    Cluster, Member, conf_change_for_bootstrap, initial, parse_initial_cluster,
 };
 use ferrite_mvcc::{Backend, ReadError, RestoreOptions, Store};
 use ferrite_proto::etcdserverpb::Metadata;
@@ -732,7 +732,7 @@ pub(crate) fn membership_from_log(
             .snap_dir(&config.snap_dir())
             .load_newest_matching(std::slice::from_ref(record))?;
         match found.snapshot.filter(|it| !it.data.is_empty()) {
-            Some(snapshot) => cluster = v2store::decode(&snapshot.data)?,
+            Some(snapshot) => cluster = members::of_snapshot(&snapshot)?,
             None if !stored.members.is_empty() => return Ok(stored.clone()),
             None => {}
         }
