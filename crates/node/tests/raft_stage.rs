@@ -242,3 +242,97 @@ fn a_leader_refuses_a_membership_change_during_a_transfer() {
     assert_eq!(stage.step([change]).dropped.len(), 1);
     assert!(fail_transfer(&mut stage, tick()).is_empty());
 }
+
+/// A leader of etcd up to 3.6 would take an old acknowledgement for that of the repetition.
+#[test]
+fn a_repeated_read_has_a_new_context_and_either_response_confirms_it() {
+    for answered in 0..2 {
+        let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+        let heartbeat = message(MessageType::MsgHeartbeat, MemberId(3), Term(1));
+        settle(&mut stage, heartbeat);
+        let inputs = std::iter::once(Input::Read(())).chain((0..5).map(|_| tick()));
+        let requests: Vec<_> = inputs.flat_map(|input| stage.step([input]).send).collect();
+        assert_eq!(requests.len(), 2);
+        assert_ne!(requests[0].entries, requests[1].entries);
+        let kind = MessageType::MsgReadIndexResp;
+        let mut response = fixtures::message(kind, MemberId(3), MemberId(1), Term(1));
+        response.entries.clone_from(&requests[answered].entries);
+        assert_eq!(stage.step([Input::Peer(response)]).reads_ready.len(), 1);
+    }
+}
+
+/// A torn write can keep entries without the commit index that came with them.
+#[test]
+fn a_member_with_two_changes_in_its_log_applies_the_first_before_it_campaigns() {
+    let mut stage = stage((1..=5).map(MemberId).collect());
+    let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));
+    append.entries.extend([1, 2].map(|index| Entry {
+        entry_type: EntryType::EntryConfChange as i32,
+        ..fixtures::entry(
+            LogIndex(index),
+            Term(1),
+            removal_of(MemberId(6 - index)).encode_to_vec(),
+        )
+    }));
+    let first = append.entries[0].data.clone();
+    settle(&mut stage, Input::Peer(append));
+    let mut all_applied = Vec::new();
+    for _ in 0..20 {
+        let effects = settle(&mut stage, tick());
+        assert!(effects.send.is_empty(), "{:?}", effects.send);
+        all_applied.extend(applied(&effects));
+    }
+    assert_eq!(all_applied, [first]);
+}
+
+/// After a crash the member would have a committed entry under an older term, whose leader may still send another one.
+#[test]
+fn an_entry_is_applied_only_when_the_term_of_its_commit_is_stored() {
+    let mut stage = stage((1..=5).map(MemberId).collect());
+    let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));
+    append
+        .entries
+        .push(fixtures::entry(LogIndex(1), Term(1), "old"));
+    settle(&mut stage, Input::Peer(append));
+    let kind = MessageType::MsgHeartbeat;
+    let mut heartbeat = fixtures::message(kind, MemberId(2), MemberId(1), Term(3));
+    heartbeat.commit = LogIndex(1);
+    assert!(applied(&stage.clone().step([Input::Peer(heartbeat.clone())])).is_empty());
+    assert_eq!(
+        applied(&settle(&mut stage, Input::Peer(heartbeat))),
+        ["old"]
+    );
+}
+
+#[test]
+fn a_leader_with_a_stalled_disk_hands_over_only_to_a_follower_that_has_overtaken_it() {
+    let mut stage = transferring();
+    fail_transfer(&mut stage, forward(numbered(1)));
+    let stalled = || Input::Tick { disk_stalled: true };
+    for _ in 0..30 {
+        let alive = message(MessageType::MsgHeartbeatResp, MemberId(2), Term(2));
+        stage.step([alive, stalled()]);
+        assert_eq!(stage.core().basic_status().lead_transferee, MemberId::NONE);
+    }
+    let mut synced = fixtures::message(MessageType::MsgAppResp, MemberId(2), MemberId(1), Term(2));
+    synced.index = stage.core().last_index();
+    stage.step([Input::Peer(synced), stalled()]);
+    assert_eq!(stage.core().basic_status().lead_transferee, MemberId(2));
+}
+
+#[test]
+fn a_held_change_is_dropped_when_its_caller_has_left() {
+    for is_waiting in [true, false] {
+        let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+        let change = Input::ProposeConfChange(removal_of(MemberId(3)));
+        stage.step_for_clients([change], |_| is_waiting);
+        let heartbeat = message(MessageType::MsgHeartbeat, MemberId(2), Term(1));
+        let sent = stage
+            .step_for_clients([heartbeat, tick()], |_| is_waiting)
+            .send;
+        assert_eq!(
+            sent.iter().any(|it| it.msg_type() == MessageType::MsgProp),
+            is_waiting
+        );
+    }
+}

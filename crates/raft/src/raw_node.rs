@@ -390,6 +390,12 @@ impl<S: Storage> RawNode<S> {
         self.raft.log.term(index)
     }
 
+    /// Whether a received snapshot has replaced the log, and the storage still has the old one.
+    #[must_use]
+    pub fn has_unstable_snapshot(&self) -> bool {
+        self.raft.log.has_snapshot()
+    }
+
     /// The active configuration.
     #[must_use]
     pub fn config(&self) -> &tracker::Config {

@@ -195,7 +195,6 @@ impl Node {
     /// Proposes a membership change and waits until it is applied. It has no time limit of its own.
     async fn propose_conf_change(&self, change: ConfChange) -> ProposalResult {
         let id = self.next_id();
-        let _withdrawn = ConfChangeGuard { node: self, id };
         self.wait_for(
             id,
             Input::ProposeConfChange(ConfChange { id, ..change }),
@@ -217,22 +216,6 @@ impl Node {
                         .is_some_and(|since| now.saturating_duration_since(since) >= HEALTHY_AFTER)
             })
             .count()
-    }
-}
-
-/// Cancels a membership change if its caller is dropped. Has no effect once the change is in the log.
-struct ConfChangeGuard<'a> {
-    node: &'a Node,
-    id: u64,
-}
-
-impl Drop for ConfChangeGuard<'_> {
-    fn drop(&mut self) {
-        self.node
-            .0
-            .links
-            .raft
-            .push(Input::CancelConfChange(self.id));
     }
 }
 

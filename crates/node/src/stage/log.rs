@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use ferrite_failpoints::failpoint;
-use ferrite_injected_bugs::{injected_bug, invariant};
+use ferrite_injected_bugs::{injected_bug, invariant, rare_branch};
 use ferrite_proto::raftpb::{HardState, Message, Snapshot};
 use ferrite_proto::walpb;
 use ferrite_proto::{LogIndex, MemberId};
@@ -164,6 +164,7 @@ impl LogStage {
             (&job.snapshot, job.hard_state, job.entries.first())
         {
             // Only this commit index makes the record count. Without it, a start would join the entries to the discarded log.
+            rare_branch!("a snapshot and entries in one write");
             let commit = first.index - 1;
             self.wal
                 .save(Some(&HardState { commit, ..state }), &[], false)?;
@@ -206,6 +207,7 @@ impl LogStage {
             // A snapshot counts only if the log has a commit index that covers it, and the raft stage defers that index.
             let state = *self.wal.hard_state();
             if state.commit < record.index {
+                rare_branch!("a snapshot record ahead of the commit index");
                 let commit = record.index;
                 (self.wal).save(Some(&HardState { commit, ..state }), &[], false)?;
             }
@@ -213,6 +215,8 @@ impl LogStage {
             self.wal.save_snapshot(record)?;
             self.wal.release_to(record.index);
             failpoint("raftAfterWALRelease");
+        } else {
+            rare_branch!("a snapshot record behind a received snapshot");
         }
         if self.max_wals > 0 {
             self.wal.purge(self.max_wals)?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 
@@ -64,7 +65,12 @@ impl<S: Storage> Raft<S> {
         let Some(pr) = self.trk.progress.get_mut(&to) else {
             return false;
         };
-        if pr.is_paused() {
+        // A learner whose promotion is committed must not get later entries without that commit index. If this leader lost them
+        // in a crash, the learner would refuse its vote and could not campaign.
+        let awaits_commit = pr.is_learner
+            && self.log.released_commit() < self.log.committed
+            && !injected_bug!("learner-passes-held-commit");
+        if pr.is_paused() || awaits_commit {
             return false;
         }
         let index = pr.next - 1;

@@ -1,6 +1,6 @@
 //! Activates a new configuration.
 
-use ferrite_injected_bugs::injected_bug;
+use ferrite_injected_bugs::{injected_bug, rare_branch};
 use ferrite_proto::raftpb::{ConfChangeV2, ConfState};
 use ferrite_proto::{LogIndex, MemberId};
 
@@ -27,6 +27,7 @@ impl<S: Storage> Raft<S> {
             false => index <= self.config_index,
         };
         if is_included {
+            rare_branch!("a change of the membership is older than the snapshot");
             return Ok(self.trk.conf_state());
         }
         self.config_index = self.config_index.max(index);
@@ -69,6 +70,7 @@ impl<S: Storage> Raft<S> {
         if own.is_none_or(|pr| pr.is_learner) {
             // This member was removed or demoted. Unless configured to step down at once, it keeps leading until the
             // other members know of the change.
+            rare_branch!("a leader applies its own removal");
             if self.cfg.step_down_on_removal {
                 self.become_follower(self.term, NONE);
             }
@@ -76,6 +78,7 @@ impl<S: Storage> Raft<S> {
         }
         if self.maybe_commit() {
             // With fewer voters, fewer acknowledgements may suffice.
+            rare_branch!("a change of the membership commits entries");
             self.release_pending_reads();
             self.bcast_append();
         } else {

@@ -1,7 +1,7 @@
 //! Elections: when to campaign, whom to vote for, and how to handle the result.
 
 use bytes::Bytes;
-use ferrite_injected_bugs::injected_bug;
+use ferrite_injected_bugs::{injected_bug, rare_branch};
 use ferrite_proto::raftpb::{Entry, Message, MessageType};
 
 use super::Raft;
@@ -78,6 +78,8 @@ impl<S: Storage> Raft<S> {
         // A candidate must have applied every committed change.
         if changes.first().is_none_or(|it| *it > self.log.committed) {
             self.campaign(campaign);
+        } else {
+            rare_branch!("a campaign waits for a change of the membership");
         }
     }
 
@@ -199,6 +201,10 @@ impl<S: Storage> Raft<S> {
                 return self.step_follower(kind, m);
             }
             _ if kind == my_response => {
+                if kind == MsgVoteResp && m.from == self.id {
+                    // The requests for votes may have waited for the same sync.
+                    self.election_elapsed = 0;
+                }
                 self.trk.record_vote(m.from, !m.reject);
                 match self.trk.vote_result() {
                     VoteResult::Won if self.state == StateRole::PreCandidate => {

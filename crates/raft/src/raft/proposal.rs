@@ -43,7 +43,7 @@ impl<S: Storage> Raft<S> {
 
     /// Whether the change is allowed now: no other change may be pending, and a joint configuration can only be left.
     fn may_change(&self, change: &ConfChangeV2) -> bool {
-        let pending = self.pending_conf_index > self.log.applied;
+        let pending = self.pending_conf_index > self.log.applied.max(self.config_index);
         let leaves = change.changes.is_empty();
         debug_assert!(codec::plan(change) != Ok(Plan::LeaveJoint) || leaves);
         !pending && self.trk.config.voters.is_joint() == leaves

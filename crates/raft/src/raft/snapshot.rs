@@ -1,5 +1,6 @@
 //! Snapshots: sends them to followers that are too far behind, and installs received ones.
 
+use ferrite_injected_bugs::rare_branch;
 use ferrite_proto::raftpb::{Message, MessageType, Snapshot};
 use ferrite_proto::{LogIndex, MemberId};
 
@@ -69,6 +70,7 @@ impl<S: Storage> Raft<S> {
     fn restore(&mut self, snapshot: Snapshot, m: &Message) -> Result<bool, Error> {
         let (index, term) = index_and_term(&snapshot);
         if index <= self.log.committed || self.state != StateRole::Follower {
+            rare_branch!("a snapshot is older than the commit index");
             return Ok(false);
         }
         let meta = snapshot.metadata.as_ref();
@@ -84,6 +86,7 @@ impl<S: Storage> Raft<S> {
         }
         if self.log.matches(EntryId { term, index }) {
             // The log already contains everything, and the leader guarantees that it is committed.
+            rare_branch!("the log has the last entry of a snapshot");
             self.log.commit_to(index)?;
             return Ok(false);
         }

@@ -1,8 +1,10 @@
-//! A membership change takes effect only when this member's log has a commit index that covers it.
+//! Commits that take effect only after a sync of this member's log. Until then the core neither applies nor announces them.
 //!
-//! A start takes the membership from the database, which may be older than the last change. A member that had lost the
-//! commit index would then wait for the vote of a member that has applied its removal and left. So the core neither applies
-//! such a change nor tells the followers of its commit before the sync.
+//! A membership change waits for a commit index that covers it. A start takes the membership from the database, which may be
+//! older than the change. A member that had lost the commit index would wait for the vote of a member that has left.
+//!
+//! Every commit waits for the term in which this member has learned of it. A start takes all entries in the database for
+//! committed. Under an older term, the member would take a late append of that term for proof of a damaged log.
 
 use std::collections::BTreeSet;
 
@@ -38,17 +40,20 @@ impl UnstoredChanges {
         (self.0.iter()).any(|index| before < *index && *index <= after)
             && !injected_bug!("apply-change-before-commit-is-stored")
     }
-
-    /// The last index that may take effect.
-    pub(super) fn commit_limit(&self) -> LogIndex {
-        match self.0.first() {
-            Some(first) if !injected_bug!("apply-change-before-commit-is-stored") => *first - 1,
-            _ => LogIndex::MAX,
-        }
-    }
 }
 
 impl<R> RaftStage<R> {
+    /// Tells the core the last index that may take effect.
+    pub(super) fn limit_commit(&mut self) {
+        let stored = self.raw.storage().hard_state();
+        let limit = match self.unstored_changes.0.first() {
+            _ if stored.term < self.raw.term() => stored.commit,
+            Some(first) if !injected_bug!("apply-change-before-commit-is-stored") => *first - 1,
+            _ => LogIndex::MAX,
+        };
+        self.raw.limit_commit(limit);
+    }
+
     /// Describes a difference between the core's membership and the one that was applied at `index`. A database from another
     /// member can contradict its raft snapshot, so this is no assertion.
     pub(super) fn compare_membership(&self, index: LogIndex, applied: &Cluster) -> Option<String> {

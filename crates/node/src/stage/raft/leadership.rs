@@ -1,6 +1,6 @@
 //! Elections and transfers of the leadership that this member begins, and the state that it publishes about them.
 
-use ferrite_injected_bugs::injected_bug;
+use ferrite_injected_bugs::{injected_bug, rare_branch};
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId};
 use ferrite_raft::StateRole;
@@ -166,28 +166,46 @@ impl<R> RaftStage<R> {
         }
     }
 
+    /// Whether a follower has synced an entry while one write of this leader has stalled. Otherwise all disks may be slow, and
+    /// another leader would be no better.
+    fn is_overtaken(&mut self) -> bool {
+        let status = self.raw.status();
+        let matched = |id| status.progress.get(&id).map(|it| it.matched);
+        let goal = *self.stall_goal.get_or_insert(status.basic.last_index);
+        if matched(self.params.id) >= Some(goal) {
+            self.stall_goal = None;
+            return false;
+        }
+        self.best_follower().and_then(matched) >= Some(goal)
+    }
+
     pub(super) fn tick_leadership(&mut self, disk_stalled: bool) {
-        self.stalled_ticks = if disk_stalled {
+        let role = self.raw.basic_status().soft_state.state;
+        if disk_stalled {
             self.yield_leadership();
-            self.stalled_ticks + 1
         } else {
-            0
-        };
-        // While its disk is stalled, a member does not campaign. A leader first transfers leadership, and steps down
-        // if that takes longer than an election timeout.
-        let handing_over = self.raw.is_leader() && self.stalled_ticks <= self.params.election_ticks;
-        if disk_stalled && handing_over {
-            if self.stalled_ticks == 1
-                && let Some(to) = self.best_follower()
-            {
+            (self.stalled_ticks, self.stall_goal) = (0, None);
+        }
+        // An overtaken leader transfers its leadership, and steps down if that takes longer than an election timeout.
+        if disk_stalled
+            && role == StateRole::Leader
+            && (self.stalled_ticks > 0 || self.is_overtaken())
+        {
+            self.stalled_ticks += 1;
+            if let Some(to) = self.best_follower().filter(|_| self.stalled_ticks == 1) {
+                rare_branch!("a leader with a stalled disk transfers");
                 self.raw.transfer_leader(to);
             }
-        } else {
-            self.raw
-                .set_campaign_allowed(!disk_stalled && !self.is_replaced);
         }
+        // While its disk is stalled, a member begins no campaign. A candidate waits for the sync of its vote.
+        let gives_up = disk_stalled
+            && (role == StateRole::Follower || self.stalled_ticks > self.params.election_ticks);
+        self.raw
+            .set_campaign_allowed(!gives_up && !self.is_replaced);
         self.early_votes.tick();
-        self.raw.tick();
+        if !disk_stalled || matches!(role, StateRole::Follower | StateRole::Leader) {
+            self.raw.tick();
+        }
         // A recovery takes any member's leader as proof that the quorum is not lost.
         self.raw.forget_silent_leader();
         self.tick_succession();

@@ -22,7 +22,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ferrite_injected_bugs::{injected_bug, invariant};
+use ferrite_injected_bugs::{injected_bug, invariant, rare_branch};
 use ferrite_lifecycle::join::addresses::Addresses;
 use ferrite_membership::Cluster;
 use ferrite_proto::raftpb::{
@@ -115,8 +115,6 @@ pub enum Input<R> {
         /// The change.
         change: ConfChange,
     },
-    /// The caller of this membership change is gone: do not propose it any more.
-    CancelConfChange(u64),
     /// A linearizable read.
     Read(R),
     /// The log stage has completed a job.
@@ -301,18 +299,20 @@ pub struct RaftStage<R> {
     unsent_reads: Vec<R>,
     rounds: VecDeque<ReadRound<R>>,
     read_context: u64,
+    /// Ticks since a follower has overtaken the stalled write of this leader.
     stalled_ticks: usize,
+    /// The end of the log when a write was first seen as stalled, with entries that are not synced.
+    stall_goal: Option<LogIndex>,
     is_replaced: bool,
     fault_told: bool,
 }
 
 impl<R> RaftStage<R> {
     /// Starts with a core whose storage holds the recovered log.
-    pub fn new(mut raw: RawNode<MemStorage>, hard_state: HardState, params: Params) -> Self {
+    pub fn new(raw: RawNode<MemStorage>, hard_state: HardState, params: Params) -> Self {
         let mut unstored_changes = UnstoredChanges::default();
         unstored_changes.note_entries(raw.storage().log());
         unstored_changes.note_stored(hard_state.commit);
-        raw.limit_commit(unstored_changes.commit_limit());
         let read_context = params.first_read_context;
         RaftStage {
             raw,
@@ -339,6 +339,7 @@ impl<R> RaftStage<R> {
             rounds: VecDeque::new(),
             read_context,
             stalled_ticks: 0,
+            stall_goal: None,
             is_replaced: false,
             fault_told: false,
         }
@@ -378,8 +379,10 @@ impl<R> RaftStage<R> {
         self.flush_proposals(&mut effects);
         self.flush_reads();
         self.feed_witness();
+        self.limit_commit();
         while self.raw.has_ready() {
             self.drain_ready(&mut effects);
+            self.limit_commit();
             self.flush_reads();
         }
         if let Some(fault) = self.raw.log_fault()
@@ -433,7 +436,6 @@ impl<R> RaftStage<R> {
             Input::ProposeConfChangeAt { seen, change } => {
                 self.propose_change_at(seen, &change, effects)
             }
-            Input::CancelConfChange(id) => self.held_changes.retain(|change| change.id != id),
             Input::Read(waiter) => self.unsent_reads.push(waiter),
             Input::Persisted(done) => self.persisted(done, effects),
             Input::Applied(responses) => {
@@ -506,22 +508,17 @@ impl<R> RaftStage<R> {
             self.raw.storage_mut().set_hard_state(hard_state);
             self.unstored_changes.note_stored(hard_state.commit);
         }
-        if done.snapshot.is_some() {
+        let storage = self.raw.storage_mut();
+        let installed = done.snapshot.map_or(Ok(()), |snapshot| {
             // The snapshot may contain them.
             self.unconfirmed.clear();
-        }
-        if let Some(snapshot) = done.snapshot
-            && let Err(error) = self.raw.storage_mut().apply_snapshot(snapshot)
-        {
-            effects
-                .rejected_messages
-                .push(format!("installing a snapshot into the log: {error}"));
-        }
-        if let Err(error) = self.raw.storage_mut().append(&done.entries) {
-            effects
-                .rejected_messages
-                .push(format!("appending to the log in memory: {error}"));
-        }
+            storage.apply_snapshot(snapshot)
+        });
+        let stored = installed.and_then(|()| storage.append(&done.entries));
+        assert!(
+            stored.is_ok(),
+            "the log in memory refuses what the disk has: {stored:?}"
+        );
         for message in done.responses {
             if message.to == self.params.id {
                 self.step_message(message, effects);
@@ -529,10 +526,14 @@ impl<R> RaftStage<R> {
                 effects.send.push(message);
             }
         }
-        self.raw.limit_commit(self.unstored_changes.commit_limit());
     }
 
     fn durable(&mut self, index: LogIndex, conf_state: ConfState) {
+        // The apply stage can install a snapshot before the log stage has reported it. The stored log then has other entries.
+        if self.raw.has_unstable_snapshot() && !injected_bug!("old-log-survives-snapshot") {
+            rare_branch!("a commit of the database is reported before a received snapshot");
+            return;
+        }
         let storage = self.raw.storage_mut();
         // A later snapshot may have overtaken this index. That is not an error.
         if storage
@@ -645,7 +646,6 @@ impl<R> RaftStage<R> {
             });
         let mut must_sync = !message.entries.is_empty() || message.snapshot.is_some();
         self.unstored_changes.note_entries(&message.entries);
-        self.raw.limit_commit(self.unstored_changes.commit_limit());
         if let Some(state) = &hard_state {
             must_sync |= self
                 .unstored_changes

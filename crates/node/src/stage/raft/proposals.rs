@@ -33,6 +33,7 @@ impl<R> RaftStage<R> {
         inputs: impl IntoIterator<Item = Input<R>>,
         is_waiting: impl Fn(u64) -> bool,
     ) -> Effects<R> {
+        self.held_changes.retain(|change| is_waiting(change.id));
         let mut has_ticked = false;
         let inputs = inputs
             .into_iter()

@@ -97,6 +97,9 @@ impl<R> RaftStage<R> {
         let is_due = |round: &&ReadRound<R>| round.ticks_waited.is_multiple_of(retry);
         if let Some(round) = self.rounds.iter().find(is_due) {
             effects.reads_retried.push(round.context);
+            if injected_bug!("repeat-read-context") {
+                return self.raw.read_index(context_bytes(round.context));
+            }
             self.request_read_index();
         }
     }

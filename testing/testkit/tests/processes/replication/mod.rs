@@ -3,6 +3,7 @@
 mod discarded_entries;
 mod failover;
 mod forwarding;
+mod lagging_stages;
 mod no_leader;
 mod snapshot_transfer;
 mod suspended_members;

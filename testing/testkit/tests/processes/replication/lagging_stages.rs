@@ -1,0 +1,169 @@
+//! A stage of one member lags or is killed at a change of the term or the membership.
+
+use std::time::Duration;
+
+use ferrite_testkit::calls::client_with_timeout;
+use ferrite_testkit::{
+    Builder, Cluster, Ports, WAIT_TIMEOUT, calls, pb, put_until_accepted, requests, wait_until,
+};
+
+use crate::durability::failpoints;
+use crate::maintenance::slow_disks::save_snapshot;
+use crate::{STABLE_ELECTION_MS, beside_others, put};
+
+fn with_failpoints(members: usize) -> Builder {
+    (Cluster::builder().members(members)).variable("GOFAIL_HTTP", "127.0.0.1:0")
+}
+
+async fn id_of(cluster: &Cluster, index: usize) -> u64 {
+    cluster.link(index, index).await.from_id
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_candidate_whose_disk_hangs_is_not_elected() {
+    let _turn = beside_others().await;
+    let cluster = with_failpoints(3).election_ms(2_000).start().await;
+    let (leader, term) = cluster.leader_and_term().await;
+    let candidate = cluster.member((leader + 1) % 3);
+    let target_id = id_of(&cluster, candidate.index()).await;
+    // After this write it has the whole log, so its next sync is that of its vote.
+    let failpoints = failpoints::address(candidate).await;
+    put(&cluster.client(candidate.index()), "before", "v").await;
+    failpoints::set(&failpoints, "walBeforeSync", r#"sleep("10m")"#);
+
+    let mut maintenance = cluster.client(leader).maintenance();
+    let request = pb::MoveLeaderRequest { target_id };
+    let transfer = tokio::spawn(async move { maintenance.move_leader(request).await });
+    let in_next_term = |role| format!("became {role} at term {}", term + 1);
+    wait_until(
+        "it campaigns, or a late entry has made its disk hang",
+        async || {
+            candidate.log_contains(&in_next_term("candidate"))
+                || candidate.log_contains("does not answer")
+        },
+    )
+    .await;
+    put_until_accepted(&cluster.client(leader), "after").await;
+    transfer.abort();
+    assert!(!candidate.log_contains(&in_next_term("leader")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn the_last_of_two_members_leads_after_a_kill_that_follows_the_removal() {
+    let _turn = beside_others().await;
+    for does_survivor_lead in [true, false] {
+        let builder = with_failpoints(2).extra_args(&["--strict-reconfig-check=false"]);
+        let cluster = builder.start().await;
+        let leader = cluster.leader().await;
+        let survivor = if does_survivor_lead {
+            leader
+        } else {
+            1 - leader
+        };
+        // The database does not get the removal.
+        let failpoints = failpoints::address(cluster.member(survivor)).await;
+        failpoints::set(&failpoints, "beforeCommit", r#"sleep("10m")"#);
+        let removed = id_of(&cluster, 1 - survivor).await;
+        calls::remove_member(&cluster.client(survivor), removed).await;
+        cluster.member(survivor).kill9();
+        cluster.member(1 - survivor).kill9();
+
+        cluster.member(survivor).start();
+        cluster.member(survivor).ready(WAIT_TIMEOUT).await;
+        put_until_accepted(&cluster.client(survivor), "alone").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_queued_addition_of_a_learner_does_not_undo_its_promotion_in_a_snapshot() {
+    let _turn = beside_others().await;
+    let cluster = with_failpoints(4)
+        .election_ms(STABLE_ELECTION_MS)
+        .snapshot_count(10)
+        .catchup_entries(5)
+        .extra_args(&["--strict-reconfig-check=false"])
+        .partitionable()
+        .build();
+    let [leader, lagging, other, learner] = [0, 1, 2, 3].map(|index| cluster.member(index));
+    for member in [leader, lagging, other] {
+        member.start_once_with(&[cluster.initial_cluster(&[0, 1, 2])]);
+    }
+    for member in [leader, lagging, other] {
+        member.ready(WAIT_TIMEOUT).await;
+    }
+    cluster.move_leader(0).await;
+    let (client, at_lagging) = (cluster.client(0), cluster.client(1));
+    let failpoints = failpoints::address(lagging).await;
+    failpoints::set(&failpoints, "beforeApplyOneConfChange", r#"1*sleep("6s")"#);
+    let id = calls::add_member(&client, requests::add_learner(learner.peer_url())).await;
+    let added = calls::status(&client).await.raft_index;
+    wait_until("the addition is committed there", async || {
+        calls::status(&at_lagging).await.raft_index >= added
+    })
+    .await;
+
+    // The lagging member would tell the learner that it is not a member.
+    cluster.refuse_peer_connections(1);
+    learner.start_once_with(&["--initial-cluster-state=existing".into()]);
+    learner.ready(WAIT_TIMEOUT).await;
+    cluster.partition(&[1]).await;
+    wait_until("the learner is promoted", async || {
+        let request = pb::MemberPromoteRequest { id };
+        client.cluster().member_promote(request).await.is_ok()
+    })
+    .await;
+    for number in 0..20 {
+        put(&client, &format!("k{number}"), "v").await;
+    }
+    save_snapshot(&client).await;
+    cluster.heal();
+    lagging.await_log("applied snapshot").await;
+
+    cluster.move_leader(1).await;
+    other.kill9();
+    learner.kill9();
+    let impatient = client_with_timeout(lagging.endpoint(), Duration::from_secs(1));
+    let written = impatient.kv().put(requests::put("k", "v")).await;
+    assert!(
+        written.is_err(),
+        "two of four voters have acknowledged a write"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_single_member_whose_syncs_outlast_two_election_timeouts_keeps_leading() {
+    let _turn = beside_others().await;
+    let cluster = with_failpoints(1).election_ms(1_000).start().await;
+    let before = cluster.leader_and_term().await;
+    let failpoints = failpoints::address(cluster.member(0)).await;
+    failpoints::set(&failpoints, "walBeforeSync", r#"1*sleep("3s")"#);
+    put_until_accepted(&cluster.client(0), "slow").await;
+    assert_eq!(cluster.leader_and_term().await, before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_takes_the_next_change_at_once_although_the_leader_syncs_slowly() {
+    let _turn = beside_others().await;
+    let cluster = (Cluster::builder().members(3))
+        .election_ms(STABLE_ELECTION_MS)
+        .extra_args(&["--strict-reconfig-check=false"])
+        .sync_time(Duration::ZERO)
+        .start()
+        .await;
+    let leader = cluster.leader().await;
+    cluster
+        .member(leader)
+        .set_sync_time(Duration::from_millis(300));
+    cluster
+        .member((leader + 1) % 3)
+        .set_sync_time(Duration::from_millis(100));
+    let client = cluster.client((leader + 1) % 3);
+    let mut ports = Ports::default();
+    let url = format!("http://127.0.0.1:{}", ports.take());
+    let id = calls::add_member(&client, requests::add_learner(url)).await;
+    calls::remove_member(&client, id).await;
+}
