@@ -3,6 +3,7 @@
 use ferrite_apply::Response as Applied;
 use ferrite_auth::{AuthInfo, Checker, Error as AuthError, State};
 use ferrite_node::Error;
+use ferrite_node::handle::decision::ANY_AUTH_REVISION;
 use ferrite_node::state::ProposalStage;
 use ferrite_proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use futures_util::FutureExt as _;
@@ -217,10 +218,22 @@ impl LocalMember {
         self.node.check_backlog(&request)?;
         caller.record().enter(Stage::Auth);
         if let Some(auth_info) = self.auth_info(caller).await? {
+            // etcd up to 3.5.9 refuses an administrator's revocation with an old auth revision, and later releases execute it.
+            let is_admin = || {
+                self.node
+                    .auth()
+                    .state()
+                    .is_admin_permitted(&auth_info)
+                    .is_ok()
+            };
+            let auth_revision = match request.lease_revoke.is_some() && is_admin() {
+                true => ANY_AUTH_REVISION,
+                false => auth_info.revision,
+            };
             request.header = Some(RequestHeader {
                 id: 0,
                 username: auth_info.username,
-                auth_revision: auth_info.revision,
+                auth_revision,
             });
         }
         self.propose_for(caller, request).await
