@@ -185,9 +185,7 @@ impl Applier {
         let loaded = self.store.load(file, &mut lessor);
         let loaded = loaded.map_err(|error| ReadError(error.to_string()))?;
         self.store.install(loaded, || {
-            if !injected_bug!("users-stay-at-install") {
-                self.auth.replace(&auth);
-            }
+            Self::replace_auth(&mut self.auth, &auth);
             self.lessor.replace(lessor);
             publish(&alarms);
         });
@@ -747,17 +745,6 @@ impl Applier {
                 "attributes of member {id:x}: {error}"
             ))],
         }
-    }
-
-    /// Writes the whole membership to its buckets. Used after a start that has restored it from another source.
-    pub fn persist_membership(&self) {
-        for id in self.cluster.member_ids() {
-            self.persist_member(id);
-        }
-        for id in &self.cluster.removed {
-            self.persist_removed(*id);
-        }
-        self.persist_cluster();
     }
 
     fn persist_removed(&self, id: MemberId) {

@@ -1,6 +1,6 @@
 //! Requests about users and roles, and the permission checks of all other requests.
 
-use ferrite_auth::{AuthInfo, AuthResponse, Checker, Error, State};
+use ferrite_auth::{AuthInfo, AuthResponse, Checker, Error, State, Store};
 use ferrite_injected_bugs::injected_bug;
 use ferrite_membership::Version;
 use ferrite_proto::LogIndex;
@@ -42,6 +42,13 @@ fn needs_admin(request: &InternalRaftRequest) -> bool {
 const PREVIOUS_INDEX_TOKENS_SINCE: Version = Version::new(3, 6, 0);
 
 impl Applier {
+    /// Takes over the users and roles of an installed database.
+    pub(crate) fn replace_auth(own: &mut Store, incoming: &Store) {
+        if !injected_bug!("users-stay-at-install") {
+            own.replace(incoming);
+        }
+    }
+
     /// Checks the permission for a request on keys or leases. Costs nothing while authentication is disabled.
     pub(crate) fn permit(
         &self,

@@ -99,7 +99,7 @@ impl Store {
     pub fn review_held_versions(&self) -> io::Result<()> {
         let mut writer = self.writer.lock();
         let compacted = self.compact_revision();
-        let unused = (self.state.write().retired).take_if(|old| !old.has_readers(&self.pins));
+        let unused = (self.state.write().retired).take_if(|old| !self.pins.has_readers_of(old));
         drop(unused);
         if writer.compactions.is_empty()
             && self.state.read().index.held.len() > 0

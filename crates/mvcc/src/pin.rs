@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use crate::backend::Backend;
 use crate::error::Error;
 use crate::need::{Need, end_after};
-use crate::state::State;
+use crate::state::{Retired, State};
 
 /// The needs of the readers, each with its number of pins.
 #[derive(Debug, Default)]
@@ -33,10 +33,10 @@ impl Pins {
         }
     }
 
-    /// Whether [`Pins::overtaken`] would return a need.
-    pub(crate) fn has_overtaken(&self, kept_from: i64, compacted: i64) -> bool {
+    /// Whether a reader needs a state that an installed database has replaced.
+    pub(crate) fn has_readers_of(&self, old: &Retired) -> bool {
         let pins = self.0.lock();
-        (pins.keys()).any(|it| (kept_from..compacted).contains(&it.replaced_after))
+        (pins.keys()).any(|it| (old.state.kept_from..old.until).contains(&it.replaced_after))
     }
 
     /// Returns the needs of the readers that a compaction at `compacted` has passed and that can still read, the oldest first.

@@ -3,7 +3,6 @@
 use crate::backend::Backend;
 use crate::error::Error;
 use crate::index::Index;
-use crate::pin::Pins;
 
 /// Maximum number of keys checked under one lock, which takes some tens of microseconds.
 pub(crate) const SLICE_KEYS: usize = 1024;
@@ -31,12 +30,6 @@ pub(crate) struct Retired {
     pub(crate) until: i64,
 }
 
-impl Retired {
-    pub(crate) fn has_readers(&self, pins: &Pins) -> bool {
-        pins.has_overtaken(self.state.kept_from, self.until)
-    }
-}
-
 impl State {
     /// Keeps the state that this one has replaced, if readers need it. Only one state is kept, so that stopped clients cannot
     /// exhaust memory. Returns what is not kept.
@@ -44,7 +37,7 @@ impl State {
         &mut self,
         mut state: State,
         backend: Backend,
-        pins: &Pins,
+        has_readers: impl FnOnce(&Retired) -> bool,
     ) -> Option<Box<Retired>> {
         self.retired = state.retired.take();
         let old = Box::new(Retired {
@@ -52,7 +45,7 @@ impl State {
             backend,
             until: self.compacted,
         });
-        match old.has_readers(pins) {
+        match has_readers(&old) {
             true => self.retired.replace(old),
             false => Some(old),
         }

@@ -251,7 +251,7 @@ impl Store {
             current.index.prefix_sizes = old.index.prefix_sizes.uncounted();
             self.publish(current.current, current.compacted);
             beside();
-            current.retire(old, backend, &self.pins)
+            current.retire(old, backend, |old| self.pins.has_readers_of(old))
         };
         // Freeing an index takes long, so readers must not wait for it.
         drop(unused);

@@ -15,6 +15,7 @@ pub mod batch;
 pub mod fragment;
 pub mod key_range;
 pub mod matcher;
+mod progress;
 mod queue;
 pub mod registry;
 mod slab;

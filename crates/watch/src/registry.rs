@@ -5,20 +5,18 @@
 //! batches. A compacted watcher receives nothing more, but keeps its ID. If a stream's queue is full, the watcher
 //! becomes unsynced at exactly the revision that did not fit. Its stream then sends the queued events before it
 //! reads history. If all queues together are too large, the streams that are furthest behind lose their queues, and read history too.
-//!
-//! The store is ahead of the published revision while a batch of entries is applied, and so are watchers that read it. A progress
-//! notification for a whole stream is never behind what that stream has sent: it waits for the publication, and history does not pass it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use ferrite_injected_bugs::{injected_bug, invariant};
+use ferrite_injected_bugs::injected_bug;
 use ferrite_mvcc::{Changes, Event};
 use thiserror::Error;
 
 use crate::batch::{Batch, Filters, Selection};
 use crate::key_range::KeyRange;
 use crate::matcher::Matcher;
+use crate::progress::StreamProgress;
 use crate::queue::{Delivery, Queued, Totals};
 use crate::slab::Slab;
 
@@ -292,10 +290,7 @@ struct Stream {
     woken: bool,
     /// Whether history comes before the queue next. They take turns, so that neither starves the other.
     history_first: bool,
-    /// The highest revision of the store that a watcher has reached by its creation or by history.
-    reached: i64,
-    /// Number of progress notifications for the whole stream in the queue.
-    queued_progress: usize,
+    progress: StreamProgress,
 }
 
 /// All watchers of a member.
@@ -451,7 +446,7 @@ impl Registry {
                 let holds = create.start_revision == 0 && current <= revision;
                 if !holds {
                     withdrawn = true;
-                    stream.queued_progress -= 1;
+                    stream.progress.queued -= 1;
                     self.pending.remove(&queued.delivery);
                 }
                 holds
@@ -463,7 +458,7 @@ impl Registry {
             false => Vec::new(),
         };
         stream.watchers.insert(id, number);
-        stream.reached = stream.reached.max(current);
+        stream.progress.reach(current);
         if create.progress_notify {
             stream.notices.insert(id, true);
         }
@@ -594,7 +589,7 @@ impl Registry {
         let Some(stream) = self.streams.get_mut(id) else {
             return;
         };
-        (stream.queued_bytes, stream.queued_progress) = (0, 0);
+        (stream.queued_bytes, stream.progress.queued) = (0, 0);
         for queued in std::mem::take(&mut stream.queue) {
             self.pending.remove(&queued.delivery);
             let number = queued.watcher;
@@ -718,8 +713,8 @@ impl Registry {
         let Some(stream) = self.streams.get(id.0) else {
             return;
         };
-        if revision < stream.reached && !injected_bug!("progress-behind-history") {
-            self.pending_progress.insert(id, stream.reached);
+        if let Some(awaited) = stream.progress.awaited(revision) {
+            self.pending_progress.insert(id, awaited);
             return;
         }
         let behind = !stream.behind.is_empty() && !injected_bug!("progress-while-behind");
@@ -783,7 +778,7 @@ impl Registry {
         if stream.queue.len() >= self.limits.responses_of(stream) {
             return;
         }
-        stream.queued_progress += usize::from(watcher.is_none());
+        stream.progress.queued += usize::from(watcher.is_none());
         if let Some(watcher) = watcher.and_then(|number| self.watchers.get_mut(number)) {
             watcher.queued += 1;
         }
@@ -816,7 +811,7 @@ impl Registry {
         };
         stream.woken = false;
         let history_first = std::mem::replace(&mut stream.history_first, false);
-        let may_pass = stream.queued_progress == 0 || injected_bug!("history-passes-progress");
+        let may_pass = stream.progress.lets_history_pass();
         if history_first
             && may_pass
             && let Some(plan) = self.plan(id)
@@ -843,12 +838,7 @@ impl Registry {
             self.pending.remove(&queued.delivery);
             if let (None, &Delivery::Progress { revision, .. }) = (queued.watcher, &queued.delivery)
             {
-                stream.queued_progress -= 1;
-                invariant!(
-                    revision >= stream.reached,
-                    "progress {revision} follows revision {}",
-                    stream.reached
-                );
+                stream.progress.send(revision);
             }
             if let Some(watcher) = queued
                 .watcher
@@ -989,7 +979,7 @@ impl Registry {
                 });
             }
             stream.behind.remove(&(reader.next, number));
-            stream.reached = stream.reached.max(next - 1);
+            stream.progress.reach(next - 1);
             watcher.next = watcher
                 .next
                 .max(next + i64::from(injected_bug!("catch-up-skips")));

@@ -237,19 +237,7 @@ impl World {
                 self.watchers[watcher].next = last + 1;
                 self.note(last as u64);
             }
-            Delivery::Progress { revision, .. } => {
-                let missing = self.model.happened(&key, &end, next, *revision).next();
-                if let Some(missing) = missing {
-                    return Err(format!(
-                        "progress up to {revision} is promised and {missing:?} was not told"
-                    ));
-                }
-                if revision + 1 < next {
-                    return Err(format!("progress {revision} follows revision {}", next - 1));
-                }
-                self.stats.count("progress told");
-                self.watchers[watcher].next = revision + 1;
-            }
+            Delivery::Progress { revision, .. } => self.check_progress(watcher, *revision)?,
             Delivery::Compacted {
                 compact_revision, ..
             } => {
@@ -265,6 +253,21 @@ impl World {
             }
         }
         Ok(true)
+    }
+
+    fn check_progress(&mut self, watcher: usize, revision: i64) -> Result<(), String> {
+        let Watcher { key, end, next, .. } = &self.watchers[watcher];
+        if let Some(missing) = self.model.happened(key, end, *next, revision).next() {
+            return Err(format!(
+                "progress up to {revision} is promised and {missing:?} was not told"
+            ));
+        }
+        if revision + 1 < *next {
+            return Err(format!("progress {revision} follows revision {}", next - 1));
+        }
+        self.stats.count("progress told");
+        self.watchers[watcher].next = revision + 1;
+        Ok(())
     }
 
     /// Checks at the end that every watcher has received all events.

@@ -467,9 +467,7 @@ impl ApplyStage {
                 break;
             }
         }
-        if injected_bug!("deadlines-follow-batch") {
-            (effects.leases.iter()).for_each(|change| self.publisher.leases.follow(*change, now));
-        }
+        self.publisher.end_batch(&effects.leases, now);
         self.dirty(now);
         self.history.note_applied(self.applier.progress().term);
         effects.progress = Some(self.applier.progress());
@@ -611,9 +609,7 @@ impl ApplyStage {
     }
 
     fn publish_lease<R>(&self, change: LeaseChange, now: Instant, effects: &mut Effects<R>) {
-        if !injected_bug!("deadlines-follow-batch") {
-            self.publisher.leases.follow(change, now);
-        }
+        self.publisher.change_lease(change, now);
         effects.leases.push(change);
     }
 

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use ferrite_apply::Applier;
+use ferrite_injected_bugs::injected_bug;
 
 use super::applied_state::AppliedState;
-use super::leases::LeaseManager;
+use super::leases::{LeaseChange, LeaseManager};
 use super::status::Status;
 use super::tokens::Tokens;
 use crate::config::Config;
@@ -39,6 +40,20 @@ impl Publisher {
             leases: Arc::new(leases),
             tokens: Arc::new(Tokens::new(config.token_ttl)),
             status,
+        }
+    }
+
+    /// Updates the deadlines after an entry.
+    pub(crate) fn change_lease(&self, change: LeaseChange, now: Instant) {
+        if !injected_bug!("deadlines-follow-batch") {
+            self.leases.follow(change, now);
+        }
+    }
+
+    /// Nothing is left to publish at the end of a batch, except with an injected bug.
+    pub(crate) fn end_batch(&self, leases: &[LeaseChange], now: Instant) {
+        if injected_bug!("deadlines-follow-batch") {
+            (leases.iter()).for_each(|change| self.leases.follow(*change, now));
         }
     }
 }
