@@ -85,7 +85,10 @@ pub fn has_begun(cluster: &Cluster) -> bool {
 ///
 /// A member that was added later takes the mark from the others, because they may have agreed on [`History::UNSEEN`].
 pub fn mark_of(own_id: MemberId, before: &Cluster, after: &Cluster, data: &[u8]) -> Option<u64> {
-    (!has_begun(before) && has_begun(after) && before.member(own_id).is_some()).then(|| {
+    // All members that have published themselves may have been removed since. Before the first entry that publishes, only
+    // `--force-new-cluster` removes members, and it leaves one.
+    let is_first = !has_begun(before) && (before.removed.is_empty() || before.members.len() == 1);
+    (is_first && has_begun(after) && before.member(own_id).is_some()).then(|| {
         let digest = Sha1::digest(data);
         let first = digest.iter().take(size_of::<u64>());
         first.fold(0, |mark, byte| mark << 8 | u64::from(*byte)) | 1
