@@ -14,6 +14,10 @@ use super::propose::RequestMetricGuard;
 use crate::stage::raft::{Input, Proposal};
 use crate::state::ProposalResult;
 
+/// A revision of the users and roles that is never too old. etcd up to 3.5.9 refuses even root's revocation of a lease for an
+/// old one, and would keep the keys that the other members delete.
+pub const ANY_AUTH_REVISION: u64 = u64::MAX;
+
 /// The header of a request that a member proposes on its own. If authentication is enabled, the request runs as root,
 /// because etcd and Ferrite members check the permission to revoke a lease.
 pub fn internal_request_header(id: u64, auth: &AuthView) -> RequestHeader {
@@ -22,7 +26,7 @@ pub fn internal_request_header(id: u64, auth: &AuthView) -> RequestHeader {
         RequestHeader {
             id,
             username: ROOT.to_owned(),
-            auth_revision: auth.revision(),
+            auth_revision: ANY_AUTH_REVISION,
         }
     } else {
         RequestHeader {

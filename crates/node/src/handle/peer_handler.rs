@@ -128,7 +128,16 @@ impl Handler for PeerHandler {
         // A member that offers its own database also takes an index file.
         let offer = tokio::runtime::Handle::current()
             .block_on(ask_snapshot_offer(&self.config.dialer, urls));
-        open(&self.links, msg, matches!(offer, Ok(Some(_))))
+        let takes_index = matches!(offer, Ok(Some(_)));
+        if !takes_index {
+            // A member of etcd 3.5 moves its watchers back to the revision of the database, so it gets all that clients have seen.
+            let (reply, flushed) = std::sync::mpsc::channel();
+            self.links
+                .apply
+                .push(crate::stage::apply::Input::Flush(reply));
+            flushed.recv().map_err(|_| "this member is stopping")?;
+        }
+        open(&self.links, msg, takes_index)
     }
 
     fn saved_database(&self, took: Duration, synced: Duration) {

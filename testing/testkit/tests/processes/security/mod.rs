@@ -3,4 +3,5 @@
 pub mod auth;
 mod certificate_validation;
 mod invalid_peer_messages;
+mod mixed_expiry;
 mod tls;
