@@ -111,6 +111,16 @@ impl World {
         }
     }
 
+    /// Lets one of the writes fail that store a received snapshot, in runs whose writes may fail.
+    pub(crate) fn maybe_fail_snapshot_write(&mut self, member_index: usize) {
+        let mut draws = (0..12).map(|_| self.plan.fault(&mut self.rng));
+        if self.faults_ended_at.is_none() && draws.any(|it| matches!(it, Fault::CrashAtWrite)) {
+            let member = &mut self.members[member_index];
+            member.disk.fail_after(Some(self.rng.range(5, 10)));
+            member.armed.writes = true;
+        }
+    }
+
     fn check_saved(&self, member_index: usize, applied: u64) -> Result<(), String> {
         let Some(running) = &self.members[member_index].running else {
             return Ok(());
