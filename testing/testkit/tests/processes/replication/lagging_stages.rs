@@ -167,3 +167,32 @@ async fn a_follower_takes_the_next_change_at_once_although_the_leader_syncs_slow
     let id = calls::add_member(&client, requests::add_learner(url)).await;
     calls::remove_member(&client, id).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn the_last_of_two_members_leads_although_its_removed_leader_has_told_it_no_commit() {
+    let _turn = beside_others().await;
+    let cluster = with_failpoints(2)
+        .election_ms(2_000)
+        .extra_args(&["--strict-reconfig-check=false"])
+        .start()
+        .await;
+    let leader = cluster.leader().await;
+    let survivor = cluster.member(1 - leader);
+    let id = id_of(&cluster, leader).await;
+    // After this write it has the whole log. Its disk then takes the removal, and nothing after it.
+    put(&cluster.client(survivor.index()), "before", "v").await;
+    let failpoints = failpoints::address(survivor).await;
+    failpoints::set(
+        &failpoints,
+        "walBeforeSync",
+        r#"1*sleep("1ms")->sleep("10m")"#,
+    );
+    calls::remove_member(&cluster.client(leader), id).await;
+    cluster.member(leader).kill9();
+    survivor.kill9();
+
+    survivor.start();
+    survivor.ready(WAIT_TIMEOUT).await;
+    put_until_accepted(&cluster.client(survivor.index()), "alone").await;
+}
