@@ -29,7 +29,7 @@ use crate::{FEATURES, PROFILE, in_ci, root, setup, target_dir, variable, walkthr
 const STEP_LIMIT: &str = "3000";
 
 /// The test programs of the simulator that run once more, optimised and with the injected bugs.
-const SIMULATOR_TESTS: [&str; 3] = ["seeds", "injected_bugs", "every_order"];
+const SIMULATOR_TESTS: [&str; 4] = ["seeds", "injected_bugs", "every_order", "real_stages"];
 
 /// Seeds of the simulator in `--all`: about three minutes beside the other tests.
 const SIMULATOR_SEEDS: &str = "2000";

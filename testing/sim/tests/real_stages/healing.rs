@@ -1,0 +1,54 @@
+//! Checks that a cluster becomes whole by itself once nothing is delayed or lost.
+
+use crate::cluster::{Cluster, State};
+use crate::events::Event;
+
+/// Times that each member may campaign. Its first campaign may only raise its term, or make it apply a change.
+const ROUNDS: usize = 3;
+
+impl Cluster {
+    pub fn heal(&mut self, mut state: State) -> Result<(), String> {
+        for attempt in 0..=ROUNDS * self.size() {
+            // The first heartbeat may only reveal a lost message, and the second one a snapshot that has failed.
+            for _ in 0..3 {
+                // A member that knows of its removal ends before it sends anything else.
+                for at in 0..self.size() {
+                    state.members[at].is_stopped |= self.is_leaving(&state, at);
+                }
+                if self.is_whole(&state) {
+                    return Ok(());
+                }
+                for at in 0..self.size() {
+                    self.try_event(&mut state, Event::Tick, at)?;
+                }
+            }
+            self.try_event(&mut state, Event::Timeout, attempt % self.size())?;
+        }
+        Err("the cluster does not become whole".into())
+    }
+
+    fn try_event(&mut self, state: &mut State, event: Event, at: usize) -> Result<(), String> {
+        if self.is_possible(state, event, at) {
+            self.cause(state, event, at, 0)?;
+        }
+        self.settle(state)
+    }
+
+    /// Whether a voter leads, and all its members that run have applied its log, with everything that was applied before.
+    fn is_whole(&self, state: &State) -> bool {
+        (0..self.size()).any(|leader| {
+            let core = self.raft(state, leader).core();
+            let is_current = |at| match core.progress().any(|(id, _)| id == self.id(at)) {
+                true if self.is_leaving(state, at) => false,
+                true => {
+                    state.members[at].is_stopped || self.applied(state, at) == core.last_index()
+                }
+                false => true,
+            };
+            core.is_leader()
+                && core.config().voters.contains(core.id())
+                && core.last_index() >= self.record(state).applied()
+                && (0..self.size()).all(is_current)
+        })
+    }
+}
