@@ -101,7 +101,8 @@ pub fn assemble<R>(
         member_id,
         config.max_wals,
         recovered.last_snapshot,
-    );
+    )
+    .with_max_snapshots(config.max_snapshots);
     if let Some(spill) = recovered.disk.spill(config) {
         recovered.applier.store().set_spill(spill);
     }

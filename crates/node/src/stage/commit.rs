@@ -413,7 +413,6 @@ impl CommitStage {
         self.last_snapshot = index;
         self.bytes_since_snapshot = 0;
         (self.snaps.release_received(index)).map_err(|error| error.to_string())?;
-        (self.snaps.purge(self.max_snapshots, index)).map_err(|error| error.to_string())?;
         tracing::info!("snapshot-index" = index.0, "saved snapshot to disk");
         Ok(walpb::Snapshot {
             index,

@@ -57,6 +57,7 @@ pub struct LogStage {
     snaps: SnapDir,
     member_id: MemberId,
     max_wals: usize,
+    max_snapshots: usize,
     /// Index of the newest snapshot record in the log.
     last_snapshot: LogIndex,
     /// The end of the log at the last sync.
@@ -79,8 +80,18 @@ impl LogStage {
             snaps,
             member_id,
             max_wals,
+            max_snapshots: 0,
             last_snapshot,
             durable_index,
+        }
+    }
+
+    /// Keeps this many `.snap` files, 0 for all. This stage purges them, because the newest record must keep its file.
+    #[must_use]
+    pub fn with_max_snapshots(self, max_snapshots: usize) -> Self {
+        LogStage {
+            max_snapshots,
+            ..self
         }
     }
 
@@ -218,6 +229,7 @@ impl LogStage {
         } else {
             rare_branch!("a snapshot record behind a received snapshot");
         }
+        self.snaps.purge(self.max_snapshots, self.last_snapshot)?;
         if self.max_wals > 0 {
             self.wal.purge(self.max_wals)?;
         }
