@@ -9,7 +9,7 @@ use ferrite_testkit::{
 
 use crate::durability::failpoints;
 use crate::maintenance::slow_disks::save_snapshot;
-use crate::{STABLE_ELECTION_MS, beside_others, put};
+use crate::{STABLE_ELECTION_MS, beside_others, http_get, put};
 
 fn with_failpoints(members: usize) -> Builder {
     (Cluster::builder().members(members)).variable("GOFAIL_HTTP", "127.0.0.1:0")
@@ -180,6 +180,11 @@ async fn the_last_of_two_members_leads_although_its_removed_leader_has_told_it_n
     let leader = cluster.leader().await;
     let survivor = cluster.member(1 - leader);
     let id = id_of(&cluster, leader).await;
+    wait_until("the leader has set the cluster's version", async || {
+        let version = http_get(survivor.endpoint(), "/version").await;
+        version.contains(r#""etcdcluster":"3.7"#)
+    })
+    .await;
     // After this write it has the whole log. Its disk then takes the removal, and nothing after it.
     put(&cluster.client(survivor.index()), "before", "v").await;
     let failpoints = failpoints::address(survivor).await;
