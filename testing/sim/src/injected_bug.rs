@@ -53,7 +53,7 @@ const EXECUTOR_BUGS: [InjectedBug; 11] = [
 ];
 
 /// The bugs inside the production crates, by the name in `injected_bug!`.
-const PRODUCTION_BUGS: [&str; 73] = [
+const PRODUCTION_BUGS: &[&str] = &[
     "witness-acknowledges-at-once",
     "witness-stores-held",
     "witness-gets-unsynced",
@@ -127,6 +127,16 @@ const PRODUCTION_BUGS: [&str; 73] = [
     "refusal-ends-leader",
     "only-metadata-is-checked",
     "hash-needs-idle-store",
+    "lead-before-own-vote",
+    "old-change-after-snapshot",
+    "apply-change-before-commit-is-stored",
+    "old-log-survives-snapshot",
+    "failed-rename-keeps-database",
+    "deadlines-follow-batch",
+    "lease-missing-without-read",
+    "renewal-passes-revocation",
+    "progress-behind-history",
+    "history-passes-progress",
 ];
 
 impl InjectedBug {

@@ -4,8 +4,11 @@
 //! A run depends only on its seed. Call [`run`] to start one. `scheduler` decides what happens next in the
 //! [`world`], [`member`] contains a member and its disk, and [`plan`] selects the faults. [`model`] and [`safety`]
 //! check every step, and `history` checks what clients have seen. [`injected_bug`] contains bugs that these
-//! checkers must find. Some seeds run `mistakes` instead, in which disks are lost and operators err, and some `two_sites`.
+//! checkers must find. In some seeds, `aimed_faults` adds faults at chosen moments. Some seeds run `mistakes` instead, in which disks
+//! are lost and operators err, and some `two_sites`.
 
+mod aim;
+mod aimed_faults;
 mod between_entries;
 mod clients;
 mod clock;
@@ -24,6 +27,7 @@ mod maintenance;
 pub mod member;
 mod mistakes;
 pub mod model;
+mod moments;
 mod network;
 mod operator;
 mod pacing;
@@ -33,6 +37,7 @@ pub mod prng;
 mod repair;
 pub mod safety;
 mod scheduler;
+mod stage;
 mod starts;
 mod tokens;
 mod turns;
@@ -49,7 +54,7 @@ pub use plan::Stats;
 pub struct Report {
     /// Simulated time in microseconds.
     pub simulated_us: u64,
-    /// Number of events by kind.
+    /// Number of events by kind. With the feature `mutations`, the name of each `rare_branch!` is a kind too.
     pub stats: Stats,
     /// Checksum over all events in order. Equal seeds give equal checksums.
     pub trace: u64,
@@ -81,9 +86,9 @@ pub fn run(seed: u64, injected_bug: Option<InjectedBug>) -> Report {
         0 | 5 | 10 | 15 => mistakes::run(seed, false),
         9 | 19 => mistakes::run(seed, true),
         4 => two_sites::run(seed),
-        _ => world::World::new(seed, injected_bug).run(),
+        rest => world::World::new(seed, injected_bug, matches!(rest % 5, 1 | 3)).run(),
     };
-    let report = std::panic::catch_unwind(run).unwrap_or_else(|panic| {
+    let mut report = std::panic::catch_unwind(run).unwrap_or_else(|panic| {
         let text = panic
             .downcast_ref::<String>()
             .map(String::as_str)
@@ -97,5 +102,14 @@ pub fn run(seed: u64, injected_bug: Option<InjectedBug>) -> Report {
         }
     });
     ferrite_injected_bugs::enable(None);
+    report.stats.add(&take_rare_branches());
     report
+}
+
+/// Returns the rare branches that this thread has reached since the last call.
+fn take_rare_branches() -> Stats {
+    #[cfg(feature = "mutations")]
+    return Stats(ferrite_injected_bugs::RARE_BRANCHES.take());
+    #[cfg(not(feature = "mutations"))]
+    Stats::default()
 }

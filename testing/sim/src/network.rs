@@ -87,6 +87,12 @@ impl World {
         self.carry(from, to, Box::new(message));
     }
 
+    /// The messages of a member that have not arrived are lost. They were in its buffers when it ended.
+    pub(crate) fn drop_messages_from(&mut self, sender: usize) {
+        (self.calendar)
+            .retain(|_, event| !matches!(event, Event::Deliver { from, .. } if *from == sender));
+    }
+
     pub(crate) fn return_unsent(&mut self, from: usize, life: u64, message: Message) {
         if self.is_current_run(from, life) {
             self.push_raft(from, Input::Unsent(message));
@@ -125,7 +131,7 @@ impl World {
         let id = message.to;
         match prepare(&engine, self.cluster_id, message) {
             Ok((message, view)) => {
-                let took = self.rng.range(1_000, 1_500_000);
+                let took = self.rng.range(1_000, self.plan.transfer_max_us);
                 let message = Box::new(message);
                 self.after(
                     took,
@@ -210,6 +216,7 @@ impl World {
         }
         let Err(error) = self.members[to].receive(&message, &database) else {
             self.stats.count("databases received");
+            self.maybe_fail_snapshot_write(to);
             self.push_raft(to, Input::Peer(message));
             if self.plan.maintain_us.is_some() {
                 self.call_maintenance(to);

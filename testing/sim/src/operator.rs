@@ -43,7 +43,7 @@ impl World {
         if self.plan.auth && self.operator.step < AUTH_SETUP_STEPS {
             return self.change_users();
         }
-        let reconfigures = self.plan.reconfigures;
+        let reconfigures = self.plan.reconfigures && self.aim.provoke_us.is_none();
         match self.rng.below(16) {
             0 | 1 => self.hand_over(),
             2 => self.defragment(),
@@ -54,6 +54,35 @@ impl World {
             9..=12 if self.plan.auth => self.change_users(),
             13 => self.lift_alarms(),
             14 | 15 if self.plan.downgrades => self.downgrade(),
+            _ => {}
+        }
+    }
+
+    /// A second operator causes the moments that faults are aimed at. It waits for no response, so its changes follow each
+    /// other while a member is held.
+    pub(crate) fn provoke(&mut self) {
+        let (Some(pause_us), None) = (self.aim.provoke_us, self.faults_ended_at) else {
+            return;
+        };
+        let next = self.rng.range(0, pause_us * 2);
+        self.after(next, Event::Provoke);
+        let members = self.model.members();
+        let has_learner = members.values().any(|is_learner| *is_learner);
+        // The cluster stays near its first size.
+        let may_grow = members.len() <= self.plan.initial_members && !has_learner;
+        let is_large = members.len() > self.plan.initial_members;
+        let may_shrink = members.len() >= self.plan.initial_members;
+        let reconfigures = self.plan.reconfigures && self.leader().is_some();
+        match self.rng.below(8) {
+            0 | 1 => self.hand_over(),
+            _ if !reconfigures => {}
+            2..=5 if may_grow => {
+                let is_learner = self.rng.per_mille(750);
+                self.add(is_learner);
+            }
+            2..=6 if has_learner => self.promote(),
+            2..=6 if is_large => self.remove_some(),
+            7 if may_shrink => self.remove_some(),
             _ => {}
         }
     }
@@ -229,17 +258,15 @@ impl World {
         if ids.len() < 2 {
             return;
         }
-        let id = ids[self.rng.below(ids.len())];
+        let mut id = ids[self.rng.below(ids.len())];
+        // Two changes of one member do not commute, so their order matters most.
+        if self.aim.provoke_us.is_some() && self.rng.per_mille(500) {
+            let mut newest = self.members.iter().rev().map(|member| member.id);
+            id = newest.find(|id| ids.contains(id)).unwrap_or(id);
+        }
         let learner = cluster.member(id).is_some_and(|found| found.is_learner);
-        let cluster_of_two = cluster.voters().count() == 2;
         if !learner && (cluster.voters().count() < 2 || !cluster.is_ready_to_remove_voter(id)) {
             return;
-        }
-        // If the leader of a cluster of two is removed and has the longer log, the other voter may never be
-        // elected.
-        let leads = self.leader().map(|leader| self.members[leader].id);
-        if cluster_of_two && leads == Some(id) {
-            return self.hand_over();
         }
         self.remove(member_index, id);
     }

@@ -23,6 +23,8 @@ pub struct Plan {
     pub damaged_transfers: u64,
     /// Rate of messages with ten times the delay.
     pub straggle: u64,
+    /// Maximum duration of the transfer of a database.
+    pub transfer_max_us: u64,
     /// Maximum duration of an fsync.
     pub sync_max_us: u64,
     /// Maximum time that a commit of the database takes in addition to its fsync.
@@ -155,27 +157,33 @@ const KINDS: [Fault; FAULTS] = [
     Fault::LoseDisk,
 ];
 
+/// Draws the weights of a random subset of the faults.
+fn draw_weights(rng: &mut Prng) -> [u64; FAULTS] {
+    let mut weights = [0; FAULTS];
+    for weight in &mut weights {
+        // Omit each kind of fault from some plans, because a fault can prevent others from having an effect.
+        *weight = if rng.per_mille(300) {
+            0
+        } else {
+            rng.range(1, 10)
+        };
+    }
+    // Cut links must be restored at some time.
+    weights[7] = weights[7].max(6);
+    // An early election while the old leader still runs needs a quiet cluster. So a plan in which `Fault::Reject` has the
+    // highest possible weight has no other fault.
+    if weights[17] == 9 {
+        for (weight, kind) in weights.iter_mut().zip(KINDS) {
+            *weight *= u64::from(matches!(kind, Fault::Heal | Fault::Reject));
+        }
+    }
+    weights
+}
+
 impl Plan {
     /// Draws the parameters.
     pub fn draw(rng: &mut Prng) -> Plan {
-        let mut weights = [0; FAULTS];
-        for weight in &mut weights {
-            // Omit each kind of fault from some plans, because a fault can prevent others from having an effect.
-            *weight = if rng.per_mille(300) {
-                0
-            } else {
-                rng.range(1, 10)
-            };
-        }
-        // Cut links must be restored at some time.
-        weights[7] = weights[7].max(6);
-        // An early election while the old leader still runs needs a quiet cluster. So a plan in which `Fault::Reject` has the
-        // highest possible weight has no other fault.
-        if weights[17] == 9 {
-            for (weight, kind) in weights.iter_mut().zip(KINDS) {
-                *weight *= u64::from(matches!(kind, Fault::Heal | Fault::Reject));
-            }
-        }
+        let weights = draw_weights(rng);
         Plan {
             fault_phase_us: rng.range(6_000_000, 22_000_000),
             delay_min_us: rng.range(50, 1_000),
@@ -193,6 +201,7 @@ impl Plan {
             lost_responses: [0, 60][rng.below(2)],
             damaged_transfers: [0, 300][rng.below(2)],
             straggle: rng.range(0, 40),
+            transfer_max_us: 1_500_000,
             sync_max_us: rng.range(500, 30_000),
             commit_max_us: [1, 1, 1, 150_000][rng.below(4)],
             stall: if rng.per_mille(600) {
@@ -268,6 +277,24 @@ impl Plan {
             }
         }
         self
+    }
+
+    /// Keeps each kind of fault at this rate, and omits the others.
+    pub(crate) fn keep_faults(&mut self, rng: &mut Prng, rate: u64) {
+        let kinds = (self.weights.iter_mut().zip(KINDS))
+            .filter_map(|(weight, kind)| (kind != Fault::Heal).then_some(weight));
+        let rates = [
+            &mut self.loss,
+            &mut self.duplicate,
+            &mut self.lost_responses,
+            &mut self.damaged_transfers,
+            &mut self.straggle,
+            &mut self.stall,
+            &mut self.crash_after_vote,
+        ];
+        for frequency in kinds.chain(rates) {
+            *frequency *= u64::from(rng.per_mille(rate));
+        }
     }
 
     /// Draws a kind of fault.

@@ -1,5 +1,5 @@
-//! Checks Raft's safety properties after every step: one leader per term, one vote per term, log matching and
-//! leader completeness. (The model checks state machine safety.)
+//! Checks Raft's safety properties after every step: one election per term, one vote per term, log matching,
+//! leader completeness, and the membership by which the core counts. (The model checks state machine safety.)
 
 use std::collections::BTreeMap;
 
@@ -18,8 +18,8 @@ pub type Shadow = BTreeMap<LogIndex, Term>;
 pub struct Safety {
     leaders: BTreeMap<Term, MemberId>,
     votes: BTreeMap<(MemberId, Term), MemberId>,
-    /// (index, term) → term of the entry before it, and checksum of the content.
-    entries: BTreeMap<(LogIndex, Term), (Option<Term>, u32)>,
+    /// (index, term) → term of the entry before it, and the entry.
+    entries: BTreeMap<(LogIndex, Term), (Option<Term>, Entry)>,
 }
 
 /// Returns the terms in a recovered log.
@@ -40,14 +40,43 @@ pub fn shadow_of(storage: &MemStorage) -> Shadow {
     shadow
 }
 
+/// Checks that the core has the voters and learners of the committed log: at the index of its configuration, and at its applied
+/// index if that is higher.
+pub fn check_membership(core: &RawNode<MemStorage>, model: &Model) -> Result<(), String> {
+    let config = core.config();
+    let (voters, learners) = (&config.voters.incoming.0, &config.learners);
+    let (own, applied) = (core.config_index(), core.basic_status().applied);
+    for index in [own, own.max(applied)] {
+        let wanted = model.members_at(index.0);
+        let is_equal = wanted.is_some_and(|members| {
+            let ids = |is_learner| members.iter().filter(move |it| *it.1 == is_learner);
+            ids(false).map(|it| it.0).eq(voters) && ids(true).map(|it| it.0).eq(learners)
+        });
+        if !is_equal {
+            return Err(format!(
+                "the core has voters {voters:x?} and learners {learners:x?} at index {index}, the log has members {wanted:x?}"
+            ));
+        }
+    }
+    Ok(())
+}
+
 impl Safety {
+    /// Checks that a term has one election. A second one is a violation also if the same member wins it, because that member
+    /// may write other entries at the same indexes.
+    pub fn wins(&mut self, id: MemberId, term: Term) -> Result<(), String> {
+        match self.leaders.insert(term, id) {
+            Some(first) => Err(format!(
+                "two elections in term {term}: of {first:x} and of {id:x}"
+            )),
+            None => Ok(()),
+        }
+    }
+
     /// Checks a member that was just elected.
     pub fn elected(&mut self, core: &RawNode<MemStorage>, model: &Model) -> Result<(), String> {
         let (id, term) = (core.id(), core.term());
-        let first = *self.leaders.entry(term).or_insert(id);
-        if first != id {
-            return Err(format!("two leaders in term {term}: {first:x} and {id:x}"));
-        }
+        self.wins(id, term)?;
         let index = model.committed_by(term.0);
         let Some(wanted) = model.term(index) else {
             return Ok(());
@@ -107,17 +136,14 @@ impl Safety {
         Ok(())
     }
 
-    fn matches(&mut self, entry: &Entry, before: Option<Term>) -> Result<(), String> {
-        let mut sum = entry.entry_type as u32;
-        for byte in &entry.data {
-            sum = sum.rotate_left(5) ^ u32::from(*byte).wrapping_mul(0x9e37_79b1);
-        }
+    /// Checks that equal index and term mean equal bytes, and an equal term of the entry `before` it where that is known.
+    pub fn matches(&mut self, entry: &Entry, before: Option<Term>) -> Result<(), String> {
         let known = self
             .entries
             .entry((entry.index, entry.term))
-            .or_insert((before, sum));
+            .or_insert_with(|| (before, entry.clone()));
         let chain = known.0.is_none() || before.is_none() || known.0 == before;
-        if !chain || known.1 != sum {
+        if !chain || known.1 != *entry {
             return Err(format!(
                 "logs do not match: entry {} of term {} differs, or what is before it",
                 entry.index, entry.term

@@ -9,15 +9,17 @@ use ferrite_node::stage::raft::Input;
 use ferrite_proto::{LogIndex, MemberId};
 
 use crate::Report;
+use crate::aim::Aim;
 use crate::clock::Clock;
 use crate::history::History;
 use crate::injected_bug::InjectedBug;
 use crate::member::{self, Member, TICK_US};
 use crate::model::Model;
+use crate::moments::{Moment, Observation};
 use crate::plan::{Plan, Stats};
 use crate::prng::Prng;
-use crate::safety::Safety;
-use crate::world::{Event, LeaseChecker, MEMBERS_MAX, Operator, Watcher, World};
+use crate::safety::{self, Safety};
+use crate::world::{Event, LeaseChecker, MEMBERS_MAX, Operator, Stage, Watcher, World};
 
 /// The cluster must have recovered this long after the faults have ended.
 const CALM_MAX_US: u64 = 90_000_000;
@@ -26,9 +28,13 @@ const CALM_CLIENTS_US: u64 = 3_000_000;
 
 impl World {
     /// Creates the cluster. Nothing runs yet.
-    pub fn new(seed: u64, mutation: Option<InjectedBug>) -> World {
+    pub fn new(seed: u64, mutation: Option<InjectedBug>, is_aimed: bool) -> World {
         let mut rng = Prng::new(seed);
-        let plan = Plan::draw(&mut rng);
+        let mut plan = Plan::draw(&mut rng);
+        let aim = match is_aimed {
+            true => Aim::draw(&mut rng, &mut plan),
+            false => Aim::default(),
+        };
         let mut world = World {
             now: 0,
             base: Instant::now(),
@@ -46,6 +52,7 @@ impl World {
             book: LeaseChecker::default(),
             watchers: Vec::new(),
             operator: Operator::default(),
+            known_removals: Default::default(),
             tokens: Vec::new(),
             next_id: 1,
             frontier: 0,
@@ -62,6 +69,7 @@ impl World {
             steps: 0,
             rng,
             plan,
+            aim,
             mutation,
         };
         if let Err(reason) = world.bootstrap() {
@@ -106,6 +114,7 @@ impl World {
             self.after(1_500_000 + pause, Event::Operate);
         }
         self.after(1_000_000, Event::Maintain);
+        self.after(1_000_000, Event::Provoke);
         let first = self.rng.range(0, 3_000_000);
         self.after(first, Event::Fault);
         self.after(self.plan.fault_phase_us, Event::FaultsEnd);
@@ -176,15 +185,7 @@ impl World {
     fn happen(&mut self, event: Event) {
         match event {
             Event::Tick(member_index, life) => self.tick(member_index, life),
-            Event::Run(member_index, life, stage) => {
-                let paused = self.members[member_index].paused_until;
-                if self.is_current_run(member_index, life) && paused > self.now {
-                    self.after(paused - self.now, Event::Run(member_index, life, stage));
-                } else if self.is_current_run(member_index, life) {
-                    self.note(stage as u64);
-                    self.run_stage(member_index, life, stage);
-                }
-            }
+            Event::Run(member_index, life, stage) => self.step_stage(member_index, life, stage),
             // The transport drops a message for an ID that its receiver has given up.
             Event::Deliver { to, message, .. } if message.to != self.members[to].id => {}
             Event::Deliver { from, to, message } => {
@@ -247,6 +248,9 @@ impl World {
             }
             Event::Watch(watcher) => self.step_watcher(watcher),
             Event::Operate => self.operate(),
+            Event::Provoke => self.provoke(),
+            Event::Burst(member_index) => self.burst(member_index),
+            Event::HoldEnds(member_index, life) => self.end_hold(member_index, life),
             Event::Versions(member_index, life) => self.look_at_versions(member_index, life),
             Event::DecideVersion {
                 member_index,
@@ -268,6 +272,40 @@ impl World {
             }
             Event::FaultsEnd => self.end_faults(),
         }
+    }
+
+    /// Runs a stage, unless it is paused or held. Then checks the member, and aims faults at what has happened in it.
+    fn step_stage(&mut self, member_index: usize, life: u64, stage: Stage) {
+        let member = &self.members[member_index];
+        let Some(running) = member.running.as_ref().filter(|_| member.run == life) else {
+            return;
+        };
+        if member.paused_until > self.now {
+            let event = Event::Run(member_index, life, stage);
+            return self.after(member.paused_until - self.now, event);
+        }
+        if self.aim.is_held(member_index, life, stage) {
+            return self.aim.postpone(member_index, life, stage);
+        }
+        let (before, reported) = (Observation::of(running), running.raft_in.len());
+        self.note(stage as u64);
+        self.run_stage(member_index, life, stage);
+        let Some(running) = &self.members[member_index].running else {
+            return;
+        };
+        let moments = before.moments(running);
+        if stage == Stage::Raft
+            && let Err(reason) = safety::check_membership(running.stages.raft.core(), &self.model)
+        {
+            self.fail(format!("{}: {reason}", member::name(member_index)));
+        }
+        if moments.contains(&Moment::ChangeApplied) {
+            self.note_removals();
+        }
+        for moment in moments {
+            self.aim_at(member_index, life, moment);
+        }
+        self.hold_report(member_index, stage, reported);
     }
 
     /// A removed member ends one second after it has learned of its removal, like in production. It never starts
@@ -327,7 +365,10 @@ impl World {
             let write = is_writing.then_some(running.log_since);
             running.stall_detector.tick(write)
         });
-        self.push_raft(member_index, Input::Tick { disk_stalled });
+        // A thread that is held misses its ticks.
+        if !self.aim.is_held(member_index, life, Stage::Raft) {
+            self.push_raft(member_index, Input::Tick { disk_stalled });
+        }
         let length = self.rng.range(TICK_US * 97 / 100, TICK_US * 103 / 100);
         let length = self.members[member_index].clock.world(length);
         self.after(length, Event::Tick(member_index, life));
@@ -397,6 +438,7 @@ impl World {
         self.faults_ended_at = Some(self.now);
         self.heal();
         for member_index in 0..self.members.len() {
+            self.end_hold(member_index, self.members[member_index].run);
             let member = &mut self.members[member_index];
             member.paused_until = 0;
             member.armed.effects = None;
@@ -474,7 +516,7 @@ impl World {
                 Some(running) => {
                     let seen = running.stages.raft.leadership();
                     text.push_str(&format!(
-                        "; {} {:x} term {} leader {:x} last {} committed {} applied {} state {:?}",
+                        "; {} {:x} term {} leader {:x} last {} committed {} applied {} state {:?} {:x?}",
                         member::name(member_index),
                         member.id,
                         seen.term,
@@ -483,6 +525,7 @@ impl World {
                         seen.committed,
                         running.stages.apply.applier().progress().index,
                         running.stages.raft.core().basic_status().soft_state.state,
+                        running.history.own().identity().history,
                     ));
                 }
             }

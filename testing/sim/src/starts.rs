@@ -6,6 +6,7 @@ use ferrite_node::presence::Topic;
 use ferrite_node::recovery::recover::Recovered;
 
 use crate::member::{TICK_US, name};
+use crate::moments::Moment;
 use crate::peer_ports::PeerPorts;
 use crate::world::{Event, World};
 
@@ -144,5 +145,6 @@ impl World {
         self.after(first + 500_000, Event::LeasePass(member_index, life));
         self.after(first + 400_000, Event::Versions(member_index, life));
         self.schedule_turn(member_index);
+        self.aim_at(member_index, life, Moment::Started);
     }
 }

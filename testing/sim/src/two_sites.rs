@@ -21,6 +21,7 @@ use crate::mistakes::{NoDonors, Output, has_key, put, run_until_idle};
 use crate::peer_ports::PeerPorts;
 use crate::plan::{Plan, Stats};
 use crate::prng::Prng;
+use crate::safety::Safety;
 
 const WITNESS: usize = 2;
 const EPISODES: usize = 5;
@@ -57,6 +58,7 @@ struct Sites {
     /// Each message with the round of its arrival and its sender.
     messages: Vec<(u64, usize, Message)>,
     acknowledged: Vec<String>,
+    safety: Safety,
     stats: Stats,
 }
 
@@ -79,6 +81,7 @@ pub(crate) fn run(seed: u64) -> Report {
         cut: None,
         messages: Vec::new(),
         acknowledged: Vec::new(),
+        safety: Safety::default(),
         stats: Stats::default(),
     };
     let violation = sites.run().err().map(|why| {
@@ -420,6 +423,7 @@ impl Sites {
             machine.is_disk_stalled,
             &mut output,
         )?;
+        output.check(self.members[at].id, &mut self.safety)?;
         for key in output
             .succeeded
             .iter()

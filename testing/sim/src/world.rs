@@ -1,7 +1,7 @@
 //! The state of a simulation: the members, the clients and the checkers. Each kind of client has its own module,
 //! and `scheduler` decides what happens next.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -13,6 +13,7 @@ use ferrite_proto::etcdserverpb::RangeRequest;
 use ferrite_proto::raftpb::Message;
 use ferrite_proto::{LogIndex, MemberId, Term};
 
+use crate::aim::Aim;
 use crate::history::History;
 use crate::injected_bug::InjectedBug;
 use crate::lease_history::LeaseHistory;
@@ -21,23 +22,10 @@ use crate::model::Model;
 use crate::plan::{Plan, Stats};
 use crate::prng::Prng;
 use crate::safety::Safety;
+pub(crate) use crate::stage::Stage;
 
 /// Maximum number of members, including removed ones.
-pub const MEMBERS_MAX: usize = 10;
-
-/// A stage that is scheduled to run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stage {
-    Raft,
-    Log,
-    LogDone,
-    Apply,
-    Turn,
-    Commit,
-    CommitDone,
-    /// A defragmentation continues after its pause.
-    Defragment,
-}
+pub const MEMBERS_MAX: usize = 16;
 
 pub(crate) enum Event {
     /// A tick of a member's clock.
@@ -105,6 +93,12 @@ pub(crate) enum Event {
     Watch(usize),
     /// The next step of the operator.
     Operate,
+    /// A second operator transfers the leadership or changes the membership.
+    Provoke,
+    /// Many writes reach a member at once.
+    Burst(usize),
+    /// The held part of a member goes on.
+    HoldEnds(usize, u64),
     /// A member checks the cluster version.
     Versions(usize, u64),
     /// The leader of a term decides about the cluster version, if it has applied its log up to this index.
@@ -132,6 +126,7 @@ pub(crate) enum Event {
 pub struct World {
     pub(crate) rng: Prng,
     pub(crate) plan: Plan,
+    pub(crate) aim: Aim,
     pub(crate) mutation: Option<InjectedBug>,
     pub(crate) now: u64,
     pub(crate) base: Instant,
@@ -155,6 +150,8 @@ pub struct World {
     pub(crate) book: LeaseChecker,
     pub(crate) watchers: Vec<Watcher>,
     pub(crate) operator: Operator,
+    /// Removed members whose removal a quorum of the voters has applied at some time.
+    pub(crate) known_removals: BTreeSet<MemberId>,
     /// Tokens that clients have received.
     pub(crate) tokens: Vec<Token>,
     pub(crate) next_id: u64,
@@ -375,13 +372,14 @@ impl World {
             .contains_key(&self.members[member_index].id)
     }
 
-    /// Returns a random running member.
+    /// Returns a random running member. It is rarely one that is held, or all clients would soon wait there.
     pub(crate) fn some_running(&mut self) -> Option<usize> {
-        let running: Vec<usize> = (0..self.members.len())
+        let mut running: Vec<usize> = (0..self.members.len())
             .filter(|member_index| self.members[*member_index].running.is_some())
             // After the faults have ended, skip removed members that have not learned of their removal.
             .filter(|member_index| self.faults_ended_at.is_none() || self.belongs(*member_index))
             .collect();
+        running.retain(|at| !self.aim.holds(*at, self.members[*at].run) || self.rng.per_mille(100));
         if running.is_empty() {
             return None;
         }
@@ -408,18 +406,22 @@ impl World {
             .is_some_and(|running| running.stages.apply.applier().cluster().is_removed(id))
     }
 
-    /// Whether a quorum of voters has the removal in its database. Learners do not count, because they do not vote,
-    /// and a power failure may undo a removal that is applied but not committed to the database.
+    /// Whether a quorum of voters has applied the removal, also if they have restarted since. An operator may then
+    /// switch the machine off. Learners do not count, because they do not vote.
     pub(crate) fn is_known_as_removed(&self, id: MemberId) -> bool {
         let members = self.model.members();
         let voters = members.values().filter(|learner| !**learner).count();
         let knowing = (0..self.members.len()).filter(|member_index| {
-            let member = &self.members[*member_index];
-            let durable = (member.running.as_ref())
-                .is_some_and(|running| !running.durable_members.contains(&id));
-            let votes = members.get(&member.id) == Some(&false);
-            durable && votes && self.knows_as_removed(*member_index, id)
+            let votes = members.get(&self.members[*member_index].id) == Some(&false);
+            votes && self.knows_as_removed(*member_index, id)
         });
-        knowing.count() * 2 > voters
+        self.known_removals.contains(&id) || knowing.count() * 2 > voters
+    }
+
+    /// Remembers the removals that a quorum has applied.
+    pub(crate) fn note_removals(&mut self) {
+        let ids = self.members.iter().map(|member| member.id);
+        let known: Vec<MemberId> = ids.filter(|id| self.is_known_as_removed(*id)).collect();
+        self.known_removals.extend(known);
     }
 }

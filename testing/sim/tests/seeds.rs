@@ -5,10 +5,30 @@
 
 mod common;
 
+use std::path::Path;
+
 use ferrite_sim::{Stats, replay, run};
 
 /// Events that must occur in a run of many seeds. Without them, the run would test too little.
-const MUST_HAPPEN: [&str; 98] = [
+const MUST_HAPPEN: &[&str] = &[
+    "aimed kills of all members",
+    "aimed kills of one member",
+    "raft stages held",
+    "log stages held",
+    "apply stages held",
+    "commit stages held",
+    "disks held",
+    "faults aimed at a start",
+    "faults aimed at a new follower",
+    "faults aimed at a campaign",
+    "faults aimed at a new leader",
+    "faults aimed at an appended change",
+    "faults aimed at a committed change",
+    "faults aimed at an applied change",
+    "faults aimed at a received snapshot",
+    "faults aimed at a stored snapshot",
+    "faults aimed at an installed snapshot",
+    "stages held before their report",
     "leaders lost with their last entries",
     "leaders removed beside a witness",
     "machines lost beside a witness",
@@ -109,6 +129,39 @@ const MUST_HAPPEN: [&str; 98] = [
     "writes refused when applied",
 ];
 
+/// Returns the name of each `rare_branch!` in the source files below a directory.
+fn rare_branches(path: &Path) -> Vec<String> {
+    if path.is_dir() {
+        let entries = path.read_dir().expect("the source can be read");
+        let paths = entries.map(|entry| entry.expect("the source can be read").path());
+        return paths.flat_map(|path| rare_branches(&path)).collect();
+    }
+    if path.extension().is_none_or(|kind| kind != "rs") {
+        return Vec::new();
+    }
+    let text = std::fs::read_to_string(path).expect("the source can be read");
+    let code = (text.lines()).filter(|line| !line.trim_start().starts_with("//"));
+    let code: String = code.collect();
+    let calls = code.split("rare_branch!(").skip(1);
+    (calls.filter_map(|call| call.split('"').nth(1)))
+        .map(str::to_owned)
+        .collect()
+}
+
+fn rare_branches_of_the_crates() -> Vec<String> {
+    rare_branches(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates"))
+}
+
+#[test]
+fn each_rare_branch_has_a_name_of_its_own() {
+    let branches = rare_branches_of_the_crates();
+    assert!(!branches.is_empty(), "no source has a rare branch");
+    for (at, name) in branches.iter().enumerate() {
+        let is_taken = branches[..at].contains(name) || MUST_HAPPEN.contains(&name.as_str());
+        assert!(!is_taken, "two things are counted as {name:?}");
+    }
+}
+
 #[test]
 fn no_checker_finds_a_violation_under_random_faults() {
     let seeds: u64 = std::env::var("FERRITE_SIM_SEEDS")
@@ -131,13 +184,18 @@ fn no_checker_finds_a_violation_under_random_faults() {
         simulated_us as f64 / 3.6e9,
         began.elapsed().as_secs_f64()
     );
+    // Only a build with the feature `mutations` counts the rare branches.
+    let mut branches = rare_branches_of_the_crates();
+    branches.retain(|_| ferrite_injected_bugs::ON);
+    let missed: Vec<&str> = (MUST_HAPPEN.iter().copied())
+        .chain(branches.iter().map(String::as_str))
+        .filter(|what| stats.get(what) == 0)
+        .collect();
     // A few seeds cannot produce all rare events.
-    for what in MUST_HAPPEN {
-        assert!(
-            stats.get(what) > 0 || seeds < 500,
-            "no {what} in {seeds} seeds: {stats}"
-        );
-    }
+    assert!(
+        missed.is_empty() || seeds < 500,
+        "never reached in {seeds} seeds: {missed:?}"
+    );
     // If too many operations overlap, a search is abandoned, and only the log was checked. This must be rare.
     let given_up = stats.get("searches given up");
     let searched = stats.get("histories searched");

@@ -3,6 +3,7 @@
 //! Such a run can have several histories, so it cannot use the one model of the other simulation. Its checkers are these:
 //!
 //! - A follower has the same keys as its leader at the same index.
+//! - A history has one election in a term, and equal bytes at an equal index and term.
 //! - A leader has every write that its history has acknowledged.
 //! - No start sets a last copy aside, bootstraps beside data, or removes members without an order.
 //! - With a sound quorum the cluster ends whole by itself. Without one, restoring the members one by one makes it whole.
@@ -29,6 +30,7 @@ use crate::Report;
 use crate::member::{Member, Running, TICK_US, name};
 use crate::plan::{Plan, Stats};
 use crate::prng::Prng;
+use crate::safety::Safety;
 pub(crate) use process::{Output, put, run_until_idle};
 pub(crate) use starts::NoDonors;
 
@@ -88,6 +90,8 @@ pub(crate) struct Site {
     messages: Vec<(usize, u64, Message)>,
     /// The acknowledged keys, with their history.
     acknowledged: Vec<(History, String)>,
+    /// The elections and entries of each history, by its origin and mark.
+    safety: BTreeMap<(Option<i64>, Option<u64>), Safety>,
     /// The machines that an operator has still to add.
     to_add: BTreeSet<usize>,
     /// The machine whose `--force-new-cluster` is an order.
@@ -117,6 +121,7 @@ pub(crate) fn run(seed: u64, joins: bool) -> Report {
         machines: Vec::new(),
         messages: Vec::new(),
         acknowledged: Vec::new(),
+        safety: BTreeMap::new(),
         to_add: BTreeSet::new(),
         forced: None,
         ordered: joins::Ordered::default(),

@@ -15,11 +15,13 @@ use ferrite_node::stage::raft::{Input, Proposal};
 use ferrite_node::stage::{apply, commit, log};
 use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::membershippb::ClusterVersionSetRequest;
-use ferrite_proto::raftpb::{Message, MessageType};
+use ferrite_proto::raftpb::{Entry, Message, MessageType};
+use ferrite_proto::{MemberId, Term};
 use prost::Message as _;
 
 use super::{Outcome, Site, has_key};
 use crate::member::{Member, Running, name, publication};
+use crate::safety::Safety;
 
 /// What the stages of a member have produced.
 #[derive(Default)]
@@ -28,6 +30,18 @@ pub(crate) struct Output {
     pub(crate) succeeded: Vec<u64>,
     is_removed: bool,
     pub(crate) has_ended: bool,
+    /// The terms whose elections the member has won.
+    won: Vec<Term>,
+    /// The entries that it has passed to its log.
+    appended: Vec<Entry>,
+}
+
+impl Output {
+    /// Compares the elections and entries of the member `id` with the earlier ones of its history.
+    pub(crate) fn check(&self, id: MemberId, safety: &mut Safety) -> Outcome {
+        (self.won.iter()).try_for_each(|term| safety.wins(id, *term))?;
+        (self.appended.iter()).try_for_each(|entry| safety.matches(entry, None))
+    }
 }
 
 /// The request that writes a key.
@@ -281,6 +295,11 @@ impl Site {
             return Ok(());
         };
         let history = running.history.own().identity().history;
+        // Without a mark, two bootstraps cannot be told apart.
+        if history.mark.is_some() {
+            let safety = self.safety.entry((history.origin, history.mark));
+            output.check(self.members[at].id, safety.or_default())?;
+        }
         for key in output
             .succeeded
             .iter()
@@ -332,10 +351,17 @@ pub(crate) fn run_until_idle(
     };
     while !(running.raft_in.is_empty() && running.log_in.is_empty() && running.apply_in.is_empty())
     {
+        let before = running.stages.raft.leadership();
         let effects = running
             .stages
             .raft
             .step(std::mem::take(&mut running.raft_in));
+        let after = running.stages.raft.leadership();
+        if after.is_leader && !(before.is_leader && before.term == after.term) {
+            output.won.push(after.term);
+        }
+        let appended = effects.persist.iter().flat_map(|job| &job.entries);
+        output.appended.extend(appended.cloned());
         output.messages.extend(effects.send);
         running
             .log_in
