@@ -31,6 +31,8 @@ const REVOKE_BATCH_MAX: usize = 500;
 pub enum LeaseChange {
     /// The first entry of this term is applied.
     FirstCommitInTerm(Term),
+    /// A repair has skipped entries up to one of this term, and with them their grants.
+    Skipped(Term),
     /// A lease was granted.
     Granted {
         /// ID of the lease.
@@ -151,7 +153,10 @@ impl LeaseManager {
         let now = self.clock(now);
         let mut state = self.state.lock();
         match change {
-            LeaseChange::FirstCommitInTerm(term) => {
+            // Raft also turns a refused change of the membership into an empty entry. Starting again from the checkpoints would
+            // undo renewals.
+            LeaseChange::FirstCommitInTerm(term) if state.expiry.term() == Some(term) => {}
+            LeaseChange::FirstCommitInTerm(term) | LeaseChange::Skipped(term) => {
                 state.checkpointed.clear();
                 if self.leads_in(Some(term)) {
                     let leases: Vec<(i64, i64)> = self

@@ -274,7 +274,7 @@ impl ApplyStage {
         }
         if ended.skipped.is_some() {
             // A leader has missed the grants in the skipped entries.
-            let change = LeaseChange::FirstCommitInTerm(self.applier.progress().term);
+            let change = LeaseChange::Skipped(self.applier.progress().term);
             self.publisher.leases.follow(change, now);
         }
         let mut status = ended.status.lock();
