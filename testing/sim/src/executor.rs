@@ -841,10 +841,6 @@ impl World {
                 return;
             }
             let (index, conf_state) = (durable.index, durable.conf_state);
-            if let Some(running) = self.running(member_index) {
-                let ids = conf_state.voters.iter().chain(&conf_state.learners);
-                running.durable_members = ids.copied().collect();
-            }
             self.push_raft(member_index, Input::DatabaseDurable { index, conf_state });
         }
         for record in effects.snapshots {

@@ -208,8 +208,6 @@ pub struct Running {
     pub revision: i64,
     /// The term in which the member led at the last check; `None` if it did not lead.
     pub led: Option<Term>,
-    /// The members in the last database commit, which the next start would know.
-    pub durable_members: BTreeSet<MemberId>,
     /// The published state of raft.
     pub status: Arc<Status>,
     /// The deadlines of leases.
@@ -359,7 +357,6 @@ impl Member {
     ) -> Result<(), StartError> {
         (self.run, self.id) = (self.run + 1, recovered.member_id);
         let history = HistoryFilter::new(Arc::clone(&recovered.history));
-        let durable_members = recovered.applier.cluster().member_ids();
         let shadow = shadow_of(&recovered.storage);
         let applied = recovered.applier.progress().index;
         let revision = recovered.applier.store().current_revision();
@@ -405,7 +402,6 @@ impl Member {
             shadow,
             revision,
             led: None,
-            durable_members: durable_members.into_iter().collect(),
             status: publisher.status,
             leases: publisher.leases,
             hub,
