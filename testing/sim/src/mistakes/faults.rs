@@ -206,12 +206,16 @@ impl Site {
         self.push(leader, Input::ProposeConfChange(change));
     }
 
-    /// The operator corrects what a member has refused with a message.
-    pub(super) fn end_faults(&mut self, first_bootstraps: u64) {
-        // A later history has only the founders.
+    /// A later history has only the founders, so the operator adds the other members again.
+    pub(super) fn complete_later_history(&mut self, first_bootstraps: u64) {
         if self.stats.get("bootstraps") + self.stats.get("members restored") > first_bootstraps {
             self.to_add.extend(self.founders..self.members.len());
         }
+    }
+
+    /// The operator corrects what a member has refused with a message.
+    pub(super) fn end_faults(&mut self, first_bootstraps: u64) {
+        self.complete_later_history(first_bootstraps);
         for at in 0..self.members.len() {
             if self.machines[at].contents.is_copy {
                 self.swap_volume(at);

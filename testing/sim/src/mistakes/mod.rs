@@ -163,6 +163,8 @@ impl Site {
         (0..80).try_for_each(|_| self.step())?;
         if self.has_sound_quorum() {
             self.stats.count("clusters that ended whole by themselves");
+            // If the last fault has emptied all founders, they have bootstrapped since.
+            self.complete_later_history(first_bootstraps);
             return self.become_whole("a sound quorum");
         }
         self.stats.count("clusters that needed an operator");
