@@ -1,7 +1,7 @@
 //! Activates a new configuration.
 
 use ferrite_injected_bugs::{injected_bug, rare_branch};
-use ferrite_proto::raftpb::{ConfChangeType, ConfChangeV2, ConfState};
+use ferrite_proto::raftpb::{ConfChangeV2, ConfState};
 use ferrite_proto::{LogIndex, MemberId};
 
 use super::Raft;
@@ -42,38 +42,6 @@ impl<S: Storage> Raft<S> {
         };
         self.switch_to_config(config, progress);
         Ok(self.trk.conf_state())
-    }
-
-    /// The last of these unapplied changes that the log itself proves to be committed.
-    pub(super) fn proven_commit(&self, changes: &[LogIndex]) -> Option<LogIndex> {
-        match *changes {
-            _ if self.cfg.disable_conf_change_validation => None,
-            // A leader appends a change only after the previous one is committed. A torn write can keep both entries without
-            // that commit index, and the quorums of configurations that are two changes apart need not overlap.
-            [.., previous, _] => Some(previous),
-            [only] => self.is_left_alone_by(only).then_some(only),
-            [] => None,
-        }
-    }
-
-    /// Whether this entry removes the only other voter, which has led this term with the entry in its log. That leader may have
-    /// left already. Nothing can replace the entry, because every later election needs the vote of this member.
-    fn is_left_alone_by(&self, index: LogIndex) -> bool {
-        let voters = &self.trk.config.voters;
-        let entry = self.log.slice(index, index + 1, 0).ok();
-        let change = entry.and_then(|it| codec::decode_conf_change(it.first()?).ok());
-        let removes_leader = change.is_some_and(|change| match change.changes.as_slice() {
-            [it] if it.change_type == ConfChangeType::ConfChangeRemoveNode as i32 => {
-                it.node_id != self.id && voters.contains(it.node_id)
-            }
-            _ => false,
-        });
-        removes_leader
-            && !voters.is_joint()
-            && voters.ids().len() == 2
-            && self.vote != self.id
-            && self.log.last_entry_id().term == self.term
-            && !injected_bug!("last-member-waits-for-removed-leader")
     }
 
     pub(crate) fn set_unconfirmed(&mut self, unconfirmed: Unconfirmed) {

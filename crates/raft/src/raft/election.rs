@@ -68,8 +68,12 @@ impl<S: Storage> Raft<S> {
         let Ok(changes) = self.log.find_from(self.log.applied + 1, is_conf_change) else {
             return;
         };
-        if let Some(index) = self.proven_commit(&changes) {
-            self.log.committed = self.log.committed.max(index);
+        // A leader appends a change only after the previous one is committed. A torn write can keep both entries without
+        // that commit index, and the quorums of configurations that are two changes apart need not overlap.
+        if let [.., previous, _] = changes[..]
+            && !self.cfg.disable_conf_change_validation
+        {
+            self.log.committed = self.log.committed.max(previous);
         }
         // A candidate must have applied every committed change.
         if changes.first().is_none_or(|it| *it > self.log.committed) {

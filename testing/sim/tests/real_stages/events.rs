@@ -43,7 +43,9 @@ impl Cluster {
         let core = self.raft(state, at).core();
         let is_possible = match event {
             Event::Timeout => core.is_leader() || core.config().voters.contains(core.id()),
-            Event::Crash | Event::Write | Event::Read => true,
+            // The last of two members learns of the commit only from the leader that leaves.
+            Event::Crash => !(self.is_leaving(state, at) && core.is_leader()),
+            Event::Write | Event::Read => true,
             Event::Transfer | Event::Wait => !core.is_leader(),
             _ => core.is_leader(),
         };

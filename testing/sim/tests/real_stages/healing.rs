@@ -10,17 +10,20 @@ impl Cluster {
     pub fn heal(&mut self, mut state: State) -> Result<(), String> {
         for attempt in 0..=ROUNDS * self.size() {
             // The first heartbeat may only reveal a lost message, and the second one a snapshot that has failed.
-            for _ in 0..3 {
-                // A member that knows of its removal ends before it sends anything else.
-                for at in 0..self.size() {
-                    state.members[at].is_stopped |= self.is_leaving(&state, at);
-                }
+            for _ in 0..2 {
                 if self.is_whole(&state) {
                     return Ok(());
                 }
                 for at in 0..self.size() {
                     self.try_event(&mut state, Event::Tick, at)?;
                 }
+            }
+            // A removed member ends a second later, so a leader has sent these heartbeats.
+            for at in 0..self.size() {
+                state.members[at].is_stopped |= self.is_leaving(&state, at);
+            }
+            if self.is_whole(&state) {
+                return Ok(());
             }
             self.try_event(&mut state, Event::Timeout, attempt % self.size())?;
         }

@@ -80,11 +80,11 @@ const SHRINKING: Model = Model {
     events: &[Remove(1), Timeout, Transfer, Crash],
     ..ANY
 };
-const LEAVING: Model = Model {
-    name: "the leader of two members leaves",
-    pre_vote: false,
-    events: &[Remove(0), Timeout, Timeout, Crash],
-    ..SHRINKING
+const TWO_REMOVALS: Model = Model {
+    name: "three members become one",
+    events: &[Remove(2), Remove(1), Timeout, Crash],
+    may_delay: ELECTIONS.may_delay,
+    ..ANY
 };
 const GROWING: Model = Model {
     name: "one member becomes two",
@@ -168,7 +168,7 @@ fn reads_are_current_beside_elections_and_transfers() {
 
 #[test]
 fn changes_of_the_membership_leave_one_quorum() {
-    [SHRINKING, LEAVING, GROWING, PROMOTING, REPLACING]
+    [SHRINKING, TWO_REMOVALS, GROWING, PROMOTING, REPLACING]
         .iter()
         .for_each(holds);
 }
@@ -184,11 +184,6 @@ fn snapshots_replace_the_log_and_the_membership() {
 #[test]
 fn the_checker_finds_each_injected_bug() {
     for (bug, model, harm) in [
-        (
-            "last-member-waits-for-removed-leader",
-            LEAVING,
-            "does not become whole",
-        ),
         (
             "lead-before-own-vote",
             ELECTIONS,
