@@ -239,7 +239,10 @@ impl World {
             .iter()
             .filter_map(|it| it.running.as_ref())
             .all(|it| it.cluster().member(id).is_some_and(has_published));
+        // A voter counts in the quorum of a member only once that member has applied its promotion.
+        let mut running = self.members.iter().filter_map(|it| it.running.as_ref());
         is_known
+            && running.all(|it| it.cluster().voters().count() >= 3)
             && self.members.iter().all(|member| member.run > 0)
             && !self.plan.reconfigures
             && voters.count() >= 3
