@@ -15,27 +15,23 @@ const SEEDS_MAX: u64 = 60;
 const SEEDS_MAX_INSIDE: u64 = 20_000;
 /// The seeds from which the search for the rarest bugs begins. They only save time, and the test prints the current ones.
 #[cfg(feature = "mutations")]
-const FIRST_SEEDS: [(&str, u64); 20] = [
-    ("accept-bad-checksum", 74),
-    ("commit-old-term", 88),
-    ("confirm-by-any-answer", 1_963),
-    ("early-leader-ends-leases", 1_462),
-    ("flush-during-install", 1_127),
-    ("force-is-repeated", 75),
-    ("go-on-without-log", 186),
-    ("layout-stays-above", 91),
-    ("lost-value-gets-checksum", 83),
-    ("mover-counts-at-once", 69),
-    ("read-before-term-commit", 67),
-    ("repair-trusts-pairs", 91),
+const FIRST_SEEDS: &[(&str, u64)] = &[
+    ("accept-bad-checksum", 146),
+    ("append-without-term-check", 138),
+    ("apply-change-before-commit-is-stored", 191),
+    ("confirm-by-any-answer", 3_367),
+    ("force-is-repeated", 90),
+    ("go-on-without-log", 1_207),
+    ("lead-before-own-vote", 171),
+    ("mover-counts-at-once", 89),
+    ("old-change-after-snapshot", 133),
+    ("repair-forgets-entries", 1_222),
     ("replacement-is-final", 80),
-    ("scrub-keeps-damaged-segment", 178),
-    ("scrub-removes-needed-segment", 213),
-    ("stalled-leader-renews", 206),
-    ("tokens-live-for-ever", 248),
-    ("tokens-outlive-users", 873),
-    ("unreadable-is-absent", 157),
-    ("unreadable-log-is-none", 168),
+    ("scrub-keeps-damaged-segment", 397),
+    ("scrub-removes-needed-segment", 652),
+    ("stalled-leader-renews", 93),
+    ("unreadable-is-absent", 1_377),
+    ("unreadable-log-is-none", 163),
 ];
 
 /// Returns the first of these seeds that finds the bug, with the violation.
