@@ -13,14 +13,14 @@ use ferrite_membership::Cluster;
 use ferrite_mvcc::{Backend, NoLeases, RestoreOptions, Store};
 use ferrite_peer::SnapshotCheck;
 use ferrite_proto::raftpb::{Message, Snapshot};
-use ferrite_proto::{LogIndex, MemberId};
+use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_wal::fs::{LogFile, OpenMode};
 
 use super::disk::Disk;
 use super::engine::DatabaseView;
 use super::index_file::Location;
 use super::members;
-use super::metadata::DatabaseMetadata;
+use super::metadata::{DatabaseMetadata, store_missing_term};
 use super::snapshot::Manifest;
 use crate::config::{Config, DatabaseOptions};
 use crate::state::progress::Progress;
@@ -32,6 +32,8 @@ pub struct Incoming {
     member_id: MemberId,
     /// The applied index that the raft message promises.
     applied: LogIndex,
+    /// The term of that index.
+    term: Term,
     /// The raft snapshot in that message.
     snapshot: Snapshot,
     manifest: Option<Manifest>,
@@ -63,6 +65,7 @@ impl Incoming {
             options: config.database_options(),
             member_id,
             applied: metadata.map_or(LogIndex::ZERO, |metadata| metadata.index),
+            term: metadata.map_or(Term::ZERO, |metadata| metadata.term),
             snapshot: message.snapshot.clone().unwrap_or_default(),
             manifest,
             index: disk.index_at(config.files().received_index()),
@@ -106,6 +109,10 @@ impl Incoming {
                 facts.progress.index, self.applied
             ));
         }
+        // This member would refuse every entry after the snapshot.
+        if self.applied > LogIndex::ZERO && self.term == Term::ZERO {
+            return Err("the raft snapshot has no term".to_owned());
+        }
         facts.check_versions().map_err(|error| error.to_string())?;
         let is_reliable = facts.has_reliable_members() || self.snapshot.data.is_empty();
         let stored = facts.cluster(0);
@@ -126,8 +133,8 @@ impl Incoming {
         Ok((stored, cluster))
     }
 
-    /// Builds the index file, checks that the store can be loaded from it, and corrects the members. The stamp lets the
-    /// installation use the index file.
+    /// Builds the index file, checks that the store can be loaded from it, and corrects the members and the term. The
+    /// stamp lets the installation use the index file.
     fn prepare(&self, file: &Path, stored: &Cluster, cluster: &Cluster) -> Result<(), String> {
         // Otherwise the received checksums would be taken over, although no page was compared with them.
         self.index.remove();
@@ -138,6 +145,7 @@ impl Incoming {
         let backend = Backend::new(engine.view().map_err(damaged)?);
         Store::restore(backend, &mut NoLeases, RestoreOptions::default()).map_err(damaged)?;
         members::replace(&engine, stored, cluster)
+            .and_then(|()| store_missing_term(&engine, self.term))
             .and_then(|()| engine.db().rewrite_stamp())
             .map_err(|error| error.to_string())
     }

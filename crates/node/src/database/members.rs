@@ -7,23 +7,101 @@ use ferrite_bolt::Error as BoltError;
 use ferrite_membership::{Cluster, bucket, v2store};
 use ferrite_mvcc::Backend;
 use ferrite_mvcc::schema::Bucket;
-use ferrite_proto::raftpb::Snapshot;
+use ferrite_proto::raftpb::{ConfChange, Entry, EntryType, Snapshot};
+use ferrite_proto::{LogIndex, MemberId, walpb};
+use prost::Message;
 
 use super::engine::Engine;
 
-/// Returns the membership in a raft snapshot. Raft's configuration says which members are learners: etcd lists a learner as a
-/// voter after an update of its URLs.
+/// Why the membership cannot be computed.
+#[derive(Debug, thiserror::Error)]
+pub enum Malformed {
+    /// The version-2 store is malformed.
+    #[error(transparent)]
+    Snapshot(#[from] ferrite_membership::Error),
+    /// A change of the membership is malformed.
+    #[error("log entry {0}: {1}")]
+    Entry(LogIndex, prost::DecodeError),
+}
+
+/// Returns the membership in a raft snapshot. etcd counts its quorum by raft's configuration, so that says who is a member and who
+/// is a learner. The version-2 store lists a learner as a voter after an update of its URLs, and etcd 3.6 fills it from the buckets.
 ///
 /// # Errors
 /// The version-2 store is malformed.
 pub fn of_snapshot(snapshot: &Snapshot) -> Result<Cluster, ferrite_membership::Error> {
     let mut cluster = v2store::decode(&snapshot.data)?;
-    if let Some(state) = (snapshot.metadata.as_ref()).and_then(|it| it.conf_state.as_ref()) {
-        for member in cluster.members.values_mut() {
-            member.is_learner |= state.learners.contains(&member.id);
-        }
+    let state = (snapshot.metadata.as_ref()).and_then(|it| it.conf_state.as_ref());
+    if let Some(state) = state.filter(|it| !it.voters.is_empty()) {
+        cluster.members.retain(|id, member| {
+            member.is_learner |= state.learners.contains(id);
+            state.voters.contains(id) || state.learners.contains(id)
+        });
     }
     Ok(cluster)
+}
+
+/// Returns the membership that etcd 3.5 has at the `applied` index: that of the `snapshot` of the `record`, changed by the `entries`
+/// after it. Without that snapshot, the `stored` one stays.
+///
+/// # Errors
+/// [`Malformed`].
+pub fn of_log(
+    record: &walpb::Snapshot,
+    snapshot: Option<&Snapshot>,
+    entries: &[Entry],
+    applied: LogIndex,
+    stored: &Cluster,
+) -> Result<Cluster, Malformed> {
+    let mut cluster = match snapshot.filter(|it| !it.data.is_empty()) {
+        Some(snapshot) => of_snapshot(snapshot)?,
+        None if record.index > LogIndex::ZERO && !stored.members.is_empty() => {
+            return Ok(stored.clone());
+        }
+        None => Cluster::default(),
+    };
+    for entry in entries.iter().take_while(|entry| entry.index <= applied) {
+        match EntryType::try_from(entry.entry_type) {
+            Ok(EntryType::EntryConfChange) => {
+                let change = ConfChange::decode(entry.data.clone())
+                    .map_err(|error| Malformed::Entry(entry.index, error))?;
+                // A change that was refused when it was applied is refused again, also if `--max-learners` has changed since.
+                let id = change.node_id;
+                cluster.max_learners = match stored.member(id).is_some() || stored.is_removed(id) {
+                    true => usize::MAX,
+                    false if stored.members.is_empty() => stored.max_learners,
+                    false => 0,
+                };
+                let _refused = cluster.apply_conf_change(&change);
+            }
+            Ok(EntryType::EntryNormal) => {
+                ferrite_membership::attributes::apply(&mut cluster, &entry.data);
+            }
+            _ => {}
+        }
+    }
+    Ok(corrected(stored, cluster))
+}
+
+/// Warns of each voter that neither the `record` nor the `entries` after it name. etcd 3.6 keeps the outdated members of a database,
+/// and does not count them. From that version on the database decides, so only an operator may remove a voter.
+pub fn warn_of_unknown_voters(cluster: &Cluster, record: &walpb::Snapshot, entries: &[Entry]) {
+    let Some(state) = (record.conf_state.as_ref()).filter(|it| !it.voters.is_empty()) else {
+        return;
+    };
+    let known: Vec<MemberId> = (entries.iter())
+        .filter(|entry| entry.entry_type == EntryType::EntryConfChange as i32)
+        .filter_map(|entry| ConfChange::decode(entry.data.clone()).ok())
+        .map(|change| change.node_id)
+        .chain(state.voters.iter().chain(&state.learners).copied())
+        .collect();
+    for voter in cluster.voters().filter(|it| !known.contains(&it.id)) {
+        tracing::warn!(
+            "member-id" = %format!("{:x}", voter.id),
+            "the database lists a voter that the log does not know, and it counts for the quorum. If it is left from before a \
+             restore, remove it with etcdctl member remove. Without a quorum, see etcdutl recover"
+        );
+    }
 }
 
 /// Returns what a database has `stored`, with the members of the version-2 store at the same index.

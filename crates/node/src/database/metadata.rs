@@ -7,9 +7,10 @@ use ferrite_apply::AppliedPosition;
 use ferrite_membership::version_policy::{STORAGE_VERSION_SINCE, ServerTooOld, UnsupportedStorage};
 use ferrite_membership::{Cluster, Version, bucket};
 use ferrite_mvcc::schema::{self, Bucket};
-use ferrite_mvcc::{FileView, ReadError};
+use ferrite_mvcc::{Backend, FileView, ReadError};
 use ferrite_proto::{LogIndex, MemberId, Term, walpb};
 
+use super::engine::Engine;
 use crate::state::version::{check_program, check_storage};
 
 /// The keys and values of a bucket.
@@ -157,4 +158,21 @@ impl DatabaseMetadata {
     pub fn cluster(self, id: u64) -> Cluster {
         Cluster { id, ..self.cluster }
     }
+}
+
+/// Stores the `term` of the applied index in a database that has none, such as that of etcd 3.4. A raft snapshot takes its term from the file.
+///
+/// # Errors
+/// The database is damaged or cannot be written.
+pub(crate) fn store_missing_term(engine: &Engine, term: Term) -> Result<(), ferrite_bolt::Error> {
+    let (backend, key) = (Backend::new(engine.view()?), schema::TERM.as_bytes());
+    let is_missing = (backend.get(Bucket::Meta, key))
+        .is_ok_and(|stored| stored.is_none_or(|bytes| bytes.iter().all(|byte| *byte == 0)));
+    if !is_missing || term == Term::ZERO {
+        return Ok(());
+    }
+    backend.put(Bucket::Meta, key, &term.0.to_be_bytes());
+    backend
+        .freeze()
+        .map_or(Ok(()), |batch| engine.commit(&batch).map(drop))
 }

@@ -9,7 +9,7 @@ pub mod fault_marker;
 pub mod history_file;
 pub mod incoming;
 pub mod index_file;
-pub(crate) mod members;
+pub mod members;
 pub mod metadata;
 pub mod orders_file;
 mod pinned_fs;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ferrite_membership::v2store;
 use ferrite_peer::SnapshotSource;
-use ferrite_proto::LogIndex;
 use ferrite_proto::raftpb::{Message, Snapshot, SnapshotMetadata};
+use ferrite_proto::{LogIndex, Term};
 
 use super::engine::{DatabaseView, Engine};
 use super::metadata::DatabaseMetadata;
@@ -87,7 +87,7 @@ pub fn source(mut message: Message, view: &DatabaseView, takes_index: bool) -> S
 /// and membership that the database contains.
 ///
 /// # Errors
-/// The database cannot be read, or it has not reached the index in the message.
+/// The database cannot be read, has no term, or has not reached the index in the message.
 pub fn prepare(
     engine: &Engine,
     cluster_id: u64,
@@ -106,6 +106,13 @@ pub fn prepare(
     if progress.index < wanted {
         return Err(format!(
             "the database holds index {}, the follower is to get at least {wanted}",
+            progress.index
+        ));
+    }
+    // The receiver would refuse every entry after the snapshot.
+    if progress.index > LogIndex::ZERO && progress.term == Term::ZERO {
+        return Err(format!(
+            "the database holds no term for index {}",
             progress.index
         ));
     }

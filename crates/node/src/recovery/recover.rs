@@ -51,7 +51,7 @@ use crate::database::disk::Disk;
 use crate::database::engine::{DatabaseView, Engine};
 use crate::database::fault_marker::Marker;
 use crate::database::history_file::{Found, HistoryFile, read_identity};
-use crate::database::metadata::DatabaseMetadata;
+use crate::database::metadata::{DatabaseMetadata, store_missing_term};
 use crate::database::{damage, defrag, members};
 use crate::pacing::constants::ZEROING_PAUSE;
 use crate::state::ids::IdGenerator;
@@ -597,6 +597,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         )?,
     };
     let newest = with_later_changes(&cluster, &recovered.entries, progress.index);
+    members::warn_of_unknown_voters(&newest, &record, &recovered.entries);
     let forged = if config.force_new_cluster {
         Some(force_new_cluster(&mut recovered, &newest)?)
     } else {
@@ -622,10 +623,12 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
     }
     append(&mut storage, &recovered.entries)?;
     storage.set_hard_state(recovered.hard_state);
-    members::replace(&engine, &stored, &cluster).map_err(|source| StartError::Database {
-        path: config.database(),
-        source,
-    })?;
+    members::replace(&engine, &stored, &cluster)
+        .and_then(|()| store_missing_term(&engine, progress.term))
+        .map_err(|source| StartError::Database {
+            path: config.database(),
+            source,
+        })?;
     let applier = build_applier(config, &engine, member_id, cluster, progress)?;
     let found = found(identity(cluster_id, member_id), &storage, &applier);
     let history = open_history(disk, config, found)?;
@@ -726,39 +729,19 @@ pub(crate) fn membership_from_log(
     applied: LogIndex,
     stored: &Cluster,
 ) -> Result<Cluster, StartError> {
-    let mut cluster = Cluster::default();
+    let mut snapshot = None;
     if record.index > LogIndex::ZERO {
-        let found = disk
+        snapshot = disk
             .snap_dir(&config.snap_dir())
-            .load_newest_matching(std::slice::from_ref(record))?;
-        match found.snapshot.filter(|it| !it.data.is_empty()) {
-            Some(snapshot) => cluster = members::of_snapshot(&snapshot)?,
-            None if !stored.members.is_empty() => return Ok(stored.clone()),
-            None => {}
-        }
+            .load_newest_matching(std::slice::from_ref(record))?
+            .snapshot;
     }
-    for entry in entries.iter().take_while(|entry| entry.index <= applied) {
-        match EntryType::try_from(entry.entry_type) {
-            Ok(EntryType::EntryConfChange) => {
-                let change = ConfChange::decode(entry.data.clone()).map_err(|error| {
-                    StartError::Damaged(format!("log entry {}: {error}", entry.index))
-                })?;
-                // A change that was refused when it was applied is refused again, also if `--max-learners` has changed since.
-                let id = change.node_id;
-                cluster.max_learners = match stored.member(id).is_some() || stored.is_removed(id) {
-                    true => usize::MAX,
-                    false if stored.members.is_empty() => config.max_learners,
-                    false => 0,
-                };
-                let _refused = cluster.apply_conf_change(&change);
-            }
-            Ok(EntryType::EntryNormal) => {
-                ferrite_membership::attributes::apply(&mut cluster, &entry.data)
-            }
-            _ => {}
-        }
-    }
-    Ok(members::corrected(stored, cluster))
+    members::of_log(record, snapshot.as_ref(), entries, applied, stored).map_err(
+        |error| match error {
+            members::Malformed::Snapshot(error) => error.into(),
+            entry @ members::Malformed::Entry(..) => StartError::Damaged(entry.to_string()),
+        },
+    )
 }
 
 /// The membership after all changes that the log holds beyond the applied index.

@@ -164,7 +164,8 @@ impl Survivor {
         if last_index == LogIndex::ZERO {
             return Err(RecoverError::Empty(dirs.data.clone()));
         }
-        let mut state = load(&dirs.database(&log, timeout)?)?;
+        let files = DatabaseFiles::of(&dirs.data);
+        let mut state = load(&dirs.database(&log, timeout)?, &log, &files.database)?;
         let applied = state.progress().index;
         let mut member = MemberFacts::from(&apply(&mut state, &log)?);
         let cluster = state.cluster();
@@ -202,10 +203,10 @@ impl Survivor {
     }
 }
 
-fn load(db: &Db) -> Result<Applier, SalvageError> {
+fn load(db: &Db, log: &Log, database: &Path) -> Result<Applier, SalvageError> {
     let view = Arc::new(DatabaseView::open(db)?);
     let metadata = DatabaseMetadata::read(&*view)?;
-    replay::load(Backend::new(view), metadata)
+    replay::load(Backend::new(view), metadata, log, database)
 }
 
 /// Applies the rest of the log. Returns the member as it was last listed, because an entry may remove it.

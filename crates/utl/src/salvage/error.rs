@@ -23,6 +23,12 @@ pub enum SalvageError {
     /// The name and the peer URLs of the member are unknown.
     #[error("the list of members is damaged, or lacks this member. {AS_FILE}")]
     Membership,
+    /// The members in the `.snap` file or in the log are invalid.
+    #[error(transparent)]
+    Members(#[from] ferrite_node::database::members::Malformed),
+    /// The `.snap` file cannot be read.
+    #[error(transparent)]
+    Snapshot(ferrite_wal::Error),
     /// A second command works in the same directory.
     #[error("another salvage or recovery runs in {}", .0.display())]
     Busy(PathBuf),

@@ -3,6 +3,9 @@
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
+use ferrite_membership::Cluster;
+use ferrite_node::database::disk::Disk;
+use ferrite_node::database::members;
 use ferrite_proto::etcdserverpb::request_op::Request;
 use ferrite_proto::etcdserverpb::{Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest};
 use ferrite_proto::raftpb::{Entry, EntryType};
@@ -10,7 +13,7 @@ use ferrite_proto::walpb;
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_wal::Wal;
 use ferrite_wal::fs::{Fs, OpenMode, RealFs};
-use ferrite_wal::names::parse_wal_name;
+use ferrite_wal::names::{parse_wal_name, snap_name};
 use prost::Message;
 
 use super::error::SalvageError;
@@ -80,6 +83,33 @@ impl Log {
         self.entries
             .last()
             .map_or(start, |last| (last.term, last.index))
+    }
+
+    /// Corrects the members that a database of etcd 3.4 or 3.5 has `stored` at its `applied` index, as a start does.
+    pub fn members(
+        &self,
+        database: &Path,
+        stored: &Cluster,
+        applied: LogIndex,
+    ) -> Result<Cluster, SalvageError> {
+        let path = database.with_file_name(snap_name(self.start.term, self.start.index));
+        let snapshot = match Disk::real()
+            .snap_dir(path.parent().unwrap_or(&path))
+            .load(&path)
+        {
+            Err(error @ ferrite_wal::Error::Io { .. }) if path.exists() => {
+                return Err(SalvageError::Snapshot(error));
+            }
+            // A start does without a missing or damaged file too.
+            loaded => loaded.ok(),
+        };
+        Ok(members::of_log(
+            &self.start,
+            snapshot.as_ref(),
+            &self.entries,
+            applied,
+            stored,
+        )?)
     }
 
     /// Returns the entries after an index, which the log must reach.

@@ -75,7 +75,13 @@ fn salvage(target: &Target, timeout: Duration) -> Result<Vec<String>, SalvageErr
     let token = random_token();
     let draft = Draft::create(&staging.draft(), &token)?;
     let lease_holes = source.copy(&draft, log.as_ref(), &mut report)?;
-    let applier = replay::run(&draft, log.as_ref(), &lease_holes, &mut report)?;
+    let applier = replay::run(
+        &draft,
+        log.as_ref(),
+        &target.database,
+        &lease_holes,
+        &mut report,
+    )?;
     let cluster = applier.cluster().clone();
     let revision = end_history(&applier, REVISION_BUMP, || draft.commit_if_due())?;
     drop(applier);

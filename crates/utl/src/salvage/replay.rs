@@ -4,6 +4,7 @@
 //! orders a lost value is *undecided*: each key that any of its branches writes is lost, until a later put.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,10 +14,10 @@ use ferrite_mvcc::{
     Backend, EventKind, LeaseAttachments, NoLeases, RangeOptions, RestoreOptions, Store,
 };
 use ferrite_node::database::metadata::DatabaseMetadata;
-use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::compare::{CompareResult, CompareTarget};
 use ferrite_proto::mvccpb::KeyValue;
 use ferrite_proto::raftpb::Entry;
+use ferrite_proto::{LogIndex, MemberId};
 
 use super::draft::Draft;
 use super::error::SalvageError;
@@ -33,12 +34,17 @@ const STORE_OPTIONS: RestoreOptions = RestoreOptions {
     compaction_hash: false,
 };
 
-/// Returns the state of a sound database, ready for the next entry.
-pub fn load(backend: Backend, metadata: DatabaseMetadata) -> Result<Applier, SalvageError> {
+/// Returns the state of a sound database, ready for the next entry of the `log`. The `.snap` files lie beside the path `database`.
+pub fn load(
+    backend: Backend,
+    metadata: DatabaseMetadata,
+    log: &Log,
+    database: &Path,
+) -> Result<Applier, SalvageError> {
     metadata.check_versions()?;
     let mut lessor = Lessor::load(&backend, 0)?;
     let store = Store::restore(backend.clone(), &mut lessor, STORE_OPTIONS)?;
-    applier(backend, store, lessor, metadata)
+    applier(backend, store, lessor, metadata, Some(log), database)
 }
 
 /// The flags of the member are unknown, so no limit applies.
@@ -47,6 +53,8 @@ fn applier(
     store: Store,
     lessor: Lessor,
     metadata: DatabaseMetadata,
+    log: Option<&Log>,
+    database: &Path,
 ) -> Result<Applier, SalvageError> {
     let config = Config {
         member_id: MemberId::NONE,
@@ -55,8 +63,12 @@ fn applier(
         lease_checkpoint_persist: false,
     };
     let (progress, store) = (metadata.progress, Arc::new(store));
+    let is_reliable = metadata.has_reliable_members();
     let mut cluster = metadata.cluster(0);
     cluster.max_learners = usize::MAX;
+    if let Some(log) = log.filter(|_| !is_reliable && progress.index > LogIndex::ZERO) {
+        cluster = log.members(database, &cluster, progress.index)?;
+    }
     Ok(Applier::new(
         config, backend, store, cluster, lessor, progress,
     )?)
@@ -66,6 +78,7 @@ fn applier(
 pub(super) fn run(
     draft: &Draft,
     log: Option<&Log>,
+    database: &Path,
     lease_holes: &[Place],
     report: &mut Report,
 ) -> Result<Applier, SalvageError> {
@@ -85,7 +98,14 @@ pub(super) fn run(
     let store = Store::restore(draft.backend.clone(), &mut leases, STORE_OPTIONS)?;
     let assumed_leases = leases.assume_for(entries);
     let committed = store.current_revision();
-    let applier = applier(draft.backend.clone(), store, leases.lessor, metadata)?;
+    let applier = applier(
+        draft.backend.clone(),
+        store,
+        leases.lessor,
+        metadata,
+        log,
+        database,
+    )?;
     let mut replay = Replay {
         applier,
         draft,

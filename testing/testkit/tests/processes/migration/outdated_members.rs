@@ -1,10 +1,17 @@
 //! etcd 3.4 and 3.5 leave outdated members in their databases. Ferrite must count the voters that they count.
+//!
+//! A database of etcd 3.4 also lacks the term of its applied index.
 
-use ferrite_testkit::{Cluster, ServerKind, WAIT_TIMEOUT, calls, pb, requests, wait_until};
+use std::process::Command;
+
+use ferrite_testkit::{
+    Cluster, Member, ServerKind, WAIT_TIMEOUT, calls, ferrite_program, pb, requests, wait_until,
+};
+use serde_json::Value;
 use tokio::task::JoinSet;
 
 use crate::{beside_others, put};
-use ServerKind::{Etcd34, Etcd35, Ferrite};
+use ServerKind::{Etcd34, Etcd35, Etcd36, Ferrite};
 
 const HOLD: &str = "--hold-cluster-version=3.5";
 /// etcd 3.5 keeps this many entries before a snapshot.
@@ -34,6 +41,43 @@ async fn assert_lists_voters(cluster: &Cluster, index: usize, count: usize) {
         members.len() == count && members.iter().all(is_complete),
         "{members:?}"
     );
+}
+
+/// Runs `etcdutl recover` for a stopped member. Returns what it prints.
+fn recover(member: &Member, flags: &[&str]) -> Value {
+    let output = Command::new(ferrite_program("etcdutl"))
+        .args(["recover", "-w", "json", "--data-dir"])
+        .arg(member.data_dir())
+        .args(flags)
+        .output()
+        .expect("a program");
+    assert!(output.status.success(), "{output:?}");
+    serde_json::from_slice(&output.stdout).expect("JSON")
+}
+
+fn assert_recovers_as_voter(member: &Member) {
+    let found = &recover(member, &["--dry-run"])["survivors"][0]["member"];
+    assert!(
+        found["role"] == "voter" && found["name"] == member.name(),
+        "{found}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
+async fn a_recovery_knows_a_member_that_etcd_3_5_has_promoted() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().kinds(&[Etcd35, Etcd35]);
+    let cluster = builder
+        .extra_args(&["--strict-reconfig-check=false"])
+        .build();
+    let first = cluster.member(0);
+    first.start_once_with(&[cluster.initial_cluster(&[0])]);
+    first.ready(WAIT_TIMEOUT).await;
+    add(&cluster, 1, &[]).await;
+    put(&cluster.client(1), "k", "v").await;
+    cluster.member(1).terminate().await;
+    assert_recovers_as_voter(cluster.member(1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -68,18 +112,18 @@ async fn members_that_etcd_3_5_has_promoted_vote_after_a_transfer_and_after_a_ta
     first.terminate().await;
     first.start_as_with(Ferrite, &[HOLD]);
     assert_lists_voters(&cluster, 0, 3).await;
+    cluster.member(1).terminate().await;
+    assert_recovers_as_voter(cluster.member(1));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ETCD_34"]
-async fn the_members_from_before_a_restore_by_etcd_3_4_do_not_return() {
-    let _turn = beside_others().await;
+/// Restores member 1 from the database of member 0 with etcd 3.4, lets it serve, and stops it.
+async fn restored_by_etcd_3_4() -> Cluster {
     let cluster = Cluster::builder().kinds(&[Etcd34, Etcd34]).build();
     let (old, restored) = (cluster.member(0), cluster.member(1));
     old.start_once_with(&[cluster.initial_cluster(&[0])]);
     old.ready(WAIT_TIMEOUT).await;
     old.terminate().await;
-    let status = std::process::Command::new(Etcd34.server().with_file_name("etcdctl"))
+    let status = Command::new(Etcd34.server().with_file_name("etcdctl"))
         .args([
             "snapshot",
             "restore",
@@ -101,6 +145,85 @@ async fn the_members_from_before_a_restore_by_etcd_3_4_do_not_return() {
     restored.ready(WAIT_TIMEOUT).await;
     put(&cluster.client(1), "k", "v").await;
     restored.terminate().await;
-    restored.start_as_with(Ferrite, &[HOLD]);
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_34"]
+async fn the_members_from_before_a_restore_by_etcd_3_4_do_not_return() {
+    let _turn = beside_others().await;
+    let cluster = restored_by_etcd_3_4().await;
+    cluster.member(1).start_as_with(Ferrite, &[HOLD]);
     assert_lists_voters(&cluster, 1, 1).await;
+}
+
+/// Upgrades the restored member to etcd 3.6, until its cluster has this `version`, and stops it.
+async fn upgrade_to_etcd_3_6(cluster: &Cluster, version: &str) {
+    let restored = cluster.member(1);
+    for (kind, version) in [(Etcd35, "3.5"), (Etcd36, version)] {
+        restored.start_as_with(kind, &["--snapshot-count=1"]);
+        restored.ready(WAIT_TIMEOUT).await;
+        let raised = format!(r#""etcdcluster":"{version}"#);
+        wait_until("the cluster version", async || {
+            let versions = crate::http_get(restored.endpoint(), "/version").await;
+            versions.contains(&raised)
+        })
+        .await;
+        // Enough entries for a `.snap` file of this program.
+        for _ in 0..4 {
+            put(&cluster.client(1), "k", "v").await;
+        }
+        restored.terminate().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_34, ETCD_35_DIR, ETCD_36_DIR"]
+async fn a_member_in_a_snap_file_of_etcd_3_6_that_raft_does_not_know_is_left_out() {
+    let _turn = beside_others().await;
+    let cluster = restored_by_etcd_3_4().await;
+    // etcd 3.6 raises the version only if the member from before the restore answers.
+    upgrade_to_etcd_3_6(&cluster, "3.5").await;
+    cluster.member(1).start_as(Ferrite);
+    assert_lists_voters(&cluster, 1, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_34, ETCD_35_DIR, ETCD_36_DIR"]
+async fn a_start_names_a_voter_that_version_3_6_has_kept_from_before_a_restore() {
+    let _turn = beside_others().await;
+    let cluster = restored_by_etcd_3_4().await;
+    let (old, restored) = (cluster.member(0), cluster.member(1));
+    old.start_as(Ferrite);
+    upgrade_to_etcd_3_6(&cluster, "3.6").await;
+    old.kill9();
+    restored.start_as(Ferrite);
+    restored
+        .await_log("a voter that the log does not know")
+        .await;
+    restored.kill9();
+    recover(restored, &[]);
+    restored.start_as(Ferrite);
+    assert_lists_voters(&cluster, 1, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_34"]
+async fn a_snapshot_right_after_a_takeover_of_etcd_3_4_has_a_term() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().kinds(&[Etcd34; 3]).snapshot_count(10);
+    let cluster = builder.start().await;
+    let (ahead, behind) = (cluster.member(0), cluster.member(2));
+    behind.terminate().await;
+    cluster.leader().await;
+    for _ in 0..40 {
+        put(&cluster.client(0), "k", "v").await;
+    }
+    cluster.member(1).kill9();
+    ahead.terminate().await;
+
+    ahead.start_as(Ferrite);
+    behind.start_as(Ferrite);
+    assert_lists_voters(&cluster, 2, 3).await;
+    assert!(behind.log_contains("applied snapshot"));
 }
