@@ -506,11 +506,7 @@ impl Applier {
         } else if let Some(delete) = &request.delete_range {
             self.unless_corrupt(corrupt, |state| {
                 state.permit_with_leases(request, |may| may.delete_range(delete))?;
-                let mut deferred = kv::Deferred::default();
-                let (response, changes) =
-                    kv::apply_delete_range(&state.store, delete, &mut state.lessor, &mut deferred)?;
-                state.changes = changes;
-                Ok(state.respond(Response::DeleteRange(response), deferred))
+                state.delete_range(delete)
             })
         } else if let Some(range) = &request.range {
             self.unless_corrupt(corrupt, |state| {
@@ -573,7 +569,14 @@ impl Applier {
 
     fn put(&mut self, request: &pb::PutRequest) -> Result<Response, ApplyError> {
         let mut deferred = kv::Deferred::default();
-        let mut put = || kv::apply_put(&self.store, request, &mut self.lessor, &mut deferred);
+        let mut put = || {
+            kv::apply_put(
+                &self.store,
+                request,
+                &mut self.lessor.together(),
+                &mut deferred,
+            )
+        };
         let (mut response, mut changes) = put()?;
         if injected_bug!("apply-twice") && self.progress.index.0.is_multiple_of(64) {
             (response, changes) = put()?;
@@ -582,10 +585,23 @@ impl Applier {
         Ok(self.respond(Response::Put(response), deferred))
     }
 
+    fn delete_range(&mut self, request: &pb::DeleteRangeRequest) -> Result<Response, ApplyError> {
+        let mut deferred = kv::Deferred::default();
+        let (response, changes) = kv::apply_delete_range(
+            &self.store,
+            request,
+            &mut self.lessor.together(),
+            &mut deferred,
+        )?;
+        self.changes = changes;
+        Ok(self.respond(Response::DeleteRange(response), deferred))
+    }
+
     fn txn(&mut self, request: &pb::TxnRequest, skip_ranges: bool) -> Result<Response, ApplyError> {
         let mut deferred = kv::Deferred::default();
         let wanted = (!skip_ranges).then_some(&mut deferred);
-        let (response, changes) = kv::apply_txn(&self.store, request, &mut self.lessor, wanted)?;
+        let (response, changes) =
+            kv::apply_txn(&self.store, request, &mut self.lessor.together(), wanted)?;
         self.changes = changes;
         Ok(self.respond(Response::Txn(response), deferred))
     }

@@ -158,6 +158,14 @@ impl Lessor {
         self.shared.keys(id)
     }
 
+    /// Collects the attachments of one request. Readers see all of them at once, when the result is dropped.
+    pub fn together(&mut self) -> impl LeaseAttachments {
+        Together {
+            lessor: self,
+            changes: Vec::new(),
+        }
+    }
+
     /// Removes a lease. The caller deletes its keys.
     pub fn remove(&mut self, id: i64, backend: &Backend) {
         let removed = self.shared.0.write().remove(&id);
@@ -193,11 +201,51 @@ impl LeaseAttachments for Lessor {
     }
 
     fn detach(&mut self, id: i64, key: &[u8]) {
-        if injected_bug!("keys-stay-attached") {
-            return;
-        }
         if let Some(lease) = self.shared.0.write().get_mut(&id) {
             lease.keys.remove(key);
+        }
+    }
+}
+
+enum Attachment {
+    Added(Arc<[u8]>),
+    Removed(Box<[u8]>),
+}
+
+struct Together<'a> {
+    lessor: &'a mut Lessor,
+    changes: Vec<(i64, Attachment)>,
+}
+
+impl LeaseAttachments for Together<'_> {
+    fn exists(&self, id: i64) -> bool {
+        self.lessor.exists(id)
+    }
+
+    fn attach(&mut self, id: i64, key: Arc<[u8]>) {
+        self.changes.push((id, Attachment::Added(key)));
+    }
+
+    fn detach(&mut self, id: i64, key: &[u8]) {
+        if !injected_bug!("keys-stay-attached") {
+            self.changes.push((id, Attachment::Removed(key.into())));
+        }
+    }
+}
+
+impl Drop for Together<'_> {
+    fn drop(&mut self) {
+        if self.changes.is_empty() {
+            return;
+        }
+        let mut leases = self.lessor.shared.0.write();
+        for (id, change) in self.changes.drain(..) {
+            if let Some(lease) = leases.get_mut(&id) {
+                match change {
+                    Attachment::Added(key) => lease.keys.insert(key),
+                    Attachment::Removed(key) => lease.keys.remove(&*key),
+                };
+            }
         }
     }
 }

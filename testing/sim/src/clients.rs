@@ -9,6 +9,7 @@ use ferrite_fixtures as fixtures;
 use ferrite_mvcc::kv;
 use ferrite_node::handle::decision::internal_request_header;
 use ferrite_node::stage::raft::{Input, Proposal};
+use ferrite_node::state::leases::LeaseBasis;
 use ferrite_node::{Error, ProposalResult};
 use ferrite_proto::Term;
 use ferrite_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -198,7 +199,7 @@ impl World {
         };
         match running.status.local_read_index() {
             Some(index) => {
-                if running.applied.wait(index, id).is_some() {
+                if self.needs_only_quorum(id) || running.applied.wait(index, id).is_some() {
                     self.read(member_index, id);
                 }
             }
@@ -303,7 +304,18 @@ impl World {
         &mut self,
         member_index: usize,
         term: Term,
+        request: InternalRaftRequest,
+    ) -> u64 {
+        self.propose_for_leases(member_index, term, request, LeaseBasis::default())
+    }
+
+    /// The same for a decision about leases.
+    pub(crate) fn propose_for_leases(
+        &mut self,
+        member_index: usize,
+        term: Term,
         mut request: InternalRaftRequest,
+        leases: LeaseBasis,
     ) -> u64 {
         let id = self.request_id(member_index);
         self.book.history.proposes(id, &request, self.now);
@@ -311,7 +323,14 @@ impl World {
         request.header = Some(self.header(member_index, Owner::Operator, id));
         let data = Bytes::from(request.encode_to_vec());
         let proposal = Proposal { id, data };
-        self.push_raft(member_index, Input::ProposeInTerm { term, proposal });
+        self.push_raft(
+            member_index,
+            Input::ProposeInTerm {
+                term,
+                proposal,
+                leases,
+            },
+        );
         id
     }
 
@@ -563,8 +582,10 @@ impl World {
                     lease,
                     claim,
                 } => {
-                    if self.term_after_read(member_index, claim).is_some() {
-                        self.renew(client, member_index, lease, None);
+                    if let Some(at_us) = self.book.history.renewals.remove(&id)
+                        && self.term_after_read(member_index, claim).is_some()
+                    {
+                        self.answer_renewal(client, member_index, lease, at_us, at_us);
                     }
                 }
                 InternalRead::Lease {

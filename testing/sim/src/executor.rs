@@ -278,7 +278,8 @@ impl World {
                 if !self.continue_or_crash(member_index) {
                     return;
                 }
-                let early = self.mutation == Some(InjectedBug::ReadBeforeApplied);
+                let early = self.mutation == Some(InjectedBug::ReadBeforeApplied)
+                    || self.needs_only_quorum(reader);
                 let Some(running) = self.running(member_index) else {
                     return;
                 };
@@ -536,6 +537,11 @@ impl World {
         let Some(running) = self.members[member_index].running.as_mut() else {
             return;
         };
+        // As in the apply thread, watchers have the events of one step before the next one begins.
+        running.stages.apply.set_hub(running.hub.clone());
+        for earlier in &mut running.batch_effects {
+            (running.hub).publish(earlier.watch.drain(..), &mut Default::default());
+        }
         let (view, model) = (ClientView::of(&running.stages.apply), &self.model);
         // An installed database does not tell which tokens have ended between its entries.
         let is_tracked = |token: &&Token| {

@@ -15,6 +15,8 @@ use crate::history::{Compare, History, KeyOperation, Observation, Op};
 #[derive(Debug, Default)]
 pub(crate) struct LeaseHistory {
     by_lease: BTreeMap<i64, History>,
+    /// When each renewal arrived that waits for a quorum, by the ID of its read.
+    pub(crate) renewals: BTreeMap<u64, u64>,
     /// Grants and revocations without an answer, by request ID: the lease, and the position in its history.
     proposed: BTreeMap<u64, (i64, usize)>,
 }

@@ -200,30 +200,17 @@ impl World {
         let silence = running.status.silent_for(now);
         let is_replaced =
             silence > tick * ELECTION_TICKS as u32 && self.leader() != Some(member_index);
-        match LeaderCheck::for_renewal(&running.status, now, tick) {
-            LeaderCheck::Refused => {}
-            LeaderCheck::Confirmed(term) => {
-                if is_replaced {
-                    self.fail(format!("{member_index} renews lease {lease} in term {term}, although it was replaced during a stall of {silence:?}"));
-                }
-                self.renew(client, member_index, lease, None);
+        match LeaderCheck::for_renewal(&running.status) {
+            LeaderCheck::Refused => return,
+            LeaderCheck::Confirmed(term) if is_replaced => {
+                self.fail(format!("{member_index} renews lease {lease} in term {term}, although it was replaced during a stall of {silence:?}"));
             }
-            LeaderCheck::NeedsQuorum(claim) => {
-                if is_replaced {
-                    self.stats.count("renewals at a replaced leader");
-                }
-                let id = self.request_id(member_index);
-                self.reading.insert(
-                    id,
-                    InternalRead::Renewal {
-                        client,
-                        lease,
-                        claim,
-                    },
-                );
-                self.linearizable(member_index, id);
+            LeaderCheck::NeedsQuorum(_) if is_replaced => {
+                self.stats.count("renewals at a replaced leader");
             }
+            LeaderCheck::Confirmed(_) | LeaderCheck::NeedsQuorum(_) => {}
         }
+        self.renew(client, member_index, lease, None);
     }
 
     /// Sends a renewal to a member that has just been suspended. It is the first thing that the member handles afterwards.
@@ -276,7 +263,7 @@ impl World {
         }
     }
 
-    /// The member has confirmed that it leads, and renews the lease. `read_us` is the start of a linearizable read that has ended.
+    /// The member tries to renew the lease. `read_us` is the start of a linearizable read that has ended.
     pub(crate) fn renew(
         &mut self,
         client: usize,
@@ -289,6 +276,7 @@ impl World {
             return;
         };
         let began_us = read_us.unwrap_or(self.now);
+        let check = LeaderCheck::for_renewal(&running.status);
         match running.leases.try_renew(lease, read_us.is_some(), now) {
             RenewalOutcome::NeedsRead => {
                 self.stats.count("renewals that needed a read");
@@ -298,38 +286,67 @@ impl World {
                 self.stats.count("renewals refused");
                 self.book.history.finds(lease, false, began_us, self.now);
             }
-            RenewalOutcome::Renewed(_) => {
-                // With FastLeaseKeepAlive, a leader that is cut off goes on renewing, as in etcd. It cannot know what its
-                // successor revokes.
-                let last_term = self.model.term(self.model.last_index());
-                if read_us.is_some() || last_term <= Some(running.status.term().0) {
-                    self.book.history.finds(lease, true, began_us, self.now);
+            RenewalOutcome::Renewed(_) => match (check, read_us) {
+                (LeaderCheck::NeedsQuorum(claim), None) => {
+                    let id = self.request_id(member_index);
+                    self.book.history.renewals.insert(id, began_us);
+                    self.reading.insert(
+                        id,
+                        InternalRead::Renewal {
+                            client,
+                            lease,
+                            claim,
+                        },
+                    );
+                    self.linearizable(member_index, id);
                 }
-                let noted = running.leases.has_checkpoint(lease);
-                let now_us = self.now;
-                if !noted {
-                    self.renewed_by(lease, member_index);
-                    self.promised(lease, now_us);
-                } else if self.book.clients[client].asked.is_none() {
-                    self.renewed_by(lease, member_index);
-                    let checkpoints = vec![LeaseCheckpoint {
-                        id: lease,
-                        remaining_ttl: 0,
-                    }];
-                    let request = InternalRaftRequest {
-                        lease_checkpoint: Some(LeaseCheckpointRequest { checkpoints }),
-                        ..InternalRaftRequest::default()
-                    };
-                    let id = self.propose_as(member_index, Owner::Lease(client), request, None);
-                    self.book.clients[client].asked =
-                        Some(Asked::Clear(id, lease, now_us, (member_index, now)));
-                }
-            }
+                (LeaderCheck::Refused, None) => {}
+                _ => self.answer_renewal(client, member_index, lease, began_us, self.now),
+            },
             // The client gets no answer from this attempt.
             RenewalOutcome::Expired(_) | RenewalOutcome::NotPrimary => {
                 self.stats.count("renewals refused");
             }
         }
+    }
+
+    /// Answers a renewal that arrived at `began_us`, and moved the deadline at `renewed_us`.
+    pub(crate) fn answer_renewal(
+        &mut self,
+        client: usize,
+        member_index: usize,
+        lease: i64,
+        began_us: u64,
+        renewed_us: u64,
+    ) {
+        let now = self.instant(member_index);
+        let Some(running) = &self.members[member_index].running else {
+            return;
+        };
+        self.book.history.finds(lease, true, began_us, self.now);
+        let noted = running.leases.has_checkpoint(lease);
+        if !noted {
+            self.renewed_by(lease, member_index);
+            self.promised(lease, renewed_us);
+        } else if self.book.clients[client].asked.is_none() {
+            self.renewed_by(lease, member_index);
+            let checkpoints = vec![LeaseCheckpoint {
+                id: lease,
+                remaining_ttl: 0,
+            }];
+            let request = InternalRaftRequest {
+                lease_checkpoint: Some(LeaseCheckpointRequest { checkpoints }),
+                ..InternalRaftRequest::default()
+            };
+            let id = self.propose_as(member_index, Owner::Lease(client), request, None);
+            self.book.clients[client].asked =
+                Some(Asked::Clear(id, lease, renewed_us, (member_index, now)));
+        }
+    }
+
+    /// Whether this read waits only for a quorum, and not for the apply stage.
+    pub(crate) fn needs_only_quorum(&self, id: u64) -> bool {
+        matches!(self.reading.get(&id), Some(InternalRead::Renewal { .. }))
     }
 
     fn renewed_by(&mut self, lease: i64, member_index: usize) {
@@ -448,18 +465,21 @@ impl World {
         let leases = std::sync::Arc::clone(&running.leases);
         let retry = now + std::time::Duration::from_micros(RETRY_US);
         for lease in leases.take_expired(now, retry) {
-            let id = self.propose_in_term(member_index, term, revoke_request(lease));
+            let Some(basis) = leases.expiry_basis(lease, now) else {
+                continue;
+            };
+            let id = self.propose_for_leases(member_index, term, revoke_request(lease), basis);
             let decided = (lease, self.now, member_index, term);
             self.book.expiring.insert(id, decided);
         }
-        let (checkpoints, _more) = leases.take_checkpoints(now);
+        let (checkpoints, basis, _more) = leases.take_checkpoints(now);
         if !checkpoints.is_empty() {
             self.stats.count("notes of remaining times");
             let request = InternalRaftRequest {
                 lease_checkpoint: Some(LeaseCheckpointRequest { checkpoints }),
                 ..InternalRaftRequest::default()
             };
-            self.propose_in_term(member_index, term, request);
+            self.propose_for_leases(member_index, term, request, basis);
         }
     }
 }

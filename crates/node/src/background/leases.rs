@@ -71,7 +71,7 @@ async fn revoke_and_checkpoint(node: &Node, under_way: &mut JoinSet<()>) {
     if check == LeaderCheck::Refused {
         return;
     }
-    let Some(term) = node.confirmed_term(check).await else {
+    let Some(term) = node.confirmed_term(check, node.linearizable()).await else {
         tracing::warn!(
             "local-member-id" = %crate::hex(node.member_id()),
             "revoked no expired lease: this member cannot confirm that it leads"
@@ -99,13 +99,13 @@ async fn revoke_and_checkpoint(node: &Node, under_way: &mut JoinSet<()>) {
 async fn propose_checkpoints(node: &Node, term: Term) {
     let leases = node.leases();
     for _ in 0..CHECKPOINT_BATCHES_MAX {
-        let (checkpoints, more) = leases.take_checkpoints(Instant::now());
+        let (checkpoints, basis, more) = leases.take_checkpoints(Instant::now());
         if !checkpoints.is_empty() {
             let request = InternalRaftRequest {
                 lease_checkpoint: Some(LeaseCheckpointRequest { checkpoints }),
                 ..InternalRaftRequest::default()
             };
-            if let Err(error) = node.propose_in_term(term, request).await {
+            if let Err(error) = node.propose_for_leases(term, request, basis).await {
                 tracing::warn!(error = %error, "failed to checkpoint leases");
                 return;
             }
@@ -125,28 +125,24 @@ pub fn revoke_request(id: i64) -> InternalRaftRequest {
 }
 
 async fn revoke(node: &Node, term: Term, id: i64) {
-    // A client may have revoked the lease meanwhile, and granted another one with its ID.
-    if let Some(index) = node.leases().pending_revocation(id) {
-        let _stopped = node.wait_applied_index(index).await;
-    }
-    if !node.leases().is_expired(id, Instant::now()) {
+    let Some(basis) = node.leases().expiry_basis(id, Instant::now()) else {
         return;
-    }
+    };
     let observer = node.expiry_observer();
-    match node.propose_in_term(term, revoke_request(id)).await {
+    match node
+        .propose_for_leases(term, revoke_request(id), basis)
+        .await
+    {
         Ok(Response::LeaseRevoke(response, keys)) => {
             if let Some(observer) = observer {
                 observer(id, keys, Ok(response.header.unwrap_or_default().revision));
             }
         }
-        // The lease was revoked by a client or the next leader in the meantime.
-        Ok(_) | Err(Error::Apply(ApplyError::LeaseNotFound)) => {}
+        // A client or the next leader has acted in the meantime. If the lease stays, a later check finds it again.
+        Ok(_) | Err(Error::Apply(ApplyError::LeaseNotFound) | Error::Dropped) => {}
         Err(error) => {
             tracing::warn!("lease-id" = %format!("{id:016x}"), error = %error, "failed to revoke lease");
-            let is_refused = matches!(
-                error,
-                Error::Apply(_) | Error::Dropped | Error::TooManyRequests
-            );
+            let is_refused = matches!(error, Error::Apply(_) | Error::TooManyRequests);
             if let Some(observer) = observer.filter(|_| !is_refused) {
                 observer(id, node.leases().keys(id).unwrap_or_default(), Err(&error));
             }

@@ -13,6 +13,7 @@ use super::Node;
 use super::propose::RequestMetricGuard;
 use crate::stage::raft::{Input, Proposal};
 use crate::state::ProposalResult;
+use crate::state::leases::LeaseBasis;
 
 /// A revision of the users and roles that is never too old. etcd up to 3.5.9 refuses even root's revocation of a lease for an
 /// old one, and would keep the keys that the other members delete.
@@ -55,7 +56,18 @@ impl Node {
     pub(crate) async fn propose_in_term(
         &self,
         term: Term,
+        request: InternalRaftRequest,
+    ) -> ProposalResult {
+        self.propose_for_leases(term, request, LeaseBasis::default())
+            .await
+    }
+
+    /// The same for a decision about leases. It is also dropped if one of their IDs may belong to another lease by then.
+    pub(crate) async fn propose_for_leases(
+        &self,
+        term: Term,
         mut request: InternalRaftRequest,
+        leases: LeaseBasis,
     ) -> ProposalResult {
         let id = self.next_id();
         request.header = Some(internal_request_header(id, self.auth()));
@@ -65,9 +77,12 @@ impl Node {
         };
         let asked = RequestMetricGuard::new(self, operation(&request));
         let timeout = self.0.config.request_timeout();
-        let outcome = self
-            .wait_for(id, Input::ProposeInTerm { term, proposal }, Some(timeout))
-            .await;
+        let input = Input::ProposeInTerm {
+            term,
+            proposal,
+            leases,
+        };
+        let outcome = self.wait_for(id, input, Some(timeout)).await;
         asked.answered(&outcome);
         outcome
     }

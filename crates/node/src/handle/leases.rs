@@ -28,14 +28,12 @@ impl Node {
         &self.0.links.leases
     }
 
-    /// Whether this member may answer lease requests as the leader.
-    pub(super) async fn confirms_leadership(&self) -> bool {
-        let check = LeaderCheck::for_renewal(self.status(), Instant::now(), self.0.config.tick);
-        self.confirmed_term(check).await.is_some()
-    }
-
-    /// Completes a check. Returns the term in which this member may act as the leader.
-    pub(crate) async fn confirmed_term(&self, check: LeaderCheck) -> Option<Term> {
+    /// Completes a check with a `round` that a quorum confirms. Returns the term in which this member may act as the leader.
+    pub(crate) async fn confirmed_term(
+        &self,
+        check: LeaderCheck,
+        round: impl Future<Output = Result<(), Error>>,
+    ) -> Option<Term> {
         let claim = match check {
             LeaderCheck::Refused => return None,
             LeaderCheck::Confirmed(term) => return Some(term),
@@ -43,7 +41,7 @@ impl Node {
         };
         let mut leader = self.status().watch_leader();
         tokio::select! {
-            read = self.linearizable() => read.ok().and_then(|()| claim.after_read(self.status())),
+            read = round => read.ok().and_then(|()| claim.after_read(self.status())),
             _ = leader.wait_for(|id| *id != self.0.member_id) => None,
         }
     }
@@ -79,7 +77,7 @@ impl Node {
     ) -> Option<Result<Option<TimeToLive>, Error>> {
         let LeaseTimeToLiveRequest { id, keys } = request;
         if leader == self.0.member_id {
-            if !self.confirms_leadership().await {
+            if !self.status().is_leader() {
                 return None;
             }
             let answer = self.local_lease_time_to_live(id, keys).await;

@@ -8,6 +8,7 @@ use super::Node;
 use crate::channel::mailbox;
 use crate::error::Error;
 use crate::stage::raft::Input;
+use crate::state::ReadWaiter;
 
 /// Time limit of a lease request's wait until the committed entries are applied.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -18,11 +19,24 @@ impl Node {
     ///
     /// # Errors
     /// [`Error::LeaderChanged`], [`Error::Timeout`], [`Error::Stopped`].
-    pub async fn linearizable(&self) -> Result<(), Error> {
+    pub fn linearizable(&self) -> impl Future<Output = Result<(), Error>> + Send {
+        self.read_round(false)
+    }
+
+    /// Returns once a quorum has confirmed the leader after the call began. It shares its round with the reads.
+    pub(super) async fn confirm_leader(&self) -> Result<(), Error> {
+        self.read_round(true).await
+    }
+
+    async fn read_round(&self, needs_only_quorum: bool) -> Result<(), Error> {
         let (reply, receiver) = mailbox::Reply::channel();
+        let reply = ReadWaiter {
+            reply,
+            needs_only_quorum,
+        };
         if let Some(index) = self.0.links.status.local_read_index() {
             // This member is the only voter, so no other member can lead or commit: its own commit index is enough.
-            if self.0.links.applied.wait(index, reply).is_some() {
+            if needs_only_quorum || self.0.links.applied.wait(index, reply).is_some() {
                 return Ok(());
             }
         } else if mailbox::submit(&self.0.links.raft, Input::Read(reply)).is_err() {
@@ -41,10 +55,28 @@ impl Node {
     /// [`Error::Stopped`].
     pub async fn wait_applied_index(&self, index: LogIndex) -> Result<(), Error> {
         let (reply, receiver) = mailbox::Reply::channel();
+        let reply = ReadWaiter {
+            reply,
+            needs_only_quorum: false,
+        };
         match self.0.links.applied.wait(index, reply) {
             Some(_) => Ok(()),
             None => receiver.await.unwrap_or(Err(Error::Stopped)),
         }
+    }
+
+    /// If this member leads, waits until it has applied a committed index. A leader with a slow log is behind its followers, which
+    /// may have answered clients.
+    ///
+    /// # Errors
+    /// [`Error::Timeout`], [`Error::Stopped`].
+    pub async fn catch_up_as_leader(&self, index: LogIndex) -> Result<(), Error> {
+        if !self.status().is_leader() || index <= self.published().position().index {
+            return Ok(());
+        }
+        let applied = self.wait_applied_index(index);
+        let applied = tokio::time::timeout(self.0.config.request_timeout(), applied).await;
+        applied.unwrap_or(Err(Error::Timeout))
     }
 
     /// A linearizable read for a request about leases. As in etcd, it fails early if this member is far behind.

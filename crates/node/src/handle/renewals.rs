@@ -21,6 +21,7 @@ use super::Node;
 use super::forward::Attempts;
 use crate::channel::failpoint::failpoint_in_call;
 use crate::error::Error;
+use crate::state::leader_check::LeaderCheck;
 use crate::state::leases::RenewalOutcome;
 
 /// HTTP path to which one renewal is forwarded.
@@ -67,8 +68,7 @@ impl Node {
     /// Renews leases on this member or, if it is a follower, on the leader. The time limit starts again with each answer.
     ///
     /// # Errors
-    /// Some renewals have no answer: [`Error::NotPrimary`] when this member cannot confirm that it leads;
-    /// [`Error::NoLeader`], [`Error::Timeout`], [`Error::AppliedIndexTimeout`], [`Error::Stopped`].
+    /// Some renewals have no answer: [`Error::NoLeader`], [`Error::Timeout`], [`Error::AppliedIndexTimeout`], [`Error::Stopped`].
     ///
     /// # Panics
     /// If there are more than [`RENEWALS_MAX`].
@@ -82,9 +82,6 @@ impl Node {
             return Ok(());
         }
         if self.status().is_leader() {
-            if !self.confirms_leadership().await {
-                return Err(Error::NotPrimary);
-            }
             match self.renew_locally(renewals).await {
                 Err(Error::NotPrimary) => {}
                 answered => return answered,
@@ -123,10 +120,7 @@ impl Node {
     async fn renew_once(&self, leader: MemberId, renewals: &mut [Renewal]) -> Result<(), Error> {
         if leader == self.0.member_id {
             // Boxed, so that the futures of forwarded renewals stay small.
-            return match Box::pin(self.confirms_leadership()).await {
-                true => Box::pin(self.renew_locally(renewals)).await,
-                false => Err(Error::NotPrimary),
-            };
+            return Box::pin(self.renew_locally(renewals)).await;
         }
         if self.leader_takes_batches() {
             self.renew_in_batch(renewals).await;
@@ -179,10 +173,10 @@ impl Node {
         (ttl.filter(|ttl| *ttl != 0)).ok_or(Error::Apply(ApplyError::LeaseNotFound))
     }
 
-    /// Waits until this member may answer the renewals that another one has forwarded.
+    /// Fails unless this member considers itself the leader.
     pub(super) async fn prepare_for_peer(&self) -> Result<(), Error> {
         failpoint_in_call("beforeServeHTTPLeaseRenew").await;
-        match self.confirms_leadership().await {
+        match self.status().is_leader() {
             true => Ok(()),
             false => Err(Error::NotPrimary),
         }
@@ -216,9 +210,10 @@ impl Node {
         Ok(waits.expired)
     }
 
-    /// Answers the open renewals that need not wait. Every lease is extended before the first one waits.
+    /// Answers the open renewals that need not wait for the apply stage. Every lease is extended before the first one waits.
     async fn try_renewals(&self, renewals: &mut [Renewal], has_read: bool) -> Result<Waits, Error> {
         let leases = &self.0.links.leases;
+        let check = LeaderCheck::for_renewal(self.status());
         let (mut renewed, mut waits) = (Vec::new(), Waits::default());
         for renewal in renewals.iter_mut().filter(|renewal| renewal.is_open()) {
             match leases.try_renew(renewal.id, has_read, Instant::now()) {
@@ -231,6 +226,11 @@ impl Node {
         }
         if renewed.is_empty() {
             return Ok(waits);
+        }
+        if !has_read {
+            // Boxed, so that the futures of forwarded renewals stay small.
+            let confirmed = Box::pin(self.confirmed_term(check, self.confirm_leader()));
+            confirmed.await.ok_or(Error::NotPrimary)?;
         }
         self.metrics().lease_renewed.add(renewed.len() as u64);
         failpoint_in_call("beforeCheckpointInLeaseRenew").await;

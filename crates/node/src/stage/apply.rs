@@ -2,7 +2,8 @@
 //! the database.
 //!
 //! The stage itself publishes the whole state after each entry; see [`Publisher`]. Its effects follow the batch: answer clients
-//! and release readers, then notify raft.
+//! and release readers, then notify raft. Watchers get the events of an entry before the next one begins; only a short run of puts
+//! shares one hand-over.
 //!
 //! While a snapshot is being installed, or while too many changes wait to be written, all
 //! other inputs are held back in their order. From the decision to install a database until its end, no batch goes to the
@@ -25,7 +26,7 @@ use ferrite_membership::{Change, Cluster, Version};
 use ferrite_metrics::Operation;
 use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_mvcc::{CompactionProgress, HashJob, RequestError};
-use ferrite_proto::raftpb::{EntryType, Snapshot};
+use ferrite_proto::raftpb::{Entry, EntryType, Snapshot};
 use ferrite_proto::{LogIndex, Revision};
 
 use super::commit::{CommitJob, Input as CommitInput, Report, SnapshotPoint};
@@ -33,13 +34,14 @@ use super::commit_waiters::{CommitWaiters, Waiter};
 use super::compaction;
 use super::pacer::Pacer;
 use super::raft::{ApplyJob, Input as RaftInput};
+use crate::channel::mailbox::ReplyBatch;
 use crate::database::engine::DatabaseView;
 use crate::database::history_file::HistoryFile;
 use crate::database::metadata::DatabaseMetadata;
 use crate::state::leases::LeaseChange;
 use crate::state::publisher::Publisher;
 use crate::state::version;
-use crate::state::watch_hub::WatchChange;
+use crate::state::watch_hub::{WatchChange, WatchHub};
 use crate::state::{Event, ProposalResult};
 use repair::RepairState;
 
@@ -148,6 +150,11 @@ pub struct Params {
 /// Type of the entries that are not membership changes.
 const NORMAL_ENTRY: i32 = EntryType::EntryNormal as i32;
 
+/// The first byte of a put: the key of the field `put`. Members encode fields in the order of their numbers.
+const PUT_FIRST_BYTE: u8 = (4 << 3) | 2;
+/// Longest run of puts whose events are handed over together. Waking a stream costs more than a put.
+const PUT_RUN_MAX: Duration = Duration::from_millis(1);
+
 /// What the stage waits for before it takes other inputs.
 enum BlockedOn {
     /// Nothing.
@@ -171,11 +178,18 @@ fn succeeded(applied: &Applied) -> bool {
     }
 }
 
+/// Whether the events of earlier entries may wait for this one. Any other entry may be slow, or compact their previous values.
+fn continues_run(entry: &Entry, run: Duration) -> bool {
+    entry.data.first() == Some(&PUT_FIRST_BYTE) && run < PUT_RUN_MAX
+}
+
 /// The state of the stage; see the module documentation.
 pub struct ApplyStage {
     history: Arc<HistoryFile>,
     applier: Applier,
     publisher: Publisher,
+    /// Gets events in the middle of a batch. Without it, all events are among the effects.
+    hub: Option<WatchHub>,
     /// The last published membership.
     cluster: Arc<Cluster>,
     params: Params,
@@ -228,8 +242,14 @@ impl ApplyStage {
             repair: RepairState::default(),
             applier,
             publisher,
+            hub: None,
             params,
         }
+    }
+
+    /// Lets watchers follow the entries of a batch. The caller must publish the events of each step before the next step.
+    pub fn set_hub(&mut self, hub: WatchHub) {
+        self.hub = Some(hub);
     }
 
     /// Whether a snapshot's database is being installed.
@@ -428,7 +448,12 @@ impl ApplyStage {
         effects.watch.reserve(job.entries.len());
         let mut done = 0;
         let mut now = clock();
+        let mut run_began = now;
         for entry in &job.entries {
+            if !continues_run(entry, now.saturating_duration_since(run_began)) {
+                self.hand_over_events(effects);
+                run_began = now;
+            }
             failpoint(match entry.entry_type {
                 NORMAL_ENTRY => "beforeApplyOneEntryNormal",
                 _ => "beforeApplyOneConfChange",
@@ -484,6 +509,12 @@ impl ApplyStage {
             effects.raft.push(RaftInput::Applied(job.responses));
         }
         Ok(())
+    }
+
+    fn hand_over_events<R>(&self, effects: &mut Effects<R>) {
+        if let Some(hub) = self.hub.as_ref().filter(|_| !effects.watch.is_empty()) {
+            hub.publish(effects.watch.drain(..), &mut ReplyBatch::default());
+        }
     }
 
     /// Marks the state for a `.snap` file at the same entries as etcd, whatever the batches of the commit stage contain.

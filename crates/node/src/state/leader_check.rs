@@ -2,8 +2,6 @@
 //!
 //! After a suspension, a former leader may still believe that it leads, and that every lease has expired.
 
-use std::time::{Duration, Instant};
-
 use ferrite_injected_bugs::injected_bug;
 use ferrite_proto::Term;
 
@@ -16,7 +14,7 @@ pub enum LeaderCheck {
     Refused,
     /// It may act as the leader of this term.
     Confirmed(Term),
-    /// It must complete a linearizable read first.
+    /// A quorum must confirm it first.
     NeedsQuorum(Claim),
 }
 
@@ -24,31 +22,25 @@ pub enum LeaderCheck {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Claim {
     term: Term,
-    /// The silences of the raft stage that the read follows.
-    stalls: u64,
 }
 
 impl Claim {
     /// Returns the term if the member still leads in it. The read proves nothing by itself: it also succeeds on a follower.
     pub fn after_read(self, status: &Status) -> Option<Term> {
         let leads = status.is_leader() && status.term() == self.term;
-        if leads {
-            status.confirm(self.stalls);
-        }
         leads.then_some(self.term)
     }
 }
 
 impl LeaderCheck {
-    /// A renewal needs a quorum only if the raft stage has been silent for so long that another leader may exist.
-    pub fn for_renewal(status: &Status, now: Instant, tick: Duration) -> Self {
-        // Read this first: the step that ends a silence may also end the leadership.
-        let is_fresh = status.is_fresh(now, tick) || injected_bug!("stalled-leader-renews");
-        let (term, stalls) = (status.term(), status.stalls());
-        match (status.is_leader(), is_fresh) {
-            (false, _) => LeaderCheck::Refused,
-            (true, true) => LeaderCheck::Confirmed(term),
-            (true, false) => LeaderCheck::NeedsQuorum(Claim { term, stalls }),
+    /// A renewal is answered only after a quorum has confirmed the leader: a successor may have revoked the lease. Call it before
+    /// the lease is renewed, and begin the round of confirmation afterwards.
+    pub fn for_renewal(status: &Status) -> Self {
+        let term = status.term();
+        match status.is_leader() {
+            false => LeaderCheck::Refused,
+            true if injected_bug!("stalled-leader-renews") => LeaderCheck::Confirmed(term),
+            true => LeaderCheck::NeedsQuorum(Claim { term }),
         }
     }
 
@@ -57,19 +49,19 @@ impl LeaderCheck {
         match term {
             None => LeaderCheck::Refused,
             Some(term) if injected_bug!("expire-when-deposed") => LeaderCheck::Confirmed(term),
-            Some(term) => LeaderCheck::NeedsQuorum(Claim { term, stalls: 0 }),
+            Some(term) => LeaderCheck::NeedsQuorum(Claim { term }),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Instant;
+
     use ferrite_proto::MemberId;
 
     use super::*;
     use crate::state::status::Leadership;
-
-    const TICK: Duration = Duration::from_millis(100);
 
     /// LE-03, LE-08: a member that cannot confirm its leadership answers "not a primary lessor".
     #[test]
@@ -87,14 +79,10 @@ mod tests {
                 start,
             )
         };
-        let renewal = |ticks| LeaderCheck::for_renewal(&status, start + TICK * ticks, TICK);
-        let claim = Claim {
-            term: Term(2),
-            stalls: 0,
-        };
+        let renewal = || LeaderCheck::for_renewal(&status);
+        let claim = Claim { term: Term(2) };
         publish(Term(2), true);
-        assert_eq!(renewal(1), LeaderCheck::Confirmed(Term(2)));
-        assert_eq!(renewal(10), LeaderCheck::NeedsQuorum(claim));
+        assert_eq!(renewal(), LeaderCheck::NeedsQuorum(claim));
         assert_eq!(
             LeaderCheck::for_expiry(Some(Term(2))),
             LeaderCheck::NeedsQuorum(claim)
@@ -102,7 +90,7 @@ mod tests {
         assert_eq!(claim.after_read(&status), Some(Term(2)));
         publish(Term(3), false);
         assert_eq!(claim.after_read(&status), None);
-        assert_eq!([renewal(1), renewal(10)], [LeaderCheck::Refused; 2]);
+        assert_eq!(renewal(), LeaderCheck::Refused);
         publish(Term(4), true);
         assert_eq!(claim.after_read(&status), None);
     }

@@ -1,7 +1,7 @@
 //! The deadlines of leases. Only the leader tracks them, in memory. Renewals never go through the log.
 //!
 //! The leader may be behind a follower that has answered a client, and may have a successor. So it reports a lease as missing, or
-//! renews one that its log revokes, only after a linearizable read.
+//! renews one that its log revokes, only after a linearizable read. Any other renewal is answered once a quorum has confirmed it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::applied_state::AppliedState;
+pub use super::revocations::LeaseBasis;
 use super::revocations::{Revocations, revoked_by};
 use super::status::Status;
 use crate::config::Config;
@@ -84,7 +85,7 @@ pub struct TimeToLive {
 /// The result of a renewal.
 #[derive(Debug)]
 pub enum RenewalOutcome {
-    /// The lease was renewed for this many seconds.
+    /// The lease was renewed for this many seconds. Without a read, a quorum must confirm the leader before the answer.
     Renewed(i64),
     /// The lease does not exist.
     NotFound,
@@ -217,19 +218,21 @@ impl LeaseManager {
             .take_expired(self.clock(now), REVOKE_BATCH_MAX, self.clock(retry))
     }
 
-    /// Returns some of the checkpoints that are due, and whether there may be more.
-    pub fn take_checkpoints(&self, now: Instant) -> (Vec<LeaseCheckpoint>, bool) {
+    /// Returns some of the checkpoints that are due, their basis, and whether there may be more.
+    pub fn take_checkpoints(&self, now: Instant) -> (Vec<LeaseCheckpoint>, LeaseBasis, bool) {
+        let applied = self.applied.position().index;
         let mut state = self.state.lock();
         let due = state
             .expiry
             .take_checkpoints(self.clock(now), CHECKPOINTS_MAX);
         (state.checkpointed).extend(due.iter().map(|(id, _)| (*id, now)));
         let more = due.len() == CHECKPOINTS_MAX;
+        let ids = due.iter().map(|(id, _)| *id).collect();
         let notes = due
             .into_iter()
             .map(|(id, remaining_ttl)| LeaseCheckpoint { id, remaining_ttl })
             .collect();
-        (notes, more)
+        (notes, LeaseBasis { applied, ids }, more)
     }
 
     /// Whether a renewal must clear a checkpoint. One that is only proposed would also shorten the lease at the next leader.
@@ -311,14 +314,19 @@ impl LeaseManager {
     }
 
     /// The index of the last entry that revokes a lease, unless it is applied.
-    pub(crate) fn pending_revocation(&self, id: i64) -> Option<LogIndex> {
+    fn pending_revocation(&self, id: i64) -> Option<LogIndex> {
         let applied = self.applied.position().index;
         self.revocations.lock().last(id).filter(|at| *at > applied)
     }
 
-    /// Whether a lease has a deadline that has passed.
-    pub(crate) fn is_expired(&self, id: i64, now: Instant) -> bool {
-        self.state.lock().expiry.is_expired(id, self.clock(now))
+    /// The basis for the revocation of a lease, if it has a deadline that has passed.
+    pub fn expiry_basis(&self, id: i64, now: Instant) -> Option<LeaseBasis> {
+        let applied = self.applied.position().index;
+        let is_expired = self.state.lock().expiry.is_expired(id, self.clock(now));
+        is_expired.then(|| LeaseBasis {
+            applied,
+            ids: vec![id],
+        })
     }
 
     /// IDs of all leases. On the leader they are sorted by deadline, on other members in no particular order.

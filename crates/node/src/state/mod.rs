@@ -8,7 +8,7 @@ pub mod leases;
 pub mod progress;
 pub mod publisher;
 pub mod repair;
-mod revocations;
+pub(crate) mod revocations;
 pub mod status;
 pub mod tokens;
 pub mod version;
@@ -17,7 +17,7 @@ pub mod watch_hub;
 
 use ferrite_apply::Response;
 
-use crate::channel::mailbox::Reply;
+use crate::channel::mailbox::{Reply, ReplyBatch};
 use crate::error::Error;
 
 /// The result of a proposal.
@@ -37,7 +37,21 @@ pub enum ProposalStage {
 /// After an error the revocation may still take effect.
 pub type ExpiryObserver = fn(i64, Vec<Box<[u8]>>, Result<i64, &Error>);
 /// A waiting linearizable read.
-pub type ReadWaiter = Reply<Result<(), Error>>;
+pub struct ReadWaiter {
+    pub(crate) reply: Reply<Result<(), Error>>,
+    /// Whether it waits only until a quorum has confirmed the leader, and not for the apply stage.
+    pub(crate) needs_only_quorum: bool,
+}
+
+impl ReadWaiter {
+    pub(crate) fn send(self, answer: Result<(), Error>) {
+        self.reply.send(answer);
+    }
+
+    pub(crate) fn send_in(self, batch: &mut ReplyBatch, answer: Result<(), Error>) {
+        self.reply.send_in(batch, answer);
+    }
+}
 
 /// Events that the node sends to the rest of the server.
 #[derive(Debug, Clone, PartialEq, Eq)]

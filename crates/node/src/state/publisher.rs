@@ -1,7 +1,7 @@
 //! What the apply stage changes beside the store, the leases and the rights, and what clients see at once.
 //!
 //! The stage writes all of it before it begins the next entry, and the applied position last. Only wake-ups wait for the end of
-//! a batch: responses, reads and the events of watchers.
+//! a batch: those of responses and reads. The stage hands events to the watchers itself.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -32,7 +32,7 @@ impl Publisher {
     /// Publishes the state at the start of the member.
     pub fn new(config: &Config, applier: &Applier, now: Instant) -> Self {
         let state = Arc::new(AppliedState::new(applier));
-        let status = Arc::new(Status::new(now).with_election_timeout(config.election_timeout()));
+        let status = Arc::new(Status::new(now));
         let view = applier.lessor().view();
         let leases = LeaseManager::new(view, Arc::clone(&state), Arc::clone(&status), config, now);
         Publisher {

@@ -1,5 +1,5 @@
 //! The revocations in the leader's log. A follower may acknowledge one before the leader has applied it, and the lease must not be
-//! renewed after that.
+//! renewed after that. Its ID may then belong to a new lease, which the leader's decisions about the old one must not reach.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,7 +13,7 @@ use prost::Message as _;
 const FIRST_BYTE: u8 = (9 << 3) | 2;
 
 /// Returns the lease that an entry revokes. Other entries are not decoded.
-pub(super) fn revoked_by(entry: &Entry) -> Option<i64> {
+pub(crate) fn revoked_by(entry: &Entry) -> Option<i64> {
     if entry.data.first() != Some(&FIRST_BYTE) || entry.entry_type() != EntryType::EntryNormal {
         return None;
     }
@@ -21,17 +21,26 @@ pub(super) fn revoked_by(entry: &Entry) -> Option<i64> {
     Some(request.lease_revoke?.id)
 }
 
-/// The revocations that were not applied when the last one was added.
-#[derive(Default)]
-pub(super) struct Revocations {
+/// What a leader knew when it made a decision about leases.
+#[derive(Debug, Clone, Default)]
+pub struct LeaseBasis {
+    /// The applied index, read before the leases.
+    pub applied: LogIndex,
+    /// The leases that the decision concerns.
+    pub ids: Vec<i64>,
+}
+
+/// The revocations after some index of the log.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Revocations {
     in_order: VecDeque<(LogIndex, i64)>,
     last_by_lease: BTreeMap<i64, LogIndex>,
 }
 
 impl Revocations {
-    /// Adds a revocation, and forgets those up to `applied`.
-    pub(super) fn add(&mut self, id: i64, index: LogIndex, applied: LogIndex) {
-        while let Some(&(at, id)) = self.in_order.front().filter(|(at, _)| *at <= applied) {
+    /// Adds a revocation, and forgets those up to `horizon`.
+    pub(crate) fn add(&mut self, id: i64, index: LogIndex, horizon: LogIndex) {
+        while let Some(&(at, id)) = self.in_order.front().filter(|(at, _)| *at <= horizon) {
             self.in_order.pop_front();
             if self.last_by_lease.get(&id) == Some(&at) {
                 self.last_by_lease.remove(&id);
@@ -42,7 +51,7 @@ impl Revocations {
     }
 
     /// The index of the last revocation of a lease.
-    pub(super) fn last(&self, id: i64) -> Option<LogIndex> {
+    pub(crate) fn last(&self, id: i64) -> Option<LogIndex> {
         self.last_by_lease.get(&id).copied()
     }
 }

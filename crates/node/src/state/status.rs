@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use ferrite_proto::raftpb::Entry;
 use ferrite_proto::{LogIndex, MemberId, Term};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// After this many ticks without a sign from the raft thread, a leader needs a quorum's confirmation.
-const SILENT_TICKS: u32 = 3;
+/// How a request about users, roles or versions begins: with the key of the field `header`. Members encode fields in the order of
+/// their numbers, and all other requests have a lower one.
+const HEADER_KEY: [u8; 2] = [0xa2, 0x06];
 
 /// The leader and the log indexes, as this member knows them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -81,12 +83,8 @@ pub struct Status {
     origin: Instant,
     /// Time of the last publication, in milliseconds after `origin`.
     seen: AtomicU64,
-    /// Another member may be elected during a silence of this length.
-    election_timeout: Duration,
-    /// Number of such silences.
-    stalls: AtomicU64,
-    /// How many of them came before the last election of this member, or its last confirmation by a quorum.
-    confirmed_stalls: AtomicU64,
+    /// The last entry that may change users or roles.
+    rights_index: AtomicU64,
 }
 
 impl Default for Status {
@@ -114,18 +112,21 @@ impl Status {
             core: Mutex::default(),
             origin,
             seen: AtomicU64::new(0),
-            election_timeout: Duration::MAX,
-            stalls: AtomicU64::new(0),
-            confirmed_stalls: AtomicU64::new(0),
+            rights_index: AtomicU64::new(0),
         }
     }
 
-    /// Makes a leader that was silent for this long need a quorum's confirmation, also after the silence.
-    pub(super) fn with_election_timeout(self, election_timeout: Duration) -> Self {
-        Status {
-            election_timeout,
-            ..self
+    /// Notes entries that raft has appended. Call it before the next step of raft, which may commit them.
+    pub fn note_appended(&self, entries: &[Entry]) {
+        if let Some(entry) = entries.iter().rfind(|it| it.data.starts_with(&HEADER_KEY)) {
+            self.rights_index.store(entry.index.0, Ordering::Release);
         }
+    }
+
+    /// No committed entry after this index changes users or roles.
+    pub fn rights_index(&self) -> LogIndex {
+        let committed = self.committed();
+        committed.min(LogIndex(self.rights_index.load(Ordering::Acquire)))
     }
 
     /// Publishes the raft stage's state at `now`.
@@ -136,10 +137,6 @@ impl Status {
         self.last_term.store(seen.last_term.0, Ordering::Release);
         self.is_early.store(seen.is_early, Ordering::Release);
         self.is_leader.store(seen.is_leader, Ordering::Release);
-        if self.silent_for(now) >= self.election_timeout {
-            self.stalls.fetch_add(1, Ordering::AcqRel);
-        }
-        // Store this after the role, so that a stalled leader never looks fresh in its old role.
         self.seen.store(self.since_origin(now), Ordering::Release);
         // Store this after the commit index: a reader that sees it set then also sees a commit index of this
         // leadership.
@@ -148,7 +145,6 @@ impl Status {
         if self.leader() != seen.leader {
             if seen.is_leader {
                 *self.elected.lock() = Some(now);
-                self.confirm(self.stalls());
             }
             if seen.leader == MemberId::NONE {
                 *self.leader_lost.lock() = Some(now);
@@ -226,23 +222,6 @@ impl Status {
             self.since_origin(now)
                 .saturating_sub(self.seen.load(Ordering::Acquire)),
         )
-    }
-
-    /// Whether this member may answer as the leader without a quorum's confirmation. False if its raft thread has
-    /// been silent so long that another leader may exist. A leader that is cut off learns nothing when such a silence ends.
-    pub fn is_fresh(&self, now: Instant, tick: Duration) -> bool {
-        self.silent_for(now) <= tick * SILENT_TICKS
-            && self.stalls() == self.confirmed_stalls.load(Ordering::Acquire)
-    }
-
-    /// Number of silences of at least an election timeout.
-    pub(super) fn stalls(&self) -> u64 {
-        self.stalls.load(Ordering::Acquire)
-    }
-
-    /// Notes that a quorum has confirmed this leader after this number of silences.
-    pub(super) fn confirm(&self, stalls: u64) {
-        self.confirmed_stalls.fetch_max(stalls, Ordering::AcqRel);
     }
 
     /// Publishes the matched index of each member. Empty unless this member leads.

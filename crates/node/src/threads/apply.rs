@@ -72,6 +72,7 @@ pub struct ApplyThread {
 impl ApplyThread {
     /// Runs until the queue is closed.
     pub fn run(mut self) {
+        self.stage.set_hub(self.links.hub.clone());
         let mut batch = VecDeque::new();
         while self
             .links

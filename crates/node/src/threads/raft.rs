@@ -147,7 +147,7 @@ impl RaftThread {
         if stalled && !self.stalled_before {
             tracing::warn!(
                 age = ?self.links.sync_timer.age(now),
-                "the disk of the write-ahead log does not answer; this member does not lead until it does"
+                "the disk of the write-ahead log does not answer; this member leaves the leadership to members with faster disks"
             );
         }
         self.stalled_before = stalled;
@@ -327,6 +327,7 @@ impl RaftThread {
         }
         for job in &effects.persist {
             self.links.leases.note_appended(&job.entries);
+            self.links.status.note_appended(&job.entries);
         }
         if !effects.persist.is_empty() {
             self.links
@@ -346,7 +347,9 @@ impl RaftThread {
         let mut replies = ReplyBatch::default();
         for (index, waiters) in effects.reads_ready {
             for waiter in waiters {
-                if let Some(free) = self.links.applied.wait(index, waiter) {
+                if waiter.needs_only_quorum {
+                    waiter.send_in(&mut replies, Ok(()));
+                } else if let Some(free) = self.links.applied.wait(index, waiter) {
                     free.send_in(&mut replies, Ok(()));
                 }
             }

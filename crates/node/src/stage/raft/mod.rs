@@ -35,9 +35,11 @@ use ferrite_raft::{
 };
 
 use super::invariants;
+use crate::state::revocations::{LeaseBasis, Revocations, revoked_by};
 use crate::state::status::Leadership;
 use catch_up::CatchUp;
 use changes::UnstoredChanges;
+use disk_stall::FollowerTimer;
 use early_votes::EarlyVotes;
 use priority::Priorities;
 use proposals::Held;
@@ -105,6 +107,8 @@ pub enum Input<R> {
         term: Term,
         /// The request.
         proposal: Proposal,
+        /// The request is also dropped if the log revokes one of these leases after this basis.
+        leases: LeaseBasis,
     },
     /// Propose a membership change. Its ID identifies the waiting caller.
     ProposeConfChange(ConfChange),
@@ -280,6 +284,8 @@ pub struct RaftStage<R> {
     /// A hard state in which only the commit index has changed. It needs no sync, so it goes to the log with the next job.
     deferred: Option<HardState>,
     unstored_changes: UnstoredChanges,
+    /// The revocations that this member has appended as the leader, as far as the log in memory reaches back.
+    revocations: Revocations,
     leadership: Leadership,
     last_leader: MemberId,
     held: VecDeque<Held>,
@@ -299,10 +305,9 @@ pub struct RaftStage<R> {
     unsent_reads: Vec<R>,
     rounds: VecDeque<ReadRound<R>>,
     read_context: u64,
-    /// Ticks since a follower has overtaken the stalled write of this leader.
+    /// Ticks since the followers have overtaken the stalled write of this leader.
     stalled_ticks: usize,
-    /// The end of the log when a write was first seen as stalled, with entries that are not synced.
-    stall_goal: Option<LogIndex>,
+    follower_timer: FollowerTimer,
     is_replaced: bool,
     fault_told: bool,
 }
@@ -324,6 +329,7 @@ impl<R> RaftStage<R> {
             witnesses: Witnesses::default(),
             deferred: None,
             unstored_changes,
+            revocations: Revocations::default(),
             leadership: Leadership::default(),
             last_leader: MemberId::NONE,
             held: VecDeque::new(),
@@ -339,7 +345,7 @@ impl<R> RaftStage<R> {
             rounds: VecDeque::new(),
             read_context,
             stalled_ticks: 0,
-            stall_goal: None,
+            follower_timer: FollowerTimer::default(),
             is_replaced: false,
             fault_told: false,
         }
@@ -376,15 +382,7 @@ impl<R> RaftStage<R> {
             self.handle_input(input, &mut effects);
             self.release_forwarded(&mut effects);
         }
-        self.flush_proposals(&mut effects);
-        self.flush_reads();
-        self.feed_witness();
-        self.limit_commit();
-        while self.raw.has_ready() {
-            self.drain_ready(&mut effects);
-            self.limit_commit();
-            self.flush_reads();
-        }
+        self.settle(&mut effects);
         if let Some(fault) = self.raw.log_fault()
             && !std::mem::replace(&mut self.fault_told, true)
         {
@@ -393,6 +391,58 @@ impl<R> RaftStage<R> {
         }
         self.refresh_leadership();
         effects
+    }
+
+    /// Passes everything that waits to the core, and takes all of its output.
+    fn settle(&mut self, effects: &mut Effects<R>) {
+        self.flush_proposals(effects);
+        self.flush_reads();
+        self.feed_witness();
+        self.limit_commit();
+        while self.raw.has_ready() {
+            self.drain_ready(effects);
+            self.limit_commit();
+            self.flush_reads();
+        }
+    }
+
+    /// Proposes at once, because a later input of this batch may end the term. The proposal is not remembered: in another term it
+    /// must not be proposed.
+    fn propose_in_term(
+        &mut self,
+        term: Term,
+        proposal: Proposal,
+        leases: &LeaseBasis,
+        effects: &mut Effects<R>,
+    ) {
+        // The revocations among the earlier inputs of this batch count too.
+        self.settle(effects);
+        let its_term = self.raw.is_leader() && self.raw.basic_status().hard_state.term == term;
+        let is_unknown = leases.applied < self.log_start();
+        let is_outdated =
+            |id: &i64| is_unknown || self.revocations.last(*id) > Some(leases.applied);
+        let is_valid = (its_term || injected_bug!("expire-when-deposed"))
+            && !leases.ids.iter().any(is_outdated);
+        if !is_valid || self.raw.propose(proposal.data).is_err() {
+            effects.dropped.push(proposal.id);
+        }
+    }
+
+    /// The index before the first entry of the log in memory.
+    fn log_start(&self) -> LogIndex {
+        ferrite_raft::Storage::first_index(self.raw.storage()).saturating_sub(1)
+    }
+
+    fn note_revocations(&mut self, entries: &[Entry]) {
+        if !self.raw.is_leader() {
+            self.revocations = Revocations::default();
+            return;
+        }
+        for entry in entries {
+            if let Some(id) = revoked_by(entry) {
+                self.revocations.add(id, entry.index, self.log_start());
+            }
+        }
     }
 
     fn handle_input(&mut self, input: Input<R>, effects: &mut Effects<R>) {
@@ -409,20 +459,11 @@ impl<R> RaftStage<R> {
                 }
             }
             Input::Propose(proposal) => self.proposals.push(proposal),
-            Input::ProposeInTerm { term, proposal } => {
-                let its_term =
-                    self.raw.is_leader() && self.raw.basic_status().hard_state.term == term;
-                if its_term || injected_bug!("expire-when-deposed") {
-                    // Propose at once, because a later input of this batch may end the term. It is not remembered: in another
-                    // term it must not be proposed.
-                    self.flush_proposals(effects);
-                    if self.raw.propose(proposal.data).is_err() {
-                        effects.dropped.push(proposal.id);
-                    }
-                } else {
-                    effects.dropped.push(proposal.id);
-                }
-            }
+            Input::ProposeInTerm {
+                term,
+                proposal,
+                leases,
+            } => self.propose_in_term(term, proposal, &leases, effects),
             Input::ProposeConfChange(change) => {
                 self.flush_proposals(effects);
                 if self.knows_leader() && self.held_changes.is_empty() {
@@ -646,6 +687,7 @@ impl<R> RaftStage<R> {
             });
         let mut must_sync = !message.entries.is_empty() || message.snapshot.is_some();
         self.unstored_changes.note_entries(&message.entries);
+        self.note_revocations(&message.entries);
         if let Some(state) = &hard_state {
             must_sync |= self
                 .unstored_changes

@@ -53,6 +53,18 @@ impl LocalMember {
         let _unknown = self.auth_info(caller).now_or_never();
     }
 
+    /// Lets a leader apply the changes of users and roles that a follower may have acknowledged. For calls whose rights are checked
+    /// only against the state of this member.
+    ///
+    /// # Errors
+    /// Returns the status for the client.
+    pub async fn refresh_rights(&self) -> Result<(), Status> {
+        let index = self.node.status().rights_index();
+        // Boxed, so that the futures of the calls stay small.
+        let applied = Box::pin(self.node.catch_up_as_leader(index)).await;
+        applied.map_err(|error| status::status(&error))
+    }
+
     /// Requires any authenticated user. Allows every caller while authentication is disabled.
     ///
     /// # Errors
@@ -73,6 +85,9 @@ impl LocalMember {
     /// # Errors
     /// Returns the status for the client.
     pub async fn require_admin(&self, caller: &Caller) -> Result<(), Status> {
+        if self.node.auth().enabled() {
+            self.refresh_rights().await?;
+        }
         let auth_info = self.auth_info(caller).await;
         let auth_info = auth_info.map_err(|error| status::status(&error))?;
         let state = self.node.auth().state();

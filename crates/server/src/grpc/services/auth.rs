@@ -62,6 +62,7 @@ impl AuthService {
         caller
             .record()
             .audit(|entry| audited::auth_change(entry, &request));
+        self.member.refresh_rights().await?;
         match self.member.propose(caller, request).await? {
             Applied::Auth { revision, answer } => Ok((Some(self.member.header(revision)), answer)),
             _ => Err(unexpected_response()),

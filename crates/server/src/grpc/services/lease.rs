@@ -82,6 +82,7 @@ impl LeaseService {
         caller
             .record()
             .audit(|entry| entry.revocation(id, leases.keys(id).unwrap_or_default()));
+        self.member.refresh_rights().await?;
         self.member.require_user(&caller).await?;
         let request = InternalRaftRequest {
             lease_revoke: Some(request.into_inner()),
@@ -110,6 +111,18 @@ impl LeaseService {
             .member
             .authorize_leases(caller, |checker| checker.lease(id));
         permission.await?.still_holds(&self.member)
+    }
+
+    /// Checks the keys of an answer. The leader may know more of them than this member did before it asked.
+    async fn authorize_keys(&self, caller: &Caller, keys: &[bytes::Bytes]) -> Result<(), Status> {
+        let judged = self.member.authorize_read(caller, |state, who| {
+            if state.is_admin_permitted(who).is_ok() {
+                return Ok(());
+            }
+            (keys.iter()).try_for_each(|key| state.is_range_permitted(who, key, &[]))
+        });
+        // The keys were read before the check.
+        judged.await.map(|_right| ())
     }
 
     /// Waits for a request, and takes it with those that have arrived behind it. Stops at the first that is not permitted.
@@ -283,6 +296,9 @@ impl Lease for LeaseService {
             ..LeaseTimeToLiveResponse::default()
         };
         if let Some(found) = found {
+            if keys {
+                self.authorize_keys(&caller, &found.keys).await?;
+            }
             response.ttl = found.remaining_seconds;
             response.granted_ttl = found.granted_seconds;
             response.keys = found.keys;
@@ -297,7 +313,10 @@ impl Lease for LeaseService {
         self.member.require_capability()?;
         self.member.admit(request.metadata(), false)?;
         CallBudget::of(&request).wait_for_turn().await;
-        let leases = self.member.node.leases().ids();
+        let node = &self.member.node;
+        let applied = node.catch_up_as_leader(node.status().committed()).await;
+        applied.map_err(|error| status::status(&error))?;
+        let leases = node.leases().ids();
         let check =
             |checker: &LeaseChecker<'_>| leases.iter().try_for_each(|id| checker.lease_keys(*id));
         let caller = Caller::of(&request);

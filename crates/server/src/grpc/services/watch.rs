@@ -256,6 +256,7 @@ impl WatchService {
             [] => &[0],
             key => key,
         };
+        self.member.refresh_rights().await?;
         let judged = self.member.authorize_read(caller, |state, who| {
             state.is_range_permitted(who, key, &request.range_end)
         });

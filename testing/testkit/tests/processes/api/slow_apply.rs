@@ -10,7 +10,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use crate::durability::failpoints;
-use crate::security::auth::{CHEAP, change_password, switch_on, token, with_token};
+use crate::security::auth::{CHEAP, add_user, change_password, switch_on, token, with_token};
 use crate::{STABLE_ELECTION_MS, beside_others, get, put};
 
 const TTL: i64 = 600;
@@ -107,8 +107,6 @@ async fn a_lease_has_its_deadline_in_the_middle_of_a_batch() {
     put(&quick, "never applied", "v").await;
     wait_for_key(&slow, "granted").await;
     assert_eq!(renew(&slow, 1).await.expect("a renewal"), TTL);
-    let listed = slow.lease().lease_leases(pb::LeaseLeasesRequest {}).await;
-    assert_eq!(listed.expect("a list").get_ref().leases.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -283,4 +281,140 @@ async fn progress_is_not_behind_the_events_that_a_watcher_has_read_from_history(
         let last = response.events.last().and_then(|it| it.kv.as_ref());
         told = last.map_or(told, |pair| pair.mod_revision);
     }
+}
+
+/// Enables authentication. Returns the tokens of root and of a user without rights.
+async fn root_and_user(anonymous: &Client) -> (String, String) {
+    add_user(anonymous, "u", "pw").await.expect("a user");
+    switch_on(anonymous).await;
+    let root = token(anonymous, "root", "rootpw").await.expect("a token");
+    (root, token(anonymous, "u", "pw").await.expect("a token"))
+}
+
+async fn attach(client: &Client, key: &str, lease: i64) {
+    let written = client.kv().put(requests::leased_put(key, "v", lease)).await;
+    written.expect("a put");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn an_expiry_spares_a_new_lease_that_follows_a_refused_revocation() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().members(3).extra_args(&[CHEAP]);
+    let cluster = builder.variable("GOFAIL_HTTP", "127.0.0.1:0").start().await;
+    let leader = cluster.leader().await;
+    let follower = (leader + 1) % 3;
+    let (root, user) = root_and_user(&cluster.client(leader)).await;
+    let [slow, quick] = [leader, follower].map(|member| with_token(&cluster, member, &root));
+    calls::grant(&slow, 1, 3).await;
+    let overdue = Instant::now() + Duration::from_millis(3_500);
+    attach(&slow, "old", 1).await;
+    // The leader finds the lease expired after the first entry. The refused revocation is the second one.
+    let terms = r#"1*sleep("4s")->1*sleep("1s")->1*sleep("300ms")"#;
+    before_entries(&cluster, leader, terms).await;
+    put(&quick, "first", "v").await;
+    sleep_until(overdue).await;
+    let revoke = pb::LeaseRevokeRequest { id: 1 };
+    let user = with_token(&cluster, follower, &user);
+    let refused = user.lease().lease_revoke(revoke).await;
+    refused.expect_err("a refusal");
+    wait_for_key(&slow, "first").await;
+    let _maybe_expired = quick.lease().lease_revoke(revoke).await;
+    calls::grant(&quick, 1, TTL).await;
+    attach(&quick, "new", 1).await;
+    put(&quick, "last", "v").await;
+    wait_for_key(&slow, "last").await;
+    assert_eq!(get(&slow, "new").await.as_deref(), Some("v"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_watcher_gets_its_previous_value_before_the_batch_reaches_a_compaction() {
+    let _turn = beside_others().await;
+    let (cluster, leader, follower) = three_members().await;
+    let (slow, quick) = (cluster.client(follower), cluster.client(leader));
+    put(&slow, "k", "old").await;
+    let create = requests::create_watch(pb::WatchCreateRequest {
+        key: "k".into(),
+        prev_kv: true,
+        ..Default::default()
+    });
+    let opened = slow.watch().watch(tokio_stream::iter([create])).await;
+    let mut responses = opened.expect("a stream").into_inner();
+    assert!(next(&mut responses).await.created);
+    cluster.partition(&[follower]).await;
+    let revision = put(&quick, "k", "new").await;
+    calls::delete(&quick, "other").await;
+    calls::compact(&quick, revision).await;
+    before_entries(
+        &cluster,
+        follower,
+        &format!(r#"1*sleep("0ms")->{FOR_EVER}"#),
+    )
+    .await;
+    cluster.heal();
+    let previous = next(&mut responses).await.events.remove(0).prev_kv;
+    assert_eq!(previous.expect("a previous value").value, "old");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn the_keys_of_a_lease_are_checked_as_they_are_returned() {
+    let _turn = beside_others().await;
+    let (cluster, leader, follower) = three_members().await;
+    let (root, user) = root_and_user(&cluster.client(leader)).await;
+    calls::grant(&with_token(&cluster, leader, &root), 1, TTL).await;
+    before_entries(&cluster, leader, r#"1*sleep("500ms")"#).await;
+    attach(&with_token(&cluster, follower, &root), "secret", 1).await;
+    let user = with_token(&cluster, leader, &user);
+    wait_until("the user is refused", async || {
+        let request = pb::LeaseTimeToLiveRequest { id: 1, keys: true };
+        let answer = user.lease().lease_time_to_live(request).await;
+        answer.expect_err("no keys").code() == Code::PermissionDenied
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_slow_leader_has_the_rights_and_leases_that_a_follower_has_acknowledged() {
+    let _turn = beside_others().await;
+    let (cluster, leader, follower) = three_members().await;
+    let anonymous = cluster.client(leader);
+    let (root, _) = root_and_user(&anonymous).await;
+    let [slow, quick] = [leader, follower].map(|member| with_token(&cluster, member, &root));
+    let pause = r#"1*sleep("500ms")"#;
+    before_entries(&cluster, leader, pause).await;
+    calls::grant(&quick, 1, TTL).await;
+    let listed = slow.lease().lease_leases(pb::LeaseLeasesRequest {}).await;
+    let leases = listed.expect("a list").into_inner().leases.len();
+
+    before_entries(&cluster, leader, pause).await;
+    change_password(&quick, "root", "new")
+        .await
+        .expect("a new password");
+    let watch = async {
+        let create = tokio_stream::iter([requests::watch("k", 0)]);
+        let opened = slow.watch().watch(create).await;
+        next(&mut opened.expect("a stream").into_inner()).await
+    };
+    let (watched, added) = tokio::join!(watch, add_user(&slow, "other", "pw"));
+    let refusal = added.err().map(|status| status.code());
+    assert_eq!(
+        (leases, watched.canceled, refusal),
+        (1, true, Some(Code::Unauthenticated))
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_is_cut_off_answers_no_renewal() {
+    let _turn = beside_others().await;
+    let (cluster, leader, _) = three_members().await;
+    let client = cluster.client(leader);
+    calls::grant(&client, 1, TTL).await;
+    cluster.partition(&[leader]).await;
+    let answer = timeout(Duration::from_millis(500), renew(&client, 1)).await;
+    assert!(!matches!(answer, Ok(Ok(_))), "{answer:?}");
+    cluster.heal();
+    assert_eq!(renewed_ttl(&client, 1).await, TTL);
 }
