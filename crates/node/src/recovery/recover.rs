@@ -623,12 +623,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
     }
     append(&mut storage, &recovered.entries)?;
     storage.set_hard_state(recovered.hard_state);
-    members::replace(&engine, &stored, &cluster)
-        .and_then(|()| store_missing_term(&engine, progress.term))
-        .map_err(|source| StartError::Database {
-            path: config.database(),
-            source,
-        })?;
+    correct_database(config, &engine, &stored, &cluster, progress.term)?;
     let applier = build_applier(config, &engine, member_id, cluster, progress)?;
     let found = found(identity(cluster_id, member_id), &storage, &applier);
     let history = open_history(disk, config, found)?;
@@ -650,6 +645,22 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         restarted: true,
         remotes: Vec::new(),
     })
+}
+
+/// Stores the members and the term that a database of etcd 3.4 or 3.5 can lack.
+fn correct_database(
+    config: &Config,
+    engine: &Engine,
+    stored: &Cluster,
+    cluster: &Cluster,
+    term: Term,
+) -> Result<(), StartError> {
+    members::replace(engine, stored, cluster)
+        .and_then(|()| store_missing_term(engine, term))
+        .map_err(|source| StartError::Database {
+            path: config.database(),
+            source,
+        })
 }
 
 /// Refuses the data directory of another member. Names and URLs may have changed since it was written, so it counts
