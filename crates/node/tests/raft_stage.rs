@@ -78,7 +78,11 @@ fn tick() -> Input<()> {
 fn propose(term: Term, id: u64) -> Input<()> {
     let data = Bytes::from(format!("request {id}"));
     let proposal = Proposal { id, data };
-    Input::ProposeInTerm { term, proposal }
+    Input::ProposeInTerm {
+        term,
+        proposal,
+        leases: Default::default(),
+    }
 }
 
 fn applied(effects: &Effects<()>) -> Vec<Bytes> {
@@ -305,19 +309,35 @@ fn an_entry_is_applied_only_when_the_term_of_its_commit_is_stored() {
 }
 
 #[test]
-fn a_leader_with_a_stalled_disk_hands_over_only_to_a_follower_that_has_overtaken_it() {
-    let mut stage = transferring();
-    fail_transfer(&mut stage, forward(numbered(1)));
-    let stalled = || Input::Tick { disk_stalled: true };
-    for _ in 0..30 {
-        let alive = message(MessageType::MsgHeartbeatResp, MemberId(2), Term(2));
-        stage.step([alive, stalled()]);
-        assert_eq!(stage.core().basic_status().lead_transferee, MemberId::NONE);
+fn a_leader_with_a_stalled_disk_hands_over_only_to_a_quorum_with_fast_disks() {
+    let acknowledges = |from, index| {
+        let mut synced = fixtures::message(
+            MessageType::MsgAppResp,
+            MemberId(from),
+            MemberId(1),
+            Term(2),
+        );
+        synced.index = index;
+        Input::Peer(synced)
+    };
+    for (followers, sync_ticks, hands_over) in
+        [(2..4, 5, true), (2..3, 5, false), (2..4, 15, false)]
+    {
+        let mut stage = transferring();
+        fail_transfer(&mut stage, tick());
+        let last = stage.core().last_index();
+        stage.step([acknowledges(2, last), acknowledges(3, last), tick()]);
+        stage.step([forward(numbered(1))]);
+        let has_transferred = (1..30).any(|ticks| {
+            let synced = if ticks > sync_ticks { last + 1 } else { last };
+            stage.step(followers.clone().map(|from| acknowledges(from, synced)));
+            let disk_stalled = ticks >= 10;
+            stage.step([Input::Tick { disk_stalled }]);
+            stage.core().basic_status().lead_transferee != MemberId::NONE
+        });
+        assert_eq!(has_transferred, hands_over, "{followers:?}, {sync_ticks}");
+        assert!(stage.leadership().is_leader);
     }
-    let mut synced = fixtures::message(MessageType::MsgAppResp, MemberId(2), MemberId(1), Term(2));
-    synced.index = stage.core().last_index();
-    stage.step([Input::Peer(synced), stalled()]);
-    assert_eq!(stage.core().basic_status().lead_transferee, MemberId(2));
 }
 
 #[test]

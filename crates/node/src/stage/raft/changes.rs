@@ -35,6 +35,10 @@ impl UnstoredChanges {
         self.0.retain(|index| *index > commit);
     }
 
+    pub(super) fn has_any_up_to(&self, index: LogIndex) -> bool {
+        self.0.first().is_some_and(|first| *first <= index)
+    }
+
     /// Whether a commit index that grows from `before` to `after` covers another change.
     pub(super) fn needs_sync(&self, before: LogIndex, after: LogIndex) -> bool {
         (self.0.iter()).any(|index| before < *index && *index <= after)

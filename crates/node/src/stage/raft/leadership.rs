@@ -6,6 +6,7 @@ use ferrite_proto::{LogIndex, MemberId};
 use ferrite_raft::StateRole;
 
 use super::RaftStage;
+use super::disk_stall::FollowerTimer;
 use super::succession::Succession;
 use crate::state::status::Leadership;
 
@@ -166,36 +167,40 @@ impl<R> RaftStage<R> {
         }
     }
 
-    /// Whether a follower has synced an entry while one write of this leader has stalled. Otherwise all disks may be slow, and
-    /// another leader would be no better.
+    /// Counts a tick, and returns whether the others would do better without this leader: they are a quorum, their syncs take less
+    /// than an election timeout, and its log holds back what they have.
     fn is_overtaken(&mut self) -> bool {
-        let status = self.raw.status();
-        let matched = |id| status.progress.get(&id).map(|it| it.matched);
-        let goal = *self.stall_goal.get_or_insert(status.basic.last_index);
-        if matched(self.params.id) >= Some(goal) {
-            self.stall_goal = None;
-            return false;
-        }
-        self.best_follower().and_then(matched) >= Some(goal)
+        let (raw, own, witnesses) = (&self.raw, self.params.id, &self.witnesses);
+        let matched = |id| raw.progress().find(|it| it.0 == id).map(|it| it.1.matched);
+        // A witness gets only what the leader has synced, but it would vote.
+        let synced = raw.reached_by_quorum(|id| match witnesses.ids.contains(&id) {
+            true => (!witnesses.stopped.contains(&id)).then_some(raw.last_index()),
+            false => matched(id).filter(|_| id != own),
+        });
+        self.follower_timer.tick(synced, raw.last_index());
+        let holds_back = matched(own) < Some(synced) || self.unstored_changes.has_any_up_to(synced);
+        holds_back && self.follower_timer.ticks() < self.params.election_ticks
     }
 
     pub(super) fn tick_leadership(&mut self, disk_stalled: bool) {
         let role = self.raw.basic_status().soft_state.state;
+        if role != StateRole::Leader {
+            self.follower_timer = FollowerTimer::default();
+        }
+        let is_overtaken = role == StateRole::Leader && self.is_overtaken();
         if disk_stalled {
             self.yield_leadership();
-        } else {
-            (self.stalled_ticks, self.stall_goal) = (0, None);
         }
         // An overtaken leader transfers its leadership, and steps down if that takes longer than an election timeout.
-        if disk_stalled
-            && role == StateRole::Leader
-            && (self.stalled_ticks > 0 || self.is_overtaken())
+        self.stalled_ticks = match disk_stalled && (is_overtaken || self.stalled_ticks > 0) {
+            true => self.stalled_ticks + 1,
+            false => 0,
+        };
+        if self.stalled_ticks == 1
+            && let Some(to) = self.best_follower()
         {
-            self.stalled_ticks += 1;
-            if let Some(to) = self.best_follower().filter(|_| self.stalled_ticks == 1) {
-                rare_branch!("a leader with a stalled disk transfers");
-                self.raw.transfer_leader(to);
-            }
+            rare_branch!("a leader with a stalled disk transfers");
+            self.raw.transfer_leader(to);
         }
         // While its disk is stalled, a member begins no campaign. A candidate waits for the sync of its vote.
         let gives_up = disk_stalled

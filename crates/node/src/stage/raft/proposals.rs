@@ -1,7 +1,7 @@
 //! Passes proposals to the core, holds them back while there is no leader, and finds those that were lost with one.
 
 use ferrite_injected_bugs::injected_bug;
-use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Message};
+use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message};
 use ferrite_witness::wire;
 use prost::Message as _;
 
@@ -50,15 +50,24 @@ impl<R> RaftStage<R> {
         effects
     }
 
-    /// Passes the proposals of a follower to the core, or holds them back during a transfer of leadership.
+    /// Passes the proposals of a follower to the core, or holds them back during a transfer of leadership. A membership change also
+    /// waits until this leader has applied a committed one: the follower may have answered that already, and raft would drop the next.
     pub(super) fn receive_forwarded(&mut self, message: Message, effects: &mut Effects<R>) {
-        if self.is_transferring() {
+        let is_change = |entry: &Entry| entry.entry_type != EntryType::EntryNormal as i32;
+        if self.is_transferring()
+            || (self.is_applying_change() && message.entries.iter().any(is_change))
+        {
             return self.hold_forwarded(message);
         }
         let is_own_removal = |entry| wire::removes(entry, self.params.id);
         if !(message.entries.iter().any(is_own_removal) && self.is_indispensable()) {
             self.receive(message, effects);
         }
+    }
+
+    fn is_applying_change(&self) -> bool {
+        let (pending, status) = (self.raw.pending_conf_index(), self.raw.basic_status());
+        status.applied.max(self.raw.config_index()) < pending && pending <= status.hard_state.commit
     }
 
     fn hold_forwarded(&mut self, message: Message) {

@@ -9,7 +9,7 @@ use ferrite_testkit::{
 
 use crate::durability::failpoints;
 use crate::maintenance::slow_disks::save_snapshot;
-use crate::{STABLE_ELECTION_MS, beside_others, http_get, put};
+use crate::{STABLE_ELECTION_MS, beside_others, put};
 
 fn with_failpoints(members: usize) -> Builder {
     (Cluster::builder().members(members)).variable("GOFAIL_HTTP", "127.0.0.1:0")
@@ -146,21 +146,17 @@ async fn a_single_member_whose_syncs_outlast_two_election_timeouts_keeps_leading
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_takes_the_next_change_at_once_although_the_leader_syncs_slowly() {
+#[ignore = "needs failpoints"]
+async fn a_follower_takes_the_next_change_at_once_although_the_leader_applies_slowly() {
     let _turn = beside_others().await;
-    let cluster = (Cluster::builder().members(3))
+    let cluster = with_failpoints(3)
         .election_ms(STABLE_ELECTION_MS)
         .extra_args(&["--strict-reconfig-check=false"])
-        .sync_time(Duration::ZERO)
         .start()
         .await;
     let leader = cluster.leader().await;
-    cluster
-        .member(leader)
-        .set_sync_time(Duration::from_millis(300));
-    cluster
-        .member((leader + 1) % 3)
-        .set_sync_time(Duration::from_millis(100));
+    let failpoints = failpoints::address(cluster.member(leader)).await;
+    failpoints::set(&failpoints, "beforeApplyOneConfChange", r#"sleep("500ms")"#);
     let client = cluster.client((leader + 1) % 3);
     let mut ports = Ports::default();
     let url = format!("http://127.0.0.1:{}", ports.take());
@@ -170,34 +166,24 @@ async fn a_follower_takes_the_next_change_at_once_although_the_leader_syncs_slow
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs failpoints"]
-async fn the_last_of_two_members_leads_although_its_removed_leader_has_told_it_no_commit() {
+async fn a_leader_whose_disk_hangs_at_the_commit_of_a_change_is_replaced() {
     let _turn = beside_others().await;
-    let cluster = with_failpoints(2)
-        .election_ms(2_000)
-        .extra_args(&["--strict-reconfig-check=false"])
-        .start()
-        .await;
+    let builder = with_failpoints(3).extra_args(&["--strict-reconfig-check=false"]);
+    let cluster = builder.start().await;
     let leader = cluster.leader().await;
-    let survivor = cluster.member(1 - leader);
-    let id = id_of(&cluster, leader).await;
-    wait_until("the leader has set the cluster's version", async || {
-        let version = http_get(survivor.endpoint(), "/version").await;
-        version.contains(r#""etcdcluster":"3.7"#)
-    })
-    .await;
-    // After this write it has the whole log. Its disk then takes the removal, and nothing after it.
-    put(&cluster.client(survivor.index()), "before", "v").await;
-    let failpoints = failpoints::address(survivor).await;
+    put(&cluster.client(leader), "before", "v").await;
+    // The first sync is that of the entry, and the second that of its commit index.
+    let failpoints = failpoints::address(cluster.member(leader)).await;
     failpoints::set(
         &failpoints,
         "walBeforeSync",
         r#"1*sleep("1ms")->sleep("10m")"#,
     );
-    calls::remove_member(&cluster.client(leader), id).await;
-    cluster.member(leader).kill9();
-    survivor.kill9();
-
-    survivor.start();
-    survivor.ready(WAIT_TIMEOUT).await;
-    put_until_accepted(&cluster.client(survivor.index()), "alone").await;
+    let mut ports = Ports::default();
+    let url = format!("http://127.0.0.1:{}", ports.take());
+    calls::add_member(
+        &cluster.client((leader + 1) % 3),
+        requests::add_learner(url),
+    )
+    .await;
 }
