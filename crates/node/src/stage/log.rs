@@ -175,7 +175,6 @@ impl LogStage {
             (&job.snapshot, job.hard_state, job.entries.first())
         {
             // Only this commit index makes the record count. Without it, a start would join the entries to the discarded log.
-            rare_branch!("a snapshot and entries in one write");
             let commit = first.index - 1;
             self.wal
                 .save(Some(&HardState { commit, ..state }), &[], false)?;

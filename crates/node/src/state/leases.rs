@@ -167,7 +167,7 @@ impl LeaseManager {
                         .map(|(id, lives)| (id, lives.remaining_ttl_seconds()))
                         .collect();
                     let timeout = self.election_timeout;
-                    if self.status.is_early() && !injected_bug!("early-leader-ends-leases") {
+                    if self.status.is_early() {
                         state.expiry.promote_early(term, now, timeout * 2, &leases);
                     } else {
                         state.expiry.promote(term, now, timeout, &leases);
