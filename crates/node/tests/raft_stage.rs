@@ -309,7 +309,7 @@ fn an_entry_is_applied_only_when_the_term_of_its_commit_is_stored() {
 }
 
 #[test]
-fn a_leader_with_a_stalled_disk_hands_over_only_to_a_quorum_with_fast_disks() {
+fn a_leader_with_a_stalled_disk_hands_over_only_to_a_quorum_that_is_an_election_timeout_ahead() {
     let acknowledges = |from, index| {
         let mut synced = fixtures::message(
             MessageType::MsgAppResp,
@@ -320,9 +320,12 @@ fn a_leader_with_a_stalled_disk_hands_over_only_to_a_quorum_with_fast_disks() {
         synced.index = index;
         Input::Peer(synced)
     };
-    for (followers, sync_ticks, hands_over) in
-        [(2..4, 5, true), (2..3, 5, false), (2..4, 15, false)]
-    {
+    for (followers, sync_ticks, hands_over) in [
+        (2..4, 5, true),
+        (2..3, 5, false),
+        (2..4, 25, false),
+        (2..4, 15, true),
+    ] {
         let mut stage = transferring();
         fail_transfer(&mut stage, tick());
         let last = stage.core().last_index();

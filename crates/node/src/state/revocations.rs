@@ -11,6 +11,8 @@ use prost::Message as _;
 /// The first byte of a revocation: the key of the field `lease_revoke`. Members encode fields in the order of their numbers, and
 /// the header has a higher one.
 const FIRST_BYTE: u8 = (9 << 3) | 2;
+/// The same for the field `lease_grant`.
+const GRANT_FIRST_BYTE: u8 = (8 << 3) | 2;
 
 /// Returns the lease that an entry revokes. Other entries are not decoded.
 pub(crate) fn revoked_by(entry: &Entry) -> Option<i64> {
@@ -19,6 +21,16 @@ pub(crate) fn revoked_by(entry: &Entry) -> Option<i64> {
     }
     let request = InternalRaftRequest::decode(entry.data.clone()).ok()?;
     Some(request.lease_revoke?.id)
+}
+
+/// Returns the lease that an entry grants. Other entries are not decoded.
+pub(crate) fn granted_by(entry: &Entry) -> Option<i64> {
+    if entry.data.first() != Some(&GRANT_FIRST_BYTE) || entry.entry_type() != EntryType::EntryNormal
+    {
+        return None;
+    }
+    let request = InternalRaftRequest::decode(entry.data.clone()).ok()?;
+    Some(request.lease_grant?.id)
 }
 
 /// What a leader knew when it made a decision about leases.

@@ -4,14 +4,35 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use ferrite_proto::etcdserverpb::InternalRaftRequest;
 use ferrite_proto::raftpb::Entry;
 use ferrite_proto::{LogIndex, MemberId, Term};
 use parking_lot::Mutex;
+use prost::Message as _;
 use tokio::sync::watch;
 
 /// How a request about users, roles or versions begins: with the key of the field `header`. Members encode fields in the order of
 /// their numbers, and all other requests have a lower one.
 const HEADER_KEY: [u8; 2] = [0xa2, 0x06];
+
+/// Whether an entry may change users or roles. Other requests about them are frequent, and must not delay a check of rights.
+fn changes_rights(entry: &Entry) -> bool {
+    let is_change = |it: InternalRaftRequest| {
+        it.auth_enable.is_some()
+            || it.auth_disable.is_some()
+            || it.auth_user_add.is_some()
+            || it.auth_user_delete.is_some()
+            || it.auth_user_change_password.is_some()
+            || it.auth_user_grant_role.is_some()
+            || it.auth_user_revoke_role.is_some()
+            || it.auth_role_add.is_some()
+            || it.auth_role_delete.is_some()
+            || it.auth_role_grant_permission.is_some()
+            || it.auth_role_revoke_permission.is_some()
+    };
+    entry.data.starts_with(&HEADER_KEY)
+        && InternalRaftRequest::decode(entry.data.clone()).is_ok_and(is_change)
+}
 
 /// The leader and the log indexes, as this member knows them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -118,7 +139,7 @@ impl Status {
 
     /// Notes entries that raft has appended. Call it before the next step of raft, which may commit them.
     pub fn note_appended(&self, entries: &[Entry]) {
-        if let Some(entry) = entries.iter().rfind(|it| it.data.starts_with(&HEADER_KEY)) {
+        if let Some(entry) = entries.iter().rfind(|it| changes_rights(it)) {
             self.rights_index.store(entry.index.0, Ordering::Release);
         }
     }

@@ -1,6 +1,4 @@
-//! Decides whether the disk of the log is stalled, and whether the disks of the other members are better.
-
-use ferrite_proto::LogIndex;
+//! Decides whether the disk of the log is stalled.
 
 /// Counts the ticks that one write of the log lasts. A paused process has no ticks, so its pause is not blamed on the disk.
 #[derive(Debug)]
@@ -27,33 +25,6 @@ impl StallDetector {
         self.ticks = if is_same { self.ticks + 1 } else { 0 };
         self.write = write;
         self.ticks >= self.election_ticks
-    }
-}
-
-/// Counts the ticks that a quorum without the leader needs to sync an entry. It times one entry after the other.
-#[derive(Debug, Clone, Default)]
-pub(super) struct FollowerTimer {
-    index: LogIndex,
-    ticks: usize,
-    previous_ticks: usize,
-}
-
-impl FollowerTimer {
-    /// Counts a tick at which that quorum has `synced` the log that ends at `last`.
-    pub(super) fn tick(&mut self, synced: LogIndex, last: LogIndex) {
-        if synced < self.index {
-            self.ticks += 1;
-            return;
-        }
-        self.previous_ticks = self.ticks;
-        if last > self.index {
-            (self.index, self.ticks) = (last, 0);
-        }
-    }
-
-    /// The time for the last entry that was timed, or that for the current one if it is longer.
-    pub(super) fn ticks(&self) -> usize {
-        self.ticks.max(self.previous_ticks)
     }
 }
 

@@ -6,7 +6,6 @@ use ferrite_proto::{LogIndex, MemberId};
 use ferrite_raft::StateRole;
 
 use super::RaftStage;
-use super::disk_stall::FollowerTimer;
 use super::succession::Succession;
 use crate::state::status::Leadership;
 
@@ -167,27 +166,28 @@ impl<R> RaftStage<R> {
         }
     }
 
-    /// Counts a tick, and returns whether the others would do better without this leader: they are a quorum, their syncs take less
-    /// than an election timeout, and its log holds back what they have.
+    /// Counts a tick, and returns whether this leader's log has held back for an election timeout what a quorum without it has synced.
+    /// Otherwise another leader would be no better, or could not be elected.
     fn is_overtaken(&mut self) -> bool {
-        let (raw, own, witnesses) = (&self.raw, self.params.id, &self.witnesses);
+        let (raw, own) = (&self.raw, self.params.id);
         let matched = |id| raw.progress().find(|it| it.0 == id).map(|it| it.1.matched);
         // A witness gets only what the leader has synced, but it would vote.
-        let synced = raw.reached_by_quorum(|id| match witnesses.ids.contains(&id) {
-            true => (!witnesses.stopped.contains(&id)).then_some(raw.last_index()),
+        let synced = raw.reached_by_quorum(|id| match self.witnesses.ids.contains(&id) {
+            true => self.is_heard(id).then_some(raw.last_index()),
             false => matched(id).filter(|_| id != own),
         });
-        self.follower_timer.tick(synced, raw.last_index());
-        let holds_back = matched(own) < Some(synced) || self.unstored_changes.has_any_up_to(synced);
-        holds_back && self.follower_timer.ticks() < self.params.election_ticks
+        let own_synced = matched(own).unwrap_or(LogIndex::MAX);
+        let holds_back =
+            raw.is_leader() && (own_synced < synced || self.unstored_changes.has_any_up_to(synced));
+        let earlier = self.held_back.filter(|(index, _)| *index == own_synced);
+        let ticks = earlier.map_or(1, |(_, ticks)| ticks + 1);
+        self.held_back = holds_back.then_some((own_synced, ticks));
+        holds_back && ticks >= self.params.election_ticks
     }
 
     pub(super) fn tick_leadership(&mut self, disk_stalled: bool) {
         let role = self.raw.basic_status().soft_state.state;
-        if role != StateRole::Leader {
-            self.follower_timer = FollowerTimer::default();
-        }
-        let is_overtaken = role == StateRole::Leader && self.is_overtaken();
+        let is_overtaken = self.is_overtaken();
         if disk_stalled {
             self.yield_leadership();
         }

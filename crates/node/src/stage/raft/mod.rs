@@ -35,11 +35,10 @@ use ferrite_raft::{
 };
 
 use super::invariants;
-use crate::state::revocations::{LeaseBasis, Revocations, revoked_by};
+use crate::state::revocations::{LeaseBasis, Revocations, granted_by, revoked_by};
 use crate::state::status::Leadership;
 use catch_up::CatchUp;
 use changes::UnstoredChanges;
-use disk_stall::FollowerTimer;
 use early_votes::EarlyVotes;
 use priority::Priorities;
 use proposals::Held;
@@ -107,7 +106,7 @@ pub enum Input<R> {
         term: Term,
         /// The request.
         proposal: Proposal,
-        /// The request is also dropped if the log revokes one of these leases after this basis.
+        /// The request is also dropped if the log revokes one of these leases after this basis, and grants its ID again.
         leases: LeaseBasis,
     },
     /// Propose a membership change. Its ID identifies the waiting caller.
@@ -286,6 +285,8 @@ pub struct RaftStage<R> {
     unstored_changes: UnstoredChanges,
     /// The revocations that this member has appended as the leader, as far as the log in memory reaches back.
     revocations: Revocations,
+    /// Those of them that a grant of the same ID follows.
+    reused_leases: Revocations,
     leadership: Leadership,
     last_leader: MemberId,
     held: VecDeque<Held>,
@@ -307,7 +308,8 @@ pub struct RaftStage<R> {
     read_context: u64,
     /// Ticks since the followers have overtaken the stalled write of this leader.
     stalled_ticks: usize,
-    follower_timer: FollowerTimer,
+    /// The last index that this leader has synced, and the ticks for which the others have been further.
+    held_back: Option<(LogIndex, usize)>,
     is_replaced: bool,
     fault_told: bool,
 }
@@ -330,6 +332,7 @@ impl<R> RaftStage<R> {
             deferred: None,
             unstored_changes,
             revocations: Revocations::default(),
+            reused_leases: Revocations::default(),
             leadership: Leadership::default(),
             last_leader: MemberId::NONE,
             held: VecDeque::new(),
@@ -345,7 +348,7 @@ impl<R> RaftStage<R> {
             rounds: VecDeque::new(),
             read_context,
             stalled_ticks: 0,
-            follower_timer: FollowerTimer::default(),
+            held_back: None,
             is_replaced: false,
             fault_told: false,
         }
@@ -420,7 +423,7 @@ impl<R> RaftStage<R> {
         let its_term = self.raw.is_leader() && self.raw.basic_status().hard_state.term == term;
         let is_unknown = leases.applied < self.log_start();
         let is_outdated =
-            |id: &i64| is_unknown || self.revocations.last(*id) > Some(leases.applied);
+            |id: &i64| is_unknown || self.reused_leases.last(*id) > Some(leases.applied);
         let is_valid = (its_term || injected_bug!("expire-when-deposed"))
             && !leases.ids.iter().any(is_outdated);
         if !is_valid || self.raw.propose(proposal.data).is_err() {
@@ -435,12 +438,16 @@ impl<R> RaftStage<R> {
 
     fn note_revocations(&mut self, entries: &[Entry]) {
         if !self.raw.is_leader() {
-            self.revocations = Revocations::default();
+            (self.revocations, self.reused_leases) = Default::default();
             return;
         }
         for entry in entries {
             if let Some(id) = revoked_by(entry) {
                 self.revocations.add(id, entry.index, self.log_start());
+            } else if let Some(id) = granted_by(entry)
+                && let Some(revoked_at) = self.revocations.last(id)
+            {
+                self.reused_leases.add(id, revoked_at, self.log_start());
             }
         }
     }

@@ -181,6 +181,11 @@ impl<R> RaftStage<R> {
             || (is_new && has_acknowledged && !self.witnesses.ids.contains(&id))
     }
 
+    /// For a leader: whether a voter answers its heartbeats.
+    pub(super) fn is_heard(&self, id: MemberId) -> bool {
+        (self.priorities.followers.get(&id)).is_some_and(|it| it.heard_ticks > 0)
+    }
+
     /// Whether a witness leaves only this member to succeed the last leader.
     fn is_only_successor(&self) -> bool {
         let is_out = |id: &MemberId| {

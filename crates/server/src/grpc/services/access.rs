@@ -60,6 +60,9 @@ impl LocalMember {
     /// Returns the status for the client.
     pub async fn refresh_rights(&self) -> Result<(), Status> {
         let index = self.node.status().rights_index();
+        if index <= self.node.published().position().index {
+            return Ok(());
+        }
         // Boxed, so that the futures of the calls stay small.
         let applied = Box::pin(self.node.catch_up_as_leader(index)).await;
         applied.map_err(|error| status::status(&error))
@@ -85,9 +88,7 @@ impl LocalMember {
     /// # Errors
     /// Returns the status for the client.
     pub async fn require_admin(&self, caller: &Caller) -> Result<(), Status> {
-        if self.node.auth().enabled() {
-            self.refresh_rights().await?;
-        }
+        self.refresh_rights().await?;
         let auth_info = self.auth_info(caller).await;
         let auth_info = auth_info.map_err(|error| status::status(&error))?;
         let state = self.node.auth().state();

@@ -53,6 +53,7 @@ impl LeaseService {
         self.member.admit(request.metadata(), false)?;
         self.member.check_quota(LEASE_GRANT_COST)?;
         let caller = Caller::of(&request);
+        self.member.refresh_rights().await?;
         self.member.require_user(&caller).await?;
         let request = request.into_inner();
         caller.record().audit(|entry| {
@@ -99,6 +100,7 @@ impl LeaseService {
     /// Checks permission on this member, because a renewal forwarded to the leader carries no user.
     async fn authorize_renewal(&self, caller: &Caller, id: i64) -> Result<(), Status> {
         let node = &self.member.node;
+        self.member.refresh_rights().await?;
         if !node.auth().enabled() {
             return Ok(());
         }

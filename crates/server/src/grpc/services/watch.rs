@@ -142,6 +142,10 @@ impl WatchService {
                 request = incoming.message(), if half_open => match request {
                     Ok(Some(request)) => {
                         let span = spans.start(&request);
+                        if matches!(request.request_union, Some(RequestUnion::CreateRequest(_))) {
+                            // A timeout ends the stream, and the client resumes it. A refused watcher would end for good.
+                            self.member.refresh_rights().await?;
+                        }
                         let response = self.request(&stream, call, &mut long_keys, request).await;
                         record.count(outcome(response.as_ref()));
                         if let Some(response) = response {
@@ -256,7 +260,6 @@ impl WatchService {
             [] => &[0],
             key => key,
         };
-        self.member.refresh_rights().await?;
         let judged = self.member.authorize_read(caller, |state, who| {
             state.is_range_permitted(who, key, &request.range_end)
         });

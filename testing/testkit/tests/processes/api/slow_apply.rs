@@ -418,3 +418,50 @@ async fn a_leader_that_is_cut_off_answers_no_renewal() {
     cluster.heal();
     assert_eq!(renewed_ttl(&client, 1).await, TTL);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_slow_leader_refuses_an_anonymous_client_once_a_follower_has_enabled_authentication() {
+    let _turn = beside_others().await;
+    let (cluster, leader, follower) = three_members().await;
+    before_entries(&cluster, leader, r#"sleep("300ms")"#).await;
+    switch_on(&cluster.client(follower)).await;
+    let anonymous = cluster.client(leader);
+    let (mut maintenance, mut leases) = (anonymous.maintenance(), anonymous.lease());
+    let (snapshot, granted) = tokio::join!(
+        async {
+            maintenance
+                .snapshot(pb::SnapshotRequest {})
+                .await?
+                .into_inner()
+                .message()
+                .await
+        },
+        leases.lease_grant(pb::LeaseGrantRequest { id: 1, ttl: TTL })
+    );
+    assert!(snapshot.is_err() && granted.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn refused_revocations_do_not_keep_a_lease_alive() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().members(3).extra_args(&[CHEAP]);
+    let cluster = builder.variable("GOFAIL_HTTP", "127.0.0.1:0").start().await;
+    let leader = cluster.leader().await;
+    let follower = (leader + 1) % 3;
+    let (root, user) = root_and_user(&cluster.client(leader)).await;
+    let [root, user] = [root, user].map(|token| with_token(&cluster, follower, &token));
+    calls::grant(&root, 1, 4).await;
+    attach(&root, "key", 1).await;
+    before_entries(&cluster, leader, r#"sleep("60ms")"#).await;
+    wait_until("the lease expires", async || {
+        let _refused = user
+            .lease()
+            .lease_revoke(pb::LeaseRevokeRequest { id: 1 })
+            .await;
+        tokio::time::sleep(Duration::from_millis(30)).await;
+        get(&root, "key").await.is_none()
+    })
+    .await;
+}
