@@ -29,6 +29,7 @@ impl Node {
     /// # Errors
     /// [`Error`].
     pub async fn add_member(&self, member: Member) -> Result<Vec<pb::Member>, Error> {
+        self.catch_up_with_members().await?;
         if self.config().strict_reconfig_check {
             let cluster = self.published().cluster();
             if !member.is_learner && !cluster.is_ready_to_add_voter() {
@@ -53,6 +54,7 @@ impl Node {
     /// # Errors
     /// [`Error`].
     pub async fn remove_member(&self, id: MemberId) -> Result<Vec<pb::Member>, Error> {
+        self.catch_up_with_members().await?;
         if self.config().strict_reconfig_check {
             self.may_remove(id)?;
         }
@@ -66,6 +68,11 @@ impl Node {
             }
             outcome => outcome,
         }
+    }
+
+    /// A follower may have answered a change that this leader has not applied. The checks must see it, and raft would drop the next.
+    async fn catch_up_with_members(&self) -> Result<(), Error> {
+        self.catch_up_as_leader(self.status().committed()).await
     }
 
     fn may_remove(&self, id: MemberId) -> Result<(), Error> {
@@ -93,6 +100,7 @@ impl Node {
         id: MemberId,
         peer_urls: Vec<String>,
     ) -> Result<Vec<pb::Member>, Error> {
+        self.catch_up_with_members().await?;
         // With `--join`, a voter counts in no majority from the moment at which its move is in the log.
         let cluster = self.published().cluster();
         let is_connected = |it: &&Member| {
@@ -136,6 +144,7 @@ impl Node {
         if !self.status().is_leader() {
             return Err(Error::NotLeader);
         }
+        self.catch_up_with_members().await?;
         let cluster = self.published().cluster();
         let matched = self.status().matched();
         let (member, leader) = (matched.get(&id), matched.get(&self.member_id()));
