@@ -20,7 +20,7 @@ use super::disk::Disk;
 use super::engine::DatabaseView;
 use super::index_file::Location;
 use super::members;
-use super::metadata::{DatabaseMetadata, store_missing_term};
+use super::metadata::{DatabaseMetadata, store_term};
 use super::snapshot::Manifest;
 use crate::config::{Config, DatabaseOptions};
 use crate::state::progress::Progress;
@@ -145,7 +145,7 @@ impl Incoming {
         let backend = Backend::new(engine.view().map_err(damaged)?);
         Store::restore(backend, &mut NoLeases, RestoreOptions::default()).map_err(damaged)?;
         members::replace(&engine, stored, cluster)
-            .and_then(|()| store_missing_term(&engine, self.term))
+            .and_then(|()| store_term(&engine, self.term))
             .and_then(|()| engine.db().rewrite_stamp())
             .map_err(|error| error.to_string())
     }

@@ -143,10 +143,11 @@ impl DatabaseMetadata {
         }
     }
 
-    /// Whether no etcd before 3.6 can have written the members. Otherwise the version-2 store decides.
+    /// Whether no etcd before 3.6 can have written the members. Otherwise the version-2 store decides. etcd 3.5 keeps the
+    /// storage version of a backup that it has restored, so the cluster version counts first.
     pub fn has_reliable_members(&self) -> bool {
-        let newest = self.storage_version.max(self.cluster.version);
-        !self.cluster.members.is_empty() && newest >= Some(STORAGE_VERSION_SINCE)
+        let version = self.cluster.version.or(self.storage_version);
+        !self.cluster.members.is_empty() && version >= Some(STORAGE_VERSION_SINCE)
     }
 
     /// The cluster version.
@@ -160,15 +161,15 @@ impl DatabaseMetadata {
     }
 }
 
-/// Stores the `term` of the applied index in a database that has none, such as that of etcd 3.4. A raft snapshot takes its term from the file.
+/// Stores the `term` of the applied index in a database that has another one or none: etcd 3.4 never writes it. A raft snapshot takes its term from the file.
 ///
 /// # Errors
 /// The database is damaged or cannot be written.
-pub(crate) fn store_missing_term(engine: &Engine, term: Term) -> Result<(), ferrite_bolt::Error> {
+pub(crate) fn store_term(engine: &Engine, term: Term) -> Result<(), ferrite_bolt::Error> {
     let (backend, key) = (Backend::new(engine.view()?), schema::TERM.as_bytes());
-    let is_missing = (backend.get(Bucket::Meta, key))
-        .is_ok_and(|stored| stored.is_none_or(|bytes| bytes.iter().all(|byte| *byte == 0)));
-    if !is_missing || term == Term::ZERO {
+    let differs = (backend.get(Bucket::Meta, key))
+        .is_ok_and(|stored| stored.is_none_or(|bytes| bytes[..] != term.0.to_be_bytes()));
+    if !differs || term == Term::ZERO {
         return Ok(());
     }
     backend.put(Bucket::Meta, key, &term.0.to_be_bytes());

@@ -51,7 +51,7 @@ use crate::database::disk::Disk;
 use crate::database::engine::{DatabaseView, Engine};
 use crate::database::fault_marker::Marker;
 use crate::database::history_file::{Found, HistoryFile, read_identity};
-use crate::database::metadata::{DatabaseMetadata, store_missing_term};
+use crate::database::metadata::{DatabaseMetadata, store_term};
 use crate::database::{damage, defrag, members};
 use crate::pacing::constants::ZEROING_PAUSE;
 use crate::state::ids::IdGenerator;
@@ -574,7 +574,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
             }
         }
     } else {
-        if progress.term == Term::ZERO && progress.index > LogIndex::ZERO {
+        if progress.index > LogIndex::ZERO {
             progress.term = term_of(&recovered.entries, progress.index).unwrap_or(record.term);
         }
         if recovered.hard_state.commit < progress.index {
@@ -656,7 +656,7 @@ fn correct_database(
     term: Term,
 ) -> Result<(), StartError> {
     members::replace(engine, stored, cluster)
-        .and_then(|()| store_missing_term(engine, term))
+        .and_then(|()| store_term(engine, term))
         .map_err(|source| StartError::Database {
             path: config.database(),
             source,
