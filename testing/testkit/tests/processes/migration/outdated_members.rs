@@ -227,3 +227,49 @@ async fn a_snapshot_right_after_a_takeover_of_etcd_3_4_has_a_term() {
     assert_lists_voters(&cluster, 2, 3).await;
     assert!(behind.log_contains("applied snapshot"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
+async fn a_member_that_etcd_3_5_has_promoted_after_restoring_a_newer_backup_votes() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().kinds(&[Ferrite, Etcd35]);
+    let cluster = builder
+        .extra_args(&["--strict-reconfig-check=false"])
+        .build();
+    let (first, alone) = (cluster.member(0), cluster.initial_cluster(&[0]));
+    first.start_once_with(std::slice::from_ref(&alone));
+    first.ready(WAIT_TIMEOUT).await;
+    wait_until("the database has a storage version", async || {
+        !calls::status(&cluster.client(0))
+            .await
+            .storage_version
+            .is_empty()
+    })
+    .await;
+    first.terminate().await;
+    let backup = cluster.scratch().join("backup");
+    std::fs::rename(first.data_dir(), &backup).expect("a directory");
+    let restored = Command::new(Etcd35.server().with_file_name("etcdutl"))
+        .args(["snapshot", "restore", "--skip-hash-check", &alone])
+        .arg(backup.join("member/snap/db"))
+        .args([
+            "--name",
+            first.name(),
+            "--initial-advertise-peer-urls",
+            first.peer_url(),
+            "--data-dir",
+        ])
+        .arg(first.data_dir())
+        .output();
+    assert!(
+        restored.as_ref().is_ok_and(|it| it.status.success()),
+        "{restored:?}"
+    );
+
+    first.start_as_with(Etcd35, &[&alone]);
+    first.ready(WAIT_TIMEOUT).await;
+    add(&cluster, 1, &[]).await;
+    first.terminate().await;
+    first.start_as_with(Ferrite, &[HOLD]);
+    assert_lists_voters(&cluster, 0, 2).await;
+}
