@@ -21,8 +21,7 @@ impl StreamProgress {
 
     /// The revision that must be published before a notification, if it is a later one than `published`.
     pub(crate) fn awaited(&self, published: i64) -> Option<i64> {
-        let waits = published < self.reached && !injected_bug!("progress-behind-history");
-        waits.then_some(self.reached)
+        (published < self.reached).then_some(self.reached)
     }
 
     /// Whether history may be sent before the queue.

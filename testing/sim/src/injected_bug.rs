@@ -133,7 +133,6 @@ const PRODUCTION_BUGS: &[&str] = &[
     "deadlines-follow-batch",
     "lease-missing-without-read",
     "renewal-passes-revocation",
-    "progress-behind-history",
     "history-passes-progress",
 ];
 
