@@ -17,21 +17,24 @@ const SEEDS_MAX_INSIDE: u64 = 20_000;
 #[cfg(feature = "mutations")]
 const FIRST_SEEDS: &[(&str, u64)] = &[
     ("accept-bad-checksum", 146),
-    ("append-without-term-check", 138),
-    ("apply-change-before-commit-is-stored", 191),
+    ("append-without-term-check", 147),
+    ("apply-change-before-commit-is-stored", 678),
+    ("checksums-are-ignored", 223),
     ("confirm-by-any-answer", 3_367),
     ("force-is-repeated", 90),
     ("go-on-without-log", 1_207),
-    ("lead-before-own-vote", 171),
+    ("lead-before-own-vote", 331),
+    ("lost-value-gets-checksum", 452),
     ("mover-counts-at-once", 89),
     ("old-change-after-snapshot", 133),
+    ("only-metadata-is-checked", 128),
     ("repair-forgets-entries", 1_222),
     ("replacement-is-final", 80),
-    ("scrub-keeps-damaged-segment", 397),
+    ("scrub-keeps-damaged-segment", 474),
     ("scrub-removes-needed-segment", 652),
     ("stalled-leader-renews", 93),
-    ("unreadable-is-absent", 1_377),
-    ("unreadable-log-is-none", 163),
+    ("unreadable-is-absent", 1_593),
+    ("unreadable-log-is-none", 182),
 ];
 
 /// Returns the first of these seeds that finds the bug, with the violation.
