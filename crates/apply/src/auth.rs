@@ -21,8 +21,8 @@ pub(crate) fn caller(request: &InternalRaftRequest) -> AuthInfo {
         })
 }
 
-/// Whether only root may make this request. Other requests are checked by the keys or leases that they concern.
-fn needs_admin(request: &InternalRaftRequest) -> bool {
+/// Whether a request may change users or roles, or whether rights are checked.
+pub fn changes_rights(request: &InternalRaftRequest) -> bool {
     request.auth_enable.is_some()
         || request.auth_disable.is_some()
         || request.auth_user_add.is_some()
@@ -34,8 +34,11 @@ fn needs_admin(request: &InternalRaftRequest) -> bool {
         || request.auth_role_grant_permission.is_some()
         || request.auth_role_revoke_permission.is_some()
         || request.auth_role_delete.is_some()
-        || request.auth_user_list.is_some()
-        || request.auth_role_list.is_some()
+}
+
+/// Whether only root may make this request. Other requests are checked by the keys or leases that they concern.
+fn needs_admin(request: &InternalRaftRequest) -> bool {
+    changes_rights(request) || request.auth_user_list.is_some() || request.auth_role_list.is_some()
 }
 
 /// From this cluster version on, tokens contain the index before that of their entry, as in etcd since 3.5.3.

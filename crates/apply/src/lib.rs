@@ -16,6 +16,7 @@ pub use alarms::{Alarms, MemberAlarm};
 pub use applier::{
     Applied, AppliedPosition, Applier, AssignedToken, Config, Effect, StateError, conf_state_json,
 };
+pub use auth::changes_rights;
 pub use error::ApplyError;
 pub use ferrite_auth::{AuthResponse as AuthAnswer, ROOT, State as AuthState, View as AuthView};
 pub use ferrite_lease::{Lessor, View as LeaseView};

@@ -128,6 +128,15 @@ pub fn receiving(source: &str) -> Wait {
     )
 }
 
+/// The wait for the installation of a fetched database with this applied index.
+pub fn installing(index: LogIndex) -> Wait {
+    wait(
+        format_args!("a fetched one is installed once this member has the log up to entry {index}"),
+        "If the cluster has a leader, nothing has to be done. Otherwise start the other members. If they are damaged too, \
+        restore a backup or a snapshot",
+    )
+}
+
 /// What a member states about its database.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Offer {

@@ -529,11 +529,13 @@ impl Registry {
                 self.drop_oldest_queues();
             }
         }
-        while let Some((stream, _)) = self
-            .pending_progress
-            .iter()
-            .find(|(_, revision)| **revision <= self.published)
-            .map(|(stream, revision)| (*stream, *revision))
+        self.answer_pending_progress();
+    }
+
+    /// Answers the progress requests whose revision is published.
+    fn answer_pending_progress(&mut self) {
+        while let Some((&stream, _)) =
+            (self.pending_progress.iter()).find(|(_, revision)| **revision <= self.published)
         {
             self.pending_progress.remove(&stream);
             self.answer_progress(stream);
@@ -690,11 +692,7 @@ impl Registry {
             }
             self.wake_up(id);
         }
-        let asked: Vec<StreamId> = self.pending_progress.keys().copied().collect();
-        for stream in asked {
-            self.pending_progress.remove(&stream);
-            self.answer_progress(stream);
-        }
+        self.answer_pending_progress();
     }
 
     /// Handles a client's progress request. If every watcher of the stream is synced and past its start revision, one

@@ -379,6 +379,19 @@ fn the_streams_that_are_furthest_behind_lose_their_queues_first() {
     assert_eq!(told(&mut registry, streams[3]), ["0@9:k9", "-1@9"]);
 }
 
+/// The store can be ahead of a snapshot of which the registry has not heard.
+#[test]
+fn a_snapshot_does_not_answer_a_progress_request_for_a_later_revision() {
+    let mut registry = Registry::new(Limits::default(), 20);
+    let stream = registry.open();
+    registry.create(stream, &create("k", 0), 20).unwrap();
+    registry.request_progress(stream, 21);
+    registry.snapshot_installed(20);
+    assert_eq!(told(&mut registry, stream), [""; 0]);
+    publish(&mut registry, 21, &["other"]);
+    assert_eq!(told(&mut registry, stream), ["-1@21"]);
+}
+
 /// WA-22: after a snapshot, all watchers read history, except those with a future start revision.
 #[test]
 fn after_a_snapshot_all_but_future_watchers_read_history() {

@@ -294,6 +294,15 @@ impl World {
             Owner::Client(client) if request.compaction.is_none() => {
                 self.propose_in_turn(member_index, client, Proposal { id, data });
             }
+            Owner::Lease(_) if request.lease_checkpoint.is_some() => {
+                let running = self.members[member_index].running.as_ref();
+                let input = Input::ProposeInTerm {
+                    term: running.map_or(Term::ZERO, |running| running.status.term()),
+                    proposal: Proposal { id, data },
+                    leases: LeaseBasis::default(),
+                };
+                self.push_raft(member_index, input);
+            }
             _ => self.push_raft(member_index, Input::Propose(Proposal { id, data })),
         }
         id

@@ -99,6 +99,7 @@ async fn revoke_and_checkpoint(node: &Node, under_way: &mut JoinSet<()>) {
 async fn propose_checkpoints(node: &Node, term: Term) {
     let leases = node.leases();
     for _ in 0..CHECKPOINT_BATCHES_MAX {
+        let _checkpointing = leases.checkpointing.lock().await;
         let (checkpoints, basis, more) = leases.take_checkpoints(Instant::now());
         if !checkpoints.is_empty() {
             let request = InternalRaftRequest {

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use ferrite_apply::ApplyError;
 use ferrite_lease::CHECKPOINTS_MAX;
 use ferrite_peer::Purpose;
-use ferrite_proto::MemberId;
 use ferrite_proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseKeepAliveRequest,
     LeaseKeepAliveResponse,
 };
+use ferrite_proto::{MemberId, Term};
 use futures_util::future::join_all;
 use http::StatusCode;
 use prost::Message as _;
@@ -213,6 +213,7 @@ impl Node {
     /// Answers the open renewals that need not wait for the apply stage. Every lease is extended before the first one waits.
     async fn try_renewals(&self, renewals: &mut [Renewal], has_read: bool) -> Result<Waits, Error> {
         let leases = &self.0.links.leases;
+        let term = self.status().term();
         let check = LeaderCheck::for_renewal(self.status());
         let (mut renewed, mut waits) = (Vec::new(), Waits::default());
         for renewal in renewals.iter_mut().filter(|renewal| renewal.is_open()) {
@@ -238,7 +239,7 @@ impl Node {
         let checkpointed: Vec<i64> = ids.filter(|id| leases.has_checkpoint(*id)).collect();
         for ids in checkpointed.chunks(CHECKPOINTS_MAX) {
             // Boxed, because a proposal is large and seldom needed.
-            Box::pin(self.clear_checkpoints(ids)).await?;
+            Box::pin(self.clear_checkpoints(term, ids)).await?;
         }
         for (renewal, ttl) in renewed {
             renewal.ttl = Some(ttl);
@@ -260,7 +261,9 @@ impl Node {
     /// Clears the checkpointed remaining TTLs of renewed leases, so that the next leader starts from the full TTL.
     /// This costs one log entry after each checkpoint. Members write checkpoints only with etcd's feature gate
     /// LeaseCheckpoint.
-    async fn clear_checkpoints(&self, ids: &[i64]) -> Result<(), Error> {
+    ///
+    /// The entry belongs to the `term` of the renewals. A later leader has set its deadlines before it could apply a forwarded one.
+    async fn clear_checkpoints(&self, term: Term, ids: &[i64]) -> Result<(), Error> {
         let cleared = |&id| LeaseCheckpoint {
             id,
             remaining_ttl: 0,
@@ -270,8 +273,13 @@ impl Node {
             lease_checkpoint: Some(LeaseCheckpointRequest { checkpoints }),
             ..InternalRaftRequest::default()
         };
+        let checkpointing = self.0.links.leases.checkpointing.lock().await;
         let proposed = Instant::now();
-        self.propose(request).await?;
+        drop(checkpointing);
+        match self.propose_in_term(term, request).await {
+            Err(Error::Dropped) => return Err(Error::NotPrimary),
+            outcome => outcome?,
+        };
         for id in ids {
             self.0.links.leases.checkpoint_cleared(*id, proposed);
         }

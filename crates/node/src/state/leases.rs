@@ -59,6 +59,8 @@ pub struct LeaseManager {
     state: Mutex<State>,
     /// Signalled when the next deadline is earlier than before.
     pub(crate) wake: Notify,
+    /// Held while checkpoints are computed and proposed. An entry that clears one of them must follow it in the log.
+    pub(crate) checkpointing: tokio::sync::Mutex<()>,
     pub(crate) stopping: watch::Sender<bool>,
 }
 
@@ -122,6 +124,7 @@ impl LeaseManager {
                 checkpointed: BTreeMap::new(),
             }),
             wake: Notify::new(),
+            checkpointing: tokio::sync::Mutex::default(),
             stopping: watch::Sender::new(false),
         }
     }

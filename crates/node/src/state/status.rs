@@ -17,21 +17,9 @@ const HEADER_KEY: [u8; 2] = [0xa2, 0x06];
 
 /// Whether an entry may change users or roles. Other requests about them are frequent, and must not delay a check of rights.
 fn changes_rights(entry: &Entry) -> bool {
-    let is_change = |it: InternalRaftRequest| {
-        it.auth_enable.is_some()
-            || it.auth_disable.is_some()
-            || it.auth_user_add.is_some()
-            || it.auth_user_delete.is_some()
-            || it.auth_user_change_password.is_some()
-            || it.auth_user_grant_role.is_some()
-            || it.auth_user_revoke_role.is_some()
-            || it.auth_role_add.is_some()
-            || it.auth_role_delete.is_some()
-            || it.auth_role_grant_permission.is_some()
-            || it.auth_role_revoke_permission.is_some()
-    };
     entry.data.starts_with(&HEADER_KEY)
-        && InternalRaftRequest::decode(entry.data.clone()).is_ok_and(is_change)
+        && InternalRaftRequest::decode(entry.data.clone())
+            .is_ok_and(|request| ferrite_apply::changes_rights(&request))
 }
 
 /// The leader and the log indexes, as this member knows them.

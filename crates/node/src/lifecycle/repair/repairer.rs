@@ -173,7 +173,9 @@ impl Repairer {
         });
         if let Some(Ok(message)) = &fetched {
             self.phase = Phase::Replacing;
-            return (around.order)(Order::Replace(fetch::metadata_of(message).index));
+            let index = fetch::metadata_of(message).index;
+            (around.config.presence).set_wait(Topic::Repair, Some(rules::installing(index)));
+            return (around.order)(Order::Replace(index));
         }
         (around.order)(Order::Release);
         // A correction is less certain than a verified copy, so it comes last.

@@ -290,25 +290,29 @@ async fn a_resumed_leader_revokes_no_lease_that_its_successor_renews() {
     let cluster = Cluster::builder().members(3).in_cloud().start().await;
     let old = cluster.leader().await;
     let client = cluster.client((old + 1) % 3);
+    // One after the other, the grants could take longer than the first lease lives.
+    let mut granting = tokio::task::JoinSet::new();
     for id in 1..=40 {
-        grant(&client, id, 4).await;
-        put_on(&client, id, &format!("k{id}")).await;
+        let client = client.clone();
+        granting.spawn(async move {
+            grant(&client, id, 4).await;
+            put_on(&client, id, &format!("k{id}")).await;
+        });
     }
+    granting.join_all().await;
     cluster.member(old).pause();
     let paused = Instant::now();
     let mut resumed = false;
     while paused.elapsed() < Duration::from_secs(12) {
+        let mut renewing = tokio::task::JoinSet::new();
         for id in 1..=40 {
+            let client = client.clone();
+            renewing.spawn(async move { (id, renew(&client, id).await) });
+        }
+        for (id, answer) in renewing.join_all().await {
             // There is no leader for a while; the test only needs to ask the next one in time.
-            match renew(&client, id).await {
-                Ok(ttl) => assert_eq!(
-                    ttl,
-                    4,
-                    "lease {id} is gone {:?} after the pause",
-                    paused.elapsed()
-                ),
-                Err(_) => break,
-            }
+            let (ttl, since) = (answer.unwrap_or(4), paused.elapsed());
+            assert_eq!(ttl, 4, "lease {id} is gone {since:?} after the pause");
         }
         if !resumed && paused.elapsed() > Duration::from_secs(7) {
             // By the old leader's clock all leases have expired.

@@ -2,6 +2,7 @@
 //!
 //! A database of etcd 3.4 also lacks the term of its applied index.
 
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ferrite_testkit::{
@@ -116,31 +117,39 @@ async fn members_that_etcd_3_5_has_promoted_vote_after_a_transfer_and_after_a_ta
     assert_recovers_as_voter(cluster.member(1));
 }
 
-/// Restores member 1 from the database of member 0 with etcd 3.4, lets it serve, and stops it.
-async fn restored_by_etcd_3_4() -> Cluster {
-    let cluster = Cluster::builder().kinds(&[Etcd34, Etcd34]).build();
-    let (old, restored) = (cluster.member(0), cluster.member(1));
-    old.start_once_with(&[cluster.initial_cluster(&[0])]);
-    old.ready(WAIT_TIMEOUT).await;
-    old.terminate().await;
+/// Lets a member serve alone, and stops it. Returns a copy of its database.
+async fn database_of(cluster: &Cluster, index: usize, kind: ServerKind) -> PathBuf {
+    let member = cluster.member(index);
+    member.start_as_with(kind, &[&cluster.initial_cluster(&[index])]);
+    member.ready(WAIT_TIMEOUT).await;
+    member.terminate().await;
+    let copy = cluster.scratch().join("backup.db");
+    std::fs::copy(member.data_dir().join("member/snap/db"), &copy).expect("a copy");
+    copy
+}
+
+/// Restores a member of a cluster with these members.
+fn restore_by_etcd_3_4(cluster: &Cluster, index: usize, members: &[usize], database: &Path) {
+    let restored = cluster.member(index);
     let status = Command::new(Etcd34.server().with_file_name("etcdctl"))
-        .args([
-            "snapshot",
-            "restore",
-            "--skip-hash-check",
-            "--name",
-            restored.name(),
-        ])
-        .arg(old.data_dir().join("member/snap/db"))
-        .arg("--data-dir")
+        .args(["snapshot", "restore", "--skip-hash-check"])
+        .arg(database)
+        .args(["--name", restored.name(), "--data-dir"])
         .arg(restored.data_dir())
         .args(["--initial-advertise-peer-urls", restored.peer_url()])
-        .arg(cluster.initial_cluster(&[1]))
+        .arg(cluster.initial_cluster(members))
         .output();
     assert!(
         status.as_ref().is_ok_and(|it| it.status.success()),
         "{status:?}"
     );
+}
+
+/// Restores member 1 from the database of member 0 with etcd 3.4, lets it serve, and stops it.
+async fn restored_by_etcd_3_4() -> Cluster {
+    let cluster = Cluster::builder().kinds(&[Etcd34, Etcd34]).build();
+    let restored = cluster.member(1);
+    restore_by_etcd_3_4(&cluster, 1, &[1], &database_of(&cluster, 0, Etcd34).await);
     restored.start();
     restored.ready(WAIT_TIMEOUT).await;
     put(&cluster.client(1), "k", "v").await;
@@ -212,7 +221,30 @@ async fn a_start_names_a_voter_that_version_3_6_has_kept_from_before_a_restore()
 async fn a_snapshot_right_after_a_takeover_of_etcd_3_4_has_a_term() {
     let _turn = beside_others().await;
     let builder = Cluster::builder().kinds(&[Etcd34; 3]).snapshot_count(10);
-    let cluster = builder.start().await;
+    assert_snapshot_works_after_takeover(&builder.start().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_34, ETCD_35_DIR"]
+async fn a_snapshot_does_not_have_the_term_of_a_backup_that_etcd_3_4_has_restored() {
+    let _turn = beside_others().await;
+    let builder = Cluster::builder().kinds(&[Etcd34; 3]).snapshot_count(10);
+    let cluster = builder.build();
+    let backup = database_of(&cluster, 0, Etcd35).await;
+    std::fs::remove_dir_all(cluster.member(0).data_dir()).expect("a directory");
+    for index in 0..3 {
+        restore_by_etcd_3_4(&cluster, index, &[0, 1, 2], &backup);
+        cluster.member(index).start_as(Etcd34);
+    }
+    // The term rises above that of the backup.
+    for index in [1, 0] {
+        cluster.move_leader(index).await;
+    }
+    assert_snapshot_works_after_takeover(&cluster).await;
+}
+
+/// Takes over two members of etcd 3.4, of which one needs a snapshot.
+async fn assert_snapshot_works_after_takeover(cluster: &Cluster) {
     let (ahead, behind) = (cluster.member(0), cluster.member(2));
     behind.terminate().await;
     cluster.leader().await;
@@ -224,7 +256,7 @@ async fn a_snapshot_right_after_a_takeover_of_etcd_3_4_has_a_term() {
 
     ahead.start_as(Ferrite);
     behind.start_as(Ferrite);
-    assert_lists_voters(&cluster, 2, 3).await;
+    assert_lists_voters(cluster, 2, 3).await;
     assert!(behind.log_contains("applied snapshot"));
 }
 

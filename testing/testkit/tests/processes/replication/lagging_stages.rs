@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ferrite_testkit::ServerKind::{Ferrite, Witness};
 use ferrite_testkit::calls::client_with_timeout;
 use ferrite_testkit::{
     Builder, Cluster, Ports, WAIT_TIMEOUT, calls, pb, put_until_accepted, requests, wait_until,
@@ -143,6 +144,24 @@ async fn a_single_member_whose_syncs_outlast_two_election_timeouts_keeps_leading
     failpoints::set(&failpoints, "walBeforeSync", r#"1*sleep("3s")"#);
     put_until_accepted(&cluster.client(0), "slow").await;
     assert_eq!(cluster.leader_and_term().await, before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_leader_with_a_slow_disk_keeps_leading_while_its_witness_is_silent() {
+    let _turn = beside_others().await;
+    let builder = with_failpoints(3).kinds(&[Ferrite, Ferrite, Witness]);
+    let cluster = builder.election_ms(1_000).start().await;
+    put(&cluster.client(0), "before", "v").await;
+    let before = cluster.leader_and_term().await;
+    let failpoints = failpoints::address(cluster.member(before.0)).await;
+    cluster.member(2).pause();
+    // The leader counts a member as heard for an election timeout.
+    tokio::time::sleep(Duration::from_millis(2_500)).await;
+    failpoints::set(&failpoints, "walBeforeSync", r#"1*sleep("3s")"#);
+    put_until_accepted(&cluster.client(before.0), "slow").await;
+    let status = calls::status(&cluster.client(before.0)).await;
+    assert_eq!(status.raft_term, before.1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
