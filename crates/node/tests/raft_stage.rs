@@ -22,6 +22,7 @@ fn stage(voters: Vec<MemberId>) -> Stage {
         async_storage_writes: true,
         check_quorum: true,
         pre_vote: true,
+        counts_late_votes: true,
         step_down_on_removal: true,
         seed: 7,
         ..Config::default()
@@ -358,4 +359,57 @@ fn a_held_change_is_dropped_when_its_caller_has_left() {
             is_waiting
         );
     }
+}
+
+#[test]
+fn a_held_change_is_not_proposed_after_another_change() {
+    let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+    let [first, second] = [1, 2].map(|id| {
+        let removal = removal_of(MemberId(3));
+        Input::ProposeConfChange(ConfChange { id, ..removal })
+    });
+    assert_eq!(stage.step([first, second]).dropped, [2]);
+    let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));
+    append.entries.push(Entry {
+        index: LogIndex(1),
+        term: Term(1),
+        entry_type: EntryType::EntryConfChange as i32,
+        data: removal_of(MemberId(2)).encode_to_vec().into(),
+    });
+    assert_eq!(stage.step([Input::Peer(append)]).dropped, [1]);
+}
+
+#[test]
+fn a_late_vote_elects_a_candidate_but_not_a_former_leader() {
+    let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+    let begin_pre_vote = |stage: &mut Stage| {
+        for _ in 0..50 {
+            settle(stage, tick());
+        }
+        let role = stage.core().basic_status().soft_state.state;
+        assert_eq!(role, ferrite_raft::StateRole::PreCandidate);
+    };
+    begin_pre_vote(&mut stage);
+    let pre_vote = message(MessageType::MsgPreVoteResp, MemberId(2), Term(1));
+    settle(&mut stage, pre_vote);
+    // The second vote comes after the leader has stepped down for the lack of a quorum.
+    for (voter, leads) in [(2, true), (3, false)] {
+        begin_pre_vote(&mut stage);
+        let vote = message(MessageType::MsgVoteResp, MemberId(voter), Term(1));
+        settle(&mut stage, vote);
+        assert_eq!(stage.leadership().is_leader, leads);
+    }
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_falls_silent_and_leads_on_if_nobody_has_replaced_it() {
+    let mut stage = transferring();
+    fail_transfer(&mut stage, tick());
+    let alive = || message(MessageType::MsgHeartbeatResp, MemberId(2), Term(2));
+    let stalled = || Input::Tick { disk_stalled: true };
+    let is_heard = |stage: &mut Stage, inputs: Vec<_>| !stage.step(inputs).send.is_empty();
+    assert!((0..60).all(|_| is_heard(&mut stage, vec![alive(), stalled()])));
+    assert!(!(0..60).any(|_| is_heard(&mut stage, vec![stalled()])));
+    assert!(is_heard(&mut stage, vec![alive(), tick()]));
+    assert!(stage.leadership().is_leader);
 }

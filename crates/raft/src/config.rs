@@ -62,6 +62,9 @@ pub struct Config {
     /// The leader answers a follower's read without heartbeats if the two are a quorum. The follower accepts the response
     /// only if its term is not higher, which proves as much as its response to a heartbeat.
     pub requester_confirms_reads: bool,
+    /// A candidate whose election times out still counts the votes for its term during the next pre-vote. Otherwise nobody is elected
+    /// while a voter that is needed takes longer than the election timeout to store its vote.
+    pub counts_late_votes: bool,
     /// A leader does not check conf changes against its current configuration when they are proposed.
     pub disable_conf_change_validation: bool,
     /// A leader becomes a follower as soon as it applies its own removal or demotion.
@@ -91,6 +94,7 @@ impl Default for Config {
             forward_in_term: false,
             skip_repeated_acks: false,
             requester_confirms_reads: false,
+            counts_late_votes: false,
             disable_conf_change_validation: false,
             step_down_on_removal: false,
             seed: 0,

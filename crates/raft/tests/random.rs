@@ -138,6 +138,7 @@ impl Sim {
             disable_proposal_forwarding: rng.one_in(4),
             skip_repeated_acks: seed.is_multiple_of(2),
             requester_confirms_reads: !seed.is_multiple_of(3),
+            counts_late_votes: !seed.is_multiple_of(5),
             seed,
             ..Config::default()
         };

@@ -116,8 +116,9 @@ impl Incoming {
         facts.check_versions().map_err(|error| error.to_string())?;
         let is_reliable = facts.has_reliable_members() || self.snapshot.data.is_empty();
         let stored = facts.cluster(0);
+        let state = (self.snapshot.metadata.as_ref()).and_then(|it| it.conf_state.as_ref());
         let cluster = match is_reliable {
-            true => stored.clone(),
+            true => members::with_promotions(&stored, state),
             false => members::corrected(
                 &stored,
                 members::of_snapshot(&self.snapshot).map_err(damaged)?,

@@ -7,7 +7,7 @@ use ferrite_bolt::Error as BoltError;
 use ferrite_membership::{Cluster, bucket, v2store};
 use ferrite_mvcc::Backend;
 use ferrite_mvcc::schema::Bucket;
-use ferrite_proto::raftpb::{ConfChange, Entry, EntryType, Snapshot};
+use ferrite_proto::raftpb::{ConfChange, ConfState, Entry, EntryType, Snapshot};
 use ferrite_proto::{LogIndex, MemberId, walpb};
 use prost::Message;
 
@@ -34,11 +34,21 @@ pub fn of_snapshot(snapshot: &Snapshot) -> Result<Cluster, ferrite_membership::E
     let state = (snapshot.metadata.as_ref()).and_then(|it| it.conf_state.as_ref());
     if let Some(state) = state.filter(|it| !it.voters.is_empty()) {
         cluster.members.retain(|id, member| {
-            member.is_learner |= state.learners.contains(id);
+            member.is_learner = state.learners.contains(id);
             state.voters.contains(id) || state.learners.contains(id)
         });
     }
     Ok(cluster)
+}
+
+/// Returns the `stored` membership, in which the voters of an earlier or equally old configuration of raft are no learners. No voter is
+/// ever demoted. etcd 3.6 keeps the outdated learners of a database that it has received from 3.5, and counts them as voters.
+pub fn with_promotions(stored: &Cluster, state: Option<&ConfState>) -> Cluster {
+    let mut cluster = stored.clone();
+    for (id, member) in &mut cluster.members {
+        member.is_learner &= state.is_none_or(|state| !state.voters.contains(id));
+    }
+    cluster
 }
 
 /// Returns the membership that etcd 3.5 has at the `applied` index: that of the `snapshot` of the `record`, changed by the `entries`

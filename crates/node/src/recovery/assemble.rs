@@ -177,6 +177,7 @@ fn raft_config(
         forward_in_term: true,
         skip_repeated_acks: true,
         requester_confirms_reads: true,
+        counts_late_votes: true,
         disable_conf_change_validation: false,
         // A removed leader keeps leading until it stops one second later. In a cluster of two, the other member
         // learns only from its heartbeats that the removal is committed, and could not win an election without that.

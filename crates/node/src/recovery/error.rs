@@ -4,11 +4,14 @@ use std::path::{Path, PathBuf};
 
 use ferrite_go_text as go_text;
 use ferrite_lifecycle::directory::Defect;
-use ferrite_proto::{LogIndex, MemberId};
+use ferrite_proto::{LogIndex, MemberId, Term};
 
 use super::log_fault::LogFault;
 use crate::database::defrag::DefragError;
 use crate::database::metadata::Incompatible;
+
+/// etcd applies entries before its log has them, and recovers from that by itself.
+const AFTER_ETCD: &str = "If etcd was the last to run here and has crashed, start etcd again instead, let it catch up, and stop it with SIGTERM";
 
 /// Why a member cannot start. Nothing on disk was changed, unless the message says so.
 #[derive(Debug, thiserror::Error)]
@@ -58,13 +61,25 @@ pub enum StartError {
     },
     /// The database has applied entries that the log does not contain.
     #[error(
-        "the database has applied index {applied}, but the log ends at {last}: the log was cut or replaced; restore this member from a snapshot, or remove it and add it anew"
+        "the database has applied index {applied}, but the log ends at {last}: the log was cut or replaced; restore this member from a snapshot, or remove it and add it anew. {AFTER_ETCD}"
     )]
     AppliedBeyondLog {
         /// Applied index of the database.
         applied: LogIndex,
         /// Last index of the log.
         last: LogIndex,
+    },
+    /// The database has applied another entry than the log has at that index.
+    #[error(
+        "the database has applied entry {applied} of term {applied_term}, but the log has one of term {logged_term} there: the log is outdated; remove this member and add it anew. {AFTER_ETCD}"
+    )]
+    AppliedOtherEntry {
+        /// Applied index of the database.
+        applied: LogIndex,
+        /// Term of the applied entry.
+        applied_term: Term,
+        /// Term of the entry in the log.
+        logged_term: Term,
     },
     /// The log's commit index is beyond its last entry.
     #[error(
@@ -191,6 +206,7 @@ impl StartError {
                 StartError::LogMissing { .. }
                     | StartError::NoLog
                     | StartError::AppliedBeyondLog { .. }
+                    | StartError::AppliedOtherEntry { .. }
                     | StartError::CommitBeyondLog { .. }
             ),
         }

@@ -42,6 +42,7 @@ use ferrite_raft::MemStorage;
 use ferrite_wal::Wal;
 use prost::Message;
 
+use super::coverage::applied_position;
 use super::error::{StartError, io};
 use super::force_new_cluster::force_new_cluster;
 use super::log_fault::LogFault;
@@ -530,30 +531,14 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
     }
     let member_id = recovered.metadata.node_id;
     let cluster_id = recovered.metadata.cluster_id;
-    let mut progress = facts.progress;
+    let progress = applied_position(facts.progress, facts.version(), &record, &recovered)?;
     let has_reliable_members = facts.has_reliable_members();
     let stored = Cluster {
         max_learners: config.max_learners,
         ..facts.cluster(cluster_id)
     };
     let mut storage = MemStorage::new();
-    let last = recovered
-        .entries
-        .last()
-        .map_or(record.index, |entry| entry.index);
-    if progress.index > last {
-        return Err(StartError::AppliedBeyondLog {
-            applied: progress.index,
-            last,
-        });
-    }
-    if recovered.hard_state.commit > last {
-        return Err(StartError::CommitBeyondLog {
-            commit: recovered.hard_state.commit,
-            last,
-        });
-    }
-    if last == LogIndex::ZERO {
+    if record.index == LogIndex::ZERO && recovered.entries.is_empty() {
         // etcd creates the log before the bootstrap entries. A member that has joined has none, whatever its flags say.
         if config.new_cluster
             && recovered.hard_state.term == Term::ZERO
@@ -573,20 +558,15 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
                 ),
             }
         }
-    } else {
-        if progress.index > LogIndex::ZERO {
-            progress.term = term_of(&recovered.entries, progress.index).unwrap_or(record.term);
-        }
-        if recovered.hard_state.commit < progress.index {
-            rare_branch!("a start finds the database ahead of the commit index");
-            // Persist the commit index now. The next start ignores a snapshot record beyond the log's last commit
-            // index, although the segments before that record may be gone by then.
-            recovered.hard_state.commit = progress.index;
-            wal.save(Some(&recovered.hard_state), &[], true)?;
-        }
+    } else if recovered.hard_state.commit < progress.index {
+        rare_branch!("a start finds the database ahead of the commit index");
+        // Persist the commit index now. The next start ignores a snapshot record beyond the log's last commit
+        // index, although the segments before that record may be gone by then.
+        recovered.hard_state.commit = progress.index;
+        wal.save(Some(&recovered.hard_state), &[], true)?;
     }
     let cluster = match has_reliable_members || progress.index == LogIndex::ZERO {
-        true => stored.clone(),
+        true => members::with_promotions(&stored, record.conf_state.as_ref()),
         false => membership_from_log(
             disk,
             config,
@@ -722,13 +702,6 @@ fn incomplete_bootstrap(
     let pairs = parse_initial_cluster(&config.initial_cluster)?;
     let cluster = Cluster::from_initial_cluster(&config.initial_cluster_token, &pairs)?;
     Ok((cluster.id == cluster_id && cluster.member(member_id).is_some()).then_some(cluster))
-}
-
-pub(crate) fn term_of(entries: &[Entry], index: LogIndex) -> Option<Term> {
-    entries
-        .iter()
-        .find(|entry| entry.index == index)
-        .map(|entry| entry.term)
 }
 
 /// Returns the membership that etcd 3.5 starts with: that of the `.snap` file and the log. Without that file, the `stored` one stays.

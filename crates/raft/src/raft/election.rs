@@ -126,6 +126,10 @@ impl<S: Storage> Raft<S> {
             self.state != StateRole::Leader,
             "a leader cannot stand for election"
         );
+        // The member has the same term, vote and log as when it asked, until any other change of its role.
+        if self.state == StateRole::Candidate && self.cfg.counts_late_votes {
+            self.trk.undecided = Some(self.trk.votes.clone());
+        }
         self.trk.reset_votes();
         self.lead = NONE;
         self.state = StateRole::PreCandidate;
@@ -217,6 +221,12 @@ impl<S: Storage> Raft<S> {
                     VoteResult::Lost => self.become_follower(self.term, NONE),
                     VoteResult::Pending => {}
                 }
+            }
+            MsgVoteResp if self.trk.record_late_vote(m.from, !m.reject) => {
+                rare_branch!("a late vote elects a member during its next pre-vote");
+                self.state = StateRole::Candidate;
+                self.become_leader();
+                self.bcast_append();
             }
             _ => {}
         }

@@ -356,6 +356,7 @@ impl<S: Storage> Raft<S> {
         self.randomized_election_timeout = self.cfg.election_tick + spread;
         self.lead_transferee = NONE;
         self.trk.reset_votes();
+        self.trk.undecided = None;
         let last = self.log.last_index();
         for (&id, pr) in &mut self.trk.progress {
             pr.restart(if id == self.id { last } else { LogIndex::ZERO }, last + 1);
@@ -372,8 +373,12 @@ impl<S: Storage> Raft<S> {
         self.state = StateRole::Follower;
     }
 
-    /// Allows or forbids this member to campaign and lead. Forbidding it also ends a current campaign or leadership.
+    /// Allows or forbids this member to campaign and lead. Forbidding it also ends a current campaign or leadership. Allowing it
+    /// starts the election timeout again: the leader may have been silent for the same reason.
     pub(crate) fn set_campaign_allowed(&mut self, allowed: bool) {
+        if allowed && !self.campaign_allowed {
+            self.election_elapsed = 0;
+        }
         self.campaign_allowed = allowed;
         if !allowed && self.state != StateRole::Follower {
             self.become_follower(self.term, NONE);

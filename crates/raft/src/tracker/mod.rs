@@ -25,6 +25,8 @@ pub(crate) struct ProgressTracker {
     pub(crate) config: Config,
     pub(crate) progress: ProgressMap,
     pub(crate) votes: BTreeMap<MemberId, bool>,
+    /// The votes of an undecided election, while its candidate asks for pre-votes for the next one.
+    pub(crate) undecided: Option<BTreeMap<MemberId, bool>>,
     pub(crate) unconfirmed: Unconfirmed,
     pub(crate) max_inflight: usize,
     pub(crate) max_inflight_bytes: u64,
@@ -36,6 +38,7 @@ impl ProgressTracker {
             config: Config::default(),
             progress: ProgressMap::new(),
             votes: BTreeMap::new(),
+            undecided: None,
             unconfirmed: Unconfirmed::default(),
             max_inflight,
             max_inflight_bytes,
@@ -86,6 +89,14 @@ impl ProgressTracker {
     /// Records a vote. Only a member's first vote counts.
     pub(crate) fn record_vote(&mut self, id: MemberId, granted: bool) {
         self.votes.entry(id).or_insert(granted);
+    }
+
+    /// Records a vote in the undecided election, if there is one. Returns whether that is won.
+    pub(crate) fn record_late_vote(&mut self, id: MemberId, granted: bool) -> bool {
+        self.undecided.as_mut().is_some_and(|votes| {
+            votes.entry(id).or_insert(granted);
+            self.unconfirmed.vote_result(&self.config.voters, votes) == VoteResult::Won
+        })
     }
 
     /// The state of the election.

@@ -16,8 +16,9 @@ use super::repairer::report_replacement;
 use crate::database::disk::Disk;
 use crate::pacing::constants::ZEROING_PAUSE;
 use crate::presence::Topic;
+use crate::recovery::coverage::term_of;
 use crate::recovery::error::io;
-use crate::recovery::recover::{membership_from_log, term_of, with_wal_repair};
+use crate::recovery::recover::{membership_from_log, with_wal_repair};
 use crate::{Config, StartError};
 
 /// The result of one attempt.

@@ -15,6 +15,11 @@ use ferrite_proto::raftpb::{Entry, EntryType};
 
 use super::RaftStage;
 
+/// Whether an entry is a membership change.
+pub(super) fn is_change(entry: &Entry) -> bool {
+    entry.entry_type != EntryType::EntryNormal as i32
+}
+
 /// The indexes of the membership changes after the commit index on disk.
 #[derive(Debug, Clone, Default)]
 pub(super) struct UnstoredChanges(BTreeSet<LogIndex>);
@@ -25,8 +30,7 @@ impl UnstoredChanges {
         if let Some(first) = entries.first() {
             self.0.retain(|index| *index < first.index);
         }
-        let is_change = |entry: &&Entry| entry.entry_type != EntryType::EntryNormal as i32;
-        let changes = entries.iter().filter(is_change);
+        let changes = entries.iter().filter(|entry| is_change(entry));
         self.0.extend(changes.map(|entry| entry.index));
     }
 

@@ -185,7 +185,24 @@ impl<R> RaftStage<R> {
         holds_back && ticks >= self.params.election_ticks
     }
 
+    /// Whether one write to the log has outlasted the request timeout, so that no client gains from waiting for it.
+    fn is_hung(&self) -> bool {
+        self.disk_stalled_ticks
+            > (self.params.hold_ticks).saturating_sub(self.params.election_ticks)
+    }
+
+    /// Whether a message must be lost because the log hangs. It would keep a leader in office that may be unable to commit, while
+    /// other members could. A member of etcd is silent during every write.
+    pub(super) fn is_silenced(&self, message: &Message) -> bool {
+        use MessageType::{MsgApp, MsgHeartbeat, MsgHeartbeatResp};
+        self.is_hung() && matches!(message.msg_type(), MsgHeartbeat | MsgApp | MsgHeartbeatResp)
+    }
+
     pub(super) fn tick_leadership(&mut self, disk_stalled: bool) {
+        self.disk_stalled_ticks = match disk_stalled {
+            true => self.disk_stalled_ticks + 1,
+            false => 0,
+        };
         let role = self.raw.basic_status().soft_state.state;
         let is_overtaken = self.is_overtaken();
         if disk_stalled {
@@ -208,7 +225,9 @@ impl<R> RaftStage<R> {
         self.raw
             .set_campaign_allowed(!gives_up && !self.is_replaced);
         self.early_votes.tick();
-        if !disk_stalled || matches!(role, StateRole::Follower | StateRole::Leader) {
+        // A silent leader does not count its followers, so it stays in office if their disks hang too.
+        let leads_aloud = role == StateRole::Leader && !self.is_hung();
+        if !disk_stalled || role == StateRole::Follower || leads_aloud {
             self.raw.tick();
         }
         // A recovery takes any member's leader as proof that the quorum is not lost.

@@ -52,10 +52,6 @@ pub use catch_up::CatchUpLimits;
 pub use disk_stall::StallDetector;
 pub use unconfirmed::Proposal;
 
-/// Most membership changes held back while there is no leader; further ones are refused. They have no time limit:
-/// each stays until its caller is dropped.
-const HELD_CHANGES_MAX: usize = 64;
-
 /// A job that the log stage has completed. Jobs complete in order.
 #[derive(Debug, Clone, Default)]
 pub struct Persisted {
@@ -256,7 +252,7 @@ pub struct Params {
     pub election_ticks: usize,
     /// An unanswered read-index message is sent again after this many ticks (etcd: 500 ms).
     pub read_retry_ticks: usize,
-    /// A proposal is dropped after waiting this many ticks for a leader.
+    /// The request timeout. A proposal is dropped after waiting this many ticks for a leader.
     pub hold_ticks: usize,
     /// Entries before the durable index that are kept in memory for slow followers.
     pub catchup_entries: u64,
@@ -290,7 +286,8 @@ pub struct RaftStage<R> {
     leadership: Leadership,
     last_leader: MemberId,
     held: VecDeque<Held>,
-    held_changes: VecDeque<ConfChange>,
+    /// A membership change that waits for a leader. It has no time limit, and stays until its caller is dropped.
+    held_change: Option<ConfChange>,
     held_forwarded: Vec<Message>,
     /// The cost of `held_forwarded`, in bytes.
     held_forwarded_cost: u64,
@@ -306,6 +303,8 @@ pub struct RaftStage<R> {
     unsent_reads: Vec<R>,
     rounds: VecDeque<ReadRound<R>>,
     read_context: u64,
+    /// Ticks for which the current write to the log has counted as stalled.
+    disk_stalled_ticks: usize,
     /// Ticks since the followers have overtaken the stalled write of this leader.
     stalled_ticks: usize,
     /// The last index that this leader has synced, and the ticks for which the others have been further.
@@ -336,7 +335,7 @@ impl<R> RaftStage<R> {
             leadership: Leadership::default(),
             last_leader: MemberId::NONE,
             held: VecDeque::new(),
-            held_changes: VecDeque::new(),
+            held_change: None,
             held_forwarded: Vec::new(),
             held_forwarded_cost: 0,
             proposals: Vec::new(),
@@ -347,6 +346,7 @@ impl<R> RaftStage<R> {
             unsent_reads: Vec::new(),
             rounds: VecDeque::new(),
             read_context,
+            disk_stalled_ticks: 0,
             stalled_ticks: 0,
             held_back: None,
             is_replaced: false,
@@ -473,12 +473,10 @@ impl<R> RaftStage<R> {
             } => self.propose_in_term(term, proposal, &leases, effects),
             Input::ProposeConfChange(change) => {
                 self.flush_proposals(effects);
-                if self.knows_leader() && self.held_changes.is_empty() {
+                if self.knows_leader() && self.held_change.is_none() {
                     self.propose_change(&change, effects);
-                } else if self.held_changes.len() < HELD_CHANGES_MAX {
-                    self.held_changes.push_back(change);
                 } else {
-                    effects.dropped.push(change.id);
+                    self.hold_change(change, effects);
                 }
             }
             Input::ProposeConfChangeAt { seen, change } => {
@@ -552,6 +550,7 @@ impl<R> RaftStage<R> {
     }
 
     fn persisted(&mut self, done: Persisted, effects: &mut Effects<R>) {
+        self.disk_stalled_ticks = 0;
         if let Some(hard_state) = done.hard_state {
             self.raw.storage_mut().set_hard_state(hard_state);
             self.unstored_changes.note_stored(hard_state.commit);
@@ -654,6 +653,7 @@ impl<R> RaftStage<R> {
             }
             match message.to {
                 LOCAL_APPEND_THREAD => {
+                    self.drop_outdated_change(&message, effects);
                     message.responses.append(&mut vote_requests);
                     effects.persist.extend(self.persist_job(message));
                 }
@@ -673,6 +673,7 @@ impl<R> RaftStage<R> {
                 {
                     vote_requests.push(message);
                 }
+                _ if self.is_silenced(&message) => {}
                 _ => {
                     invariants::needs_no_sync(&message);
                     effects.send.push(message);
@@ -756,6 +757,7 @@ mod tests {
             forward_in_term: true,
             skip_repeated_acks: true,
             requester_confirms_reads: true,
+            counts_late_votes: true,
             disable_conf_change_validation: false,
             step_down_on_removal: false,
             seed: id.0,

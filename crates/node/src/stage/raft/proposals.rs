@@ -1,10 +1,11 @@
 //! Passes proposals to the core, holds them back while there is no leader, and finds those that were lost with one.
 
 use ferrite_injected_bugs::injected_bug;
-use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message};
+use ferrite_proto::raftpb::{ConfChange, ConfChangeType, Message};
 use ferrite_witness::wire;
 use prost::Message as _;
 
+use super::changes::is_change;
 use super::{Effects, Input, Proposal, RaftStage};
 use crate::pacing::constants::WINDOW_BYTES;
 use crate::pacing::fair_queue::cost;
@@ -33,7 +34,7 @@ impl<R> RaftStage<R> {
         inputs: impl IntoIterator<Item = Input<R>>,
         is_waiting: impl Fn(u64) -> bool,
     ) -> Effects<R> {
-        self.held_changes.retain(|change| is_waiting(change.id));
+        self.held_change.take_if(|change| !is_waiting(change.id));
         let mut has_ticked = false;
         let inputs = inputs
             .into_iter()
@@ -53,7 +54,6 @@ impl<R> RaftStage<R> {
     /// Passes the proposals of a follower to the core, or holds them back during a transfer of leadership. A membership change also
     /// waits until this leader has applied a committed one: the follower may have answered that already, and raft would drop the next.
     pub(super) fn receive_forwarded(&mut self, message: Message, effects: &mut Effects<R>) {
-        let is_change = |entry: &Entry| entry.entry_type != EntryType::EntryNormal as i32;
         if self.is_transferring()
             || (self.is_applying_change() && message.entries.iter().any(is_change))
         {
@@ -114,6 +114,22 @@ impl<R> RaftStage<R> {
         {
             effects.dropped.push(change.id);
         }
+    }
+
+    /// Keeps one membership change for the next leader. Two would have been checked against the same membership, and together they
+    /// could cost the quorum.
+    pub(super) fn hold_change(&mut self, change: ConfChange, effects: &mut Effects<R>) {
+        match self.held_change {
+            Some(_) => effects.dropped.push(change.id),
+            None => self.held_change = Some(change),
+        }
+    }
+
+    /// Drops the held change if this job for the log can change the membership against which it was checked.
+    pub(super) fn drop_outdated_change(&mut self, job: &Message, effects: &mut Effects<R>) {
+        let is_outdated = |_: &mut _| job.snapshot.is_some() || job.entries.iter().any(is_change);
+        let outdated = self.held_change.take_if(is_outdated);
+        effects.dropped.extend(outdated.map(|change| change.id));
     }
 
     pub(super) fn propose_change_at(
@@ -184,9 +200,8 @@ impl<R> RaftStage<R> {
         while self.held.front().is_some_and(|held| held.ticks > hold) {
             self.held.pop_front();
         }
-        // Propose one change at a time: raft ignores a change that arrives before the previous one is applied.
         if self.knows_leader()
-            && let Some(change) = self.held_changes.pop_front()
+            && let Some(change) = self.held_change.take()
         {
             self.propose_change(&change, effects);
         }

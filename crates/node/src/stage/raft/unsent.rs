@@ -43,8 +43,9 @@ impl<R> RaftStage<R> {
     ) {
         let Unsent { requests, changes } = std::mem::take(&mut self.unsent);
         // A membership change is never repeated in a later term, so the returned copy is its only one.
-        let changes = changes.into_iter().filter(|change| is_waiting(change.id));
-        self.held_changes.extend(changes);
+        for change in changes.into_iter().filter(|change| is_waiting(change.id)) {
+            self.hold_change(change, effects);
+        }
         if requests.is_empty() {
             return;
         }

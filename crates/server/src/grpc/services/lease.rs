@@ -99,8 +99,8 @@ impl LeaseService {
 
     /// Checks permission on this member, because a renewal forwarded to the leader carries no user.
     async fn authorize_renewal(&self, caller: &Caller, id: i64) -> Result<(), Status> {
+        // A renewal does not call `refresh_rights`: the lease could expire while it waits.
         let node = &self.member.node;
-        self.member.refresh_rights().await?;
         if !node.auth().enabled() {
             return Ok(());
         }

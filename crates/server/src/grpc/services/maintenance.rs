@@ -217,6 +217,8 @@ impl Maintenance for MaintenanceService {
         self.member.admit_stream(request.metadata(), true)?;
         self.member.require_admin(&Caller::of(&request)).await?;
         let node = self.member.node.clone();
+        // A snapshot of a leader that cannot apply is still the best copy that an operator may get.
+        let _stalled = node.catch_up_as_leader(node.status().committed()).await;
         let version = node
             .storage_version()
             .map_or_else(String::new, |version| version.to_string());

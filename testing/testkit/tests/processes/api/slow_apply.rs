@@ -454,14 +454,35 @@ async fn refused_revocations_do_not_keep_a_lease_alive() {
     let [root, user] = [root, user].map(|token| with_token(&cluster, follower, &token));
     calls::grant(&root, 1, 4).await;
     attach(&root, "key", 1).await;
-    before_entries(&cluster, leader, r#"sleep("60ms")"#).await;
+    // The follower answers each revocation before the leader has applied it, so the leader always has one to apply.
+    let address = failpoints::address(cluster.member(leader)).await;
+    failpoints::set(&address, "walBeforeSync", r#"sleep("200ms")"#);
+    let refused = tokio::spawn(async move {
+        loop {
+            let revoke = pb::LeaseRevokeRequest { id: 1 };
+            let _refused = user.lease().lease_revoke(revoke).await;
+        }
+    });
     wait_until("the lease expires", async || {
-        let _refused = user
-            .lease()
-            .lease_revoke(pb::LeaseRevokeRequest { id: 1 })
-            .await;
-        tokio::time::sleep(Duration::from_millis(30)).await;
         get(&root, "key").await.is_none()
     })
     .await;
+    refused.abort();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_slow_leader_renews_leases_during_a_change_of_roles_and_saves_what_is_acknowledged() {
+    let _turn = beside_others().await;
+    let (cluster, leader, follower) = three_members().await;
+    let (slow, quick) = (cluster.client(leader), cluster.client(follower));
+    calls::grant(&slow, 1, TTL).await;
+    before_entries(&cluster, leader, r#"1*sleep("500ms")"#).await;
+    put(&quick, "key", "an acknowledged value").await;
+    let snapshot = crate::maintenance::slow_disks::save_snapshot(&slow).await;
+    assert!(snapshot.windows(12).any(|it| it == b"acknowledged"));
+
+    before_entries(&cluster, leader, r#"1*sleep("10m")"#).await;
+    add_user(&quick, "u", "pw").await.expect("a user");
+    assert_eq!(renew(&slow, 1).await.ok(), Some(TTL));
 }

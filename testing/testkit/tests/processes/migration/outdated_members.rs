@@ -81,12 +81,10 @@ async fn a_recovery_knows_a_member_that_etcd_3_5_has_promoted() {
     assert_recovers_as_voter(cluster.member(1));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ETCD_35_DIR"]
-async fn members_that_etcd_3_5_has_promoted_vote_after_a_transfer_and_after_a_takeover() {
-    let _turn = beside_others().await;
+/// Starts two members of etcd 3.5, of which the second was a learner. A third member needs a snapshot.
+async fn with_promotion_in_snapshot(third: ServerKind) -> Cluster {
     let builder = Cluster::builder()
-        .kinds(&[Etcd35, Etcd35, Ferrite])
+        .kinds(&[Etcd35, Etcd35, third])
         .snapshot_count(200);
     let builder = builder.extra_args(&["--strict-reconfig-check=false"]);
     let cluster = builder
@@ -106,7 +104,58 @@ async fn members_that_etcd_3_5_has_promoted_vote_after_a_transfer_and_after_a_ta
     }
     writers.join_all().await;
     first.await_log("compacted Raft logs").await;
+    cluster
+}
 
+/// etcd 3.6 gets the outdated members of 3.5 in a snapshot. Ferrite takes over from it while the cluster has this `version`.
+async fn promotion_survives_etcd_3_6(version: &str) {
+    let cluster = with_promotion_in_snapshot(Etcd36).await;
+    let flags = ["--max-learners=3", "--snapshot-count=1"];
+    add(&cluster, 2, &flags).await;
+    let third = cluster.member(2);
+    // Enough entries for a `.snap` file of etcd 3.6.
+    for _ in 0..4 {
+        put(&cluster.client(2), "k", "v").await;
+    }
+    for index in (0..2).filter(|_| version == "3.6") {
+        cluster.member(index).terminate().await;
+        cluster.member(index).start_as_with(Etcd36, &flags);
+        cluster.member(index).ready(WAIT_TIMEOUT).await;
+    }
+    await_cluster_version(third, version).await;
+    third.terminate().await;
+    third.start_as_with(Ferrite, &[&format!("--hold-cluster-version={version}")]);
+    third.ready(WAIT_TIMEOUT).await;
+    let members = calls::try_linearizable_members(&cluster.client(2)).await;
+    let members = members.expect("a quorum").into_inner().members;
+    assert_eq!(members.iter().filter(|it| !it.is_learner).count(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR, ETCD_36_DIR"]
+async fn a_member_that_etcd_3_6_lists_as_a_learner_and_counts_as_a_voter_votes() {
+    let _turn = beside_others().await;
+    tokio::join!(
+        promotion_survives_etcd_3_6("3.5"),
+        promotion_survives_etcd_3_6("3.6")
+    );
+}
+
+async fn await_cluster_version(member: &Member, version: &str) {
+    let raised = format!(r#""etcdcluster":"{version}"#);
+    wait_until("the cluster version", async || {
+        let versions = crate::http_get(member.endpoint(), "/version").await;
+        versions.contains(&raised)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ETCD_35_DIR"]
+async fn members_that_etcd_3_5_has_promoted_vote_after_a_transfer_and_after_a_takeover() {
+    let _turn = beside_others().await;
+    let cluster = with_promotion_in_snapshot(Ferrite).await;
+    let first = cluster.member(0);
     add(&cluster, 2, &[HOLD]).await;
     assert!(cluster.member(2).log_contains("applied snapshot"));
     assert_lists_voters(&cluster, 2, 3).await;
@@ -172,12 +221,7 @@ async fn upgrade_to_etcd_3_6(cluster: &Cluster, version: &str) {
     for (kind, version) in [(Etcd35, "3.5"), (Etcd36, version)] {
         restored.start_as_with(kind, &["--snapshot-count=1"]);
         restored.ready(WAIT_TIMEOUT).await;
-        let raised = format!(r#""etcdcluster":"{version}"#);
-        wait_until("the cluster version", async || {
-            let versions = crate::http_get(restored.endpoint(), "/version").await;
-            versions.contains(&raised)
-        })
-        .await;
+        await_cluster_version(restored, version).await;
         // Enough entries for a `.snap` file of this program.
         for _ in 0..4 {
             put(&cluster.client(1), "k", "v").await;

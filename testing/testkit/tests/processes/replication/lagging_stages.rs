@@ -148,6 +148,22 @@ async fn a_single_member_whose_syncs_outlast_two_election_timeouts_keeps_leading
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs failpoints"]
+async fn a_vote_that_takes_longer_than_two_election_timeouts_elects_a_leader() {
+    let _turn = beside_others().await;
+    let cluster = with_failpoints(3).election_ms(1_000).start().await;
+    let leader = cluster.leader().await;
+    let [slow, quick] = [1, 2].map(|offset| (leader + offset) % 3);
+    for member in [slow, quick] {
+        put(&cluster.client(member), "before", "v").await;
+    }
+    let failpoints = failpoints::address(cluster.member(slow)).await;
+    failpoints::set(&failpoints, "walBeforeSync", r#"sleep("2500ms")"#);
+    cluster.member(leader).kill9();
+    put_until_accepted(&cluster.client(quick), "after").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
 async fn a_leader_with_a_slow_disk_keeps_leading_while_its_witness_is_silent() {
     let _turn = beside_others().await;
     let builder = with_failpoints(3).kinds(&[Ferrite, Ferrite, Witness]);
@@ -205,4 +221,34 @@ async fn a_leader_whose_disk_hangs_at_the_commit_of_a_change_is_replaced() {
         requests::add_learner(url),
     )
     .await;
+}
+
+/// Cuts the leader off from as many voters as it can spare, and makes the log of the leader or of another voter hang. The rest are
+/// a quorum that is connected.
+async fn the_others_elect_a_leader(members: usize, hung_after_leader: usize) {
+    let builder = with_failpoints(members).partitionable();
+    let cluster = builder.election_ms(1_000).start().await;
+    let leader = cluster.leader().await;
+    let after_leader = |offset| (leader + offset) % members;
+    let mut links = Vec::new();
+    for other in (members.div_ceil(2)..members).map(after_leader) {
+        links.push(cluster.link(leader, other).await);
+        links.push(cluster.link(other, leader).await);
+    }
+    cluster.relays().cut(links);
+    let client = cluster.client(after_leader(members / 2));
+    put_until_accepted(&client, "before").await;
+    let failpoints = failpoints::address(cluster.member(after_leader(hung_after_leader))).await;
+    failpoints::set(&failpoints, "walBeforeSync", r#"sleep("10m")"#);
+    put_until_accepted(&client, "after").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_member_whose_disk_hangs_keeps_no_leader_in_office_that_cannot_commit() {
+    let _turn = beside_others().await;
+    tokio::join!(
+        the_others_elect_a_leader(3, 0),
+        the_others_elect_a_leader(5, 1)
+    );
 }
