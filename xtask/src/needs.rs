@@ -21,7 +21,8 @@ these programs are downloaded into target/ if they are missing:
 earlier versions of Ferrite are built from the history of git
 rustup adds clippy, rustfmt and llvm-tools if they are missing
 these system packages are installed only with --install or in CI:
-  docker.io, docker-compose, debootstrap, chromium, openssl, curl, strace, valgrind, python3-pip, protobuf-compiler, etcd-client";
+  docker.io, docker-compose, debootstrap, chromium, openssl, curl, strace, valgrind, python3-pip, protobuf-compiler, etcd-client,
+  e2fsprogs, xfsprogs, iproute2";
 
 /// Where the suite finds something that tests need.
 #[derive(Clone, Copy)]
@@ -67,6 +68,7 @@ const NEEDS: &[(&str, InCi, Source)] = &[
     ("FERRITE_PROMTOOL", InCi::Optional, Source::Download(tools::PROMTOOL_PROGRAM, tools::promtool)),
     (previous::V0_1.variable, InCi::Optional, Source::Download(previous::V0_1.program, || previous::program(previous::V0_1))),
     (previous::V0_2.variable, InCi::Optional, Source::Download(previous::V0_2.program, || previous::program(previous::V0_2))),
+    (previous::V0_3.variable, InCi::Optional, Source::Download(previous::V0_3.program, || previous::program(previous::V0_3))),
     ("FERRITE_RAFT_SCRIPTS", InCi::Optional, Source::Variable(Some("../shared/reference/raft-testdata"))),
     ("FERRITE_SURFACE", InCi::Optional, Source::Variable(Some("../shared/reference/etcd-surface.md"))),
     ("FERRITE_BACKUP_PLACE", InCi::Optional, Source::Variable(None)),
@@ -83,6 +85,8 @@ const NEEDS: &[(&str, InCi, Source)] = &[
     ("go", InCi::Required, Source::Machine(|| setup::go().is_ok())),
     ("root", InCi::Required, Source::Machine(|| succeeds("unshare", &["--mount", "--net", "true"]))),
     ("tun", InCi::Optional, Source::Machine(|| Path::new("/dev/net/tun").exists())),
+    ("fuse", InCi::Required, Source::Machine(|| ["/dev/fuse", "/dev/loop-control"].iter().all(|it| Path::new(it).exists()))),
+    ("mkfs", InCi::Required, Source::Custom(has_mkfs, || setup::packages(&["e2fsprogs", "xfsprogs", "iproute2"]))),
     ("network", InCi::Optional, Source::Machine(has_default_route)),
     // The suite builds the programs with this feature.
     ("failpoints", InCi::Required, Source::Machine(|| true)),
@@ -90,6 +94,11 @@ const NEEDS: &[(&str, InCi, Source)] = &[
 
 fn has_lints() -> bool {
     succeeds("cargo", &["clippy", "--version"]) && succeeds("cargo", &["fmt", "--version"])
+}
+
+/// Whether the driver of faults can format its drives and set up its network.
+fn has_mkfs() -> bool {
+    (["mkfs.ext4", "mkfs.xfs", "ip"].iter()).all(|program| on_path(program).is_some())
 }
 
 /// Whether the machine has an IPv4 address besides the loopback's, with a default route.

@@ -32,6 +32,13 @@ pub const V0_2: Version = Version {
     commit: "bd517cd0",
 };
 
+/// Version 0.3.0, the first with a witness. The driver of faults must find the writes that it withholds from a member of etcd.
+pub const V0_3: Version = Version {
+    variable: "FERRITE_0_3",
+    program: "previous/398f8428/etcd",
+    commit: "398f8428",
+};
+
 /// The name of the program while it is built. With its own name, it would replace the program under test.
 const BUILT_NAME: &str = "etcd-previous";
 

@@ -249,7 +249,11 @@ impl Builder {
                 let mut arguments: Vec<_> = flags.into_iter().map(|flag| (None, flag)).collect();
                 if let Some(entries) = self.catchup_entries {
                     let argument = format!("--snapshot-catchup-entries={entries}");
-                    let kinds = [ServerKind::Ferrite, ServerKind::Ferrite02];
+                    let kinds = [
+                        ServerKind::Ferrite,
+                        ServerKind::Ferrite02,
+                        ServerKind::Ferrite03,
+                    ];
                     arguments.extend(kinds.map(|kind| (Some(kind), argument.clone())));
                 }
                 arguments.extend(self.extra.iter().cloned());
@@ -373,7 +377,7 @@ impl Cluster {
     pub fn endpoints(&self) -> Vec<String> {
         self.members
             .iter()
-            .filter(|member| member.kind() != ServerKind::Witness)
+            .filter(|member| !member.kind().is_witness())
             .map(|m| m.endpoint().to_owned())
             .collect()
     }

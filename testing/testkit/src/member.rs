@@ -166,7 +166,7 @@ impl Member {
     #[must_use]
     pub fn serving(&self) -> bool {
         let state = self.state();
-        state.child.is_some() && !state.paused && state.kind != ServerKind::Witness
+        state.child.is_some() && !state.paused && !state.kind.is_witness()
     }
 
     /// Starts the process without waiting; [`Member::ready`] waits.
@@ -211,7 +211,7 @@ impl Member {
         command.envs(self.variables.iter().map(|(name, value)| (name, value)));
         command.envs(variables.iter().copied());
         let kind = state.kind;
-        command.args((kind == ServerKind::Witness).then_some("witness"));
+        command.args(kind.is_witness().then_some("witness"));
         command.args(self.arguments_of(kind).chain(&state.more).chain(more));
         let spawned = match &self.disk {
             Some(disk) => disk.spawn(command),
@@ -277,7 +277,7 @@ impl Member {
                 self.index
             );
         }
-        self.log_contains(if self.kind() == ServerKind::Witness {
+        self.log_contains(if self.kind().is_witness() {
             "the witness follows a leader"
         } else {
             READY

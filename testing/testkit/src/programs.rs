@@ -23,9 +23,19 @@ pub enum ServerKind {
     PreviousFerrite,
     /// Ferrite 0.2.0: the program in `FERRITE_0_2`.
     Ferrite02,
+    /// Ferrite 0.3.0: the program in `FERRITE_0_3`.
+    Ferrite03,
+    /// `etcd witness` of Ferrite 0.3.0.
+    Witness03,
 }
 
 impl ServerKind {
+    /// Whether it is a voter without data.
+    #[must_use]
+    pub fn is_witness(self) -> bool {
+        matches!(self, Self::Witness | Self::Witness03)
+    }
+
     /// The path of this server.
     ///
     /// # Panics
@@ -38,6 +48,9 @@ impl ServerKind {
                 required("FERRITE_PREVIOUS", "the program of the previous Ferrite")
             }
             Self::Ferrite02 => required("FERRITE_0_2", "the program of Ferrite 0.2.0"),
+            Self::Ferrite03 | Self::Witness03 => {
+                required("FERRITE_0_3", "the program of Ferrite 0.3.0")
+            }
             Self::Etcd => oracle().join("etcd"),
             Self::Etcd36 => required("ETCD_36_DIR", "the directory of etcd 3.6.8").join("etcd"),
             Self::Etcd35 => etcd35().join("etcd"),

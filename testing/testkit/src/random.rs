@@ -28,6 +28,12 @@ impl Random {
         Self(seed)
     }
 
+    /// The seed of a generator that goes on like this one.
+    #[must_use]
+    pub fn seed(&self) -> u64 {
+        self.0
+    }
+
     /// The next random number.
     pub fn number(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -12,7 +12,7 @@ pub const LONG_VARIABLES: [(&str, &str); 7] = [
     ("FERRITE_SEEDS", "20000"),
     ("FERRITE_FUZZ_SECONDS", "600"),
     ("FERRITE_SHUTTLE_ORDERS", "100000"),
-    ("FERRITE_FAULTS_SECONDS", "1800"),
+    ("FERRITE_FAULTS_SECONDS", "3600"),
     ("FERRITE_SOAK_SECONDS", "600"),
 ];
 
@@ -22,7 +22,7 @@ const SCALABLE: [(&str, &str); 7] = [
     ("crates/wal/tests/crash.rs", ""),
     ("testing/fuzz/tests", ""),
     ("testing/shuttle_tests/tests", ""),
-    ("testing/testkit/tests/faults", ""),
+    ("testing/testkit/tests/faults", "survives_"),
     ("testing/testkit/tests/processes", "kill_9"),
     ("testing/testkit/tests/processes", "watch_guarantees::"),
 ];

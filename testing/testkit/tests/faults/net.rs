@@ -1,30 +1,37 @@
-//! A network in the test process. Each member runs in a network namespace whose only link is a tunnel device. A
-//! switch in this process connects the tunnels, and can lose, delay, duplicate and cut the packets between any two.
+//! A network in the test process. Each machine has a network namespace whose only link is a tunnel device. A switch in this
+//! process connects the tunnels, and can lose, delay, duplicate and cut the packets between any two.
 //!
 //! The kernel makes the packets, from real TCP connections. The switch replaces the kernel's queueing disciplines,
 //! which not every kernel has.
 
-use std::collections::BinaryHeap;
-use std::fs::{File, OpenOptions};
-use std::io::{Read, Write};
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::OpenOptionsExt;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{Read as _, Write as _};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use ferrite_testkit::Random;
 
+use crate::namespace::{Namespace, run, shell};
+
+/// The port of the switch that the clients use. Those of the machines are their indexes.
+pub const CLIENTS: usize = 9;
+/// The last number of the address at port 0.
+const FIRST_HOST: usize = 10;
 /// The longest packet of a tunnel.
 const PACKET_BYTES: usize = 1 << 16;
 /// The most packets in transit; the switch drops further ones, like any router.
 const UNDER_WAY_MAX: usize = 20_000;
+/// A link with a limited rate drops the packets that would wait longer.
+const QUEUE_MAX: Duration = Duration::from_secs(1);
 
-/// What happens to packets from one namespace to another.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// What happens to packets from one port to another.
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Link {
     /// Drops every packet.
-    pub cut: bool,
+    pub is_cut: bool,
     /// How many of a thousand packets are lost.
     pub lost: u64,
     /// How many of a thousand packets arrive twice.
@@ -33,205 +40,186 @@ pub struct Link {
     pub delay: Duration,
     /// The longest additional delay, which lets packets overtake each other.
     pub jitter: Duration,
+    /// The most bytes in a second.
+    pub rate: Option<u32>,
+    /// How many of a thousand packets are held for [`Link::hold`]. The rest of their connection waits, and other connections do not.
+    pub held: u64,
+    /// How long such a packet is held.
+    pub hold: Duration,
 }
 
-struct Packet {
-    due: Instant,
-    order: u64,
-    to: usize,
-    bytes: Vec<u8>,
+/// The address at a port. 198.18.0.0/15 is reserved for tests of networks.
+pub fn address(port: usize) -> String {
+    format!("198.18.0.{}", FIRST_HOST + port)
 }
 
-impl PartialEq for Packet {
-    fn eq(&self, other: &Self) -> bool {
-        self.order == other.order
+/// Moves this thread, and the threads that it starts, into a new network namespace. The machine's own network stays as it is.
+pub fn isolate_thread() {
+    // SAFETY: the call takes an integer, and accesses no memory of this process.
+    let result = unsafe { libc::unshare(libc::CLONE_NEWNET) };
+    assert_eq!(result, 0, "this test needs root");
+}
+
+/// Creates the tunnel of a port in a namespace, or in that of this thread. Returns the end for the switch.
+pub fn tunnel(port: usize, namespace: Option<&Namespace>) -> File {
+    /// `struct ifreq`: a name of 16 bytes, then a union of 24.
+    #[repr(C, align(8))]
+    struct Request([u8; 16], i16, [u8; 22]);
+    let mut options = File::options();
+    options
+        .read(true)
+        .write(true)
+        .custom_flags(libc::O_NONBLOCK);
+    let file = options.open("/dev/net/tun");
+    let file = file.expect("this test needs /dev/net/tun");
+    let name = format!("port{port}");
+    let mut request = Request([0; 16], (libc::IFF_TUN | libc::IFF_NO_PI) as i16, [0; 22]);
+    request.0[..name.len()].copy_from_slice(name.as_bytes());
+    // SAFETY: the descriptor is open, and the request has the size and layout that this call reads and writes.
+    let result = unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF, &mut request) };
+    assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
+    if let Some(namespace) = namespace {
+        let script = format!("ip link set {name} netns {}", namespace.id());
+        run(&mut shell(&[], &script));
     }
+    let address = address(port);
+    let script = format!(
+        "ip link set lo up && ip addr add {address}/24 dev {name} && ip link set {name} up"
+    );
+    run(&mut shell(namespace.as_slice(), &script));
+    file
 }
 
-impl Eq for Packet {}
+/// The packets that the switch has seen.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Packets {
+    pub passed: u64,
+    pub lost: u64,
+}
 
-impl PartialOrd for Packet {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
+#[derive(Default)]
+struct State {
+    /// The links by sender and receiver. One that is missing has no fault.
+    links: BTreeMap<(usize, usize), Link>,
+    /// When each link with a rate has sent its queue.
+    busy_until: BTreeMap<(usize, usize), Instant>,
+    /// The held connections, by the addresses and TCP ports in their packets.
+    held_until: BTreeMap<[u8; 12], Instant>,
+    /// The receivers and the packets, by their time of arrival and their number.
+    under_way: BTreeMap<(Instant, u64), (usize, Vec<u8>)>,
+    packets: Packets,
+}
+
+impl State {
+    fn accept(&mut self, from: usize, packet: &[u8], random: &mut Random) {
+        // Only IPv4 passes. The addresses are in bytes 12 to 19, and the TCP ports follow.
+        let connection = packet.get(12..).and_then(<[u8]>::first_chunk::<12>);
+        let Some(connection) = connection.filter(|_| packet[0] >> 4 == 4) else {
+            return;
+        };
+        let to = usize::from(connection[7]).wrapping_sub(FIRST_HOST);
+        let link = self.links.get(&(from, to)).copied().unwrap_or_default();
+        let now = Instant::now();
+        let mut sent = (self.busy_until.get(&(from, to))).map_or(now, |it| now.max(*it));
+        let is_full = sent > now + QUEUE_MAX || self.under_way.len() >= UNDER_WAY_MAX;
+        if link.is_cut || is_full || random.below(1_000) < link.lost {
+            self.packets.lost += 1;
+            return;
+        }
+        if let Some(rate) = link.rate {
+            sent += Duration::from_secs(packet.len() as u64) / rate;
+            self.busy_until.insert((from, to), sent);
+        }
+        self.held_until.retain(|_, until| *until > now);
+        if random.below(1_000) < link.held {
+            (self.held_until.entry(*connection)).or_insert(now + link.hold);
+        }
+        let sent = (self.held_until.get(connection)).map_or(sent, |until| sent.max(*until));
+        for _ in 0..=u64::from(random.below(1_000) < link.doubled) {
+            let due = sent + link.delay + link.jitter * random.below(1_000) as u32 / 1_000;
+            self.packets.passed += 1;
+            (self.under_way).insert((due, self.packets.passed), (to, packet.to_vec()));
+        }
     }
-}
 
-impl Ord for Packet {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        // Reversed, because the heap returns the largest item first, and the packet due first must come first.
-        (other.due, other.order).cmp(&(self.due, self.order))
+    /// Delivers the packets that are due, and returns the milliseconds until the next one.
+    fn deliver(&mut self, tunnels: &BTreeMap<usize, File>) -> i32 {
+        while let Some(first) = self.under_way.first_entry() {
+            if let Some(wait) = first.key().0.checked_duration_since(Instant::now()) {
+                return 1 + wait.as_millis().min(100) as i32;
+            }
+            let (to, packet) = first.remove();
+            // A device that is gone loses packets like any other.
+            let _ = tunnels.get(&to).map(|mut tunnel| tunnel.write(&packet));
+        }
+        100
     }
-}
-
-struct Shared {
-    /// Links by the index of the sender and of the receiver.
-    links: Mutex<Vec<Vec<Link>>>,
-    under_way: Mutex<BinaryHeap<Packet>>,
-    changed: Condvar,
-    ended: AtomicBool,
-    passed: AtomicU64,
-    lost: AtomicU64,
 }
 
 /// The switch. It stops when dropped.
-pub struct Switch {
-    shared: Arc<Shared>,
-}
-
-/// Creates a tunnel device in this namespace. It may move to another namespace; this process keeps the descriptor.
-///
-/// # Errors
-/// The error of the system call, for example without privileges.
-pub fn tunnel(name: &str) -> std::io::Result<File> {
-    const IFF_TUN: i16 = 1;
-    const IFF_NO_PI: i16 = 0x1000;
-    const TUNSETIFF: libc::c_ulong = 0x4004_54ca;
-    #[repr(C)]
-    struct Request {
-        name: [u8; 16],
-        flags: i16,
-        rest: [u8; 22],
-    }
-    let file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .custom_flags(libc::O_CLOEXEC)
-        .open("/dev/net/tun")?;
-    let mut request = Request {
-        name: [0; 16],
-        flags: IFF_TUN | IFF_NO_PI,
-        rest: [0; 22],
-    };
-    assert!(name.len() < 16, "a name of a device is short");
-    request.name[..name.len()].copy_from_slice(name.as_bytes());
-    // SAFETY: the descriptor is open, and the request has the size and layout that this call reads and writes
-    // (struct ifreq: a name of 16 bytes, then a union of 24).
-    let answer = unsafe { libc::ioctl(file.as_raw_fd(), TUNSETIFF, &mut request) };
-    if answer < 0 {
-        return Err(std::io::Error::last_os_error());
-    }
-    Ok(file)
-}
+pub struct Switch(Arc<Mutex<State>>);
 
 impl Switch {
-    /// Connects these tunnels. The index of a tunnel is the last number of its address minus ten.
-    pub fn start(tunnels: Vec<File>, seed: u64) -> Self {
-        let places = tunnels.len();
-        let shared = Arc::new(Shared {
-            links: Mutex::new(vec![vec![Link::default(); places]; places]),
-            under_way: Mutex::new(BinaryHeap::new()),
-            changed: Condvar::new(),
-            ended: AtomicBool::new(false),
-            passed: AtomicU64::new(0),
-            lost: AtomicU64::new(0),
-        });
-        let mut writers = Vec::new();
-        for (place, tunnel) in tunnels.into_iter().enumerate() {
-            let reader = tunnel.try_clone().expect("a descriptor can be copied");
-            writers.push(tunnel);
-            let shared = Arc::clone(&shared);
-            let random = Random::of(seed.wrapping_add(place as u64));
-            std::thread::spawn(move || receive(&shared, reader, place, random));
-        }
-        let sending = Arc::clone(&shared);
-        std::thread::spawn(move || send(&sending, &mut writers));
-        Switch { shared }
+    /// Connects the tunnels of these ports.
+    pub fn start(tunnels: BTreeMap<usize, File>, random: Random) -> Self {
+        let state = Arc::default();
+        let weak = Arc::downgrade(&state);
+        std::thread::spawn(move || forward(&weak, &tunnels, random));
+        Self(state)
     }
 
-    /// Changes the links between all pairs.
-    pub fn set(&self, link: impl Fn(usize, usize) -> Link) {
-        let mut links = lock(&self.shared.links);
-        for (from, row) in links.iter_mut().enumerate() {
-            for (to, one) in row.iter_mut().enumerate() {
-                *one = link(from, to);
+    /// Changes the links whose sender and receiver are selected.
+    pub fn change(&self, selects: impl Fn(usize, usize) -> bool, change: impl Fn(&mut Link)) {
+        let links = &mut lock(&self.0).links;
+        for from in 0..=CLIENTS {
+            for to in (0..=CLIENTS).filter(|to| *to != from && selects(from, *to)) {
+                change(links.entry((from, to)).or_default());
             }
         }
     }
 
-    /// The number of packets delivered and lost.
-    pub fn counts(&self) -> (u64, u64) {
-        (
-            self.shared.passed.load(Ordering::Relaxed),
-            self.shared.lost.load(Ordering::Relaxed),
-        )
+    /// Like [`Switch::change`], but leaves the links of the clients as they are.
+    pub fn change_peers(&self, selects: impl Fn(usize, usize) -> bool, change: impl Fn(&mut Link)) {
+        self.change(
+            |from, to| from.max(to) < CLIENTS && selects(from, to),
+            change,
+        );
+    }
+
+    /// Ends all faults. Packets that are under way keep their delays.
+    pub fn repair(&self) {
+        lock(&self.0).links.clear();
+    }
+
+    /// Counts the packets.
+    pub fn packets(&self) -> Packets {
+        lock(&self.0).packets
     }
 }
 
-impl Drop for Switch {
-    fn drop(&mut self) {
-        self.shared.ended.store(true, Ordering::Relaxed);
-        self.shared.changed.notify_all();
-    }
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn receive(shared: &Shared, mut tunnel: File, from: usize, mut random: Random) {
-    let mut buffer = vec![0; PACKET_BYTES];
-    let mut order = 0;
-    while !shared.ended.load(Ordering::Relaxed) {
-        let Ok(len) = tunnel.read(&mut buffer) else {
-            // The namespace and its device are gone.
-            return;
-        };
-        let bytes = &buffer[..len];
-        // IPv4 only; the destination address is in bytes 16 to 19.
-        let (Some(4), Some(last)) = (bytes.first().map(|first| first >> 4), bytes.get(19)) else {
-            continue;
-        };
-        let to = usize::from(*last).wrapping_sub(10);
-        let Some(link) = lock(&shared.links)[from].get(to).copied() else {
-            continue;
-        };
-        if link.cut || random.below(1_000) < link.lost {
-            shared.lost.fetch_add(1, Ordering::Relaxed);
-            continue;
-        }
-        let copies = 1 + usize::from(random.below(1_000) < link.doubled);
-        for _ in 0..copies {
-            let jitter = u64::try_from(link.jitter.as_micros()).unwrap_or(0);
-            let more = Duration::from_micros(random.below(jitter + 1));
-            order += 1;
-            let packet = Packet {
-                due: Instant::now() + link.delay + more,
-                order: order << 8 | from as u64,
-                to,
-                bytes: bytes.to_vec(),
-            };
-            let mut under_way = lock(&shared.under_way);
-            if under_way.len() < UNDER_WAY_MAX {
-                under_way.push(packet);
-                shared.changed.notify_one();
+fn forward(state: &Weak<Mutex<State>>, tunnels: &BTreeMap<usize, File>, mut random: Random) {
+    let interest = |tunnel: &File| libc::pollfd {
+        fd: tunnel.as_raw_fd(),
+        events: libc::POLLIN,
+        revents: 0,
+    };
+    let mut polled: Vec<libc::pollfd> = tunnels.values().map(interest).collect();
+    let (mut buffer, mut wait_ms) = (vec![0; PACKET_BYTES], 0);
+    while let Some(state) = state.upgrade() {
+        // SAFETY: the pointer and the length are those of one vector, which nothing else uses during the call.
+        unsafe { libc::poll(polled.as_mut_ptr(), polled.len() as libc::nfds_t, wait_ms) };
+        let mut state = lock(&state);
+        for ((from, mut tunnel), polled) in tunnels.iter().zip(&polled) {
+            while polled.revents != 0
+                && let Ok(bytes) = tunnel.read(&mut buffer)
+            {
+                state.accept(*from, &buffer[..bytes], &mut random);
             }
         }
-    }
-}
-
-fn send(shared: &Shared, tunnels: &mut [File]) {
-    let mut under_way = lock(&shared.under_way);
-    while !shared.ended.load(Ordering::Relaxed) {
-        let now = Instant::now();
-        let wait = match under_way.peek() {
-            Some(first) if first.due <= now => {
-                if let Some(packet) = under_way.pop() {
-                    drop(under_way);
-                    // A device that is removed or down loses packets like any other.
-                    if tunnels[packet.to].write(&packet.bytes).is_ok() {
-                        shared.passed.fetch_add(1, Ordering::Relaxed);
-                    }
-                    under_way = lock(&shared.under_way);
-                }
-                continue;
-            }
-            Some(first) => first.due - now,
-            None => Duration::from_millis(200),
-        };
-        under_way = shared
-            .changed
-            .wait_timeout(under_way, wait)
-            .unwrap_or_else(PoisonError::into_inner)
-            .0;
+        wait_ms = state.deliver(tunnels);
     }
 }

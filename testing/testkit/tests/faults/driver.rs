@@ -1,0 +1,317 @@
+//! One run: starts a cluster and its clients, injects faults in rounds, and collects the anomalies.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Debug;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use ferrite_testkit::{Random, calls, requests};
+use tokio::task::JoinHandle;
+
+use crate::checker;
+use crate::clients::{Session, Watcher};
+use crate::cluster::{Cluster, Voter, shuffle};
+use crate::fault::Fault;
+use crate::history::{Anomaly, Class, Event, LOCK_PREFIX, Transaction, Write};
+use crate::kind::{ELECTION_MS, Kind};
+
+/// The key of the last write.
+const END: &str = "end";
+/// How often in a row a fault may fail to happen.
+const ATTEMPTS_MAX: u32 = 20;
+
+/// Runs a cluster until each fault has happened once and the time is over. Returns the anomalies, and prints a report.
+pub fn run(kind: &Kind, faults: &[&'static Fault], time: Duration, seed: u64) -> Vec<Anomaly> {
+    let folder = tempfile::Builder::new().prefix("ferrite-faults-").tempdir();
+    let mut folder = folder.expect("a temporary directory");
+    let mut random = Random::of(seed);
+    let cluster = Cluster::new(kind.clone(), folder.path(), Random::of(random.number()));
+    let mut run = Run::start(cluster, random);
+    let anomalies =
+        (run.inject(faults, time).and_then(|()| run.check())).unwrap_or_else(|it| vec![it]);
+    run.report(seed, &anomalies);
+    if !anomalies.is_empty() && std::env::var_os("FERRITE_KEEP").is_some() {
+        run.save(folder.path(), &anomalies);
+        folder.disable_cleanup(true);
+        eprintln!(
+            "logs, images and the history are kept in {}",
+            folder.path().display()
+        );
+    }
+    anomalies
+}
+
+struct Run {
+    cluster: Cluster,
+    /// Decides the order of the faults. The faults have their own numbers, so that the order does not depend on their course.
+    random: Random,
+    clients: Vec<JoinHandle<()>>,
+    /// The watchers that run all the time, by machine.
+    watchers: BTreeMap<usize, Watcher>,
+    /// The events of each voter at the end, by machine.
+    stores: BTreeMap<usize, Vec<Event>>,
+    /// How often each fault has happened.
+    counts: BTreeMap<&'static str, u32>,
+}
+
+impl Run {
+    fn start(cluster: Cluster, mut random: Random) -> Self {
+        let (mut clients, mut watchers) = (Vec::new(), BTreeMap::new());
+        for (at, machine) in cluster.machines.iter().enumerate() {
+            if machine.member.program.is_witness() {
+                continue;
+            }
+            let mut session = || Session::new(&cluster.recorder, at, random.number());
+            // Small clusters get as many writes as one of three members.
+            for _ in 0..3_usize.div_ceil(cluster.kind.copies()) {
+                clients.push(cluster.runtime.spawn(session().write()));
+            }
+            clients.push(cluster.runtime.spawn(session().read()));
+            clients.push(cluster.runtime.spawn(session().lock()));
+            let watcher = Watcher::default();
+            cluster.runtime.spawn(watcher.clone().watch(at));
+            watchers.insert(at, watcher);
+        }
+        Self {
+            cluster,
+            random,
+            clients,
+            watchers,
+            stores: BTreeMap::new(),
+            counts: BTreeMap::new(),
+        }
+    }
+
+    fn inject(&mut self, faults: &[&'static Fault], time: Duration) -> Result<(), Anomaly> {
+        self.cluster.recover()?;
+        self.wait_for_work()?;
+        let (mut deck, origin) = (VecDeque::new(), self.cluster.recorder.origin);
+        let mut is_first_pass = true;
+        while is_first_pass || origin.elapsed() < time {
+            if deck.is_empty() {
+                deck.extend(faults.iter().map(|fault| (*fault, 1)));
+                shuffle(deck.make_contiguous(), &mut self.random);
+            }
+            self.round(&mut deck, is_first_pass)?;
+            is_first_pass &= !deck.is_empty();
+        }
+        self.cluster.recover()?;
+        self.wait_for_work()
+    }
+
+    /// Lets one to three faults overlap, and repairs them.
+    fn round(
+        &mut self,
+        deck: &mut VecDeque<(&'static Fault, u32)>,
+        is_short: bool,
+    ) -> Result<(), Anomaly> {
+        for _ in 0..=self.random.below(3) {
+            let Some((fault, attempt)) = deck.pop_front() else {
+                break;
+            };
+            self.cluster.check_processes()?;
+            self.cluster.note(fault.name);
+            self.cluster.random = Random::of(self.random.number());
+            if (fault.inject)(&mut self.cluster)? {
+                *self.counts.entry(fault.name).or_default() += 1;
+            } else if attempt < ATTEMPTS_MAX {
+                self.cluster.note("  has not happened");
+                deck.push_back((fault, attempt + 1));
+            } else {
+                return Err(Class::Unavailable.with(format!("{} never succeeds", fault.name)));
+            }
+            // Some faults outlast the timeouts of requests and of connections.
+            let timeouts = if self.random.below(10) == 0 && !is_short {
+                20
+            } else {
+                3
+            };
+            let millis = ELECTION_MS / 2 + self.random.below(timeouts * ELECTION_MS);
+            std::thread::sleep(Duration::from_millis(millis));
+        }
+        // Some rounds meet the cluster while it recovers from the last one.
+        match self.random.below(4) {
+            0 => self.cluster.repair(),
+            _ => self.cluster.recover(),
+        }
+    }
+
+    /// Waits until each voter has acknowledged a write and answered a read, and a client has held the lock.
+    fn wait_for_work(&mut self) -> Result<(), Anomaly> {
+        let (calls, tenures) = {
+            let records = self.cluster.recorder.records();
+            (records.calls.len(), records.tenures.len())
+        };
+        self.cluster
+            .wait_for("clients read, write and lock", |cluster| {
+                let records = cluster.recorder.records();
+                let works = |voter: &Voter| {
+                    let mut calls = records.calls[calls..].iter().filter(|it| it.at == voter.at);
+                    calls
+                        .clone()
+                        .any(|it| it.transaction.writes.is_empty() && it.response.is_some())
+                        && calls.any(|it| it.has_written())
+                };
+                (records.tenures.len() > tenures && cluster.voters.iter().all(works)).then_some(())
+            })
+    }
+
+    /// Stops the clients, and waits until their leases have expired. Returns the ID of one more write.
+    fn finish(&mut self) -> Result<u64, Anomaly> {
+        self.cluster.recorder.stops.store(true, Ordering::Relaxed);
+        for client in self.clients.drain(..) {
+            (self.cluster.runtime.block_on(client)).expect("no client panics");
+        }
+        let at = self.cluster.voters[0].at;
+        self.cluster.wait_for("all leases expire", |cluster| {
+            let request = requests::range(
+                LOCK_PREFIX,
+                ferrite_client::prefix_end(LOCK_PREFIX.as_bytes()),
+            );
+            let range = cluster.ask(at, async |it| it.kv().range(request).await.ok())?;
+            range.into_inner().kvs.is_empty().then_some(())
+        })?;
+        self.cluster.wait_for("a last write", |cluster| {
+            let writes = vec![Write::Restart(END.to_owned())];
+            let mut session = Session::new(&cluster.recorder, at, 0);
+            (cluster.runtime).block_on(session.call(Transaction {
+                writes,
+                ..Transaction::default()
+            }))?;
+            Some(cluster.recorder.records().calls.last()?.transaction.id)
+        })
+    }
+
+    /// Waits until a watcher has the last write, and returns its events up to that.
+    fn events(&mut self, watcher: &Watcher, at: usize, last: u64) -> Result<Vec<Event>, Anomaly> {
+        let what = format!(
+            "a watcher at {} gets the last write",
+            self.cluster.machines[at]
+        );
+        self.cluster.wait_for(&what, |_| {
+            let events = watcher.events();
+            let end = events
+                .iter()
+                .rposition(|it| it.list.as_deref() == Some(&[last]))?;
+            Some(events[..=end].to_vec())
+        })
+    }
+
+    fn check(&mut self) -> Result<Vec<Anomaly>, Anomaly> {
+        let last = self.finish()?;
+        let mut hashes = BTreeMap::new();
+        for Voter { at, .. } in self.cluster.voters.clone() {
+            let watcher = Watcher::default();
+            self.cluster.runtime.spawn(watcher.clone().watch(at));
+            let events = self.events(&watcher, at, last)?;
+            let revision = events.last().map_or(0, |it| it.revision);
+            let hash = self.cluster.wait_for("a hash", |cluster| {
+                cluster.ask(at, async |it| calls::try_hash_kv(&it, revision).await.ok())
+            })?;
+            hashes.insert(at, hash.into_inner().hash);
+            self.stores.insert(at, events);
+        }
+        // The member that lacks the fewest acknowledged writes is the reference, so that a difference names the one that has lost them.
+        let records = self.cluster.recorder.records();
+        let best = (self.stores.iter())
+            .min_by_key(|(_, events)| checker::lost_writes(&records.calls, events));
+        let (first, events) = best.map(|(at, it)| (*at, it.clone())).expect("a voter");
+        let (mut anomalies, machines) = (Vec::new(), &self.cluster.machines);
+        for (at, own) in &self.stores {
+            let hash = (hashes[at] != hashes[&first]).then(|| "another hash".to_owned());
+            anomalies.extend(
+                checker::first_difference(own, &events)
+                    .or(hash)
+                    .map(|what| {
+                        Class::Diverged.with(format!(
+                            "{} lacks {} acknowledged writes. Unlike {}, it has {what}",
+                            machines[*at],
+                            checker::lost_writes(&records.calls, own),
+                            machines[first]
+                        ))
+                    }),
+            );
+        }
+        anomalies.extend(checker::check_calls(&records.calls, &events));
+        // A deposed leader of etcd can revoke a lease that its successor has renewed: KB-18 in docs/contribute/known-bugs.md.
+        if !machines.iter().any(|it| it.member.is_etcd()) {
+            anomalies.extend(checker::check_leases(
+                &records.tenures,
+                &records.calls,
+                &events,
+            ));
+        }
+        drop(records);
+        for (at, watcher) in self.watchers.clone() {
+            // A watcher that has seen lost writes may wait for a revision that never comes. One at a spare stays behind.
+            if anomalies.is_empty() && self.stores.contains_key(&at) {
+                anomalies.extend(self.events(&watcher, at, last).err());
+            }
+            let (machine, told) = (&self.cluster.machines[at], watcher.events());
+            let difference = checker::first_difference(&told, &events);
+            anomalies
+                .extend(difference.map(|it| Class::WrongWatch.with(format!("{machine}: {it}"))));
+        }
+        Ok(anomalies)
+    }
+
+    fn report(&self, seed: u64, anomalies: &[Anomaly]) {
+        let (cluster, records) = (&self.cluster, self.cluster.recorder.records());
+        let answered = records
+            .calls
+            .iter()
+            .filter(|it| it.response.is_some())
+            .count();
+        eprintln!(
+            "FERRITE_SEED={seed}: {:.0?}, {} calls, {answered} answered, {} writes, {} locks, {:?}\n  {:?}",
+            cluster.recorder.origin.elapsed(),
+            records.calls.len(),
+            records.writes,
+            records.tenures.len(),
+            cluster.switch.packets(),
+            self.counts,
+        );
+        for machine in &cluster.machines {
+            eprintln!("  {machine}: {:?}", machine.sectors);
+        }
+        if anomalies.is_empty() {
+            return;
+        }
+        let journal = &cluster.journal[cluster.journal.len().saturating_sub(100)..];
+        eprintln!("--- the last faults:\n{}", journal.join("\n"));
+        for machine in &cluster.machines {
+            eprintln!("--- {machine}, end of its log:\n{}", machine.log_tail());
+        }
+        let mut by_class: BTreeMap<Class, Vec<&str>> = BTreeMap::new();
+        for anomaly in anomalies {
+            by_class
+                .entry(anomaly.class)
+                .or_default()
+                .push(&anomaly.text);
+        }
+        for (class, texts) in by_class {
+            eprintln!(
+                "--- {} of {class:?}:\n{}",
+                texts.len(),
+                texts[..texts.len().min(3)].join("\n")
+            );
+        }
+    }
+
+    fn save(&self, folder: &Path, anomalies: &[Anomaly]) {
+        fn write(file: &Path, items: &[impl Debug]) {
+            let lines: Vec<String> = items.iter().map(|it| format!("{it:?}\n")).collect();
+            std::fs::write(file, lines.concat()).expect("a file is written");
+        }
+        write(&folder.join("anomalies"), anomalies);
+        write(&folder.join("faults"), &self.cluster.journal);
+        write(
+            &folder.join("calls"),
+            &self.cluster.recorder.records().calls,
+        );
+        for (at, events) in &self.stores {
+            write(&folder.join(format!("m{at}/events")), events);
+        }
+    }
+}

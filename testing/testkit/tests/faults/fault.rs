@@ -1,0 +1,368 @@
+//! The faults. Each is a function and a row of [`FAULTS`].
+//!
+//! A function only begins its fault. The driver lets it last, may add other faults, and ends all with [`Cluster::repair`]. So a
+//! function must expect machines without power and a cluster without a leader, or call [`Cluster::recover`] first.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use ferrite_proto::ferritepb::{LeaveRequest, ResizeRequest};
+use ferrite_testkit::{calls, pb};
+
+use crate::cluster::{Cluster, Voter};
+use crate::drive::Condition;
+use crate::history::Anomaly;
+use crate::kind::{ELECTION_MS, Kind};
+use crate::net::Link;
+
+/// Whether the fault has happened. If not, the driver tries it again later.
+type Happened = Result<bool, Anomaly>;
+
+/// A fault.
+pub struct Fault {
+    pub name: &'static str,
+    /// Whether a kind of cluster can have it.
+    pub suits: fn(&Kind) -> bool,
+    pub inject: fn(&mut Cluster) -> Happened,
+}
+
+macro_rules! faults {
+    ($($inject:ident: $suits:ident,)*) => {
+        &[$(Fault { name: stringify!($inject), suits: $suits, inject: $inject }),*]
+    };
+}
+
+/// Every fault, and the kinds that get it.
+pub const FAULTS: &[Fault] = faults![
+    isolated_member: has_peers,
+    unheard_member: has_peers,
+    deaf_member: has_peers,
+    cut_link: has_peers,
+    two_sides: has_peers,
+    every_member_alone: has_peers,
+    unplugged_machine: any,
+    lossy_links: any,
+    narrow_link: has_peers,
+    late_messages: has_peers,
+    pause: any,
+    kills: any,
+    kill_on_lossy_links: any,
+    power_failures: any,
+    power_failure_everywhere: any,
+    power_failure_after_writeback: any,
+    full_disk: any,
+    failing_disk: any,
+    hanging_disk: any,
+    slow_disk: any,
+    transfer: has_two_copies,
+    transfer_before_late_messages: has_two_copies,
+    leave: has_a_spare,
+    removal: has_a_spare,
+    growth: has_a_spare,
+    lost_disk: has_a_spare,
+    dead_voter: has_a_spare,
+];
+
+fn any(_: &Kind) -> bool {
+    true
+}
+
+fn has_peers(kind: &Kind) -> bool {
+    kind.members.len() > 1
+}
+
+fn has_two_copies(kind: &Kind) -> bool {
+    kind.copies() > 1
+}
+
+fn has_a_spare(kind: &Kind) -> bool {
+    kind.join_size.is_some_and(|size| size < kind.copies())
+}
+
+fn cut(cluster: &Cluster, selects: impl Fn(usize, usize) -> bool) -> Happened {
+    cluster
+        .switch
+        .change_peers(selects, |link| link.is_cut = true);
+    Ok(true)
+}
+
+fn isolated_member(cluster: &mut Cluster) -> Happened {
+    let victim = cluster.victim();
+    cut(cluster, |from, to| from == victim || to == victim)
+}
+
+fn unheard_member(cluster: &mut Cluster) -> Happened {
+    let victim = cluster.victim();
+    cut(cluster, |from, _| from == victim)
+}
+
+fn deaf_member(cluster: &mut Cluster) -> Happened {
+    let victim = cluster.victim();
+    cut(cluster, |_, to| to == victim)
+}
+
+/// One direction between two members, which both reach the others.
+fn cut_link(cluster: &mut Cluster) -> Happened {
+    let one = cluster.victim();
+    let other = cluster.other(one);
+    cut(cluster, |from, to| (from, to) == (one, other))
+}
+
+fn two_sides(cluster: &mut Cluster) -> Happened {
+    let one = cluster.victim();
+    let side = [one, cluster.other(one)];
+    cut(cluster, |from, to| {
+        side.contains(&from) != side.contains(&to)
+    })
+}
+
+fn every_member_alone(cluster: &mut Cluster) -> Happened {
+    cut(cluster, |_, _| true)
+}
+
+/// The clients lose the machine too.
+fn unplugged_machine(cluster: &mut Cluster) -> Happened {
+    let victim = cluster.victim();
+    (cluster.switch).change(
+        |from, to| from == victim || to == victim,
+        |link| link.is_cut = true,
+    );
+    Ok(true)
+}
+
+/// All links are slow, and lose, double and reorder packets.
+fn lossy_links(cluster: &mut Cluster) -> Happened {
+    let (lost, delay) = (cluster.random.below(80), cluster.time(0, 60));
+    let (doubled, jitter) = (10, delay / 2 + Duration::from_millis(5));
+    let change = |link: &mut Link| {
+        *link = Link {
+            lost,
+            doubled,
+            delay,
+            jitter,
+            ..*link
+        }
+    };
+    cluster.switch.change(|_, _| true, change);
+    Ok(true)
+}
+
+/// A link carries less than the clients write.
+fn narrow_link(cluster: &mut Cluster) -> Happened {
+    let sender = cluster.leader().unwrap_or(0);
+    let receiver = cluster.other(sender);
+    let selects = |from, to| (from, to) == (sender, receiver);
+    cluster
+        .switch
+        .change_peers(selects, |link| link.rate = Some(25_000));
+    Ok(true)
+}
+
+/// Single messages are held for several election timeouts, while other connections go on.
+fn late_messages(cluster: &mut Cluster) -> Happened {
+    let hold = cluster.time(ELECTION_MS, 5 * ELECTION_MS);
+    cluster
+        .switch
+        .change_peers(|_, _| true, |link| (link.held, link.hold) = (10, hold));
+    Ok(true)
+}
+
+fn pause(cluster: &mut Cluster) -> Happened {
+    let victim = cluster.victim();
+    cluster.machines[victim].signal(libc::SIGSTOP);
+    Ok(true)
+}
+
+fn kills(cluster: &mut Cluster) -> Happened {
+    for victim in cluster.victims() {
+        cluster.machines[victim].kill();
+    }
+    Ok(true)
+}
+
+fn kill_on_lossy_links(cluster: &mut Cluster) -> Happened {
+    lossy_links(cluster)?;
+    let victim = cluster.victim();
+    cluster.machines[victim].kill();
+    Ok(true)
+}
+
+fn power_failures(cluster: &mut Cluster) -> Happened {
+    let victims = cluster.victims();
+    cut_power_in_a_flush(cluster, &victims)
+}
+
+/// Begins while clients write, so that the last acknowledged writes are at stake.
+fn power_failure_everywhere(cluster: &mut Cluster) -> Happened {
+    cluster.recover()?;
+    cut_power_in_a_flush(cluster, &Vec::from_iter(0..cluster.machines.len()))
+}
+
+/// Leaves the drives in a consistent state that lacks the last writes, unless the members have synced them.
+fn power_failure_after_writeback(cluster: &mut Cluster) -> Happened {
+    cluster.recover()?;
+    for machine in &mut cluster.machines {
+        machine.write_back();
+    }
+    power_failure_everywhere(cluster)
+}
+
+/// A drive's cache is empty most of the time, so the power failure waits a moment for a flush.
+fn cut_power_in_a_flush(cluster: &mut Cluster, victims: &[usize]) -> Happened {
+    for victim in victims {
+        cluster.machines[*victim].set_drive(Condition::Hanging);
+    }
+    let end = Instant::now() + cluster.time(0, 300);
+    while Instant::now() < end
+        && !victims
+            .iter()
+            .all(|at| cluster.machines[*at].waits_for_drive())
+    {
+        sleep(Duration::from_millis(1));
+    }
+    cluster.cut_power(victims);
+    Ok(true)
+}
+
+fn full_disk(cluster: &mut Cluster) -> Happened {
+    let victim = cluster.victim();
+    cluster.machines[victim].fill();
+    Ok(true)
+}
+
+fn set_drive(cluster: &mut Cluster, condition: Condition) -> Happened {
+    let victim = cluster.victim();
+    cluster.machines[victim].set_drive(condition);
+    Ok(true)
+}
+
+fn failing_disk(cluster: &mut Cluster) -> Happened {
+    set_drive(cluster, Condition::Failing)
+}
+
+fn hanging_disk(cluster: &mut Cluster) -> Happened {
+    set_drive(cluster, Condition::Hanging)
+}
+
+fn slow_disk(cluster: &mut Cluster) -> Happened {
+    let flush_time = cluster.time(20, 300);
+    set_drive(cluster, Condition::Working(flush_time))
+}
+
+fn move_leader(cluster: &Cluster, leader: usize, to: Voter) -> Happened {
+    let request = pb::MoveLeaderRequest { target_id: to.id };
+    Ok(cluster.ask(leader, async |it| {
+        it.maintenance().move_leader(request).await.is_ok()
+    }))
+}
+
+fn transfer(cluster: &mut Cluster) -> Happened {
+    let Some(leader) = cluster.leader() else {
+        return Ok(false);
+    };
+    let successor = cluster.voter(Some(leader));
+    move_leader(cluster, leader, successor)
+}
+
+/// A follower falls behind, catches up and gets the leadership. What the others send to the old leader meanwhile arrives afterwards.
+fn transfer_before_late_messages(cluster: &mut Cluster) -> Happened {
+    cluster.recover()?;
+    let Some(leader) = cluster.leader() else {
+        return Ok(false);
+    };
+    let successor = cluster.voter(Some(leader));
+    let election = Duration::from_millis(ELECTION_MS);
+    cut(cluster, |from, to| (from, to) == (leader, successor.at))?;
+    sleep(election);
+    cluster.switch.repair();
+    let is_late = |from, to| from != successor.at && to == leader;
+    cluster
+        .switch
+        .change_peers(is_late, |link| link.delay = 4 * election);
+    sleep(2 * election);
+    let happened = move_leader(cluster, leader, successor);
+    sleep(2 * election);
+    happened
+}
+
+/// Waits for a whole cluster of the usual size, because a second change of the membership could cost the quorum for good.
+/// Returns a voter.
+fn prepare_change(cluster: &mut Cluster) -> Result<Voter, Anomaly> {
+    cluster.recover()?;
+    let size = cluster.kind.join_size.expect("a cluster with --join");
+    if cluster.size > size {
+        resize(cluster, size)?;
+        let voter = cluster.voter(None);
+        order_leave(cluster, voter)?;
+        cluster.recover()?;
+    }
+    Ok(cluster.voter(None))
+}
+
+fn resize(cluster: &mut Cluster, size: usize) -> Happened {
+    let (at, voters) = (cluster.voters[0].at, size as u32);
+    cluster.size = size;
+    cluster.wait_for("the order to resize is accepted", |cluster| {
+        cluster.ask(at, async |it| {
+            it.lifecycle().resize(ResizeRequest { voters }).await.ok()
+        })
+    })?;
+    Ok(true)
+}
+
+/// Repeats an order at another voter until the membership lacks this one.
+fn order_until_gone(
+    cluster: &mut Cluster,
+    voter: Voter,
+    order: impl Fn(&Cluster, usize),
+) -> Happened {
+    let other = cluster.voters.iter().find(|it| it.at != voter.at);
+    let other = other.expect("a second voter").at;
+    cluster.wait_for("a voter goes", |cluster| {
+        order(cluster, other);
+        let (members, _) = cluster.members(other)?;
+        members.iter().all(|it| it.id != voter.id).then_some(true)
+    })
+}
+
+fn order_leave(cluster: &mut Cluster, voter: Voter) -> Happened {
+    cluster.dismissed.push(voter.id);
+    order_until_gone(cluster, voter, |cluster, at| {
+        let member = format!("{:x}", voter.id);
+        let _ = cluster.ask(at, async |it| {
+            it.lifecycle().leave(LeaveRequest { member }).await
+        });
+    })
+}
+
+fn leave(cluster: &mut Cluster) -> Happened {
+    let voter = prepare_change(cluster)?;
+    order_leave(cluster, voter)
+}
+
+fn removal(cluster: &mut Cluster) -> Happened {
+    let voter = prepare_change(cluster)?;
+    cluster.dismissed.push(voter.id);
+    order_until_gone(cluster, voter, |cluster, at| {
+        let _ = cluster.ask(at, async |it| calls::try_remove_member(&it, voter.id).await);
+    })
+}
+
+fn growth(cluster: &mut Cluster) -> Happened {
+    prepare_change(cluster)?;
+    resize(cluster, cluster.size + 1)
+}
+
+fn lost_disk(cluster: &mut Cluster) -> Happened {
+    let voter = prepare_change(cluster)?;
+    cluster.cut_power(&[voter.at]);
+    cluster.machines[voter.at].replace_drive(&mut cluster.random);
+    Ok(true)
+}
+
+/// A voter stays away until a spare has taken its place.
+fn dead_voter(cluster: &mut Cluster) -> Happened {
+    let voter = prepare_change(cluster)?;
+    cluster.cut_power(&[voter.at]);
+    order_until_gone(cluster, voter, |_, _| {})
+}

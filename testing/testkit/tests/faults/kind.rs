@@ -1,0 +1,110 @@
+//! The kinds of cluster, as data.
+
+use ferrite_testkit::ServerKind;
+
+use crate::net;
+
+/// The election timeout of all members.
+pub const ELECTION_MS: u64 = 500;
+
+/// What one machine runs.
+#[derive(Clone, Copy, Debug)]
+pub struct Member {
+    pub program: ServerKind,
+    priority: Option<u32>,
+}
+
+impl Member {
+    fn parse(word: &str) -> Self {
+        let (name, priority) = word.split_once(':').unzip();
+        let program = match name.unwrap_or(word) {
+            "ferrite" => ServerKind::Ferrite,
+            "witness" => ServerKind::Witness,
+            "ferrite-0.3" => ServerKind::Ferrite03,
+            "witness-0.3" => ServerKind::Witness03,
+            "etcd-3.6" => ServerKind::Etcd36,
+            "etcd-3.7" => ServerKind::Etcd,
+            other => panic!("{other:?} is no program: see docs/contribute/proof.md"),
+        };
+        let priority = priority.map(|it| it.parse().expect("a priority is a number"));
+        Self { program, priority }
+    }
+
+    /// Whether it is a member of etcd.
+    pub fn is_etcd(self) -> bool {
+        matches!(self.program, ServerKind::Etcd | ServerKind::Etcd36)
+    }
+}
+
+/// A kind of cluster.
+#[derive(Clone, Debug)]
+pub struct Kind {
+    pub members: Vec<Member>,
+    /// With `--join`: the number of voters. The other machines are spares.
+    pub join_size: Option<usize>,
+    /// More flags for every member.
+    pub flags: &'static [&'static str],
+    /// Whether the clients ask for serializable reads.
+    pub reads_locally: bool,
+}
+
+impl Kind {
+    /// A cluster with static flags. Each word is a program, and `:N` after it sets `--leader-priority`.
+    pub fn of(members: &str) -> Self {
+        let members: Vec<Member> = members.split_whitespace().map(Member::parse).collect();
+        assert!((1..=net::CLIENTS).contains(&members.len()));
+        Self {
+            members,
+            join_size: None,
+            flags: &[],
+            reads_locally: false,
+        }
+    }
+
+    /// The number of members with data.
+    pub fn copies(&self) -> usize {
+        (self.members.iter().filter(|it| !it.program.is_witness())).count()
+    }
+
+    /// The flags of a machine, except its name and its directory.
+    pub fn arguments(&self, at: usize) -> Vec<String> {
+        let (client, peer) = (client_url(at), peer_url(at));
+        let mut arguments = vec![
+            format!("--listen-client-urls={client}"),
+            format!("--advertise-client-urls={client}"),
+            format!("--listen-peer-urls={peer}"),
+            format!("--initial-advertise-peer-urls={peer}"),
+            format!("--heartbeat-interval={}", ELECTION_MS / 10),
+            format!("--election-timeout={ELECTION_MS}"),
+            // A member that misses two seconds often needs a snapshot.
+            "--snapshot-count=50".to_owned(),
+            "--snapshot-catchup-entries=10".to_owned(),
+            "--max-wals=2".to_owned(),
+        ];
+        let list = |item: fn(usize) -> String| Vec::from_iter((0..self.members.len()).map(item));
+        match self.join_size {
+            Some(size) => arguments.extend([
+                format!("--join={}", list(peer_url).join(",")),
+                format!("--cluster-size={size}"),
+                "--auto-init".to_owned(),
+            ]),
+            None => {
+                let named = list(|at| format!("m{at}={}", peer_url(at)));
+                arguments.push(format!("--initial-cluster={}", named.join(",")));
+            }
+        }
+        arguments.extend((self.members[at].priority).map(|it| format!("--leader-priority={it}")));
+        arguments.extend(self.flags.iter().map(|it| (*it).to_owned()));
+        arguments
+    }
+}
+
+/// The client URL of a machine.
+pub fn client_url(at: usize) -> String {
+    format!("http://{}:2379", net::address(at))
+}
+
+/// The peer URL of a machine.
+pub fn peer_url(at: usize) -> String {
+    format!("http://{}:2380", net::address(at))
+}
