@@ -282,8 +282,8 @@ fn a_member_with_two_changes_in_its_log_applies_the_first_before_it_campaigns() 
     let first = append.entries[0].data.clone();
     settle(&mut stage, Input::Peer(append));
     let mut all_applied = Vec::new();
-    for _ in 0..20 {
-        let effects = settle(&mut stage, tick());
+    for input in std::iter::once(Input::Stopped(MemberId(2))).chain((0..20).map(|_| tick())) {
+        let effects = settle(&mut stage, input);
         assert!(effects.send.is_empty(), "{:?}", effects.send);
         all_applied.extend(applied(&effects));
     }
@@ -310,7 +310,8 @@ fn an_entry_is_applied_only_when_the_term_of_its_commit_is_stored() {
 }
 
 #[test]
-fn a_leader_with_a_stalled_disk_hands_over_only_to_a_quorum_that_is_an_election_timeout_ahead() {
+fn a_leader_with_a_stalled_disk_hands_over_only_to_a_quorum_that_is_ahead_and_later_to_a_slow_one()
+{
     let acknowledges = |from, index| {
         let mut synced = fixtures::message(
             MessageType::MsgAppResp,
@@ -321,18 +322,18 @@ fn a_leader_with_a_stalled_disk_hands_over_only_to_a_quorum_that_is_an_election_
         synced.index = index;
         Input::Peer(synced)
     };
-    for (followers, sync_ticks, hands_over) in [
-        (2..4, 5, true),
-        (2..3, 5, false),
-        (2..4, 25, false),
-        (2..4, 15, true),
+    for (followers, sync_ticks, stall_ticks, hands_over) in [
+        (2..4, 5, 30, true),
+        (2..3, 5, 100, false),
+        (2..4, 15, 60, false),
+        (2..4, 15, 100, true),
     ] {
         let mut stage = transferring();
         fail_transfer(&mut stage, tick());
         let last = stage.core().last_index();
         stage.step([acknowledges(2, last), acknowledges(3, last), tick()]);
         stage.step([forward(numbered(1))]);
-        let has_transferred = (1..30).any(|ticks| {
+        let has_transferred = (1..stall_ticks).any(|ticks| {
             let synced = if ticks > sync_ticks { last + 1 } else { last };
             stage.step(followers.clone().map(|from| acknowledges(from, synced)));
             let disk_stalled = ticks >= 10;
@@ -376,7 +377,13 @@ fn a_held_change_is_not_proposed_after_another_change() {
         entry_type: EntryType::EntryConfChange as i32,
         data: removal_of(MemberId(2)).encode_to_vec().into(),
     });
-    assert_eq!(stage.step([Input::Peer(append)]).dropped, [1]);
+    assert_eq!(stage.step([Input::Peer(append), tick()]).dropped, [1]);
+
+    // The other change is in the log before this one is checked.
+    stage.step([Input::Stopped(MemberId(2))]);
+    stage.step([Input::ProposeConfChange(removal_of(MemberId(3)))]);
+    let heartbeat = message(MessageType::MsgHeartbeat, MemberId(2), Term(1));
+    assert_eq!(stage.step([heartbeat, tick()]).dropped.len(), 1);
 }
 
 #[test]
@@ -402,14 +409,23 @@ fn a_late_vote_elects_a_candidate_but_not_a_former_leader() {
 }
 
 #[test]
-fn a_leader_whose_disk_hangs_falls_silent_and_leads_on_if_nobody_has_replaced_it() {
-    let mut stage = transferring();
-    fail_transfer(&mut stage, tick());
-    let alive = || message(MessageType::MsgHeartbeatResp, MemberId(2), Term(2));
-    let stalled = || Input::Tick { disk_stalled: true };
-    let is_heard = |stage: &mut Stage, inputs: Vec<_>| !stage.step(inputs).send.is_empty();
-    assert!((0..60).all(|_| is_heard(&mut stage, vec![alive(), stalled()])));
-    assert!(!(0..60).any(|_| is_heard(&mut stage, vec![stalled()])));
-    assert!(is_heard(&mut stage, vec![alive(), tick()]));
-    assert!(stage.leadership().is_leader);
+fn a_follower_replaces_a_leader_that_commits_nothing_only_with_the_pre_votes_of_a_quorum() {
+    for (commit, grants, term) in [(0, true, 2), (0, false, 1), (1, true, 1)] {
+        let mut stage = stage(vec![MemberId(1), MemberId(2), MemberId(3)]);
+        let mut append = fixtures::message(MessageType::MsgApp, MemberId(2), MemberId(1), Term(1));
+        append.entries = vec![fixtures::entry(LogIndex(1), Term(1), "")];
+        append.commit = LogIndex(commit);
+        settle(&mut stage, Input::Peer(append));
+        for _ in 0..15 {
+            let heartbeat = message(MessageType::MsgHeartbeat, MemberId(2), Term(1));
+            settle(&mut stage, heartbeat);
+            settle(&mut stage, tick());
+            assert_eq!(stage.leadership().leader, MemberId(2));
+        }
+        if grants {
+            let pre_vote = message(MessageType::MsgPreVoteResp, MemberId(3), Term(2));
+            settle(&mut stage, pre_vote);
+        }
+        assert_eq!(stage.leadership().term, Term(term));
+    }
 }

@@ -91,6 +91,10 @@ pub trait Handler: Send + Sync + 'static {
     fn admits_movers(&self) -> bool {
         false
     }
+    /// Why this member refuses all streams and messages at the moment.
+    fn refusal(&self) -> Option<&'static str> {
+        None
+    }
     /// Whether no message may pass to or from a member whose streams were admitted earlier.
     fn is_foreign(&self, _id: MemberId) -> bool {
         false

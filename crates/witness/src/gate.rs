@@ -23,35 +23,32 @@ pub struct Indexes {
 /// The state of one term.
 #[derive(Debug, Clone, Default)]
 pub struct Gate {
-    /// While the witness helps: the index with which the others count as caught up.
-    goal: Option<LogIndex>,
-    /// The ticks since the last commit, or since the goal was set.
+    /// Whether the witness gets entries that are not committed.
+    is_open: bool,
+    /// The last synced entry at some moment. The others keep up if they copy it in time.
+    goal: LogIndex,
+    /// The ticks since that moment.
     ticks: usize,
-    committed: LogIndex,
     /// The last entry that was sent before it was committed.
     helped: LogIndex,
 }
 
 impl Gate {
-    /// Counts a tick.
+    /// Counts a tick. The age of an entry decides, because commits go on behind a link that is too slow for the writes.
     pub fn tick(&mut self, log: Indexes, election_ticks: usize) {
-        let has_advanced = match self.goal {
-            Some(_) => self.goal.take_if(|goal| log.copied >= *goal).is_some(),
-            None => log.committed > self.committed || log.committed >= log.synced,
-        };
-        (self.committed, self.ticks) =
-            (log.committed, if has_advanced { 0 } else { self.ticks + 1 });
-        if self.ticks > stall_ticks(election_ticks) {
-            (self.goal, self.ticks) = (Some(log.synced), 0);
+        self.ticks += 1;
+        let has_kept_up = log.copied >= self.goal;
+        if has_kept_up || self.ticks >= stall_ticks(election_ticks) {
+            (self.is_open, self.goal, self.ticks) = (!has_kept_up, log.synced, 0);
         }
     }
 
     /// Returns the last index to send. With `is_alone`, too few others run for a commit, so there is no stall to wait for.
     pub fn limit(&mut self, log: Indexes, is_alone: bool) -> LogIndex {
-        if is_alone && log.synced > log.committed {
-            self.goal.get_or_insert(log.synced);
+        if is_alone && log.synced > log.committed && !self.is_open {
+            (self.is_open, self.goal, self.ticks) = (true, log.synced, 0);
         }
-        if self.goal.is_some() {
+        if self.is_open {
             let end = if injected_bug!("witness-gets-unsynced") {
                 log.last
             } else {
@@ -64,6 +61,6 @@ impl Gate {
 
     /// Whether the witness may have helped to commit an entry that the others lack.
     pub fn has_one_copy(&self, log: Indexes) -> bool {
-        self.goal.is_some() || log.copied < self.helped
+        self.is_open || log.copied < self.helped
     }
 }

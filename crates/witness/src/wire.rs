@@ -14,9 +14,23 @@ pub(crate) const FROM_WITNESS: LogIndex = LogIndex::MAX;
 /// The `logTerm` of a heartbeat whose sender decides for the witness.
 const FOR_WITNESS: Term = Term::MAX;
 
-/// Whether a message is the response of a witness.
-pub fn is_from_witness(message: &Message) -> bool {
-    message.commit == FROM_WITNESS
+/// The data of an emptied entry. No request begins with a zero byte, so no program takes it for one, or for a leader's empty entry.
+const EMPTIED: &[u8] = b"\0witness";
+
+/// Whether a witness has sent this message; `None` if the message cannot tell. A member may pass on the request of another one,
+/// and etcd does that with a proposal under its own ID. No member passes on a response or a request for votes.
+pub fn is_from_witness(message: &Message) -> Option<bool> {
+    use MessageType::{MsgProp, MsgReadIndex, MsgTransferLeader};
+    let may_be_forwarded = matches!(
+        message.msg_type(),
+        MsgProp | MsgReadIndex | MsgTransferLeader
+    );
+    (!may_be_forwarded).then_some(message.commit == FROM_WITNESS)
+}
+
+/// Whether an entry has lost its data on the way to a witness.
+pub fn is_emptied(entry: &Entry) -> bool {
+    entry.data == EMPTIED
 }
 
 /// Prepares a message of a leader for its witness.
@@ -26,7 +40,7 @@ pub fn address_to_witness(message: &mut Message, has_one_copy: bool) {
             (message.log_term, message.index) = (FOR_WITNESS, LogIndex(has_one_copy.into()))
         }
         MessageType::MsgSnap => message.context = WITHOUT_DATABASE.into(),
-        _ => drop_values(message),
+        _ => replace_values(message, EMPTIED),
     }
 }
 
@@ -35,17 +49,20 @@ pub(crate) fn decision_in(heartbeat: &Message) -> Option<bool> {
     (heartbeat.log_term == FOR_WITNESS).then_some(heartbeat.index != LogIndex::ZERO)
 }
 
-/// Empties all entries but those about the membership. These are copied, so that they keep no larger buffer alive.
+/// Empties all entries but those about the membership.
 pub fn drop_values(message: &mut Message) {
+    replace_values(message, b"");
+}
+
+/// The entries that keep their data are copied, so that they keep no larger buffer alive.
+fn replace_values(message: &mut Message, replacement: &'static [u8]) {
     for entry in &mut message.entries {
         let is_kept = entry.entry_type != EntryType::EntryNormal as i32
             || attributes::are_set_by(&entry.data);
-        entry.data = if is_kept {
-            entry.data.to_vec()
-        } else {
-            Vec::new()
-        }
-        .into();
+        entry.data = match is_kept {
+            true => entry.data.to_vec().into(),
+            false => replacement.into(),
+        };
     }
 }
 

@@ -79,7 +79,7 @@ async fn revoke_and_checkpoint(node: &Node, under_way: &mut JoinSet<()>) {
         return;
     };
     let now = Instant::now();
-    let expired = leases.take_expired(now, now + EXPIRY_INTERVAL);
+    let expired = leases.take_expired(now, now + node.config().request_timeout());
     for id in expired {
         if under_way.len() >= REVOKES_MAX {
             under_way.join_next().await;

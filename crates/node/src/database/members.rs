@@ -94,7 +94,8 @@ pub fn of_log(
 }
 
 /// Warns of each voter that neither the `record` nor the `entries` after it name. etcd 3.6 keeps the outdated members of a database,
-/// and does not count them. From that version on the database decides, so only an operator may remove a voter.
+/// and does not count them. From that version on the database decides, so only an operator may remove a voter. The same holds for a promotion that
+/// the database lacks.
 pub fn warn_of_unknown_voters(cluster: &Cluster, record: &walpb::Snapshot, entries: &[Entry]) {
     let Some(state) = (record.conf_state.as_ref()).filter(|it| !it.voters.is_empty()) else {
         return;
@@ -105,6 +106,14 @@ pub fn warn_of_unknown_voters(cluster: &Cluster, record: &walpb::Snapshot, entri
         .map(|change| change.node_id)
         .chain(state.voters.iter().chain(&state.learners).copied())
         .collect();
+    let learners = cluster.members.values().filter(|it| it.is_learner);
+    for learner in learners.filter(|it| state.voters.contains(&it.id)) {
+        tracing::warn!(
+            "member-id" = %format!("{:x}", learner.id),
+            "the database lists a learner that the log knows as a voter, and it does not count for the quorum. Promote it with \
+             etcdctl member promote"
+        );
+    }
     for voter in cluster.voters().filter(|it| !known.contains(&it.id)) {
         tracing::warn!(
             "member-id" = %format!("{:x}", voter.id),

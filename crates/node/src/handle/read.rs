@@ -89,7 +89,7 @@ impl Node {
     ///
     /// # Errors
     /// [`Error::AppliedIndexTimeout`], [`Error::Stopped`].
-    pub async fn wait_applied(&self) -> Result<(), Error> {
+    async fn wait_applied(&self) -> Result<(), Error> {
         let applied = self.wait_applied_index(self.0.links.status.committed());
         match tokio::time::timeout(APPLY_TIMEOUT, applied).await {
             Ok(answered) => answered,

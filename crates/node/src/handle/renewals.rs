@@ -276,9 +276,10 @@ impl Node {
         let checkpointing = self.0.links.leases.checkpointing.lock().await;
         let proposed = Instant::now();
         drop(checkpointing);
-        match self.propose_in_term(term, request).await {
-            Err(Error::Dropped) => return Err(Error::NotPrimary),
-            outcome => outcome?,
+        let applied = self.propose_in_term(term, request);
+        match self.while_led_by(self.0.member_id, applied).await {
+            None | Some(Err(Error::Dropped)) => return Err(Error::NotPrimary),
+            Some(outcome) => outcome?,
         };
         for id in ids {
             self.0.links.leases.checkpoint_cleared(*id, proposed);

@@ -14,9 +14,20 @@ use super::StartError;
 const TERM_STORED_SINCE: Version = Version::new(3, 5, 0);
 
 /// The term of the entry with this index.
-pub(crate) fn term_of(entries: &[Entry], index: LogIndex) -> Option<Term> {
+pub fn term_of(entries: &[Entry], index: LogIndex) -> Option<Term> {
     let entry = entries.iter().find(|entry| entry.index == index);
     entry.map(|entry| entry.term)
+}
+
+/// Whether a database has `applied` another entry than the one of `logged_term` that a log with this `commit` index has there.
+pub fn is_other_entry(
+    applied: AppliedPosition,
+    cluster_version: Option<Version>,
+    logged_term: Term,
+    commit: LogIndex,
+) -> bool {
+    let has_term = applied.term != Term::ZERO && cluster_version >= Some(TERM_STORED_SINCE);
+    has_term && applied.term != logged_term && commit < applied.index
 }
 
 /// Returns the position of a database that has `stored` one, with the term that the `log` after the `record` has for it.
@@ -41,8 +52,7 @@ pub(super) fn applied_position(
         return Ok(stored);
     }
     let term = term_of(&log.entries, applied).unwrap_or(record.term);
-    let has_term = stored.term != Term::ZERO && cluster_version >= Some(TERM_STORED_SINCE);
-    if has_term && stored.term != term && commit < applied {
+    if is_other_entry(stored, cluster_version, term, commit) {
         return Err(StartError::AppliedOtherEntry {
             applied,
             applied_term: stored.term,

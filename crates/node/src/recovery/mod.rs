@@ -4,7 +4,7 @@
 //! an argument, so that the simulator runs them too.
 
 pub mod assemble;
-pub(crate) mod coverage;
+pub mod coverage;
 pub mod directories;
 pub(crate) mod error;
 mod force_new_cluster;

@@ -29,7 +29,7 @@ use ferrite_lifecycle::directory::Identity;
 use ferrite_lifecycle::flags::{Taken, check_unused};
 use ferrite_lifecycle::history::{History, forced_origin, origin_of};
 use ferrite_membership::{
-    Cluster, Member, conf_change_for_bootstrap, initial, parse_initial_cluster,
+    Cluster, Member, Version, conf_change_for_bootstrap, initial, parse_initial_cluster,
 };
 use ferrite_mvcc::{Backend, ReadError, RestoreOptions, Store};
 use ferrite_proto::etcdserverpb::Metadata;
@@ -336,6 +336,14 @@ fn knows_history(disk: &Disk, config: &Config) -> Result<bool, StartError> {
     Ok(identity.is_some_and(|it| it.history != History::default()))
 }
 
+/// Whether etcd 3.6 may have run here last, which counts by raft's configuration. etcd 3.7 and Ferrite count by the database. A member
+/// must count as it did: the others may have no record that corrects theirs.
+fn follows_etcd_3_6(disk: &Disk, config: &Config, stored: &Cluster) -> Result<bool, StartError> {
+    let identity = read_identity(disk, config)
+        .map_err(io("read the history file in", &config.member_dir()))?;
+    Ok(identity.is_none() && stored.version == Some(Version::new(3, 6, 0)))
+}
+
 pub(super) fn open_history(
     disk: &Disk,
     config: &Config,
@@ -566,7 +574,10 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         wal.save(Some(&recovered.hard_state), &[], true)?;
     }
     let cluster = match has_reliable_members || progress.index == LogIndex::ZERO {
-        true => members::with_promotions(&stored, record.conf_state.as_ref()),
+        true if follows_etcd_3_6(disk, config, &stored)? => {
+            members::with_promotions(&stored, record.conf_state.as_ref())
+        }
+        true => stored.clone(),
         false => membership_from_log(
             disk,
             config,

@@ -54,6 +54,9 @@ impl<S: Storage> Raft<S> {
 
     pub(crate) fn forget_member(&mut self, id: MemberId) {
         self.trk.votes.remove(&id);
+        if let Some(votes) = &mut self.trk.undecided {
+            votes.remove(&id);
+        }
         self.read_only.forget_ack(id);
         if let Some(pr) = self.trk.progress.get_mut(&id) {
             pr.restart(LogIndex::ZERO, self.log.last_index() + 1);

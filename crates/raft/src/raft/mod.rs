@@ -60,6 +60,8 @@ pub(crate) struct Raft<S> {
     /// Chosen at each change of role from `[election_tick, 2 * election_tick)`.
     randomized_election_timeout: usize,
     campaign_allowed: bool,
+    /// The commit index at which this follower has asked for pre-votes without giving up its leader.
+    polled_at: Option<LogIndex>,
     /// Ticks that a follower waits in addition.
     pub(crate) campaign_delay: usize,
     /// Members that get no entry after `append_limit`.
@@ -120,6 +122,7 @@ impl<S: Storage> Raft<S> {
             heartbeat_elapsed: 0,
             randomized_election_timeout: 0,
             campaign_allowed: true,
+            polled_at: None,
             campaign_delay: 0,
             limited: Default::default(),
             append_limit: LogIndex::ZERO,
@@ -356,7 +359,7 @@ impl<S: Storage> Raft<S> {
         self.randomized_election_timeout = self.cfg.election_tick + spread;
         self.lead_transferee = NONE;
         self.trk.reset_votes();
-        self.trk.undecided = None;
+        (self.trk.undecided, self.polled_at) = (None, None);
         let last = self.log.last_index();
         for (&id, pr) in &mut self.trk.progress {
             pr.restart(if id == self.id { last } else { LogIndex::ZERO }, last + 1);
@@ -373,12 +376,8 @@ impl<S: Storage> Raft<S> {
         self.state = StateRole::Follower;
     }
 
-    /// Allows or forbids this member to campaign and lead. Forbidding it also ends a current campaign or leadership. Allowing it
-    /// starts the election timeout again: the leader may have been silent for the same reason.
+    /// Allows or forbids this member to campaign and lead. Forbidding it also ends a current campaign or leadership.
     pub(crate) fn set_campaign_allowed(&mut self, allowed: bool) {
-        if allowed && !self.campaign_allowed {
-            self.election_elapsed = 0;
-        }
         self.campaign_allowed = allowed;
         if !allowed && self.state != StateRole::Follower {
             self.become_follower(self.term, NONE);

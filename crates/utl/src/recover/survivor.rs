@@ -213,7 +213,7 @@ fn load(db: &Db, log: &Log, database: &Path) -> Result<Applier, SalvageError> {
 fn apply(state: &mut Applier, log: &Log) -> Result<Member, SalvageError> {
     let listed = |state: &Applier| state.cluster().member(log.member_id).cloned();
     let mut member = listed(state);
-    for entry in log.after(state.progress().index)? {
+    for entry in log.continuing(state.progress(), state.cluster().version)? {
         state.apply(entry, |_| false)?;
         member = listed(state).or(member);
     }

@@ -3,9 +3,11 @@
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
-use ferrite_membership::Cluster;
+use ferrite_apply::AppliedPosition;
+use ferrite_membership::{Cluster, Version};
 use ferrite_node::database::disk::Disk;
 use ferrite_node::database::members;
+use ferrite_node::recovery::coverage::{is_other_entry, term_of};
 use ferrite_proto::etcdserverpb::request_op::Request;
 use ferrite_proto::etcdserverpb::{Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest};
 use ferrite_proto::raftpb::{Entry, EntryType};
@@ -110,6 +112,20 @@ impl Log {
             applied,
             stored,
         )?)
+    }
+
+    /// Returns the entries that continue a database. There are none if it has `applied` what has replaced the end of this log.
+    pub fn continuing(
+        &self,
+        applied: AppliedPosition,
+        cluster_version: Option<Version>,
+    ) -> Result<&[Entry], SalvageError> {
+        let is_replaced = term_of(&self.entries, applied.index)
+            .is_some_and(|term| is_other_entry(applied, cluster_version, term, self.commit));
+        match is_replaced {
+            true => Ok(&[]),
+            false => self.after(applied.index),
+        }
     }
 
     /// Returns the entries after an index, which the log must reach.

@@ -85,7 +85,9 @@ pub(super) fn run(
     let metadata = DatabaseMetadata::read(&*draft.commit()?)?;
     metadata.check_versions()?;
     let progress = metadata.progress;
-    let entries = log.map_or(Ok(&[][..]), |log| log.after(progress.index))?;
+    let entries = log.map_or(Ok(&[][..]), |log| {
+        log.continuing(progress, metadata.version())
+    })?;
     if !lease_holes.is_empty() {
         report.note("the bucket of leases is damaged: leases without keys may be missing");
     }

@@ -20,32 +20,39 @@ pub(super) fn is_change(entry: &Entry) -> bool {
     entry.entry_type != EntryType::EntryNormal as i32
 }
 
-/// The indexes of the membership changes after the commit index on disk.
+/// The membership changes in the log.
 #[derive(Debug, Clone, Default)]
-pub(super) struct UnstoredChanges(BTreeSet<LogIndex>);
+pub(super) struct LoggedChanges {
+    /// The indexes of those after the commit index on disk.
+    unstored: BTreeSet<LogIndex>,
+    /// The index of the last one, even if another entry has replaced it.
+    pub(super) last: LogIndex,
+}
 
-impl UnstoredChanges {
+impl LoggedChanges {
     /// Notes entries that the log gets. They replace those from their first index on.
     pub(super) fn note_entries(&mut self, entries: &[Entry]) {
         if let Some(first) = entries.first() {
-            self.0.retain(|index| *index < first.index);
+            self.unstored.retain(|index| *index < first.index);
         }
-        let changes = entries.iter().filter(|entry| is_change(entry));
-        self.0.extend(changes.map(|entry| entry.index));
+        for change in entries.iter().filter(|entry| is_change(entry)) {
+            self.unstored.insert(change.index);
+            self.last = change.index;
+        }
     }
 
     /// Notes a commit index that the log stage has written. It was synced if [`Self::needs_sync`] said so.
     pub(super) fn note_stored(&mut self, commit: LogIndex) {
-        self.0.retain(|index| *index > commit);
+        self.unstored.retain(|index| *index > commit);
     }
 
-    pub(super) fn has_any_up_to(&self, index: LogIndex) -> bool {
-        self.0.first().is_some_and(|first| *first <= index)
+    pub(super) fn has_unstored_up_to(&self, index: LogIndex) -> bool {
+        self.unstored.first().is_some_and(|first| *first <= index)
     }
 
     /// Whether a commit index that grows from `before` to `after` covers another change.
     pub(super) fn needs_sync(&self, before: LogIndex, after: LogIndex) -> bool {
-        (self.0.iter()).any(|index| before < *index && *index <= after)
+        (self.unstored.iter()).any(|index| before < *index && *index <= after)
             && !injected_bug!("apply-change-before-commit-is-stored")
     }
 }
@@ -54,7 +61,7 @@ impl<R> RaftStage<R> {
     /// Tells the core the last index that may take effect.
     pub(super) fn limit_commit(&mut self) {
         let stored = self.raw.storage().hard_state();
-        let limit = match self.unstored_changes.0.first() {
+        let limit = match self.changes.unstored.first() {
             _ if stored.term < self.raw.term() => stored.commit,
             Some(first) if !injected_bug!("apply-change-before-commit-is-stored") => *first - 1,
             _ => LogIndex::MAX,

@@ -4,6 +4,7 @@ use ferrite_injected_bugs::{injected_bug, rare_branch};
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId};
 use ferrite_raft::StateRole;
+use ferrite_raft::tracker::ProgressState;
 
 use super::RaftStage;
 use super::succession::Succession;
@@ -23,6 +24,7 @@ impl<R> RaftStage<R> {
     /// lost its connection, the pre-vote fails, because the others hear from the leader, and the next heartbeat restores it.
     pub(super) fn member_stopped(&mut self, id: MemberId) {
         self.witnesses.stopped.insert(id);
+        self.witnesses.note_unreachable(id);
         if id != self.raw.leader() || self.raw.is_leader() || !self.params.pre_vote {
             return;
         }
@@ -166,43 +168,48 @@ impl<R> RaftStage<R> {
         }
     }
 
-    /// Counts a tick, and returns whether this leader's log has held back for an election timeout what a quorum without it has synced.
-    /// Otherwise another leader would be no better, or could not be elected.
+    /// Counts a tick, and returns whether this leader's log has held back for too long what a quorum without it has synced. That is an
+    /// election timeout if their disks are quick. Otherwise an election would cost more than it gains, and it is the request timeout.
     fn is_overtaken(&mut self) -> bool {
         let (raw, own) = (&self.raw, self.params.id);
-        let matched = |id| raw.progress().find(|it| it.0 == id).map(|it| it.1.matched);
-        // A witness gets only what the leader has synced, but it would vote.
-        let synced = raw.reached_by_quorum(|id| match self.witnesses.ids.contains(&id) {
+        let progress = |id| raw.progress().find(|it| it.0 == id).map(|it| it.1);
+        let matched = |id| progress(id).map(|it| it.matched);
+        // A witness gets only what the leader has synced, and a snapshot may wait for the same disk. Both receivers would vote.
+        let only_votes = |id| {
+            self.witnesses.ids.contains(&id)
+                || progress(id).is_some_and(|it| it.state == ProgressState::Snapshot)
+        };
+        let synced = raw.reached_by_quorum(|id| match only_votes(id) {
             true => self.is_heard(id).then_some(raw.last_index()),
             false => matched(id).filter(|_| id != own),
         });
         let own_synced = matched(own).unwrap_or(LogIndex::MAX);
         let holds_back =
-            raw.is_leader() && (own_synced < synced || self.unstored_changes.has_any_up_to(synced));
+            raw.is_leader() && (own_synced < synced || self.changes.has_unstored_up_to(synced));
         let earlier = self.held_back.filter(|(index, _)| *index == own_synced);
         let ticks = earlier.map_or(1, |(_, ticks)| ticks + 1);
         self.held_back = holds_back.then_some((own_synced, ticks));
-        holds_back && ticks >= self.params.election_ticks
+        self.followers_lag.tick(synced, raw.last_index());
+        let followers_ticks = self.followers_lag.ticks.max(self.followers_lag.took_ticks);
+        let limit = match followers_ticks < self.params.election_ticks {
+            true => self.params.election_ticks,
+            false => self.params.hold_ticks,
+        };
+        holds_back && ticks >= limit
     }
 
-    /// Whether one write to the log has outlasted the request timeout, so that no client gains from waiting for it.
-    fn is_hung(&self) -> bool {
-        self.disk_stalled_ticks
-            > (self.params.hold_ticks).saturating_sub(self.params.election_ticks)
-    }
-
-    /// Whether a message must be lost because the log hangs. It would keep a leader in office that may be unable to commit, while
-    /// other members could. A member of etcd is silent during every write.
-    pub(super) fn is_silenced(&self, message: &Message) -> bool {
-        use MessageType::{MsgApp, MsgHeartbeat, MsgHeartbeatResp};
-        self.is_hung() && matches!(message.msg_type(), MsgHeartbeat | MsgApp | MsgHeartbeatResp)
+    /// Counts a tick. A follower whose entries are not committed for an election timeout asks whether another quorum can do better.
+    /// A member with a stalled disk exchanges heartbeats, so it may keep a leader in office that some voters cannot reach.
+    fn tick_commit_lag(&mut self) {
+        let status = self.raw.basic_status();
+        (self.commit_lag).tick(status.hard_state.commit, status.last_index);
+        let ticks = self.commit_lag.ticks;
+        if ticks > 0 && ticks.is_multiple_of(self.params.election_ticks) && self.knows_leader() {
+            self.raw.poll_voters();
+        }
     }
 
     pub(super) fn tick_leadership(&mut self, disk_stalled: bool) {
-        self.disk_stalled_ticks = match disk_stalled {
-            true => self.disk_stalled_ticks + 1,
-            false => 0,
-        };
         let role = self.raw.basic_status().soft_state.state;
         let is_overtaken = self.is_overtaken();
         if disk_stalled {
@@ -225,13 +232,12 @@ impl<R> RaftStage<R> {
         self.raw
             .set_campaign_allowed(!gives_up && !self.is_replaced);
         self.early_votes.tick();
-        // A silent leader does not count its followers, so it stays in office if their disks hang too.
-        let leads_aloud = role == StateRole::Leader && !self.is_hung();
-        if !disk_stalled || role == StateRole::Follower || leads_aloud {
+        if !disk_stalled || matches!(role, StateRole::Follower | StateRole::Leader) {
             self.raw.tick();
         }
         // A recovery takes any member's leader as proof that the quorum is not lost.
         self.raw.forget_silent_leader();
         self.tick_succession();
+        self.tick_commit_lag();
     }
 }

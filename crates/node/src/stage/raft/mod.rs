@@ -9,6 +9,7 @@ mod catch_up;
 mod changes;
 mod disk_stall;
 mod early_votes;
+mod lag;
 mod leadership;
 mod priority;
 mod proposals;
@@ -33,13 +34,15 @@ use ferrite_raft::{
     Error as RaftError, LOCAL_APPEND_THREAD, LOCAL_APPLY_THREAD, MemStorage, RawNode,
     SnapshotStatus,
 };
+use ferrite_witness::wire;
 
 use super::invariants;
 use crate::state::revocations::{LeaseBasis, Revocations, granted_by, revoked_by};
 use crate::state::status::Leadership;
 use catch_up::CatchUp;
-use changes::UnstoredChanges;
+use changes::LoggedChanges;
 use early_votes::EarlyVotes;
+use lag::Lag;
 use priority::Priorities;
 use proposals::Held;
 use reads::ReadRound;
@@ -278,7 +281,7 @@ pub struct RaftStage<R> {
     last_hard_state: HardState,
     /// A hard state in which only the commit index has changed. It needs no sync, so it goes to the log with the next job.
     deferred: Option<HardState>,
-    unstored_changes: UnstoredChanges,
+    changes: LoggedChanges,
     /// The revocations that this member has appended as the leader, as far as the log in memory reaches back.
     revocations: Revocations,
     /// Those of them that a grant of the same ID follows.
@@ -286,8 +289,9 @@ pub struct RaftStage<R> {
     leadership: Leadership,
     last_leader: MemberId,
     held: VecDeque<Held>,
-    /// A membership change that waits for a leader. It has no time limit, and stays until its caller is dropped.
-    held_change: Option<ConfChange>,
+    /// A membership change that waits for a leader, and the applied index of the membership against which it was checked. It has no
+    /// time limit, and stays until its caller is dropped.
+    held_change: Option<(ConfChange, LogIndex)>,
     held_forwarded: Vec<Message>,
     /// The cost of `held_forwarded`, in bytes.
     held_forwarded_cost: u64,
@@ -303,8 +307,10 @@ pub struct RaftStage<R> {
     unsent_reads: Vec<R>,
     rounds: VecDeque<ReadRound<R>>,
     read_context: u64,
-    /// Ticks for which the current write to the log has counted as stalled.
-    disk_stalled_ticks: usize,
+    /// For how long entries wait for their commit.
+    commit_lag: Lag,
+    /// For a leader: for how long entries wait for a quorum without it.
+    followers_lag: Lag,
     /// Ticks since the followers have overtaken the stalled write of this leader.
     stalled_ticks: usize,
     /// The last index that this leader has synced, and the ticks for which the others have been further.
@@ -316,9 +322,9 @@ pub struct RaftStage<R> {
 impl<R> RaftStage<R> {
     /// Starts with a core whose storage holds the recovered log.
     pub fn new(raw: RawNode<MemStorage>, hard_state: HardState, params: Params) -> Self {
-        let mut unstored_changes = UnstoredChanges::default();
-        unstored_changes.note_entries(raw.storage().log());
-        unstored_changes.note_stored(hard_state.commit);
+        let mut changes = LoggedChanges::default();
+        changes.note_entries(raw.storage().log());
+        changes.note_stored(hard_state.commit);
         let read_context = params.first_read_context;
         RaftStage {
             raw,
@@ -329,7 +335,7 @@ impl<R> RaftStage<R> {
             priorities: Priorities::default(),
             witnesses: Witnesses::default(),
             deferred: None,
-            unstored_changes,
+            changes,
             revocations: Revocations::default(),
             reused_leases: Revocations::default(),
             leadership: Leadership::default(),
@@ -346,7 +352,8 @@ impl<R> RaftStage<R> {
             unsent_reads: Vec::new(),
             rounds: VecDeque::new(),
             read_context,
-            disk_stalled_ticks: 0,
+            commit_lag: Lag::default(),
+            followers_lag: Lag::default(),
             stalled_ticks: 0,
             held_back: None,
             is_replaced: false,
@@ -454,6 +461,13 @@ impl<R> RaftStage<R> {
 
     fn handle_input(&mut self, input: Input<R>, effects: &mut Effects<R>) {
         match input {
+            Input::Peer(message) if message.entries.iter().any(wire::is_emptied) => {
+                effects.rejected_messages.push(format!(
+                    "{} from {:x}: its entries have no data, because the sender takes this member for a witness",
+                    message.msg_type().as_str_name(),
+                    message.from
+                ));
+            }
             Input::Peer(message) => {
                 if self.note_witness(&message)
                     && self.note_priority(&message)
@@ -515,7 +529,10 @@ impl<R> RaftStage<R> {
             Input::Replaced(is_replaced) => self.set_replaced(is_replaced),
             Input::HandOver => self.hand_over(),
             Input::Skipped => self.unconfirmed.clear(),
-            Input::Unreachable(id) => self.raw.report_unreachable(id),
+            Input::Unreachable(id) => {
+                self.witnesses.note_unreachable(id);
+                self.raw.report_unreachable(id);
+            }
             Input::Unsent(message) => self.unsent.push(message),
             Input::Stopped(id) => self.member_stopped(id),
             Input::SnapshotSent { id, ok } => {
@@ -550,10 +567,11 @@ impl<R> RaftStage<R> {
     }
 
     fn persisted(&mut self, done: Persisted, effects: &mut Effects<R>) {
-        self.disk_stalled_ticks = 0;
+        // A stall has ended, and the acknowledgement of this write may complete a transfer before the next tick.
+        self.raw.set_campaign_allowed(!self.is_replaced);
         if let Some(hard_state) = done.hard_state {
             self.raw.storage_mut().set_hard_state(hard_state);
-            self.unstored_changes.note_stored(hard_state.commit);
+            self.changes.note_stored(hard_state.commit);
         }
         let storage = self.raw.storage_mut();
         let installed = done.snapshot.map_or(Ok(()), |snapshot| {
@@ -653,7 +671,6 @@ impl<R> RaftStage<R> {
             }
             match message.to {
                 LOCAL_APPEND_THREAD => {
-                    self.drop_outdated_change(&message, effects);
                     message.responses.append(&mut vote_requests);
                     effects.persist.extend(self.persist_job(message));
                 }
@@ -673,7 +690,6 @@ impl<R> RaftStage<R> {
                 {
                     vote_requests.push(message);
                 }
-                _ if self.is_silenced(&message) => {}
                 _ => {
                     invariants::needs_no_sync(&message);
                     effects.send.push(message);
@@ -694,11 +710,11 @@ impl<R> RaftStage<R> {
                 commit: message.commit,
             });
         let mut must_sync = !message.entries.is_empty() || message.snapshot.is_some();
-        self.unstored_changes.note_entries(&message.entries);
+        self.changes.note_entries(&message.entries);
         self.note_revocations(&message.entries);
         if let Some(state) = &hard_state {
             must_sync |= self
-                .unstored_changes
+                .changes
                 .needs_sync(self.last_hard_state.commit, state.commit);
             invariants::keeps_term_and_vote(self.last_hard_state, *state);
             must_sync |=

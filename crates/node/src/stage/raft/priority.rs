@@ -41,6 +41,16 @@ impl Standing {
     }
 }
 
+/// A read with which a follower finds out whether it is current. Behind a congested link, the commit index in appends is as late as
+/// their entries.
+#[derive(Debug, Clone, Copy)]
+struct Probe {
+    context: u64,
+    ticks: usize,
+    /// The leader's commit index, once it has answered.
+    committed: Option<LogIndex>,
+}
+
 /// What one member knows about priorities.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Priorities {
@@ -55,10 +65,10 @@ pub(super) struct Priorities {
     has_handed_over: bool,
     /// The last leader that this member has followed.
     followed: MemberId,
-    /// It has asked for the leadership, and no transfer has begun.
-    has_asked: bool,
-    /// The leader's commit index: the newest, that at the beginning of this period, and that of the period before.
-    committed: [LogIndex; 3],
+    /// For a follower that wants to lead.
+    probe: Option<Probe>,
+    /// For a leader: its commit index at the beginning of this period, and that of the period before.
+    committed: [LogIndex; 2],
     /// The tick until which this member states the priority 0, because it has given the leadership up.
     yields_until: usize,
     /// By member: the tick at which its earlier transfers are forgotten.
@@ -116,7 +126,6 @@ impl<R> RaftStage<R> {
         let (state, heard_ticks) = (&mut self.priorities, self.params.election_ticks.div_ceil(2));
         match message.msg_type() {
             _ if message.term < self.raw.term() => {}
-            MessageType::MsgApp => state.committed[0] = state.committed[0].max(message.commit),
             MessageType::MsgHeartbeat => {
                 (state.own.code, state.own.heard_ticks, state.best_code) =
                     (message.log_term.0, heard_ticks, message.index.0)
@@ -124,9 +133,6 @@ impl<R> RaftStage<R> {
             MessageType::MsgHeartbeatResp if self.raw.config().voters.contains(message.from) => {
                 let follower = state.followers.entry(message.from).or_default();
                 (follower.code, follower.heard_ticks) = (message.log_term.0, heard_ticks);
-            }
-            MessageType::MsgTimeoutNow if std::mem::take(&mut state.has_asked) => {
-                self.count_transfer(self.params.id)
             }
             MessageType::MsgTransferLeader if self.raw.is_leader() => {
                 if self.is_transferring()
@@ -209,14 +215,11 @@ impl<R> RaftStage<R> {
         let (status, election_ticks) = (self.raw.basic_status(), self.params.election_ticks);
         let state = &mut self.priorities;
         state.now += 1;
-        state.committed[0] = state.committed[0].max(status.hard_state.commit);
         if state.now.is_multiple_of(stall_ticks(election_ticks)) {
-            state.committed.copy_within(..2, 1);
+            state.committed = [status.hard_state.commit, state.committed[0]];
         }
-        state
-            .own
-            .tick(!self.raw.is_leader() && status.applied >= state.committed[2]);
         if self.raw.is_leader() {
+            (state.own.steady_ticks, state.probe) = (0, None);
             return self.lead_by_priority();
         }
         (state.led_ticks, state.has_handed_over) = (0, false);
@@ -234,16 +237,45 @@ impl<R> RaftStage<R> {
             self.raw
                 .set_election_timeout(election_ticks + stall_ticks(election_ticks));
         }
-        let is_steady = self.priorities.own.steady_ticks >= self.steady_ticks();
-        if is_preferred
-            && is_steady
+        let wants_to_lead = is_preferred
             && self.knows_leader()
             && self.raw.config().voters.contains(id)
-            && self.is_within_rate(id)
-        {
+            && self.is_within_rate(id);
+        let is_current = wants_to_lead && self.tick_probe(status.applied);
+        self.priorities.probe.take_if(|_| !is_current);
+        self.priorities.own.tick(is_current);
+        if self.priorities.own.steady_ticks >= self.steady_ticks() {
             self.priorities.own.steady_ticks = 0;
-            self.priorities.has_asked = true;
+            // A leader of etcd takes no writes during a transfer, also during one that fails.
+            self.count_transfer(id);
             self.raw.transfer_leader(id);
+        }
+    }
+
+    /// Keeps one probe under way. Returns false if this follower has not applied in time what the leader had committed.
+    fn tick_probe(&mut self, applied: LogIndex) -> bool {
+        let limit = 2 * stall_ticks(self.params.election_ticks);
+        match &mut self.priorities.probe {
+            Some(probe) if probe.committed.is_none_or(|index| applied < index) => {
+                probe.ticks += 1;
+                probe.ticks < limit
+            }
+            _ => {
+                self.priorities.probe = Some(Probe {
+                    context: self.request_read_index(),
+                    ticks: 0,
+                    committed: None,
+                });
+                true
+            }
+        }
+    }
+
+    /// Sees each response to a read of this run.
+    pub(super) fn note_read(&mut self, context: u64, index: LogIndex) {
+        let probe = self.priorities.probe.as_mut();
+        if let Some(probe) = probe.filter(|probe| probe.context <= context) {
+            probe.committed.get_or_insert(index);
         }
     }
 
@@ -254,7 +286,7 @@ impl<R> RaftStage<R> {
             follower.tick(
                 self.raw
                     .progress()
-                    .any(|(of, it)| of == *id && it.matched >= state.committed[2].max(LogIndex(1))),
+                    .any(|(of, it)| of == *id && it.matched >= state.committed[1].max(LogIndex(1))),
             );
         }
         if self.params.priority != 0 || self.is_transferring() {

@@ -34,7 +34,8 @@ impl<R> RaftStage<R> {
         inputs: impl IntoIterator<Item = Input<R>>,
         is_waiting: impl Fn(u64) -> bool,
     ) -> Effects<R> {
-        self.held_change.take_if(|change| !is_waiting(change.id));
+        self.held_change
+            .take_if(|(change, _)| !is_waiting(change.id));
         let mut has_ticked = false;
         let inputs = inputs
             .into_iter()
@@ -121,15 +122,8 @@ impl<R> RaftStage<R> {
     pub(super) fn hold_change(&mut self, change: ConfChange, effects: &mut Effects<R>) {
         match self.held_change {
             Some(_) => effects.dropped.push(change.id),
-            None => self.held_change = Some(change),
+            None => self.held_change = Some((change, self.raw.basic_status().applied)),
         }
-    }
-
-    /// Drops the held change if this job for the log can change the membership against which it was checked.
-    pub(super) fn drop_outdated_change(&mut self, job: &Message, effects: &mut Effects<R>) {
-        let is_outdated = |_: &mut _| job.snapshot.is_some() || job.entries.iter().any(is_change);
-        let outdated = self.held_change.take_if(is_outdated);
-        effects.dropped.extend(outdated.map(|change| change.id));
     }
 
     pub(super) fn propose_change_at(
@@ -201,9 +195,15 @@ impl<R> RaftStage<R> {
             self.held.pop_front();
         }
         if self.knows_leader()
-            && let Some(change) = self.held_change.take()
+            && let Some((change, checked_at)) = self.held_change.take()
         {
-            self.propose_change(&change, effects);
+            // The entries among the earlier inputs of this batch count too.
+            self.settle(effects);
+            // The check has not seen a later change in the log, and the two together could cost the quorum.
+            match self.changes.last.max(self.raw.config_index()) <= checked_at {
+                true => self.propose_change(&change, effects),
+                false => effects.dropped.push(change.id),
+            }
         }
     }
 }

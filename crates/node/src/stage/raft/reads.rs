@@ -22,9 +22,9 @@ impl<R> RaftStage<R> {
         if self.unsent_reads.is_empty() || self.rounds.len() >= READ_ROUNDS_MAX {
             return;
         }
-        self.request_read_index();
+        let context = self.request_read_index();
         self.rounds.push_back(ReadRound {
-            context: self.read_context,
+            context,
             waiters: std::mem::take(&mut self.unsent_reads),
             ticks_waited: 0,
         });
@@ -32,9 +32,10 @@ impl<R> RaftStage<R> {
 
     /// Each request has a new context, also a repeated one. A leader of etcd up to 3.6 matches acknowledgements by their
     /// context: an old one would confirm the repetition, and every read that the leader has queued before it.
-    fn request_read_index(&mut self) {
+    pub(super) fn request_read_index(&mut self) -> u64 {
         self.read_context = self.read_context.wrapping_add(1);
         self.raw.read_index(context_bytes(self.read_context));
+        self.read_context
     }
 
     pub(super) fn read_confirmed(
@@ -51,6 +52,7 @@ impl<R> RaftStage<R> {
         if !own && !injected_bug!("confirm-by-any-answer") {
             return;
         }
+        self.note_read(context, index);
         // A confirmed round also confirms every earlier round, whose reads arrived before it began.
         while self
             .rounds

@@ -17,6 +17,8 @@ const IMPOSTOR_TIMEOUTS: usize = 3;
 #[derive(Debug, Clone, Default)]
 pub(super) struct Witnesses {
     pub(super) ids: BTreeSet<MemberId>,
+    /// Those of them whose last response was that of a witness. Only these get entries.
+    shown: BTreeSet<MemberId>,
     /// The gate, and its term.
     gate: (Gate, Term),
     /// The members whose processes seem to have ended.
@@ -46,6 +48,12 @@ impl Witnesses {
                 .filter(|_| !self.is_ignored)
                 .map(|it| it.id),
         );
+        self.shown.retain(|id| self.ids.contains(id));
+    }
+
+    /// Notes that the connection to a member is lost. Another program may answer the next one.
+    pub(super) fn note_unreachable(&mut self, id: MemberId) {
+        self.shown.remove(&id);
     }
 
     /// Notes entries that the log gets. They replace those from their first index on.
@@ -72,24 +80,36 @@ impl<R> RaftStage<R> {
         self.raw.limit_appends(&self.witnesses.ids, LogIndex::ZERO);
     }
 
+    /// Whether the cluster has a witness.
+    pub fn has_witness(&self) -> bool {
+        !self.witnesses.ids.is_empty()
+    }
+
     /// Sees each message of another member. A witness responds before it has published its role.
     ///
     /// Returns whether raft may handle it. etcd under the ID of a witness would apply the emptied entries, and could lead without keys.
     pub(super) fn note_witness(&mut self, message: &Message) -> bool {
-        self.witnesses.stopped.remove(&message.from);
-        if self.witnesses.ids.contains(&message.from) {
-            self.witnesses.impostor_ticks = match wire::is_from_witness(message) {
-                true => 0,
-                false => IMPOSTOR_TIMEOUTS * self.params.election_ticks,
-            };
+        let (from, witnesses) = (message.from, &mut self.witnesses);
+        witnesses.stopped.remove(&from);
+        let is_listed = witnesses.ids.contains(&from);
+        let is_witness = match wire::is_from_witness(message) {
+            _ if witnesses.is_ignored => return true,
+            Some(is_witness) => is_witness,
+            None => return !is_listed || witnesses.shown.contains(&from),
+        };
+        if !is_witness {
+            if is_listed {
+                witnesses.shown.remove(&from);
+                witnesses.impostor_ticks = IMPOSTOR_TIMEOUTS * self.params.election_ticks;
+            }
+            return !is_listed;
         }
-        if !wire::is_from_witness(message) || self.witnesses.is_ignored {
-            return !self.witnesses.ids.contains(&message.from);
-        }
-        if self.raw.progress().any(|(id, _)| id == message.from)
-            && self.witnesses.ids.insert(message.from)
-        {
-            self.feed_witness();
+        if self.raw.progress().any(|(id, _)| id == from) {
+            witnesses.impostor_ticks = 0;
+            witnesses.shown.insert(from);
+            if witnesses.ids.insert(from) {
+                self.feed_witness();
+            }
         }
         if matches!(
             message.msg_type(),
@@ -116,6 +136,12 @@ impl<R> RaftStage<R> {
             self.witnesses
                 .note_entries(&message.entries, self.params.id);
         } else if self.witnesses.ids.contains(&message.to) {
+            // To raft, the entries are lost on the way.
+            if message.msg_type() == MessageType::MsgApp
+                && !self.witnesses.shown.contains(&message.to)
+            {
+                message.entries.clear();
+            }
             wire::address_to_witness(message, self.witnesses.has_one_copy);
         }
     }

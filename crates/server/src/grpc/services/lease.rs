@@ -99,15 +99,10 @@ impl LeaseService {
 
     /// Checks permission on this member, because a renewal forwarded to the leader carries no user.
     async fn authorize_renewal(&self, caller: &Caller, id: i64) -> Result<(), Status> {
-        // A renewal does not call `refresh_rights`: the lease could expire while it waits.
+        // A renewal waits for no entry, because its lease could expire meanwhile. As in etcd, a lease that is unknown here passes.
         let node = &self.member.node;
         if !node.auth().enabled() {
             return Ok(());
-        }
-        if node.leases().keys(id).is_none() {
-            // The lease may be granted, and keys attached to it, in entries that are not applied yet.
-            let applied = node.wait_applied().await;
-            applied.map_err(|error| status::status(&error))?;
         }
         let permission = self
             .member

@@ -486,3 +486,16 @@ async fn a_slow_leader_renews_leases_during_a_change_of_roles_and_saves_what_is_
     add_user(&quick, "u", "pw").await.expect("a user");
     assert_eq!(renew(&slow, 1).await.ok(), Some(TTL));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs failpoints"]
+async fn a_slow_follower_forwards_the_renewal_of_a_lease_that_it_has_not_applied() {
+    let _turn = beside_others().await;
+    let (cluster, leader, follower) = three_members().await;
+    let (root, _) = root_and_user(&cluster.client(follower)).await;
+    let [quick, slow] = [leader, follower].map(|member| with_token(&cluster, member, &root));
+    before_entries(&cluster, follower, r#"1*sleep("10m")"#).await;
+    calls::grant(&quick, 1, TTL).await;
+    put(&quick, "later", "v").await;
+    assert_eq!(renew(&slow, 1).await.ok(), Some(TTL));
+}

@@ -13,14 +13,14 @@ use crate::support::wire;
 
 const WITNESS: usize = 2;
 
-fn two_sites(a: ServerKind, b: ServerKind) -> Builder {
+pub(super) fn two_sites(a: ServerKind, b: ServerKind) -> Builder {
     Cluster::builder()
         .kinds(&[a, b, Witness])
         .heartbeat_ms(50)
         .election_ms(500)
 }
 
-async fn has_copies(cluster: &Cluster, copies: usize) {
+pub(super) async fn has_copies(cluster: &Cluster, copies: usize) {
     let lines = [
         format!("ferrite_writes_have_one_copy {}", 2 - copies),
         "etcd_server_has_leader 1".into(),
@@ -35,7 +35,7 @@ async fn has_copies(cluster: &Cluster, copies: usize) {
 }
 
 /// Waits until the third of three voters has this name, and returns it.
-async fn third_voter(cluster: &Cluster, name: &str) -> pb::Member {
+pub(super) async fn third_voter(cluster: &Cluster, name: &str) -> pb::Member {
     eventually(name, WAIT_TIMEOUT, async || {
         let list = calls::try_linearizable_members(&cluster.client(0)).await;
         let members = Some(list.ok()?.into_inner().members)
