@@ -64,7 +64,7 @@ pub struct Machine {
     network: Namespace,
     boot: Option<Boot>,
     process: Option<Process>,
-    /// Whether a fault gives the process a reason to end.
+    /// Whether the process has met a full or failing disk. It may report the error much later, as for a log segment that it has prepared.
     may_end: bool,
     is_full: bool,
     needs_reboot: bool,
@@ -127,13 +127,20 @@ impl Machine {
         Boot { drive, mounts }
     }
 
-    /// Runs a script in the root of the file system. Does nothing without power, or while the drive fails.
-    fn on_disk(&self, script: &str) {
-        if let Some(boot) = self.boot.as_ref().filter(|_| !self.needs_reboot) {
-            boot.drive.set(SOUND);
-            let mut command = shell(&[&boot.mounts], &format!("cd \"$0\" && {script}"));
-            run(command.arg(self.folder.join("disk")));
-        }
+    /// Returns `None` without power, and while the drive fails.
+    fn working_boot(&self) -> Option<&Boot> {
+        self.boot.as_ref().filter(|_| !self.needs_reboot)
+    }
+
+    /// Runs a script in the root of the file system. Returns whether the drive works.
+    fn on_disk(&self, script: &str) -> bool {
+        let Some(boot) = self.working_boot() else {
+            return false;
+        };
+        boot.drive.set(SOUND);
+        let mut command = shell(&[&boot.mounts], &format!("cd \"$0\" && {script}"));
+        run(command.arg(self.folder.join("disk")));
+        true
     }
 
     /// Ends all faults of the machine, and starts its process if that does not run.
@@ -173,11 +180,9 @@ impl Machine {
         (!self.may_end).then_some(status)
     }
 
-    /// Sends a signal to the process, if there is one.
-    pub fn signal(&self, signal: i32) {
-        if let Some(process) = &self.process {
-            process.signal(signal).expect("a child");
-        }
+    /// Sends a signal to the process. Returns whether there is one.
+    pub fn signal(&self, signal: i32) -> bool {
+        (self.process.as_ref()).is_some_and(|it| it.signal(signal).is_ok())
     }
 
     /// Kills the process. The kernel keeps what it has written.
@@ -188,13 +193,15 @@ impl Machine {
         self.process = None;
     }
 
-    /// Changes how the drive responds. A drive that fails does so until the next boot.
-    pub fn set_drive(&mut self, condition: Condition) {
-        if let Some(boot) = self.boot.as_ref().filter(|_| !self.needs_reboot) {
-            boot.drive.set(condition);
-            self.needs_reboot = condition == Condition::Failing;
-            self.may_end |= self.needs_reboot;
-        }
+    /// Changes how the drive responds, and returns whether that was possible. A drive that fails does so until the next boot.
+    pub fn set_drive(&mut self, condition: Condition) -> bool {
+        let Some(boot) = self.working_boot() else {
+            return false;
+        };
+        boot.drive.set(condition);
+        self.needs_reboot = condition == Condition::Failing;
+        self.may_end |= self.needs_reboot;
+        true
     }
 
     /// Whether the machine waits for a hanging drive.
@@ -216,14 +223,14 @@ impl Machine {
         (self.boot, self.needs_reboot) = (None, false);
     }
 
-    /// Leaves no free space in the file system. The large pieces are reserved and not written.
-    pub fn fill(&mut self) {
+    /// Leaves no free space in the file system, and returns whether that was possible. The large pieces are reserved and not written.
+    pub fn fill(&mut self) -> bool {
         (self.is_full, self.may_end) = (true, true);
         self.on_disk(
             "n=0; for size in 256M 16M 1M 64K 4K; do \
                while n=$((n + 1)); fallocate -l $size ballast.$n; do :; done; \
              done; cat /dev/zero >> ballast.1; true",
-        );
+        )
     }
 
     /// Kills the process, and lets the kernel write its cache to the drive.
