@@ -63,14 +63,17 @@ groups:
           summary: "{{ $labels.instance }} has waited for 5 minutes"
           description: "`etcdctl top` and its `/readyz` name the reason and the way out. See run/metrics.md, \"Waits\"."
       # The witness and a leader of Ferrite both report it. The restart of a member takes less than the 5 minutes.
+      # If writes are rare, a slow member catches up between them. The witness then counts the periods.
       - alert: EtcdWritesHaveOneCopy
-        expr: max by (job) (ferrite_writes_have_one_copy{job=~".*etcd.*"}) == 1
+        expr: |
+          max by (job) (ferrite_writes_have_one_copy{job=~".*etcd.*"}) == 1
+            or max by (job) (ferrite_one_copy_periods{job=~".*etcd.*"} >= bool 3) == 1
         for: 5m
         labels:
           severity: critical
         annotations:
           summary: "{{ $labels.job }}: only the leader has the new writes"
-          description: "The witness stands in for a member that is away or behind. Bring that member back. See start/two-sites.md, \"The witness\"."
+          description: "The witness stands in for a member that is away, behind or slow. Bring that member back, or check its disk and its link. See start/two-sites.md, \"The witness\"."
       - alert: EtcdDatabaseDamaged
         expr: ferrite_database_damaged{job=~".*etcd.*"} == 1
         for: 2m
@@ -164,6 +167,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: more than half of the database file is free space"
           description: "`etcdctl defrag` gives it back, while reads and writes go on."
+      # A sync that never ends is in no histogram. A witness reports its file as its log.
+      - alert: EtcdDiskStalled
+        expr: max without (stage) (ferrite_stage_busy_seconds{job=~".*etcd.*", stage="wal"}) > 10
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }}: a write to the log has lasted {{ $value | humanizeDuration }}"
+          description: "Its disk does not answer, so it counts for no quorum. See run/metrics.md, \"Health checks\"."
       - alert: EtcdSlowSync
         expr: |
           histogram_quantile(0.99, sum by (job, instance, le)

@@ -72,8 +72,10 @@ fn of_witness(witness: &Witness, found: &mut Vec<String>) {
     let name = &witness.name;
     if witness.is_false {
         found.push(format!("another program runs under the ID of the witness {name}, and counts for no quorum: stop it, and give that machine a new ID"));
+    } else if witness.is_stalled {
+        found.push(format!("the disk of the witness {name} does not answer, so it can neither vote nor stand in for a member: check that disk"));
     } else if witness.is_away() {
-        found.push(format!("the witness {name} is not connected: check that it runs, and the network between the peer URLs"));
+        found.push(format!("the witness {name} is not connected: check that it runs, and the network between the peer URLs. Its log tells if its disk hangs"));
     } else if !witness.cut_off_from.is_empty() {
         found.push(format!(
             "the witness {name} is not connected to {}: check the network between the peer URLs",

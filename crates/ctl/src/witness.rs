@@ -1,4 +1,5 @@
-//! The state of a witness. It serves no gRPC and publishes no client URL, so the members' metrics tell its state.
+//! The state of a witness. It serves no gRPC and publishes no client URL, so the members' metrics tell its state. Its own are
+//! on its peer port, which need not be open to this client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +23,8 @@ pub struct Report {
     pub has_leader: bool,
     /// Whether writes have one copy. Only a witness and a leader of Ferrite know.
     pub has_one_copy: bool,
+    /// Whether the disk of the witness does not answer.
+    pub is_stalled: bool,
     has_false_witness: bool,
     active_peers: Vec<u64>,
 }
@@ -34,6 +37,7 @@ impl Report {
             has_leader: flag("etcd_server_has_leader")?,
             is_witness: flag("ferrite_is_witness") == Some(true),
             has_one_copy: flag("ferrite_writes_have_one_copy") == Some(true),
+            is_stalled: flag("ferrite_witness_disk_stalled") == Some(true),
             has_false_witness: metrics::lines(page, "ferrite_member_waiting")
                 .any(|(labels, _)| metrics::label(labels, "state").as_deref() == Some("witness")),
             active_peers: metrics::lines(page, "etcd_network_active_peers")
@@ -68,6 +72,10 @@ pub struct Witness {
     pub is_false: bool,
     /// Whether a metric says that writes have one copy.
     pub has_one_copy: bool,
+    /// Whether a metric says that its disk does not answer.
+    pub is_stalled: bool,
+    /// Its first peer URL; empty if only its endpoint is known.
+    pub peer_url: String,
 }
 
 impl Witness {
@@ -77,6 +85,7 @@ impl Witness {
             name: member.name.replace(char::is_control, " "),
             id: member.id,
             is_learner: member.is_learner,
+            peer_url: member.peer_urls.first().cloned().unwrap_or_default(),
             ..Self::default()
         };
         list.iter().filter(|m| is_witness(m)).map(witness).collect()
@@ -87,15 +96,28 @@ impl Witness {
         let reaches = report.active_peers.contains(&self.id);
         self.is_connected = self.is_connected.max(Some(reaches));
         self.has_one_copy |= report.has_one_copy;
+        self.is_stalled |= report.is_stalled;
         self.is_false |= report.has_false_witness;
         if !reaches {
             self.cut_off_from.push(member.to_owned());
         }
     }
 
-    /// Whether it is known that no member reaches it.
+    /// Adds its own report. Without a leader, it does not learn that a member has caught up.
+    pub fn add_own_report(&mut self, report: &Report) {
+        self.has_one_copy |= report.has_one_copy && report.has_leader;
+        self.is_stalled |= report.is_stalled;
+    }
+
+    /// Fetches its own report from its peer port. Beside a leader of etcd, no other tells the number of copies.
+    pub async fn fetch_own_report(&self, tls: Option<&ClientTls>) -> Option<Report> {
+        let report = Report::fetch(&self.peer_url, tls).await;
+        report.filter(|report| report.is_witness)
+    }
+
+    /// Whether it is known to count for no quorum: no member reaches it, or its disk does not answer.
     pub fn is_away(&self) -> bool {
-        self.is_connected == Some(false)
+        self.is_connected == Some(false) || self.is_stalled
     }
 
     /// Its state, to follow "is".
@@ -109,7 +131,7 @@ impl Witness {
     }
 }
 
-/// Asks the members at these endpoints about the witnesses. Without a witness, it sends no request.
+/// Asks the members at these endpoints and the witnesses themselves. Without a witness, it sends no request.
 pub async fn observe(
     mut witnesses: Vec<Witness>,
     endpoints: impl Iterator<Item = &String>,
@@ -123,6 +145,11 @@ pub async fn observe(
     for (report, endpoint) in join_all(reports).await.into_iter().flatten() {
         for witness in &mut witnesses {
             witness.add_report(endpoint, &report);
+        }
+    }
+    for witness in &mut witnesses {
+        if let Some(report) = witness.fetch_own_report(tls).await {
+            witness.add_own_report(&report);
         }
     }
     witnesses

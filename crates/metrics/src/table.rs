@@ -94,10 +94,12 @@ macro_rules! cells {
         }
 
         impl Metrics {
-            fn gather_cells(&self, page: &mut MetricFamilies) {
+            fn gather_cells(&self, page: &mut MetricFamilies, is_wanted: fn(&str) -> bool) {
                 $(
                     let family = Family { name: $name, help: $help, kind: Kind::$kind };
-                    self.$field.show(&family, page);
+                    if is_wanted(family.name) {
+                        self.$field.show(&family, page);
+                    }
                 )+
             }
         }
@@ -307,6 +309,10 @@ pub mod on_scrape {
             "1 on a witness.";
         ONE_COPY, Gauge, "ferrite_writes_have_one_copy",
             "On a witness and on a leader beside one: 1 while the other member with data lacks writes that the witness has acknowledged.";
+        ONE_COPY_PERIODS, Gauge, "ferrite_one_copy_periods",
+            "On a witness: how often writes have begun to have one copy since the last write that had two.";
+        WITNESS_STALLED, Gauge, "ferrite_witness_disk_stalled",
+            "On a witness, and on a member that it refuses for this reason: 1 while the disk of the witness does not answer.";
         CLUSTER_SIZE, Gauge, "ferrite_cluster_size",
             "With --join: the number of voters that the cluster admits.";
         OUTSIDE_MEMBER, Gauge, "ferrite_outside_member",
@@ -604,9 +610,14 @@ impl Metrics {
         self.store_writes.add(&["set"], set);
     }
 
+    /// Adds only the durations of the log's syncs to the page, for a witness.
+    pub fn gather_log_syncs(&self, page: &mut MetricFamilies) {
+        self.gather_cells(page, |name| name == "etcd_disk_wal_fsync_duration_seconds");
+    }
+
     /// Adds all metrics of this instance to the page.
     pub fn gather(&self, page: &mut MetricFamilies) {
-        self.gather_cells(page);
+        self.gather_cells(page, |_| true);
         self.calls.gather(page);
         for (version, requests) in self.client_requests.iter() {
             for (requests, kind) in requests.iter().zip(["unary", "stream"]) {

@@ -1,5 +1,7 @@
 //! The witness as a member of raft. Messages and ticks go in. Messages come out, some only after the record is on disk.
 
+mod deferral;
+
 use std::collections::BTreeSet;
 
 use ferrite_injected_bugs::injected_bug;
@@ -10,6 +12,7 @@ use ferrite_proto::raftpb::{ConfChange, Entry, EntryType, HardState, Message, Me
 use ferrite_proto::{LogIndex, MemberId, Term};
 use prost::Message as _;
 
+use self::deferral::Deferral;
 use crate::log::{Log, Position};
 use crate::record::Record;
 use crate::timing::Timing;
@@ -50,28 +53,34 @@ struct TermState {
     held: Log,
     /// Up to this index, `held` equals the leader's log.
     matched: LogIndex,
-    acknowledged: LogIndex,
+    /// Up to this index, the record equals the leader's log. The file may end earlier.
+    stored: LogIndex,
     /// The highest index that the leader has sent. etcd would count a higher one for entries that it has still to write.
     sent: LogIndex,
     /// The leader's commit index.
     committed: LogIndex,
     /// The leader sends only what may be acknowledged.
     leader_decides: bool,
+    /// The leader marks emptied entries. One of 0.3.0 does not, and takes a witness that acknowledges late for an absent one.
+    leader_marks: bool,
     timing: Timing,
+    deferral: Deferral,
 }
 
 impl TermState {
-    fn begin(log: &Log, timing: Timing) -> TermState {
+    fn begin(log: &Log, election_ticks: usize, helps: bool) -> TermState {
         let index = log.committed.index;
         TermState {
             leader: MemberId::NONE,
             held: log.clone(),
             matched: index,
-            acknowledged: index,
+            stored: index,
             sent: LogIndex::ZERO,
             committed: index,
             leader_decides: false,
-            timing,
+            leader_marks: false,
+            timing: Timing::new(election_ticks, helps),
+            deferral: Deferral::new(index, election_ticks),
         }
     }
 }
@@ -103,10 +112,7 @@ impl Witness {
         Witness {
             name: witness_name(name),
             election_ticks,
-            term: TermState::begin(
-                &record.log,
-                Timing::new(election_ticks, record.has_one_copy),
-            ),
+            term: TermState::begin(&record.log, election_ticks, record.has_one_copy),
             record,
             is_dirty: false,
             lease_ticks: 0,
@@ -120,7 +126,7 @@ impl Witness {
         }
     }
 
-    /// The state that is on disk after the next write.
+    /// The state that is on disk after the next write. Committed entries alone do not cause one at once.
     pub fn record(&self) -> &Record {
         &self.record
     }
@@ -190,7 +196,8 @@ impl Witness {
             .filter(|it| connected.contains(&it.id))
             .count();
         let tries = term.timing.tick(
-            term.matched > term.acknowledged,
+            term.stored,
+            term.matched,
             present > cluster.voters().count() / 2,
         ) && !term.leader_decides
             && self.record.has_one_copy;
@@ -202,6 +209,8 @@ impl Witness {
                 .members
                 .values()
                 .any(|it| !it.client_urls.is_empty());
+        term.deferral.tick(term.stored);
+        self.acknowledge(false);
         self.connected = connected;
         self.lease_ticks = self.lease_ticks.saturating_sub(1);
         self.publish_ticks = self.publish_ticks.saturating_sub(1);
@@ -232,8 +241,14 @@ impl Witness {
             data: request.encode_to_vec().into(),
             ..Entry::default()
         }];
+        // A leader of 0.3.0 drops a proposal without the mark. etcd may forward one under its own ID.
+        let commit = match self.term.leader_decides {
+            true => FROM_WITNESS,
+            false => LogIndex::ZERO,
+        };
         self.at_once.push(Message {
             term: Term::ZERO,
+            commit,
             entries,
             ..self.message(MessageType::MsgProp, self.term.leader)
         });
@@ -261,7 +276,7 @@ impl Witness {
     fn enter_term(&mut self, term: Term) {
         if term > self.record.term {
             (self.record.term, self.record.vote, self.is_dirty) = (term, MemberId::NONE, true);
-            self.term = TermState::begin(&self.record.log, Timing::new(self.election_ticks, false));
+            self.term = TermState::begin(&self.record.log, self.election_ticks, false);
         }
     }
 
@@ -286,6 +301,7 @@ impl Witness {
                 self.enter_term(message.term);
                 (self.term.leader, self.lease_ticks) = (message.from, self.election_ticks);
                 (self.has_leader_stopped, self.stale_candidate) = (false, None);
+                self.term.leader_marks |= message.entries.iter().any(wire::is_emptied);
                 wire::drop_values(&mut message);
                 match kind {
                     MsgApp if self.contradicts(&message) => return Err(Fault::OtherHistory),
@@ -369,7 +385,12 @@ impl Witness {
         self.term.matched = self.term.matched.max(acknowledged);
         if let Some(has_one_copy) = wire::decision_in(&heartbeat) {
             self.term.leader_decides = true;
-            self.set_one_copy(has_one_copy);
+            // A new leader does not know what the other member lacks until it has committed an entry.
+            if has_one_copy || self.record.log.committed.term == self.record.term {
+                self.set_one_copy(has_one_copy);
+            }
+        } else {
+            self.term.deferral.note_heartbeat(self.term.matched);
         }
         self.at_once.push(Message {
             context: heartbeat.context,
@@ -419,8 +440,17 @@ impl Witness {
                 ..response
             });
         }
-        term.sent = term.sent.max(append.index + append.entries.len() as u64);
-        term.matched = term.matched.max(term.sent);
+        let last = append.index + append.entries.len() as u64;
+        term.matched = term.matched.max(last);
+        if last > term.sent {
+            term.deferral.note_append(last);
+        }
+        if append.index != term.sent {
+            term.deferral.note_probe(term.matched);
+        } else if last == term.sent && append.commit <= term.committed && !term.leader_decides {
+            term.deferral.note_reminder(term.matched);
+        }
+        term.sent = term.sent.max(last);
         append
             .entries
             .into_iter()
@@ -452,12 +482,13 @@ impl Witness {
         }
         self.term.sent = self.term.sent.max(index);
         self.term.matched = self.term.matched.max(index);
+        self.term.deferral.note_probe(self.term.matched);
         self.release(index, true);
     }
 
     /// Returns the index up to which the held entries are stored, after a message of the leader with this commit index.
     fn limit(&mut self, committed: LogIndex) -> LogIndex {
-        let is_news = committed > self.term.committed.max(self.term.acknowledged);
+        let is_news = committed > self.term.committed.max(self.term.stored);
         // The witness cannot have acknowledged an entry that it has not stored, in any run.
         let is_unstored = self.record.log.term(committed).is_none_or(|term| {
             self.term
@@ -471,7 +502,8 @@ impl Witness {
         }
         let term = &mut self.term;
         term.committed = term.committed.max(committed);
-        let helps = !term.leader_decides && term.timing.acknowledges();
+        let helps =
+            !term.leader_decides && term.timing.acknowledges(term.committed.max(term.stored));
         let mut removals = term.held.changes.iter().filter(|it| {
             wire::removes(it, term.leader) && !injected_bug!("witness-removes-leader")
         });
@@ -482,17 +514,14 @@ impl Witness {
                     .map_or(LogIndex::MAX, |entry| entry.index - 1),
                 false => LogIndex::ZERO,
             };
-        let limit = end
-            .max(term.committed)
-            .min(term.matched)
-            .max(term.acknowledged);
+        let limit = end.max(term.committed).min(term.matched).max(term.stored);
         if helps {
             self.set_one_copy(true);
         }
         limit
     }
 
-    /// Stores and acknowledges what may be. An append is always answered, because an earlier response may be lost.
+    /// Stores and acknowledges what may be.
     fn release(&mut self, committed: LogIndex, must_answer: bool) {
         let index = self.limit(committed);
         let stored = if injected_bug!("witness-stores-held") {
@@ -501,19 +530,41 @@ impl Witness {
             index
         };
         if self.record.log.term(stored) != self.term.held.term(stored) {
-            (self.record.log, self.is_dirty) = (self.term.held.clone(), true);
+            self.record.log = self.term.held.clone();
             self.record.log.truncate(stored);
         }
-        if std::mem::replace(&mut self.term.acknowledged, index) < index || must_answer {
-            self.respond(Message {
-                index: index.min(self.term.sent),
-                ..self.message(MessageType::MsgAppResp, self.term.leader)
-            });
-        }
+        self.term.stored = index;
+        self.is_dirty |= stored > self.term.deferral.written()
+            && (stored > self.term.committed || self.is_progress_watched());
         let committed = self.term.committed.min(index);
         self.term.held.commit(committed);
         for entry in self.record.log.commit(committed) {
             self.apply(entry);
+        }
+        self.acknowledge(must_answer);
+    }
+
+    /// Whether the leader decides anything by the acknowledgements of committed entries, such as the promotion of a learner.
+    fn is_progress_watched(&self) -> bool {
+        let Record { id, cluster, .. } = &self.record;
+        let votes = (cluster.member(*id)).is_some_and(|it| it.is_witness() && !it.is_learner);
+        !votes || (self.term.leader_decides && !self.term.leader_marks)
+    }
+
+    /// Acknowledges what is on disk after the next write. An append is always answered, because an earlier response may be lost.
+    fn acknowledge(&mut self, must_answer: bool) {
+        let term = &mut self.term;
+        let before = term.deferral.written();
+        self.is_dirty |= term.deferral.is_due(term.stored);
+        if self.is_dirty {
+            term.deferral.note_write(term.stored, term.matched);
+        }
+        let written = term.deferral.written();
+        if written > before || must_answer {
+            self.respond(Message {
+                index: written.min(self.term.sent),
+                ..self.message(MessageType::MsgAppResp, self.term.leader)
+            });
         }
     }
 

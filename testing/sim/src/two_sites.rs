@@ -12,8 +12,8 @@ use ferrite_node::database::witness_file;
 use ferrite_node::lifecycle::start::{Attempt, Start};
 use ferrite_node::stage::raft::Input;
 use ferrite_node::witness::WitnessStage;
-use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::{Message, MessageType};
+use ferrite_proto::{LogIndex, MemberId};
 
 use crate::Report;
 use crate::member::{Member, TICK_US, name, publication};
@@ -57,6 +57,8 @@ struct Sites {
     cut: Option<usize>,
     /// Each message with the round of its arrival and its sender.
     messages: Vec<(u64, usize, Message)>,
+    /// The last proposal of the witness. Each of its trials is the same message.
+    trial: Option<Message>,
     acknowledged: Vec<String>,
     safety: Safety,
     stats: Stats,
@@ -80,6 +82,7 @@ pub(crate) fn run(seed: u64) -> Report {
         witness: None,
         cut: None,
         messages: Vec::new(),
+        trial: None,
         acknowledged: Vec::new(),
         safety: Safety::default(),
         stats: Stats::default(),
@@ -195,11 +198,13 @@ impl Sites {
     fn disturb(&mut self) -> Outcome {
         for _ in 0..self.rng.range(3, 12) {
             let at = self.rng.below(3);
-            match self.rng.below(6) {
+            match self.rng.below(8) {
                 0 => self.stop(at),
                 1 | 2 => self.start(at)?,
                 3 => self.cut = self.rng.per_mille(700).then_some(at),
                 4 => self.machines[at].is_disk_stalled ^= true,
+                5 => self.delay_trial(at % 2),
+                6 => self.push(at % 2, Input::TransferLeader(self.members[1 - at % 2].id)),
                 _ => self.members[WITNESS]
                     .disk
                     .fail_after(self.witness.as_ref().map(|_| self.rng.range(0, 12))),
@@ -209,6 +214,26 @@ impl Sites {
         }
         self.members[WITNESS].disarm();
         Ok(())
+    }
+
+    /// A trial reaches a member that may have ceased to lead. It has the mark, as from a witness of 0.3.0.
+    fn delay_trial(&mut self, at: usize) {
+        let arrival = self.round + self.rng.range(1, 20 * ROUNDS);
+        let late = self.trial.clone().map(|trial| Message {
+            to: self.members[at].id,
+            commit: LogIndex::MAX,
+            ..trial
+        });
+        self.messages.extend(late.map(|it| (arrival, WITNESS, it)));
+    }
+
+    /// Whether this member imitates etcd and follows the other one. It then forwards a proposal under its own ID.
+    fn forwards_as_etcd(&self, at: usize) -> bool {
+        let running = self.members[at].running.as_ref();
+        at != WITNESS
+            && self.machines[at].imitates_etcd
+            && running
+                .is_some_and(|it| it.stages.raft.leadership().leader == self.members[1 - at].id)
     }
 
     fn leader(&self) -> Option<usize> {
@@ -229,6 +254,7 @@ impl Sites {
             self.machines[at].is_disk_stalled = false;
             self.start(at)?;
         }
+        let earlier = self.acknowledged.len();
         let calm_ticks = std::cell::Cell::new(0);
         self.until(
             CALM_TICKS,
@@ -249,6 +275,12 @@ impl Sites {
             },
         )?;
         self.check_writes()?;
+        for running in self.members.iter().filter_map(|it| it.running.as_ref()) {
+            let mut keys = self.acknowledged[..earlier].iter();
+            if let Some(key) = keys.find(|key| !has_key(running, key)) {
+                return Err(format!("a current member lacks the acknowledged key {key}"));
+            }
+        }
         self.leader().ok_or_else(|| "no leader".into())
     }
 
@@ -453,6 +485,12 @@ impl Sites {
             }
             messages.extend(responses);
         }
+        let is_trial = |it: &&Message| it.msg_type() == MessageType::MsgProp;
+        self.trial = messages
+            .iter()
+            .find(is_trial)
+            .cloned()
+            .or(self.trial.take());
         self.send(WITNESS, messages);
     }
 
@@ -488,11 +526,19 @@ impl Sites {
                     },
                 );
             }
+            let is_trial = from == WITNESS && message.msg_type() == MessageType::MsgProp;
+            if let Some(at) = to.filter(|at| is_trial && self.forwards_as_etcd(*at)) {
+                self.stats.count("trials that etcd has forwarded");
+                (message.from, message.to) = (id, self.members[1 - at].id);
+                self.send(at, vec![message]);
+                continue;
+            }
             match (to, &mut self.witness) {
                 (Some(WITNESS), Some(witness)) => {
                     let has_value = message.entries.iter().any(|it| {
                         it.entry_type == 0
                             && !it.data.is_empty()
+                            && !ferrite_witness::wire::is_emptied(it)
                             && !ferrite_membership::attributes::are_set_by(&it.data)
                     });
                     if has_value && !self.machines[from].imitates_etcd {

@@ -38,8 +38,9 @@ export function problems({ members, witnesses }) {
   if (hasOneCopy(answering, helpers)) {
     add("bad", "Writes have ONE COPY: the witness stands in for a member with data that is away or behind. Bring that member back.");
   }
-  for (const { name, id, cutOff, learner } of witnesses) {
-    if (cutOff.length > 0) add("warn", `The witness ${name} is not connected to ${list(cutOff)}. Check that it runs, and the network between the peer URLs.`);
+  for (const { name, id, cutOff, stalled, learner } of witnesses) {
+    if (stalled) add("warn", `The disk of the witness ${name} does not answer, so it can neither vote nor stand in for a member. Check that disk.`);
+    else if (cutOff.length > 0) add("warn", `The witness ${name} is not connected to ${list(cutOff)}. Check that it runs, and the network between the peer URLs.`);
     if (learner && !members.some((one) => one.clusterSize)) add("warn", `The witness ${name} has no vote: etcdctl member promote ${hex(id)}.`);
   }
   if (silent.length > 0) {

@@ -16,6 +16,7 @@ const OUTSIDE = "ferrite_outside_member";
 const HAS_LEADER = "etcd_server_has_leader";
 const PEERS = "etcd_network_active_peers";
 const ONE_COPY = "ferrite_writes_have_one_copy";
+const WITNESS_STALLED = "ferrite_witness_disk_stalled";
 
 const isWitness = (listed) => !listed.clientURLs?.length && listed.name?.endsWith("+witness");
 const byName = (a, b) => (a.name ?? "").localeCompare(b.name ?? "", "en", { numeric: true });
@@ -86,7 +87,7 @@ async function read(member) {
 }
 
 async function readMetrics(member) {
-  const page = await metrics(member.id, [READS, QUOTA, WAITING, SIZE, OUTSIDE, HAS_LEADER, PEERS, ONE_COPY]).catch(() => "");
+  const page = await metrics(member.id, [READS, QUOTA, WAITING, SIZE, OUTSIDE, HAS_LEADER, PEERS, ONE_COPY, WITNESS_STALLED]).catch(() => "");
   member.reads = sumOf(page, READS);
   // Members older than 3.6 do not report their quota in the status.
   member.status.quota ||= sumOf(page, QUOTA) ?? 0;
@@ -94,6 +95,7 @@ async function readMetrics(member) {
   member.clusterSize = sumOf(page, SIZE);
   member.outside = labelsOf(page, OUTSIDE);
   member.oneCopy = sumOf(page, ONE_COPY) > 0;
+  member.seesStalledWitness = sumOf(page, WITNESS_STALLED) > 0;
   // Every member has HAS_LEADER, so an empty page means that its peers are unknown.
   if (page) member.peers = labelsOf(page.replace(/^.* 0$/gm, ""), PEERS).map((labels) => labels.Remote);
 }
@@ -102,7 +104,8 @@ async function readMetrics(member) {
 function describeWitness(listed, members) {
   const reporting = members.filter((member) => member.peers);
   const cutOff = reporting.filter((member) => !member.peers.includes(BigInt(listed.ID).toString(16)));
-  return { ...describe(listed), cutOff, connected: reporting.length > 0 ? cutOff.length < reporting.length : undefined };
+  const stalled = members.some((member) => member.seesStalledWitness);
+  return { ...describe(listed), cutOff, stalled, connected: reporting.length > 0 ? cutOff.length < reporting.length : undefined };
 }
 
 /** Finds the waits of the processes that serve no clients: the silent members, or the endpoints if no member serves. */

@@ -128,6 +128,11 @@ impl Observation {
         decide: impl FnOnce(&Facts<'_>) -> T,
     ) -> T {
         let is_behind = |id: &MemberId| {
+            // A witness that votes acknowledges committed entries late. Its statement tells whether it receives them.
+            let goal = match self.cluster.member(*id) {
+                Some(it) if it.is_witness() && !it.is_learner => LogIndex::ZERO,
+                _ => goal,
+            };
             self.leader == self.id()
                 && self
                     .matched

@@ -272,7 +272,8 @@ impl RaftThread {
                 }
             }
         }
-        if seen.is_leader {
+        // The removal of the witness ends the state too, although no member has caught up.
+        if seen.is_leader && self.stage.has_witness() {
             log_copies(before.has_one_copy, seen.has_one_copy);
         }
         if seen.is_leader && !before.is_leader {

@@ -6,10 +6,11 @@ use ferrite_membership::Cluster;
 use ferrite_peer::{Handler, ReceiveError, SnapshotSource};
 use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::Message;
-use ferrite_witness::wire::drop_values;
+use ferrite_witness::wire::{drop_values, is_emptied};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
+use super::disk_watch::{DiskState, DiskWatch, STALLED_DISK};
 use crate::config::Config;
 use crate::handle::history_filter::HistoryFilter;
 use crate::handle::sender_check::SenderCheck;
@@ -27,6 +28,7 @@ pub(super) struct Shared {
     pub(super) config: Config,
     pub(super) history: HistoryFilter,
     pub(super) cluster: Mutex<Arc<Cluster>>,
+    pub(super) disk_watch: Mutex<DiskWatch>,
     pub(super) inputs: mpsc::Sender<Input>,
 }
 
@@ -42,7 +44,10 @@ impl Shared {
 
 impl Handler for Shared {
     fn receive(&self, mut message: Message) -> Result<(), ReceiveError> {
-        drop_values(&mut message);
+        // The mark of emptied entries tells the witness which program leads.
+        if !message.entries.iter().any(is_emptied) {
+            drop_values(&mut message);
+        }
         self.inputs
             .try_send(Input::Message(Box::new(message)))
             .map_err(|_| ReceiveError::Full)
@@ -72,6 +77,10 @@ impl Handler for Shared {
 
     fn admits_movers(&self) -> bool {
         self.config.join.is_some()
+    }
+
+    fn refusal(&self) -> Option<&'static str> {
+        (self.disk_watch.lock().state == DiskState::Hung).then_some(STALLED_DISK)
     }
 
     fn is_foreign(&self, id: MemberId) -> bool {

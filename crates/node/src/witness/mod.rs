@@ -1,9 +1,12 @@
 //! A running witness. `ferrite-witness` decides; this connects it to the disk, the clock and the other members.
 
+mod disk_watch;
 mod handler;
+mod one_copy;
 mod run;
 mod stage;
 
+pub use disk_watch::STALLED_DISK;
 pub use run::{End, WitnessNode};
 pub use stage::WitnessStage;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ferrite_apply::AppliedPosition;
 use ferrite_lifecycle::rejoin::Link;
@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
+use super::disk_watch::{DiskState, DiskWatch};
 use super::handler::{Input, Shared};
 use super::stage::WitnessStage;
 use crate::database::disk::Disk;
@@ -81,6 +82,7 @@ impl WitnessNode {
             Arc::clone(&history),
         )));
         let shared = Arc::new(Shared {
+            disk_watch: Mutex::new(DiskWatch::new(&config)),
             config,
             history: HistoryFilter::new(history),
             cluster: Mutex::new(Arc::clone(&cluster)),
@@ -120,6 +122,21 @@ impl WitnessNode {
     /// Whether it has acknowledged entries that only the leader is known to have.
     pub fn has_one_copy(&self) -> bool {
         self.stage.lock().core.record().has_one_copy
+    }
+
+    /// How often writes have begun to have one copy since the last one that had two.
+    pub fn one_copy_periods(&self) -> u64 {
+        self.stage.lock().periods.count
+    }
+
+    /// The age of the write to its file that is in progress, or zero.
+    pub fn busy_time(&self) -> Duration {
+        self.shared.disk_watch.lock().busy_time()
+    }
+
+    /// Whether that write has lasted longer than an election timeout.
+    pub fn is_disk_stalled(&self) -> bool {
+        self.shared.disk_watch.lock().state >= DiskState::Stalled
     }
 
     /// The version that it reports. It has no data to convert, so it holds up no downgrade.
@@ -185,8 +202,13 @@ impl WitnessNode {
                     Some(Input::LogIsLost(reason)) => return Err(self.mark_lost(reason)),
                     Some(Input::Removed) | None => return Ok(()),
                 },
-                _ = ticks.tick() => self.tick(&mut reported),
+                _ = ticks.tick() => {
+                    self.watch_disk();
+                    self.tick(&mut reported);
+                }
                 Some(written) = write.join_next() => {
+                    let took = self.shared.disk_watch.lock().end_write();
+                    self.config().metrics.wal_fsync.observe(took);
                     let written: std::io::Result<Vec<Message>> = written.unwrap_or_else(|stopping| Err(stopping.into()));
                     self.transport.send(written.map_err(io("write", &witness_file::path(self.config())))?);
                 }
@@ -198,6 +220,7 @@ impl WitnessNode {
                     (None, responses) => messages.extend(responses),
                     (Some(record), responses) => {
                         let (node, responses) = (self.clone(), stage.stamp(responses));
+                        self.shared.disk_watch.lock().begin_write();
                         write.spawn_blocking(move || {
                             witness_file::write(&node.disk, node.config(), &record)
                                 .map(|()| responses)
@@ -234,6 +257,24 @@ impl WitnessNode {
             .map_or_else(io("write", marker.path()), |()| {
                 StartError::LogFault(LogFault::decode(reason))
             })
+    }
+
+    /// A witness whose disk hangs closes its connections. Members of every kind then show it as away, and it keeps no leader in office
+    /// that cannot commit.
+    fn watch_disk(&self) {
+        let states = self.shared.disk_watch.lock().tick();
+        match states {
+            (_, DiskState::Hung) => {
+                for id in self.transport.peer_ids() {
+                    self.transport.remove_peer(id);
+                }
+            }
+            (DiskState::Hung, _) => {
+                let cluster = self.shared.cluster.lock().clone();
+                replace_peers(&self.transport, &cluster);
+            }
+            _ => {}
+        }
     }
 
     /// `reported` holds the leader and the number of copies as they were last logged.

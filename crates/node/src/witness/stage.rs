@@ -10,6 +10,7 @@ use ferrite_proto::MemberId;
 use ferrite_proto::raftpb::{Message, MessageType};
 use ferrite_witness::{Fault, Record, Witness};
 
+use super::one_copy::OneCopyPeriods;
 use crate::config::Config;
 use crate::database::history_file::HistoryFile;
 
@@ -17,6 +18,7 @@ use crate::database::history_file::HistoryFile;
 pub struct WitnessStage {
     /// Its part in raft.
     pub core: Witness,
+    pub(super) periods: OneCopyPeriods,
     history: Arc<HistoryFile>,
     addresses: Option<Addresses>,
 }
@@ -29,6 +31,7 @@ impl WitnessStage {
                 .join
                 .as_ref()
                 .map(|_| Addresses::new(record.id, &config.peer_urls, &record.cluster)),
+            periods: OneCopyPeriods::new(&record),
             core: Witness::new(record, &config.name, config.election_ticks),
             history,
         }
@@ -50,7 +53,10 @@ impl WitnessStage {
         let request =
             (message.msg_type() == MessageType::MsgVote).then_some((message.term, message.from));
         let address = message.vote.0;
+        let is_heartbeat = message.msg_type() == MessageType::MsgHeartbeat;
+        self.periods.note_entries(&message.entries);
         self.core.step(message)?;
+        self.periods.note_record(self.core.record(), is_heartbeat);
         let after = self.core.hard_state();
         if let Some(addresses) = self
             .addresses

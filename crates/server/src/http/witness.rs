@@ -6,9 +6,9 @@ use ferrite_node::background::corruption::HASH_PATH;
 use ferrite_node::hex;
 use ferrite_node::lifecycle::orders::{self, ORDER_PATH};
 use ferrite_node::lifecycle::questions::{CLUSTER_HEADER, REJOIN_PATH, STATEMENT_PATH};
-use ferrite_node::witness::{LINKS_PATH, WitnessNode};
+use ferrite_node::witness::{LINKS_PATH, STALLED_DISK, WitnessNode};
 use ferrite_proto::MemberId;
-use http::{Request, Response, StatusCode};
+use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
 
 use super::endpoints::{health_page, json, not_found, plain_text, with_waits};
@@ -24,6 +24,12 @@ fn version(witness: &WitnessNode) -> Response<Bytes> {
     json(serde_json::json!({"etcdserver": witness.advertised_version().to_string(), "etcdcluster": cluster}).to_string())
 }
 
+fn metrics_page(witness: &WitnessNode, headers: &HeaderMap) -> Response<Bytes> {
+    metrics::respond_with(&witness.config().metrics, headers, || {
+        metrics::gather_witness(witness)
+    })
+}
+
 /// Answers another member. The paths for databases, leases and downgrades do not exist, so that members ask elsewhere.
 pub async fn serve_peer(witness: &WitnessNode, request: Request<Incoming>) -> Response<Bytes> {
     let ((parts, body), config, seen) = (request.into_parts(), witness.config(), witness.observe());
@@ -36,6 +42,8 @@ pub async fn serve_peer(witness: &WitnessNode, request: Request<Incoming>) -> Re
         LINKS_PATH => Ok(json(
             serde_json::Value::from_iter(seen.links.keys().map(|id| id.0)).to_string(),
         )),
+        // The member list has no other URL of a witness, so `etcdctl` asks here.
+        metrics::PATH => Ok(metrics_page(witness, &parts.headers)),
         STATEMENT_PATH => statement(config, &seen, &parts.headers).map(json),
         // etcd leaves a member with this answer out of its comparison.
         HASH_PATH => Err((
@@ -59,24 +67,26 @@ pub async fn serve_peer(witness: &WitnessNode, request: Request<Incoming>) -> Re
     response
 }
 
-/// Answers on a client or metrics address. A witness is ready while it hears a leader.
+/// Answers on a client or metrics address. A witness is ready while it hears a leader and its disk answers.
 pub fn serve_probe<B>(witness: &WitnessNode, request: &Request<B>) -> Response<Bytes> {
     let (config, seen) = (witness.config(), witness.observe());
+    let stall = witness.is_disk_stalled().then(|| {
+        let busy = witness.busy_time().as_millis();
+        format!("{STALLED_DISK}: its log has been busy for {busy} ms")
+    });
+    let unless_led = |reason: &str| (seen.leader == MemberId::NONE).then(|| reason.to_owned());
     match request.uri().path() {
         "/livez" => plain_text(StatusCode::OK, "ok\n"),
-        "/readyz" if seen.leader == MemberId::NONE => with_waits(
-            config,
-            plain_text(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "the witness hears no leader\n",
-            ),
-        ),
-        "/readyz" => with_waits(config, plain_text(StatusCode::OK, "ok\n")),
-        "/health" => health_page((seen.leader == MemberId::NONE).then(|| "RAFT NO LEADER".into())),
+        "/readyz" => {
+            let page = match stall.or_else(|| unless_led("the witness hears no leader")) {
+                Some(reason) => plain_text(StatusCode::SERVICE_UNAVAILABLE, reason + "\n"),
+                None => plain_text(StatusCode::OK, "ok\n"),
+            };
+            with_waits(config, page)
+        }
+        "/health" => health_page(stall.or_else(|| unless_led("RAFT NO LEADER"))),
         "/version" => version(witness),
-        metrics::PATH => metrics::respond_with(&config.metrics, request.headers(), || {
-            metrics::gather_witness(witness)
-        }),
+        metrics::PATH => metrics_page(witness, request.headers()),
         _ if super::init::is_order(request) => super::init::when_serving(&seen.cluster, false),
         _ => plain_text(StatusCode::NOT_FOUND, "a witness serves no clients\n"),
     }

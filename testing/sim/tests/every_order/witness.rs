@@ -6,7 +6,7 @@
 use std::hash::{Hash, Hasher};
 
 use ferrite_lifecycle::rejoin::Change;
-use ferrite_membership::{Cluster, Member};
+use ferrite_membership::{Cluster, Member, witness_name};
 use ferrite_proto::raftpb::{Entry, EntryType, Message, MessageType};
 use ferrite_proto::{LogIndex, MemberId, Term};
 use ferrite_witness::{Gate, Indexes, Record, Witness, wire};
@@ -109,11 +109,21 @@ impl World {
             self.witness.take_write(),
         );
         record.into_iter().for_each(|record| self.on_disk = record);
+        let is_unwritten = |it: &Message| {
+            it.msg_type() == MessageType::MsgAppResp
+                && !it.reject
+                && it.index > self.on_disk.last().1
+        };
+        require(
+            !responses.iter().any(is_unwritten),
+            WITNESS,
+            "acknowledges an entry that is not on its disk",
+        )?;
         Ok(responses)
     }
 
-    /// The leader sends a heartbeat and its log. Returns what the witness acknowledges.
-    fn feed(&mut self, at: usize, has_gate: bool) -> Result<usize, String> {
+    /// The leader sends a heartbeat and its log after the index `after`. Returns what the witness acknowledges.
+    fn feed(&mut self, at: usize, has_gate: bool, after: usize) -> Result<usize, String> {
         let (own, log) = (self.machines[at].clone(), self.machines[at].indexes());
         let (_, matched, gate) = self.machines[at].lead.as_mut().ok_or("no leader")?;
         let (end, decision) = if has_gate {
@@ -141,7 +151,12 @@ impl World {
             .into(),
         };
         let append = Message {
-            entries: (1..=end.0).map(LogIndex).zip(&own.log).map(entry).collect(),
+            index: LogIndex(after as u64),
+            log_term: own.log[..after].last().map_or(Term::ZERO, |it| it.0),
+            entries: ((1..=end.0).map(LogIndex).zip(&own.log))
+                .skip(after)
+                .map(entry)
+                .collect(),
             commit: log.committed,
             ..Message::default()
         };
@@ -149,7 +164,7 @@ impl World {
         let responses = self.tell(at, MessageType::MsgApp, append, decision)?;
         Ok(responses
             .iter()
-            .find(|it| it.term == own.term)
+            .find(|it| it.term == own.term && !it.reject)
             .map_or(0, |it| it.index.0 as usize))
     }
 
@@ -296,7 +311,7 @@ impl TwoMachines {
                 .push(((at, "replicates"), next.count(at, own.log.len(), 0)?));
         }
         let mut fed = world.clone();
-        let acknowledged = fed.feed(at, self.has_gate)?;
+        let acknowledged = fed.feed(at, self.has_gate, 0)?;
         out.automatic.push((
             (at, "tells the witness, whose response is lost"),
             fed.clone().into(),
@@ -305,6 +320,16 @@ impl TwoMachines {
             (at, "tells the witness"),
             fed.clone().count(at, 0, acknowledged)?,
         ));
+        // The witness writes committed entries late only if the leader continues its last append.
+        let matched = own.lead.as_ref().map_or(0, |it| it.1);
+        if 0 < matched && matched < own.committed {
+            let mut next = world.clone();
+            let acknowledged = next.feed(at, self.has_gate, matched)?;
+            out.automatic.push((
+                (at, "sends the witness its next entries"),
+                next.count(at, 0, acknowledged)?,
+            ));
+        }
         if own.log.iter().all(|it| !it.1) {
             if own.indexes().copied == LogIndex(own.log.len() as u64)
                 && acknowledged == own.log.len()
@@ -343,6 +368,11 @@ impl System for TwoMachines {
                 1,
                 (1..=3).map(|id| Member {
                     id: MemberId(id),
+                    name: if id == 3 {
+                        witness_name("w")
+                    } else {
+                        String::new()
+                    },
                     ..Member::default()
                 }),
             ),

@@ -205,3 +205,36 @@ tests:
         exp_samples:
           - { labels: '{alertname="EtcdWritesHaveOneCopy"}', value: 1 }
           - { labels: '{alertname="EtcdSlowMembers", instance="a"}', value: 1 }
+  - name: one write in two minutes has one copy each time, until one has two
+    interval: 1m
+    input_series:
+      - series: ferrite_writes_have_one_copy{job="etcd", instance="w"}
+        values: 0x30
+      - series: ferrite_one_copy_periods{job="etcd", instance="w"}
+        values: 2x10 3 3 4 4 5 5 6 6 0x10
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 17m
+        exp_samples:
+          - { labels: '{alertname="EtcdWritesHaveOneCopy"}', value: 1 }
+      - expr: *firing
+        eval_time: 20m
+        exp_samples: []
+  - name: the disk of a witness hangs, while a member commits slowly
+    interval: 1m
+    input_series:
+      - series: ferrite_stage_busy_seconds{job="etcd", instance="w", stage="wal"}
+        values: 0 2 40 0
+      - series: ferrite_stage_busy_seconds{job="etcd", instance="a", stage="commit"}
+        values: 20x3
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="EtcdDiskStalled", instance="w"}', value: 1 }

@@ -343,6 +343,7 @@ impl<'a> Drill<'a> {
             let endpoints = self.members.iter().map(|m| &m.endpoint);
             let seen = witness::observe(self.witnesses.clone(), endpoints, tls.clone()).await;
             let why = match seen.iter().find(|w| !w.is_learner) {
+                Some(w) if w.is_stalled => "the disk of the witness does not answer",
                 Some(w) if !w.cut_off_from.is_empty() => "the witness is not connected",
                 Some(w) if w.has_one_copy => "writes have one copy",
                 _ => return Ok(()),

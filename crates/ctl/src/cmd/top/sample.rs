@@ -171,7 +171,7 @@ impl Sample {
         let connected = self
             .witnesses
             .iter()
-            .filter(|w| w.is_connected == Some(true));
+            .filter(|w| w.is_connected == Some(true) && !w.is_away());
         self.members.iter().filter(|m| m.answer.is_ok()).count() + connected.count()
     }
 }
@@ -349,6 +349,7 @@ impl<'a> Sampler<'a> {
                 self.clients.insert(endpoint.clone(), client);
             }
         }
+        self.witnesses.ask_listed(self.tls.as_deref()).await;
         let at = Instant::now();
         let seen = join_all(members.into_iter().map(async |(name, id, endpoint)| {
             let answer = self.ask(&endpoint).await;

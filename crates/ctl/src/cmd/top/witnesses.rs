@@ -1,10 +1,16 @@
 //! The witnesses of a sample: those in the member list, and those whose own URLs are among the endpoints.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use ferrite_client::tls::ClientTls;
 
 use super::waits::Wait;
 use crate::go_text::json_string;
 use crate::witness::{Report, Witness};
+
+/// Pause after a peer port has not answered. A firewall would delay each sample, and a refused certificate would fill the witness's log.
+const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
 /// What is known about witnesses between samples.
 #[derive(Default)]
@@ -13,6 +19,8 @@ pub struct Witnesses {
     pub listed: Vec<Witness>,
     /// The last page of each endpoint that is a witness; empty if it does not answer.
     pages: BTreeMap<String, String>,
+    /// The report from the peer port of each listed witness, or when the request has failed.
+    own_reports: BTreeMap<u64, Result<Report, Instant>>,
 }
 
 impl Witnesses {
@@ -26,6 +34,18 @@ impl Witnesses {
             true => self.pages.insert(endpoint, page.unwrap_or_default()),
             false => self.pages.remove(&endpoint),
         };
+    }
+
+    /// Asks the listed witnesses at their peer ports.
+    pub async fn ask_listed(&mut self, tls: Option<&ClientTls>) {
+        let mut before = std::mem::take(&mut self.own_reports);
+        for witness in &self.listed {
+            let report = match before.remove(&witness.id) {
+                Some(Err(at)) if at.elapsed() < RETRY_PAUSE => Err(at),
+                _ => (witness.fetch_own_report(tls).await).ok_or_else(Instant::now),
+            };
+            self.own_reports.insert(witness.id, report);
+        }
     }
 
     /// Whether any endpoint is a witness.
@@ -49,6 +69,9 @@ impl Witnesses {
             for (member, report) in reports {
                 witness.add_report(member, report);
             }
+            if let Some(Ok(report)) = self.own_reports.get(&witness.id) {
+                witness.add_own_report(report);
+            }
         }
         for (endpoint, page) in &self.pages {
             // The page has no ID, so it is taken for that of the listed witness.
@@ -65,7 +88,9 @@ impl Witnesses {
             witness
                 .is_connected
                 .get_or_insert(own.as_ref().is_some_and(|own| own.has_leader));
-            witness.has_one_copy |= own.is_some_and(|own| own.has_one_copy);
+            if let Some(own) = &own {
+                witness.add_own_report(own);
+            }
             waits.extend(
                 Wait::all_on(page)
                     .into_iter()
@@ -83,6 +108,7 @@ pub fn row(witness: &Witness) -> Vec<String> {
         id => format!("{id:x}"),
     };
     let role = match (witness.is_away(), witness.is_learner) {
+        _ if witness.is_stalled => "witness (STALLED)",
         (true, _) => "witness (AWAY)",
         (false, true) => "witness (learner)",
         (false, false) => "witness",

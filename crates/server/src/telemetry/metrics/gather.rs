@@ -7,6 +7,7 @@ use ferrite_metrics::table::on_scrape;
 use ferrite_metrics::{Family, Label, MetricFamilies};
 use ferrite_node::config::ETCD_VERSION;
 use ferrite_node::memory::Share;
+use ferrite_node::witness::{STALLED_DISK, WitnessNode};
 use ferrite_node::{Config, Node, hex};
 use ferrite_peer::{HistogramSnapshot, PeerStats, TransportStats};
 use ferrite_proto::MemberId;
@@ -48,7 +49,7 @@ pub fn gather_before_start(config: &Config) -> MetricFamilies {
 }
 
 /// Gathers the metrics of a witness.
-pub fn gather_witness(witness: &ferrite_node::witness::WitnessNode) -> MetricFamilies {
+pub fn gather_witness(witness: &WitnessNode) -> MetricFamilies {
     let mut page = MetricFamilies::new();
     plain(&mut page, &on_scrape::IS_WITNESS, 1.0);
     plain(
@@ -61,6 +62,14 @@ pub fn gather_witness(witness: &ferrite_node::witness::WitnessNode) -> MetricFam
         &on_scrape::ONE_COPY,
         witness.has_one_copy().into(),
     );
+    let periods = witness.one_copy_periods() as f64;
+    plain(&mut page, &on_scrape::ONE_COPY_PERIODS, periods);
+    let is_stalled = witness.is_disk_stalled();
+    plain(&mut page, &on_scrape::WITNESS_STALLED, is_stalled.into());
+    // Its file is its whole log.
+    let busy = witness.busy_time().as_secs_f64();
+    page.number(&on_scrape::STAGE_BUSY, &[("stage", "wal".into())], busy);
+    witness.config().metrics.gather_log_syncs(&mut page);
     waits(witness.config(), &mut page);
     process::gather(&mut page);
     page
@@ -115,6 +124,13 @@ fn member(node: &Node, page: &mut MetricFamilies) {
             &on_scrape::ONE_COPY,
             flag(status.core().leadership.has_one_copy),
         );
+    }
+    let has_stalled_disk = |id| {
+        let refusal = node.transport().last_error(id);
+        refusal.is_some_and(|text| text.contains(STALLED_DISK))
+    };
+    if cluster.witnesses().any(|it| has_stalled_disk(it.id)) {
+        plain(page, &on_scrape::WITNESS_STALLED, 1.0);
     }
     plain(page, &on_scrape::IS_LEADER, flag(status.is_leader()));
     plain(page, &on_scrape::IS_LEARNER, flag(learner));
