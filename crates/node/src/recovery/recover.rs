@@ -337,11 +337,10 @@ fn knows_history(disk: &Disk, config: &Config) -> Result<bool, StartError> {
 }
 
 /// Whether etcd 3.6 may have run here last, which counts by raft's configuration. etcd 3.7 and Ferrite count by the database. A member
-/// must count as it did: the others may have no record that corrects theirs.
-fn follows_etcd_3_6(disk: &Disk, config: &Config, stored: &Cluster) -> Result<bool, StartError> {
-    let identity = read_identity(disk, config)
-        .map_err(io("read the history file in", &config.member_dir()))?;
-    Ok(identity.is_none() && stored.version == Some(Version::new(3, 6, 0)))
+/// must count as it did: the other members may have no record that corrects their databases.
+fn follows_etcd_3_6(engine: &Engine, facts: &DatabaseMetadata) -> bool {
+    let has_commit_of_etcd = engine.view().is_ok_and(|view| view.tx().stamp().is_none());
+    has_commit_of_etcd && facts.version() == Some(Version::new(3, 6, 0))
 }
 
 pub(super) fn open_history(
@@ -528,6 +527,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         facts = read_metadata(config, &engine)?;
     }
     facts.check_versions()?;
+    let is_after_3_6 = follows_etcd_3_6(&engine, &facts);
     engine = defragment_at_start(disk, config, engine)?;
     let options = disk.wal_options(config, ZEROING_PAUSE);
     let (mut wal, mut recovered) = with_wal_repair(disk, &wal_dir, || {
@@ -574,9 +574,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         wal.save(Some(&recovered.hard_state), &[], true)?;
     }
     let cluster = match has_reliable_members || progress.index == LogIndex::ZERO {
-        true if follows_etcd_3_6(disk, config, &stored)? => {
-            members::with_promotions(&stored, record.conf_state.as_ref())
-        }
+        true if is_after_3_6 => members::with_promotions(&stored, record.conf_state.as_ref()),
         true => stored.clone(),
         false => membership_from_log(
             disk,

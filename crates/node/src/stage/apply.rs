@@ -26,7 +26,7 @@ use ferrite_membership::{Change, Cluster, Version};
 use ferrite_metrics::Operation;
 use ferrite_mvcc::schema::{self, Bucket};
 use ferrite_mvcc::{CompactionProgress, HashJob, RequestError};
-use ferrite_proto::raftpb::{Entry, EntryType, Snapshot};
+use ferrite_proto::raftpb::{EntryType, Snapshot};
 use ferrite_proto::{LogIndex, Revision};
 
 use super::commit::{CommitJob, Input as CommitInput, Report, SnapshotPoint};
@@ -150,11 +150,6 @@ pub struct Params {
 /// Type of the entries that are not membership changes.
 const NORMAL_ENTRY: i32 = EntryType::EntryNormal as i32;
 
-/// The first byte of a put: the key of the field `put`. Members encode fields in the order of their numbers.
-const PUT_FIRST_BYTE: u8 = (4 << 3) | 2;
-/// Longest run of puts whose events are handed over together. Waking a stream costs more than a put.
-const PUT_RUN_MAX: Duration = Duration::from_millis(1);
-
 /// What the stage waits for before it takes other inputs.
 enum BlockedOn {
     /// Nothing.
@@ -176,11 +171,6 @@ fn succeeded(applied: &Applied) -> bool {
         Ok(_) => true,
         Err(error) => matches!(error, ApplyError::Request(RequestError::Compacted)),
     }
-}
-
-/// Whether the events of earlier entries may wait for this one. Any other entry may be slow, or compact their previous values.
-fn continues_run(entry: &Entry, run: Duration) -> bool {
-    entry.data.first() == Some(&PUT_FIRST_BYTE) && run < PUT_RUN_MAX
 }
 
 /// The state of the stage; see the module documentation.
@@ -448,12 +438,9 @@ impl ApplyStage {
         effects.watch.reserve(job.entries.len());
         let mut done = 0;
         let mut now = clock();
-        let mut run_began = now;
         for entry in &job.entries {
-            if !continues_run(entry, now.saturating_duration_since(run_began)) {
-                self.hand_over_events(effects);
-                run_began = now;
-            }
+            // This entry may be slow, or compact the previous values of earlier events.
+            self.hand_over_events(effects);
             failpoint(match entry.entry_type {
                 NORMAL_ENTRY => "beforeApplyOneEntryNormal",
                 _ => "beforeApplyOneConfChange",

@@ -160,13 +160,16 @@ impl Survivor {
         let lock = dirs.lock(timeout)?;
         let usual = dirs.member_dir().join("wal");
         let log = Log::read_from(dirs.wal.as_ref().unwrap_or(&usual), None)?;
-        let (last_term, last_index) = log.end();
-        if last_index == LogIndex::ZERO {
+        if log.end().1 == LogIndex::ZERO {
             return Err(RecoverError::Empty(dirs.data.clone()));
         }
         let files = DatabaseFiles::of(&dirs.data);
         let mut state = load(&dirs.database(&log, timeout)?, &log, &files.database)?;
-        let applied = state.progress().index;
+        let applied = state.progress();
+        let (last_term, last_index) = match log.is_outdated(applied, state.cluster().version) {
+            true => (applied.term, applied.index),
+            false => log.end(),
+        };
         let mut member = MemberFacts::from(&apply(&mut state, &log)?);
         let cluster = state.cluster();
         if cluster.member(log.member_id).is_none() {
@@ -188,7 +191,7 @@ impl Survivor {
             member,
             last_term,
             last_index,
-            commit_index: log.commit.max(applied),
+            commit_index: log.commit.max(applied.index),
             revision: state.store().current_revision(),
             others: others.map(MemberFacts::from).collect(),
             warnings: warnings.into_iter().flatten().map(str::to_owned).collect(),

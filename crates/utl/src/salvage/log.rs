@@ -114,15 +114,19 @@ impl Log {
         )?)
     }
 
-    /// Returns the entries that continue a database. There are none if it has `applied` what has replaced the end of this log.
+    /// Whether a database has `applied` entries that have replaced the end of this log. A crash of etcd can leave that.
+    pub fn is_outdated(&self, applied: AppliedPosition, cluster_version: Option<Version>) -> bool {
+        term_of(&self.entries, applied.index)
+            .is_some_and(|term| is_other_entry(applied, cluster_version, term, self.commit))
+    }
+
+    /// Returns the entries that continue a database. An outdated log has none.
     pub fn continuing(
         &self,
         applied: AppliedPosition,
         cluster_version: Option<Version>,
     ) -> Result<&[Entry], SalvageError> {
-        let is_replaced = term_of(&self.entries, applied.index)
-            .is_some_and(|term| is_other_entry(applied, cluster_version, term, self.commit));
-        match is_replaced {
+        match self.is_outdated(applied, cluster_version) {
             true => Ok(&[]),
             false => self.after(applied.index),
         }
@@ -256,6 +260,29 @@ mod tests {
             wal.save(Some(&state), &[], true).unwrap();
             drop(wal);
             assert_eq!(Log::read(&dir).unwrap().entries.len(), count);
+        }
+    }
+
+    #[test]
+    fn an_outdated_end_of_the_log_does_not_continue_the_database() {
+        let entry = |index| Entry {
+            index: LogIndex(index),
+            term: Term(2),
+            ..Entry::default()
+        };
+        let log = Log {
+            dir: PathBuf::new(),
+            member_id: MemberId(1),
+            cluster_id: 1,
+            commit: LogIndex::ZERO,
+            start: walpb::Snapshot::default(),
+            entries: vec![entry(1), entry(2)],
+        };
+        for (term, count) in [(Term(2), 1), (Term(3), 0)] {
+            let index = LogIndex(1);
+            let entries =
+                log.continuing(AppliedPosition { index, term }, Some(Version::new(3, 7, 0)));
+            assert_eq!(entries.map(<[Entry]>::len).ok(), Some(count));
         }
     }
 }
