@@ -130,11 +130,10 @@ pub fn check_calls(calls: &[Call], events: &[Event]) -> Vec<Anomaly> {
     anomalies
 }
 
-/// Counts the acknowledged writes that these events lack.
-pub fn lost_writes(calls: &[Call], events: &[Event]) -> usize {
+/// The index of the first acknowledged write that these events lack.
+pub fn first_lost_write(calls: &[Call], events: &[Event]) -> Option<usize> {
     let stored: BTreeSet<u64> = events.iter().filter_map(writer).collect();
-    let is_lost = |call: &&Call| call.has_written() && !stored.contains(&call.transaction.id);
-    calls.iter().filter(is_lost).count()
+    (calls.iter()).position(|it| it.has_written() && !stored.contains(&it.transaction.id))
 }
 
 /// Each revision must be that of one known transaction, or of one change of the lock.

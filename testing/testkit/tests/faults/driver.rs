@@ -212,27 +212,8 @@ impl Run {
             hashes.insert(at, hash.into_inner().hash);
             self.stores.insert(at, events);
         }
-        // The member that lacks the fewest acknowledged writes is the reference, so that a difference names the one that has lost them.
-        let records = self.cluster.recorder.records();
-        let best = (self.stores.iter())
-            .min_by_key(|(_, events)| checker::lost_writes(&records.calls, events));
-        let (first, events) = best.map(|(at, it)| (*at, it.clone())).expect("a voter");
-        let (mut anomalies, machines) = (Vec::new(), &self.cluster.machines);
-        for (at, own) in &self.stores {
-            let hash = (hashes[at] != hashes[&first]).then(|| "another hash".to_owned());
-            anomalies.extend(
-                checker::first_difference(own, &events)
-                    .or(hash)
-                    .map(|what| {
-                        Class::Diverged.with(format!(
-                            "{} lacks {} acknowledged writes. Unlike {}, it has {what}",
-                            machines[*at],
-                            checker::lost_writes(&records.calls, own),
-                            machines[first]
-                        ))
-                    }),
-            );
-        }
+        let (mut anomalies, events) = self.compare_stores(&hashes);
+        let (records, machines) = (self.cluster.recorder.records(), &self.cluster.machines);
         anomalies.extend(checker::check_calls(&records.calls, &events));
         // A deposed leader of etcd can revoke a lease that its successor has renewed: KB-18 in docs/contribute/known-bugs.md.
         if !machines.iter().any(|it| it.member.is_etcd()) {
@@ -254,6 +235,37 @@ impl Run {
                 .extend(difference.map(|it| Class::WrongWatch.with(format!("{machine}: {it}"))));
         }
         Ok(anomalies)
+    }
+
+    /// Returns the differences between the voters, and the events of the one that is most likely right.
+    fn compare_stores(&self, hashes: &BTreeMap<usize, u32>) -> (Vec<Anomaly>, Vec<Event>) {
+        let (calls, machines) = (
+            &self.cluster.recorder.records().calls,
+            &self.cluster.machines,
+        );
+        // Members that differ go on to acknowledge writes that the others refuse. So only the first loss shows which one is wrong.
+        let first_loss = |events: &[Event]| checker::first_lost_write(calls, events);
+        let best =
+            (self.stores.iter()).max_by_key(|(_, events)| first_loss(events).unwrap_or(usize::MAX));
+        let (best, expected) = best.expect("a voter");
+        let compare = |(at, events): (&usize, &Vec<Event>)| {
+            let hash = (hashes[at] != hashes[best]).then(|| "another hash".to_owned());
+            let difference = checker::first_difference(events, expected).or(hash)?;
+            let (machine, other) = (&machines[*at], &machines[*best]);
+            Some(Class::Diverged.with(
+                match first_loss(events).filter(|it| Some(*it) != first_loss(expected)) {
+                    Some(lost) => format!(
+                        "{machine} lacks a write that {other} has: {:?}",
+                        calls[lost]
+                    ),
+                    None => format!("{machine} differs from {other}: {difference}"),
+                },
+            ))
+        };
+        (
+            self.stores.iter().filter_map(compare).collect(),
+            expected.clone(),
+        )
     }
 
     fn report(&self, seed: u64, anomalies: &[Anomaly]) {

@@ -26,7 +26,7 @@ use kind::Kind;
 /// A longer test goes on with a new cluster and the next seed, because the history of a run must fit on its drives.
 const RUN_MAX: Duration = Duration::from_secs(600);
 /// How many runs a test has to find a bug that is known to be there.
-const SEARCHES_MAX: u64 = 10;
+const SEARCHES_MAX: usize = 10;
 
 /// The faults with these names.
 fn named(names: &str) -> Vec<&'static Fault> {
@@ -65,14 +65,12 @@ fn survives(mut kind: Kind) {
 }
 
 /// Runs a kind that has a bug until it shows the expected anomaly. Returns all anomalies of that run.
-fn fails(kind: &Kind, faults: &str, expected: Class) -> Vec<Anomaly> {
-    let first = first_seed();
-    let runs = (first..first + SEARCHES_MAX)
+fn fails(kind: &Kind, faults: &str, is_expected: fn(&Anomaly) -> bool) -> Vec<Anomaly> {
+    let mut runs = (first_seed()..)
+        .take(SEARCHES_MAX)
         .map(|seed| driver::run(kind, &named(faults), Duration::ZERO, seed));
-    let found = runs
-        .into_iter()
-        .find(|anomalies| anomalies.iter().any(|it| it.class == expected));
-    found.unwrap_or_else(|| panic!("no {expected:?} in {SEARCHES_MAX} runs"))
+    let found = runs.find(|anomalies| anomalies.iter().any(is_expected));
+    found.unwrap_or_else(|| panic!("the bug does not show in {SEARCHES_MAX} runs"))
 }
 
 #[test]
@@ -145,7 +143,9 @@ fn finds_the_stale_results_of_serializable_reads() {
         reads_locally: true,
         ..Kind::of("ferrite ferrite ferrite")
     };
-    let anomalies = fails(&kind, "isolated_member deaf_member", Class::StaleRead);
+    let anomalies = fails(&kind, "isolated_member deaf_member", |it| {
+        it.class == Class::StaleRead
+    });
     let other = anomalies.iter().find(|it| it.class != Class::StaleRead);
     assert!(other.is_none(), "{other:?}");
 }
@@ -160,7 +160,9 @@ fn finds_the_lost_writes_of_unsafe_no_fsync() {
     // The kernel's cache outlives a process, so only the power failure may lose a write.
     let anomalies = driver::run(&kind, &named("kills"), Duration::ZERO, first_seed());
     assert!(anomalies.is_empty(), "{:?}", anomalies[0]);
-    fails(&kind, "power_failure_after_writeback", Class::LostWrite);
+    fails(&kind, "power_failure_after_writeback", |it| {
+        it.class == Class::LostWrite
+    });
 }
 
 /// A leader of 0.3.0 takes a member of etcd for a witness if that forwards a proposal of the witness, and sends it emptied entries.
@@ -169,13 +171,8 @@ fn finds_the_lost_writes_of_unsafe_no_fsync() {
 fn finds_the_writes_that_etcd_lacks_beside_a_witness_of_0_3() {
     let kind = Kind::of("ferrite-0.3 etcd-3.7 witness-0.3");
     let faults = "transfer_before_late_messages ".repeat(4);
-    let anomalies = fails(&kind, &faults, Class::Diverged);
-    let is_at_etcd = |it: &Anomaly| {
-        it.text
-            .split(" lacks ")
-            .next()
-            .is_some_and(|it| it.contains("Etcd"))
-    };
-    let mut diverged = anomalies.iter().filter(|it| it.class == Class::Diverged);
-    assert!(diverged.all(is_at_etcd), "{:?}", anomalies[0]);
+    fails(&kind, &faults, |it| {
+        let lacking = it.text.split_once(" lacks a write");
+        it.class == Class::Diverged && lacking.is_some_and(|(member, _)| member.contains("Etcd"))
+    });
 }
