@@ -324,7 +324,7 @@ fn a_leader_with_a_stalled_disk_hands_over_only_to_a_quorum_that_is_ahead_and_la
     };
     for (followers, sync_ticks, stall_ticks, hands_over) in [
         (2..4, 5, 30, true),
-        (2..3, 5, 100, false),
+        (2..3, 5, 60, false),
         (2..4, 15, 60, false),
         (2..4, 15, 100, true),
     ] {

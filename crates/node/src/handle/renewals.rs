@@ -249,10 +249,14 @@ impl Node {
 
     /// Completes a linearizable read, unless another member takes over.
     async fn read_as_leader(&self) -> Result<(), Error> {
-        match self
-            .while_led_by(self.0.member_id, self.read_leases())
-            .await
-        {
+        let read = async {
+            // An early failure would end the stream, and with it the renewals of other leases.
+            match self.config().maintenance.fast_lease_keep_alive {
+                true => self.linearizable().await,
+                false => self.read_leases().await,
+            }
+        };
+        match self.while_led_by(self.0.member_id, read).await {
             None | Some(Err(Error::LeaderChanged)) => Err(Error::NotPrimary),
             Some(read) => read,
         }

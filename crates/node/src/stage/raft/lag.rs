@@ -10,10 +10,15 @@ pub(super) struct Lag {
     /// The ticks for which the entry has waited.
     pub(super) ticks: usize,
     /// The value of `ticks` when the index last moved.
-    pub(super) took_ticks: usize,
+    took_ticks: usize,
 }
 
 impl Lag {
+    /// The longer of the current wait and the last one.
+    pub(super) fn recent_ticks(&self) -> usize {
+        self.ticks.max(self.took_ticks)
+    }
+
     /// Counts a tick, at which the index is `reached` and the log ends at `last`.
     pub(super) fn tick(&mut self, reached: LogIndex, last: LogIndex) {
         if std::mem::replace(&mut self.reached, reached) < reached {

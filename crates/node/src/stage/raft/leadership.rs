@@ -190,8 +190,7 @@ impl<R> RaftStage<R> {
         let ticks = earlier.map_or(1, |(_, ticks)| ticks + 1);
         self.held_back = holds_back.then_some((own_synced, ticks));
         self.followers_lag.tick(synced, raw.last_index());
-        let followers_ticks = self.followers_lag.ticks.max(self.followers_lag.took_ticks);
-        let limit = match followers_ticks < self.params.election_ticks {
+        let limit = match self.followers_lag.recent_ticks() < self.params.election_ticks {
             true => self.params.election_ticks,
             false => self.params.hold_ticks,
         };
@@ -204,12 +203,30 @@ impl<R> RaftStage<R> {
         let status = self.raw.basic_status();
         (self.commit_lag).tick(status.hard_state.commit, status.last_index);
         let ticks = self.commit_lag.ticks;
+        self.is_election_wanted &= ticks > 0;
         if ticks > 0 && ticks.is_multiple_of(self.params.election_ticks) && self.knows_leader() {
             self.raw.poll_voters();
         }
     }
 
+    /// Whether the heartbeats of this member, whose disk is stalled, may keep a better quorum from electing a leader: commits take the
+    /// request timeout, and some voter lacks the leader. A poll does not help if that quorum needs two members that hear the leader,
+    /// or one of etcd.
+    fn is_in_the_way(&self) -> bool {
+        let is_unheard = |id: &MemberId| *id != self.params.id && !self.is_heard(*id);
+        let lacks_leader = || match self.raw.is_leader() {
+            true => {
+                self.led_ticks() >= self.params.hold_ticks
+                    && self.raw.config().voters.ids().iter().any(is_unheard)
+            }
+            false => self.is_election_wanted,
+        };
+        self.commit_lag.recent_ticks() >= self.params.hold_ticks && lacks_leader()
+    }
+
     pub(super) fn tick_leadership(&mut self, disk_stalled: bool) {
+        // Such a leader steps down. A follower falls silent, as one of etcd is during every write.
+        self.is_silent = disk_stalled && self.is_in_the_way();
         let role = self.raw.basic_status().soft_state.state;
         let is_overtaken = self.is_overtaken();
         if disk_stalled {
@@ -229,8 +246,8 @@ impl<R> RaftStage<R> {
         // While its disk is stalled, a member begins no campaign. A candidate waits for the sync of its vote.
         let gives_up = disk_stalled
             && (role == StateRole::Follower || self.stalled_ticks > self.params.election_ticks);
-        self.raw
-            .set_campaign_allowed(!gives_up && !self.is_replaced);
+        let steps_down = self.is_silent && role == StateRole::Leader;
+        (self.raw).set_campaign_allowed(!gives_up && !steps_down && !self.is_replaced);
         self.early_votes.tick();
         if !disk_stalled || matches!(role, StateRole::Follower | StateRole::Leader) {
             self.raw.tick();

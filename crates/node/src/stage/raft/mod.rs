@@ -307,6 +307,10 @@ pub struct RaftStage<R> {
     unsent_reads: Vec<R>,
     rounds: VecDeque<ReadRound<R>>,
     read_context: u64,
+    /// Whether another member has asked for votes while the current entry waits for its commit.
+    is_election_wanted: bool,
+    /// Whether this member answers no heartbeats; see `is_in_the_way`.
+    is_silent: bool,
     /// For how long entries wait for their commit.
     commit_lag: Lag,
     /// For a leader: for how long entries wait for a quorum without it.
@@ -352,6 +356,8 @@ impl<R> RaftStage<R> {
             unsent_reads: Vec::new(),
             rounds: VecDeque::new(),
             read_context,
+            is_election_wanted: false,
+            is_silent: false,
             commit_lag: Lag::default(),
             followers_lag: Lag::default(),
             stalled_ticks: 0,
@@ -469,6 +475,10 @@ impl<R> RaftStage<R> {
                 ));
             }
             Input::Peer(message) => {
+                self.is_election_wanted |= matches!(
+                    message.msg_type(),
+                    MessageType::MsgPreVote | MessageType::MsgVote
+                );
                 if self.note_witness(&message)
                     && self.note_priority(&message)
                     && self.early_votes.admits(&message)
@@ -690,6 +700,7 @@ impl<R> RaftStage<R> {
                 {
                     vote_requests.push(message);
                 }
+                _ if self.is_silent && message.msg_type() == MessageType::MsgHeartbeatResp => {}
                 _ => {
                     invariants::needs_no_sync(&message);
                     effects.send.push(message);

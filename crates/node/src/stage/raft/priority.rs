@@ -192,6 +192,11 @@ impl<R> RaftStage<R> {
         (self.priorities.followers.get(&id)).is_some_and(|it| it.heard_ticks > 0)
     }
 
+    /// The ticks for which this member has led.
+    pub(super) fn led_ticks(&self) -> usize {
+        self.priorities.led_ticks
+    }
+
     /// Whether a witness leaves only this member to succeed the last leader.
     fn is_only_successor(&self) -> bool {
         let is_out = |id: &MemberId| {

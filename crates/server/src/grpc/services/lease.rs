@@ -99,7 +99,7 @@ impl LeaseService {
 
     /// Checks permission on this member, because a renewal forwarded to the leader carries no user.
     async fn authorize_renewal(&self, caller: &Caller, id: i64) -> Result<(), Status> {
-        // A renewal waits for no entry, because its lease could expire meanwhile. As in etcd, a lease that is unknown here passes.
+        // A renewal waits for no entry, because its lease could expire meanwhile. A lease that is unknown here passes, as at a follower of etcd.
         let node = &self.member.node;
         if !node.auth().enabled() {
             return Ok(());

@@ -482,6 +482,10 @@ async fn a_slow_leader_renews_leases_during_a_change_of_roles_and_saves_what_is_
     let snapshot = crate::maintenance::slow_disks::save_snapshot(&slow).await;
     assert!(snapshot.windows(12).any(|it| it == b"acknowledged"));
 
+    before_entries(&cluster, leader, r#"1*sleep("1500ms")"#).await;
+    calls::grant(&quick, 2, TTL).await;
+    assert_eq!(renew(&slow, 2).await.ok(), Some(TTL));
+
     before_entries(&cluster, leader, r#"1*sleep("10m")"#).await;
     add_user(&quick, "u", "pw").await.expect("a user");
     assert_eq!(renew(&slow, 1).await.ok(), Some(TTL));

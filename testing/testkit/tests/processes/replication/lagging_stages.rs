@@ -231,7 +231,7 @@ async fn the_others_elect_a_leader(members: usize, hung_after_leader: usize) {
     let leader = cluster.leader().await;
     let after_leader = |offset| (leader + offset) % members;
     let mut links = Vec::new();
-    for other in (members.div_ceil(2)..members).map(after_leader) {
+    for other in (members / 2 + 1..members).map(after_leader) {
         links.push(cluster.link(leader, other).await);
         links.push(cluster.link(other, leader).await);
     }
@@ -247,8 +247,10 @@ async fn the_others_elect_a_leader(members: usize, hung_after_leader: usize) {
 #[ignore = "needs failpoints"]
 async fn a_member_whose_disk_hangs_keeps_no_leader_in_office_that_cannot_commit() {
     let _turn = beside_others().await;
+    // With four members, the others need the vote of one that hears the leader, or of the leader.
     tokio::join!(
         the_others_elect_a_leader(3, 0),
-        the_others_elect_a_leader(5, 1)
+        the_others_elect_a_leader(4, 0),
+        the_others_elect_a_leader(4, 1)
     );
 }
