@@ -18,11 +18,12 @@ struct Store<'a> {
 
 impl<'a> Store<'a> {
     fn new(events: &'a [Event]) -> Self {
-        let (mut by_key, mut by_writer) = (BTreeMap::new(), BTreeMap::new());
+        let mut by_key = BTreeMap::<_, Vec<_>>::new();
+        let mut by_writer = BTreeMap::<_, Vec<_>>::new();
         for event in events {
-            (by_key.entry(event.key.as_str()).or_insert_with(Vec::new)).push(event);
+            by_key.entry(event.key.as_str()).or_default().push(event);
             if let Some(id) = writer(event) {
-                by_writer.entry(id).or_insert_with(Vec::new).push(event);
+                by_writer.entry(id).or_default().push(event);
             }
         }
         let last_revision = events.last().map_or(1, |it| it.revision);

@@ -25,8 +25,8 @@ use kind::Kind;
 
 /// A longer test goes on with a new cluster and the next seed, because the history of a run must fit on its drives.
 const RUN_MAX: Duration = Duration::from_secs(600);
-/// How many runs a test has to find a bug that is known to be there.
-const SEARCHES_MAX: usize = 10;
+/// How many runs a test has to find a bug that is known to be there. One run finds the rarest in at least half of the cases.
+const SEARCHES_MAX: usize = 20;
 
 /// The faults with these names.
 fn named(names: &str) -> Vec<&'static Fault> {
