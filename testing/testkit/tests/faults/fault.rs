@@ -7,12 +7,12 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use ferrite_proto::ferritepb::{LeaveRequest, ResizeRequest};
-use ferrite_testkit::{calls, pb};
+use ferrite_testkit::{calls, pb, requests};
 
 use crate::cluster::{Cluster, Voter};
 use crate::drive::Condition;
 use crate::history::Anomaly;
-use crate::kind::{ELECTION_MS, Kind};
+use crate::kind::{ELECTION_MS, Kind, client_url};
 use crate::net::Link;
 
 /// Whether the fault has happened. If not, the driver tries it again later.
@@ -54,6 +54,7 @@ pub const FAULTS: &[Fault] = faults![
     failing_disk: any,
     hanging_disk: any,
     slow_disk: any,
+    large_entries: is_alone_or_long,
     transfer: has_two_copies,
     transfer_before_late_messages: has_two_copies,
     leave: has_a_spare,
@@ -73,6 +74,10 @@ fn has_peers(kind: &Kind) -> bool {
 
 fn has_two_copies(kind: &Kind) -> bool {
     kind.copies() > 1
+}
+
+fn is_alone_or_long(kind: &Kind) -> bool {
+    kind.is_long || !has_peers(kind)
 }
 
 fn has_a_spare(kind: &Kind) -> bool {
@@ -244,6 +249,29 @@ fn hanging_disk(cluster: &mut Cluster) -> Happened {
 fn slow_disk(cluster: &mut Cluster) -> Happened {
     let flush_time = cluster.time(20, 300);
     set_drive(cluster, Condition::Working(flush_time))
+}
+
+/// Fills a segment of the log while the next faults happen. The transactions are refused, so the database stays small.
+fn large_entries(cluster: &mut Cluster) -> Happened {
+    const VALUE_BYTES: usize = 1 << 19;
+    const PATIENCE: Duration = Duration::from_secs(30);
+    let url = client_url(cluster.voter(None).at);
+    let never = vec![requests::value_equals("missing", "")];
+    let request = requests::txn_if(never, vec![requests::put_op("large", vec![1; VALUE_BYTES])]);
+    cluster.runtime.spawn(async move {
+        let (client, began) = (
+            calls::client_with_timeout(url, PATIENCE / 10),
+            Instant::now(),
+        );
+        let mut bytes = 0;
+        while bytes < ferrite_wal::SEGMENT_BYTES && began.elapsed() < PATIENCE {
+            match client.kv().txn(request.clone()).await {
+                Ok(_) => bytes += VALUE_BYTES as u64,
+                Err(_) => tokio::time::sleep(Duration::from_millis(ELECTION_MS)).await,
+            }
+        }
+    });
+    Ok(true)
 }
 
 fn move_leader(cluster: &Cluster, leader: usize, to: Voter) -> Happened {

@@ -46,6 +46,8 @@ pub struct Kind {
     pub flags: &'static [&'static str],
     /// Whether the clients ask for serializable reads.
     pub reads_locally: bool,
+    /// Whether the test has time for expensive faults.
+    pub is_long: bool,
 }
 
 impl Kind {
@@ -58,6 +60,7 @@ impl Kind {
             join_size: None,
             flags: &[],
             reads_locally: false,
+            is_long: false,
         }
     }
 

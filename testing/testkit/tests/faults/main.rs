@@ -45,10 +45,11 @@ fn survives(mut kind: Kind) {
     if let Some(members) = variable("FERRITE_FAULTS_MEMBERS") {
         kind.members = Kind::of(&members).members;
     }
+    let seconds = variable("FERRITE_FAULTS_SECONDS").map_or(0, |it| it.parse().expect("seconds"));
+    kind.is_long = seconds > 0;
     let mut faults = variable("FERRITE_FAULTS").map_or(FAULTS.iter().collect(), |it| named(&it));
     faults.retain(|it| (it.suits)(&kind));
     assert!(!faults.is_empty(), "no fault suits this kind");
-    let seconds = variable("FERRITE_FAULTS_SECONDS").map_or(0, |it| it.parse().expect("seconds"));
     let end = Instant::now() + Duration::from_secs(seconds);
     for seed in first_seed().. {
         let time = end.saturating_duration_since(Instant::now()).min(RUN_MAX);
