@@ -150,6 +150,12 @@ impl DatabaseMetadata {
         !self.cluster.members.is_empty() && version >= Some(STORAGE_VERSION_SINCE)
     }
 
+    /// A learner in this file that is a voter in an earlier or equally old snapshot `record`. No voter is ever demoted.
+    pub(crate) fn outdated_learner(&self, record: &walpb::Snapshot) -> Option<MemberId> {
+        let voters = &record.conf_state.as_ref()?.voters;
+        (self.cluster.learners().map(|it| it.id)).find(|id| voters.contains(id))
+    }
+
     /// The cluster version.
     pub fn version(&self) -> Option<Version> {
         self.cluster.version

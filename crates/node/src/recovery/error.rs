@@ -81,6 +81,11 @@ pub enum StartError {
         /// Term of the entry in the log.
         logged_term: Term,
     },
+    /// etcd 3.6 has counted a member as a voter, and lists it as a learner.
+    #[error(
+        "the database lists member {0:x} as a learner, but the log knows it as a voter: etcd 3.6 has kept outdated members from etcd 3.5. Start the previous program again, and replace this member (etcdutl takeover replace)"
+    )]
+    OutdatedLearner(MemberId),
     /// The log's commit index is beyond its last entry.
     #[error(
         "the log has committed index {commit}, but ends at {last}: entries are missing from it; remove this member and add it anew"

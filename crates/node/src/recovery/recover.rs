@@ -336,11 +336,20 @@ fn knows_history(disk: &Disk, config: &Config) -> Result<bool, StartError> {
     Ok(identity.is_some_and(|it| it.history != History::default()))
 }
 
-/// Whether etcd 3.6 may have run here last, which counts by raft's configuration. etcd 3.7 and Ferrite count by the database. A member
-/// must count as it did: the other members may have no record that corrects their databases.
-fn follows_etcd_3_6(engine: &Engine, facts: &DatabaseMetadata) -> bool {
+/// Refuses the database of etcd 3.6 if it lists a voter as a learner. That version counts its quorum by raft's configuration, and
+/// Ferrite by the database. A correction would be no safer: if another program has run here, it has counted by the database too.
+fn check_promotions(
+    engine: &Engine,
+    facts: &DatabaseMetadata,
+    record: &walpb::Snapshot,
+) -> Result<(), StartError> {
     let has_commit_of_etcd = engine.view().is_ok_and(|view| view.tx().stamp().is_none());
-    has_commit_of_etcd && facts.version() == Some(Version::new(3, 6, 0))
+    match facts.outdated_learner(record) {
+        Some(id) if has_commit_of_etcd && facts.version() == Some(Version::new(3, 6, 0)) => {
+            Err(StartError::OutdatedLearner(id))
+        }
+        _ => Ok(()),
+    }
 }
 
 pub(super) fn open_history(
@@ -527,7 +536,7 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         facts = read_metadata(config, &engine)?;
     }
     facts.check_versions()?;
-    let is_after_3_6 = follows_etcd_3_6(&engine, &facts);
+    check_promotions(&engine, &facts, &record)?;
     engine = defragment_at_start(disk, config, engine)?;
     let options = disk.wal_options(config, ZEROING_PAUSE);
     let (mut wal, mut recovered) = with_wal_repair(disk, &wal_dir, || {
@@ -574,7 +583,6 @@ fn restart(disk: &Disk, config: &Config, engine: Engine) -> Result<Recovered, St
         wal.save(Some(&recovered.hard_state), &[], true)?;
     }
     let cluster = match has_reliable_members || progress.index == LogIndex::ZERO {
-        true if is_after_3_6 => members::with_promotions(&stored, record.conf_state.as_ref()),
         true => stored.clone(),
         false => membership_from_log(
             disk,

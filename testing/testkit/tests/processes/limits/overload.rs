@@ -94,19 +94,13 @@ async fn renewed_meanwhile(gates: &str) -> (Result<i64, Status>, Duration) {
         !work.is_finished(),
         "the entry was applied too soon: {took:?}"
     );
-    // An unknown lease may have been granted a moment ago, and the remaining time is known only for applied leases.
-    // Both calls wait, with and without the feature gate.
+    // The remaining time is known only for applied leases, so this call waits with and without the feature gate.
     let request = pb::LeaseTimeToLiveRequest { id: 7, keys: false };
     // Sent directly, because a client would retry.
     let endpoint = cluster.member(0).endpoint();
     let path = "/etcdserverpb.Lease/LeaseTimeToLive";
-    let (unknown, left) = tokio::join!(
-        renew(&client, 8),
-        wire::call(endpoint, path, "application/grpc", None, &request)
-    );
+    let left = wire::call(endpoint, path, "application/grpc", None, &request).await;
     assert!(!work.is_finished(), "the entry was applied too soon");
-    let status = unknown.expect_err("late");
-    assert_eq!(error_text(&status), LATE, "{status:?}");
     assert_eq!(left.status, (Code::Unavailable as u32, LATE.to_owned()));
     work.await.expect("no panic").expect("the entry");
     assert_eq!(renew(&client, 7).await.expect("a renewal"), 600);

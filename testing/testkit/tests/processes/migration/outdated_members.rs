@@ -125,6 +125,12 @@ async fn promotion_survives_etcd_3_6(version: &str) {
     await_cluster_version(third, version).await;
     third.terminate().await;
     third.start_as_with(Ferrite, &[&format!("--hold-cluster-version={version}")]);
+    if version == "3.6" {
+        third.await_log("etcd 3.6 has kept outdated members").await;
+        third.exit(WAIT_TIMEOUT).await;
+        third.start_as_with(Etcd36, &flags);
+        return third.ready(WAIT_TIMEOUT).await;
+    }
     third.ready(WAIT_TIMEOUT).await;
     let members = calls::try_linearizable_members(&cluster.client(2)).await;
     let members = members.expect("a quorum").into_inner().members;
@@ -133,7 +139,7 @@ async fn promotion_survives_etcd_3_6(version: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ETCD_35_DIR, ETCD_36_DIR"]
-async fn a_member_that_etcd_3_6_lists_as_a_learner_and_counts_as_a_voter_votes() {
+async fn a_voter_that_etcd_3_6_lists_as_a_learner_is_not_counted_as_a_learner() {
     let _turn = beside_others().await;
     tokio::join!(
         promotion_survives_etcd_3_6("3.5"),
