@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use crate::Node;
 use crate::database::record_file;
 
-/// Restores the count of transfers, and records it whenever this member becomes the leader. Ends with the runtime.
+/// Restores the count of transfers, and records it whenever it has grown. Ends with the runtime.
 pub async fn run(node: Node) {
     let (path, tick) = (
         node.config().member_dir().join("transfers"),
@@ -17,10 +17,14 @@ pub async fn run(node: Node) {
     if let Some(left) = forgotten_at.and_then(|time| time.duration_since(SystemTime::now()).ok()) {
         node.set_transfer_debt(left.div_duration_f64(tick) as usize);
     }
-    let mut leader = node.status().watch_leader();
-    while leader.changed().await.is_ok() {
-        let left: Duration = tick.mul_f64(node.status().core().transfer_debt as f64);
-        if node.status().is_leader() && !left.is_zero() {
+    let (mut leader, mut debt) = (node.status().watch_leader(), 0);
+    loop {
+        // A request that fails changes no leader.
+        let _changed =
+            tokio::time::timeout(node.config().election_timeout(), leader.changed()).await;
+        let before = std::mem::replace(&mut debt, node.status().core().transfer_debt);
+        if debt > before {
+            let left: Duration = tick.mul_f64(debt as f64);
             let (disk, path) = (node.disk().clone(), path.clone());
             let _unwritten = tokio::task::spawn_blocking(move || {
                 record_file::write(&disk, &path, &(SystemTime::now() + left), true)

@@ -185,7 +185,16 @@ impl Node {
     /// Answers the open renewals on this member. If a lease has expired, waits until it is revoked or extended.
     async fn renew_locally(&self, renewals: &mut [Renewal]) -> Result<(), Error> {
         loop {
-            let expired = self.renew_unexpired(renewals).await?;
+            let expired = match self.renew_unexpired(renewals).await {
+                // An early failure would end the stream, and with it the renewals of other leases.
+                Err(Error::AppliedIndexTimeout)
+                    if self.config().maintenance.fast_lease_keep_alive =>
+                {
+                    Box::pin(self.read_as_leader(self.linearizable())).await?;
+                    Box::pin(self.try_renewals(renewals, true)).await?.expired
+                }
+                outcome => outcome?,
+            };
             if expired.is_empty() {
                 return Ok(());
             }
@@ -204,7 +213,7 @@ impl Node {
         let mut waits = self.try_renewals(renewals, false).await?;
         if waits.needs_read {
             // Boxed, so that the futures of all other renewals stay small.
-            Box::pin(self.read_as_leader()).await?;
+            Box::pin(self.read_as_leader(self.read_leases())).await?;
             waits = Box::pin(self.try_renewals(renewals, true)).await?;
         }
         Ok(waits.expired)
@@ -247,15 +256,11 @@ impl Node {
         Ok(waits)
     }
 
-    /// Completes a linearizable read, unless another member takes over.
-    async fn read_as_leader(&self) -> Result<(), Error> {
-        let read = async {
-            // An early failure would end the stream, and with it the renewals of other leases.
-            match self.config().maintenance.fast_lease_keep_alive {
-                true => self.linearizable().await,
-                false => self.read_leases().await,
-            }
-        };
+    /// Completes a linearizable `read`, unless another member takes over.
+    async fn read_as_leader(
+        &self,
+        read: impl Future<Output = Result<(), Error>>,
+    ) -> Result<(), Error> {
         match self.while_led_by(self.0.member_id, read).await {
             None | Some(Err(Error::LeaderChanged)) => Err(Error::NotPrimary),
             Some(read) => read,

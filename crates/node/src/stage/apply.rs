@@ -2,8 +2,7 @@
 //! the database.
 //!
 //! The stage itself publishes the whole state after each entry; see [`Publisher`]. Its effects follow the batch: answer clients
-//! and release readers, then notify raft. Watchers get the events of an entry before the next one begins; only a short run of puts
-//! shares one hand-over.
+//! and release readers, then notify raft. Watchers get the events of an entry before the next one begins.
 //!
 //! While a snapshot is being installed, or while too many changes wait to be written, all
 //! other inputs are held back in their order. From the decision to install a database until its end, no batch goes to the

@@ -17,7 +17,7 @@ impl<R> RaftStage<R> {
 
     /// Whether this leader is transferring its leadership. It accepts no proposals then.
     pub(super) fn is_transferring(&self) -> bool {
-        self.raw.basic_status().lead_transferee != MemberId::NONE
+        self.raw.basic_status().lead_transferee != MemberId::NONE || self.is_returning()
     }
 
     /// Elects a new leader at once if the stopped member was the leader. If the leader runs and only this member
@@ -203,28 +203,30 @@ impl<R> RaftStage<R> {
         let status = self.raw.basic_status();
         (self.commit_lag).tick(status.hard_state.commit, status.last_index);
         let ticks = self.commit_lag.ticks;
-        self.is_election_wanted &= ticks > 0;
         if ticks > 0 && ticks.is_multiple_of(self.params.election_ticks) && self.knows_leader() {
             self.raw.poll_voters();
         }
     }
 
-    /// Whether the heartbeats of this member, whose disk is stalled, may keep a better quorum from electing a leader: commits take the
-    /// request timeout, and some voter lacks the leader. A poll does not help if that quorum needs two members that hear the leader,
-    /// or one of etcd.
+    /// Whether the heartbeats of this member, whose disk is stalled, may keep a better quorum from electing a leader. A poll does not
+    /// help if that quorum needs two members that hear the leader, or one of etcd.
+    ///
+    /// A leader is in the way if its commits take the request timeout and it does not hear a voter. A follower cannot tell whether
+    /// the others commit. It is in the way if its writes take that long and another member asks for votes.
     fn is_in_the_way(&self) -> bool {
+        let limit = self.params.hold_ticks;
+        if !self.raw.is_leader() {
+            return self.is_election_wanted && self.disk_lag.recent_ticks() >= limit;
+        }
         let is_unheard = |id: &MemberId| *id != self.params.id && !self.is_heard(*id);
-        let lacks_leader = || match self.raw.is_leader() {
-            true => {
-                self.led_ticks() >= self.params.hold_ticks
-                    && self.raw.config().voters.ids().iter().any(is_unheard)
-            }
-            false => self.is_election_wanted,
-        };
-        self.commit_lag.recent_ticks() >= self.params.hold_ticks && lacks_leader()
+        self.commit_lag.recent_ticks().min(self.led_ticks()) >= limit
+            && self.raw.config().voters.ids().iter().any(is_unheard)
     }
 
     pub(super) fn tick_leadership(&mut self, disk_stalled: bool) {
+        let stored = ferrite_raft::Storage::last_index(self.raw.storage());
+        self.disk_lag.tick(stored, self.raw.last_index());
+        self.is_election_wanted &= disk_stalled;
         // Such a leader steps down. A follower falls silent, as one of etcd is during every write.
         self.is_silent = disk_stalled && self.is_in_the_way();
         let role = self.raw.basic_status().soft_state.state;

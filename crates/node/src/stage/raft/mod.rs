@@ -307,10 +307,12 @@ pub struct RaftStage<R> {
     unsent_reads: Vec<R>,
     rounds: VecDeque<ReadRound<R>>,
     read_context: u64,
-    /// Whether another member has asked for votes while the current entry waits for its commit.
+    /// Whether another member has asked for votes during the current stall of the log.
     is_election_wanted: bool,
     /// Whether this member answers no heartbeats; see `is_in_the_way`.
     is_silent: bool,
+    /// For how long entries wait for this member's log.
+    disk_lag: Lag,
     /// For how long entries wait for their commit.
     commit_lag: Lag,
     /// For a leader: for how long entries wait for a quorum without it.
@@ -358,6 +360,7 @@ impl<R> RaftStage<R> {
             read_context,
             is_election_wanted: false,
             is_silent: false,
+            disk_lag: Lag::default(),
             commit_lag: Lag::default(),
             followers_lag: Lag::default(),
             stalled_ticks: 0,

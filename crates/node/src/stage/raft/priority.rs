@@ -10,9 +10,10 @@ use ferrite_raft::StateRole;
 use ferrite_witness::stall_ticks;
 
 use super::RaftStage;
+use super::lag::Lag;
 use crate::config::LEADER_PRIORITY_DEFAULT;
 use crate::pacing::constants::{
-    TRANSFER_AFTER_TIMEOUTS, TRANSFER_BURST, TRANSFER_INTERVAL_TIMEOUTS,
+    CONGESTION_INTERVALS, TRANSFER_AFTER_TIMEOUTS, TRANSFER_BURST, TRANSFER_INTERVAL_TIMEOUTS,
 };
 
 /// Encodes and decodes a priority, so that the default is an absent field.
@@ -65,6 +66,14 @@ pub(super) struct Priorities {
     has_handed_over: bool,
     /// The last leader that this member has followed.
     followed: MemberId,
+    /// The term in which this member has last asked for the leadership.
+    asked_in: Option<Term>,
+    /// For a leader that has asked: for how long entries wait for a quorum of members with data.
+    copy_lag: Lag,
+    /// The ticks for which that leader goes on trying to give the leadership back.
+    returning_ticks: usize,
+    /// How often in a row it has had to.
+    congestions: usize,
     /// For a follower that wants to lead.
     probe: Option<Probe>,
     /// For a leader: its commit index at the beginning of this period, and that of the period before.
@@ -82,7 +91,8 @@ impl<R> RaftStage<R> {
 
     /// Keeps the leadership from coming straight back to this member.
     pub(super) fn yield_leadership(&mut self) {
-        self.priorities.yields_until = self.priorities.now + self.steady_ticks();
+        let until = self.priorities.now + self.steady_ticks();
+        self.priorities.yields_until = self.priorities.yields_until.max(until);
         self.priorities.own.steady_ticks = 0;
     }
 
@@ -109,7 +119,8 @@ impl<R> RaftStage<R> {
 
     pub(super) fn set_transfer_debt(&mut self, ticks: usize) {
         // The number comes from the wall clock, which may have been set back.
-        let ticks = ticks.min(TRANSFER_BURST * self.transfer_interval());
+        let [.., longest] = CONGESTION_INTERVALS;
+        let ticks = ticks.min((TRANSFER_BURST - 1 + longest) * self.transfer_interval());
         self.priorities
             .debts
             .insert(self.params.id, self.priorities.now + ticks);
@@ -225,9 +236,11 @@ impl<R> RaftStage<R> {
         }
         if self.raw.is_leader() {
             (state.own.steady_ticks, state.probe) = (0, None);
+            self.return_if_congested();
             return self.lead_by_priority();
         }
         (state.led_ticks, state.has_handed_over) = (0, false);
+        (state.copy_lag, state.returning_ticks) = Default::default();
         state.followers.clear();
         let (id, is_preferred) = (self.params.id, self.params.priority > code(state.own.code));
         match status.soft_state.leader {
@@ -253,6 +266,7 @@ impl<R> RaftStage<R> {
             self.priorities.own.steady_ticks = 0;
             // A leader of etcd takes no writes during a transfer, also during one that fails.
             self.count_transfer(id);
+            self.priorities.asked_in = Some(self.raw.term());
             self.raw.transfer_leader(id);
         }
     }
@@ -281,6 +295,48 @@ impl<R> RaftStage<R> {
         let probe = self.priorities.probe.as_mut();
         if let Some(probe) = probe.filter(|probe| probe.context <= context) {
             probe.committed.get_or_insert(index);
+        }
+    }
+
+    /// Whether this leader is giving the leadership back, which may take several transfers.
+    pub(super) fn is_returning(&self) -> bool {
+        self.priorities.returning_ticks > 0 && self.raw.is_leader()
+    }
+
+    /// Gives back a leadership that this member has asked for, if all voters answer and its entries wait for an election timeout. A
+    /// link that carries a follower's traffic may be too slow for a leader, which sends each entry to every member.
+    fn return_if_congested(&mut self) {
+        let (raw, own, interval) = (&self.raw, self.params.id, self.transfer_interval());
+        let matched = |id| raw.progress().find(|it| it.0 == id).map(|it| it.1.matched);
+        let copied =
+            raw.reached_by_quorum(|id| matched(id).filter(|_| !self.witnesses.ids.contains(&id)));
+        let are_all_heard =
+            || (raw.config().voters.ids().iter()).all(|id| *id == own || self.is_heard(*id));
+        let has_asked = self.priorities.asked_in.map(|term| term + 1) == Some(raw.term());
+        // A member that returns has entries to catch up on, whatever the link of this leader.
+        let has_kept_up = self.priorities.copy_lag.ticks > 0 || self.successors().count() > 0;
+        let reached = match has_asked && are_all_heard() && has_kept_up {
+            true => copied,
+            false => raw.last_index(),
+        };
+        let state = &mut self.priorities;
+        state.copy_lag.tick(reached, raw.last_index());
+        if state.copy_lag.ticks >= self.params.election_ticks {
+            let pause = CONGESTION_INTERVALS[state.congestions] * interval;
+            state.congestions = (state.congestions + 1).min(CONGESTION_INTERVALS.len() - 1);
+            (state.asked_in, state.yields_until) = (None, state.now + pause);
+            state.returning_ticks = self.params.hold_ticks;
+            self.set_transfer_debt((TRANSFER_BURST - 1) * interval + pause);
+        } else if has_asked && state.led_ticks == interval {
+            state.congestions = 0;
+        }
+        // New writes are held back meanwhile, so the link drains.
+        if let Some(left) = self.priorities.returning_ticks.checked_sub(1) {
+            self.priorities.returning_ticks = left;
+            let is_between_attempts = self.raw.basic_status().lead_transferee == MemberId::NONE;
+            if let Some(to) = self.best_follower().filter(|_| is_between_attempts) {
+                self.raw.transfer_leader(to);
+            }
         }
     }
 

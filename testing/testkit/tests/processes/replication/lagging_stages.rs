@@ -225,7 +225,11 @@ async fn a_leader_whose_disk_hangs_at_the_commit_of_a_change_is_replaced() {
 
 /// Cuts the leader off from as many voters as it can spare, and makes the log of the leader or of another voter hang. The rest are
 /// a quorum that is connected.
-async fn the_others_elect_a_leader(members: usize, hung_after_leader: usize) {
+async fn the_others_elect_a_leader(
+    members: usize,
+    hung_after_leader: usize,
+    puts_before_cut: usize,
+) {
     let builder = with_failpoints(members).partitionable();
     let cluster = builder.election_ms(1_000).start().await;
     let leader = cluster.leader().await;
@@ -235,11 +239,14 @@ async fn the_others_elect_a_leader(members: usize, hung_after_leader: usize) {
         links.push(cluster.link(leader, other).await);
         links.push(cluster.link(other, leader).await);
     }
-    cluster.relays().cut(links);
     let client = cluster.client(after_leader(members / 2));
     put_until_accepted(&client, "before").await;
     let failpoints = failpoints::address(cluster.member(after_leader(hung_after_leader))).await;
     failpoints::set(&failpoints, "walBeforeSync", r#"sleep("10m")"#);
+    for _ in 0..puts_before_cut {
+        put_until_accepted(&client, "between").await;
+    }
+    cluster.relays().cut(links);
     put_until_accepted(&client, "after").await;
 }
 
@@ -247,10 +254,11 @@ async fn the_others_elect_a_leader(members: usize, hung_after_leader: usize) {
 #[ignore = "needs failpoints"]
 async fn a_member_whose_disk_hangs_keeps_no_leader_in_office_that_cannot_commit() {
     let _turn = beside_others().await;
-    // With four members, the others need the vote of one that hears the leader, or of the leader.
+    // With four members, the others need the vote of one that hears the leader, or of the leader. After 600 puts the leader
+    // sends the hung follower no more entries.
     tokio::join!(
-        the_others_elect_a_leader(3, 0),
-        the_others_elect_a_leader(4, 0),
-        the_others_elect_a_leader(4, 1)
+        the_others_elect_a_leader(3, 0, 0),
+        the_others_elect_a_leader(4, 0, 0),
+        the_others_elect_a_leader(4, 1, 600)
     );
 }

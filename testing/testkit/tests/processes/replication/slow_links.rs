@@ -15,7 +15,9 @@ use crate::limits::fairness::patient;
 use crate::support::wire;
 use crate::{beside_others, put};
 
-/// Passes a connection on. If the member with the ID in `slow` has opened it, the responses flow at 25 kB/s.
+const ALL: u64 = u64::MAX;
+
+/// Passes a connection on. If the member with the ID in `slow` has opened it, or that is [`ALL`], the responses flow at 25 kB/s.
 async fn relay(mut near: TcpStream, port: u16, slow: Arc<AtomicU64>) -> std::io::Result<()> {
     let mut far = TcpStream::connect(("127.0.0.1", port)).await?;
     let ((mut requests, mut to_near), (mut responses, mut to_far)) = (near.split(), far.split());
@@ -25,7 +27,8 @@ async fn relay(mut near: TcpStream, port: u16, slow: Arc<AtomicU64>) -> std::io:
     let head = String::from_utf8_lossy(&chunk[..length]).to_lowercase();
     let respond = async {
         while let length @ 1.. = responses.read(&mut chunk).await? {
-            if head.contains(&format!("from: {:x}\r", slow.load(Ordering::Relaxed))) {
+            let id = slow.load(Ordering::Relaxed);
+            if id == ALL || head.contains(&format!("from: {id:x}\r")) {
                 tokio::time::sleep(Duration::from_micros(40 * length as u64)).await;
             }
             to_near.write_all(&chunk[..length]).await?;
@@ -60,8 +63,8 @@ async fn start(builder: Builder, ports: &mut Ports) -> (Cluster, Arc<AtomicU64>)
 }
 
 /// Writes for 12 seconds, and fails if a write does. The last one reaches the slow member 12 seconds late, and would time out after 8.
-async fn write_faster_than_the_link(cluster: &Cluster) {
-    let (client, mut puts) = (patient(cluster, 0), JoinSet::new());
+async fn write_faster_than_the_link(cluster: &Cluster, through: usize) {
+    let (client, mut puts) = (patient(cluster, through), JoinSet::new());
     let mut pace = tokio::time::interval(Duration::from_millis(40));
     for _ in 0..300 {
         pace.tick().await;
@@ -76,7 +79,7 @@ async fn the_witness_helps(kind: ServerKind) {
     let (cluster, slow) = start(two_sites(kind, kind), &mut ports).await;
     third_voter(&cluster, "m2+witness").await;
     slow.store(third_voter(&cluster, "m1").await.id, Ordering::Relaxed);
-    write_faster_than_the_link(&cluster).await;
+    write_faster_than_the_link(&cluster, 0).await;
     has_copies(&cluster, 1).await;
     slow.store(0, Ordering::Relaxed);
     has_copies(&cluster, 2).await;
@@ -110,11 +113,25 @@ async fn a_preferred_member_behind_a_slow_link_does_not_ask_for_the_leadership()
     // It is behind from its start on.
     put(&patient(&cluster, 0), "key", &"v".repeat(30_000)).await;
     preferred.start_as_with(Ferrite, &["--leader-priority=2"]);
-    write_faster_than_the_link(&cluster).await;
+    write_faster_than_the_link(&cluster, 0).await;
     assert_eq!(transfers(), before);
     slow.store(0, Ordering::Relaxed);
     wait_until("the preferred member leads", async || {
         cluster.leader().await == 2
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_preferred_member_whose_link_is_too_slow_for_a_leader_gives_the_leadership_back() {
+    let (_turn, mut ports) = (beside_others().await, Ports::default());
+    let builder = Cluster::builder().members(3);
+    let builder = builder.extra_args_at(0, &["--leader-priority=2"]);
+    let (cluster, slow) = start(builder, &mut ports).await;
+    // The member asks for the leadership again.
+    cluster.move_leader(1).await;
+    wait_until("it leads", async || cluster.leader().await == 0).await;
+    slow.store(ALL, Ordering::Relaxed);
+    write_faster_than_the_link(&cluster, 1).await;
+    assert_ne!(cluster.leader().await, 0);
 }
